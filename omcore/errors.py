@@ -8,9 +8,10 @@ OTHER_FILES = "other_files"  # a file was missing or differed at the restore
 FILES_CHANGED = "files_changed"  # since its checkpoint, where the job ran; no other node may restart it unasked
 AFTER_ROUNDS = "after_rounds"  # the freeze after copying ahead was rolled back
 NEEDS_CRIU = "needs_criu"  # a node lacks a suitable CRIU
-BUG = "bug"  # a shim has met an error that nobody foresaw
+BUG = "bug"  # an engine or a shim has met an error that nobody foresaw
 MAY_HAVE_STARTED = "may_have_started"  # an older runner knows the job that it is asked to start
 
+REPORT_BUG = "This is a bug. Report it with the output of `omview doctor` and the end of that node's engine.log."
 RESTART_SYSTEM_ENGINE = "omview was updated, and its engine must be restarted: sudo omview serve --restart"
 
 

@@ -252,6 +252,13 @@ class LocksReleased(msgspec.Struct, frozen=True):
     problem: str = ""
 
 
+class SealedStepFailed(msgspec.Struct, frozen=True):
+    """The source met an unforeseen error while it sent the seal or released its locks."""
+
+    epoch: Epoch
+    reason: str
+
+
 class NotParked(msgspec.Struct, frozen=True):
     """The home could not store the images (`--park-images`), so the source must not kill its frozen copy."""
 
@@ -317,6 +324,7 @@ Input = (
     | ShipFailed
     | LocksReleased
     | NotParked
+    | SealedStepFailed
     | KillRequested
     | ResumeDone
     | JobExited

@@ -18,6 +18,7 @@ from omcore.handoff.inputs import (
     RestoreFailed,
     ResumeDone,
     RoundsDone,
+    SealedStepFailed,
     ShipDone,
     ShipFailed,
 )  # fmt: skip
@@ -233,6 +234,12 @@ def locks_released(p: ParticipantCore, event: LocksReleased) -> None:
         p.reclaiming, p.why_back = True, bounded(event.problem)
     elif event.epoch == r.move and r.killed:
         p.send(r.peer, Killed(job=p.job, epoch=event.epoch, session=r.session))
+
+
+def sealed_step_failed(p: ParticipantCore, event: SealedStepFailed) -> None:
+    """SEALED: ask the destination to give up.  The seal may have reached it, so we cannot resume alone."""
+    if event.epoch == p.held.move:
+        p.reclaiming, p.why_back = True, bounded(event.reason)
 
 
 def not_parked(p: ParticipantCore, event: NotParked) -> None:

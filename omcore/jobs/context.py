@@ -158,7 +158,7 @@ class JobContext:
         self.settings = KnownSettings()
         self.usage = UsageMeter(host, self.settings)
         self.freeze_slots: dict[str, FreezeSlots] = defaultdict(FreezeSlots)  # by user
-        self.criu_logs = CriuLogs()
+        self.criu_logs = CriuLogs(paths.state)
         self.fork_server = ForkServer()
         self.ways = Ways(context, self.fork_server)
         self.transfers = Transfers(context, self.fork_server, self.ways)

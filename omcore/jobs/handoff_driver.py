@@ -22,7 +22,7 @@ class Driver:
 
     `act` executes one output.  If it returns False (a record does not fit on a full tmpfs), that output and all later
     ones wait for `RETRY_S`.  If it raises, that output is skipped and the rest follow at once, without waiting for the
-    next message.
+    next message.  `note` is shown each input and output first.
     """
 
     def __init__(
@@ -31,17 +31,20 @@ class Driver:
         act: Callable[[Output], bool | None],
         now: Callable[[], float],
         patience: Callable[[], float] = lambda: 1.0,
+        note: Callable[[Input | Output], None] = lambda step: None,
     ) -> None:
         self._machine = machine
         self._act = act
         self._now = now
         self._patience = patience
+        self._note = note
         self._todo: deque[Output] = deque()
         self._working = False
         self._timer: asyncio.Handle | None = None
 
     def feed(self, item: Input) -> None:
         """Feed an input to the state machine and execute its outputs in order."""
+        self._note(item)
         self._machine.patience = self._patience()
         self._todo.extend(self._machine.handle(item, self._now(), _jitter()))
         self._run_outputs()
@@ -61,6 +64,7 @@ class Driver:
         try:
             while self._todo:
                 first = self._todo.popleft()
+                self._note(first)
                 if self._act(first) is False:
                     self._todo.appendleft(first)
                     pause = RETRY_S

@@ -213,10 +213,7 @@ class JobStarter:
             home.terminal.window = (spec.rows, spec.cols)
         if spec.detach:
             home.terminal.type(0, b"", eof=not spec.tty)
-        beginning = asyncio.create_task(self._begin(home, spec, runner, token, account, actor))
-        self._context.tasks.keep(beginning)
-        # The caller may disconnect at any moment, which must not leave the job half started.
-        await asyncio.shield(beginning)
+        await self._begin(home, spec, runner, token, account, actor)
         return home
 
     async def _begin(

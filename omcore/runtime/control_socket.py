@@ -7,7 +7,6 @@ socket's path, and the engine rejects unauthorised users.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import os
 import socket
@@ -18,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from omcore import __version__
-from omcore.errors import ConfigError, OmError, Refused, RemoteProtocolError
+from omcore.errors import BUG, REPORT_BUG, ConfigError, OmError, Refused, RemoteProtocolError
 from omcore.protocol import requests
 from omcore.protocol.codec import CHUNK, MAX_CONTROL_BYTES, understands
 from omcore.protocol.requests import CONTROL, Cancel, Done, Failed, Hello
@@ -100,9 +99,12 @@ class Channel:
         self.number = number
         self.uid = connection.uid
         self.gid = connection.gid
+        self.pid = connection.pid  # not for authentication
         self.share = connection.share
         self.confinement = connection.confinement
         self.task: asyncio.Task[None] | None = None
+        self.gone = False  # the front end has hung up, or cancelled this request
+        self._must_finish = type(request) in requests.ORDERS  # until its first answer
         self._writer = connection.writer
         self._expects = TYPED if isinstance(request, TERMINALS) else ()
         self._inbox: asyncio.Queue[tuple[Any, int]] = asyncio.Queue(256)
@@ -118,8 +120,18 @@ class Channel:
         """Queue what the front end sent under this request; raises `RemoteProtocolError` if none is expected."""
         if not isinstance(message, self._expects):
             raise RemoteProtocolError(f"{type(message).__name__} does not belong to that request")
-        self._hold(size)
-        await self._inbox.put((message, size))
+        if not self.gone:
+            self._hold(size)
+            await self._inbox.put((message, size))
+
+    def hang_up(self) -> None:
+        """End the request, whose front end waits no longer.  An order first runs until it has an answer.
+
+        Meanwhile it still counts against its user's limits.
+        """
+        self.gone = True
+        if self.task and not self._must_finish:
+            self.task.cancel()
 
     def end(self) -> None:
         """Stop counting this request and its memory against the user's limits."""
@@ -129,20 +141,25 @@ class Channel:
             self._inbox.get_nowait()
 
     @property
-    def pid(self) -> int:
-        """The PID of the front end; not for authentication."""
-        return peer_pid(self._writer.get_extra_info("socket"))
+    def closed(self) -> bool:
+        """Whether no answer can reach the front end any more."""
+        return self.gone or self._writer.is_closing()
 
     def write(self, message: object) -> None:
         """Queue a message without waiting, for callers that limit the queue themselves."""
-        if not self._writer.is_closing():
+        if self._must_finish:
+            self._must_finish = False
+            if self.gone:
+                self.hang_up()
+        if not self.closed:
             self._writer.write(frame(self.number, message))
             self.share.wrote()
 
     async def send(self, message: object) -> None:
         """Send a message, waiting for a slow front end."""
         self.write(message)
-        await self._writer.drain()
+        if not self.gone:
+            await self._writer.drain()
 
     async def receive(self) -> Any:
         """Return the next message of the front end for this request."""
@@ -255,6 +272,7 @@ class _Connection:
         self.writer = writer
         self.uid = uid
         self.gid = peer_gid(writer.get_extra_info("socket"))
+        self.pid = peer_pid(writer.get_extra_info("socket"))
         self.share = share
         self.confinement: Confinement = FREE
         self._channels: dict[int, Channel] = {}
@@ -270,8 +288,7 @@ class _Connection:
                     await asyncio.sleep(0)  # yield, or buffered frames would starve other users
         finally:
             for channel in self._channels.values():
-                if channel.task:
-                    channel.task.cancel()
+                channel.hang_up()
 
     async def _greet(self) -> bool:
         await self.share.wait_turn()
@@ -283,7 +300,7 @@ class _Connection:
             return False
         if self.share.limited and not self.writer.is_closing():
             sock = self.writer.get_extra_info("socket")
-            self.confinement = confinement_of(sock, peer_pid(sock), self.uid)
+            self.confinement = confinement_of(sock, self.pid, self.uid)
         self.writer.write(frame(0, Hello(version=__version__)))
         return not self.writer.is_closing()
 
@@ -300,8 +317,8 @@ class _Connection:
     async def _take(self, handler: Handler, number: int, message: Any, size: int) -> None:
         channel = self._channels.get(number)
         if isinstance(message, Cancel):
-            if channel is not None and channel.task:
-                channel.task.cancel()
+            if channel is not None:
+                channel.hang_up()
         elif channel is not None:
             await channel.put(message, size)
         elif not isinstance(message, TYPED):  # else the end of its request was under way already
@@ -319,12 +336,11 @@ class _Connection:
         channel.end()
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("a request failed", exc_info=error)
-            hint = "Report this with the output of `omview doctor`."
-            channel.write(Failed("OmError", f"The engine failed: {origin(error)}.", hint))
+            channel.write(Failed("OmError", f"The engine failed: {origin(error)}.", REPORT_BUG, BUG))
 
 
 async def _answer(handler: Handler, message: Any, channel: Channel) -> None:
-    with contextlib.suppress(ConnectionError):
+    try:
         try:
             if channel.share.limited and channel.share.requests > OPEN_REQUESTS:
                 raise Refused(f"You have {OPEN_REQUESTS} requests open at this engine.", "End some, and try again.")
@@ -334,3 +350,6 @@ async def _answer(handler: Handler, message: Any, channel: Channel) -> None:
             await channel.send(
                 Failed(type(error).__name__, error.text, error.hint, error.code, error.missing, error.node)
             )
+    except ConnectionError:
+        if not channel.closed:  # it is another connection's, and the front end still waits
+            raise

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import traceback
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
+from omcore.common.file_server import Stalled
 from omcore.runtime.user_shares import working_for
 
 log = logging.getLogger(__name__)
@@ -49,6 +51,24 @@ class Tasks:
 def _log_failure(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and (error := task.exception()) is not None:
         log.error("task failed", exc_info=error)
+
+
+@contextlib.contextmanager
+def logging_errors(what: str) -> Iterator[None]:
+    """Log and suppress an error in one piece of work, so that what follows it is still done."""
+    try:
+        yield
+    except Stalled:
+        pass
+    except Exception:
+        log.exception("%s failed", what)
+
+
+def tick_each(*ticks: Callable[[], object]) -> None:
+    """Do each component's periodic work in turn.  One that fails skips no other."""
+    for tick in ticks:
+        with logging_errors("tick"):
+            tick()
 
 
 def origin(error: BaseException) -> str:

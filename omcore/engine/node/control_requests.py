@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 from omcore.engine.node import stalls
@@ -25,6 +26,8 @@ class FrontEnds:
 
     async def handle(self, request: Any, channel: Channel) -> None:
         """Answer one request; the caller reports errors."""
+        if type(request) in requests.ORDERS and (task := asyncio.current_task()):
+            self._context.tasks.keep(task)  # it outlives its caller, but not the engine
         actor = self._permissions.actor(channel.uid)
         caller = Caller(actor, channel, self._permissions.sight(actor, channel.confinement.blind))
         user = channel.share.user if channel.share.limited else None

@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 from omcore.cluster.transport.base import Transport
-from omcore.common.file_server import Stalled
 from omcore.gossip.codec import without_gpus
 from omcore.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeLost, NodeSuspected, Output, Send
 from omcore.gossip.read_only_members import filter_read_only
 from omcore.keys.passes import Role
 from omcore.protocol.messages import GOSSIP_KIND
 from omcore.runtime.context import Context
+from omcore.runtime.tasks import logging_errors
 from omcore.types import KNOWS_GPUS, NodeId
 
 log = logging.getLogger(__name__)
@@ -100,14 +100,3 @@ class GossipLoop:
             for _ in range(GOODBYES):
                 await asyncio.sleep(GOODBYE_S)
                 self.perform(self._context.gossip.tick(self._context.now()))
-
-
-@contextlib.contextmanager
-def logging_errors(what: str) -> Iterator[None]:
-    """Log and suppress an error in one round of a loop, so that the loop continues."""
-    try:
-        yield
-    except Stalled:
-        pass
-    except Exception:
-        log.exception("%s failed", what)

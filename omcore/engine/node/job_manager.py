@@ -75,6 +75,7 @@ from omcore.protocol.messages import (
 )
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Part
+from omcore.runtime.tasks import tick_each
 from omcore.scheduling.queue.eviction import Evictions
 from omcore.scheduling.queue.queue import Queue
 from omcore.types import Account, HomeDoor, JobId, JobWishes, NodeId
@@ -242,7 +243,7 @@ class JobManager:
 
     def tick(self, now: float) -> None:
         """Resend unanswered messages, measure local jobs and drop long-ended ones.  Called once a second."""
-        self.jobs.usage.turn(now)
+        tick_each(lambda: self.jobs.usage.turn(now))
         homes = self.homes
         # Nothing crosses the network for a job that sleeps at its home, so it can wait for its turn.
         resting = {job for job in self.jobs.usage.resting if job in homes and not homes[job].moving}
@@ -253,26 +254,31 @@ class JobManager:
                 job.tick(now)
             except Exception:  # one job's failure must not affect the others
                 log.exception("tick failed job=%s", job.id[:8])
-        self.deputies.tick()
-        self.parting.watch.tick()
-        self.part_runner.tick(now)
-        self.job_settings.tick(now, resting)
-        self.networks.tick()
-        self._stranded.tick(now)
-        self.preflight.tick(now)
-        self.recovery.tick(now)
-        self.memory_guard.tick(now)
-        self.queue.tick(now)
-        self.reservations.tick(now)
-        self.evictions.tick(now)
-        self._ends.tick()
-        self.jobs.pod_fork_server.reap()
-        self._forget_old()
+        tick_each(
+            self.deputies.tick,
+            self.parting.watch.tick,
+            lambda: self.part_runner.tick(now),
+            lambda: self.job_settings.tick(now, resting),
+            self.networks.tick,
+            lambda: self._stranded.tick(now),
+            lambda: self.preflight.tick(now),
+            lambda: self.recovery.tick(now),
+            lambda: self.memory_guard.tick(now),
+            lambda: self.queue.tick(now),
+            lambda: self.reservations.tick(now),
+            lambda: self.evictions.tick(now),
+            self._ends.tick,
+            self.jobs.pod_fork_server.reap,
+            self._forget_old,
+            lambda: self._drop_spent(now),
+        )
+        asleep = len(resting) > FEW_JOBS and all(self._settled(job.id) for job in jobs)
+        self._asleep_with = len(homes) if asleep else None
+
+    def _drop_spent(self, now: float) -> None:
         for spent in self._spent.surplus(now):
             self._context.spawn(self.copies[spent].close())
             self.dropped(spent)
-        asleep = len(resting) > FEW_JOBS and all(self._settled(job.id) for job in jobs)
-        self._asleep_with = len(homes) if asleep else None
 
     @property
     def asleep(self) -> bool:

@@ -47,7 +47,7 @@ from omcore.config import Config, open_ports
 from omcore.engine.node import stalls
 from omcore.engine.node.control_requests import FrontEnds
 from omcore.engine.node.deputy_server import DeputyServer
-from omcore.engine.node.gossip_loop import GossipLoop, logging_errors
+from omcore.engine.node.gossip_loop import GossipLoop
 from omcore.engine.node.gossip_settings import gossip_config
 from omcore.engine.node.job_manager import JobManager
 from omcore.engine.node.packets import Packets
@@ -101,6 +101,7 @@ from omcore.runtime.control_socket import ControlServer
 from omcore.runtime.handlers import Handlers, HandlerTable
 from omcore.runtime.receipts import Receipts
 from omcore.runtime.rpc import Calls
+from omcore.runtime.tasks import logging_errors, tick_each
 from omcore.scheduling.driver.balancer import Balancing
 from omcore.scheduling.driver.crowding import Crowding
 from omcore.scheduling.driver.drain import Draining
@@ -636,13 +637,45 @@ class Node:
 
     async def _second(self, now: float) -> None:
         """Do the engine's once-a-second work."""
-        self.context.cpu.tick(now)
+        tick_each(
+            lambda: self.context.cpu.tick(now),
+            self._sense_if_due,
+            lambda: self._note_loads(now),
+            lambda: self._record(now),
+            lambda: self.deputies.tunnels.tick(now),
+            lambda: self.peers.tick(now),
+            lambda: self.greeting.tick(now),
+            self.roster_news.tick,
+            lambda: self.address_lookup.tick(now),
+            lambda: stalls.tick(self.context),
+            self._audit_refusals,
+        )
+        if not file_server.stalled():  # these read the cluster key
+            tick_each(lambda: self.roster_freshness.tick(now), lambda: self.pass_renewal.tick(now))
+        with logging_errors("tick"):
+            await self._crowding.tick(self.node_settings.balances, now)
+        tick_each(
+            self.lending.tick,
+            lambda: self.balancer.tick(now),
+            lambda: self.alerts.tick(now),
+            lambda: self.sessions.tick(now),
+            lambda: self.hardware.tick(now),
+            lambda: self.news.tick(now),
+            lambda: self.move_counts.tick(now),
+        )
+        if not self._skipped:
+            tick_each(lambda: self.jobs.tick(now), lambda: self.processes.mark(self.jobs.jobs.roots()))
+        await self.lists.tick(now)
+
+    def _sense_if_due(self) -> None:
         idle = self.jobs.asleep and self.host.raw_load * self.host.limits.cores < IDLE_TASKS
         self._skipped = (self._skipped + 1) % IDLE_PERIOD_S if idle else 0
         if self._skipped:
             self.gossip.refresh(self.sample, self.now())
         else:
             self._sense()
+
+    def _note_loads(self, now: float) -> None:
         heard = [
             (number, None if state is NodeState.LOST else sample) for number, state, sample, _ in self.gossip.view(now)
         ]
@@ -651,31 +684,11 @@ class Node:
         self.context.speeds = {
             numbers[number]: sample.speed for number, sample in heard if sample and number in numbers
         }
-        self._record(now)
-        self.deputies.tunnels.tick(now)
-        self.peers.tick(now)
-        self.greeting.tick(now)
-        self.roster_news.tick()
-        self.address_lookup.tick(now)
-        stalls.tick(self.context)
-        if not file_server.stalled():  # these read the cluster key
-            self.roster_freshness.tick(now)
-            self.pass_renewal.tick(now)
+
+    def _audit_refusals(self) -> None:
         for refusal in self.transport.refusals():
             self.context.audit.refused(refusal.key, refusal.address)
         self.context.audit.dropped(self.guard.dropped)
-        await self._crowding.tick(self.node_settings.balances, now)
-        self.lending.tick()
-        self.balancer.tick(now)
-        self.alerts.tick(now)
-        self.sessions.tick(now)
-        self.hardware.tick(now)
-        self.news.tick(now)
-        self.move_counts.tick(now)
-        if not self._skipped:
-            self.jobs.tick(now)  # last, so that an error on a full disk cannot skip the ticks above
-            self.processes.mark(self.jobs.jobs.roots())
-        await self.lists.tick(now)
 
     def _record(self, now: float) -> None:
         """Record metrics for the long-term charts; each full minute is written in the background."""

@@ -31,12 +31,14 @@ from omcore.jobs.home.progress import BY_ITSELF, MoveProgress
 from omcore.jobs.home.streams import HomeStreams
 from omcore.jobs.home.terminal import Terminal
 from omcore.jobs.info import About, checked_about
+from omcore.jobs.move_log import MoveLog
 from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
 from omcore.keys.vault import NEW
 from omcore.protocol import requests
 from omcore.protocol.codec import pack
 from omcore.protocol.messages import NotOwner, Owner, PieceOut, Progressed, StreamOut
+from omcore.runtime.tasks import logging_errors, origin
 from omcore.types import DoubtView, JobId, JobState, JobView, NodeId, Step, replace
 from omcore.types.input_mark import InputMark
 from omcore.types.saved import FOR_ROOM
@@ -90,7 +92,8 @@ class HomeJob:
         self._silent: NodeId | None = None  # the node that the open move waits for, once worth reporting
         self._opened = self.context.now()
         self.hearing = RunnerWatch(self, self.streams)
-        self._driver = Driver(self.machine, self._act, self.context.now, self._patience)
+        self._log = MoveLog(meta.id, self.context.now)
+        self._driver = Driver(self.machine, self._act, self.context.now, self._patience, self._log.note)
         self.feed(inputs.Opened(journal, new))
         self.release_files()
 
@@ -406,6 +409,9 @@ class HomeJob:
             faults.syncing(self.machine.syncing, "after")
         except OSError as error:
             self.feed(inputs.JournalSynced(sequence, False, str(error)))
+        except Exception as error:
+            log.exception("sync failed job=%s", self.id[:8])
+            self.feed(inputs.JournalSynced(sequence, False, f"a bug in the engine, {origin(error)}"))
         else:
             self.feed(inputs.JournalSynced(sequence, True))
 
@@ -421,19 +427,23 @@ class HomeJob:
         max_freeze_s: float | None = None,
     ) -> None:
         """Carry out a move that has passed preflight; raises `MigrationError` if it fails."""
-        self._tracks[progress.ticket] = progress
-        self.feed(
-            inputs.MoveRequested(
-                progress.dest, progress.by, progress.ticket, rss_bytes, stdio="pty" if self.meta.tty else "pipes",
-                uid=uid, forecast_s=forecast_s, max_freeze_s=max_freeze_s, spec=pack(terms),
-                ahead_s=terms.ahead.within_s if terms.ahead else 0.0,
-            )
+        request = inputs.MoveRequested(
+            progress.dest, progress.by, progress.ticket, rss_bytes, stdio="pty" if self.meta.tty else "pipes",
+            uid=uid, forecast_s=forecast_s, max_freeze_s=max_freeze_s, spec=pack(terms),
+            ahead_s=terms.ahead.within_s if terms.ahead else 0.0,
         )  # fmt: skip
-        try:
-            await asyncio.shield(progress.done)
-        finally:
-            if progress.done.done():
-                self._tracks.pop(progress.ticket, None)
+        self._tracks[progress.ticket] = progress
+        progress.done.add_done_callback(lambda _: self._tracks.pop(progress.ticket))
+        progress.done.add_done_callback(lambda _: self._log.end(progress.step is Step.DONE, progress.error))
+        name = self.context.cluster.name
+        self._log.begin("home", name(progress.source), name(progress.dest), checks_began=progress.started)
+        self.feed(request)
+        await asyncio.shield(progress.done)  # others wait for it too
+
+    def carries_out(self, progress: MoveProgress) -> bool:
+        """Return whether the state machine has begun this move, and will end it whatever its caller does."""
+        begun = self.machine.book.move is not None or self.machine.waiting is not None
+        return begun and progress.ticket in self._tracks
 
     @property
     def needed(self) -> bool:
@@ -508,7 +518,8 @@ class HomeJob:
             "moved", job=self.id, source=source, dest=name, bytes=progress.bytes_sent, ok=action.ok, why=why
         )
         if action.ok:
-            self._jobs.events.moved(self.id, progress.by in BY_ITSELF, progress.cpu_s)
+            with logging_errors("the note of a move"):
+                self._jobs.events.moved(self.id, progress.by in BY_ITSELF, progress.cpu_s)
             progress.ended(Step.DONE, self.context.now())
             freeze = f"{progress.freeze_s:.2f} s" if progress.freeze_s is not None else "?"
             text = f"{self.context.cluster.name(progress.source)} → {name}  frozen {freeze}"

@@ -19,7 +19,8 @@ from omcore.host.criu import code_of
 from omcore.jobs.context import JobContext
 from omcore.jobs.move_terms import MoveTerms, terms_of
 from omcore.jobs.runner.interfaces import JobCopy
-from omcore.jobs.runner.source import await_reason, failure_of, holds_what_others_wait_for
+from omcore.jobs.runner.move_steps import failure_of
+from omcore.jobs.runner.source import await_reason, holds_what_others_wait_for
 from omcore.jobs.store import PodFiles
 from omcore.pods.control.pod import Pod
 from omcore.preflight.room import POD_BYTES
@@ -170,6 +171,12 @@ class Destination:
         self._wanted = action
         return self._restore(action)
 
+    def restore_broke(self, action: outputs.StartRestore, reason: str, hint: str, code: str) -> None:
+        """Give up a restore that has met an unforeseen error, unless it was called off or repeated since."""
+        if action is self._wanted:
+            self._copy.pods.kill(action.pod)
+            self._copy.feed(inputs.RestoreFailed(action.pod, reason, hint, code))
+
     def call_off(self, pod: Epoch) -> None:
         """Make a restore into this pod leave no copy and report nothing, even if it has no pod to be killed yet.
 
@@ -190,6 +197,7 @@ class Destination:
                     self._restore_failed(action.pod, error)
             else:
                 self._jobs.events.kept_both(self._copy.id, pod.told)
+                self._wanted = None  # from now on the copy is the state machine's, whatever else fails
                 self._copy.feed(inputs.RestoreDone(action.pod))
 
     async def _fill_pod(self, action: outputs.StartRestore) -> Pod:

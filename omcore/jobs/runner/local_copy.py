@@ -7,7 +7,7 @@ import contextlib
 import logging
 import secrets
 import signal
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -17,19 +17,20 @@ from omcore.errors import OmError, PodError
 from omcore.handoff import inputs, outputs
 from omcore.handoff.messages import Drop, Reclaim
 from omcore.handoff.participant import Participant
-from omcore.handoff.records import FIRST, CopyState, End, Epoch, Record, first_record
+from omcore.handoff.records import AS_DEST, FIRST, CopyState, End, Epoch, Fate, Record, first_record
 from omcore.handoff.source import LATE
 from omcore.host.linux import freezer
 from omcore.jobs import processors
 from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
+from omcore.jobs.move_log import MoveLog
 from omcore.jobs.network_options import NetworkOptions, checked, network_options_for
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.destination import RESTORE_S, Destination
 from omcore.jobs.runner.ending import Ending
 from omcore.jobs.runner.frozen_check import SecondLook
 from omcore.jobs.runner.interfaces import Part
-from omcore.jobs.runner.move_steps import MoveSteps
+from omcore.jobs.runner.move_steps import Failed, MoveSteps
 from omcore.jobs.runner.network import RunnerNetwork
 from omcore.jobs.runner.pod_options import PodOptions
 from omcore.jobs.runner.series import start_next
@@ -84,7 +85,9 @@ class LocalCopy:
         self.second_look = SecondLook(jobs, job)
         self.farewell = ""  # why the job was ended, if it did not exit on its own
         self.cause = ""  # as in `End`
-        self._driver = Driver(self.machine, self._act, self._context.now, self._patience)
+        self._log = MoveLog(job, self._context.now)
+        self._logged: Epoch | None = None  # the move whose steps it keeps
+        self._driver = Driver(self.machine, self._act, self._context.now, self._patience, self._log.note)
         self._last: dict[Epoch, asyncio.Task[None]] = {}  # transfers of an ended job's scratch files
         self.source = Source(self, jobs)
         self.destination = Destination(self, jobs)
@@ -307,7 +310,9 @@ class LocalCopy:
             case outputs.ForgetRecord():
                 self._jobs.events.dropped(self.id)
             case outputs.PreparePod():
-                self.steps.first("receive", self.destination.prepare(action))
+                self.steps.first(
+                    "receive", self.destination.prepare(action), self._feeds(inputs.PodFailed, action.session)
+                )
             case outputs.KillPod():
                 faults.destroying(self.record, "before_kill")
                 self.destination.call_off(action.pod)
@@ -318,23 +323,27 @@ class LocalCopy:
                 faults.destroying(self.record, "before_delete")
                 self._delete_images(action.epoch)
             case outputs.StartDump():
-                self.source.dumping = self.steps.first("dump", self.source.dump(action))
+                failed = self._feeds(inputs.DumpFailed, action.epoch)
+                self.source.dumping = self.steps.first("dump", self.source.dump(action), failed)
             case outputs.StartShip():
-                self.steps.then("ship", self.source.ship(action))
+                self.steps.then("ship", self.source.ship(action), self._feeds(inputs.ShipFailed, action.epoch))
             case outputs.SendSeal():
-                self.steps.then("seal", self.source.seal())
+                self.steps.then("seal", self.source.seal(), self._reclaims(action.epoch))
             case outputs.ReleaseLocks():
-                self.steps.then("unlock", self.source.release_locks(action))
+                self.steps.then("unlock", self.source.release_locks(action), self._reclaims(action.epoch))
             case outputs.StartRestore():
-                self.steps.then("restore", self.destination.restore(action))
+                self.steps.then(
+                    "restore", self.destination.restore(action), partial(self.destination.restore_broke, action)
+                )
             case outputs.Resume():
-                self._context.spawn(self._resume(action))
+                self._insist(partial(self._resume, action), action.pod)
             case outputs.UndoFreeze():
-                self._context.spawn(self.source.undo(action))
+                self._insist(partial(self.source.undo, action), action.pod)
             case outputs.NoteGrant():
                 self._context.spawn(asyncio.to_thread(self._jobs.grants.note, self.id, action.epoch))
             case outputs.SyncGrant():
-                self._context.spawn(self._sync_grant(action.epoch))
+                not_noted = inputs.GrantNoted(action.epoch, ok=False)
+                self.steps.then("grant", self._sync_grant(action.epoch), lambda *_: self.feed(not_noted))
             case outputs.ClaimHome():
                 self._jobs.events.claim(self.id, action.journal)
             case outputs.ClaimFailed():
@@ -349,6 +358,39 @@ class LocalCopy:
                 log.error("participant asked for %s", type(action).__name__)
         return True
 
+    def _feeds(self, failure: Callable[..., inputs.Input], which: Epoch | bytes) -> Failed:
+        """Return the last handler of a step whose failure is an input that names a move or a session."""
+        return lambda reason, hint, code: self.feed(failure(which, reason, hint, code))
+
+    def _reclaims(self, move: Epoch) -> Failed:
+        """Return the last handler of a step after the seal.  Only the destination can give the job back then."""
+        return lambda reason, hint, code: self.feed(inputs.SealedStepFailed(move, reason))
+
+    def _insist(self, resume: Callable[[], Coroutine[Any, Any, None]], pod: Epoch) -> None:
+        epoch = self.record.epoch if self.record else None
+
+        def wanted() -> bool:
+            record = self.record
+            waits = record is not None and record.state is CopyState.RUNNING and not (record.resumed or record.rebuild)
+            return waits and record is not None and (record.epoch, record.pod) == (epoch, pod)
+
+        self._context.spawn(self.steps.insist(resume, wanted))
+
+    def _log_move(self, record: Record) -> None:
+        """Begin or end the log of a move, as a new record says."""
+        if record.move == self._logged:
+            return
+        if self._logged is not None:
+            stone = record.fate(self._logged)
+            self._log.end(done=stone is not None and stone.fate in (Fate.WON, Fate.RETIRED))
+        self._logged = record.move
+        if record.move is not None and record.peer is not None:
+            here, there = self._context.info.name, self._context.cluster.name(record.peer)
+            if record.state in AS_DEST or (record.state is CopyState.RUNNING and record.epoch == record.move):
+                self._log.begin("destination", there, here)
+            else:
+                self._log.begin("source", here, there)
+
     def _write(self, record: Record) -> bool:
         if record.reason == LATE:
             self.steps.report_late(record.move)
@@ -359,6 +401,7 @@ class LocalCopy:
             log.error("record not written job=%s error=%s", self.id[:8], error)
             return False
         faults.recording(record, "after")
+        self._log_move(record)
         if record.state in _OVER:
             self._jobs.events.left(self.id)
         return True

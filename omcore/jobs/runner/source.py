@@ -24,6 +24,7 @@ from omcore.jobs.runner.ahead import CopyAhead
 from omcore.jobs.runner.frozen_check import Frozen, check_written_files, lost_numbers
 from omcore.jobs.runner.held_part import HeldPart
 from omcore.jobs.runner.interfaces import JobCopy
+from omcore.jobs.runner.move_steps import failure_of
 from omcore.jobs.runner.rehearsal import rehearse
 from omcore.pods.control.pod import DumpReport, Pod, Scratch
 from omcore.preflight.findings import read_sockets
@@ -164,7 +165,7 @@ class Source:
             self._frozen_at = self._context.now() - report.criu_s - report.cut_s
             if pod is not None:
                 await self._copy.network.leave(pod)
-        except (OmError, OSError, AssertionError) as error:
+        except (OmError, OSError) as error:
             self._jobs.criu_logs.note(self._copy.id, self._copy.home(), error)
             await await_reason(error, lambda: self._copy.freezes(action.epoch))
             self._copy.feed(inputs.DumpFailed(action.epoch, *failure_of(error)))
@@ -374,12 +375,3 @@ async def await_reason(error: Exception, is_open: Callable[[], bool]) -> None:
         deadline = time.monotonic() + _REASON_S
         while is_open() and time.monotonic() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(_REASON_S / 50)
-
-
-def failure_of(error: BaseException) -> tuple[str, str, str]:
-    """Return the reason and hint to show the user for an error, and its code."""
-    if isinstance(error, OmError):
-        return error.text.rstrip("."), error.hint, error.code
-    if isinstance(error, OSError) and error.strerror:
-        return f"a system call failed: {error.strerror}", "", ""
-    return "it took too long", "Is the network or the disk slow? Try again.", ""

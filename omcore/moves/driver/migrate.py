@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections import deque
+import logging
 from collections.abc import Iterator
 
-from omcore.errors import NotMovable, OmError, Refused
+from omcore.errors import REPORT_BUG, NotMovable, OmError, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.progress import BY_ITSELF, NEED_CORES, MoveProgress
 from omcore.jobs.job_settings import JobSettings
@@ -29,11 +29,13 @@ from omcore.moves.driver.past_times import NOTHING, PastTimes
 from omcore.moves.driver.queue import Queue
 from omcore.moves.driver.reachability import Reachability
 from omcore.moves.driver.retry import MOST_TRIES, with_looks, with_retries
+from omcore.moves.driver.tracks import Tracks
 from omcore.preflight.needs import Needs
 from omcore.preflight.obstacles import named_after_move
 from omcore.protocol.messages import Examined
 from omcore.protocol.requests import Migrate
 from omcore.runtime.node_views import node_views
+from omcore.runtime.tasks import origin
 from omcore.types import (
     NO_CHOICE,
     Check,
@@ -52,7 +54,8 @@ from omcore.types import (
     replace,
 )
 
-KEEP_TRACKS = 50
+log = logging.getLogger(__name__)
+
 AT_WORK = 2  # moves typically active at once; any others wait for a freeze slot
 ASK_STALE_S = 2.0
 MOST_FREEZE_S = 600.0
@@ -69,19 +72,19 @@ class Migrator:
         self._home_files = home_files
         self._checks = NodeChecks(jobs, home_files, reachability)
         self._context = jobs.context
-        self._tracks: deque[MoveProgress] = deque(maxlen=KEEP_TRACKS)
+        self._tracks = Tracks()
         self._queue = Queue(jobs.context.cpu)
         self._past_times = PastTimes()
         self._tickets = 0
 
     def moves(self, now: float) -> tuple[MoveView, ...]:
-        """Return moves of jobs whose home is here, newest first."""
+        """Return moves of jobs whose home is here: the open ones, then the ended ones, the latest first."""
         number = self._context.cluster.number
-        return tuple(t.view(number(t.source), number(t.dest), now) for t in reversed(self._tracks))
+        return tuple(t.view(number(t.source), number(t.dest), now) for t in self._tracks.all())
 
     def running(self, job: JobId) -> MoveProgress | None:
         """Return a job's move in progress, if any."""
-        return next((progress for progress in self._tracks if progress.job == job and progress.running), None)
+        return self._tracks.of(job)
 
     async def plan(self, job: JobId, choice: MoveChoice = NO_CHOICE) -> MovePlan:
         """Forecast the job's move to each node, without changing anything."""
@@ -238,7 +241,7 @@ class Migrator:
         self._tickets += 1
         source, started = home.runner, self._context.now()
         progress = MoveProgress(str(self._tickets), job, home.meta.name, home.meta.user, source, dest, by, started)
-        self._tracks.append(progress)
+        self._tracks.add(progress)
         self._context.changed()
         parcel, name = NO_PARCEL, self._context.cluster.name
         try:
@@ -271,12 +274,12 @@ class Migrator:
                     terms = replace(terms, streamed_bytes=examined.streamed_bytes)
                 size = examined.rss_bytes + taken.size
                 await home.move(progress, size, times.slow_freeze_s(), home.meta.uid, terms, most_s)
-        except Exception as error:
-            self._home_files.settle(home, dest, parcel.home_token, ok=False)
-            if progress.running:
+        except BaseException as error:  # also a cancellation, as by a drain that is stopped
+            if progress.running and not home.carries_out(progress):
                 self._refuse(progress, home, error)
             raise
-        self._home_files.settle(home, dest, parcel.home_token, ok=True)
+        finally:
+            self._settle_files(progress, home, parcel.home_token)
         ended = self._context.now()
         total = ended - started
         if not (times.rate or park) and progress.freeze_s:
@@ -314,11 +317,28 @@ class Migrator:
 
     def _others(self) -> int:
         """Count the other active moves, excluding those that wait for a slot (`jobs/freeze_slots.py`)."""
-        return min(AT_WORK, sum(progress.running and progress.step is not Step.CHECK for progress in self._tracks))
+        return min(AT_WORK, sum(progress.step is not Step.CHECK for progress in self._tracks.running()))
 
-    def _refuse(self, progress: MoveProgress, home: HomeJob, error: Exception) -> None:
-        text = getattr(error, "text", "") or "the move failed"
-        progress.ended(Step.REFUSED, self._context.now(), Refused(text, getattr(error, "hint", "")))
+    def _settle_files(self, progress: MoveProgress, home: HomeJob, token: bytes) -> None:
+        """Keep or withdraw the offer of home's files, once the move has ended."""
+        if progress.running:
+            progress.done.add_done_callback(lambda _: self._settle_files(progress, home, token))
+        else:
+            self._home_files.settle(home, progress.dest, token, ok=progress.step is Step.DONE)
+
+    def _refuse(self, progress: MoveProgress, home: HomeJob, error: BaseException) -> None:
+        """End a move that has not got beyond its checks."""
+        if isinstance(error, OmError):
+            text, hint = error.text, error.hint
+        elif isinstance(error, asyncio.CancelledError):
+            text, hint = f"{home.meta.name} stays on {self._context.cluster.name(home.runner)}: cancelled.", ""
+        elif isinstance(error, OSError):
+            text, hint = f"The move failed: {error.strerror or origin(error)}.", ""
+        else:
+            text, hint = f"The engine failed: {origin(error)}.", REPORT_BUG
+        now, dest = self._context.now(), self._context.cluster.name(progress.dest)
+        log.info("move refused job=%s to=%s check_s=%.3f why=%r", home.id[:8], dest, now - progress.started, text)
+        progress.ended(Step.REFUSED, now, Refused(text, hint))
         self._context.cluster.event("refused", home.meta.name, text)
         self._context.changed()
 

@@ -24,7 +24,7 @@ from omcore.handoff.records import FIRST, CopyState, Epoch, Phase, first_journal
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.jobs.runner.source import failure_of
+from omcore.jobs.runner.move_steps import failure_of
 from omcore.jobs.store import new_job_id
 from omcore.keys.vault import load_images, store_images, vault_key
 from omcore.moves.driver.polled_tasks import PolledTasks
@@ -51,7 +51,7 @@ class ParkedImages:
         self._taking: PolledTasks[None] = PolledTasks()
         self._asking: dict[JobId, asyncio.Task[None]] = {}
         self._done: set[tuple[JobId, Epoch]] = set()
-        self._beginning: dict[JobId, asyncio.Task[HomeJob]] = {}  # by the lost job that begins again
+        self._beginning: set[JobId] = set()  # the lost jobs that begin again
 
     def handlers(self) -> Handlers:
         return Handlers(nodes={ParkImages: self._answer})
@@ -167,13 +167,13 @@ class ParkedImages:
             return f"The images of {name} are deleted."
         if choice != "salvage":
             raise Refused(f"{name} is lost, and its images are parked here.", f"omview resolve {name} salvage or drop")
-        # The caller may disconnect at any moment, which must not leave the job half started.
-        work = self._beginning[old.id] = asyncio.create_task(self._begin_again(old))
-        work.add_done_callback(lambda _: self._beginning.pop(old.id, None))
+        self._beginning.add(old.id)
         try:
-            new = await asyncio.shield(work)
+            new = await self._begin_again(old)
         except OSError as error:
             raise Refused(f"{name} cannot be brought back: {error.strerror}.", "Its images stay parked.") from error
+        finally:
+            self._beginning.remove(old.id)
         name, here = new.meta.name, self._context.info.name
         return f"{name} has resumed on {here}, from the freeze, as a new job: omview attach {name}"
 

@@ -53,7 +53,9 @@ class Parts:
         moved = [result for result in results if isinstance(result, MoveResult)]
         frozen_s = max((result.freeze_s or 0.0 for result in moved), default=0.0)
         size = sum(result.bytes for result in moved)
-        return MoveResult(job, source, here, True, frozen_s, self._context.now() - began, size)
+        losses = dict.fromkeys(loss for one in moved for loss in zip(one.losses, one.loss_codes, strict=True))
+        whole = MoveResult(job, source, here, True, frozen_s, self._context.now() - began, size)
+        return replace(whole, losses=tuple(text for text, _ in losses), loss_codes=tuple(code for _, code in losses))
 
     def _whole(self, job: JobId, pid: int) -> HomeJob:
         """Return the job that `pid` is to leave; raises OmError for a bad PID, an ended job or an outdated runner."""
@@ -129,10 +131,7 @@ class Parts:
         part, token = self._create_part(whole, name, request.files)
         live, unasked = self._live_everywhere(part), by != "you"
         order = BeginPart(job, pid, name, token, request.allow_unknown, workers=True, live_tmp=live, unasked=unasked)
-        # The caller may disconnect at any time, which must not leave a half-created part.
-        work = asyncio.create_task(self._part(whole, part, order, to, by))
-        self._context.tasks.keep(work)
-        return await asyncio.shield(work)
+        return await self._part(whole, part, order, to, by)
 
     def _create_part(self, whole: HomeJob, job: JobId, files: Files | None) -> tuple[HomeJob, bytes]:
         of, token = whole.meta, secrets.token_bytes(16)

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import signal
 import socket
 import struct
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -17,6 +19,8 @@ from omcore.pods.control.spawn import LOCK, SOCKET, short_name, with_last_words
 from omcore.protocol import frames
 from omcore.runtime.cpu_shares import CpuShare
 from omcore.shim.protocol import Call
+
+log = logging.getLogger(__name__)
 
 _AGAIN_S, _AGAIN_MOST_S = 0.1, 5.0  # pauses between attempts to reach a pod that lives but hung up
 FIND_S = 600.0  # criu may be at work in the pod and must not be disturbed
@@ -226,11 +230,13 @@ class ShimLink:
         number = self._next_call
         answer: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
         self._calls[number] = answer
+        began = time.monotonic()
         self.write(frames.frame(frames.K_CALL, frames.pack({**call, "id": number})))
         try:
             return await answer
         finally:
             self._calls.pop(number, None)
+            log.debug("shim call pid=%d op=%s took_s=%.3f", self.shim_pid, call["op"], time.monotonic() - began)
 
     def replied(self, answer: dict[str, Any]) -> None:
         """Hand a reply to the call that waits for it."""

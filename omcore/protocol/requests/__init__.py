@@ -67,105 +67,114 @@ class Who(Enum):
     ROOT = "root"  # it changes what this node is
 
 
+class Nature(Enum):
+    """What becomes of a request whose caller hangs up, or cancels it."""
+
+    QUESTION = "question"  # it only reads, or is a stream, and ends with its caller
+    ORDER = "order"  # it changes something, and runs until its first answer; a terminal or progress after that ends
+
+
 class Row(msgspec.Struct, frozen=True):
     """A request type with its wire number and who may send it; `looks` allows it under `omview --look`."""
 
     number: int
     kind: type
     who: Who
+    nature: Nature | None = None  # a test demands it
     looks: bool = False
 
 
 ANYBODY, OWNER, KERNEL, ROOT = Who.ANYBODY, Who.OWNER, Who.KERNEL, Who.ROOT
+QUESTION, ORDER = Nature.QUESTION, Nature.ORDER
 
 TABLE = (
     # monitoring
-    Row(2, views.Follow, ANYBODY, looks=True),
-    Row(4, views.AskHistory, ANYBODY, looks=True),
-    Row(93, views.AskPast, ANYBODY, looks=True),
-    Row(99, views.AskThen, ANYBODY, looks=True),
-    Row(90, views.AskSessions, ANYBODY, looks=True),
-    Row(92, views.TellTerminal, KERNEL),
-    Row(97, views.AskHardware, ANYBODY, looks=True),
-    Row(88, views.AskAlerts, ANYBODY, looks=True),
+    Row(2, views.Follow, ANYBODY, QUESTION, looks=True),
+    Row(4, views.AskHistory, ANYBODY, QUESTION, looks=True),
+    Row(93, views.AskPast, ANYBODY, QUESTION, looks=True),
+    Row(99, views.AskThen, ANYBODY, QUESTION, looks=True),
+    Row(90, views.AskSessions, ANYBODY, QUESTION, looks=True),
+    Row(92, views.TellTerminal, KERNEL, ORDER),
+    Row(97, views.AskHardware, ANYBODY, QUESTION, looks=True),
+    Row(88, views.AskAlerts, ANYBODY, QUESTION, looks=True),
     # processes
-    Row(3, processes.FollowProcesses, ANYBODY, looks=True),
-    Row(95, processes.AskInside, KERNEL),  # environments hold more than figures
-    Row(10, processes.SignalProcess, KERNEL),
-    Row(110, processes.Renice, KERNEL),
-    Row(111, processes.AskOutput, OWNER, looks=True),
-    Row(113, processes.AskAdoptable, KERNEL, looks=True),
-    Row(114, processes.AskProcessAt, KERNEL, looks=True),
-    Row(115, processes.AdoptAt, KERNEL),
+    Row(3, processes.FollowProcesses, ANYBODY, QUESTION, looks=True),
+    Row(95, processes.AskInside, KERNEL, QUESTION),  # environments hold more than figures
+    Row(10, processes.SignalProcess, KERNEL, ORDER),
+    Row(110, processes.Renice, KERNEL, ORDER),
+    Row(111, processes.AskOutput, OWNER, QUESTION, looks=True),
+    Row(113, processes.AskAdoptable, KERNEL, QUESTION, looks=True),
+    Row(114, processes.AskProcessAt, KERNEL, QUESTION, looks=True),
+    Row(115, processes.AdoptAt, KERNEL, ORDER),
     # nodes
-    Row(80, nodes.SetNode, ROOT),
-    Row(81, nodes.Drain, ROOT),
-    Row(39, nodes.AskMatrix, ANYBODY, looks=True),
-    Row(83, nodes.AskBest, ANYBODY, looks=True),
-    Row(36, nodes.AskBoards, ANYBODY, looks=True),
-    Row(37, nodes.AskNet, ANYBODY, looks=True),
-    Row(170, nodes.AskLocal, ANYBODY, looks=True),
-    Row(172, nodes.AskMap, ANYBODY, looks=True),
-    Row(174, nodes.SetMap, ROOT),
-    Row(175, nodes.AskMovesOf, ANYBODY, looks=True),
-    Row(17, nodes.Stop, ROOT),
+    Row(80, nodes.SetNode, ROOT, ORDER),
+    Row(81, nodes.Drain, ROOT, ORDER),
+    Row(39, nodes.AskMatrix, ANYBODY, QUESTION, looks=True),
+    Row(83, nodes.AskBest, ANYBODY, QUESTION, looks=True),
+    Row(36, nodes.AskBoards, ANYBODY, QUESTION, looks=True),
+    Row(37, nodes.AskNet, ANYBODY, QUESTION, looks=True),
+    Row(170, nodes.AskLocal, ANYBODY, QUESTION, looks=True),
+    Row(172, nodes.AskMap, ANYBODY, QUESTION, looks=True),
+    Row(174, nodes.SetMap, ROOT, ORDER),
+    Row(175, nodes.AskMovesOf, ANYBODY, QUESTION, looks=True),
+    Row(17, nodes.Stop, ROOT, ORDER),
     # jobs
-    Row(11, jobs.Run, ANYBODY),
-    Row(85, jobs.SetJob, OWNER),
-    Row(8, jobs.Lock, OWNER),
-    Row(9, jobs.Signal, OWNER),
+    Row(11, jobs.Run, ANYBODY, ORDER),
+    Row(85, jobs.SetJob, OWNER, ORDER),
+    Row(8, jobs.Lock, OWNER, ORDER),
+    Row(9, jobs.Signal, OWNER, ORDER),
     # moves
-    Row(6, moves.AskPlan, OWNER, looks=True),
-    Row(38, moves.AskProcess, KERNEL, looks=True),
-    Row(7, moves.Migrate, OWNER),
-    Row(130, moves.Adopt, KERNEL),
-    Row(131, moves.MovePart, OWNER),
-    Row(132, moves.AskPart, OWNER, looks=True),
-    Row(72, moves.CancelMove, OWNER),
-    Row(70, moves.Resolve, OWNER),
-    Row(71, moves.Carry, OWNER),
-    Row(73, moves.AskStopped, ANYBODY, looks=True),
-    Row(101, moves.AskCriuLog, OWNER, looks=True),
-    Row(86, moves.AskRebalance, ANYBODY, looks=True),
-    Row(78, moves.AskDecisions, ANYBODY, looks=True),
+    Row(6, moves.AskPlan, OWNER, QUESTION, looks=True),
+    Row(38, moves.AskProcess, KERNEL, QUESTION, looks=True),
+    Row(7, moves.Migrate, OWNER, ORDER),
+    Row(130, moves.Adopt, KERNEL, ORDER),
+    Row(131, moves.MovePart, OWNER, ORDER),
+    Row(132, moves.AskPart, OWNER, QUESTION, looks=True),
+    Row(72, moves.CancelMove, OWNER, ORDER),
+    Row(70, moves.Resolve, OWNER, ORDER),
+    Row(71, moves.Carry, OWNER, ORDER),
+    Row(73, moves.AskStopped, ANYBODY, QUESTION, looks=True),
+    Row(101, moves.AskCriuLog, OWNER, QUESTION, looks=True),
+    Row(86, moves.AskRebalance, ANYBODY, QUESTION, looks=True),
+    Row(78, moves.AskDecisions, ANYBODY, QUESTION, looks=True),
     # checkpoints
-    Row(180, checkpoints.Checkpoint, OWNER),
-    Row(181, checkpoints.ListCheckpoints, ANYBODY, looks=True),
-    Row(182, checkpoints.Restore, OWNER),
+    Row(180, checkpoints.Checkpoint, OWNER, ORDER),
+    Row(181, checkpoints.ListCheckpoints, ANYBODY, QUESTION, looks=True),
+    Row(182, checkpoints.Restore, OWNER, ORDER),
     # saved jobs
-    Row(185, saved.Save, OWNER),
-    Row(186, saved.InspectSaved, KERNEL),
-    Row(187, saved.ResumeFile, KERNEL),
-    Row(188, saved.Suspend, OWNER),
-    Row(189, saved.Resume, OWNER),
+    Row(185, saved.Save, OWNER, ORDER),
+    Row(186, saved.InspectSaved, KERNEL, QUESTION),
+    Row(187, saved.ResumeFile, KERNEL, ORDER),
+    Row(188, saved.Suspend, OWNER, ORDER),
+    Row(189, saved.Resume, OWNER, ORDER),
     # lists of tasks
-    Row(191, queue.SubmitList, ANYBODY),
-    Row(192, queue.AskTasks, OWNER, looks=True),
-    Row(193, queue.AskTaskOutput, OWNER, looks=True),
-    Row(194, queue.Retry, OWNER),
-    Row(197, queue.RetryTask, OWNER),
-    Row(198, queue.CancelTask, OWNER),
-    Row(199, queue.CorrectTasks, OWNER),
-    Row(200, queue.AskResults, ANYBODY, looks=True),
+    Row(191, queue.SubmitList, ANYBODY, ORDER),
+    Row(192, queue.AskTasks, OWNER, QUESTION, looks=True),
+    Row(193, queue.AskTaskOutput, OWNER, QUESTION, looks=True),
+    Row(194, queue.Retry, OWNER, ORDER),
+    Row(197, queue.RetryTask, OWNER, ORDER),
+    Row(198, queue.CancelTask, OWNER, ORDER),
+    Row(199, queue.CorrectTasks, OWNER, ORDER),
+    Row(200, queue.AskResults, ANYBODY, QUESTION, looks=True),
     # terminals
-    Row(12, terminal.Attach, OWNER),
-    Row(13, terminal.AskLogs, OWNER, looks=True),
-    Row(141, terminal.ServeDescriptors, OWNER),
+    Row(12, terminal.Attach, OWNER, QUESTION),
+    Row(13, terminal.AskLogs, OWNER, QUESTION, looks=True),
+    Row(141, terminal.ServeDescriptors, OWNER, QUESTION),
     # members and keys
-    Row(14, members.Invite, ROOT),
-    Row(64, members.RevokeInvitations, ROOT),
-    Row(15, members.Join, ROOT),
-    Row(61, members.AdmitKey, ROOT),
-    Row(63, members.TakeSeat, ROOT),
-    Row(16, members.Forget, ROOT),
-    Row(50, members.Leave, ROOT),
-    Row(51, members.AskKeys, ANYBODY, looks=True),
-    Row(57, members.AskSecurity, ANYBODY, looks=True),
-    Row(53, members.ExportKey, ROOT),
-    Row(55, members.ImportKey, ROOT),
-    Row(56, members.ShareKey, ROOT),
-    Row(59, members.RotateKey, ROOT),
-    Row(60, members.AcceptKey, ROOT),
+    Row(14, members.Invite, ROOT, ORDER),
+    Row(64, members.RevokeInvitations, ROOT, ORDER),
+    Row(15, members.Join, ROOT, ORDER),
+    Row(61, members.AdmitKey, ROOT, ORDER),
+    Row(63, members.TakeSeat, ROOT, ORDER),
+    Row(16, members.Forget, ROOT, ORDER),
+    Row(50, members.Leave, ROOT, ORDER),
+    Row(51, members.AskKeys, ANYBODY, QUESTION, looks=True),
+    Row(57, members.AskSecurity, ANYBODY, QUESTION, looks=True),
+    Row(53, members.ExportKey, ROOT, ORDER),
+    Row(55, members.ImportKey, ROOT, ORDER),
+    Row(56, members.ShareKey, ROOT, ORDER),
+    Row(59, members.RotateKey, ROOT, ORDER),
+    Row(60, members.AcceptKey, ROOT, ORDER),
 )
 """All requests that the engine accepts; the number is the kind byte of the frame."""
 
@@ -230,6 +239,8 @@ ROWS = {row.kind: row for row in TABLE}
 CONTROL = Codec({**ITEMS, **{row.number: row.kind for row in TABLE}}, MAX_CONTROL_BYTES)
 LOOKING = frozenset(row.kind for row in TABLE if row.looks)
 """The read-only requests, which `omview --look` may send."""
+ORDERS = frozenset(row.kind for row in TABLE if row.nature is ORDER)
+"""The requests that outlive their caller."""
 FOLLOWING = frozenset((calls.Cancel, terminal.Consumed))
 """The follow-up frames that `omview --look` may send for an accepted request."""
 

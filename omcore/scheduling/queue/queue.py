@@ -97,10 +97,8 @@ class Queue:
         return sum(entry.counts["waiting"] for entry in self.entries.values()) + len(self.displaced.waiters)
 
     async def obey(self, job: JobId, order: object) -> object:
-        """Carry out a request about a queue entry, finishing it even if the caller disconnects."""
-        work = asyncio.create_task(orders.obey(self._shared, self.entries[job], order))
-        self._context.tasks.keep(work)
-        return await asyncio.shield(work)
+        """Carry out a request about a queue entry."""
+        return await orders.obey(self._shared, self.entries[job], order)
 
     def task_done(self, sender: NodeId, result: TaskDone) -> None:
         """Pass a task's result to its series.  If that is over, let the job end, which brings the result again."""
@@ -114,6 +112,8 @@ class Queue:
     async def run(self, caller: Caller, spec: RunSpec) -> HomeJob | None:
         """Start or queue a job.  For a queued job that is detached or gets cancelled, reply and return None."""
         line = caller.channel
+        if line.gone and not spec.detach:  # while the request waited for the file server; nobody would read the job
+            return None
         if spec.queue is None:
             return await self._shared.starter.run(spec, caller.actor, line.gid, line.confinement)
         if spec.detach:

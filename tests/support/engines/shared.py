@@ -68,7 +68,7 @@ def left_on(engine: Engine) -> list[str]:
     kinds = {
         "job": [job for job, home in jobs.homes.items() if not home.ended.is_set()],
         "pod": [job for job, copy in jobs.copies.items() if copy.pods],
-        "move": [job for job, home in jobs.homes.items() if home.moving],
+        "move": [job for job, home in jobs.homes.items() if home.moving or jobs.migrator.running(job)],
         "reservation": [*jobs.jobs.reserved, *jobs.reservations.claims(), *jobs.reservations.admission.grants],
     }
     return [f"{engine.config.name} has the {kind} of {job}" for kind, found in kinds.items() for job in found]
@@ -86,4 +86,4 @@ def _forget_jobs(engine: Engine) -> None:
     jobs = engine.node.jobs
     for home in list(jobs.homes.values()):
         jobs.jobs.forget_home(home)
-    jobs.migrator._tracks.clear()
+    jobs.migrator._tracks.ended.clear()
