@@ -1,10 +1,11 @@
-"""Decides which waiting request for cores, memory or GPUs a node grants next.  Pure.
+"""The one ledger of what a node has promised: to the queue, to the balancers of other nodes, and to moves.  Pure.
 
-The user who holds the smallest share of the node goes first.  One user's requests go by priority, and then by how long
-they have waited.  A request that does not fit is passed by those that do, unless it `holds`: then whatever becomes
-free is kept for it, so that small requests cannot starve it.
+It decides which waiting request for cores, memory or GPUs is granted next.  The user who holds the smallest share of
+the node goes first.  One user's requests go by priority, and then by how long they have waited.  A request that does
+not fit is passed by those that do, unless it `holds`: then whatever becomes free is kept for it, so that small requests
+cannot starve it.
 
-Requests and grants both expire, so a home that dies leaves nothing behind.
+Requests, grants and offers expire, so a home that dies leaves nothing behind.
 """
 
 from __future__ import annotations
@@ -12,14 +13,17 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Mapping
+from typing import Literal
 
 import msgspec
 
-from omcore.types import JobId, NodeId, Resources
+from omcore.types import JobId, NodeId, Resources, replace
 
 SPARE = 0.03
 """The share of a node's memory that is never reserved.  Pods need some, and so does the kernel."""
 NOTHING = Resources()
+LANDED_S = 2.0
+"""How long it takes until the node's load sample includes a guest that has arrived."""
 
 Ticket = tuple[NodeId, int]
 
@@ -38,6 +42,16 @@ class Grant(msgspec.Struct, frozen=True):
     claim: Claim
     home: NodeId
     until: float
+
+
+class Arrival(msgspec.Struct, frozen=True):
+    """Memory that is promised to a job that moves here."""
+
+    stage: Literal["offered", "moving", "landed"]
+    rss_bytes: int
+    peak_bytes: int  # with its images, once the move has begun
+    until: float = math.inf
+    user: str = ""
 
 
 class Want(msgspec.Struct):
@@ -66,16 +80,60 @@ def capacity_of(cores: float, mem_bytes: int, gpus: int) -> Resources:
 
 
 class Admission:
-    """The requests and grants of one node."""
+    """The requests, grants and arrivals of one node."""
 
     def __init__(self) -> None:
         self.wants: dict[Ticket, Want] = {}
         self.grants: dict[JobId, Grant] = {}
+        self.arrivals: dict[JobId, Arrival] = {}
 
     def expire(self, now: float) -> None:
         """Drop the requests and grants that were not renewed or used in time."""
         self.wants = {ticket: want for ticket, want in self.wants.items() if want.until > now}
         self.grants = {job: grant for job, grant in self.grants.items() if grant.until > now}
+        self.arrivals = {job: one for job, one in self.arrivals.items() if one.until > now}
+
+    def offered(self, job: JobId, rss_bytes: int, until: float) -> None:
+        """Promise memory to a job that another node's balancer wants to send."""
+        if job not in self.moving():
+            self.arrivals[job] = Arrival("offered", rss_bytes, rss_bytes, until)
+
+    def withdrawn(self, job: JobId) -> None:
+        """Drop the promise to a balancer whose job does not come."""
+        if (one := self.arrivals.get(job)) and one.stage == "offered":
+            del self.arrivals[job]
+
+    def begins(self, job: JobId, user: str, rss_bytes: int, peak_bytes: int) -> None:
+        """Promise memory to a move that begins, in place of its offer."""
+        self.arrivals[job] = Arrival("moving", rss_bytes, peak_bytes, user=user)
+
+    def landed(self, job: JobId, now: float) -> None:
+        """Note that a job has arrived.  Its memory is measured from now on, but the load sample lags behind."""
+        if one := self.moving().get(job):
+            self.arrivals[job] = Arrival("landed", one.rss_bytes, 0, now + LANDED_S)
+
+    def failed(self, job: JobId) -> None:
+        """Drop the promise to a move whose job has not landed, and will not."""
+        if job in self.moving():
+            del self.arrivals[job]
+
+    def keep_moving(self, coming: Container[JobId]) -> None:
+        """Drop the promises to all moves but these."""
+        self.arrivals = {job: one for job, one in self.arrivals.items() if one.stage != "moving" or job in coming}
+
+    def moving(self) -> dict[JobId, Arrival]:
+        """Return the promises to moves that have begun."""
+        return {job: one for job, one in self.arrivals.items() if one.stage == "moving"}
+
+    def promised_bytes(self, unused: Mapping[JobId, int], but: JobId) -> int:
+        """Return the memory that jobs other than `but` will use, and that the load sample does not show.
+
+        `unused` is what each job on this node has reserved and does not use.
+        """
+        sizes = {**unused, **{job: grant.claim.request.mem_bytes for job, grant in self.grants.items()}}
+        for job, one in self.arrivals.items():
+            sizes[job] = max(sizes.get(job, 0), one.rss_bytes)
+        return sum(size for job, size in sizes.items() if job != but)
 
     def forget(self, home: NodeId, arriving: Container[JobId]) -> None:
         """Drop the requests and grants of a home, except the grants for `arriving` jobs."""
@@ -86,9 +144,13 @@ class Admission:
         """Return the claims of the jobs that are on this node or expected here."""
         return {**usage.claims, **{job: grant.claim for job, grant in self.grants.items()}}
 
-    def free(self, usage: Usage) -> Resources:
-        """Return the resources that are neither reserved nor in use."""
-        return usage.capacity - sum((claim.request for claim in self.claims(usage).values()), usage.unreserved)
+    def free(self, usage: Usage, but: JobId | None = None) -> Resources:
+        """Return the resources that are neither in use nor promised to a job other than `but`."""
+        taken = {job: claim.request for job, claim in self.claims(usage).items()}
+        for job, one in self.arrivals.items():
+            request = taken.get(job, NOTHING)
+            taken[job] = replace(request, mem_bytes=max(request.mem_bytes, one.peak_bytes))
+        return usage.capacity - sum((request for job, request in taken.items() if job != but), usage.unreserved)
 
     def lacks(self, usage: Usage) -> dict[Ticket, Resources]:
         """Return, in priority order, the resources each request lacks once those before it are served."""

@@ -133,15 +133,23 @@ class Balancer:
         self._reserved.release(job)
 
     def offered(self, offer: Offer, here: Here, now: float) -> Answer:
-        """Answer a node that wants to send a job here; a yes reserves room.  A repeated question changes nothing."""
+        """Answer a node that wants to send a job here; a yes reserves room.  A repeated question changes nothing.
+
+        The free memory of `here` must exclude what is promised to other jobs.  After a yes the caller promises this
+        job's, until `holds_until`.
+        """
         self._reserved.expire(now)
         if self._reserved.get(offer.job) == offer:
             return Answer(offer.job, self.me, self._live(here))
         self._reserved.release(offer.job)
         refusal = self._refusal(offer, here)
         if refusal is None:
-            self._reserved.hold(offer, now + max(self.config.reserve_s, 2 * offer.expected_s))
+            self._reserved.hold(offer, self.holds_until(offer, now))
         return Answer(offer.job, self.me, self._live(here), refusal)
+
+    def holds_until(self, offer: Offer, now: float) -> float:
+        """Return the time until which room is kept for an accepted guest."""
+        return now + max(self.config.reserve_s, 2 * offer.expected_s)
 
     def cancelled(self, job: JobId) -> None:
         """Release the room of a guest that does not come."""
@@ -258,14 +266,13 @@ class Balancer:
         return self.filters.export + self._reserved.load / here.capacity
 
     def _refusal(self, offer: Offer, here: Here) -> Refusal | None:
-        room = replace(here, mem_free_bytes=here.mem_free_bytes - self._reserved.rss_bytes)
         if here.block:
             return Refusal.BLOCKED
         if here.guests_most is not None and here.guests + self._reserved.coming >= here.guests_most:
             return Refusal.LIMIT
         if self._reserved.coming >= self.config.in_most:
             return Refusal.FULL
-        if not rules.has_room(room, offer.rss_bytes, self.config):
+        if not rules.has_room(here, offer.rss_bytes, self.config):
             return Refusal.MEMORY
         adds = self.config.margin * offer.load / here.capacity
         if not offer.usher and offer.left_load <= self._live(here) + adds:

@@ -1,4 +1,4 @@
-"""Room that this node promised to guests on their way here."""
+"""The load that guests on their way here will bring.  Their memory is promised in `admission.py`."""
 
 from __future__ import annotations
 
@@ -33,11 +33,6 @@ class Reservations:
     def load(self) -> float:
         """Runnable tasks that the guests will bring."""
         return sum(held.offer.load for held in self._held.values())
-
-    @property
-    def rss_bytes(self) -> int:
-        """Memory that the guests will use."""
-        return sum(held.offer.rss_bytes for held in self._held.values())
 
     def get(self, job: JobId) -> Offer | None:
         """Return the offer for which room is reserved for a job, if any."""

@@ -13,12 +13,14 @@ from pathlib import Path
 from typing import Protocol
 
 from omcore.common.paths import claim_images, is_taken, make_images
+from omcore.decisions.admission import Admission
 from omcore.errors import OmError
 from omcore.handoff.messages import Message, Prepare
 from omcore.handoff.outputs import ClaimFailed
 from omcore.handoff.records import Epoch, Journal, Record
 from omcore.host.criu import Criu
 from omcore.host.sensors.host import HostSensor
+from omcore.host.sensors.memory_kills import MemoryKills
 from omcore.jobs.addresses import Addresses
 from omcore.jobs.criu_logs import CriuLogs
 from omcore.jobs.freeze_slots import FreezeSlots
@@ -159,13 +161,14 @@ class JobContext:
         self.usage = UsageMeter(host, self.settings)
         self.freeze_slots: dict[str, FreezeSlots] = defaultdict(FreezeSlots)  # by user
         self.criu_logs = CriuLogs(paths.state)
+        self.memory_kills = MemoryKills()
         self.fork_server = ForkServer()
         self.ways = Ways(context, self.fork_server)
         self.transfers = Transfers(context, self.fork_server, self.ways)
         self.pod_fork_server = PodForkServer()
         self.image_cleanup = ImageCleanup(busy)
         self.remembered: dict[int | str, int] = {}  # records of moved jobs: by uid at home, by a guest's user name
-        self.reserved: dict[JobId, tuple[str, int]] = {}  # guests on their way: user, and promised bytes of memory
+        self.admission = Admission()
         self.probing: dict[Path | None, asyncio.Lock] = defaultdict(asyncio.Lock)  # users can stop their CRIU
         self.probed: set[Path] = set()  # caches of CRIU's kernel probe that are filled
         self.going_down = False  # the machine is shutting down
@@ -205,9 +208,12 @@ class JobContext:
         return await asyncio.shield(self._machine)
 
     def room(self) -> int:
-        """Return the bytes of memory that were neither used nor promised on this node at its last sample."""
-        sample = self.context.sample
-        return max(0, sample.mem_total_bytes - sample.mem_used_bytes - sum(size for _, size in self.reserved.values()))
+        """Return the bytes of memory for images: unused at the last sample, and not promised to a move.
+
+        Images are gone within moments, so they may borrow what is promised to the queue or a balancer.
+        """
+        sample, promised = self.context.sample, sum(one.peak_bytes for one in self.admission.moving().values())
+        return max(0, sample.mem_total_bytes - sample.mem_used_bytes - promised)
 
     def free_now(self) -> int:
         """Measure the unused memory.  A sample may be older than the images that a move has just written."""

@@ -37,8 +37,8 @@ async def end_all(jobs: Jobs, farewells: dict[JobId, str]) -> None:
             copy.cause = "shutdown"
         if copy.pod is not None:
             taken = copy.pod.counters.signals_taken
-            copy.pod.signal(taken + 1, SIGTERM)
-            copy.pod.signal(taken + 2, SIGCONT)  # a stopped job must handle SIGTERM too
+            copy.pod.signal(taken + 1, SIGTERM, others=SIGTERM)
+            copy.pod.signal(taken + 2, SIGCONT, others=SIGCONT)  # a stopped job must handle SIGTERM too
     await until(jobs.context, lambda: not any(_runs(copy) for copy in running), TERM_S)
     for copy in running:
         if _runs(copy) and copy.record is not None:

@@ -1,4 +1,4 @@
-"""Decides whether this node accepts another guest or job of a user, and reserves memory for incoming guests."""
+"""Decides whether this node accepts another guest or job of a user."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from omcore.errors import IN_A_MOMENT, NEEDS_CRIU, TRANSIENT, Refused
 from omcore.handoff.messages import Prepare
 from omcore.jobs.registry import Jobs
 from omcore.language.node_settings import how_to_open
-from omcore.preflight.room import to_arrive
 from omcore.runtime.context import Context
 from omcore.runtime.user_shares import room_for
 from omcore.types import JobId
@@ -71,18 +70,15 @@ def _check_share(context: Context, own: int, free: int, what: str) -> None:
         raise Refused(text, "Wait until one has ended; or ask root there to raise user_share in config.toml.")
 
 
-def reserve(jobs: Jobs, prepare: Prepare, user: str, streamed_bytes: int = 0) -> None:
-    """Reserve memory for an incoming guest; raises `Refused`."""
-    name, reserved = jobs.context.info.name, jobs.reserved
+def refuse_move(jobs: Jobs, prepare: Prepare, user: str, peak_bytes: int) -> None:
+    """Raise `Refused` if this node cannot receive a job now whose move takes `peak_bytes` of memory."""
+    name = jobs.context.info.name
     if jobs.criu is None:
         raise Refused(f"{name} has no CRIU.", "Run there: omview doctor --fix", code=NEEDS_CRIU)
-    for job in reserved.keys() - set(jobs.coming()):
-        del reserved[job]
-    users = [whose for job, (whose, _) in reserved.items() if job != prepare.job]
+    users = [one.user for one in jobs.admission.moving().values()]
     if users.count(user) >= MOVES_IN or len(users) >= MOVES_IN_ALL:
         raise Refused(f"{name} is receiving {len(users)} jobs already.", IN_A_MOMENT, code=TRANSIENT)
     if prepare.job not in jobs.homes:
         refuse_guest(jobs, prepare.job, user)
-    if (size := to_arrive(prepare.rss_bytes, streamed_bytes)) > jobs.room():
-        raise Refused(f"{name} has no room: the move needs {size >> 20} MiB there.", "Choose another node.")
-    reserved[prepare.job] = user, size
+    if peak_bytes > jobs.room():
+        raise Refused(f"{name} has no room: the move needs {peak_bytes >> 20} MiB there.", "Choose another node.")

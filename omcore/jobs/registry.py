@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import signal
+import time
 from collections import defaultdict, deque
 from collections.abc import Container, Iterator, Mapping
 from contextlib import AsyncExitStack
@@ -23,8 +25,10 @@ from omcore.jobs.home.unreadable import unreadable_jobs
 from omcore.jobs.names import name_of
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import Meta
+from omcore.language.signals import ENDING
 from omcore.pods.control.pod import Pod
 from omcore.protocol.codec import MAX_PEER_BYTES, pack
+from omcore.protocol.frames import ONLY_OTHERS, OTHERS
 from omcore.runtime.context import Context
 from omcore.types import JobId, JobView, NodeId, replace
 from omcore.users.permissions import Permissions
@@ -119,6 +123,16 @@ class Jobs(JobContext):
         for one in found:  # grows
             found += [part for part in self.parts_of(one.id) if part.listed]
         return found
+
+    def signal_all(self, home: HomeJob, signum: int) -> bool:
+        """Send a user's signal to all processes of a job and its parts.  Return False if too many are pending."""
+        if not home.signal(signum if signum == signal.SIGKILL else signum | OTHERS):
+            return False
+        if signum in ENDING:
+            home.write_down(replace(home.meta, cancelled=(signum, time.time())))
+        for part in self.family(home.id)[1:] if signum != signal.SIGKILL else ():
+            part.signal(signum | ONLY_OTHERS)  # its first group gets the signal from its deputy
+        return True
 
     def ancestry(self, home: HomeJob) -> list[HomeJob]:
         """Return this job, the one of which it is a part, and so on up to the one that somebody started."""

@@ -1,6 +1,6 @@
 """The cores, memory and GPUs that this node has reserved.
 
-Reservations are not stored.  Each is an expiring grant or a job on this node, so none can outlive its job.
+Reservations are not stored.  Each expires, or belongs to a job or a move on this node, so none can outlive its job.
 """
 
 from __future__ import annotations
@@ -9,16 +9,17 @@ import asyncio
 import math
 
 from omcore.common.text import USER_LIMIT, clean
-from omcore.decisions.admission import Admission, Claim, Grant, Usage, Want, capacity_of
+from omcore.decisions.admission import Claim, Grant, Usage, Want, capacity_of
 from omcore.errors import Refused, RemoteProtocolError
 from omcore.handoff.messages import Prepare
 from omcore.host.sensors.gpus import cuda_devices
 from omcore.host.sensors.reserved_memory import UnreservedMemory
-from omcore.jobs.guests import refuse_guest, reserve
+from omcore.jobs.guests import refuse_guest, refuse_move
 from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
+from omcore.preflight.room import to_arrive
 from omcore.protocol.messages import Reserve, Reserved, RoomFree, Unreserve
 from omcore.runtime.handlers import Handlers
 from omcore.types import Account, Actor, JobId, NodeId, Resources, RunSpec, replace
@@ -32,7 +33,7 @@ class Reservations:
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs, self._context = jobs, jobs.context
-        self.admission = Admission()
+        self.admission = jobs.admission
         self._claims: dict[JobId, Claim | None] = {}
         self._memory = UnreservedMemory(lambda: jobs.host.memory_used() - jobs.host.active_cache())
         self._measured = -math.inf, 0
@@ -60,6 +61,13 @@ class Reservations:
     def reserved(self) -> Resources:
         """Return the total reserved by the jobs on this node."""
         return sum((claim.request for claim in self.claims().values()), Resources())
+
+    def promised_bytes(self, but: JobId) -> int:
+        """Return the memory that looks free in the load sample, but is promised to jobs other than this one."""
+        used = self._jobs.usage.rss_bytes
+        unused = {job: max(0, claim.request.mem_bytes - used(job)) for job, claim in self.claims().items()}
+        self.admission.expire(self._context.now())
+        return self.admission.promised_bytes(unused, but)
 
     def usage(self) -> Usage:
         """Return this node's capacity and usage.  Jobs without reserved cores count by their load."""
@@ -164,23 +172,25 @@ class Reservations:
 
     def admit_move(self, home: NodeId, prepare: Prepare, terms: MoveTerms) -> Account | None:
         """Admit a job that moves here, and return its account (None: the engine's).  Raises `Refused`."""
-        reserve(self._jobs, prepare, terms.user, terms.streamed_bytes)
+        self.admission.keep_moving(set(self._jobs.coming()) - {prepare.job})
+        peak_bytes = to_arrive(prepare.rss_bytes, terms.streamed_bytes)
+        refuse_move(self._jobs, prepare, terms.user, peak_bytes)
         self._grant_move(prepare.job, home, terms, prepare.rss_bytes)
+        self.admission.begins(prepare.job, terms.user, prepare.rss_bytes, peak_bytes)
         return account_for(self._jobs, home, Actor(prepare.uid, terms.user), prepare.job)
 
     def _grant_move(self, job: JobId, home: NodeId, terms: MoveTerms, rss_bytes: int) -> None:
         """Reserve for a job that moves here; raises `Refused`.  No job gets memory that others have reserved."""
         request = terms.about.request
         self.release(home, Unreserve(job))
-        if request is None and not (self.admission.grants or self.reserved().mem_bytes):
+        offers = [other for other, one in self.admission.arrivals.items() if one.stage == "offered" and other != job]
+        if request is None and not (offers or self.admission.grants or self.reserved().mem_bytes):
             return
         needs = request or Resources()
         if terms.may_crowd:
             needs = Resources(mem_bytes=needs.mem_bytes if home != self._context.me else 0)
         needs = replace(needs, mem_bytes=max(needs.mem_bytes, rss_bytes))
-        usage = self.usage()
-        usage = replace(usage, claims={other: claim for other, claim in usage.claims.items() if other != job})
-        if lack := needs - self.admission.free(usage):
+        if lack := needs - self.admission.free(self.usage(), but=job):
             text = f"{self._context.info.name} lacks {lack} beside what is in use or reserved."
             raise Refused(text, "Choose another node.")
         if request is not None:

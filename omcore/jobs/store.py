@@ -89,6 +89,7 @@ class Meta(msgspec.Struct, frozen=True):
     request: Resources | None = None  # what is reserved for it wherever it runs
     entry: JobId = JobId("")  # of the queue: the list that has started it, or its own id
     input: InputMark | None = None  # of a job that has checkpoints or has resumed: it has at least this much
+    cancelled: tuple[int, float] | None = None  # the last signal of `omview kill` that ends programs, and its time
 
     @property
     def task_of(self) -> JobId:

@@ -111,7 +111,7 @@ class Hardware:
         key = self._context.cluster.numbers.get(number)
         if key is None:
             raise UsageError(f"There is no node {number}.", "See: omview nodes")
-        answer = await self._context.ask(key, messages.AskHardware(), messages.Hardware, ANSWER_S)
+        answer = await self._context.ask_for_user(key, messages.AskHardware(), messages.Hardware, ANSWER_S)
         return checked(answer.view)
 
 

@@ -39,7 +39,7 @@ class OneProcess:
         if node == self._context.me:
             return requests.Inside(await self._permissions.look_inside(caller.actor, request.key))
         question = messages.LookInside(request.key, caller.actor)
-        return requests.Inside((await self._context.ask(node, question, messages.Inside, ANSWER_S)).sections)
+        return requests.Inside((await self._context.ask_for_user(node, question, messages.Inside, ANSWER_S)).sections)
 
     async def _look_for(self, sender: NodeId, question: messages.LookInside) -> messages.Inside:
         actor = self._permissions.admitted(question.actor, sender, self._context.cluster)
@@ -51,7 +51,7 @@ class OneProcess:
             await self._permissions.signal(caller.actor, request.key.pid, request.key.start, request.signum)
             return
         question = messages.SignalHere(request.key, request.signum, caller.actor, new_receipt())
-        await self._context.ask(node, question, messages.Nothing, ANSWER_S)
+        await self._context.ask_for_user(node, question, messages.Nothing, ANSWER_S)
 
     async def _signal_for(self, sender: NodeId, question: messages.SignalHere) -> None:
         actor = self._permissions.admitted(question.actor, sender, self._context.cluster)
@@ -65,7 +65,7 @@ class OneProcess:
         if cluster.infos[node].knows < KNOWS_NEWS:
             raise UsageError(f"The omview on {cluster.name(node)} is too old to renice.", "Update it there.")
         question = messages.ReniceHere(request.key, request.nice, caller.actor)
-        await self._context.ask(node, question, messages.Nothing, ANSWER_S)
+        await self._context.ask_for_user(node, question, messages.Nothing, ANSWER_S)
 
     async def _renice_for(self, sender: NodeId, question: messages.ReniceHere) -> None:
         actor = self._permissions.admitted(question.actor, sender, self._context.cluster)

@@ -37,7 +37,7 @@ class JobOutputs:
             raise UsageError(
                 f"The omview on {cluster.name(home)} is too old to pass output on.", "There: omview logs JOB"
             )
-        return await self._context.ask(home, question, JobOutput, ANSWER_S)
+        return await self._context.ask_for_user(home, question, JobOutput, ANSWER_S)
 
     def _answer(self, sender: NodeId, question: messages.ReadOutput) -> JobOutput:
         cluster = self._context.cluster

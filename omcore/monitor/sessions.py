@@ -250,7 +250,7 @@ class Sessions:
         if node == context.me:
             return await self.tell(key, request.text, caller.actor, context.info.name)
         question = messages.TellTerminal(key, request.text, caller.actor, new_receipt())
-        return (await context.ask(node, question, messages.Told, TELL_S)).text
+        return (await context.ask_for_user(node, question, messages.Told, TELL_S)).text
 
     async def _tell_for(self, sender: NodeId, question: messages.TellTerminal) -> messages.Told:
         cluster = self._context.cluster

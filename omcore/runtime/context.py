@@ -139,6 +139,19 @@ class Context:
         number = self.cluster.number(node)
         return node != self.me and (not number or self.gossip.state(number, self.now()) is NodeState.LOST)
 
+    def refuse_lost(self, node: NodeId) -> None:
+        """Raise `PeerUnreachable` for a lost node, so that a user need not wait for a question to time out."""
+        if self.is_lost(node):
+            raise self._lost_error(node)
+
+    def _lost_error(self, node: NodeId) -> PeerUnreachable:
+        return PeerUnreachable(f"{self.cluster.name(node)} is lost: it is not responding.", "See: omview nodes")
+
+    async def ask_for_user(self, node: NodeId, question: object, answer: type[T], within_s: float) -> T:
+        """Ask a node that a command names.  As `ask`, but a lost node is refused at once."""
+        self.refuse_lost(node)
+        return await self.ask(node, question, answer, within_s)
+
     def lost(self) -> set[NodeId]:
         """Return the nodes that have stopped responding."""
         numbers = self.cluster.numbers
@@ -152,7 +165,7 @@ class Context:
 
         async def one(node: NodeId) -> tuple[NodeId, T | OmError]:
             if node in lost:
-                return node, PeerUnreachable(f"{self.cluster.name(node)} is lost: it is not responding.")
+                return node, self._lost_error(node)
             async with gate:
                 try:
                     return node, await self.ask(node, question, answer, within_s)

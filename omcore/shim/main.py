@@ -346,7 +346,7 @@ class Loop:
                 keyboard.answered(payload, self._job.phase == "ended")
             self._job.follow_deputy(payload)
         elif kind == frames.K_SIGNAL and self._job.phase == "ended":
-            self._job.killed |= frames.SIGNAL.unpack(payload)[1] == KILL  # its end may be waiting for a channel
+            self._job.killed |= frames.SIGNAL.unpack_from(payload)[1] == KILL  # its end may be waiting for a channel
         elif self._job.phase in ("restored", "restoring", "ended"):
             return
         elif kind == frames.K_CLOSE:

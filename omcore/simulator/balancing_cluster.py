@@ -16,16 +16,18 @@ from statistics import fmean
 
 import msgspec
 
+from omcore.decisions.admission import Admission
 from omcore.decisions.balancer import Balancer
 from omcore.decisions.config import BalanceConfig
 from omcore.decisions.facts import Candidate, Here, Seen
+from omcore.decisions.offers import Answer, Offer
 from omcore.decisions.outputs import Ask, Cancel, Decision, Move, Output
 from omcore.gossip.board import Board
 from omcore.gossip.config import GossipConfig
 from omcore.gossip.outputs import Send
 from omcore.simulator.cpus import Cpus, Work
 from omcore.simulator.workload import Job
-from omcore.types import JobId, LoadSample
+from omcore.types import JobId, LoadSample, replace
 
 TICK_S = 1.0
 WARM_S = 10.0  # warm-up, plus 4 n/W, until the boards know every node
@@ -100,6 +102,7 @@ class BalanceSim:
         self._gossip = GossipConfig() if gossip is None else gossip
         n = len(self.machines)
         self.boards = [Board(number, self._gossip, Random(self.rng.getrandbits(64))) for number in range(n)]
+        self._ledgers = [Admission() for _ in range(n)]
         self.balancers = [Balancer(number, self.config, Random(self.rng.getrandbits(64))) for number in range(n)]
         for board in self.boards:
             board.set_members(range(n))
@@ -283,21 +286,32 @@ class BalanceSim:
         for output in outputs:
             match output:
                 case Ask(offer):
-                    dest = offer.dest
-                    answer = self.balancers[dest].offered(offer, self._here(dest), self.t)
-                    self._perform(number, self.balancers[number].answered(answer, self.t))
+                    self._perform(number, self.balancers[number].answered(self._offer(offer), self.t))
                 case Move(job, dest):
                     self._move(number, job, dest)
                 case Cancel(job, dest):
-                    self.balancers[dest].cancelled(job)
+                    self._withdraw(job, dest)
                 case Decision():
                     self.outcome.decisions.append((number, output))
+
+    def _offer(self, offer: Offer) -> Answer:
+        balancer, ledger, here = self.balancers[offer.dest], self._ledgers[offer.dest], self._here(offer.dest)
+        ledger.expire(self.t)
+        here = replace(here, mem_free_bytes=here.mem_free_bytes - ledger.promised_bytes({}, but=offer.job))
+        answer = balancer.offered(offer, here, self.t)
+        if answer.refusal is None:
+            ledger.offered(offer.job, offer.rss_bytes, balancer.holds_until(offer, self.t))
+        return answer
+
+    def _withdraw(self, job: JobId, dest: int) -> None:
+        self.balancers[dest].cancelled(job)
+        self._ledgers[dest].withdrawn(job)
 
     def _move(self, number: int, job: JobId, dest: int) -> None:
         work = next((work for work in self.cpus[number] if work.id == job), None)
         if work is None:  # it ended meanwhile
             self.balancers[number].ended(job, False, self.t)
-            self.balancers[dest].cancelled(job)
+            self._withdraw(job, dest)
             return
         outcome = self.outcome
         outcome.youngest_s = min(outcome.youngest_s, self.cpus[number].used_s(work))
@@ -313,5 +327,6 @@ class BalanceSim:
             self._put(work, dest)
             self.balancers[number].ended(job, True, self.t)
             self.balancers[dest].arrived(job)
+            self._ledgers[dest].withdrawn(job)  # the simulated sample includes it at once
 
         self._at(self.t + self.config.cost_s(work.rss_bytes), arrive)

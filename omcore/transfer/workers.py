@@ -21,6 +21,7 @@ from omcore.common import file_server
 from omcore.errors import PeerUnreachable, TransportError
 from omcore.host.forking.client import ForkClient
 from omcore.host.forking.loop import KEEP_S
+from omcore.host.linux.memory import oom_kills
 from omcore.types import Account
 
 _LINE_BYTES = 4 * 1024 * 1024  # one line carries the relay state, 1 MiB, in base64
@@ -55,7 +56,7 @@ class WorkerConnection:
         except ConnectionError:
             line = b""
         if not line.endswith(b"\n"):
-            if _oom_kills() > self.oom_kills:  # a worker is the kernel's first choice
+            if oom_kills() > self.oom_kills:  # a worker is the kernel's first choice
                 raise TransportError("a node ran out of memory during the transfer", "End something on the fuller one.")
             raise TransportError("the transfer worker died")
         report: dict[str, Any] = json.loads(line)
@@ -170,16 +171,10 @@ class ForkServer:
             await asyncio.to_thread(self._client.process.wait)
 
 
-def _oom_kills() -> int:
-    with contextlib.suppress(OSError), open("/proc/vmstat", "rb") as file:
-        return int(file.read().partition(b"\noom_kill ")[2].partition(b"\n")[0] or 0)
-    return 0
-
-
 async def _start_task(line: WorkerConnection, task: dict[str, Any]) -> WorkerConnection:
     """Send the task and wait until the worker has started it.  Raises TransportError."""
     try:
-        line.oom_kills = _oom_kills()
+        line.oom_kills = oom_kills()
         await line.tell(task)
         report = await line.hear()
         if report["event"] != "began":

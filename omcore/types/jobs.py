@@ -154,6 +154,7 @@ class JobView(msgspec.Struct, frozen=True):
     ended_at: float = 0.0  # seconds since 1970; 0: not ended, or an older home
     staying: tuple[Staying, ...] = ()
     adopted_pid: int = 0  # the PID that it had on its home when it was adopted
+    cancelled: bool = False  # `omview kill` has ended it; False also from an older home
 
     def __post_init__(self) -> None:
         """Supply what an older node has not sent."""

@@ -8,8 +8,11 @@ import click
 
 from omcore.client import Client
 from omcore.common.text import clean
+from omcore.errors import EngineUnreachable, OmError
 from omcore.language.signals import parse_signal, signal_name
+from omcore.types import ClusterView, JobView
 from omview.cli.connect import view_with, with_client
+from omview.cli.errors import complain
 from omview.cli.find import SHORT_ID, find_job, find_task, require_steering
 from omview.cli.listing import job_fields
 from omview.cli.output import as_json, print_json
@@ -71,23 +74,37 @@ def kill(number: int, job: tuple[str, ...]) -> int:
     If the job's node is not responding, the signal is delivered when it is back, and the exit status is 1. KILL does
     not wait for a lost node or a move in doubt: it abandons the job. TERM, KILL, INT, HUP and QUIT also cancel a queued
     job, the queued tasks of a list, or one task: sweep.17
+
+    If a JOB has ended or refuses the signal, the others still get it, and the exit status is 1.
     """
 
     async def session(client: Client) -> int:
         view, code = await view_with(client, *job), 0
         for found, task in [find_task(view, word) for word in job]:  # all first, so that a typo changes nothing
-            if task is not None:
-                require_steering(view, found)
-                await client.cancel_task(found.id, task, number)
-                click.echo(f"cancelled {found.name}.{task}")
-            elif waits := await client.send_signal(found.id, number):
-                click.echo(f"omview: {clean(waits, 1000)}", err=True)
+            try:
+                code |= await _signal(client, view, found, task, number)
+            except EngineUnreachable:
+                raise
+            except OmError as error:
+                complain(error.text, error.hint)
                 code = 1
-            else:
-                click.echo(f"sent {signal_name(number)} to {found.name or found.id[:SHORT_ID]}")
         return code
 
     return with_client(session)
+
+
+async def _signal(client: Client, view: ClusterView, job: JobView, task: int | None, number: int) -> int:
+    """Signal one job or task, and return 1 if the signal has not arrived yet."""
+    if task is not None:
+        require_steering(view, job)
+        await client.cancel_task(job.id, task, number)
+        click.echo(f"cancelled {job.name}.{task}")
+    elif waits := await client.send_signal(job.id, number):
+        click.echo(f"omview: {clean(waits, 1000)}", err=True)
+        return 1
+    else:
+        click.echo(f"sent {signal_name(number)} to {job.name or job.id[:SHORT_ID]}")
+    return 0
 
 
 @click.command("job", context_settings={"ignore_unknown_options": True})

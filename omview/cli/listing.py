@@ -272,6 +272,7 @@ def job_fields(view: ClusterView, job: JobView) -> Json:
         "checkpoints": _checkpoint_fields(job.checkpoints) if job.checkpoints else None,
         "status": job.status,
         "end": job.end or None,
+        "cancelled": job.cancelled,
         "request": msgspec.to_builtins(job.request),
         "task_of": job.task_of or None,
         "tasks": _list_fields(job.queue) if job.queue and job.queue.is_list else None,

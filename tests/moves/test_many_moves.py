@@ -87,7 +87,7 @@ async def test_one_users_slow_moves_hold_up_no_other_user(ash: Engine, birch: En
         )
         for job in slow
     ]
-    await until(lambda: len(birch.node.jobs.jobs.reserved) == MOVES_IN)
+    await until(lambda: len(birch.node.jobs.jobs.admission.moving()) == MOVES_IN)
     mine = await attached(ash.client.run(spec("sleep", "1000", detach=True)))
     assert (await ash.client.migrate(mine, "birch")).ok
     assert not any(move.done() for move in moves)

@@ -179,7 +179,7 @@ class Orders:
 
     async def _restore(self, request: Restore) -> RestorePlan:
         if request.on not in ("", "home"):
-            self._context.cluster.find(request.on)
+            self._context.refuse_lost(self._context.cluster.find(request.on))
         if not self._at_home(request.job):
             plan = await self._supervisor.heir.inherit(request)
             if request.dry:

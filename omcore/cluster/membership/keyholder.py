@@ -261,7 +261,7 @@ class ClusterSigner:
             raise UsageError(f"{name} holds the cluster key already.")
         if context.role(other) is not Role.WORK:
             raise UsageError(f"{name} is read-only and cannot hold the cluster key.")
-        await context.ask(other, messages.TakeKey(key.public, key.secret), messages.Nothing, ASK_S)
+        await context.ask_for_user(other, messages.TakeKey(key.public, key.secret), messages.Nothing, ASK_S)
         await self._cluster_key.mark_keyholder(other)
         context.audit.note("key shared", node=name, key=context.audit.key(other))
         return f"{name} holds the cluster key too."

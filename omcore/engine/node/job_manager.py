@@ -243,7 +243,7 @@ class JobManager:
 
     def tick(self, now: float) -> None:
         """Resend unanswered messages, measure local jobs and drop long-ended ones.  Called once a second."""
-        tick_each(lambda: self.jobs.usage.turn(now))
+        tick_each(lambda: self.jobs.usage.turn(now), lambda: self.jobs.memory_kills.look(now))
         homes = self.homes
         # Nothing crosses the network for a job that sleeps at its home, so it can wait for its turn.
         resting = {job for job in self.jobs.usage.resting if job in homes and not homes[job].moving}

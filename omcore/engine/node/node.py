@@ -336,6 +336,7 @@ class Node:
             self.overview,
             self.node_settings,
             self.decisions.keep,
+            jobs.reservations.promised_bytes,
         )
         self.processes = ProcessSensor(number, self.gauging.gpus)
         self.lists = ProcessLists(number, self.processes, self.context.post, secrets.randbits(30), self._listed)

@@ -5,15 +5,27 @@ from __future__ import annotations
 from omcore.common.text import clean
 from omcore.handoff.home_end import ITS_NODE
 from omcore.handoff.records import End, How
+from omcore.jobs.store import Meta
 from omcore.language.signals import signal_name
 from omcore.types import SAVED_STATUS, SUSPENDED
 
 SAVED_IN = "saved in "
+CANCELLED = "it was cancelled"
+CANCEL_S = 300.0
+"""A job that fails this soon after `omview kill` counts as cancelled, whatever status its handler has chosen."""
 
 
 def kind_of_end(end: End) -> str:
     """Return the word for `JobView.end`."""
     return "saved" if end.cause == "saved" else end.how.value
+
+
+def was_cancelled(meta: Meta, end: End | None) -> bool:
+    """Return whether `omview kill` has ended a job.  One that then exits with 0 has ended well."""
+    if meta.cancelled is None or end is None or end.how in (How.LOST, How.SUPERSEDED) or end.cause or not end.status:
+        return False
+    signum, at = meta.cancelled
+    return end.status in (-signum, 128 + signum) or meta.ended - at < CANCEL_S
 
 
 def end_of_saved(path: str, totals: tuple[int, ...]) -> End:
@@ -29,7 +41,7 @@ def end_of_suspended(reason: str) -> End:
 def farewell(end: End, runner: str) -> str:
     """Return why the job's terminal gets no more output, or "" if the job ended normally."""
     if end.how not in (How.LOST, How.DROPPED, How.SUPERSEDED):
-        return end.text if end.status == SAVED_STATUS else ""
+        return end.text if end.status == SAVED_STATUS or end.cause == "memory" else ""
     if end.how is How.SUPERSEDED:
         return f"{runner} has taken it over while this node was away, and runs it now"
     text = end.text.replace(ITS_NODE, runner)

@@ -23,7 +23,7 @@ from omcore.handoff.records import Duty, End, Epoch, How, Journal
 from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
 from omcore.jobs.home.doubts import AWAITED, doubt_view, waits_view
-from omcore.jobs.home.exit_messages import ending, farewell, left_behind
+from omcore.jobs.home.exit_messages import CANCELLED, ending, farewell, left_behind, was_cancelled
 from omcore.jobs.home.interfaces import Checkpoints
 from omcore.jobs.home.job_view import job_view
 from omcore.jobs.home.lost_runner import RunnerWatch
@@ -75,7 +75,6 @@ class HomeJob:
             if not meta.ended:  # the engine died between the two writes; do not treat the job as long ended
                 self.write_down(replace(meta, ended=time.time()))
         self.in_queue = bool(meta.entry)  # the queue has not written its result yet
-        self.cancelled = False  # the user has sent it a signal that ends programs
         self.knows_why_it_stays = False  # its terminal was told why its processes do not spread
         self.saving = False  # to a file
         self.note = journal.end.text if journal.end else ""
@@ -392,11 +391,10 @@ class HomeJob:
             self._file.write(action.journal)
         except Stalled:
             return False  # the driver tries again
-        except OSError as error:
+        except Exception as error:
+            failed = self._not_synced(action.sequence, error)
             if action.sync:
-                asyncio.get_running_loop().call_soon(
-                    self.feed, inputs.JournalSynced(action.sequence, False, str(error))
-                )
+                asyncio.get_running_loop().call_soon(self.feed, failed)
             return True
         if action.sync:
             self.context.spawn(self._sync(action.sequence))
@@ -407,13 +405,16 @@ class HomeJob:
             faults.syncing(self.machine.syncing, "before")
             await asyncio.to_thread(self._file.sync)
             faults.syncing(self.machine.syncing, "after")
-        except OSError as error:
-            self.feed(inputs.JournalSynced(sequence, False, str(error)))
         except Exception as error:
-            log.exception("sync failed job=%s", self.id[:8])
-            self.feed(inputs.JournalSynced(sequence, False, f"a bug in the engine, {origin(error)}"))
+            self.feed(self._not_synced(sequence, error))
         else:
             self.feed(inputs.JournalSynced(sequence, True))
+
+    def _not_synced(self, sequence: int, error: Exception) -> inputs.JournalSynced:
+        if isinstance(error, OSError):
+            return inputs.JournalSynced(sequence, False, str(error))
+        log.error("journal not written job=%s", self.id[:8], exc_info=error)
+        return inputs.JournalSynced(sequence, False, f"the engine met a bug, {origin(error)}")
 
     # -- moves
 
@@ -625,7 +626,8 @@ class HomeJob:
             self.context.cluster.event("ended", self.meta.name, "did not start")
         elif not (self.meta.part_of or (self.meta.task_of and not end.status)):  # a list has one event for those
             self.note = end.text
-            self.context.cluster.event("ended", self.meta.name, ending(end) + (f": {end.text}" if end.text else ""))
+            why = end.text or CANCELLED * was_cancelled(self.meta, end)
+            self.context.cluster.event("ended", self.meta.name, ending(end) + (f": {why}" if why else ""))
         self.context.changed()
 
     def state(self) -> JobState:

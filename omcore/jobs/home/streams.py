@@ -14,7 +14,7 @@ from omcore.jobs.home.descriptors import DescriptorRelay
 from omcore.jobs.home.interfaces import JobAtHome
 from omcore.jobs.home.terminal import Terminal
 from omcore.protocol import requests
-from omcore.protocol.frames import ALONE, STREAMS
+from omcore.protocol.frames import ALONE, ONLY_OTHERS, OTHERS, STREAMS
 from omcore.protocol.messages import (
     AskOwner,
     Owner,
@@ -29,7 +29,7 @@ from omcore.protocol.messages import (
     Welcome,
 )
 from omcore.protocol.messages.terminal import Family
-from omcore.types import KNOWS_KEYBOARD, NodeId, replace
+from omcore.types import KNOWS_KEYBOARD, JobId, NodeId, replace
 
 SYNC_S = 0.2
 """Minimum interval between syncs of a log that nobody reads.  Unsynced output is not acknowledged."""
@@ -41,6 +41,12 @@ ASKS_HERE_PER_S = 2
 """How often this node checks that it still runs its own jobs, summed over all of them."""
 
 
+def _stream_signal(job: JobId, seq: int, flagged: int) -> StreamSignal:
+    signum = flagged & ~(ALONE | OTHERS | ONLY_OTHERS)
+    others = signum if flagged & (OTHERS | ONLY_OTHERS) else 0
+    return StreamSignal(job, seq, 0 if flagged & ONLY_OTHERS else signum, bool(flagged & ALONE), others)
+
+
 class HomeStreams:
     """Connects one job's terminal with the job's current runner."""
 
@@ -50,9 +56,7 @@ class HomeStreams:
         self.terminal = terminal
         terminal.on_ack = lambda stream, offset: self.tell_runner(StreamAck(home.id, stream, offset))
         terminal.on_input = lambda offset, data, eof: self.tell_runner(StreamIn(home.id, offset, data, eof))
-        terminal.on_signal = lambda seq, signum: self.tell_runner(
-            StreamSignal(home.id, seq, signum & ~ALONE, bool(signum & ALONE))
-        )
+        terminal.on_signal = lambda seq, signum: self.tell_runner(_stream_signal(home.id, seq, signum))
         self.descriptors = DescriptorRelay(lambda piece: self.tell_runner(PieceIn(home.id, piece)))
         self.stopped = 0  # signal by which its user stopped it
         self.started = False  # the runner has confirmed that the job runs

@@ -10,6 +10,11 @@ from omcore.handoff.records import End, How
 from omcore.pods.control.events import Ended
 from omcore.protocol.frames import STREAMS
 
+OUT_OF_MEMORY = {
+    -signal.SIGKILL: "the kernel of {} killed it for lack of memory",
+    128 + signal.SIGKILL: "the kernel of {} killed one of its processes for lack of memory",  # as a shell reports it
+}
+
 
 class Ending:
     """The state of an ended job whose scratch files are not yet home; see `moves/driver/scratch_home.py`."""
@@ -21,6 +26,7 @@ class Ending:
         self.in_farewell = False  # the text of the job's end says what became of them
         self.notice = ""  # shown on its terminal
         self.killed = False  # the user has sent SIGKILL, so no failed attempt is repeated
+        self.out_of_memory = ""  # one of `OUT_OF_MEMORY`, if the kernel has ended the job
         self.hurry = asyncio.Event()  # set to stop waiting
         self.signals = 0  # the number of the last signal that came when no process was left to take it
 
@@ -44,9 +50,9 @@ class Ending:
             how,
             event.status,
             totals,
-            farewell,
+            "; ".join(filter(None, (self.out_of_memory, farewell))),
             task=event.task,
-            cause=cause,
+            cause=cause or ("memory" if self.out_of_memory else ""),
             of_files=self.in_farewell,
             killed=clean(killed, 100),
         )

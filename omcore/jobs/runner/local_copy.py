@@ -27,7 +27,7 @@ from omcore.jobs.move_log import MoveLog
 from omcore.jobs.network_options import NetworkOptions, checked, network_options_for
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.destination import RESTORE_S, Destination
-from omcore.jobs.runner.ending import Ending
+from omcore.jobs.runner.ending import OUT_OF_MEMORY, Ending
 from omcore.jobs.runner.frozen_check import SecondLook
 from omcore.jobs.runner.interfaces import Part
 from omcore.jobs.runner.move_steps import Failed, MoveSteps
@@ -310,9 +310,8 @@ class LocalCopy:
             case outputs.ForgetRecord():
                 self._jobs.events.dropped(self.id)
             case outputs.PreparePod():
-                self.steps.first(
-                    "receive", self.destination.prepare(action), self._feeds(inputs.PodFailed, action.session)
-                )
+                failed = self._feeds(inputs.PodFailed, action.session)
+                self.steps.first("receive", self.destination.prepare(action), failed)
             case outputs.KillPod():
                 faults.destroying(self.record, "before_kill")
                 self.destination.call_off(action.pod)
@@ -332,9 +331,8 @@ class LocalCopy:
             case outputs.ReleaseLocks():
                 self.steps.then("unlock", self.source.release_locks(action), self._reclaims(action.epoch))
             case outputs.StartRestore():
-                self.steps.then(
-                    "restore", self.destination.restore(action), partial(self.destination.restore_broke, action)
-                )
+                failed = partial(self.destination.restore_broke, action)
+                self.steps.then("restore", self.destination.restore(action), failed)
             case outputs.Resume():
                 self._insist(partial(self._resume, action), action.pod)
             case outputs.UndoFreeze():
@@ -400,10 +398,13 @@ class LocalCopy:
         except OSError as error:
             log.error("record not written job=%s error=%s", self.id[:8], error)
             return False
-        faults.recording(record, "after")
+        except Exception:  # nothing may act on a record that is not written
+            log.exception("record not written job=%s", self.id[:8])
+            return False
         self._log_move(record)
         if record.state in _OVER:
             self._jobs.events.left(self.id)
+        faults.recording(record, "after")
         return True
 
     def _reaped(self, epoch: Epoch) -> None:
@@ -489,7 +490,10 @@ class LocalCopy:
         self.drop_stream()
         if (gone := self._jobs.records.put_away_images(self.id, epoch)) is not None:
             self._jobs.image_cleanup.remove(gone)
-        self._jobs.reserved.pop(self.id, None)  # it is here, or will not come
+        if self.record is not None and self.record.state is CopyState.RUNNING:
+            self._jobs.admission.landed(self.id, self._context.now())
+        else:
+            self._jobs.admission.failed(self.id)
 
     def drop_stream(self) -> None:
         """Abort any image transfer in progress; complete images are kept."""
@@ -518,11 +522,8 @@ class LocalCopy:
                 self.streams.report_stop(event.signum)
             case Continued():
                 self.streams.report_stop(0)
-            case Ended() if record.end is None and self._jobs.records.files(self.id).apart:
-                if epoch not in self._last:
-                    self._last[epoch] = self._context.spawn(self._bring_home(epoch, event))
             case Ended():
-                self.feed(inputs.JobExited(epoch, self._end(event)))
+                self._ended(record, event)
             case Whole() if (pod := self.pods.get(epoch)) is not None and pod.phase == "running":
                 self.feed(inputs.ResumeDone(epoch))
             case Gone():
@@ -531,6 +532,16 @@ class LocalCopy:
                 self.feed(inputs.CopyDied(epoch, untouched=untouched))
             case OutputEof():
                 self.streams.closes(event)
+
+    def _ended(self, record: Record, event: Ended) -> None:
+        """Report the job's end, once its scratch files are home."""
+        unexplained = record.end is None and not (self.ending.killed or self.farewell or self.cause)
+        if unexplained and event.status in OUT_OF_MEMORY and self._jobs.memory_kills.lately(self._context.now()):
+            self.ending.out_of_memory = OUT_OF_MEMORY[event.status].format(self._context.info.name)
+        if record.end is not None or not self._jobs.records.files(self.id).apart:
+            self.feed(inputs.JobExited(record.pod, self._end(event)))
+        elif record.pod not in self._last:
+            self._last[record.pod] = self._context.spawn(self._bring_home(record.pod, event))
 
     async def _bring_home(self, epoch: Epoch, event: Ended) -> None:
         self.ending.waits = True

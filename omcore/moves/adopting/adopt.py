@@ -168,7 +168,7 @@ class Adoptions:
         name = self._context.cluster.name(dest)
         places = await asyncio.to_thread(scratch.places)
         question = CheckNeeds(pack_wire(look.looked.needs), "", files, source=self._context.me, places=places)
-        answer = await self._context.ask(dest, question, NeedsChecked, ASK_S)
+        answer = await self._context.ask_for_user(dest, question, NeedsChecked, ASK_S)
         fatal = first_obstacle((*answer.checks, *no_way_back(self._context, None, dest)), unasked=unasked)
         if fatal is not None:
             raise Refused(

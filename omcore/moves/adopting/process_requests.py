@@ -46,7 +46,9 @@ class ProcessRequests:
     async def _check_at(self, caller: Caller, key: ProcKey, targets: bool) -> object:
         if (node := self._node_of(key)) == self._context.me:
             return await self._check_or_plan(caller.actor, key, targets, caller.channel.pid)
-        plan = await self._context.ask(node, messages.CheckHere(key, targets, caller.actor), MovePlan, ANSWER_S)
+        plan = await self._context.ask_for_user(
+            node, messages.CheckHere(key, targets, caller.actor), MovePlan, ANSWER_S
+        )
         return marked(plan, self._context.cluster.name(node))
 
     async def _check_for(self, sender: NodeId, question: messages.CheckHere) -> object:
@@ -63,7 +65,7 @@ class ProcessRequests:
             return await self._adopt(caller.actor, requests.Adopt(_pid_of(key), request.to), caller.channel.pid)
         to = "home" if request.to == "home" else cluster.find(request.to)
         order = messages.AdoptHere(key, to, caller.actor, new_receipt())
-        return marked(await self._context.ask(node, order, MoveResult, MIGRATE_S), cluster.name(node))
+        return marked(await self._context.ask_for_user(node, order, MoveResult, MIGRATE_S), cluster.name(node))
 
     async def _adopt_for(self, sender: NodeId, order: messages.AdoptHere) -> object:
         actor, to = self._admitted(order.actor, sender), order.to

@@ -13,7 +13,7 @@ from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.ownership import check_holder, check_owner
 from omcore.jobs.registry import Jobs
 from omcore.language import ports
-from omcore.language.signals import ENDING, signal_name
+from omcore.language.signals import signal_name
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.resolve import Resolver
 from omcore.moves.driver.takeover import ANYWAY, Takeovers
@@ -135,10 +135,9 @@ class AtHome:
             raise UsageError(f"{home.meta.name} has ended.")
         if not 1 <= signum <= 64:
             raise UsageError(f"There is no signal {signum}.")
-        if not home.signal(signum):
+        if not self._jobs.signal_all(home, signum):
             hint = "It gets them when its move is over, or its node is back; SIGKILL is always accepted."
             raise Refused(f"{home.meta.name} has {MOST_SIGNALS} signals waiting for it.", hint)
-        home.cancelled |= signum in ENDING
         if signum == signal.SIGKILL and (home.doubt is not None or home.hearing.silent_s is not None):
             said = await self._resolver.resolve(job, "drop")  # no copy would take the signal
             return "" if home.end is not None else said

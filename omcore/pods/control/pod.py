@@ -152,6 +152,7 @@ class Pod:
         self.has_deputies = False  # a process has left its job
         self.paused = False  # frozen so that the machine's owner can work
         self.knows_workers = self.knows_paging = self.knows_traps = False  # False for the shim of an older omview
+        self._knows_groups = False
         self.is_worker = False
         self.lender = ""  # the job whose /tmp this worker has mounted
         self._handing = asyncio.Lock()  # the shim takes only the newest connection for descriptors
@@ -319,6 +320,7 @@ class Pod:
         self.knows_workers = state.get("workers", False)
         self.knows_paging = state.get("paging", False)
         self.knows_traps = state.get("traps", False)
+        self._knows_groups = state.get("groups", False)
         self.is_worker = state.get("is_worker", False)
         self.lender = state.get("lender", "")
         self._learn_history(state.get("processor", ""))
@@ -359,10 +361,14 @@ class Pod:
         self.counters.acked[stream] = max(self.counters.acked.get(stream, 0), offset)
         self.link.write(frames.frame(frames.K_ACK, frames.OUT.pack(frames.STREAMS.index(stream), offset)))
 
-    def signal(self, seq: int, signum: int, alone: bool = False) -> None:
-        """Signal the job's root `alone` or its group (SIGKILL: the whole job).  Ignored if `seq` is out of order."""
+    def signal(self, seq: int, signum: int, alone: bool = False, others: int = 0) -> None:
+        """Signal the job's root `alone` or its group (SIGKILL: the whole job).  Ignored if `seq` is out of order.
+
+        The job's other process groups get the signal `others`.
+        """
         signum |= frames.ALONE if alone and self.knows_workers else 0
-        self.link.write(frames.frame(frames.K_SIGNAL, frames.SIGNAL.pack(seq, signum)))
+        more = bytes([others]) if 0 < others <= 64 and self._knows_groups else b""
+        self.link.write(frames.frame(frames.K_SIGNAL, frames.SIGNAL.pack(seq, signum) + more))
 
     def close_output(self, stream: str) -> None:
         """Close an output pipe, so that the job's next write to it gets SIGPIPE.  A pty stays open."""

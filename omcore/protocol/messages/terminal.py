@@ -42,6 +42,7 @@ class StreamSignal(msgspec.Struct, frozen=True):
     seq: int
     signum: int
     alone: bool = False  # for the job's first process, and not for its group
+    others: int = 0  # the signal for the job's other process groups, if any; `signum` may then be 0
 
 
 class StreamResize(msgspec.Struct, frozen=True):

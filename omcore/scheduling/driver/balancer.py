@@ -87,8 +87,13 @@ class Balancing:
         overview: Overview,
         settings: NodeSettingsStore,
         settled: Callable[[DecisionView], None],
+        promised_bytes: Callable[[JobId], int],
     ) -> None:
-        """`settled` is called with each decision once its outcome is known."""
+        """`settled` is called with each decision once its outcome is known.
+
+        `promised_bytes` returns the memory that this node has promised to jobs other than the given one.
+        """
+        self._promised_bytes = promised_bytes
         self._settled = settled
         self._context, self._rng = context, rng
         self._jobs = jobs
@@ -111,7 +116,7 @@ class Balancing:
         return Handlers(
             nodes={
                 messages.AskRoom: self._room,
-                messages.CancelRoom: lambda _, question: self._balancer.cancelled(question.job),
+                messages.CancelRoom: self._no_room,
                 messages.AskMove: self._move_from_here,
                 messages.AskDecisions: self._decided,
                 messages.Recall: self._recalled.answer,
@@ -157,11 +162,19 @@ class Balancing:
             usher=question.usher,
             expected_s=question.expected_s,
         )
-        answer = self._balancer.offered(offer, self._here(), self._context.now())
+        now, admission = self._context.now(), self._jobs.admission
+        here = replace(self._here(), mem_free_bytes=self._free_bytes - self._promised_bytes(offer.job))
+        answer = self._balancer.offered(offer, here, now)
+        admission.withdrawn(offer.job)
         if answer.refusal is None:
+            admission.offered(offer.job, max(0, offer.rss_bytes), self._balancer.holds_until(offer, now))
             self._context.spawn(self._jobs.fork_server.warm_up())
             self._context.spawn(asyncio.to_thread(self._jobs.pod_fork_server.warm_up))
         return messages.Room(answer.load, "" if answer.refusal is None else answer.refusal.value)
+
+    def _no_room(self, _: NodeId, question: messages.CancelRoom) -> None:
+        self._balancer.cancelled(question.job)
+        self._jobs.admission.withdrawn(question.job)
 
     def _decided(self, _: NodeId, __: messages.AskDecisions) -> messages.Decisions:
         told = (replace(view, considered=view.considered[:CONSIDERED_TOLD]) for view in self.decisions(TOLD))

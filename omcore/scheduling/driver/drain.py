@@ -128,6 +128,7 @@ class Draining:
         key = context.cluster.find(message.node)
         if key == context.me:
             self._settings.check_local(uid)
+        context.refuse_lost(key)  # only now: the drain outlives a restart of that engine
         view = await self._ask(key, message.what, message.deadline_s)
         yield view
         while view.running and message.what != "plan":

@@ -77,7 +77,7 @@ class NodeSettingsStore:
         key = context.cluster.find(word)
         if key != context.me:
             question = messages.SetNode(words)
-            return (await context.ask(key, question, messages.Said, ANSWER_S)).text[:400]
+            return (await context.ask_for_user(key, question, messages.Said, ANSWER_S)).text[:400]
         self.check_local(uid)
         return self._set(words)
 

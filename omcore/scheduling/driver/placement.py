@@ -53,13 +53,14 @@ class Placement:
     def find(self, word: str, mem_bytes: int, wishes: JobWishes = NO_WISHES) -> NodeId:
         """Return the node to start a job on.  `word` is a name, "best", or "" (here if allowed, else the best).
 
-        Raises `UsageError` and `Refused`.
+        Raises `UsageError`, `Refused`, and `PeerUnreachable` for a lost node.
         """
         names = self._settings.names() if wishes.only or wishes.never else {}
         if word != BEST and (word or may_go(wishes, self._context.info.number, names)):
             found = self._context.cluster.find(word) if word else self._context.me
             if not may_go(wishes, self._context.cluster.number(found), names):
                 raise UsageError(f"The job's placement rules exclude {word}.", "See its --only and --not.")
+            self._context.refuse_lost(found)
             return found
         ranked = [one for one in self._ranked(mem_bytes) if may_go(wishes, one[0].number, names)]
         if not ranked:

@@ -70,9 +70,12 @@ class StoredQueueEntry(Queued):
             queue = replace(view.queue, left_s=self._left_s(), suspended=suspended)
             return replace(view, note=self._trouble or self._with_remarks(note), queue=queue)
         if self.settings.is_list:
-            return replace(view, status=int(view.queue.done < view.queue.total), note=self._with_remarks(""))
+            status = int(view.queue.done < view.queue.total)
+            cancelled = bool(status and self.settings.cancelled)
+            return replace(view, status=status, note=self._with_remarks(""), cancelled=cancelled)
         if self.last is None or self.last.status is None:
-            return replace(view, status=-self.settings.cancelled, note="it was cancelled before it started")
+            note = "it was cancelled before it started"
+            return replace(view, status=-self.settings.cancelled, note=note, cancelled=True)
         return replace(view, status=self.last.status, note=self.last.note, note_about=self.last.note_about)
 
     def _with_remarks(self, note: str) -> str:
@@ -148,7 +151,7 @@ class StoredQueueEntry(Queued):
         if home.suspended:
             await self._shared.suspensions.discard(home.id)
         elif home.end is None:
-            home.signal(signum)
+            self._shared.jobs.signal_all(home, signum)
             if signum == signal.SIGKILL and home.hearing.silent_s is not None:
                 home.feed(inputs.Decision("drop"))
 
@@ -300,7 +303,7 @@ class StoredQueueEntry(Queued):
         note = clean("; ".join(filter(None, (home.farewell or home.end.text, killed := left_behind(home.end)))), 400)
         if killed and not self.settings.killed:
             await self._retry(lambda: self.change(lambda old: replace(old, killed=f"task {task.number}: {killed}")))
-        if home.cancelled:
+        if home.meta.cancelled:
             self._cancelled[task.number] = signal.SIGTERM
         task = replace(task, status=home.status, node=self._context.cluster.name(home.runner), took_s=took_s, note=note)
         task = replace(task, note_about="files" if home.end.of_files else "")

@@ -29,7 +29,7 @@ class Evictions:
         """Evict jobs if that lets a queued job start for which this node holds resources; called once a second."""
         self._failed = {asked: when for asked, when in self._failed.items() if self._jobs.running_pod(asked.job)}
         admission, settings = self._reservations.admission, self._context.settings
-        if self._leaving or admission.grants or not self._could_help():
+        if self._leaving or admission.grants or admission.moving() or not self._could_help():
             return
         if settings.stay or not settings.takes_part:
             return

@@ -50,7 +50,7 @@ async def obey(shared: Shared, entry: Queued, order: object) -> object:
         case requests.SetJob():
             return requests.Text(await _set(shared, entry, order.words))
         case requests.Signal():
-            await _signal(entry, order.signum)
+            await _signal(shared, entry, order.signum)
             return None
     raise shared.jobs.has_no_process(entry.view(), NotMovable)
 
@@ -151,12 +151,12 @@ def _with_numbers(settings: Settings, numbers: dict[str, int | None]) -> Setting
     return replace(settings, max_fails=numbers.get("max-fails", settings.max_fails) or 0)
 
 
-async def _signal(entry: Queued, signum: int) -> None:
+async def _signal(shared: Shared, entry: Queued, signum: int) -> None:
     if signum in ENDING:
         await entry.cancel(signum)
     elif not 1 <= signum <= 64:
         raise UsageError(f"There is no signal {signum}.")
-    elif not [home.signal(signum) for home in entry.running.values() if home.end is None]:
+    elif not [shared.jobs.signal_all(home, signum) for home in entry.running.values() if home.end is None]:
         raise Refused(
             f"{entry.name} has no process that could take a signal.", f"To cancel it: omview kill {entry.name}"
         )

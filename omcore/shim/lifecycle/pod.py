@@ -111,6 +111,7 @@ class Pod:
     def state(self) -> dict[str, Any]:
         """Return the state that an engine needs to take control of this pod."""
         knows = {"ahead": True, "remaps": True, "workers": True, "paging": True, "traps": True, "streamed": True}
+        knows["groups"] = True
         return {
             **self.job.state(),
             "userns": self._hardening.userns,

@@ -69,7 +69,11 @@ def left_on(engine: Engine) -> list[str]:
         "job": [job for job, home in jobs.homes.items() if not home.ended.is_set()],
         "pod": [job for job, copy in jobs.copies.items() if copy.pods],
         "move": [job for job, home in jobs.homes.items() if home.moving or jobs.migrator.running(job)],
-        "reservation": [*jobs.jobs.reserved, *jobs.reservations.claims(), *jobs.reservations.admission.grants],
+        "reservation": [
+            *jobs.jobs.admission.moving(),
+            *jobs.reservations.claims(),
+            *jobs.reservations.admission.grants,
+        ],
     }
     return [f"{engine.config.name} has the {kind} of {job}" for kind, found in kinds.items() for job in found]
 

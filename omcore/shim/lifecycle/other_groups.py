@@ -1,0 +1,38 @@
+"""Signals the processes of a job that have left its root's process group, as under `timeout` or `setsid`."""
+
+from __future__ import annotations
+
+import os
+
+from omcore.capture import processes
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+_STOPS = (19, 20, 21, 22)
+
+
+class OtherGroups:
+    """The process groups of one job, except its root's."""
+
+    def __init__(self) -> None:
+        self._stopped = False
+
+    def signal(self, tasks: Callable[[], list[processes.Task]], root: int, to_root: int, number: int) -> None:
+        """Send the signal `number`, unless it is 0.  `to_root` is the one that the root's group gets."""
+        if self._stopped and to_root == processes.SIGCONT:
+            number = to_root  # `fg` must continue what `omview kill -s STOP` has stopped
+        if not number:
+            return
+        self._stopped = number in _STOPS or (self._stopped and number != processes.SIGCONT)
+        found = tasks()
+        of_root = next((task.pgid for task in found if task.pid == root), None)
+        found = [task for task in found if task.pgid != of_root and not processes.is_fork_of_shim(task.pid)]
+        # A whole group, so that a child that is just being forked gets it too; but never the shim's.
+        ours = (0, 1, os.getpgrp())
+        for target in {task.pid if task.pgid in ours else -task.pgid for task in found}:
+            try:
+                os.kill(target, number)
+            except (ProcessLookupError, PermissionError):
+                continue  # it has ended
