@@ -414,7 +414,7 @@ class HomeJob:
         if isinstance(error, OSError):
             return inputs.JournalSynced(sequence, False, str(error))
         log.error("journal not written job=%s", self.id[:8], exc_info=error)
-        return inputs.JournalSynced(sequence, False, f"the engine met a bug, {origin(error)}")
+        return inputs.JournalSynced(sequence, False, f"omview has a bug ({origin(error)})")
 
     # -- moves
 

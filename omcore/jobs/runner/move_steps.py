@@ -100,7 +100,7 @@ def failure_of(error: BaseException) -> tuple[str, str, str]:
         return "it took too long", "Is the network or the disk slow? Try again.", ""
     if isinstance(error, OSError):
         return f"a system call failed: {origin(error)}", "", ""
-    return f"the engine met a bug, {origin(error)}", REPORT_BUG, BUG
+    return f"omview has a bug ({origin(error)})", REPORT_BUG, BUG
 
 
 def _awaits(work: object) -> str:
