@@ -19,7 +19,7 @@ from omcore.protocol import requests
 from omcore.transfer.stream import ImageReceiver, ImageSender
 from omcore.types import replace
 from tests.support.adoptkit import may_adopt
-from tests.support.engines.kit import until
+from tests.support.engines.kit import meet, until
 from tests.support.pods.kit import CRIU
 from tests.support.scenes import orders
 from tests.support.scenes.orders import SCENES, Bug, World
@@ -131,12 +131,27 @@ async def test_an_order_is_finished_if_its_caller_hangs_up_during_the_checks(wor
 @pytest.mark.parametrize("name", MOVES)
 async def test_a_bug_at_any_fault_point_leaves_a_move_done_or_rolled_back(world, name):
     for moment in await moments_of(world, MOVES[name]):
-        if not moment.startswith("wait") and not moment.endswith(CLEANING_UP):
+        if not moment.startswith("wait") and not moment.endswith((*CLEANING_UP, "_sync")):
             print("a bug at", moment)
             request, done = await MOVES[name](world)
             if await world.order(request, moment, bug=True) is None:
                 await until(done)
             await world.check()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("when", ["before", "after"])
+@pytest.mark.parametrize("write", ["move_begin", "freeze_record", "commit"])
+async def test_after_a_bug_in_syncing_the_journal_the_job_stays_until_the_next_engine(world, write, when):
+    """As after any failed sync, nobody knows what the disk holds."""
+    await world.begin(orders.plain)
+    request, _ = await orders.plain(world)
+    assert await world.order(request, f"home.{write}.{when}_sync", bug=True)
+    assert await world.sim.do("6 * 7") == "42"
+    assert "has a bug" in (await world.order(request)).text
+    await world.ash.revive()
+    await meet(*world.engines)
+    await world.check()
 
 
 @pytest.mark.parametrize("case", long_except(BROKEN_STEPS, "plain-dump", "plain-resume", "streamed-restore"))

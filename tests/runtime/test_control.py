@@ -24,6 +24,7 @@ from omcore.protocol.codec import PROTO
 from omcore.runtime import control_socket, user_shares
 from omcore.runtime.control_socket import HEAD, Channel, ControlServer, frame, read_frame
 from omcore.types import ClusterView, JobId, NodeId
+from tests.support.engines.kit import until
 
 pytestmark = pytest.mark.io
 
@@ -392,3 +393,34 @@ async def test_a_slow_reader_gets_all_replies_from_before_the_engine_hung_up() -
         assert [await anext(stream) for _ in replies] == replies
         with pytest.raises(EngineUnreachable):
             await anext(stream)
+
+
+@pytest.mark.parametrize("how", ["hangs up", "cancels"])
+async def test_an_order_runs_until_its_first_answer_and_a_question_ends_with_its_caller(
+    directory: Path, how: str
+) -> None:
+    reached: list[str] = []
+    channels: list[Channel] = []
+    go = asyncio.Event()
+
+    async def handle(message: Any, channel: Channel) -> None:
+        channels.append(channel)
+        await go.wait()
+        reached.append(type(message).__name__)
+        await channel.send(requests.Text("begun"))
+        await asyncio.Event().wait()
+
+    server = ControlServer(directory / "engine.sock", handle)
+    await server.start()
+    async with await connect(directory / "engine.sock") as client:
+        streams = [client.open(request) for request in (requests.Drain("ash", "drain"), requests.AskPlan(JOB))]
+        await until(lambda: len(channels) == 2)
+        if how == "hangs up":
+            await client.close()
+        for stream in streams:
+            stream.cancel()
+        await until(lambda: channels[0].share.requests == 1 and channels[0].gone)
+        go.set()
+        await until(lambda: channels[0].share.requests == 0)
+    assert reached == ["Drain"]
+    await server.close()

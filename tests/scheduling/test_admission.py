@@ -81,3 +81,31 @@ def test_hours_may_cross_midnight():
     for word in ("7-7", "25-3", "24:30-3", "night", ""):
         with pytest.raises(UsageError, match="19:00-07:00"):
             changed(NodeSettings(), ("lend", word))
+
+
+def test_a_job_counts_once_on_its_way_from_an_offer_to_its_arrival():
+    node, usage = Admission(), Usage(NODE, {})
+
+    def promised():
+        return NODE.mem_bytes - node.free(usage).mem_bytes, node.promised_bytes({}, but="another")
+
+    node.offered("job", 100, until=10)
+    assert promised() == (100, 100)
+    assert (node.free(usage, but="job"), node.promised_bytes({}, but="job")) == (NODE, 0)
+    node.begins("job", "ada", rss_bytes=100, peak_bytes=200)
+    node.grants["job"] = Grant(Claim("ada", Resources(1, 150)), "home", 30)
+    node.withdrawn("job")
+    node.expire(20)
+    assert promised() == (200, 150)
+    del node.grants["job"]
+    node.landed("job", 20)
+    assert promised() == (0, 100)
+    node.expire(25)
+    assert promised() == (0, 0)
+
+
+def test_an_offer_that_nobody_uses_expires():
+    node = Admission()
+    node.offered("job", 100, until=10)
+    node.expire(10)
+    assert node.free(Usage(NODE, {})) == NODE
