@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import signal
-import time
 from collections import defaultdict, deque
 from collections.abc import Container, Iterator, Mapping
 from contextlib import AsyncExitStack
@@ -129,7 +128,7 @@ class Jobs(JobContext):
         if not home.signal(signum if signum == signal.SIGKILL else signum | OTHERS):
             return False
         if signum in ENDING:
-            home.write_down(replace(home.meta, cancelled=(signum, time.time())))
+            home.note_cancel(signum)
         for part in self.family(home.id)[1:] if signum != signal.SIGKILL else ():
             part.signal(signum | ONLY_OTHERS)  # its first group gets the signal from its deputy
         return True

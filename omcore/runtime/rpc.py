@@ -125,7 +125,7 @@ class Calls:
             # Callers take any other error to mean that nothing was done.  The error's own text may be private.
             text = f"The node that was asked had an internal error ({origin(error)})."
             hint = "The request may have been carried out. Report this with the output of `omview doctor` there."
-            answer = Answer(call.number, b"", PeerUnreachable.__name__, text, hint, "")
+            answer = Answer(call.number, b"", PeerUnreachable.__name__, text, hint, errors.BUG)
         if call.number in seen:
             seen[call.number] = answer
         self._send(sender, answer)

@@ -493,6 +493,10 @@ class HomeJob:
             self.feed(inputs.CancelRequested())
         return taken
 
+    def note_cancel(self, signum: int) -> None:
+        """Record that the user has sent the job a signal that ends programs."""
+        self.write_down(replace(self.meta, cancelled=(signum, time.time())))
+
     def _current(self) -> MoveProgress | None:
         return next((progress for progress in self._tracks.values() if progress.running), None)
 

@@ -130,6 +130,7 @@ class AtHome:
                 hint = f"omview resume {home.meta.name}; or, to discard it: omview kill -s KILL {home.meta.name}"
                 raise Refused(f"{home.meta.name} is suspended, and cannot take a signal.", hint)
             await self._suspensions.discard(job)
+            home.note_cancel(signum)
             return ""
         if home.end is not None:
             raise UsageError(f"{home.meta.name} has ended.")
