@@ -19,6 +19,7 @@ MAX_RELAY = 32 << 20
 _HEADER = 8  # two magic numbers
 _SID, _UID, _GID = 6, 14, 15  # fields of tty_info_entry in CRIU's images/tty.proto
 _THREAD, _CREDENTIALS = 5, 10  # of core_entry, and of thread_core_entry in it, in images/core.proto
+_TASK, _SUBREAPER = 3, 14  # of core_entry, and of task_core_entry in it
 _TABLE = 2  # of task_kobj_ids_entry there
 _IS_UNIX, _AS_UNIX = b"\x08\x05", 16  # how a unix socket's file_entry begins in images/fdinfo.proto, and its field
 Fields = list[tuple[int, int | bytes]]
@@ -171,6 +172,12 @@ def rewrite_credentials(images: int, core: str, change: Callable[[Fields], Field
         )
 
     rewrite(images, core, in_core)
+
+
+def is_subreaper(images: int, pid: int) -> bool:
+    """Return whether a saved process takes in the orphans of its descendants; raises OSError, ValueError, KeyError."""
+    task = dict(messages(images, f"core-{pid}.img")[0])[_TASK]
+    return bool(dict(fields(task)).get(_SUBREAPER))
 
 
 def unix_socket(file: bytes) -> dict[int, int | bytes]:

@@ -241,7 +241,7 @@ class CarriedState:
             "root": self.root,
             "outsider": True,
             "stopped": 0,
-            "orphans": True,  # it takes in daemons from now on, as the roots of other jobs do
+            "orphans": processes.has_orphans(found, self.root) and criu_images.is_subreaper(images, self.root),
             "tcp": "",
             "lazy": False,
             "connections": [],

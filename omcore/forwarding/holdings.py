@@ -167,6 +167,8 @@ def _of_descriptors(pid: int, away: bool) -> Iterator[str]:
     if not away and 0 <= resource.prlimit(pid, resource.RLIMIT_NOFILE)[0] < _LEAST_FILES:
         yield f"has a limit of less than {_LEAST_FILES} open files"
     for _, fd, link in procfs.descriptors([pid]):
+        if not away and link.startswith("socket:") and _has_sent_descriptors(pid, fd):
+            yield "has an unread descriptor in a socket, which may be the other end of a pipe"
         if not (link.startswith("pipe:[") or is_in_view(link)):
             continue
         try:
@@ -178,3 +180,10 @@ def _of_descriptors(pid: int, away: bool) -> Iterator[str]:
             yield f"has opened {link} with O_PATH or O_ASYNC"
         elif is_in_view(link) and (not stat.S_ISREG(mode) or (away and link.endswith(procfs.DELETED))):
             yield f"has {link} open"
+
+
+def _has_sent_descriptors(pid: int, fd: int) -> bool:
+    try:
+        return procfs.fdinfo(pid, fd).get("scm_fds", "0") != "0"
+    except FileNotFoundError:
+        return False  # closed meanwhile

@@ -11,6 +11,7 @@ from omcore.capture.compare import fingerprint
 from omcore.capture.compare.check import Comparison, Original
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs
+from omcore.host.linux.call_numbers import NATIVE
 
 pytestmark = pytest.mark.io
 
@@ -48,11 +49,12 @@ poller.register(reader, select.EPOLLIN)
 signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGUSR1})
 os.kill(os.getpid(), signal.SIGUSR1)
 change = compile(sys.argv[1], "change", "exec")
+byte = ctypes.create_string_buffer(1)
 os.write(1, b"!")
-os.read(0, 1)
+libc.read(0, byte, 1)  # not os.read(), whose stack Python changes when it has optimised the call
 exec(change)
 os.write(1, b"!")
-os.read(0, 1)
+libc.read(0, byte, 1)
 """
 CHANGES = {
     "os.pwrite(kept, b'y', 3 * PAGE)": "other content",
@@ -93,6 +95,8 @@ CHANGES = {
 
 def stopped(child):
     assert child.stdout.read(1) == b"!"
+    while procfs.read(child.pid, "syscall").split()[:2] != [b"%d" % NATIVE["read"], b"0x0"]:  # the same place each time
+        os.sched_yield()
     os.kill(child.pid, signal.SIGSTOP)
     assert stops.wait_until_stopped(child.pid)
     return procfs.stats([child.pid])
@@ -137,6 +141,17 @@ def test_a_change_is_named(change, tmp_path, images):
 )
 def test_what_changes_nothing_is_not(change, tmp_path, images):
     assert after(change, tmp_path, images) == ""
+
+
+def test_a_copy_with_the_mask_of_a_handler_that_it_is_not_in_differs(tmp_path, images):
+    handles = "signal.signal(signal.SIGALRM, print)"
+    said = after("signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGALRM})", tmp_path, images, before=handles)
+    assert "gain the blocked signal 14" in said
+
+
+def test_a_thread_in_another_call_differs(tmp_path, images):
+    said = after("os.write(1, b'!'); os.read(0, 1)", tmp_path, images)
+    assert "the stack pointer of thread" in said
 
 
 @pytest.mark.parametrize(("inode", "same"), [(7, True), (8, False)])

@@ -105,6 +105,7 @@ class Comparison:
         for difference in compare.differences(original, copy):
             self.momentary |= self.has_all_memory and expected.entered_handler(difference, self._around)
             if not expected.is_expected(difference, self._around):
+                self.momentary |= difference.fact == expected.STACK_POINTER
                 alike = False
                 yield compare.describe(difference)
         try:

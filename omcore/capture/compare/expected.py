@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from omcore.capture.compare.descriptors import Facts
 
 PROCESS, THREAD, DESCRIPTOR, MAPPING = "process", "thread", "descriptor", "mapping"
+STACK_POINTER = "stack pointer"
 _PATHS = ("file", "program", "working directory")
 _BOOKKEEPING = ("ac", "nr", "sd", "uw", "um", "ui", "dw", "me", "mm", "gu", "ar", "de", "bt")
 _OF_PROGRAMS = ("mw", "ms", "sh", "gd", "lo", "lf", "sr", "rr", "dc", "dd", "wf", "hg", "nh", "mg", "sl", "dp", "ht")
@@ -191,11 +192,19 @@ def _signal_of_the_pause(one: Difference, _: Surroundings) -> bool:
 
 
 def entered_handler(one: Difference, _: Surroundings) -> bool:
-    """Return whether a thread's signal mask may have grown because it entered a handler just before it stopped."""
-    if not one.fact.startswith("blocked signal "):
+    """Return whether a thread of the copy has entered a handler just before it stopped, which blocks further signals.
+
+    If the original has done so instead, it has taken a signal that the copy never gets.  That passes only for the
+    fingerprint of an older omview, which has no stack pointers.
+    """
+    if not (one.fact.startswith("blocked signal ") or one.fact == STACK_POINTER):
         return False
     before, after = (int(facts["blocked signals"], 16) for facts in (one.old, one.new))
-    return before | after in (before, after) and bool((before ^ after) & int(one.process["handled signals"], 16))
+    if not (before ^ after) & int(one.process["handled signals"], 16):
+        return False
+    if STACK_POINTER not in one.old:
+        return before | after in (before, after)
+    return before | after == after and one.old[STACK_POINTER] != one.new.get(STACK_POINTER)
 
 
 def _terminal_name(one: Difference, _: Surroundings) -> bool:
@@ -310,8 +319,8 @@ TABLE = (
         _signal_of_the_pause,
     ),
     Expected(
-        "The signal mask of a thread that has just begun to handle a signal",
-        "The mask is the old one again when the handler returns.",
+        "The signal mask and stack pointer of a thread that has just begun to handle a signal",
+        "They are the old ones again when the handler returns.",
         entered_handler,
     ),
     Expected(

@@ -7,6 +7,7 @@ import zlib
 
 from omcore.capture import criu_images, processes, vdso
 from omcore.capture.compare import descriptors
+from omcore.capture.compare.expected import STACK_POINTER
 from omcore.host.linux import procfs
 from omcore.protocol.frames import pack, unpack
 
@@ -121,6 +122,8 @@ def _describe(process: Process, task: procfs.Stat, pids: set[int]) -> None:
         blocked = int(status["SigBlk"], 16)
         blocked_by_all &= blocked
         facts = process.threads[str(thread)] = {fact: status[row] for row, fact in _OF_THREAD.items() if row in status}
+        if len(words := procfs.read(f"{task.pid}/task/{thread}", "syscall").split()) > 2:  # else it has yet to stop
+            facts[STACK_POINTER] = words[-2].decode()  # shows whether it has entered a handler since its dump
         facts["pending signals"] = f"{int(status['SigPnd'], 16) & blocked:x}"  # others may be taken at any moment
         process.facts["pending signals"] = f"{int(status['ShdPnd'], 16) & blocked_by_all:x}"
         if thread == task.pid:

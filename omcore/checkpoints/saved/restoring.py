@@ -17,10 +17,11 @@ from omcore.checkpoints.recovery.files import open_files, rollback
 from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.recovery.files.saved_files import LIST, SavedFiles, above, some
 from omcore.checkpoints.recovery.owners import IN_MEMORY
+from omcore.checkpoints.recovery.restart_checks import PASSING
 from omcore.checkpoints.recovery.restoring import MARK, report, report_changed
 from omcore.checkpoints.recovery.saving import disk_s
 from omcore.checkpoints.saved import libraries, marks, parts, tmp_files, workspace
-from omcore.checkpoints.saved.file_format import Member, SavedFile, images_of, view_of
+from omcore.checkpoints.saved.file_format import Label, Member, SavedFile, images_of, view_of
 from omcore.common.paths import ASIDE, host_tag
 from omcore.common.text import clean, mib
 from omcore.errors import CheckpointFailed, CopyDiffers, Refused, WrongProcessor
@@ -75,17 +76,37 @@ class FileRestorer:
             resumed = await asyncio.to_thread(marks.resumed, saved)
             rested = beside and not (label.kept_running or resumed)
             listed = await asyncio.to_thread(_lay_out, saved, images, mounted)
-            hidden += await asyncio.to_thread(_ours_and_slurms, saved, listed)
+            hidden += await asyncio.to_thread(_ours_and_slurms, saved.path, listed)
             for needs in every:
                 await self._check_node(saved, node_fit.unplanned(needs, listed, choices.as_is, mounted), choices)
             files = Restart(str(images), hidden, label.host == host_tag(), choices.as_is, put_back=choices.put_back)
             files = replace(
                 files, command=choices.command, at_ns=int(label.saved_at * 1e9), rested=rested, image="the save"
             )
-            files = await asyncio.to_thread(tmp_files.with_places, files, saved)
+            files = await asyncio.to_thread(tmp_files.with_places, files, label, saved.path)
             if not (files.same_node or choices.as_is):
                 await asyncio.to_thread(_check_volumes, saved, listed, choices)
             yield Unpacked(saved, files, changed, await asyncio.to_thread(rollback.check, files))
+
+    async def foresee(self, label: Label, images: Path, path: Path) -> None:
+        """Raise `Refused` if a job that is frozen for its save to `path` could not resume here, with nothing changed.
+
+        What the job itself still occupies does not count: memory, ports, locks.  Nor does a drain.
+        """
+        listed = unpack(await asyncio.to_thread((images / LIST).read_bytes), SavedFiles)
+        for packed in (label.needs, *(part.needs for part in label.parts)):
+            await node_fit.check(
+                self._preflight,
+                node_fit.unplanned(unpack(packed, Needs), listed, as_is=False),
+                self._context.me,
+                stops=lambda check: check.fatal and check.code not in PASSING,
+                command="",
+                elsewhere="",
+            )
+        hidden = (*self._jobs.masks(), str(images), *await asyncio.to_thread(_ours_and_slurms, path, listed))
+        files = Restart(str(images), hidden, same_node=True, as_is=False, running=True, rested=True, image="the save")
+        files = replace(files, at_ns=int(label.saved_at * 1e9))
+        await asyncio.to_thread(rollback.check, await asyncio.to_thread(tmp_files.with_places, files, label, path))
 
     async def _check_node(self, saved: SavedFile, needs: Needs, choices: Choices) -> None:
         here = self._context.info.name
@@ -200,9 +221,9 @@ def _lay_out(saved: SavedFile, images: Path, mounted: set[str]) -> SavedFiles:
     return listed
 
 
-def _ours_and_slurms(saved: SavedFile, listed: SavedFiles) -> tuple[str, ...]:
+def _ours_and_slurms(saved: Path, listed: SavedFiles) -> tuple[str, ...]:
     """Return omview's and Slurm's files near the job, which could be taken for its own if it listed their directory."""
-    found = {str(saved.path), str(marks.mark_of(saved.path)), f"{saved.path}.set-aside"}
+    found = {str(saved), str(marks.mark_of(saved)), f"{saved}.set-aside"}
     for directory in map(Path, listed.searched):
         found.update(str(path.parent) for path in directory.glob("*/job.omview"))
         found.update(str(path) for pattern in ("slurm-*.out", "slurm-*.omview") for path in directory.glob(pattern))

@@ -25,6 +25,7 @@ from omcore.checkpoints.saved.file_format import Label, SavedPart, images_of
 from omcore.checkpoints.saved.gathering import SETTLE_S, Gathering
 from omcore.checkpoints.saved.marks import mark_of, remove_earlier
 from omcore.checkpoints.saved.order import Order
+from omcore.checkpoints.saved.restoring import FileRestorer
 from omcore.common.paths import host_tag, is_tmpfs
 from omcore.common.text import clean, mib
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, NotMovable, OmError, Refused
@@ -72,8 +73,9 @@ class Piece(NamedTuple):
 class FileSaver:
     """Saves the jobs whose home is here."""
 
-    def __init__(self, jobs: Jobs, preflight: Preflight, migrator: Migrator) -> None:
+    def __init__(self, jobs: Jobs, preflight: Preflight, migrator: Migrator, restorer: FileRestorer) -> None:
         self._jobs = jobs
+        self._restorer = restorer
         self._context = jobs.context
         self._preflight = preflight
         self._migrator = migrator
@@ -179,6 +181,8 @@ class FileSaver:
             else:
                 await check_restores(self._jobs)
             await asyncio.to_thread(_finish_images, files, images, len(pieces))
+            if not request.keep_running:
+                await self._check_resume(order, label, images)
             label, whole = await asyncio.to_thread(file_format.write, label, images, opened)
             if order.suspension:
                 await self._make_lasting(order.home)
@@ -221,6 +225,14 @@ class FileSaver:
             size = sum(size for _, size in await asyncio.to_thread(vault.sizes_of, own))
             room = 2 * max(size, piece.examined.rss_bytes)  # the node's figure may be from before the job grew
             await rehearse(piece.copy, self._jobs, Epoch(generation, 1 << 30), () if number else PLACES, own, room)
+
+    async def _check_resume(self, order: Order, label: Label, images: Path) -> None:
+        """Refuse to end a job whose resume would be refused."""
+        try:
+            await self._restorer.foresee(label, images, order.path)
+        except Refused as refusal:
+            text = f"{order.failure}, because it could not resume: {refusal.text}"
+            raise NotMovable(text, "It keeps running. Try again when it no longer uses that.") from refusal
 
     def _label(self, order: Order, examined: Examined, files: open_files.Found, images: int) -> Label:
         home, relay = order.home, read_relay(images)["relay"]

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from omcore.capture.temp_files.files import IMAGES_PREFIX, listing, place_of
 from omcore.checkpoints.recovery.files.plan_types import Restart
-from omcore.checkpoints.saved.file_format import SavedFile, is_saved_job
+from omcore.checkpoints.saved.file_format import Label, is_saved_job
 from omcore.checkpoints.saved.marks import mark_of
 from omcore.files import scratch
 from omcore.jobs.info import About, checked_about
@@ -40,15 +40,14 @@ def choose(job: scratch.Question) -> tuple[list[str], int]:
     return others, size
 
 
-def with_places(restart: Restart, saved: SavedFile) -> Restart:
+def with_places(restart: Restart, label: Label, path: Path) -> Restart:
     """Add to the options of a resume what the rollback of its temporary files must know."""
-    label = saved.label
     return replace(
         restart,
         began_ns=restart.at_ns - int(checked_about(unpack(label.about, About)).age_s * 1e9),
         private=label.apart,
         same_places=tuple(place for place, words in scratch.places().items() if label.places.get(place) == words),
-        hidden=(*restart.hidden, *_ours_beside(saved.path)),
+        hidden=(*restart.hidden, *_ours_beside(path)),
     )
 
 

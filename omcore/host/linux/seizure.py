@@ -6,6 +6,7 @@ program resumes with its original registers and memory.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import fcntl
 import os
@@ -26,6 +27,7 @@ from omcore.host.linux.ptrace import (
     registers,
     set_registers,
     stop_of,
+    waiting,
 )
 from omcore.host.linux.thread_hold import ThreadHold
 
@@ -43,6 +45,8 @@ _MOST_ERRNO, _MOST_STOPS = 4095, 10_000
 _FD_PATH_BYTES = 32
 _MFD_CLOEXEC, _MFD_EXEC = 1, 0x10
 _NOEXEC_SETTING = "/proc/sys/vm/memfd_noexec"  # came with MFD_EXEC, in Linux 6.3
+_OF_TIMERS, _ITIMERVAL = (14, 26, 27), 32  # SIGALRM, SIGVTALRM, SIGPROF; the size of a timer's setting
+_SIGNAL_AND_CODE, _BY_KERNEL = struct.Struct("i4xi"), 0x80  # of a siginfo; SI_KERNEL
 _MOST_CODE = 4 << 20  # bytes of a mapping that are searched for a system call instruction
 _RED_ZONE = 256  # below the stack pointer, x86-64 keeps 128 bytes that are in use
 
@@ -205,6 +209,28 @@ class Seizure:
                 raise
         finally:
             maps.close()
+        self._stop_timers(machine)
+
+    def _stop_timers(self, machine: Machine) -> None:
+        """Stop the interval timers, which outlive execve(), and drop their signals.  The copy has its own."""
+        root = self.root
+        try:
+            while self._next_stop("execve") != _SYSCALL_STOP:
+                pass
+            before = registers(root, machine)
+            with contextlib.closing(Maps(root, self.uid)) as maps:
+                call, never = maps.call(machine), maps.room(machine.get(before, "sp"), _ITIMERVAL)
+                maps.write(never, bytes(_ITIMERVAL))
+            try:
+                for which in range(len(_OF_TIMERS)):
+                    set_registers(root, machine.calling(before, call, "setitimer", which, never, 0))
+                    self._run(machine, "setitimer")
+            finally:
+                set_registers(root, before)
+            pending = [_SIGNAL_AND_CODE.unpack_from(info) for info in waiting(root)]
+        except (SeizeError, OSError):
+            return  # it was killed
+        self.drop_signals([number for number in _OF_TIMERS if (number, _BY_KERNEL) in pending])
 
     def _fill(self, fd: int, code: bytes) -> None:
         try:

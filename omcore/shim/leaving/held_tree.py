@@ -15,7 +15,7 @@ import time
 
 from omcore.capture import clocks, criu_images, failures, processes
 from omcore.capture.failures import Refused
-from omcore.capture.kinds.signals import ignored_traps, waking
+from omcore.capture.kinds.signals import early_signals, ignored_traps, waking
 from omcore.capture.state import CarriedState, criu_words
 from omcore.capture.tracing import interrupted_calls, stops
 from omcore.capture.tracing.stops import ChildNews
@@ -183,6 +183,7 @@ class HeldTree:
                 criu.end()
                 raise
             self._stopping = True
+            early_signals.stop_first([task.pid for task in self.tasks() if task.pid not in self.carried.asleep])
             criu.go_on()
         if criu.wait():
             return False

@@ -214,6 +214,8 @@ class Dumper:
             return False
         if self._has_failed or call["tcp"] == "keep":
             return False
+        if processes.expects_signal(job.root):  # it would enter its handler when CRIU lets go of it
+            return False
         if job.forwarder.pid or job.tracer.wanted or self._freezer.reads_clocks or waits.endangered(pids):
             return False
         return not (inner_terminals.masters(pids) or rings.used(pids) or leased_by(pids))
@@ -344,7 +346,6 @@ class Dumper:
             "stopped": job.stopped,
             "family": job.family.save(job.root),
             "is_task": job.leftovers.of_task,
-            "orphans": processes.has_orphans(found, job.root),
             "relay": relay.save(),
             "lazy": call["lazy"],
         }

@@ -73,6 +73,16 @@ sys.exit(libc.semctl(gate, 0, 12))
 """A program that keeps something in System V memory, in a queue and in a semaphore."""
 
 
+def environment() -> tuple[str, ...]:
+    return f"PATH={os.environ['PATH']}", "HOME=/", "TERM=dumb", "PS1=> ", "LC_ALL=C.UTF-8"
+
+
+def in_pods_only(scene):
+    """Mark a scene that works on pods or images itself, so that `scenes/ways.py` cannot take it another way."""
+    scene.in_pods_only = True
+    return scene
+
+
 class Sink:
     """Takes a job's events from whichever pod has it: every byte once, in order, the same when it comes twice."""
 
@@ -207,8 +217,7 @@ class Home:
         sink = Sink()
         job = Job(self, sink, await self.pod(sink))
         sink.pod = job.pod
-        env = (f"PATH={os.environ['PATH']}", "HOME=/", "TERM=dumb", "PS1=> ", "LC_ALL=C.UTF-8")
-        run = RunSpec(tuple(command), cwd="/", env=env, tty=tty, rows=24, cols=80)
+        run = RunSpec(tuple(command), cwd="/", env=environment(), tty=tty, rows=24, cols=80)
         await job.pod.start(run, history=self.history)
         sink.just_started = True
         asyncio.get_running_loop().call_soon(setattr, sink, "just_started", False)
@@ -233,6 +242,10 @@ class Job:
         self.pod = pod
         self.typed = b""
         self.seq = 0
+
+    @property
+    def pid(self) -> int:
+        return self.pod.root_pid
 
     def type(self, data: bytes) -> None:
         self.pod.feed(len(self.typed), data)
@@ -259,8 +272,21 @@ class Job:
         await other.resume()
         other.feed(0, self.typed)  # before the resume it would be ignored
 
-    async def hop(self, tcp: str = "") -> None:
-        await self.move_to(await self.home.pod(self.sink), tcp=tcp)
+    async def hop(self, tcp: str = "", kill_first: bool = False) -> None:
+        """`kill_first`: the old copy ends before the restore, as it must where it holds locks or ports of this host."""
+        other = await self.home.pod(self.sink)
+        if not kill_first:
+            await self.move_to(other, tcp=tcp)
+            return
+        await self.pod.dump(images := self.home.images(), 20, tcp)
+        await self.pod.retire()
+        await other.restore(images, 20)
+        await self.go_on(other)
+
+    async def undone(self, tcp: str = "") -> None:
+        """A move that comes to nothing after its dump."""
+        await self.pod.dump(self.home.images(), 20, tcp)
+        await self.pod.undo()
 
 
 @asynccontextmanager

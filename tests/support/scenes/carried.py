@@ -13,7 +13,7 @@ import tempfile
 from pathlib import Path
 
 from omcore.pods.control.spawn import PodForkServer
-from tests.support.pods.kit import Job, home
+from tests.support.pods.kit import Job, home, in_pods_only
 
 SHARING = """
 import ctypes, mmap, os, sys, tempfile
@@ -201,12 +201,6 @@ async def says(job: Job, count: int) -> str:
     return job.sink.out().splitlines()[count - 1].decode()
 
 
-async def undone(job: Job) -> None:
-    """A move that comes to nothing after its dump."""
-    await job.pod.dump(job.home.images(), 20)
-    await job.pod.undo()
-
-
 async def sharing() -> None:
     place = Path(tempfile.mkdtemp(dir="/dev/shm"))
     try:
@@ -214,7 +208,7 @@ async def sharing() -> None:
             job = await here.start([sys.executable, "-c", SHARING, str(place)])
             await job.sink.until(lambda: job.sink.out() == b"up\n" or job.sink.ended)
             for count, moves in enumerate((False, True, False, True), 2):
-                await (job.hop() if moves else undone(job))
+                await (job.hop() if moves else job.undone())
                 assert await says(job, count) == "broken: []"
             job.eof()
             assert await job.sink.status() == 0
@@ -244,7 +238,7 @@ async def renamed() -> None:
             job = await here.start([sys.executable, "-c", RENAMED, str(place)])
             await job.sink.until(lambda: job.sink.out() == b"up\n" or job.sink.ended)
             for count, moves in enumerate((False, False, True, True), 2):
-                await (job.hop() if moves else undone(job))
+                await (job.hop() if moves else job.undone())
                 assert await says(job, count) == f"{count - 1} ['kept']"
     finally:
         shutil.rmtree(place)
@@ -255,7 +249,7 @@ async def sleeping() -> None:
         async with home() as here:
             job = await here.start([sys.executable, "-c", SLEEPING])
             await job.sink.until(lambda: job.sink.out() == b"up\n" or job.sink.ended)  # noqa: B023
-            await (job.hop() if moves else undone(job))
+            await (job.hop() if moves else job.undone())
             job.type(b"\n")
             assert await job.sink.status() == 0
             assert job.sink.out() == b"up\nwrong: []\n", (moves, job.sink.out())
@@ -321,7 +315,7 @@ async def transfers() -> None:
         job = await here.start([sys.executable, "-c", TRANSFERS])
         for count, moves in enumerate((True, True, False, False, True, False, True), 1):
             assert (said := await says(job, count)) == "early: []", (count, said)
-            await (job.hop() if moves else undone(job))
+            await (job.hop() if moves else job.undone())
         job.eof()
         assert await job.sink.status() == 0, job.sink.out("err")
         assert job.sink.out().endswith(b"wrong: []\n"), job.sink.out()
@@ -332,7 +326,7 @@ async def timers() -> None:
         async with home() as here:
             job = await here.start([sys.executable, "-c", TIMERS])
             await job.sink.until(lambda: job.sink.out() == b"up\n" or job.sink.ended)  # noqa: B023
-            await (job.hop() if moves else undone(job))
+            await (job.hop() if moves else job.undone())
             job.type(b"\n")
             assert await job.sink.status() == 0, job.sink.out("err")
             assert job.sink.out() == b"up\n1 True True\n[True, True, True]\n", (moves, job.sink.out())
@@ -345,7 +339,7 @@ async def settings() -> None:
         first = job.sink.out().decode().split()
         assert first[1:] == ["1", "3", "123456", str(os.nice(0) + 3), "3", "00040000", "300"], first
         for count, moves in enumerate((False, True, True), 2):
-            await (job.hop() if moves else undone(job))
+            await (job.hop() if moves else job.undone())
             now = (await says(job, count)).split()
             assert now == [*first[:3], "777", *first[4:]], (first, now)
         job.eof()
@@ -383,7 +377,7 @@ async def unnoticed() -> None:
             job = await here.start([sys.executable, "-c", LISTENING, children])
             assert await says(job, 1) == expected
             for count, moves in enumerate((False, True, True), 2):
-                await (job.hop() if moves else undone(job))
+                await (job.hop() if moves else job.undone())
                 assert (said := await says(job, count)) == expected, (count, said)
 
 
@@ -447,7 +441,7 @@ async def hangups() -> None:
         job = await here.start([sys.executable, "-c", HUNG_UP])
         assert await says(job, 1) == "1 1 1 1 0 0 0 1"
         for count, moves in enumerate((False, True, True), 2):
-            await (job.hop() if moves else undone(job))
+            await (job.hop() if moves else job.undone())
             assert (said := await says(job, count)) == "1 1 1 1 0 0 0 1", (count, said)
 
 
@@ -456,7 +450,7 @@ async def terminals() -> None:
         job = await here.start([sys.executable, "-c", TERMINALS])
         assert await says(job, 1) == "up"
         for count, moves in enumerate((False, True, True), 2):
-            await (job.hop() if moves else undone(job))
+            await (job.hop() if moves else job.undone())
             said = await says(job, count)
             assert said == str((b"\0out\r\nin^\b^?^\b^U\r\nhalf", b"in\x7f\x15\nhalfway\n", True)), said
 
@@ -467,6 +461,7 @@ def use(processors: set[int]) -> None:
         os.sched_setaffinity(int(thread), processors)
 
 
+@in_pods_only
 async def elsewhere() -> None:
     """A processor that the next node has not is there again on the one after it."""
     every = os.sched_getaffinity(0)

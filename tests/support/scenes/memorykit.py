@@ -14,8 +14,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from omcore.preflight import memory_files
-from tests.support.pods.kit import home
-from tests.support.scenes.carried import says, undone
+from tests.support.pods.kit import home, in_pods_only
+from tests.support.scenes.carried import says
 
 TOOLS = """
 import ctypes, errno, fcntl, os, signal, socket, struct, sys, threading
@@ -372,24 +372,19 @@ async def right(job):
 
 def layout(job):
     """The job's mappings with their inodes, but for the heap that Python changes."""
-    return [line for line in Path(f"/proc/{job.pod.root_pid}/maps").read_text().splitlines() if " /" in line]
+    return [line for line in Path(f"/proc/{job.pid}/maps").read_text().splitlines() if " /" in line]
 
 
 async def survives(program):
     """It is right before, after a rollback, which changes no mapping, and after two moves."""
-    async with running(program) as (here, job, _):
+    async with running(program) as (_, job, _):
         await right(job)
         before = layout(job)
-        await undone(job)
+        await job.undone()
         assert layout(job) == before
         await right(job)
         for _ in range(2):
-            images = here.images()
-            await job.pod.dump(images, 20)
-            await job.pod.retire()  # first, as for every job that holds a lock on a file
-            other = await here.pod(job.sink)
-            await other.restore(images, 20)
-            await job.go_on(other)
+            await job.hop(kill_first=True)  # as for every job that holds a lock on a file
             await right(job)
 
 
@@ -442,6 +437,7 @@ async def segments():
     await survives(SEGMENTS)
 
 
+@in_pods_only
 async def mutexes():
     """No stale copy releases them, and the real one does when it is killed."""
     for moves in (False, True):
@@ -472,8 +468,8 @@ async def held_outside():
         "fd = numbered(deleted(), 1); start = mapped(fd, 1); checks['shared'] = lambda: byte(start) == 42; serve()"
     )
     async with running(program) as (_, job, _):
-        ours = os.open(f"/proc/{job.pod.root_pid}/fd/3", os.O_RDWR)
-        await undone(job)
+        ours = os.open(f"/proc/{job.pid}/fd/3", os.O_RDWR)
+        await job.undone()
         os.pwrite(ours, bytes([42]), 0)
         os.close(ours)
         await right(job)

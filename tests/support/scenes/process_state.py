@@ -7,12 +7,13 @@ state up, says "up" and waits for a line.  Then it says what it finds, and sets 
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
 import tempfile
 from pathlib import Path
 from typing import Any
 
-from tests.support.pods.kit import Job, home
+from tests.support.pods.kit import Job, home, in_pods_only
 
 ROUNDS = """
 import os, sys
@@ -28,19 +29,10 @@ WAYS = ("stay", "roll back", "move", "move twice")
 
 
 async def go(job: Job, way: str, tcp: str = "", kill_first: bool = False) -> None:
-    """`kill_first`: the old copy ends before the restore, as it must where it holds locks or ports of this host."""
     if way == "roll back":
-        await job.pod.dump(job.home.images(), 20, tcp)
-        await job.pod.undo()
+        await job.undone(tcp)
     for _ in range({"move": 1, "move twice": 2}.get(way, 0)):
-        if not kill_first:
-            await job.hop(tcp)
-            continue
-        images, other = job.home.images(), await job.home.pod(job.sink)
-        await job.pod.dump(images, 20, tcp)
-        await job.pod.retire()
-        await other.restore(images, 20)
-        await job.go_on(other)
+        await job.hop(tcp, kill_first)
 
 
 async def lines(job: Job, start: str, count: int, stream: str = "out") -> list[str]:
@@ -93,6 +85,98 @@ def scene():
     yield found
 """
 TERMINAL_FILES_FINDS = [2048, 2049, 2050, 2049, 2], "/dev/tty", True, 0
+
+
+HANDLED_TIMER = """
+import signal, time
+calls = []
+signal.signal(signal.SIGALRM, lambda *_: calls.append(1))
+signal.setitimer(signal.ITIMER_REAL, 0.005, 0.005)
+def scene():
+    yield
+    calls.clear()
+    time.sleep(0.1)
+    yield bool(calls), list(signal.pthread_sigmask(signal.SIG_BLOCK, ()))
+"""
+COMPUTING = """
+import select, sys
+class Input:
+    def readline(self, real=sys.stdin):
+        while not select.select([0], [], [], 0)[0]:
+            sum(range(100000))
+        return real.readline()
+sys.stdin = Input()
+"""
+HANDLED_CHILD = """
+import signal, time
+calls = []
+signal.signal(signal.SIGCHLD, lambda *_: calls.append(1))
+def scene():
+    if not (child := os.fork()):
+        signal.pause()
+    yield
+    calls.clear()
+    os.kill(child, signal.SIGKILL)
+    os.waitpid(child, 0)
+    time.sleep(0.01)
+    yield bool(calls), list(signal.pthread_sigmask(signal.SIG_BLOCK, ()))
+"""
+ONE_ALARM = """
+import signal, time
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGALRM})
+def scene():
+    signal.setitimer(signal.ITIMER_REAL, 0.3, 0.3)
+    yield
+    signal.setitimer(signal.ITIMER_REAL, 0)
+    signal.sigtimedwait({signal.SIGALRM}, 0)
+    yield list(signal.sigtimedwait({signal.SIGALRM}, 1) or ())
+"""
+"""An interval timer outlives execve(), so that of the original could ring in its deputy, which forwards signals."""
+ORPHANS = """
+import ctypes
+def takes_orphans():
+    ctypes.CDLL(None).prctl(37, ctypes.byref(answer := ctypes.c_int()), 0, 0, 0)
+    return answer.value
+at_first = takes_orphans()
+def scene():
+    yield
+    yield takes_orphans() == at_first
+"""
+END_IN_FLIGHT = """
+import socket
+def scene():
+    (near, far), (reader, writer) = socket.socketpair(type=socket.SOCK_DGRAM), os.pipe()
+    socket.send_fds(near, [b"x"], [reader])
+    os.close(reader)
+    yield
+    with open(socket.recv_fds(far, 1, 1)[1][0], "rb", buffering=0) as end:
+        os.write(writer, b"through")
+        os.close(writer)
+        found = end.read(9)
+    yield found
+"""
+DELETED_DIRECTORY = """
+def scene():
+    os.mkdir(scratch := os.environ["PLACE"] + "/scratch")
+    os.chdir(scratch)
+    os.rmdir(scratch)
+    yield
+    yield os.stat(".").st_nlink, os.listdir(os.environ["PLACE"])
+"""
+OPENED_LINKS = """
+import os
+os.chdir(os.environ["PLACE"])
+open("file", "w").close()
+links = [os.symlink(to, f"to-{to}") or os.open(f"to-{to}", os.O_PATH | os.O_NOFOLLOW) for to in ("file", "nowhere")]
+def scene():
+    yield
+    yield [os.readlink("", dir_fd=link) for link in links]
+"""
+
+
+def ordinary_place() -> str:
+    """A directory outside /tmp and its like, which have rules of their own, if this user has one."""
+    return str(Path.home()) if os.access(Path.home(), os.W_OK) else "/var/tmp"
 
 
 async def terminal_files() -> None:
@@ -174,6 +258,40 @@ EPOLL_FINDS = [
     b"",
     ["hung up", "level", "seen", "spent and renumbered", "twin"],
 ]
+
+
+async def handlers_of_timers() -> None:
+    await same_every_way(HANDLED_TIMER, (True, []))
+
+
+async def handlers_while_it_computes() -> None:
+    await same_every_way(HANDLED_TIMER + COMPUTING, (True, []))
+
+
+async def handler_for_children() -> None:
+    await same_every_way(HANDLED_CHILD, (True, []))
+
+
+async def alarm_comes_once() -> None:
+    await same_every_way(ONE_ALARM, [])
+
+
+async def orphans_of_its_children() -> None:
+    await same_every_way(ORPHANS, True)
+
+
+async def pipe_end_in_a_socket() -> None:
+    await same_every_way(END_IN_FLIGHT, b"through")
+
+
+async def deleted_working_directory() -> None:
+    with tempfile.TemporaryDirectory(dir=ordinary_place()) as place:
+        await same_every_way(DELETED_DIRECTORY, (0, []), "env", f"PLACE={place}")
+
+
+async def opened_links() -> None:
+    with tempfile.TemporaryDirectory(dir=ordinary_place()) as place:
+        await same_every_way(OPENED_LINKS, ["file", "nowhere"], "env", f"PLACE={place}")
 
 
 async def epoll() -> None:
@@ -775,6 +893,7 @@ async def signals_that_end_waits() -> None:
     await same_every_way(ENDED_WAITS, [])
 
 
+@in_pods_only
 async def restored_twice() -> None:
     """A restore rewrites some images, and they must still serve for another."""
     with tempfile.TemporaryDirectory(dir="/dev/shm") as place:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import sys
 
-from tests.support.pods.kit import home
+from tests.support.pods.kit import home, in_pods_only
 from tests.support.scenes.process_state import ROUNDS, lines, same_every_way
 
 PRELUDE = """
@@ -106,11 +106,7 @@ async def sleeps_that_run_out() -> None:
         for turn in range(40):
             if job.sink.out().count(b"ended") == 16:
                 break
-            if turn % 2:
-                await job.hop()
-            else:
-                await job.pod.dump(here.images(), 20)
-                await job.pod.undo()
+            await (job.hop() if turn % 2 else job.undone())
             await asyncio.sleep(0.2)  # the waits must run for a part of their time between two freezes
         assert job.sink.out() == b"up\n" + b"ended well\n" * 16
 
@@ -252,6 +248,7 @@ async def ticks() -> None:
     await same_every_way(PRELUDE + TIMERS + TICKING, True)
 
 
+@in_pods_only
 async def restored_twice() -> None:
     """A restore takes the timers out of the images, which must still serve for another."""
     async with home() as here:

@@ -11,14 +11,15 @@ from __future__ import annotations
 from omcore.capture import criu_images, processes
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.tracing import stops
-from omcore.host.linux import procfs, ptrace
+from omcore.host.linux import procfs, ptrace, syscalls
 from omcore.host.linux.thread_hold import ThreadHold
 
 SAVED = 3
 Mask = list[int]
 """A process, one of its threads, and the signals that this thread blocks."""
 _HELD = ptrace.ALL_SIGNALS & ~(1 << processes.SIGCONT - 1)  # CRIU cannot restore a blocked SIGCONT that is pending
-_MASKS = {3: 5, 5: 6}  # the field blk_sigset in the parts tc and thread_core of core_entry, in CRIU's images/core.proto
+_OF_MAIN_THREAD, _OF_OTHER_THREAD = 3, 5  # the parts tc and thread_core of core_entry, in CRIU's images/core.proto
+_MASKS = {_OF_MAIN_THREAD: 5, _OF_OTHER_THREAD: 6}  # the field blk_sigset in those
 
 
 class SignalMasks(Kind):
@@ -29,11 +30,15 @@ class SignalMasks(Kind):
 
     def save(self, tree: Tree) -> None:
         """Save the signal masks of the threads that will be restored with their signals blocked."""
-        tree.saved["masks"] = look(tree.tasks)
+        tree.saved["masks"] = look(tree.images, tree.tasks)
 
     def before_restore(self, tree: Tree) -> None:
         """Edit the images so that threads which may get a signal early are restored with their signals blocked."""
-        self._masks = tree.rows("masks", SAVED)
+        self._masks = []
+        for pid, thread, noted in tree.rows("masks", SAVED):
+            # An older omview may have noted the mask of a handler.  An earlier restore has edited the image.
+            saved = _saved_mask(tree.images, pid, thread)
+            self._masks.append([pid, thread, noted if saved & _HELD == _HELD else saved])
         block(tree.images, self._masks)
 
     def give(self, tree: Tree) -> None:
@@ -41,15 +46,37 @@ class SignalMasks(Kind):
         unblock(self._masks)
 
 
-def look(found: list[processes.Task]) -> list[Mask]:
-    """Return the signal masks of the processes whose handlers could start during a restore; raises OSError."""
+def look(images: int, found: list[processes.Task]) -> list[Mask]:
+    """Return the signal masks of the processes whose handlers could start during a restore; raises OSError, ValueError.
+
+    They come from the images: the original may have entered a handler since, which blocks further signals.
+    """
     parents = {task.ppid for task in found if not task.ended}
     return [
-        [pid, thread, int(procfs.status(f"{pid}/task/{thread}")["SigBlk"], 16)]
+        [pid, thread, _saved_mask(images, pid, thread)]
         for pid in sorted(task.pid for task in found if not task.ended)
         if processes.expects_signal(pid) or (pid in parents and processes.catches(pid, processes.SIGCHLD))
         for thread in procfs.threads(pid)
     ]
+
+
+def _saved_mask(images: int, pid: int, thread: int) -> int:
+    part = _OF_MAIN_THREAD if thread == pid else _OF_OTHER_THREAD
+    core = dict(criu_images.messages(images, f"core-{thread}.img")[0])
+    return int(dict(criu_images.fields(core[part]))[_MASKS[part]])
+
+
+def stop_first(pids: list[int]) -> None:
+    """Make processes that CRIU still holds stop as soon as it lets go, instead of entering a handler before.
+
+    The kernel takes a thread's own signals before those of its process, such as CRIU's SIGSTOP and a timer's SIGALRM.
+    """
+    for pid in pids:
+        for thread in procfs.threads(pid):
+            try:
+                syscalls.signal_thread(pid, thread, processes.SIGSTOP)
+            except ProcessLookupError:
+                continue  # it was killed
 
 
 def block(images: int, masks: list[Mask]) -> None:

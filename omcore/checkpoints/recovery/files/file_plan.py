@@ -114,7 +114,7 @@ class Planner:
     def _present(self, what: Saved, node: Node) -> Iterator[Step]:
         if not node.held:
             return
-        mode = os.stat(self.now(what.path)).st_mode
+        mode = os.stat(self.now(what.path), follow_symlinks=not stat.S_ISLNK(node.stamp.mode)).st_mode
         if stat.S_IFMT(mode) != stat.S_IFMT(node.stamp.mode):
             raise Refused(f"{clean(what.path, 200)} is another kind of file now.", self._restart.after("Move it away"))
         yield from self._mode(what, mode, asked=True)

@@ -238,7 +238,10 @@ class OpenFiles:
         held = {path for _, _, path in descriptors} - uses.keys()
         for pid in pids:
             with contextlib.suppress(FileNotFoundError, PermissionError):  # a zombie; a directory that is not ours
-                if place_of(path := os.readlink(f"/proc/{pid}/cwd")) not in self._in_image and shared(pid, path):
+                path = os.readlink(f"/proc/{pid}/cwd")
+                if path.endswith(procfs.DELETED) and not os.path.isdir(self._root + path):
+                    continue  # CRIU makes it again
+                if place_of(path) not in self._in_image and shared(pid, path):
                     held.add(path)
                     self._note_directory(self.found.working, path)
                     if place_of(path):
