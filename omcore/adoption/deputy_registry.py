@@ -103,7 +103,7 @@ class DeputyRegistry:
         asyncio.get_running_loop().add_reader(descriptor, self._died, job)
 
     def _died(self, job: JobId) -> None:
-        """Handle the exit of a deputy.  If its job has not ended, the deputy was killed, so kill the job too."""
+        """Handle the exit of a deputy.  If its program has not ended, the deputy was killed, so kill the job too."""
         self._unwatch(job)
         self._deputies.pop(job, None)
         self._stopped.discard(job)
@@ -112,7 +112,7 @@ class DeputyRegistry:
         home = self._jobs.homes.get(job)
         if home is not None:
             home.streams.descriptors.has_deputy = False
-        if home is not None and home.end is None:
+        if home is not None and home.end is None and home.streams.family.root_end is None:
             self._context.spawn(self._kill_job(home))
 
     async def _kill_job(self, home: HomeJob) -> None:

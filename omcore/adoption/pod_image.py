@@ -45,6 +45,7 @@ def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: 
             row[_NO_NEW_PRIVS_COLUMN:] = ["1"] if row else []
     last = choose_first(procfs.pids(), (LOWEST, limit()), Random())  # the next ones here are for others
     own = {"last": last, "papers": credentials, "relay": relay_state(found, tree), "processor": tree["history"]}
+    own["is_adopted"] = True
     if root.pid in carried.asleep:
         own["stopped"] = int(signal.SIGTSTP)
     if tree.get("relay", {}).get("channels"):

@@ -21,7 +21,7 @@ from omcore.capture.tracing import interrupted_calls
 from omcore.errors import BUG, RESTART_SYSTEM_ENGINE, CheckpointFailed, Refused
 from omcore.host.criu import Criu, explain, last_errors
 from omcore.host.linux import freezer
-from omcore.preflight import live_tmp, relayed_sockets, workers
+from omcore.preflight import live_tmp, relayed_sockets, system_v, workers
 from omcore.preflight.connections import neighbours, stdin_at_eof
 from omcore.preflight.descriptors import READS_KEYS
 from omcore.preflight.findings import examine
@@ -127,6 +127,8 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
         surroundings.ends = (End("null"), *surroundings.ends[1:])
     if findings.sockets or findings.holds.keys() & {f"fd {kind}" for kind in WITH_STATE}:
         add_shared_objects(findings, surroundings.pids, neighbours(question.pid, question.part))
+    if findings.alive and not question.part:  # a part's pod counts those of its job
+        system_v.add_objects(findings, surroundings.pids, surroundings.uids[0], surroundings.start)
     if 0 not in surroundings.tty_fds:
         for held in findings.holds.get("fd tty", ()):
             if held.thing == READS_KEYS:

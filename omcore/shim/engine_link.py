@@ -46,7 +46,7 @@ class EngineConnection:
         self._told_wanted = (0, 0)
         self._told_end = self._told_refused = False
         self._told_waits_at = 0
-        self.family: tuple[object, ...] = (False, 0, b"", "", None)
+        self.family: tuple[object, ...] = (False, 0, b"", "", None, None)
         self._told_family: tuple[object, ...] = self.family
         self.awaited = self._told_awaited = ""
 

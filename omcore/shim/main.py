@@ -249,7 +249,7 @@ class Loop:
             try:
                 self._engine.tell_bugs()
                 self._engine.link.tell_history(job.tracer.history)
-                self._engine.link.family = job.family.report(job.leftovers.killed)
+                self._engine.link.family = (*job.family.report(job.leftovers.killed), job.leftovers.root_end(job.relay))
                 self._engine.link.awaited = job.leftovers.awaited
                 quiet = job.phase in ("restored", "restoring") or series.is_open
                 self._blocked = self._engine.link.send(

@@ -101,13 +101,18 @@ class Comparison:
         return "; ".join(told[:_NAMED]) + (f"; and {more} more" if more > 0 else "")
 
     def _differences(self, original: fingerprint.Fingerprint, copy: fingerprint.Fingerprint) -> Iterator[str]:
-        alike = True
+        alike, last = True, []
         for difference in compare.differences(original, copy):
             self.momentary |= self.has_all_memory and expected.entered_handler(difference, self._around)
-            if not expected.is_expected(difference, self._around):
-                self.momentary |= difference.fact == expected.STACK_POINTER
-                alike = False
+            if expected.is_expected(difference, self._around):
+                continue
+            alike = False
+            if difference.fact == expected.STACK_POINTER:  # any other difference tells a user more
+                self.momentary = True
+                last.append(difference)
+            else:
                 yield compare.describe(difference)
+        yield from map(compare.describe, last)
         try:
             for pid, place in contents.differences(original.contents, copy) if alike else ():
                 yield f"{place} of {copy.processes[pid].facts['name']} {pid} would have other content"

@@ -105,10 +105,29 @@ class DeputyServer:
                 home = self._jobs.homes.get(job)
                 if home is not None and self._deputies.job_of(line.pid) == job:
                     line.home, line.muted = home, lambda: self._deputies.stopped_itself(job)
-                    with home.streams.descriptors.served_by(line.write_piece) as line.to_runner:
-                        await self._relay(home, line, offsets)
+                    dismissing = asyncio.create_task(self._dismiss_at_root_end(home, line))
+                    try:
+                        with home.streams.descriptors.served_by(line.write_piece) as line.to_runner:
+                            await self._relay(home, line, offsets)
+                    finally:
+                        dismissing.cancel()
         finally:
             self._writers.discard(writer)
+
+    async def _dismiss_at_root_end(self, home: HomeJob, line: _DeputyConnection) -> None:
+        """End a deputy as its program has ended, while the job goes on with what that has left running."""
+        news = asyncio.Event()
+        home.streams.on_family.add(news.set)
+        try:
+            while (end := home.streams.family.root_end) is None:
+                await news.wait()
+                news.clear()
+        finally:
+            home.streams.on_family.discard(news.set)
+        while any(line.written[name] < offset for name, offset in zip(STREAMS, end.printed, strict=True)):
+            await line.wrote.wait()
+            line.wrote.clear()
+        line.write(requests.JobEnded(end.status, ""))
 
     async def _serve_part(self, sock: socket.socket, whole: JobId) -> None:
         """Serve the deputy of a part.  It runs inside `whole`, the job that the part has left, on any node."""
@@ -181,6 +200,8 @@ class _DeputyConnection:
         self._splitter = frames.Splitter()
         self._ready: list[tuple[int, bytes]] = []
         self._inbox: asyncio.Queue[Any] = asyncio.Queue(256)
+        self.written = dict.fromkeys(STREAMS, 0)  # how much of each stream the deputy has passed on
+        self.wrote = asyncio.Event()
 
     @property
     def pid(self) -> int:
@@ -203,6 +224,7 @@ class _DeputyConnection:
         if kind != wire.K_HELLO or not valid_job_id((hello := frames.unpack(payload))["job"]):
             raise RemoteProtocolError("no greeting")
         out, err, tty = map(int, hello["offsets"])
+        self.written = {name: max(0, offset) for name, offset in zip(STREAMS, (out, err, tty), strict=True)}
         return JobId(hello["job"]), (out, err, tty)
 
     async def hear(self) -> None:
@@ -232,6 +254,9 @@ class _DeputyConnection:
         while (message := await self._inbox.get()) is _SIGNAL_TAKEN:  # so the message before it has been handled
             self._writer.write(frames.frame(wire.K_SIGNAL_TAKEN))
             await self._writer.drain()
+        if isinstance(message, requests.Consumed):
+            self.written[message.stream] = message.offset
+            self.wrote.set()
         return message
 
     def write(self, message: object) -> None:

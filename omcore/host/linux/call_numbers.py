@@ -64,6 +64,7 @@ AARCH64 = {
     "rt_sigqueueinfo": 138, "prctl": 167, "shmat": 196, "socket": 198, "connect": 203, "recvmsg": 212,
     "munmap": 215, "mremap": 216, "execve": 221, "mmap": 222, "mprotect": 226, "munlock": 229, "mlockall": 230,
     "mincore": 232, "madvise": 233, "rt_tgsigqueueinfo": 240, "kcmp": 272, "seccomp": 277, "mlock2": 284,
+    "msgrcv": 188, "msgsnd": 189, "semtimedop": 192, "semop": 193,
     "memfd_create": 279, **_COMMON,
 }  # fmt: skip
 

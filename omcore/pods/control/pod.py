@@ -74,7 +74,7 @@ from omcore.pods.control.spawn import (
     spawn,
 )
 from omcore.protocol import frames, pieces
-from omcore.protocol.messages.terminal import Family, PartStop
+from omcore.protocol.messages.terminal import Family, PartStop, RootEnd
 from omcore.shim.protocol import (
     AddressCall,
     BorrowCall,
@@ -697,8 +697,11 @@ def _seconds(timeout: float) -> int:
 
 
 def _family(payload: bytes) -> Family:
-    fields = [*msgspec.convert(frames.unpack(payload), list), None][:5]  # an older pod reports no stop
-    forked, count, signals, killed, stop = msgspec.convert(fields, tuple[bool, int, bytes, str, PartStop | None])
+    fields = [*msgspec.convert(frames.unpack(payload), list), None, None][:6]  # an older pod reports fewer
+    kinds = tuple[bool, int, bytes, str, PartStop | None, RootEnd | None]
+    forked, count, signals, killed, stop, end = msgspec.convert(fields, kinds)
+    if end and not (-128 < end.status < 256 and all(0 <= number < 1 << 63 for number in end.printed)):
+        end = None
     if stop and not all(0 <= number < 1 << 63 for number in (stop.signum, stop.sig_taken, *stop.printed)):
         stop = None
-    return Family(forked, count % (1 << 63), signals[-frames.PARENT_SIGNALS :], killed[:200], stop)
+    return Family(forked, count % (1 << 63), signals[-frames.PARENT_SIGNALS :], killed[:200], stop, end)

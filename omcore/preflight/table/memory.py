@@ -10,6 +10,7 @@ from omcore.preflight.table.row import (
     WITHOUT,
     carried,
     changed,
+    lost,
     refused,
     unknown,
     unseen,
@@ -103,6 +104,25 @@ ROWS = (
         "{owner} uses System V shared memory of the whole machine",
         "Run it as a job of its own.",
         WORDS_ONLY,
+    ),
+    refused(
+        "sysv_used",
+        "System V queues, semaphores and unattached memory that a process which is not a job has used last, or awaits",
+        "{owner} uses the System V {thing} of this machine, which a job cannot reach",
+        "It can be adopted when it has removed that.",
+        io("system_v", "a_program_that_uses_an_object_is_not_adopted"),
+        code="sysv",
+    ),
+    lost(
+        "sysv_perhaps",
+        "in an adoption, its user's other System V queues and semaphores that were made or used since it began",
+        "{owner} may use the System V {thing}, and cannot reach it as a job",
+        "To see that object: ipcs",
+        io("system_v", "an_object_that_it_may_use_is_named"),
+    ),
+    unseen(
+        "in an adoption, other System V objects of the machine, and POSIX message queues that it has not open",
+        "It does not find them any more: each job has its own.",
     ),
     refused(
         "sysv_unattached",

@@ -83,6 +83,13 @@ class PartStop(msgspec.Struct, frozen=True, array_like=True):
     closed: tuple[bool, bool]  # its output and its errors
 
 
+class RootEnd(msgspec.Struct, frozen=True, array_like=True):
+    """The end of an adopted program whose job goes on, because it has left other processes running."""
+
+    status: int  # the exit code, or minus the signal
+    printed: tuple[int, int, int]  # on each stream
+
+
 class Family(msgspec.Struct, frozen=True):
     """What a part's job must learn about the part's processes; see `omcore/shim/lifecycle/family.py`."""
 
@@ -91,6 +98,7 @@ class Family(msgspec.Struct, frozen=True):
     signals: bytes = b""  # the last of those
     killed: str = ""  # the names of the processes that it has left running
     stop: PartStop | None = None
+    root_end: RootEnd | None = None  # of an adopted program
 
 
 class Owner(msgspec.Struct, frozen=True):

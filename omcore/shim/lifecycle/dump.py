@@ -346,6 +346,7 @@ class Dumper:
             "stopped": job.stopped,
             "family": job.family.save(job.root),
             "is_task": job.leftovers.of_task,
+            "is_adopted": job.leftovers.of_adopted,
             "relay": relay.save(),
             "lazy": call["lazy"],
         }

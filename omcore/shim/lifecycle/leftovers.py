@@ -1,7 +1,8 @@
 """Decides when a job is over whose root has exited while other processes still run.
 
 A task of a list lasts as long as its programs in the background, except daemons with a session of their own.  What a
-worker leaves runs as long as its job.  All other processes get a moment to finish, and are then killed and named.
+worker leaves runs as long as its job.  What an adopted program leaves runs to its end, as it would have without omview.
+All other processes get a moment to finish, and are then killed and named.
 """
 
 from __future__ import annotations
@@ -10,10 +11,14 @@ import os
 import time
 
 from omcore.capture import processes
+from omcore.protocol import frames
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from typing import Any
+
+    from omcore.shim.stdio import Relay
 
 LOOK_MS = 250  # nothing announces that a process has detached itself
 _GRACE_S = 2.0  # for a `tee` or a signal handler to finish; a daemon delays the job's end by as much
@@ -27,11 +32,13 @@ class Leftovers:
 
     def __init__(self, of_task: bool = False) -> None:
         self.of_task = of_task
+        self.of_adopted = False
         self.root_status: int | None = None  # the wait status of a root whose leftovers still run
-        self.awaited = ""  # the names of those for which a task has waited more than a moment
+        self.awaited = ""  # the names of those for which the job has waited more than a moment
         self.killed = ""
         self.outlive: Callable[[int], None] | None = None  # tells a worker's job the wait status of its root
         self._outlived = False
+        self._root_end: list[Any] | None = None
         self._until = 0.0
         self._failure = 0  # the wait status of an awaited program that was killed
 
@@ -43,6 +50,8 @@ class Leftovers:
         left = [one for one in found if not processes.is_fork_of_shim(one.pid)]
         waits = self.of_task and os.WIFEXITED(status)
         awaited = [one for one in left if waits and one.sid == os.getsid(0) and (one.ppid == 1 or not one.ended)]
+        if self.of_adopted:
+            awaited = left
         if awaited and now >= self._until:
             self.awaited = _names(awaited)
         if left and self.outlive and not self._outlived and now >= self._until:
@@ -54,6 +63,18 @@ class Leftovers:
         self.root_status, self.killed = None, _names(left)
         return status or self._failure
 
+    def root_end(self, relay: Relay | None) -> list[Any] | None:
+        """Return the fields of the message `RootEnd` once the deputy of an adopted program may end before its job.
+
+        It must stay while another process can still write to one of its pipes or files.
+        """
+        if not (self.of_adopted and self.awaited and relay) or self.root_status is None:
+            return self._root_end
+        streams = [relay.streams.get(name) for name in frames.STREAMS]
+        if self._root_end is None and all(one is None or one.fd < 0 for one in streams[:2]):
+            self._root_end = [os.waitstatus_to_exitcode(self.root_status), [one.made if one else 0 for one in streams]]
+        return self._root_end
+
     def signalled(self, number: int) -> None:
         """Note that the whole job gets this signal.  A task that it cuts short is not done."""
         if self.of_task and self.root_status is not None and number in _ENDING:
@@ -61,7 +82,7 @@ class Leftovers:
 
     def ended(self, status: int) -> None:
         """Note the end of an orphan.  In the first moment, its task may have killed it on purpose."""
-        if self.awaited and os.WIFSIGNALED(status) and os.WTERMSIG(status) != _SIGPIPE:
+        if self.of_task and self.awaited and os.WIFSIGNALED(status) and os.WTERMSIG(status) != _SIGPIPE:
             self._failure = status
 
 

@@ -134,6 +134,7 @@ class Restorer:
         groups.prepare(images, saved["papers"], hardening.userns)
         job.family.load(saved)
         job.leftovers.of_task = bool(saved.get("is_task"))
+        job.leftovers.of_adopted = bool(saved.get("is_adopted"))
         job.relay = Relay.load(saved["relay"])
         carried.before_restore(images, saved, call.get("last_copy", False), self._until_restored, self._stand_ins.hold)
         if call.get("tested_criu") and not call["fetch"] and len(saved["pids"]) > 1:
