@@ -17,6 +17,7 @@ from omcore.adoption.part_rules import may_leave, needs_forwarding
 from omcore.adoption.rules import replaceable
 from omcore.capture import failures
 from omcore.capture.criu_images import log_of
+from omcore.capture.kinds.descriptors import datagrams
 from omcore.capture.tracing import interrupted_calls
 from omcore.errors import BUG, RESTART_SYSTEM_ENGINE, CheckpointFailed, Refused
 from omcore.host.criu import Criu, explain, last_errors
@@ -129,6 +130,8 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
         add_shared_objects(findings, surroundings.pids, neighbours(question.pid, question.part))
     if findings.alive and not question.part:  # a part's pod counts those of its job
         system_v.add_objects(findings, surroundings.pids, surroundings.uids[0], surroundings.start)
+        for port in datagrams.waiting_ports(surroundings.pids) if findings.sockets else ():
+            findings.hold("datagram_waits", f"{surroundings.name} {surroundings.pid}", f"port {port}")
     if 0 not in surroundings.tty_fds:
         for held in findings.holds.get("fd tty", ()):
             if held.thing == READS_KEYS:

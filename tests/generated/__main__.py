@@ -16,7 +16,7 @@ from omcore.errors import OmError
 from omcore.host.criu import find_criu
 from tests.generated.as_user import run_as
 from tests.generated.campaign import Campaign
-from tests.generated.draw import EVENTS, TOPICS, draw, large, sharing
+from tests.generated.draw import EVENTS, TOPICS, adopted, draw, large, sharing
 from tests.generated.hosts import Hosts
 from tests.generated.resumes import steps as resumes
 from tests.generated.steps import parse, show, split
@@ -37,7 +37,7 @@ def with_moves(steps, how):
 def case_of(seed, asked):
     """Every fifth seed gives a case of resumes, unless the options ask for something else."""
     events = [one for one in asked.events if one != "resumes"]
-    narrowed = events or asked.topics or asked.suspend or asked.freeze or asked.sharing or asked.streamed
+    narrowed = events or asked.topics or asked.suspend or asked.freeze or asked.sharing or asked.streamed or asked.adopt
     if {*asked.events} == {"resumes"} or (seed % 5 == 0 and ("resumes" in asked.events or not narrowed)):
         return resumes.draw(seed)
     steps = draw(seed, asked.topics, events)
@@ -45,6 +45,8 @@ def case_of(seed, asked):
         steps = with_moves(steps, "suspended" if asked.suspend else "frozen")
     if asked.streamed:
         steps = large(with_moves(steps, "verified"))
+    if asked.adopt:
+        steps = adopted(steps)
     return sharing(steps) if asked.sharing else steps
 
 
@@ -63,6 +65,7 @@ def options():
     add("--freeze", action="store_true", help="after each move the node's owner returns for a moment")
     add("--sharing", action="store_true", help="children inherit all memory and leave with --share-memory")
     add("--streamed", action="store_true", help="large jobs, no room for their images, and all memory verified")
+    add("--adopt", action="store_true", help="the program starts without omview, and is adopted at its first event")
     add("--replay", type=case, action="append", metavar="STEPS", help="run these steps, as a failure prints them")
     add("--show", action="store_true", help="print the steps of the seeds, and run nothing")
     add("--shrink", type=float, default=120, metavar="SECONDS", help="for each new kind of finding; 0: do not")

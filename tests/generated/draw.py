@@ -187,3 +187,8 @@ def large(steps):
     """The case with so much memory that its moves can be streamed."""
     first = sum(step[0] == "start" for step in steps)
     return comparable([*steps[:first], ("/", "ballast", "1"), *steps[first:]])
+
+
+def adopted(steps):
+    """The case as a program that is adopted, and so can have no checkpoints."""
+    return comparable([("start", "adopted"), *(step for step in steps if step[0] not in ("checkpoint", "restart"))])

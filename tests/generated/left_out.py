@@ -55,6 +55,8 @@ def documented(name, expected, got, steps):
         return "what is different for a worker, in docs/reference/behaviour.md"
     if any(step[0] == "part" for step in steps) and (name, expected) == ("lease", "EINVAL"):
         return "a worker's pipes are regular files, in docs/reference/behaviour.md"
+    if ("start", "adopted") in steps and name == "family" and (expected[2], got) == ("first", [*expected[:2], "other"]):
+        return "the session of an adopted process, in docs/reference/what-may-differ.md"
     if "ECONNRESET" in str(expected) or (name in ("ready", "events") and _without_reset(expected) == got):
         return "an unread reset of a unix connection"
     if (expected, got) == (["EINTR"], [1]) and any(step[1:2] == ("stop",) for step in steps):

@@ -22,6 +22,7 @@ from tests.generated.hosts import ARGUMENT, below, status_of
 from tests.generated.left_out import environment, port_outlived_the_reboot
 from tests.generated.program.paths import content, described, remove_tree
 from tests.generated.steps import NODES, POINTS, is_operation, with_ending, within
+from tests.support.scenes.parent import PARENT
 
 MAIN = str(Path(__file__).parent / "program" / "main.py")
 STATUS = 3
@@ -81,7 +82,8 @@ class Plain:
     def command(self):
         named = [ARGUMENT] if any(step[1:2] == ("read_argument",) for step in self.steps) else []
         inherited = str(int("descriptor" in self.options))
-        return [sys.executable, "-S", "-E", MAIN, str(self.directory / "work"), self.tmp, inherited, *named]
+        parent = [sys.executable, "-S", "-E", "-c", PARENT, "leads"] if "adopted" in self.options else []
+        return [*parent, sys.executable, "-S", "-E", MAIN, str(self.directory / "work"), self.tmp, inherited, *named]
 
     def happen(self, number, step, pid):
         """Nothing happens to a plain run."""
@@ -183,7 +185,7 @@ class Plain:
 
 
 class Job(Plain):
-    """A run under `omview run`.  Afterwards `events` says what became of each event."""
+    """A run under `omview run`, or adopted at its first event.  Afterwards `events` says what became of each."""
 
     def __init__(self, *arguments):
         super().__init__(*arguments)
@@ -191,11 +193,15 @@ class Job(Plain):
         self._id, self._saved, self._left_running = None, False, False
 
     def command(self):
+        if "adopted" in self.options:
+            return super().command()
         saved = ["--checkpoint", "1h", "--restart", "ask"] if ("checkpoint",) in self.steps else []
         return ["omview", "run", "--name", self.name, *saved, "--", *super().command()]
 
     def happen(self, number, step, pid):
         try:
+            if "adopted" in self.options and not (self._id or self._adopt(number)):
+                return
             self._id = self._id or next(job.id for job in self._view().jobs if job.name == self.name)
             getattr(self, f"_{step[0]}")(*step[1:], *([pid] if step[0] == "part" else []))
         except TimeoutError:
@@ -211,6 +217,11 @@ class Job(Plain):
             self.events[-1] = Event("restart, too late", "done")
             self._left_running = True
             raise Lost from None
+
+    def _adopt(self, number):
+        if result := self._try("adoption", self.hosts.client.adopt(self._ask(f"after-{number}-pid", "/"), "home")):
+            self._id = result.job
+        return result
 
     def _has_reported_the_loss(self):
         said = self.errors + (self.directory / "errors").read_text(errors="replace")

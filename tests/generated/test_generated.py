@@ -1,6 +1,7 @@
 """A few generated cases, as root and as an ordinary user; and that the generator finds and shrinks a difference."""
 
 import os
+import re
 from pathlib import Path
 
 import pytest
@@ -26,6 +27,29 @@ def test_jobs_do_what_plain_runs_do(who):
     assert " in case " not in said, said  # not even a harmless rollback
     moves = next(line.split() for line in said.splitlines() if line.startswith("  move "))
     assert int(moves[-3]) > 0, said
+
+
+WAYS = {
+    "plain": ("move", "--events", "moves"),
+    "streamed": ("move verified", "--events", "moves", "--streamed"),
+    "part": ("part", "--events", "parts"),
+    "adoption": ("adoption", "--events", "moves", "--adopt"),
+    "saved": ("resume", "--events", "moves", "--suspend"),
+}
+"""For each way of moving: the event that shows it in the summary, and the options."""
+
+
+@pytest.mark.criu
+@pytest.mark.lab
+@pytest.mark.long
+@pytest.mark.parametrize("who", SEEDS)
+@pytest.mark.parametrize("way", WAYS)
+def test_every_way_is_exact_or_refused(way, who):
+    event, *options = WAYS[way]
+    status, said = generate("--seeds", "101-110", "--shrink", "0", *options, *being(who))
+    assert status == 0, said
+    assert " in case " not in said, said
+    assert re.search(rf"^  {event}(, copied ahead)? +[1-9]", said, re.MULTILINE), said
 
 
 @pytest.mark.criu

@@ -11,7 +11,7 @@ from omcore.host.linux import procfs
 from omcore.host.linux.call_numbers import NATIVE
 from tests.support.adoptkit import CAN_ADOPT
 from tests.support.engines.kit import until
-from tests.support.scenes.ways import PARENT
+from tests.support.scenes.parent import PARENT
 
 pytestmark = [pytest.mark.io, pytest.mark.shares_engines, *CAN_ADOPT]
 

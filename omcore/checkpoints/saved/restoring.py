@@ -89,7 +89,7 @@ class FileRestorer:
             yield Unpacked(saved, files, changed, await asyncio.to_thread(rollback.check, files))
 
     async def foresee(self, label: Label, images: Path, path: Path) -> None:
-        """Raise `Refused` if a job that is frozen for its save to `path` could not resume here, with nothing changed.
+        """Raise `Refused` if a job that is frozen for its save to `path` could not resume here, with any option.
 
         What the job itself still occupies does not count: memory, ports, locks.  Nor does a drain.
         """
@@ -97,14 +97,14 @@ class FileRestorer:
         for packed in (label.needs, *(part.needs for part in label.parts)):
             await node_fit.check(
                 self._preflight,
-                node_fit.unplanned(unpack(packed, Needs), listed, as_is=False),
+                node_fit.unplanned(unpack(packed, Needs), listed, as_is=True),
                 self._context.me,
                 stops=lambda check: check.fatal and check.code not in PASSING,
                 command="",
                 elsewhere="",
             )
         hidden = (*self._jobs.masks(), str(images), *await asyncio.to_thread(_ours_and_slurms, path, listed))
-        files = Restart(str(images), hidden, same_node=True, as_is=False, running=True, rested=True, image="the save")
+        files = Restart(str(images), hidden, same_node=True, as_is=True, put_back=True, running=True, image="the save")
         files = replace(files, at_ns=int(label.saved_at * 1e9))
         await asyncio.to_thread(rollback.check, await asyncio.to_thread(tmp_files.with_places, files, label, path))
 

@@ -212,6 +212,14 @@ ROWS = (
         "omview run --net home --port keeps a port at home.",
         kind("tcp-listener"),
     ),
+    refused(
+        "datagram_waits",
+        "in an adoption, an unread UDP datagram that came over loopback",
+        "{owner} has not yet read a datagram at {thing}, and its copy cannot get it",
+        IN_A_MOMENT,
+        io("ways", "it_is_exact_or_refused[unread_datagrams-adoption]", "capture"),
+        transient=True,
+    ),
     lost(
         "datagrams",
         "other unread datagrams; also those of loopback that are empty, whose ports another socket uses, or whose "

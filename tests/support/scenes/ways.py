@@ -27,25 +27,9 @@ from omcore.protocol import requests
 from omcore.types import RunSpec
 from tests.support.engines.kit import Engine, attached
 from tests.support.pods import kit
+from tests.support.scenes.parent import PARENT
 
 NAMES = ("plain", "streamed", "part", "adoption", "saved")
-PARENT = """
-import fcntl, os, signal, sys, termios
-leads, terminal = sys.argv[1] == "leads", [fd for fd in (0, 1, 2) if os.isatty(fd)][:1]
-if leads and terminal:
-    fcntl.ioctl(terminal[0], termios.TIOCSCTTY, 0)
-if not (child := os.fork()):
-    if leads:
-        os.setpgid(0, 0)
-        signal.signal(signal.SIGTTOU, signal.SIG_IGN)
-        [os.tcsetpgrp(fd, os.getpid()) for fd in terminal]
-    [signal.signal(number, signal.SIG_DFL) for number in (signal.SIGTTOU, signal.SIGPIPE, signal.SIGXFSZ, signal.SIGHUP)]
-    os.execvp(sys.argv[2], sys.argv[2:])
-[os.close(fd) for fd in (0, 1, 2) if leads]
-status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
-os._exit(status) if status >= 0 else os.kill(os.getpid(), -status)
-"""
-"""Stands above a program that is to leave as a part, or to be adopted; there it `leads` the session, as a shell does."""
 FAULT = "the test has made this move fail"
 
 
@@ -73,9 +57,9 @@ class Way:
     @contextlib.contextmanager
     def taken(self):
         with contextlib.ExitStack() as stack:
-            stack.enter_context(mock.patch.object(kit, "Home", lambda _: self))
+            stack.enter_context(mock.patch.object(kit, "Home", return_value=self))
             if self.name == "streamed":
-                stack.enter_context(mock.patch.object(Preflight, "_is_short", lambda *_: True))
+                stack.enter_context(mock.patch.object(Preflight, "_is_short", return_value=True))
                 stack.enter_context(mock.patch("omcore.preflight.room._LEAST_STREAMED", 0))
             yield
 
@@ -127,7 +111,8 @@ class Job:
     async def end(self):
         with contextlib.suppress(OmError):  # it has ended
             await self.client.signal(self._whole, signal.SIGKILL)
-        await asyncio.wait_for(self._listening, kit.LIMIT_S)
+        async with asyncio.timeout(kit.LIMIT_S):
+            await self._listening
 
     async def hop(self, tcp="", kill_first=False):
         """The engines decide what becomes of connections, and which copy ends first."""

@@ -55,6 +55,20 @@ def look(pids: list[int]) -> list[list[Any]]:
     return [[*at, [[*sender, holder(*sender), data] for sender, data in queue]] for at, queue in queues.items()]
 
 
+def waiting_ports(pids: list[int]) -> list[int]:
+    """Return the ports of a tree whose next unread datagram came over loopback.  The tree may be running."""
+    ports = []
+    for _, _, sock in processes.borrow_sockets(procfs.sockets(pids)):
+        if _is_udp(sock) and _may_peek(sock) and sock.getsockopt(*_PEEK_OFFSET) < 0:  # else a peek would advance it
+            try:
+                sender = sock.recvfrom(1, _socket.MSG_PEEK | _socket.MSG_DONTWAIT)[1]
+            except BlockingIOError:
+                continue  # it has just been read
+            if sender and is_loopback(plain(sender)[0]):
+                ports.append(sock.getsockname()[1])
+    return ports
+
+
 def _is_udp(sock: _socket.socket) -> bool:
     internet = sock.family in (_socket.AF_INET, _socket.AF_INET6)
     return internet and (sock.type, sock.proto) == (_socket.SOCK_DGRAM, _socket.IPPROTO_UDP)

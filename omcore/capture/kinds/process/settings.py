@@ -10,6 +10,7 @@ import os
 
 from omcore.capture import criu_images
 from omcore.capture.kind import Kind, Tree
+from omcore.capture.tracing.agent import Agent
 from omcore.capture.tracing.holding import have_it_call
 from omcore.host.linux import procfs, ptrace, syscalls
 from omcore.host.linux.thread_settings import (
@@ -20,6 +21,7 @@ from omcore.host.linux.thread_settings import (
     OOM,
     PERSONALITY,
     SCHEDULER,
+    SLACK,
     Settings,
     look,
     scheduler,
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
 
 __all__ = ["CPUS", "IO", "OOM", "SCHEDULER", "Missing", "Settings", "give", "load", "look", "of_tree", "usual"]
 
+_PR_GET_TIMERSLACK = 30
 _THREAD, _SCHEDULING = 5, (3, 4, 5)  # of core_entry in CRIU's images/core.proto; nice, policy and priority in it
 
 
@@ -60,9 +63,21 @@ def of_tree(pids: Iterable[int], usual: Settings) -> dict[int, Settings]:
     """Return the settings that differ from `usual`, for each thread of these processes."""
     found = {}
     for thread in (thread for pid in pids for thread in procfs.threads(pid)):
-        own = {name: value for name, value in look(thread).items() if value != usual.get(name, value)}
+        own = {name: value for name, value in _look_closely(thread).items() if value != usual.get(name, value)}
         if own:
             found[thread] = own
+    return found
+
+
+def _look_closely(thread: int) -> Settings:
+    """Read a thread's settings.  Without a capability /proc hides its timer slack, so one that we hold is asked."""
+    found = look(thread)
+    if SLACK not in found and procfs.status_or_empty(thread).get("TracerPid") == str(os.getpid()):
+        try:
+            with Agent(thread, thread) as agent:
+                found[SLACK] = str(agent.call("prctl", _PR_GET_TIMERSLACK))
+        except ptrace.SeizeError as error:
+            raise ValueError(f"its timer slack cannot be read: {error}") from error
     return found
 
 
