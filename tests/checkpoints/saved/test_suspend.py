@@ -6,6 +6,7 @@ import signal
 import psutil
 import pytest
 
+from omcore.checkpoints.recovery.files.file_plan import Planner
 from omcore.checkpoints.saved.suspension import Suspensions
 from omcore.errors import NotMovable, OmError, Refused
 from omcore.jobs.home.home_job import HomeJob
@@ -35,6 +36,18 @@ async def test_a_suspended_job_has_no_process_and_its_terminal_waits(ash, work):
     job.type("sys.exit(7)")
     assert await ended(job.stream) == 7
     assert job.lines == ["ready", "42", "43"]
+    assert not file_of(job).exists()
+
+
+async def test_a_job_that_could_not_resume_keeps_running(ash, work, monkeypatch):
+    def refuse(*_):
+        raise Refused("Its file is in the way.", "Move it away.")
+
+    job = await start(ash, work, "n = 41")
+    monkeypatch.setattr(Planner, "plan", refuse)
+    with pytest.raises(NotMovable, match="sim was not suspended, because it could not resume: Its file is in the way"):
+        await ash.client.suspend(Suspend(job.id))
+    assert await job.do("n") == "41"
     assert not file_of(job).exists()
 
 

@@ -99,10 +99,11 @@ def scene():
     yield bool(calls), list(signal.pthread_sigmask(signal.SIG_BLOCK, ()))
 """
 COMPUTING = """
-import select, sys
+import select, sys, time
 class Input:
     def readline(self, real=sys.stdin):
-        while not select.select([0], [], [], 0)[0]:
+        until = time.monotonic() + 5  # a part gets a shared input only when it blocks on it
+        while time.monotonic() < until and not select.select([0], [], [], 0)[0]:
             sum(range(100000))
         return real.readline()
 sys.stdin = Input()
