@@ -71,7 +71,8 @@ class Leftovers:
         if not (self.of_adopted and self.awaited and relay) or self.root_status is None:
             return self._root_end
         streams = [relay.streams.get(name) for name in frames.STREAMS]
-        if self._root_end is None and all(one is None or one.fd < 0 for one in streams[:2]):
+        in_use = relay.channels.open or any(one and one.fd >= 0 for one in streams[:2])
+        if self._root_end is None and not in_use:
             self._root_end = [os.waitstatus_to_exitcode(self.root_status), [one.made if one else 0 for one in streams]]
         return self._root_end
 
