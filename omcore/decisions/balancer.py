@@ -18,7 +18,7 @@ from omcore.decisions import choose_node, rules
 from omcore.decisions.config import BalanceConfig
 from omcore.decisions.explain import weigh
 from omcore.decisions.facts import Candidate, Here, Seen
-from omcore.decisions.load import LoadFilters
+from omcore.decisions.load import LastingLoad, LoadFilters
 from omcore.decisions.offers import Answer, Offer, Refusal
 from omcore.decisions.outputs import Ask, Cancel, Decision, Move, Output
 from omcore.decisions.reservations import Reservations
@@ -52,6 +52,7 @@ class Balancer:
         self.me = me
         self.config = config
         self.filters = LoadFilters()
+        self.others = LastingLoad()  # of programs that are no jobs
         self._rng = rng
         self._reserved = Reservations()
         self._leaving: dict[JobId, _Leaving] = {}
@@ -84,7 +85,8 @@ class Balancer:
         self._rest = rest if rest <= self._rest else (7 * self._rest + rest) / 8
         parted = {job: part for job, part in self._parts.items() if job not in parts}
         # This sample still partly includes jobs that just left, so they count as gone in the next one too.
-        self.filters.feed(jobs + rest, sum(parted.values()) + sum(self._parted.values()))
+        gone = sum(parted.values()) + sum(self._parted.values())
+        self.filters.feed(jobs + rest, gone, passing=self.others.passing(rest))
         self._parts, self._parted = dict(parts), parted
         self._reserved.pass_figure()
         return self.filters.export

@@ -5,9 +5,30 @@ of it, each slow in the direction in which an error would do harm:
 
     local   x if x <= m else (5m + 3x)/8     rises slowly: a short peak sends nothing away
     export  x if x >= u else (7u + x)/8      falls slowly: a node that just became empty is not overrun
+
+The local figure takes in the load of other programs only once that has lasted.
 """
 
 from __future__ import annotations
+
+from collections import deque
+
+LASTS, OF_LAST = 16, 20
+"""A load has lasted if this many of the latest samples show it.  A program may pause, and a sample may be late."""
+
+
+class LastingLoad:
+    """Tells the lasting part of a load from the part that may soon pass."""
+
+    __slots__ = ("samples",)
+
+    def __init__(self) -> None:
+        self.samples = deque([0.0] * OF_LAST, maxlen=OF_LAST)
+
+    def passing(self, load: float) -> float:
+        """Add the `load` of the last second, and return how much of it has not lasted yet."""
+        self.samples.append(load)
+        return max(0.0, load - sorted(self.samples)[-LASTS])
 
 
 class LoadFilters:
@@ -19,11 +40,13 @@ class LoadFilters:
         self.local: float = 0.0
         self.export: float = 0.0
 
-    def feed(self, load: float, gone: float = 0.0) -> None:
+    def feed(self, load: float, gone: float = 0.0, passing: float = 0.0) -> None:
         """Add the average `load` of the last second.  `gone` is the share of jobs known to have left or ended.
 
-        For that share there is no need to wait whether the load stays low.
+        For that share there is no need to wait whether the load stays low.  The `passing` share keeps guests away, but
+        sends no job away.
         """
-        self.local = load if load <= self.local else (5 * self.local + 3 * load) / 8
+        lasting = load - passing
+        self.local = lasting if lasting <= self.local else (5 * self.local + 3 * lasting) / 8
         export = max(0.0, self.export - gone)
         self.export = load if load >= export else (7 * export + load) / 8

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -139,6 +140,34 @@ def test_the_work_of_moving_is_no_reason_to_move_more() -> None:
             balancer.answered(Answer(ask.job, ask.dest, float(moved)), float(second))
         balancer.measure(len(left) + 5.0, {one.id: one.load for one in left})  # so much do dumps and copies take
     assert moved == 2
+
+
+def first_offer_under(others: list[float]) -> int | None:
+    """Two jobs here and one there; return the second in which these loads of other programs send one away."""
+    jobs = [job(1), job(2)]
+    balancer = loaded(2.0, *jobs)
+    for second, load in enumerate(others, 1):
+        balancer.measure(2.0 + load, {one.id: one.load for one in jobs})
+        if asks(balancer.tick(HERE, (Seen(1, 1.0, 0.5),), jobs, float(second))):
+            return second
+    return None
+
+
+@pytest.mark.parametrize("samples", [1, 3, 11])  # ten seconds touch eleven samples
+@pytest.mark.parametrize("load", [1.0, 50.0])
+def test_short_loads_of_other_programs_move_nothing(samples: int, load: float) -> None:
+    assert first_offer_under(([load] * samples + [0.0] * 10) * 5) is None
+
+
+@pytest.mark.parametrize("pattern", [[1.0], [1.0] * 9 + [0.0]], ids=["steady", "with pauses"])
+def test_a_lasting_load_of_another_program_is_answered(pattern: list[float]) -> None:
+    assert first_offer_under(pattern * 60) in range(12, 21)
+
+
+def test_a_short_load_keeps_guests_away_at_once() -> None:
+    balancer = loaded(0.0)
+    balancer.measure(3.0, {})
+    assert balancer.offered(offer(), HERE, 1.0).refusal is Refusal.LOAD
 
 
 def test_a_node_whose_jobs_have_gone_takes_others_at_once() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from omcore.decisions.load import OF_LAST
 from omcore.types import LoadSample, replace
 from tests.support.engines.kit import Engine, until
 
@@ -29,10 +30,11 @@ class Level:
 
 
 async def told(engine: Engine, load: float) -> None:
-    """Let an engine measure this from now on; what it measured of the machine, which may be busy, is forgotten."""
+    """Let an engine measure this, as if it had for long; what it measured of the machine, which may be busy, is forgotten."""
     engine.node.host = engine.node.jobs.jobs.host = Level(engine, load)  # type: ignore[assignment]
     await until(lambda: engine.node.sample.load == load)
     engine.node.balancer._balancer.filters.export = load
+    engine.node.balancer._balancer.others.samples.extend([load] * OF_LAST)
 
 
 async def balanced(engine: Engine, load: float) -> None:
