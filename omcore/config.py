@@ -145,7 +145,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     remote_pull: bool = False
     """System engine: other nodes may order a job from here to any node, not only home or back after a drain."""
     may_host: Nodes = ()
-    """System engine: nodes to which other nodes may move a job from here, even without `remote_pull`."""
+    """System engine: nodes to which other nodes may move a job from here, even without `remote_pull`, and to which
+    `adopt = "auto"` sends programs."""
     views: Views = "full"
     """System engine: users see others' command lines as /proc shows them, or only their names."""
     keep_files_bytes: FileBytes = 4096 * MIB

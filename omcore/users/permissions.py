@@ -104,10 +104,14 @@ class Permissions:
         """Whether users see others' programs by their names alone."""
         return self.system and self._config.views == "names"
 
+    @property
+    def any_may_host(self) -> bool:
+        """Whether `may_pull` holds for every node, also for one that joins later."""
+        return not self.system or self._config.remote_pull or "*" in self._config.may_host
+
     def may_pull(self, node: NodeId, number: int) -> bool:
         """Return whether other nodes may move one of this node's jobs to `node`."""
-        config = self._config
-        return not self.system or config.remote_pull or listed(config.may_host, node, number)
+        return self.any_may_host or listed(self._config.may_host, node, number)
 
     def takes_root(self, node: NodeId, number: int) -> bool:
         """Return whether root's jobs are accepted from `node`."""

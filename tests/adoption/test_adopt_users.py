@@ -64,3 +64,8 @@ def test_a_process_of_her_job_goes_alone() -> None:
 @pytest.mark.long
 def test_balancing_takes_a_program_of_her_shell(group: Path) -> None:
     in_own_world(SCENES, "balancing_takes_a_program_of_her_shell", limited=True, group=group)
+
+
+@pytest.mark.long
+def test_balancing_sends_her_program_only_where_may_host_allows(group: Path) -> None:
+    in_own_world(SCENES, "balancing_sends_her_program_only_where_may_host_allows", limited=True, group=group)

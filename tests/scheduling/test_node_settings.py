@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from omcore.errors import MigrationError, Refused, UsageError
+from omcore.protocol import requests
 from omcore.types import NodeSettings, NodeState
 from tests.support.engines.balancing import BUSY, balanced
 from tests.support.engines.kit import Engine, attached, pair, seen, spec, until
@@ -30,6 +31,31 @@ async def test_what_is_set_of_another_node_is_seen_everywhere_and_survives_its_r
     await ash.until(lambda view: view.nodes[1].state is NodeState.UP and view.nodes[1].info.settings == wished)
     orders = [line for line in birch.audit() if line["event"] == "order"]
     assert [(line["what"], line["to"], line["via"]) for line in orders] == [("set", "stay on speed 2", "ash")]
+
+
+@pytest.mark.parametrize(
+    ("inviter", "own", "balances"), [("on", "", True), ("off", "", False), ("on", "off", False), ("off", "on", True)]
+)
+async def test_a_new_node_balances_if_its_inviter_does(ash: Engine, birch: Engine, inviter, own, balances) -> None:
+    await ash.client.set_node("ash", ("balance", inviter))
+    if own:
+        await birch.client.set_node("birch", ("balance", own))
+    await pair(ash, birch)
+    await until(lambda: not (birch.places.state / "inviter.json").exists())
+    assert birch.node.node_settings.balances is balances
+    await ash.client.set_node("ash", ("balance", "off" if balances else "on"))  # only what held at the join counts
+    await birch.again()
+    await birch.until(lambda view: bool(view.nodes[0].info.settings.balance) is not balances)
+    birch.node.node_settings.tick()
+    assert birch.node.node_settings.balances is balances
+
+
+async def test_a_node_that_is_added_over_ssh_balances_too(ash: Engine, birch: Engine) -> None:
+    await ash.client.set_node("ash", ("balance", "on"))
+    admitted = await ash.node.ssh_join.admit(requests.AdmitKey(birch.node.me))
+    await birch.node.ssh_join.take(requests.TakeSeat(admitted.bundle, admitted.inviter, admitted.addresses))
+    await birch.again()  # as a join may do
+    await ash.until(lambda view: [node.info.settings.balance for node in view.nodes] == [True, True])
 
 
 async def test_a_refused_command_changes_nothing_and_says_why(ash: Engine) -> None:

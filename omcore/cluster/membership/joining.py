@@ -45,8 +45,9 @@ class Joining:
         greeting: Greeting,
         keyholder: ClusterSigner,
         restart: Callable[[], None],
+        joined: Callable[[NodeId], None],
     ) -> None:
-        """`restart` restarts the engine."""
+        """`restart` restarts the engine; `joined` is told through which node this one has joined."""
         self._context = context
         self._transport = transport
         self._listening = listening
@@ -56,6 +57,7 @@ class Joining:
         self._greeting = greeting
         self._keyholder = keyholder
         self._restart = restart
+        self._joined = joined
 
     def handlers(self) -> Handlers:
         return Handlers(
@@ -103,6 +105,8 @@ class Joining:
                 raise
             token = replace(token, addresses=elsewhere)
             address = await self._ask_inviter(token)
+        inviter = context.state.roster.name(token.inviter)
+        self._joined(inviter)
         entry = context.state.roster.entry(context.state.me)
         done = f"This machine is now node {entry.number if entry else 0} of that cluster."
         if context.state.me != context.me:  # our name differs in the new cluster, so stored records must be rewritten
@@ -111,7 +115,6 @@ class Joining:
             return done
         await self._news.heed()
         context.audit.note("joined", node=context.info.name, key=context.audit.key(context.me), via=address)
-        inviter = context.state.roster.name(token.inviter)
         self._greeting.met_at(inviter, (address, *(other for other in token.addresses if other != address)))
         return done
 

@@ -39,8 +39,9 @@ class SshJoin:
         greeting: Greeting,
         keyholder: ClusterSigner,
         restart: Callable[[], None],
+        joined: Callable[[NodeId], None],
     ) -> None:
-        """`restart` restarts the engine."""
+        """`restart` restarts the engine; `joined` is told through which node this one has joined."""
         self._context = context
         self._listening = listening
         self._signers = signers
@@ -48,6 +49,7 @@ class SshJoin:
         self._greeting = greeting
         self._keyholder = keyholder
         self._restart = restart
+        self._joined = joined
         self._taking = asyncio.Lock()  # two people may add this machine at once: the second finds it taken
 
     def handlers(self) -> Handlers:
@@ -91,6 +93,7 @@ class SshJoin:
         async with self._taking:
             roster = await asyncio.to_thread(take_seat, context.state, message.bundle, time.time(), message.again)
         context.audit.note("joined", node=context.info.name, key=context.audit.key(context.me), via="ssh")
+        self._joined(roster.name(message.inviter))
         entry = roster.entry(context.state.me)
         done = f"it is now node {entry.number if entry else 0} of this cluster."
         if context.state.me != context.me:  # the node's name changed, so its records must be rewritten

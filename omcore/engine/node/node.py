@@ -226,13 +226,14 @@ class Node:
             counts=lambda: self.jobs.jobs.counts(),
             restart=self.restart,
         )
+        self.node_settings = NodeSettingsStore(context, greeting, self.numbered)
+        joined = self.node_settings.joined
         self.joining = Joining(
-            context, transport, listening, finder, signers, news, greeting, self.keyholder, self.restart
+            context, transport, listening, finder, signers, news, greeting, self.keyholder, self.restart, joined
         )
-        self.ssh_join = SshJoin(context, listening, signers, news, greeting, self.keyholder, self.restart)
+        self.ssh_join = SshJoin(context, listening, signers, news, greeting, self.keyholder, self.restart, joined)
         self.pass_renewal = PassRenewal(context, signers, news)
         self.address_lookup = AddressLookup(context)
-        self.node_settings = NodeSettingsStore(context, greeting, self.numbered)
 
     def _make_monitoring(self, rules: tuple[Rule, ...]) -> None:
         context = self.context
@@ -650,6 +651,7 @@ class Node:
             lambda: self.address_lookup.tick(now),
             lambda: stalls.tick(self.context),
             self._audit_refusals,
+            self.node_settings.tick,
         )
         if not file_server.stalled():  # these read the cluster key
             tick_each(lambda: self.roster_freshness.tick(now), lambda: self.pass_renewal.tick(now))

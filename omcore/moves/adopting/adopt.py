@@ -177,6 +177,18 @@ class Adoptions:
 
     # -- adopting
 
+    def hosts(self) -> frozenset[int] | None:
+        """Return the numbers of the other nodes that may get a program which is adopted unasked; None for all."""
+        permissions, me, keys = self._jobs.permissions, self._context.me, self._context.cluster.numbers
+        if permissions.any_may_host:
+            return None
+        return frozenset(number for number, key in keys.items() if key != me and permissions.may_pull(key, number))
+
+    def _only_hosts(self) -> str:
+        """Return the placement rule that keeps such a program from being sent on to any other node."""
+        hosts = self.hosts()
+        return "" if hosts is None else ",".join(map(str, sorted({self._context.info.number, *hosts})))
+
     async def adopt(
         self,
         pid: int,
@@ -251,9 +263,8 @@ class Adoptions:
         hold = self._hold(job, look, ancestor)
         adopted = Adopted(surroundings.pid, surroundings.start, boot=jobs.incarnation.decode(), nice=surroundings.nice)
         adopted = await hold.recorded(adopted)
-        meta = replace(
-            self._meta(job, surroundings, files), wishes=JobWishes(moves_hour=UNASKED_MOVES if unasked else -1)
-        )
+        wishes = JobWishes(only=self._only_hosts(), moves_hour=UNASKED_MOVES) if unasked else JobWishes()
+        meta = replace(self._meta(job, surroundings, files), wishes=wishes)
         async with contextlib.AsyncExitStack() as undo:
             undo.callback(jobs.homes_store.forget, job)
             self._deputies.write(job, adopted)  # first, or a crash would leave orphaned files

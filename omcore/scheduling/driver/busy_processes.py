@@ -104,7 +104,7 @@ class BusyProcesses:
             if now >= one.look_at and not one.leaving:
                 one.look_at = math.inf
                 self._context.spawn(self._look(one))
-            found = replace(job or Candidate(one.id), id=one.id, pinned=one.why_stays, moved_s=None)
+            found = replace(job or Candidate(one.id, allowed=self._adoptions.hosts()), id=one.id, pinned=one.why_stays, moved_s=None)
             if found.streamed_bytes:
                 found = replace(found, streamed_bytes=streamed_bytes(tree(unit.pid), unit.rss_bytes))
             unfit = found.unfit | self._without_live_tmp() if one.child.live else found.unfit
@@ -176,6 +176,8 @@ class BusyProcesses:
         if one.job is not None:
             one.name = str(inner_pid(pid))
             return await self._children.why_stays(one.job, one.unit, one.child, self._context.now())
+        if self._adoptions.hosts() == frozenset():
+            return "may_host names no node for programs that are adopted automatically"
         # Inspections are slow and take turns, so those of excluded programs would delay the ones that can leave.
         if why := await asyncio.to_thread(self._why_excluded, one):
             return why

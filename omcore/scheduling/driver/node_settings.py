@@ -7,8 +7,12 @@ announcement; if that is out of date, the node itself refuses their requests.
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import os
 import time
 from collections.abc import Callable
+
+import msgspec
 
 from omcore.cluster.membership.greeting import Greeting
 from omcore.common import stored
@@ -22,9 +26,15 @@ from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
 from omcore.types import NodeId, NodeSettings, replace
 
-FILE = "settings.json"
+FILE, INVITER = "settings.json", "inviter.json"
 ANSWER_S = 10.0
 AGAIN_S = (2.0, 6.0)  # delays before an announcement is repeated, in case it was lost
+
+
+class Inviter(msgspec.Struct, frozen=True):
+    """The node through which this one has just joined.  It is saved, because joining can restart the engine."""
+
+    node: NodeId
 
 
 class NodeSettingsStore:
@@ -35,6 +45,7 @@ class NodeSettingsStore:
         self._context = context
         self._greeting = greeting
         self._numbered = numbered
+        self._inviter = stored.read(context.paths.state / INVITER, Inviter)
         self._load()
 
     def handlers(self) -> Handlers:
@@ -68,6 +79,26 @@ class NodeSettingsStore:
     def told(self) -> NodeSettings:
         """The settings as announced to other nodes, which do not know this node's configuration."""
         return replace(self.settings, balance=self.balances or self.settings.balance, prices=())
+
+    # -- a new node
+
+    def joined(self, inviter: NodeId) -> None:
+        """Note that this node has joined a cluster, so that it will balance if its inviter does."""
+        self._inviter = Inviter(inviter)
+        with contextlib.suppress(OSError):  # it is needed only after a restart
+            deferred(replace_file)(self._context.paths.state / INVITER, stored.encode(self._inviter), sync=False)
+
+    def tick(self) -> None:
+        """Follow the inviter as soon as its settings are known; called once a second."""
+        context = self._context
+        if self._inviter is None or not (info := context.cluster.infos.get(self._inviter.node)) or not info.serial:
+            return
+        with contextlib.suppress(UsageError):  # the disk is full, so try again
+            if info.settings.balance and self.settings.balance is None:
+                self._set(("balance", "on"))
+            self._inviter = None
+            with contextlib.suppress(OSError):
+                deferred(os.unlink)(context.paths.state / INVITER)
 
     # -- changing them
 

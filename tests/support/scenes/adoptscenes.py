@@ -15,15 +15,17 @@ from omcore.adoption import shared_ports
 from omcore.client import connect
 from omcore.decisions import explain
 from omcore.engine.node.node import Node
+from omcore.errors import Refused
 from omcore.host.linux import freezer
-from omcore.protocol import requests
+from omcore.protocol import messages, requests
 from omcore.scheduling.driver import busy_processes
+from omcore.types import replace
 from tests.support.adoptkit import ASKING, Shell, is_deputy, no_group_left, parent_of, pss_bytes
-from tests.support.engines.balancing import balanced
+from tests.support.engines.balancing import balanced, told
 from tests.support.engines.kit import Engine, attached, seen, spec, until
 from tests.support.engines.service import Service, struck_at
 from tests.support.scenes.systemscenes import refused, status_of
-from tests.support.systemkit import ANA, BOB, as_user, credentials, system_engines
+from tests.support.systemkit import ANA, BOB, as_user, credentials, system_cluster, system_engines
 from tests.support.userkit import criu_for_all
 
 SERVING = "import socket; door = socket.create_server(('127.0.0.1', 0))\n"
@@ -162,12 +164,38 @@ async def a_process_of_her_job_goes_alone() -> None:
         await bob.close()
 
 
+async def balancing_sends_her_program_only_where_may_host_allows() -> None:
+    """Birch is idle and cedar is not, so balancing would choose birch."""
+    busy_processes.ADOPT_BUSY_S, busy_processes.ADOPT_CPU_S, busy_processes.SEARCH_S = 1.0, 0.3, 0.5
+    busy_processes.LOOK_AGAIN_S, explain.MOST, name = 1.0, 1000, f"burn{os.getpid()}"
+    engines = system_cluster(ash={"adopt": "auto", "adopt_programs": (name,)}, birch={}, cedar={})
+    async with engines as (ash, birch, cedar), shell_of(ANA, place := ash.places.state.parent / "ana") as shell:
+        shutil.copy("/bin/sh", place / name)
+        shell.type(f"./{name} -c 'until [ -e stop -o ! -e {name} ]; do :; done; exit 9' </dev/null & wait $!\n")
+        await told(birch, 0.0)
+        await told(cedar, 1.5)
+        await balanced(ash, 4.0)
+        decisions, homes = ash.node.balancer.decisions, ash.node.jobs.homes
+        await until(lambda: homes or any("may_host" in job.why for one in decisions() for job in one.weighed))
+        assert not homes
+        permissions = ash.node.permissions
+        permissions._config = replace(permissions._config, may_host=(cedar.node.me,))
+        await until(lambda: any(one.outcome == "done" for one in decisions()))
+        (home,) = homes.values()
+        assert {one.dest for one in decisions()} - {None} == {cedar.node.info.number}
+        with pytest.raises(Refused, match="only 1,3"):
+            await cedar.node.context.ask(ash.node.me, messages.AskMove(home.id, birch.node.me), messages.Nothing, 30)
+        assert home.runner == cedar.node.me
+        (place / "stop").touch()
+        await until(lambda: home.end is not None)
+
+
 async def balancing_takes_a_program_of_her_shell() -> None:
     """With `adopt = "auto"`; one that says OMVIEW_STAY=1 is left alone, and an unlisted one is not inspected."""
     busy_processes.ADOPT_BUSY_S, busy_processes.ADOPT_CPU_S, busy_processes.SEARCH_S = 1.0, 0.3, 0.5
     name = f"burn{os.getpid()}"  # other tests have busy programs, too
     explain.MOST = 1000  # and those must not push ours out of a decision
-    engines = system_engines(adopt="auto", adopt_programs=(name,))
+    engines = system_engines(adopt="auto", adopt_programs=(name,), may_host=("*",))
     async with engines as (ash, birch), shell_of(ANA, place := ash.places.state.parent / "ana") as shell:
         # Both engines are on one machine, and birch would count its busy programs as a load of its own.
         birch.node.balancer._processes._programs = lambda now: []  # type: ignore[method-assign]
