@@ -45,6 +45,7 @@ _WAITING_SLOTS = 208  # the others are for calls that end without the worker's h
 _TURN_S, _PER_TURN = 0.05, 32  # each change costs both nodes a call
 RESULT = -1
 """A value for `Call.back`: the call's result is the number of bytes to send back."""
+HERE = -100  # AT_FDCWD
 OUT = b""
 """A `Call` argument that stands for the address of the output buffer."""
 

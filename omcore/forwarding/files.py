@@ -11,10 +11,9 @@ import fcntl
 import os
 import struct
 
-from omcore.forwarding import fuse
-from omcore.forwarding.call_connection import OUT, RESULT, Call
+from omcore.forwarding import foreign, fuse
+from omcore.forwarding.call_connection import HERE, OUT, RESULT, Call
 from omcore.forwarding.holdings import is_in_view
-from omcore.forwarding.names import HERE
 from omcore.forwarding.nodes import NO_HANDLE, STAT, Handle, Node, Tree
 
 TYPE_CHECKING = False
@@ -83,8 +82,13 @@ class FileRequests:
         flags = struct.unpack_from("<I", request.body)[0] & _PASSED
         if not node.pipe:
             self._recall.opens(request, node.shown(), flags)
+        how = flags if node.pipe else flags | _AT_ONCE
+        if (yield from foreign.meant_to_create(request, node)) and node.parent:
+            path, how = node.parent.path(node.name), how | os.O_CREAT | os.O_NOFOLLOW
+        else:
+            path = node.path()
         try:
-            fd, _ = yield Call("openat", HERE, node.path(), flags if node.pipe else flags | _AT_ONCE, blocks=node.pipe)
+            fd, _ = yield Call("openat", HERE, path, how, 0o600, blocks=node.pipe)
         except BlockingIOError:  # the file has a lease, for which the deputy does not wait
             self._recall.require(request, node.shown())
             raise

@@ -27,7 +27,7 @@ _REQUEST, _REPLY = struct.Struct("<IIQQ8xI4x"), struct.Struct("<IiQ")
 _ASYNC_READ, _POSIX_LOCKS, _TRUNCATING_OPEN, _BIG_WRITES = 1, 2, 8, 32
 _FLOCK, _CHECK_CACHE, _PARALLEL_LOOKUPS, _MAX_PAGES = 1 << 10, 1 << 12, 1 << 18, 1 << 22
 _WANTED = _ASYNC_READ | _POSIX_LOCKS | _TRUNCATING_OPEN | _BIG_WRITES | _FLOCK | _CHECK_CACHE | _PARALLEL_LOOKUPS
-_NOTIFY_POLL = 1
+_NOTIFY_POLL, _NOTIFY_CHANGED = 1, 2
 _HAS_OWNER = 2  # among the flags of a READ
 
 
@@ -83,6 +83,10 @@ class Device:
     def wake(self, poller: int) -> None:
         """Have the kernel poll a file again."""
         self.reply(0, struct.pack("<Q", poller), -_NOTIFY_POLL)
+
+    def outdate(self, node: int) -> None:
+        """Make the kernel pass on, but not keep, the attributes of a node that it is waiting for."""
+        self.reply(0, struct.pack("<Qqq", node, -1, 0), -_NOTIFY_CHANGED)
 
 
 def may_mount() -> bool:

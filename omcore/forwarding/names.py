@@ -7,8 +7,8 @@ import os
 import stat
 import struct
 
-from omcore.forwarding import fuse
-from omcore.forwarding.call_connection import OUT, RESULT, Call
+from omcore.forwarding import foreign, fuse
+from omcore.forwarding.call_connection import HERE, OUT, RESULT, Call
 from omcore.forwarding.nodes import STAT, Handle, Node, Tree
 
 TYPE_CHECKING = False
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
     from omcore.forwarding.nodes import Steps
     from omcore.forwarding.recall import Recall
 
-HERE = -100  # AT_FDCWD
 _NO_FOLLOW, _DIRECTORY, _FOLLOW, _EXCHANGE = 0x100, 0x200, 0x400, 2
 _MODE, _UID, _GID, _SIZE, _ATIME, _MTIME, _HANDLE, _ATIME_NOW, _MTIME_NOW = (1 << bit for bit in range(9))
 _SETATTR = struct.Struct("<I4xQq8xqq8xII4xI4xII4x")
 _NOW, _OMIT = (1 << 30) - 1, (1 << 30) - 2
+_BY_HANDLE = 1  # among the flags of a GETATTR: the kernel asks for itself, not for stat()
 _STATFS = struct.Struct("<8xq5Q8xqq")
 
 
@@ -31,16 +31,16 @@ def _at_flags(node: Node) -> int:
     return 0 if node.handles else _NO_FOLLOW
 
 
-def attributes_reply(node: Node) -> bytes:
+def attributes_reply(node: Node, true_owner: bool = False) -> bytes:
     """Return the reply to GETATTR."""
-    return bytes(16) + node.attributes()
+    return bytes(16) + node.attributes(true_owner)
 
 
 class Names:
     """Handles a worker's FUSE requests on file names and attributes."""
 
-    def __init__(self, tree: Tree, recall: Recall) -> None:
-        self._tree, self._recall = tree, recall
+    def __init__(self, tree: Tree, recall: Recall, device: fuse.Device) -> None:
+        self._tree, self._recall, self._device = tree, recall, device
 
     def handlers(self) -> dict[int, Callable[[fuse.Request, Node], Steps]]:
         """Return the handlers for names and attributes, by FUSE opcode."""
@@ -62,14 +62,21 @@ class Names:
     def _lookup(self, request: fuse.Request, node: Node) -> Steps:
         return self._entry(node, request.names()[0], request)
 
-    def _getattr(self, _: fuse.Request, node: Node) -> Steps:
+    def _getattr(self, request: fuse.Request, node: Node) -> Steps:
         if not node.pipe or not node.handles:
             kind = stat.S_IFMT(node.mode)
             data = (yield Call("fstatat", HERE, node.path(), OUT, _at_flags(node), back=STAT.size))[1]
             if stat.S_IFMT(STAT.unpack(data)[3]) != kind:  # the kernel would give the node up for good
                 raise OSError(errno.ESTALE, "replaced")
             node.note(data)
-        return attributes_reply(node)
+        for_stat = request.operation == fuse.GETATTR and not request.body[0] & _BY_HANDLE
+        if not (for_stat and os.getuid() and node.owner != (os.getuid(), os.getgid())):
+            return attributes_reply(node)
+        # stat() shows the true owner.  The kernel keeps that only for a file that is cached, and so needs its size.
+        cached = stat.S_ISREG(node.mode) and node.handles and not any(one.flags & os.O_ACCMODE for one in node.handles)
+        if not cached:
+            self._device.outdate(node.number)
+        return attributes_reply(node, true_owner=True)
 
     def _setattr(self, request: fuse.Request, node: Node) -> Steps:
         valid, handle, size, atime, mtime, atime_ns, mtime_ns, mode, uid, gid = _SETATTR.unpack(request.body)
@@ -91,7 +98,8 @@ class Names:
             )
         return (yield from self._getattr(request, node))
 
-    def _readlink(self, _: fuse.Request, node: Node) -> Steps:
+    def _readlink(self, request: fuse.Request, node: Node) -> Steps:
+        yield from foreign.guard_link(request, node, self._recall)
         return (yield Call("readlinkat", HERE, node.path(), OUT, 4095, back=RESULT))[1]
 
     def _symlink(self, request: fuse.Request, node: Node) -> Steps:

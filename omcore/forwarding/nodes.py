@@ -59,6 +59,11 @@ class Node:
         return self.about[3]
 
     @property
+    def owner(self) -> tuple[int, int]:
+        """The file's user and group, as the job sees them."""
+        return self.about[4], self.about[5]
+
+    @property
     def pipe(self) -> bool:
         """Whether the file is a pipe in the job."""
         return stat.S_ISFIFO(self.mode)
@@ -73,10 +78,10 @@ class Node:
         self.about = list(STAT.unpack(data))
         self.identity = identity_of(data)
 
-    def attributes(self) -> bytes:
+    def attributes(self, true_owner: bool = False) -> bytes:
         """Pack the node's FUSE attributes.  A named pipe appears as a file, or the kernel would create a local pipe."""
         _, _, links, mode, uid, gid, device, size, block, blocks, *times = self.about
-        if os.getuid():  # the pod knows no other user, and the kernel would refuse all writing there
+        if os.getuid() and not true_owner:  # see `foreign.py`
             uid, gid = os.getuid(), os.getgid()
         mode = stat.S_IFREG | stat.S_IMODE(mode) if self.pipe else mode
         rest = mode, links, uid, gid, device & 0xFFFFFFFF, block, 0

@@ -71,7 +71,7 @@ class Server:
         self._memory = WorkerPager(self._line, self._restarts, saved["memory"], *paging) if paging else None
         self._files = FileRequests(self._tree, self._recall)
         self._pipes = Pipes(self._tree, self._line, self._device, lambda unique: self._works[unique].interrupted)
-        self._handlers = Names(self._tree, self._recall).handlers() | self._files.handlers()
+        self._handlers = Names(self._tree, self._recall, self._device).handlers() | self._files.handlers()
         self._pipe_handlers = self._pipes.handlers()
         self._works: dict[int, Work] = {}
         self._closing: set[Handle] = set()  # a poll() of the deputy may still keep these open

@@ -15,7 +15,7 @@ from tools.kernels import machine
 
 MAIN_JOB = "tests/kernels"
 LARGE_JOBS = ["tests/e2e/test_large_jobs.py", "-k", "80_percent or 60_percent"]
-_VARIABLES = "OMVIEW_TEST_SAVED=/share/saved OMVIEW_TEST_HOST_MIB=1024"
+_VARIABLES = "OMVIEW_TEST_SAVED=/share/saved OMVIEW_TEST_HOST_MIB=1024 OMVIEW_TEST_FOREIGN=/var/tmp/foreign"
 _PYTEST = "python3 -m pytest -p no:cacheprovider -p no:hypothesispytest -p no:xdist.looponfail --color=no -vv -rfEs"
 
 

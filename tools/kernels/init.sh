@@ -30,6 +30,8 @@ echo 1 >/proc/sys/kernel/yama/ptrace_scope
 mkfifo -m 666 /run/ptrace_scope # tests ask for another scope here
 while read -r scope; do echo "$scope" >/proc/sys/kernel/yama/ptrace_scope; done <>/run/ptrace_scope &
 echo 4194304 >/proc/sys/kernel/pid_max # as systemd does
+for pair in symlinks:1 hardlinks:1 fifos:1 regular:2; do echo "${pair#*:}" >"/proc/sys/fs/protected_${pair%:*}"; done # as Debian does
+sh /omview/tools/kernels/foreign_files.sh /var/tmp/foreign
 ulimit -Hn 524288
 ulimit -l 8192
 

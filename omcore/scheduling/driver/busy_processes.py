@@ -104,7 +104,9 @@ class BusyProcesses:
             if now >= one.look_at and not one.leaving:
                 one.look_at = math.inf
                 self._context.spawn(self._look(one))
-            found = replace(job or Candidate(one.id, allowed=self._adoptions.hosts()), id=one.id, pinned=one.why_stays, moved_s=None)
+            found = replace(
+                job or Candidate(one.id, allowed=self._adoptions.hosts()), id=one.id, pinned=one.why_stays, moved_s=None
+            )
             if found.streamed_bytes:
                 found = replace(found, streamed_bytes=streamed_bytes(tree(unit.pid), unit.rss_bytes))
             unfit = found.unfit | self._without_live_tmp() if one.child.live else found.unfit

@@ -15,8 +15,8 @@ import struct
 from omcore.capture import processes
 from omcore.capture.compare import databases
 from omcore.capture.nfs.network_mounts import NetworkMounts
+from omcore.forwarding.call_connection import HERE
 from omcore.forwarding.holdings import is_forwarded, is_in_view
-from omcore.forwarding.names import HERE
 from omcore.host.linux import procfs
 from omcore.shim.trapped.caller import Caller
 
