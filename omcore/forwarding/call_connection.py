@@ -21,6 +21,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from omcore.forwarding.network_files import NetworkFiles
+
 _OWN_CALLS = {
     "sem_trywait": 1000,
     "sem_post": 1001,
@@ -91,6 +93,7 @@ class CallConnection:
     def __init__(self) -> None:
         self.fd = -1
         self.paused = False  # nothing new is sent, and no connection is taken
+        self.network: NetworkFiles | None = None  # adds calls of its own before each call and each answer
         self.made = 0
         self.open: dict[int, Call] = {}
         self.outgoing = bytearray()
@@ -116,6 +119,8 @@ class CallConnection:
 
     def ask(self, call: Call, then: Callable[[int, bytes], None]) -> None:
         """Queue a call for the deputy; `then` receives its result and output bytes."""
+        if self.network:
+            self.network.asking(call)
         call.then = then
         self._waiting.append(call)
         self.start()
@@ -255,5 +260,7 @@ class CallConnection:
             self._resting[call] = None
         if self._waiting or self.crowded:
             self.start()
-        if not rests:
+        if not rests and self.network:
+            self.network.answering(call, result, lambda: call.then(result, back))
+        elif not rests:
             call.then(result, back)

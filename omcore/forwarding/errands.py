@@ -2,7 +2,7 @@
 
 The shim sends `CALLS` for the deputy with a serial, and gets the last one's result.  `OUTLIVE` is the same, after the
 end of the worker's root.  `USAGE` has no answer.  The server sends `RESTART` (see `restarts.py`), and gets it back when
-it may interrupt the request.
+it may interrupt the request.  `FETCH` and `SHARE` are for `network_files.py`; the first is answered like `CALLS`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-CALLS, OUTLIVE, USAGE, RESTART = range(4)
+CALLS, OUTLIVE, USAGE, RESTART, FETCH, SHARE = range(6)
 _MOST_BYTES = fuse.MOST_BYTES + 4096
 _SLOW = ("written", "fsync")
 
@@ -82,6 +82,10 @@ class Errands:
             self._usage = rest[0]
         elif kind == RESTART:
             self._device.reply(rest[0], error=errno.EINTR)
+        elif kind == FETCH and self._line.network:
+            self._line.network.fetch(map(os.fsdecode, rest[1]), lambda: self._unsent.append((CALLS, rest[0], 0)))
+        elif kind == SHARE and self._line.network:
+            self._line.network.when_shared(lambda still_open: self._unsent.append((SHARE, still_open)))
 
     def _make(self, serial: int, calls: list[list[Any]], result: int = 0) -> None:
         if not calls or result < 0:

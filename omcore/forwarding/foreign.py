@@ -60,7 +60,7 @@ def _call_of(thread: int) -> Generator[Call, tuple[int, bytes], tuple[str, list[
 
 
 def meant_to_create(request: Request, node: Node) -> Question:
-    """Return whether another user's file is opened with O_CREAT, which FUSE drops if the file exists.  If in doubt, yes."""
+    """Return whether another user's file is opened with O_CREAT, which FUSE does not say.  If in doubt, yes."""
     if stat.S_ISDIR(node.mode) or not (yield from _is_guarded(node)):
         return False
     if (call := (yield from _call_of(request.thread))) is None:

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import os
+import select
 
 from omcore.capture import criu_images, processes
+from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.capture.temp_files.files import LIVE, PAGED, SERVED
 from omcore.forwarding import commands, fuse, holdings, images, real_descriptors, semaphores, sockets
 from omcore.forwarding.memory import direct_reads, pager, worker_memory
 from omcore.forwarding.nodes import top_name
 from omcore.forwarding.places import Borrowed
 from omcore.host.linux import procfs, syscalls
+from omcore.host.linux.polling import events
 from omcore.host.linux.ptrace import SeizeError
 from omcore.protocol import frames
 
@@ -29,7 +32,9 @@ class Forwarder:
         self.pid = 0
         self.places = Borrowed()
         self.relays = False  # the server has got sockets
-        self._orders = self.errands = -1  # see `errands.py` for the second
+        self.on_network = False  # the order of files and messages is kept, as `network_files.py` says
+        self.has_changes = False  # the worker has changed such files
+        self._orders = self.errands = self._notes = -1  # see `errands.py` and `network_files.py` for the last two
         self._mounted: list[str] = []
         self._open: dict[str, Any] = {}
         self._memory: dict[str, Any] | None = None
@@ -46,7 +51,9 @@ class Forwarder:
         self._mounted = [SERVED]
         self._orders, theirs = syscalls.socketpair()
         self.errands, their_errands = syscalls.socketpair(packets=True)
-        given, self._memory = [device, theirs, their_errands], saved.get("memory")
+        self._notes, their_notes = syscalls.socketpair()
+        self.on_network, self.has_changes = bool(saved.get("trapped")) and NetworkMounts().expected, False
+        given, self._memory = [device, theirs, their_errands, their_notes], saved.get("memory")
         if self._memory:
             given += [*pager.mount(), direct_reads.start()]
             self._mounted.append(PAGED)
@@ -63,8 +70,20 @@ class Forwarder:
                 syscalls.send_fds(self._orders, [other_end.fileno()])
             self.relays = True
 
+    def note(self, notes: bytes) -> None:
+        """Give the server notes on network files, unless it has ended."""
+        try:
+            while notes:
+                notes = notes[os.write(self._notes, notes) :]
+        except ConnectionError:
+            return
+
+    def has_heard(self) -> bool:
+        """Return whether the server has got anything from the job since the last call."""
+        return bool(events(self._notes, select.POLLIN) & select.POLLIN and os.read(self._notes, 1 << 16))
+
     def finish(self) -> None:
-        """Tell the server to flush its sockets and shared memory and exit, once the worker's root has exited."""
+        """Tell the server to flush its sockets, memory and files and exit, once the worker's root has exited."""
         self.ask(commands.FINISH)
 
     def wrap(self, saved: dict[str, Any], pids: list[int]) -> None:
@@ -91,6 +110,7 @@ class Forwarder:
         if self.pid:
             os.close(self._orders)
             os.close(self.errands)
+            os.close(self._notes)
         self.pid = 0
 
     def lives(self) -> bool:

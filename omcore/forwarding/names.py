@@ -7,8 +7,10 @@ import os
 import stat
 import struct
 
+from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.forwarding import foreign, fuse
 from omcore.forwarding.call_connection import HERE, OUT, RESULT, Call
+from omcore.forwarding.holdings import is_in_view
 from omcore.forwarding.nodes import STAT, Handle, Node, Tree
 
 TYPE_CHECKING = False
@@ -100,7 +102,12 @@ class Names:
 
     def _readlink(self, request: fuse.Request, node: Node) -> Steps:
         yield from foreign.guard_link(request, node, self._recall)
-        return (yield Call("readlinkat", HERE, node.path(), OUT, 4095, back=RESULT))[1]
+        _, target = yield Call("readlinkat", HERE, node.path(), OUT, 4095, back=RESULT)
+        end = os.path.normpath(os.fsdecode(os.path.join(os.path.dirname(node.shown()), target)))
+        hidden = self._recall.trapped and not is_in_view(end) and NetworkMounts().kind_at(end)  # from the tracer
+        if hidden and (yield from foreign.is_followed(request)):
+            self._recall.require(request, node.shown())
+        return target
 
     def _symlink(self, request: fuse.Request, node: Node) -> Steps:
         name, target = request.names()

@@ -23,6 +23,7 @@ from omcore.forwarding.files import FileRequests, open_reply
 from omcore.forwarding.memory import direct_reads
 from omcore.forwarding.memory.guest import WorkerPager
 from omcore.forwarding.names import Names, attributes_reply
+from omcore.forwarding.network_files import NetworkFiles
 from omcore.forwarding.nodes import NO_HANDLE, Handle, Node, Tree
 from omcore.forwarding.pipes import Pipes
 from omcore.forwarding.recall import Held, Recall
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
 
 _AGAIN_MS = 10  # a cancel may reach the deputy before its call has begun to wait
 _SETTLE_S = 3.0
+_SHARE_S = 10.0  # a job that cannot be reached learns of the last changes together with the worker's end
 _KILLED = 1 << 8  # SIGKILL among the pending signals
 _READY = select.POLLIN | select.POLLOUT
 _CONTROL, _RELEASES = {fuse.INIT, fuse.INTERRUPT, fuse.FORGET, fuse.BATCH_FORGET}, {fuse.RELEASE, fuse.RELEASEDIR}
@@ -58,16 +60,19 @@ class Work:
 class Server:
     """A worker's FUSE server.  `saved`: state from `departure.py` or the last server; `root`: the worker's root PID.
 
-    `paging`: the descriptors for a pager, if the worker shares memory.
+    `fds`: see `Forwarder.begin`; any after the fourth are for a pager.  `on_network`: see `network_files.py`.
     """
 
-    def __init__(self, saved: dict[str, Any], root: int, device: int, orders: int, errands: int, *paging: int) -> None:
+    def __init__(self, saved: dict[str, Any], root: int, fds: list[int], on_network: bool) -> None:
+        device, orders, errands, notes, *paging = fds
         self._device, self._orders, self._root = fuse.Device(device), orders, root
         self._line, self._tree, self._restarts = CallConnection(), Tree(), restarts.Restarts()
         self._recall = Recall(trapped=bool(saved.get("trapped")))
+        self._network = self._line.network = NetworkFiles(notes, self._line) if on_network else None
         self._relays = Relays(self._line, saved.get("sockets", []))
         self._errands = Errands(errands, self._line, self._device, self._outlive)
         self._finishing = self._outlived = False
+        self._share_by = 0.0
         self._memory = WorkerPager(self._line, self._restarts, saved["memory"], *paging) if paging else None
         self._files = FileRequests(self._tree, self._recall)
         self._pipes = Pipes(self._tree, self._line, self._device, lambda unique: self._works[unique].interrupted)
@@ -92,7 +97,7 @@ class Server:
         """Serve FUSE requests until the shim hangs up, or the worker has ended and all its data has reached the job."""
         line, relays, children = self._line, self._relays, syscalls.watch_children()
         poll, watched = select.poll(), dict[int, int]()
-        for fd in (self._device.fd, self._orders, children):
+        for fd in (self._device.fd, self._orders, children, *([self._network.fd] if self._network else [])):
             poll.register(fd, select.POLLIN)
         while not (self._finishing and self._delivered()):
             pause_s = self._memory.advance() if self._memory else None
@@ -128,6 +133,8 @@ class Server:
                         self._errands.serve()
                 elif fd == line.fd:
                     line.receive()
+                elif self._network and fd == self._network.fd:
+                    self._network.hear()
                 elif fd == self._orders and not self._handle_command():
                     return
             if relays.running and relays.advance(dict(ready)):
@@ -175,7 +182,8 @@ class Server:
                 self._interrupt(request.unique)
 
     def _delivered(self) -> bool:
-        return self._relays.delivered() and (self._memory is None or self._memory.delivered)
+        shared = self._network is None or self._network.shared or time.monotonic() > self._share_by
+        return shared and self._relays.delivered() and (self._memory is None or self._memory.delivered)
 
     # -- the shim
 
@@ -190,7 +198,8 @@ class Server:
         elif order == commands.SOCKET:
             self._relays.add(*syscalls.receive_fds(self._orders, 1))
         elif order == commands.FINISH:
-            self._finishing = True
+            self._finishing, self._share_by = True, time.monotonic() + _SHARE_S
+            self._share()
             self._answer_shim({})
         elif order == commands.JOINED and self._memory:
             self._memory.close()
@@ -200,6 +209,7 @@ class Server:
             self._relays.running = False
             self._pipes.watching, self._settle_by = False, time.monotonic() + _SETTLE_S
             self._cancel()
+            self._share()
         elif order in (commands.GO, commands.BESIDE):
             self._recall.beside = order == commands.BESIDE
             self._go()
@@ -211,6 +221,10 @@ class Server:
             self._recall.waive(vital=order == commands.WAIVE_ALL)
             self._answer_shim({})
         return bool(order)
+
+    def _share(self) -> None:
+        if self._network:
+            self._network.share()
 
     def _answer_shim(self, answer: dict[str, object]) -> None:
         os.write(self._orders, frames.frame(frames.K_REPLY, frames.pack(answer)))

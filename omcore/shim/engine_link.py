@@ -160,7 +160,7 @@ class EngineConnection:
         moved = False
         for stream in relay.streams.values():
             start = stream.sent - stream.base
-            size = min(len(stream.kept) - start, frames.MAX_DATA)
+            size = min((stream.made if stream.held_from is None else stream.held_from) - stream.sent, frames.MAX_DATA)
             if size > 0 and not self._waiting:
                 self._send_piece(stream.number, stream.sent, stream.kept, start, size)
                 stream.sent += size

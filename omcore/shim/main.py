@@ -243,6 +243,8 @@ class Loop:
     def _push(self) -> None:
         job, series = self._job, self._pod.series
         self._blocked = False
+        if job.tracer.trapped and job.tracer.trapped.network:
+            job.tracer.trapped.network.hold_output(job.phase == "running")
         if (result := series.advance()) and self._engine.link:
             self._engine.link.tell_result(result)
         if self._engine.link:

@@ -37,6 +37,7 @@ class Stream:
         self.base = 0
         self.kept = bytearray()
         self.sent = 0
+        self.held_from: int | None = None  # the offset from which output must not be sent yet
         self.eof_sent = False
         self._omitted: list[bytes] = []
 

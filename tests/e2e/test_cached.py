@@ -9,7 +9,7 @@ import pytest
 from tests.support.lab.cluster import finish
 from tests.support.lab.making import lab_of_three
 from tests.support.tiers import long_except
-from tools.machines.nfs_scenes import JOBS
+from tools.machines.nfs_scenes import JOBS, WAYS
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
@@ -66,6 +66,16 @@ def test_a_parent_sees_what_its_part_did(cached, place):
     part = f"job/{int(job.stdout.readline().split()[1])}"
     cached.migrate(part, "node2")
     assert finish(job) == (0, b"right\n", b"")
+
+
+@pytest.mark.parametrize("way", long_except(WAYS, "pipe", "output"))
+def test_a_message_between_a_job_and_its_part_comes_after_their_files(cached, place, way):
+    job = start(
+        cached, place, "env", "OMVIEW_TMP=live", "python3", "-S", shutil.copy(JOBS, cached.shared), "talks", way
+    )
+    cached.migrate(f"job/{int(job.stdout.readline().split()[1])}", "node2")
+    status, out, err = finish(job)
+    assert (status, out, err) == (0, b"right\n", b""), err.decode()
 
 
 def test_a_job_sees_at_home_what_it_did_elsewhere(cached, place):

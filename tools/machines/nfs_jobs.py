@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import mmap
+import multiprocessing
 import os
+import socket
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 OUT = Path("build/deep/out")
@@ -18,31 +21,31 @@ def until_moved() -> None:
         time.sleep(0.5)
 
 
-def seen() -> tuple[bool, bool, int, str]:
+def seen(out: Path = OUT) -> tuple[bool, bool, int, str]:
     """What this node believes of four closed files."""
-    return (OUT / "new").exists(), (OUT / "gone").exists(), (OUT / "grown").stat().st_size, (OUT / "state").read_text()
+    return (out / "new").exists(), (out / "gone").exists(), (out / "grown").stat().st_size, (out / "state").read_text()
 
 
-def fill_cache() -> None:
+def fill_cache(out: Path = OUT) -> None:
     """Make three of them, and look at all until the answers come from the cache."""
-    OUT.mkdir(parents=True)
+    out.mkdir(parents=True)
     for name in ("gone", "grown", "state"):
-        (OUT / name).write_text("old")
-    assert seen() == seen() == seen() == (False, True, 3, "old")
+        (out / name).write_text("old")
+    assert seen(out) == seen(out) == seen(out) == (False, True, 3, "old")
 
 
-def change() -> None:
+def change(out: Path = OUT) -> None:
     """Change each in another way."""
-    (OUT / "new").touch()
-    (OUT / "gone").unlink()
-    (OUT / "grown").write_text("longer")
-    (OUT / "state").rename(OUT / "before")
-    (OUT / "state").write_text("new")
+    (out / "new").touch()
+    (out / "gone").unlink()
+    (out / "grown").write_text("longer")
+    (out / "state").rename(out / "before")
+    (out / "state").write_text("new")
 
 
-def check() -> None:
+def check(out: Path = OUT) -> None:
     """Fail unless all four changes show."""
-    assert (found := seen()) == (True, False, 6, "new"), found
+    assert (found := seen(out)) == (True, False, 6, "new"), found
 
 
 def whole() -> None:
@@ -85,6 +88,88 @@ def parent() -> None:
     check()
 
 
+End = tuple[Callable[[], object], Callable[[], object]]
+"""How one side sends a message, and how it awaits one."""
+
+
+def _ends(way: str) -> Callable[[bool], End]:
+    """Connect a parent with its future child; the result gives the child's end or the parent's."""
+    if way == "semaphore":
+        to_parent, to_child = (multiprocessing.get_context("fork").Semaphore(0) for _ in range(2))
+        return lambda child: (to_parent.release, to_child.acquire) if child else (to_child.release, to_parent.acquire)
+    if way == "socket":
+        near, far = (one.detach() for one in socket.socketpair())
+        of_parent, of_child = (near, near), (far, far)
+    else:
+        up, down = os.pipe(), os.pipe()
+        of_parent, of_child = (up[0], down[1]), (down[0], up[1])
+
+    def end(child: bool) -> End:
+        (into, out), others = (of_child, of_parent) if child else (of_parent, of_child)
+        for fd in set(others):
+            os.close(fd)
+        if child and way == "output":
+            into, out = os.dup2(into, 0), os.dup2(out, 1)
+            for fd in of_child:
+                os.close(fd)
+        return lambda: os.write(out, b"."), lambda: os.read(into, 1) or sys.exit("Error: the other side has ended")
+
+    return end
+
+
+def talks(way: str) -> None:
+    """A parent and its child take turns to change files, and tell each other by a pipe, socket, semaphore or output."""
+    inputs, results, last = (Path("..", f"{Path.cwd().name}-{name}") for name in ("inputs", "results", "last"))
+    for place in (inputs, results, last):  # no watch of the job's covers these
+        fill_cache(place)
+    ends = _ends(way)
+    if not (child := os.fork()):
+        _answers(*ends(True), inputs, results, last, follows=way != "output")
+        os._exit(0)
+    send, receive = ends(False)
+    print("ready", child, flush=True)
+    tasks = os.open(inputs / "tasks", os.O_WRONLY | os.O_CREAT, 0o600)
+    send()
+    receive()
+    change(inputs)
+    seen(results)
+    for count in range(1, 4):
+        os.write(tasks, b"t")
+        send()
+        receive()
+        check(results)
+        assert ((results / "log").stat().st_size, (results / "log").read_bytes()) == (count, b"r" * count)
+    seen(last)
+    send()
+    receive()
+    check(last)
+    assert not os.wait()[1]
+
+
+def _answers(
+    send: Callable[[], object], receive: Callable[[], object], inputs: Path, results: Path, last: Path, follows: bool
+) -> None:
+    """Neither side closes the file that it adds to.  `follows`: the child also keeps the parent's open."""
+    until_moved()
+    receive()
+    assert seen(inputs) == seen(inputs) == (False, True, 3, "old")
+    tasks = os.open(inputs / "tasks", os.O_RDONLY)
+    assert not os.read(tasks, 9)
+    send()
+    receive()
+    change(results)
+    log = os.open(results / "log", os.O_WRONLY | os.O_CREAT, 0o600)
+    for count in range(1, 4):
+        assert not follows or os.read(tasks, 9) == b"t"
+        assert (inputs / "tasks").stat().st_size == count
+        check(inputs)
+        os.write(log, b"r")
+        send()
+        receive()
+    change(last)
+    send()  # and its end follows at once
+
+
 def restarted() -> None:
     """Has a deleted file open at its checkpoint, and closes it when it finds the file "close"."""
     deleted = os.open("deleted", os.O_RDWR | os.O_CREAT, 0o600)
@@ -113,5 +198,6 @@ def appends() -> None:
 
 
 if __name__ == "__main__":
-    {one.__name__: one for one in (whole, parent, restarted, appends)}[sys.argv[1]]()
+    programs: tuple[Callable[..., None], ...] = (whole, parent, talks, restarted, appends)
+    {one.__name__: one for one in programs}[sys.argv[1]](*sys.argv[2:])
     print("right")

@@ -12,6 +12,7 @@ from tools.machines.qemu import Machine
 from tools.machines.scenes import Cluster, goes_on, until
 
 JOBS = Path(__file__).with_name("nfs_jobs.py")
+WAYS = ("pipe", "socket", "semaphore", "output")
 ACCOUNT = "id bea || useradd --no-log-init --uid 250001 --home /nfs/home/bea --shell /bin/bash bea"
 SERVE = """set -e
 mkdir -p /srv/{3,4.2,own,auto,home/bea/.local/share/omview}
@@ -124,6 +125,16 @@ def results(first: Machine, second: Machine) -> None:
         assert said == "m2\n", said
 
 
+def messages(first: Machine, second: Machine) -> None:
+    """NFS 3 and 4.2: a job and its worker see each other's files as soon as they get each other's messages"""
+    for version, way in (*(("4.2", way) for way in WAYS), ("3", "pipe")):
+        bea = Work(first, second, version)
+        command = f"env OMVIEW_TMP=live python3 -S {FOLDER}/{JOBS.name} talks {way}"
+        bea.say(f"run --detach --name {bea.name} -- {command}")
+        bea.say(f"migrate {bea.name}/{bea.hear('ready').split()[-1]} m2")
+        bea.hear("right")
+
+
 def writers(first: Machine, second: Machine) -> None:
     """NFS 3 and 4.2: children that append to their job's log leave it, and lose no line"""
     for version in ("4.2", "3"):
@@ -214,4 +225,4 @@ def outlast_stall(user: Cluster, name: str) -> None:
     user.say("kill stalled")
 
 
-SCENES = (nfs, names, results, writers, automount, stall, deleted, server)
+SCENES = (nfs, names, results, messages, writers, automount, stall, deleted, server)

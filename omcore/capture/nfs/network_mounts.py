@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 
 from omcore.host.linux import procfs, syscalls
 
@@ -12,6 +13,7 @@ if TYPE_CHECKING:
 
 KINDS = ("nfs", "cifs", "smb", "ceph", "lustre", "gpfs", "beegfs", "gfs2", "ocfs2", "9p", "virtiofs", "glusterfs")
 EXPORTS = "/var/lib/nfs/etab"
+_OF_THE_SYSTEM = ("/proc/", "/boot", "/efi")
 _TRUST_S = 60  # nfs(5); a mount shows only other values
 
 
@@ -69,6 +71,9 @@ class NetworkMounts:
         self.exported = _exported(mounts)
         """Local directories that this node exports.  They count too, because other nodes cache them."""
         self._kinds |= dict.fromkeys(self.exported, "nfs")
+        automatic = any(mount.kind == "autofs" and not mount.point.startswith(_OF_THE_SYSTEM) for mount in mounts)
+        self.expected = automatic or any(self._kinds.values())
+        """Whether one is mounted, or an automounter may do that at any time."""
         options = (option.partition("=") for mount in mounts for option in mount.super_options)
         times = (int(value) for name, _, value in options if name in ("acregmax", "acdirmax") and value.isdigit())
         self.trust_s = max((_TRUST_S, *times))
@@ -82,6 +87,21 @@ class NetworkMounts:
         while path not in self._kinds and path != (above := os.path.dirname(path)):
             path = above
         return self._kinds.get(path, "")
+
+
+class CurrentMounts:
+    """Follows this process's mounts, to which an automounter may add."""
+
+    def __init__(self) -> None:
+        self._changes = select.poll()
+        self._changes.register(os.open("/proc/self/mountinfo", os.O_RDONLY | os.O_CLOEXEC), select.POLLPRI)
+        self._mounts = NetworkMounts()
+
+    def now(self) -> NetworkMounts:
+        """Return the network mounts of this moment."""
+        if self._changes.poll(0):
+            self._mounts = NetworkMounts()
+        return self._mounts
 
 
 def refresh(paths: Iterable[str]) -> None:

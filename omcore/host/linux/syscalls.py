@@ -140,9 +140,9 @@ def syncfs(fd: int) -> None:
     checked(libc.syncfs(fd), "syncfs")
 
 
-def revalidate(path: str) -> None:
+def revalidate(path: str, follow: bool = True) -> None:
     """Refresh a file's attributes from its network file server with statx(AT_STATX_FORCE_SYNC), ignoring errors."""
-    at_cwd, force_sync, basic_stats = -100, 0x2000, 0x7FF
+    at_cwd, force_sync, basic_stats = -100, 0x2000 if follow else 0x2100, 0x7FF
     if hasattr(libc, "statx"):
         libc.statx(at_cwd, os.fsencode(path), force_sync, basic_stats, ctypes.create_string_buffer(256))
 

@@ -34,6 +34,7 @@ class UsedFiles:
         self.watch = Watch()
         self.watching = True  # False: the watch has failed, and lists its directories only when it is asked
         self._named: list[str] = []  # paths on network file systems that the job is known to have used here
+        self.changed: dict[str, None] = {}  # paths there that a worker's trapped calls have changed
         self._made_at = time.time()
         self._table, self._mounts = b"", NetworkMounts([])  # parsed once for all tasks of a series
 
@@ -84,7 +85,7 @@ class UsedFiles:
         """Save the scratch files of a job that ended away from home, so that they can be sent home."""
         images = self.open_images(call)
         try:
-            listed = network_paths.save(images, [], [*self._named, *self.watch.changed(self._made_at)])
+            listed = network_paths.save(images, [], [*self._named, *self.changed, *self.watch.changed(self._made_at)])
             size = listed + self.scratch.save(images, Wanted(), ended=True)
             no_files = self.scratch.is_empty
             self._engine.succeed(call, bytes=size, empty=no_files and not listed, no_files=no_files)

@@ -172,7 +172,8 @@ class Reaper:
     def _finish(self, status: int) -> None:
         job = self._job
         served = not job.forwarder.pid or job.forwarder.lives()  # else it may have ended over an error of ours
-        if served and (job.forwarder.relays or job.forwarder.pages) and job.phase == "running":
+        owes = job.forwarder.relays or job.forwarder.pages or job.forwarder.has_changes
+        if served and owes and job.phase == "running":
             job.last_status = os.waitstatus_to_exitcode(status)
             job.forwarder.finish()
             return

@@ -159,7 +159,8 @@ class Restorer:
 
     def _serve_worker(self, saved: dict[str, Any]) -> None:
         server, _ = load_worker_code()
-        self._job.forwarder.begin(saved["worker"], lambda given: server(saved["worker"], saved["root"], *given).serve())
+        forwarder, worker = self._job.forwarder, saved["worker"]
+        forwarder.begin(worker, lambda given: server(worker, saved["root"], given, forwarder.on_network).serve())
         if not self._hardening.userns:
             note_mounts()
 
@@ -312,7 +313,8 @@ class Restorer:
         job.forwarder.wrap(worker, [task.pid for task in found])
         if worker.get("trapped"):
             _, trapped_calls = load_worker_code()
-            self._trap_calls(work.undo, trapped_calls(worker["trapped"], job.root, relay, job.forwarder), found)
+            trapped = trapped_calls(worker["trapped"], job.root, relay, job.forwarder, self._files.changed)
+            self._trap_calls(work.undo, trapped, found)
         deputy_looks.show_all(job.root, found)
 
     def _trap_calls(self, restore: Transaction, trapped: TrappedCalls, found: list[processes.Task]) -> None:

@@ -220,8 +220,11 @@ class Tracer:
 
     def serve(self) -> None:
         """Handle what has come for the trapped calls of a worker."""
-        for thread in self.trapped.serve() if self.trapped else ():
-            self._resume(thread)
+        for thread, verdict in self.trapped.serve() if self.trapped else ():
+            try:
+                self._enters(thread, verdict)
+            except SeizeError:
+                continue  # it was killed
 
     def hears(self, thread: int, status: int) -> bool:
         """Handle a wait status; return True if it was a stop that concerns only the tracer."""

@@ -22,14 +22,19 @@ _STEP, _PROGRAM = struct.Struct("HBBI"), struct.Struct("HP")
 Step = tuple[int, int, int, int]
 
 
-def build(action: int, outputs: list[int]) -> bytes:
-    """Return the instructions of the filter.  `outputs` are the descriptors for the rows of `table.ON_OUTPUT`."""
+def build(action: int, outputs: list[int], paths: bool) -> bytes:
+    """Return the instructions of the filter.
+
+    `outputs` are the descriptors for the rows of `table.ON_OUTPUT`.  `paths`: trap `table.ON_PATHS` too.
+    """
     allow = (_RETURN, 0, 0, _ALLOW)
     ranges = [(fd, fd) for fd in outputs] if len(outputs) <= _MOST_DESCRIPTORS else [(min(outputs), max(outputs))]
     on_outputs = [[table.within(0, *one)] for one in ranges]
     steps = [(_LOAD, 0, 0, _MACHINE_AT), (_IF_EQUAL, 1, 0, _AUDIT_ARCH_X86_64), allow, (_LOAD, 0, 0, _NUMBER_AT)]
-    for name, (kind, condition) in table.TRAPPED.items():
-        cases = on_outputs if kind == table.ON_OUTPUT else condition
+    rows = {name: on_outputs if kind == table.ON_OUTPUT else when for name, (kind, when) in table.TRAPPED.items()}
+    if paths:
+        rows |= {name: when for name, (_, _, when) in table.ON_PATHS.items()}
+    for name, cases in rows.items():
         rule = [*(step for tests in cases for step in _if_all(tests, action)), allow]
         steps += [(_IF_EQUAL, 0, len(rule), X86_64[name]), *rule]
     for known in X86_64_RANGES:

@@ -19,6 +19,7 @@ from omcore.shim.trapped import call_filter, cpu_times, table
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, WAITS, Caller, DeputyCall
 from omcore.shim.trapped.debugged import Debugged
 from omcore.shim.trapped.distant import Distant
+from omcore.shim.trapped.network_paths import NetworkPaths, Use
 from omcore.shim.trapped.outputs import Outputs
 from omcore.shim.trapped.quick_clock import QuickClocks
 from omcore.shim.trapped.relatives import Relatives
@@ -37,35 +38,43 @@ _SAME_PARENT_S, _USAGE_S = 0.25, 0.5
 class TrappedCalls:
     """The trapped calls in one pod.  Raises ValueError, LookupError or TypeError if `saved` is damaged."""
 
-    def __init__(self, saved: dict[str, Any], root: int, relay: Relay, forwarder: Forwarder) -> None:
+    def __init__(
+        self, saved: dict[str, Any], root: int, relay: Relay, forwarder: Forwarder, changed: dict[str, None]
+    ) -> None:
+        """`changed` gets the paths that the worker changes on network file systems."""
         self.recall = Recall()
         self.ready = select.epoll()  # readable when `serve` has work
         self.ready.register(forwarder.errands, select.POLLIN)
         self._root, self._forwarder = root, forwarder
-        self._names = {X86_64[name]: name for name in table.TRAPPED}
+        self._names = {X86_64[name]: name for name in (*table.TRAPPED, *table.ON_PATHS)}
         self._times = cpu_times.CpuTimes(criu_images.rows(saved["times"], cpu_times.SAVED))
         self._clocks = QuickClocks(list(map(int, saved["clocks"])), self._times)
         self._relatives = Relatives(root, int(saved["group"]))
         self._outputs = Outputs(relay, list(map(int, saved["outputs"])))
         self._descriptors = self._outputs.descriptors(processes.pids())
-        self._debugged = Debugged(self._descriptors, self.ready)
+        self._debugged = Debugged(self._filter(call_filter.NOTIFY), self.ready)
         self._distant = Distant()
+        self.network = NetworkPaths(self._distant, relay, forwarder, changed) if forwarder.on_network else None
         self._has_kept_locks = bool(saved["locks"])
         self._parent, self._parent_until = 0, 0.0
         self._usage, self._usage_at = b"", 0.0
         self._serial = 0
         self._waiting: dict[int, Caller] = {}  # for the deputy, by serial
         # By thread:
+        self._fetching: dict[int, Use] = {}
         self._at_end: dict[int, Callable[[], None]] = {}
         self._restarts: dict[int, int] = {}
         self._hurried: set[int] = set()  # these read their CPU clock all the time
         self._given_up: set[int] = set()  # to a debugger
 
+    def _filter(self, action: int) -> bytes:
+        return call_filter.build(action, self._descriptors, paths=self._forwarder.on_network)
+
     def install(self, pids: list[int]) -> None:
         """Give the restored, stopped processes the filter; raises SeizeError or OSError."""
         if not all(map(call_filter.fits, pids)):
             raise ptrace.SeizeError("one of its processes cannot be given a seccomp filter")
-        code = call_filter.build(call_filter.TRACE, self._descriptors)
+        code = self._filter(call_filter.TRACE)
         os.mkdir(processes.TRAP_NOTE)
         for pid in pids:
             with Inside(pid) as agent:
@@ -93,6 +102,8 @@ class TrappedCalls:
     def enters(self, thread: int, holding: bool) -> int:
         """Handle a thread in front of a trapped call.  `holding`: the tracer is stopping the worker."""
         caller = Caller(thread, self._names)
+        if caller.name and caller.name not in table.TRAPPED:
+            return self._use_paths(caller)
         kind = table.TRAPPED[caller.name][0] if caller.name else table.RETURNS
         if kind == table.ANSWERED:
             return self._add_earlier_time(caller)
@@ -107,7 +118,7 @@ class TrappedCalls:
             return self._forward(caller, judge.for_deputy(caller))
         if waits:
             caller.postpone()
-        return IS_POSTPONED if waits else RUNS
+        return IS_POSTPONED if waits else self._use_paths(caller)
 
     def leaves(self, thread: int) -> None:
         """Handle a thread behind a call for which `enters` has said `RUNS_TO_ITS_END`."""
@@ -146,12 +157,13 @@ class TrappedCalls:
         """Forget the call of a thread that has ended, or whose ID another has taken by exec()."""
         self._waiting = {serial: one for serial, one in self._waiting.items() if one.thread != thread}
         self._at_end.pop(thread, None)
+        self._fetching.pop(thread, None)
         self._restarts.pop(thread, None)
         self._hurried.discard(thread)
         self._given_up.discard(thread)
 
-    def serve(self) -> list[int]:
-        """Handle what the worker's server has sent, and return the threads that can be resumed."""
+    def serve(self) -> list[tuple[int, int]]:
+        """Handle what the worker's server has sent; return the threads that can be resumed, each with how."""
         answered = []
         for fd, _ in self.ready.poll(0):
             if fd != self._forwarder.errands:
@@ -160,9 +172,10 @@ class TrappedCalls:
                 self.ready.unregister(fd)  # the server has ended, which ends the worker too
             elif message[0] == errands.RESTART:
                 self._prepare_restart(*message[1:])
+            elif message[0] == errands.SHARE and self.network:
+                self.network.shared(message[1])
             elif caller := self._waiting.pop(message[1], None):
-                self._answer(caller, message[2])
-                answered.append(caller.thread)
+                answered.append((caller.thread, self._continue(caller, message[2])))
         return answered
 
     # -- for the job
@@ -199,6 +212,17 @@ class TrappedCalls:
         need = "" if self._forwarder.places.lender else self._distant.need(caller)
         return bool(need) and self.recall.wants(os.fsencode(need), vital=not caller.name.startswith("unlink"))
 
+    def _use_paths(self, caller: Caller) -> int:
+        if (network := self.network) is None or caller.name not in table.ON_PATHS:
+            return RUNS
+        use = network.enters(caller)
+        if use.notes:
+            self._at_end[caller.thread] = lambda: network.note([] if caller.result() >> 63 else use.notes)
+        if not use.stale:
+            return RUNS_TO_ITS_END if use.notes else RUNS
+        self._fetching[caller.thread] = use
+        return self._ask(caller, errands.FETCH, list(map(os.fsencode, use.stale)))
+
     def _makes_way(self, caller: Caller) -> bool:
         threads = self._debugged.in_the_way(caller)
         self._given_up.update(filter(ptrace.try_interrupt, threads))
@@ -221,10 +245,20 @@ class TrappedCalls:
         if caller.name == "getppid" and time.monotonic() < self._parent_until:
             caller.answer(self._parent)
             return RUNS
+        return self._ask(caller, errands.CALLS, calls)
+
+    def _ask(self, caller: Caller, errand: int, details: object) -> int:
         self._serial += 1
         self._waiting[self._serial] = caller
-        errands.send(self._forwarder.errands, errands.CALLS, self._serial, calls)
+        errands.send(self._forwarder.errands, errand, self._serial, details)
         return WAITS
+
+    def _continue(self, caller: Caller, result: int) -> int:
+        if self.network and (use := self._fetching.pop(caller.thread, None)):
+            self.network.fetched(use)
+            return RUNS_TO_ITS_END if use.notes else RUNS
+        self._answer(caller, result)
+        return RUNS
 
     def _answer(self, caller: Caller, result: int) -> None:
         if caller.name == "getppid":

@@ -21,8 +21,8 @@ _TRACE_ME, _ATTACH = 0, 16
 class Debugged:
     """The processes that the shim gives up.  `ready` becomes readable when `serve` has work."""
 
-    def __init__(self, outputs: list[int], ready: select.epoll) -> None:
-        self._outputs, self._ready = outputs, ready
+    def __init__(self, second_filter: bytes, ready: select.epoll) -> None:
+        self._second_filter, self._ready = second_filter, ready
         self._filtered: dict[int, bool] = {}  # by process: whether it has the second filter yet
         self._failed: set[int] = set()
 
@@ -43,7 +43,7 @@ class Debugged:
         if not self._filtered.get(pid) and pid not in self._failed:
             try:
                 with Agent(thread, thread) as agent:
-                    fd = call_filter.install(agent, call_filter.build(call_filter.NOTIFY, self._outputs), listens=True)
+                    fd = call_filter.install(agent, self._second_filter, listens=True)
                     self._ready.register(processes.borrow(pid, fd), select.POLLIN)
                 self._filtered[pid] = True
             except (ptrace.SeizeError, ValueError):  # the latter if it has just been killed

@@ -8,19 +8,23 @@ from __future__ import annotations
 
 import _socket
 import os
-import select
 import stat
 import struct
 
 from omcore.capture import processes
 from omcore.capture.compare import databases
-from omcore.capture.nfs.network_mounts import NetworkMounts
+from omcore.capture.nfs.network_mounts import CurrentMounts
 from omcore.forwarding.call_connection import HERE
 from omcore.forwarding.holdings import is_forwarded, is_in_view
 from omcore.host.linux import procfs
 from omcore.shim.trapped.caller import Caller
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
 _DNS, _LONGEST_ADDRESS, _MOST_LINKS = 53, 128, 40
+_MAY_SHARE = os.O_APPEND | os.O_RDWR
 _SERVICES = ("/run/", "/dev/", "/var/lib/", "/var/spool/")  # each node has its own, as for a job that moves whole
 _HOSTS = {_socket.AF_INET: slice(4, 8), _socket.AF_INET6: slice(8, 24)}
 
@@ -29,9 +33,7 @@ class Distant:
     """Judges the calls of `table.RETURNS`, and those that the table does not know."""
 
     def __init__(self) -> None:
-        self._changes = select.poll()
-        self._changes.register(os.open("/proc/self/mountinfo", os.O_RDONLY | os.O_CLOEXEC), select.POLLPRI)
-        self._mounts = NetworkMounts()
+        self._mounts = CurrentMounts()
 
     def need(self, caller: Caller) -> str:
         """Return the file or port for which the worker must return before this call, or ""."""
@@ -44,23 +46,24 @@ class Distant:
         except (OSError, ValueError, struct.error):
             return f"a call of {caller.name}() whose arguments cannot be read"
 
-    def _on_network(self, path: str) -> str:
-        if self._changes.poll(0):  # an automounter was at work
-            self._mounts = NetworkMounts()
-        return path if path.startswith("/") and self._mounts.kind_at(path) else ""
+    def on_network(self, path: str) -> str:
+        """Return a path without symbolic links if it is on a network file system, or else ""."""
+        return path if path.startswith("/") and self._mounts.now().kind_at(path) else ""
 
     def _of_file(self, caller: Caller) -> str:
         name = caller.name
         if name in ("fcntl", "pwritev2"):
-            return self._on_network(caller.file(0))
+            return self.on_network(caller.file(0))
         if name == "mmap":
-            return path if is_forwarded(path := caller.file(4)) else self._on_network(path)
+            return path if is_forwarded(path := caller.file(4)) else self.on_network(path)
         if name.startswith("unlink"):
             return _open_and_mappable(caller, os.path.basename(caller.text(int(name == "unlinkat"))))
+        if name.startswith("open") and name != "openat2" and not caller.arguments[1 + (name != "open")] & _MAY_SHARE:
+            return ""  # it was trapped for `network_paths.py`
         relative = name in ("openat", "openat2", "mknodat")
         at = int(relative or name == "inotify_add_watch")
-        path = _resolved(caller, caller.text(at), caller.file(0) if relative and caller.signed(0) != HERE else "")
-        if not self._on_network(path):
+        path = resolved(caller, caller.text(at), caller.file(0) if relative and caller.signed(0) != HERE else "")
+        if not self.on_network(path):
             return ""
         if not name.startswith("open"):
             return path
@@ -111,7 +114,7 @@ def _of_socket(caller: Caller) -> str:
 def _of_name(caller: Caller, name: str) -> str:
     if name[:1] in ("", "\0"):
         return "the socket @" + name.strip("\0")
-    path = _resolved(caller, name.partition("\0")[0])
+    path = resolved(caller, name.partition("\0")[0])
     return "" if is_in_view(path) or path.startswith(_SERVICES) else path
 
 
@@ -127,9 +130,16 @@ def _is_own(family: int, host: str) -> bool:
     return True
 
 
-def _resolved(caller: Caller, path: str, directory: str = "") -> str:
+def resolved(
+    caller: Caller,
+    path: str,
+    directory: str = "",
+    visit: Callable[[str], None] | None = None,
+    last_links: list[str] | None = None,
+) -> str:
     """Return a path as the caller means it, without symbolic links.
 
+    `visit` is called before each step.  `last_links` gets the links at the path's end, which a call may not follow.
     The walk ends where it enters the live /tmp: there it could wait for a lock of a thread that waits for us.
     """
     start = "" if path.startswith("/") else directory or os.readlink(f"/proc/{caller.thread}/cwd")
@@ -140,12 +150,16 @@ def _resolved(caller: Caller, path: str, directory: str = "") -> str:
             continue
         if done == "/proc" and name in ("self", "thread-self"):
             name = str(caller.thread)
+        if visit:
+            visit(f"{done}/{name}")
         try:
             target = os.readlink(f"{done}/{name}")
         except OSError:
             done = f"{done}/{name}"
             continue
         links += 1
+        if last_links is not None and not any(names):
+            last_links.append(f"{done}/{name}")
         names += reversed(target.split("/"))
         done = "" if target.startswith("/") else done
     return done or "/"

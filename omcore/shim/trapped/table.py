@@ -85,3 +85,30 @@ TRAPPED: dict[str, tuple[str, Condition]] = {
     "ptrace": (DEBUGS, _ALWAYS),
     "clone": (DEBUGS, [[_bits(0, _CLONE_UNTRACED)]]),
 }
+
+LOOKS, OPENS, CHANGES = "looks", "opens", "changes"
+Place = tuple[int | None, int]
+"""The arguments that hold a directory's descriptor, if any, and a path."""
+_FIRST: list[Place] = [(None, 0)]
+_AT: list[Place] = [(0, 1)]
+_AT_FDCWD, _AT_EMPTY_PATH = -100 & ALL_BITS, 0x1000
+
+ON_PATHS: dict[str, tuple[str, list[Place], Condition]] = {
+    **dict.fromkeys(("stat", "lstat", "access", "readlink", "chdir", "execve"), (LOOKS, _FIRST, _ALWAYS)),
+    **dict.fromkeys(("faccessat", "faccessat2", "execveat"), (LOOKS, _AT, _ALWAYS)),
+    "newfstatat": (LOOKS, _AT, [[_bits(3, 0, _AT_EMPTY_PATH)]]),
+    "statx": (LOOKS, _AT, [[_bits(2, 0, _AT_EMPTY_PATH)]]),
+    # CRIU reads /proc by readlinkat(), by open() without flags, and by openat() from a descriptor without flags.
+    "open": (OPENS, _FIRST, [[within(1, 1)]]),
+    "openat": (OPENS, _AT, [[within(2, 1)], [within(0, _AT_FDCWD, _AT_FDCWD)]]),
+    "openat2": (OPENS, _AT, _ALWAYS),
+    "creat": (OPENS, _FIRST, _ALWAYS),
+    **dict.fromkeys(("mkdir", "rmdir", "unlink", "truncate", "chmod", "chown", "lchown"), (CHANGES, _FIRST, _ALWAYS)),
+    **dict.fromkeys(("utime", "utimes"), (CHANGES, _FIRST, _ALWAYS)),
+    **dict.fromkeys(("mkdirat", "unlinkat", "fchmodat", "fchmodat2", "fchownat", "utimensat"), (CHANGES, _AT, _ALWAYS)),
+    **dict.fromkeys(("rename", "link"), (CHANGES, [(None, 0), (None, 1)], _ALWAYS)),
+    **dict.fromkeys(("renameat", "renameat2", "linkat"), (CHANGES, [(0, 1), (2, 3)], _ALWAYS)),
+    "symlink": (CHANGES, [(None, 1)], _ALWAYS),
+    "symlinkat": (CHANGES, [(1, 2)], _ALWAYS),
+}
+"""Trapped as well, for `network_paths.py`, on a node with network file systems.  Each includes its case above."""

@@ -30,7 +30,7 @@ class Level:
 
 
 async def told(engine: Engine, load: float) -> None:
-    """Let an engine measure this, as if it had for long; what it measured of the machine, which may be busy, is forgotten."""
+    """Let an engine measure this, as if it had for long; what it measured of the busy machine is forgotten."""
     engine.node.host = engine.node.jobs.jobs.host = Level(engine, load)  # type: ignore[assignment]
     await until(lambda: engine.node.sample.load == load)
     engine.node.balancer._balancer.filters.export = load
