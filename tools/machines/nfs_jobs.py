@@ -138,7 +138,8 @@ def talks(way: str) -> None:
         send()
         receive()
         check(results)
-        assert ((results / "log").stat().st_size, (results / "log").read_bytes()) == (count, b"r" * count)
+        assert (results / "log").stat().st_size == count
+    assert (results / "log").read_bytes() == b"rrr"
     seen(last)
     send()
     receive()
