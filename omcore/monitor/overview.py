@@ -159,7 +159,7 @@ class Overview:
             if known is None or (view.id not in fresh and known.generation <= view.generation):
                 found[view.id] = view
         lost = self._context.gossip.lost(now)
-        return tuple(
+        return without_departed(
             merge_figures(seen, None if seen.state in NOWHERE or seen.suspended else figures.get(job.id))
             for job in found.values()
             for seen in (self._without_home(job, lost, now),)
@@ -211,6 +211,21 @@ def _keep(found: dict[JobId, JobView], view: JobView) -> None:
     known = found.get(view.id)
     if known is None or view.generation >= known.generation:
         found[view.id] = view
+
+
+def without_departed(jobs: Iterable[JobView]) -> tuple[JobView, ...]:
+    """Drop the reasons to stay of processes that have become parts: a runner's report is some seconds old."""
+    jobs = tuple(jobs)
+    parts = {(one.part_of, one.name.rpartition("/")[2]) for one in jobs if one.part_of and one.moves}
+
+    def corrected(job: JobView) -> JobView:
+        reasons = (
+            replace(reason, pids=tuple(pair for pair in reason.pids if (job.id, str(pair[0])) not in parts))
+            for reason in job.staying
+        )
+        return replace(job, staying=tuple(reason for reason in reasons if reason.pids))
+
+    return tuple(corrected(job) if parts and job.staying else job for job in jobs)
 
 
 def merge_figures(job: JobView, figures: messages.Figures | None) -> JobView:

@@ -101,6 +101,10 @@ class JobPort(msgspec.Struct, frozen=True):
         return f"{address}{self.home}" + (f":{self.job}" if self.job != self.home else "")
 
 
+LEAVES = "it is about to leave"
+"""The `Staying.why` of a process whose move has begun."""
+
+
 class Staying(msgspec.Struct, frozen=True):
     """Why balancing leaves some busy processes with their job."""
 

@@ -25,6 +25,7 @@ from omcore.types import (
     Weighed,
     replace,
 )
+from omcore.types.jobs import LEAVES
 from omview import format as fmt
 from omview.cli import staying
 from omview.cli.connect import first_view, view_with, with_client
@@ -137,7 +138,12 @@ def why(job: str, until: str, as_json: bool) -> None:
     For a job with several busy processes, it says why they stay. JOB/PID means one of them.
     """
     age_s = _age_s(until)
-    view, found, name, note = with_client(lambda client: _about(client, job, age_s))
+
+    async def look(client: Client) -> tuple[ClusterView, Decisions, str, str, list[str]]:
+        view, found, name, note = await _about(client, job, age_s)
+        return view, found, name, note, [] if as_json else await _failures_of_parts(client, view, name, age_s)
+
+    view, found, name, note, failures = with_client(look)
     view = replace(view, moves=found.moves + view.moves)
     went = [one for one in found.decisions if one.dest is not None][:SHOWN]
     lately = [one for at, one in enumerate(found.decisions) if at < SHOWN or one in went]
@@ -147,7 +153,7 @@ def why(job: str, until: str, as_json: bool) -> None:
     if note:
         click.echo(f"{name}: {clean(note, 1000).rstrip('.')}." + "\n" * bool(lately or found.moves))
     spread = [line for one in view.jobs if one.name == name for line in staying.story(view, one)]
-    spread = spread or _former_parts(view, name)
+    spread = (spread or _former_parts(view, name)) + failures
     if spread:
         click.echo("\n".join(spread) + "\n" * bool(lately or found.moves))
     if not (lately or spread or note or any(job.name == name and (job.queue or job.suspended) for job in view.jobs)):
@@ -180,6 +186,29 @@ def _former_parts(view: ClusterView, name: str) -> list[str]:
     return [clean(line, 400) for line in (*lines, f"For the reasons: omview why {moves[0].name}")] if moves else []
 
 
+async def _failures_of_parts(client: Client, view: ClusterView, name: str, age_s: float) -> list[str]:
+    """Return a line for each recent failure to move a process out of a listed job, newest first."""
+    ages = [job.age_s + (job.ended_at and time.time() - job.ended_at) for job in view.jobs if job.name == name]
+    if not ages:
+        return []
+    found = await client.decisions(age_s=age_s)
+    # A process can be refused before its move has a record, so the balancer's failures come from its decisions.
+    failed = [(one.age_s, one.name, one.dest, one.outcome) for one in found.decisions if _has_failed(one)]
+    for move in found.moves:
+        if move.by != "balancer" and move.step in (Step.BACK, Step.REFUSED):
+            failed.append((move.started_age_s, move.name, move.dest, move.error))
+    own = [one for one in failed if one[1].startswith(f"{name}/") and one[0] <= min(ages)]
+    return [
+        clean(f"{_ago(when)}: {part} could not move to {node_name(view, dest)}: {error}", 500)
+        for when, part, dest, error in sorted(own, key=lambda one: one[0])[:SHOWN]
+        if dest is not None
+    ]
+
+
+def _has_failed(one: DecisionView) -> bool:
+    return one.outcome not in ("", Step.DONE.value)
+
+
 async def _about(client: Client, word: str, age_s: float) -> tuple[ClusterView, Decisions, str, str]:
     """Return the cluster view and a job's decisions, name and note. An unlisted job is looked up in the log."""
     view = await view_with(client, word)
@@ -189,7 +218,8 @@ async def _about(client: Client, word: str, age_s: float) -> tuple[ClusterView, 
         found = await client.decisions(job=clean(word, 200), age_s=age_s)
         if part := _process(view, word):
             if reason := staying.reason_for(*part):
-                return view, found, word, f"it stays with its job: {staying.sentence(reason)}"
+                note = LEAVES if reason.why == LEAVES else f"it stays with its job: {staying.sentence(reason)}"
+                return view, found, word, note
             if not found.moves:
                 text = f"{part[0].name} has no process {part[1]} that is busy beside another."
                 raise UsageError(text, f"See: omview why {part[0].name}") from None
@@ -236,7 +266,7 @@ def _requested_move_line(view: ClusterView, move: MoveView) -> str:
 
 def _row(view: ClusterView, one: DecisionView) -> list[Cell | str]:
     to = "" if one.dest is None else node_name(view, one.dest)
-    failed = bool(one.outcome) and one.outcome != "done"
+    failed = _has_failed(one)
     reason = f"{one.rule.value}: {one.why}" + (f"; {one.outcome}" if failed else "")
     return [
         Cell(fmt.age(one.age_s), "faint"),
@@ -260,12 +290,13 @@ def _move(view: ClusterView, one: DecisionView) -> MoveView | None:
 
 def _explain(view: ClusterView, one: DecisionView) -> None:
     node = node_name(view, one.node)
-    went = "stayed" if one.dest is None else f"went to {node_name(view, one.dest)}"
+    verb = "was to go" if _has_failed(one) else "went"
+    went = "stayed" if one.dest is None else f"{verb} to {node_name(view, one.dest)}"
     said = f"{_ago(one.age_s)} on {node}, load {_load(view, one)}: {one.name} {went}: {one.why}"
     click.echo(clean(said, 400))
     if one.gain_s is not None:
         click.echo(f"expected gain {gain(one.gain_s)}, after the cost of the move")
-    if one.outcome and one.outcome != "done":
+    if _has_failed(one):
         click.echo(clean(f"but: {one.outcome}", 400))
     move = _move(view, one)
     if move is not None and move.step is Step.DONE:

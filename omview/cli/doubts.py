@@ -10,6 +10,7 @@ import click
 from omcore.client import Client
 from omcore.common.text import clean
 from omcore.types import ClusterView, DoubtView, JobState, JobView, Protection, StoppedView
+from omcore.types.jobs import LEAVES
 from omcore.types.saved import FOR_ROOM
 from omview import format as fmt
 from omview.cli.connect import first_view, with_client
@@ -44,7 +45,7 @@ def say_doubts(jobs: Iterable[JobView]) -> None:
             click.echo(f"\n{paint(f'! {job.name}:', 'busy', wants_colour())} {clean(job.note, 1000)}")
         elif job.files_note:
             click.echo(f"\n{paint(f'! {job.name}:', 'busy', wants_colour())} {clean(job.files_note, 1000)}.")
-        elif job.staying and not (job.wishes.together or job.locked):
+        elif job.staying and job.staying[0].why != LEAVES and not (job.wishes.together or job.locked):
             click.echo(f"\nSome processes of {job.name} stay with it: {sentence(job.staying[0])}")
         if job.checkpoints and job.state not in (JobState.LOST, JobState.ENDED):
             _say_checkpoints(job, job.checkpoints)

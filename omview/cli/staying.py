@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from omcore.common.text import clean
 from omcore.types import ClusterView, JobView
-from omcore.types.jobs import Staying
+from omcore.types.jobs import LEAVES, Staying
 from omview.cli.find import node_name
 
 _MOST_PIDS = 8
@@ -31,5 +31,9 @@ def story(view: ClusterView, job: JobView) -> Iterator[str]:
         pids = ", ".join(str(pid) for pid, _ in reason.pids[:_MOST_PIDS]) + " and more" * (
             len(reason.pids) > _MOST_PIDS
         )
-        who = f"Processes {pids} stay" if reason.pids[1:] else f"Process {pids} stays"
-        yield f"{who} on {node_name(view, job.node)}: {sentence(reason)}"
+        several, node = bool(reason.pids[1:]), node_name(view, job.node)
+        who = f"Processes {pids}" if several else f"Process {pids}"
+        if reason.why == LEAVES:
+            yield f"{who} {'are' if several else 'is'} leaving {node}."
+        else:
+            yield f"{who} {'stay' if several else 'stays'} on {node}: {sentence(reason)}"

@@ -11,7 +11,7 @@ import pytest
 from omcore.adoption import balancer_rules
 from omcore.decisions.balancer import Balancer
 from omcore.moves.parts.leaver import Leaver
-from omcore.scheduling.driver import busy_processes, chatty_workers
+from omcore.scheduling.driver import busy_processes, chatty_workers, child_checks
 from omcore.types import Movable
 from tests.forwarding.kit import POOL
 from tests.support.engines.balancing import balanced
@@ -121,7 +121,8 @@ async def test_they_return_when_their_tasks_get_short(root, ash, birch):
 
 @pytest.mark.long
 @pytest.mark.parametrize("words", [["0.001"], ["0.1", "takes a semaphore all the time"]])
-async def test_workers_that_talk_much_stay(root, ash, birch, words):
+async def test_workers_that_talk_much_stay(root, ash, birch, words, monkeypatch):
+    monkeypatch.setattr(child_checks, "STARTS_CPU_S", 1.0)
     await meet(ash, birch)
     async with job(ash, root, sys.executable, "-c", POOL, *words) as made:
         await made.workers()

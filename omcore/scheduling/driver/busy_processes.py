@@ -29,7 +29,8 @@ from omcore.pods.control.part import inner_pid
 from omcore.preflight.room import streamed_bytes
 from omcore.preflight.survey import identify
 from omcore.scheduling.driver.child_checks import UNKNOWN, Child, ChildChecks, objection
-from omcore.types import JobId, NodeId, replace
+from omcore.types import JobId, NodeId, Step, replace
+from omcore.types.jobs import LEAVES
 from omcore.users.accounts import is_ordinary
 
 LEAST_BUSY_S, LEAST_CPU_S = 2.0, 0.9
@@ -41,6 +42,8 @@ NEW_S = 3.0  # until the meters tell a new job's children apart
 START_CPU_S = 0.1  # CPU time that a script may use before it starts its first child
 REMEMBER_S = 5.0  # a process that is not busy any more: all of a pool pauses when its first worker leaves
 SEARCH_S, LOOK_AGAIN_S = 3.0, 60.0
+DOUBT_S = 4.0
+"""A reason to stay is checked again after half the time for which it has been known, but not sooner than this."""
 AGAIN_S, AGAIN_MOST_S = 5.0, 600.0  # after a move that failed, doubling each time
 
 
@@ -54,6 +57,7 @@ class Process(msgspec.Struct):
     uid: int = 0
     why_stays: str = UNKNOWN
     look_at: float = 0.0
+    first_look_at: float | None = None
     busy_at: float = 0.0
     pause_s: float = 0.0
     leaving: bool = False
@@ -88,7 +92,7 @@ class BusyProcesses:
         if (one := self._known.get((unit.pid, unit.start))) is None:
             return "it has only just started", f"Only a process that is busy for {LEAST_BUSY_S:.0f} s or more leaves."
         if one.leaving:
-            return "it is about to leave", ""
+            return LEAVES, ""
         return (one.why_stays, one.child.hint) if one.why_stays else None
 
     def beside(self, jobs: list[Candidate], now: float) -> list[Candidate]:
@@ -171,7 +175,9 @@ class BusyProcesses:
                 one.why_stays = error.text.rstrip(".")
             except OSError:
                 one.why_stays = "it changed while it was checked"
-            one.look_at = self._context.now() + (LEAST_BUSY_S if one.child.soon else LOOK_AGAIN_S)
+            now = self._context.now()
+            one.first_look_at = now if one.first_look_at is None else one.first_look_at
+            one.look_at = now + _next_look_s(one, now - one.first_look_at)
 
     async def _why_stays(self, one: Process) -> str:
         pid = one.unit.pid
@@ -220,10 +226,20 @@ class BusyProcesses:
         A first failure that is `momentary` needs no pause.
         """
         self._forget(one.id)
-        one.id, one.leaving, one.why_stays = new_job_id(), False, outcome.rstrip(".")
-        one.child.stayed = True
+        why = LEAVES if outcome == Step.DONE.value else f"its move has failed: {outcome.rstrip('.')}"
+        one.id, one.leaving, one.why_stays = new_job_id(), False, why
+        one.child.stayed, one.child.hint = True, ""
         one.pause_s = min(AGAIN_MOST_S, 2 * one.pause_s or AGAIN_S)
         one.look_at = self._context.now() + (0.0 if momentary and one.pause_s == AGAIN_S else one.pause_s)
+
+
+def _next_look_s(one: Process, known_s: float) -> float:
+    """Return when to check a process again.  Much that keeps one with its job holds only while a program starts."""
+    if one.child.soon:
+        return LEAST_BUSY_S
+    if one.job is None or not one.why_stays or one.child.restless:
+        return LOOK_AGAIN_S
+    return min(LOOK_AGAIN_S, max(DOUBT_S, known_s / 2))
 
 
 def old_enough(units: tuple[Unit, ...]) -> list[Unit]:

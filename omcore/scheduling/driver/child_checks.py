@@ -16,10 +16,12 @@ from omcore.host.sensors.busy_processes import Unit
 from omcore.moves.parts.runner import PartRunner
 from omcore.preflight.obstacles import first_obstacle
 from omcore.preflight.surroundings import Surroundings
+from omcore.scheduling.driver.plain_reasons import explain
 from omcore.types import Check, JobId
 
 UNKNOWN = "it has not been checked yet"
 NOT_COUNTED = "it shares pipes, sockets or semaphores with its job, and its calls have not been counted yet"
+STARTING = "it reads and writes much, perhaps only because it is still starting"
 _LONGER_TASKS = "Give each task more work and less data, for example with a larger chunksize."
 COUNTED_CPU_S = 0.5  # over which a worker's calls are counted
 STARTS_CPU_S = 5.0  # until then it may still be loading its libraries
@@ -33,6 +35,7 @@ class Child(msgspec.Struct):
     live: bool = False  # it would see its job's /tmp live
     counted: tuple[int, int, float] | None = None  # a worker's I/O calls, bytes and CPU time at the last check
     soon: bool = False  # check again soon: the counts are inconclusive
+    restless: bool = False  # its semaphores are busy; each further sample could look calm by chance
     stayed: bool = False  # so a sibling's inspection does not stand for it
     hint: str = ""  # what would let it leave
 
@@ -66,8 +69,9 @@ class ChildChecks:
             inspection = await self._runner.look(job, unit.pid)
             standing = inspection.standing
             if why := balancer_rules.why_stays(standing, inspection.checks, unit.cpu_s):
-                obstacle = first_obstacle(inspection.checks, unasked=True)
-                child.hint = obstacle.hint if obstacle else ""
+                if obstacle := first_obstacle(inspection.checks, unasked=True):
+                    files = (file.path for file in inspection.seen.needs.files) if inspection.seen else ()
+                    why, child.hint = explain(obstacle, inspection.checks, standing, files)
                 return why
             example = Example(
                 now + STANDS_FOR_S, standing.worker and not standing.for_files, standing.worker, standing.semaphores
@@ -76,7 +80,7 @@ class ChildChecks:
             self._examples[job, standing.ppid, standing.name] = example
         child.worker, child.live = example.worker, example.live
         why = _why_worker_stays(child, io, unit.cpu_s, unrest, example.locks) if child.worker else ""
-        child.hint = _LONGER_TASKS if why and why != UNKNOWN else ""
+        child.hint = _LONGER_TASKS if why not in ("", UNKNOWN, STARTING) else ""
         child.stayed = bool(why) and not child.soon
         return why
 
@@ -109,5 +113,7 @@ def _why_worker_stays(child: Child, io: tuple[int, int], cpu_s: float, unrest: f
     child.soon = bool(why) and (first or used_s < COUNTED_CPU_S)
     if first or not child.soon:
         child.counted = *io, cpu_s
-    child.soon |= bool(why) and unrest <= balancer_rules.MOST_UNREST and cpu_s < STARTS_CPU_S
+    child.restless = unrest > balancer_rules.MOST_UNREST
+    if why and not child.restless and cpu_s < STARTS_CPU_S:
+        child.soon, why = True, STARTING
     return UNKNOWN if why and first else why

@@ -7,8 +7,10 @@ import json
 import pytest
 
 from omcore.errors import EngineUnreachable
+from omcore.monitor.overview import without_departed
 from omcore.protocol.requests import Decisions
 from omcore.types import Considered, DecisionView, EventView, JobId, MoveView, Rule, Step, Thought, replace
+from omcore.types.jobs import LEAVES, Staying
 from tests.omview.cli.fake import WORKER, FakeClient, Omview
 from tests.support import demo
 
@@ -60,6 +62,7 @@ def test_why_shows_what_was_thought_of_each_node(decided: FakeClient, omview: Om
     assert "expected gain 7.5 s" in text
     assert "takes no guests: it is lost" in text
     assert "but: worker is locked." in text
+    assert "worker was to go to birch: lower" in text
 
 
 def test_nothing_decided_is_said_in_a_sentence(client: FakeClient, omview: Omview) -> None:
@@ -117,6 +120,30 @@ def test_why_finds_last_nights_moves_of_a_job_that_no_list_has(client: FakeClien
 def test_why_names_the_parts_that_have_ended(client: FakeClient, omview: Omview) -> None:
     client.view = replace(client.view, moves=(replace(demo.MOVES[1], name="worker/77", dest=2),))
     assert omview("why", "worker").out.endswith("worker/77 went to birch\nFor the reasons: omview why worker/77\n")
+
+
+def test_why_names_the_failed_moves_of_a_jobs_processes(client: FakeClient, omview: Omview) -> None:
+    (job,) = (replace(one, age_s=60.0) for one in client.view.jobs if one.name == "worker")
+    failed = replace(FAILED, job=JobId("e" * 32), name="worker/77", outcome="It has ended.")
+    others = replace(failed, age_s=61.0), replace(failed, name="workers/5"), replace(failed, outcome="done")
+    manual = MoveView("m", JobId("d" * 32), "worker/78", "ana", 1, 2, Step.BACK, 5.0, error="No room.")
+    client.view, client.decided = replace(client.view, jobs=(job,)), Decisions((failed, *others), moves=(manual,))
+    assert [line for line in omview("why", "worker").out.splitlines() if "could not" in line] == [
+        "5.0 s ago: worker/78 could not move to birch: No room.",
+        "40 s ago: worker/77 could not move to birch: It has ended.",
+    ]
+
+
+def test_a_process_that_leaves_or_has_left_is_not_said_to_stay(client: FakeClient, omview: Omview) -> None:
+    reasons = Staying(((77, 1077), (78, 1078)), "it is odd"), Staying(((79, 1079),), LEAVES)
+    (job,) = (replace(one, staying=reasons, node=1) for one in client.view.jobs if one.name == "worker")
+    part = replace(job, id=JobId("e" * 32), name="worker/77", part_of=job.id, node=2, moves=1, staying=())
+    client.view = replace(client.view, jobs=without_departed((job, part)))
+    assert omview("why", "worker").out.splitlines() == [
+        "worker/77 has left its job, and runs on birch.",
+        "Process 78 stays on ash: it is odd.",
+        "Process 79 is leaving ash.",
+    ]
 
 
 def test_why_tells_of_a_restart_but_not_that_of_an_earlier_namesake(client, omview):
