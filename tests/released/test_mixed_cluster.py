@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import platform
 import subprocess
+import sys
 import time
 
 import pytest
 
 from omcore.forwarding import fuse
+from tests.e2e.test_adopt import ALONE
 from tests.released.install import install
 from tests.released.unpack import FIRST, LATEST, SECOND, THIRD
-from tests.support.lab.cluster import SECONDS, Cluster, counted, finish
+from tests.support.adoptkit import may_adopt
+from tests.support.lab.cluster import SECONDS, Cluster, Screen, counted, finish
 
 pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
 
@@ -98,3 +101,27 @@ def test_a_job_moves_right_after_its_node_got_a_new_engine(mixed: Cluster) -> No
         mixed.migrate("restarts", "node1")
     mixed.stop("restarts")
     counted(finish(job)[1])
+
+
+@may_adopt
+@pytest.mark.long
+def test_an_adopted_program_gets_its_keys_on_an_older_node_and_afterwards(mixed: Cluster) -> None:
+    other = install(mixed, LATEST)
+    mixed.omview("node2", "serve", "--stop")
+    assert mixed.on("node2", *other, "serve", "--daemon").returncode == 0
+    shell = Screen(mixed.words("node1", sys.executable, "-c", ALONE), cwd=mixed.shared)
+    try:
+        shell.wait(r"\$ ")
+        shell.type("stty -g >mode; sh -c 'echo pid $$; while read x; do echo got $x.; done'\r")
+        pid = shell.wait(r"pid \d+\s").split()[-1]
+        assert mixed.omview("node1", "migrate", pid, "home").returncode == 0
+        for node in ("node3", "node2", "node3"):
+            moves(mixed, pid, node)
+            shell.type("wox\x7frd\r")
+            shell.wait(r"got word\.")
+        shell.type("\x04")
+        shell.wait(r"\$ ")
+        shell.type("stty -g | cmp - mode && echo sa''me\r")
+        shell.wait("same")
+    finally:
+        shell.close()
