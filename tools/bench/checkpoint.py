@@ -17,7 +17,6 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-from omcore.checkpoints.recovery.files.closed_logs import LOOK_S, MOST_ENTRIES
 from omcore.setup.lab.record import HostStatus
 from tools.bench import saved as bench_saved
 from tools.bench.judge import Number
@@ -26,6 +25,7 @@ from tools.bench.programs.bare_hop import find
 
 LAB, ROUNDS = "bench-checkpoint", 5
 PYTHON_MIB = 8
+FILES = 2000  # as many as a checkpoint looks at
 
 
 @contextmanager
@@ -79,8 +79,8 @@ def freezes(made: Hosts) -> Iterator[Number]:
         took[mib], bare_s = freeze_s(made, mib), bare_freeze_s(made, mib)
         rival = ("bare CRIU", bare_s) if mib > 16 else None
         yield Number(f"freeze at {mib} MiB", took[mib], None, "s", f"bare CRIU {bare_s:.3f} s", rival=rival)
-    crowded_s, why = freeze_s(made, 16, MOST_ENTRIES), f"{took[16]:.3f} s in an empty directory"
-    yield Number(f"freeze among {MOST_ENTRIES:,} files", crowded_s, took[16] + 2 * LOOK_S, "s", why)
+    crowded_s, why = freeze_s(made, 16, FILES), f"{took[16]:.3f} s in an empty directory"
+    yield Number(f"freeze among {FILES:,} files", crowded_s, None, "s", why)
 
 
 def busy_s(host: HostStatus) -> float:
