@@ -99,7 +99,7 @@ def run(words: Sequence[str], parts: Iterable[str], today_only: Collection[str] 
         if release := install_release(Path(room, "release")):
             compile_all(*Path(room).glob("release/lib/*/site-packages"))
         else:
-            print(f"The history of git is not here, so nothing is judged by the last release, {LATEST}.", flush=True)
+            print(f"The history of git cannot be read, so nothing is judged by the last release, {LATEST}.", flush=True)
         for part in parts:
             reference = partial(release.measure, words, part) if release and part not in today_only else None
             verdicts, statuses[part] = compare(part, partial(today.measure, words, part), reference)
