@@ -14,7 +14,7 @@ from omcore.common.text import clean
 from omcore.host.linux import procfs
 from omcore.preflight.connections import neighbours
 from omcore.preflight.file_positions import Position, is_shared, positions
-from omcore.preflight.shells import is_shell
+from omcore.preflight.process_state import is_shell
 from omcore.preflight.surroundings import Surroundings
 from omcore.types import Check
 

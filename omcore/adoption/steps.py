@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.adoption import image, own_positions, paged_memory, shared_ports, trapping
+from omcore.adoption import idle_files, image, own_positions, paged_memory, shared_ports, trapping
 from omcore.adoption.part_rules import may_leave, needs_forwarding
 from omcore.adoption.rules import replaceable
 from omcore.capture import failures
@@ -65,6 +65,8 @@ def stand(question: Look) -> Inspection:
     surroundings = look_at(question.pid, question.spaces, question.part)
     if question.pid == 1 or surroundings.kernel or not surroundings.alive:
         return Inspection(surroundings)
+    if not question.part:
+        idle_files.set_aside(surroundings)
     if question.from_outside:
         return _from_outside(surroundings, question)
     if question.workers and surroundings.sockets:

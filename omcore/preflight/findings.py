@@ -24,7 +24,6 @@ from omcore.preflight import (
     priorities,
     process_state,
     relayed_sockets,
-    shells,
     unopened_paths,
 )
 from omcore.preflight.descriptors import Descriptors
@@ -262,7 +261,7 @@ class _Examination:
             if how := process_state.inexact_end(pid):
                 found.hold("exit_status", who, how)
             return  # a zombie has nothing but its exit status
-        if stat.tty_nr and stat.session not in (pid, self._session) and shells.controls_jobs(status):
+        if stat.tty_nr and stat.session not in (pid, self._session) and process_state.controls_jobs(status):
             found.hold("inner_shell", who)
         try:
             priorities.add_limits(found.limits, pid, who, status)

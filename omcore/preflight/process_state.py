@@ -26,6 +26,8 @@ _NO_SETTINGS = frozenset(
     " Cpus_allowed Cpus_allowed_list Mems_allowed Mems_allowed_list x86_Thread_features_locked".split()
 )
 """Lines of /proc/PID/status that are neither statistics nor settings; other rows of the table cover them."""
+_SHELL = re.compile(r"(a|da|ba|z|m?k|t?c|fi)?sh[\d.]*|busybox")
+_AT_A_PROMPT = 1 << 19 | 1 << 21
 
 
 def holds(pid: int, parent: int, status: Mapping[str, str], usual: Mapping[str, str]) -> Iterator[tuple[str, str]]:
@@ -141,3 +143,15 @@ def thread_filters(pid: int, most: int = 64) -> bool:
 def _waits(pid: int) -> bool:
     """Return whether a thread of the process sleeps uninterruptibly, as during a vfork."""
     return any(procfs.state(thread) == "D" for thread in procfs.threads(pid))
+
+
+def is_shell(pid: int) -> bool:
+    """Return whether a process runs a well-known shell."""
+    with contextlib.suppress(OSError):  # it has ended
+        return bool(_SHELL.fullmatch(os.path.basename(os.readlink(f"/proc/{pid}/exe").removesuffix(procfs.DELETED))))
+    return False
+
+
+def controls_jobs(status: Mapping[str, str]) -> bool:
+    """Return whether a process ignores SIGTSTP and SIGTTOU, as all shells do at their prompt."""
+    return int(status.get("SigIgn", "0"), 16) & _AT_A_PROMPT == _AT_A_PROMPT

@@ -80,7 +80,9 @@ class Surroundings(msgspec.Struct):
     both: tuple[int, ...] = ()  # pipes of 0, 1, 2 of which the tree itself holds the other end
     further_pipes: tuple[FurtherPipe, ...] = ()
     turns: tuple[SharedPosition, ...] = ()  # files in which a process outside has the same position
-    idle_files: tuple[SharedPosition, ...] = ()  # those of them that it has only inherited: see `idle_files.py`
+    idle_files: tuple[
+        SharedPosition, ...
+    ] = ()  # those of them that it has only inherited: see `adoption/idle_files.py`
     foreign: tuple[str, ...] = ()  # kinds of namespaces that are neither the machine's nor the engine's own
     apart: tuple[str, ...] = ()  # kinds that are the machine's, and the engine has others
     group_path: str = ""  # of its control group

@@ -15,7 +15,7 @@ from omcore.capture.processes import seccomp_mode
 from omcore.capture.terminal import MASTERS
 from omcore.host.linux import cgroups, procfs
 from omcore.host.linux.proc import Stat, io_counters, read_bytes, stat, tree
-from omcore.preflight import idle_files, shells
+from omcore.preflight import process_state
 from omcore.preflight.connections import link_target, name_of, read_connections
 from omcore.preflight.surroundings import End, Surroundings
 from omcore.types import replace
@@ -53,8 +53,6 @@ def look_at(pid: int, machine: Mapping[str, str] | None = None, part: bool = Fal
             if not part:
                 _choose_terminal(found)
             read_connections(found, part)
-            if not part:
-                idle_files.set_aside(found)
             _read_behaviour(found)
     except (FileNotFoundError, ProcessLookupError):
         found.alive = False
@@ -83,7 +81,7 @@ def _read_identity(found: Surroundings, now: Stat) -> None:
         found.split_session = any(one.sid == parent.session for one in procfs.stats(found.pids))
     found.users = tuple(sorted({uid for one in found.pids for uid in _uids(one)}))
     status = procfs.status_or_empty(pid)
-    found.controls_jobs = shells.controls_jobs(status)
+    found.controls_jobs = process_state.controls_jobs(status)
     found.uids = _uids(pid)
     found.gid = int(status["Gid"].split()[0]) if "Gid" in status else 0
     found.groups = tuple(map(int, status.get("Groups", "").split()))

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 from omcore.host.linux.proc import read_bytes, stat
 from omcore.preflight.file_positions import Position, positions
-from omcore.preflight.shells import is_shell
+from omcore.preflight.process_state import is_shell
 from omcore.preflight.surroundings import Surroundings
 
 
