@@ -22,7 +22,7 @@ from omcore.moves.driver.preflight import Preflight
 from omcore.protocol import requests
 from omcore.types import Pace, ProcKey, Resources, replace
 from tests.support import queuekit
-from tests.support.engines.faults import lost, state_at
+from tests.support.engines.faults import state_at
 from tests.support.engines.kit import meet, spec, until
 from tests.support.engines.shared import left_on
 from tests.support.recoverykit import Job, power_off
@@ -302,7 +302,7 @@ async def checkpoint(world):
 async def _on_a_lost_node(world, home):
     await until(lambda: home.streams.heard)
     await power_off(world.cedar)
-    await lost(world.ash, "cedar")
+    await until(lambda: home.hearing.silent_s)
 
 
 async def _with_cedar(world):
@@ -324,7 +324,6 @@ async def resolve(world):
     await _with_cedar(world)
     home = await world.start(on="cedar")
     await _on_a_lost_node(world, home)
-    await until(lambda: home.hearing.silent_s)
     return requests.Resolve(home.id, "drop"), lambda: home.given_up
 
 
