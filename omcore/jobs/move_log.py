@@ -71,7 +71,7 @@ def _name(step: object) -> str:
 
 
 def _reason(step: object) -> str:
-    told = step.message if isinstance(step, inputs.Received) else step
+    told = getattr(step, "message", None) or getattr(step, "record", None) or step
     return next(filter(None, (getattr(told, field, "") for field in ("reason", "problem", "why"))), "")
 
 
