@@ -7,7 +7,7 @@ import click
 from omcore.client import Client
 from omcore.common.text import clean
 from omcore.errors import OmError
-from omcore.types import ClusterView, DrainRow, DrainView, Leaving, ProcView, replace
+from omcore.types import ClusterView, DrainRow, DrainView, Leaving, NodeState, ProcView, replace
 from omview import format as fmt
 from omview import own_programs
 from omview.cli.connect import close_stream, first_view, with_client
@@ -95,7 +95,7 @@ def _follow(
     async def session(client: Client) -> tuple[ClusterView, DrainView | None]:
         view = await first_view(client)
         found = find_node(view, word) if word else next(node for node in view.nodes if node.me)
-        if what in ("drain", "plan"):
+        if what in ("drain", "plan") and found.state is not NodeState.LOST:  # the engine refuses that one
             programs.extend(await _programs_left(client, found.number, adopt))
         printer = None if as_json else _DrainPrinter(view, what, programs)
         last = None
