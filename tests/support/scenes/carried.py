@@ -211,7 +211,7 @@ async def sharing() -> None:
                 await (job.hop() if moves else job.undone())
                 assert await says(job, count) == "broken: []"
             job.eof()
-            assert await job.sink.status() == 0
+            assert await job.sink.status() == 0, job.sink.out("err")
     finally:
         shutil.rmtree(place)
 
@@ -251,7 +251,7 @@ async def sleeping() -> None:
             await job.sink.until(lambda: job.sink.out() == b"up\n" or job.sink.ended)  # noqa: B023
             await (job.hop() if moves else job.undone())
             job.type(b"\n")
-            assert await job.sink.status() == 0
+            assert await job.sink.status() == 0, job.sink.out("err")
             assert job.sink.out() == b"up\nwrong: []\n", (moves, job.sink.out())
 
 
@@ -343,7 +343,7 @@ async def settings() -> None:
             now = (await says(job, count)).split()
             assert now == [*first[:3], "777", *first[4:]], (first, now)
         job.eof()
-        assert await job.sink.status() == 0
+        assert await job.sink.status() == 0, job.sink.out("err")
         assert job.sink.out().decode().splitlines()[-1].split() == first
 
 
