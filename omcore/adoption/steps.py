@@ -18,6 +18,7 @@ from omcore.adoption.rules import replaceable
 from omcore.capture import failures
 from omcore.capture.criu_images import log_of
 from omcore.capture.kinds.descriptors import datagrams
+from omcore.capture.kinds.memory import nameless
 from omcore.capture.tracing import interrupted_calls
 from omcore.errors import BUG, RESTART_SYSTEM_ENGINE, CheckpointFailed, Refused
 from omcore.host.criu import Criu, explain, last_errors
@@ -130,10 +131,8 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
         surroundings.ends = (End("null"), *surroundings.ends[1:])
     if findings.sockets or findings.holds.keys() & {f"fd {kind}" for kind in WITH_STATE}:
         add_shared_objects(findings, surroundings.pids, neighbours(question.pid, question.part))
-    if findings.alive and not question.part:  # a part's pod counts those of its job
-        system_v.add_objects(findings, surroundings.pids, surroundings.uids[0], surroundings.start)
-        for port in datagrams.waiting_ports(surroundings.pids) if findings.sockets else ():
-            findings.hold("datagram_waits", f"{surroundings.name} {surroundings.pid}", f"port {port}")
+    if findings.alive and not question.part:
+        _add_what_adoption_loses(findings, surroundings, question.rootless)
     if 0 not in surroundings.tty_fds:
         for held in findings.holds.get("fd tty", ()):
             if held.thing == READS_KEYS:
@@ -153,6 +152,15 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
         checks += tuple(workers.listening_job(question.pid))
     waits = () if question.part else interrupted_calls.before_freeze(surroundings.pids)
     return Inspection(surroundings, checks, judged(findings, question), waits)
+
+
+def _add_what_adoption_loses(findings: Findings, surroundings: Surroundings, rootless: bool) -> None:
+    who, pids = f"{surroundings.name} {surroundings.pid}", list(surroundings.pids)
+    system_v.add_objects(findings, pids, surroundings.uids[0], surroundings.start)
+    for port in datagrams.waiting_ports(pids) if findings.sockets else ():
+        findings.hold("datagram_waits", who, f"port {port}")
+    if not rootless and nameless.any_linked_in(pids):  # CRIU removes its link to the file when it leaves a tree frozen
+        findings.hold("other_name", who)
 
 
 class Saved(msgspec.Struct, frozen=True):

@@ -11,6 +11,7 @@ from pathlib import Path
 from omcore.adoption import image, shared_ports
 from omcore.adoption.deputy_registry import Adopted
 from omcore.adoption.steps import Save, save
+from omcore.capture.tracing import frozen_calls
 from omcore.errors import CheckpointFailed
 from omcore.handoff.records import FIRST
 from omcore.host.criu import Criu
@@ -56,7 +57,16 @@ class CgroupHold:
             raise CheckpointFailed(f"It cannot be frozen: {error.strerror}.") from error
 
     async def thaw(self) -> None:
-        await asyncio.to_thread(freezer.scatter, self._place, self._back)
+        await asyncio.to_thread(self._thaw)
+
+    def _thaw(self) -> None:
+        try:
+            with contextlib.suppress(OSError):  # it was never frozen, or has been killed
+                is_frozen = "frozen 1" in (self._place / "cgroup.events").read_text()
+                if is_frozen and (pids := [*map(int, (self._place / "cgroup.procs").read_text().split())]):
+                    frozen_calls.restart(pids, self._look.waits)
+        finally:
+            freezer.scatter(self._place, self._back)
 
     async def save(self, now: Surroundings) -> int:
         look, account = self._look, self._look.account

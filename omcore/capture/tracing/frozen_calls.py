@@ -1,0 +1,24 @@
+"""Keeps the calls of a tree that a cgroup has frozen from failing with EINTR, as epoll_wait() does at the thaw."""
+
+from __future__ import annotations
+
+from omcore.capture import clocks
+from omcore.capture.tracing import holding, stops
+from omcore.capture.tracing.interrupted_calls import Seen, Waits
+from omcore.host.linux.ptrace import SeizeError
+
+
+def restart(pids: list[int], seen: Seen) -> None:
+    """Make the threads of these frozen processes wait on.  `seen`: their calls before the freeze.  Raises OSError."""
+    waits = Waits(pids, clocks.Clock(clocks.offset(), pids[0]), seen=seen)
+    waits.use_remainders()
+
+    def wait_on(thread: int) -> int:
+        stops.wait_on(thread, waits, frozen=True)
+        return 0
+
+    for thread in (thread for pid in pids for thread in waits.of(pid)):
+        try:
+            holding.while_held(thread, wait_on)
+        except (SeizeError, OSError):
+            continue  # it was killed
