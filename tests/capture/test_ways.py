@@ -43,10 +43,19 @@ SHORT = {
     ("epoll", "streamed"),
 }
 """These run with the short tests, and may not be refused: refusing everything would pass all the others."""
+IN_A_FROZEN_CGROUP = {
+    "attributes": "sealed memory that it cannot read makes the dump fail",
+    "stops": "a stop by SIGTTIN makes the dump fail",
+    "all_locked": "MCL_FUTURE is not seen",
+    **dict.fromkeys(("interrupted_sleeps", "moments_of_timers", "overruns", "ticks"), "sleeps and timers are late"),
+}
+"""An engine of root adopts a program frozen, so that it cannot be asked.  docs/reference/behaviour.md names these."""
 
 
 def case(scene: str, way: str):
     marks = [pytest.mark.skipif(not POSSIBLE.get(scene, True), reason="not on this machine, or not for this user")]
+    if way == "adoption" and os.geteuid() == 0 and scene in IN_A_FROZEN_CGROUP:
+        marks.append(pytest.mark.xfail(reason=IN_A_FROZEN_CGROUP[scene]))
     return pytest.param(scene, way, marks=marks if (scene, way) in SHORT else [*marks, pytest.mark.long])
 
 

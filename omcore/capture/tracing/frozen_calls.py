@@ -8,10 +8,15 @@ from omcore.capture.tracing.interrupted_calls import Seen, Waits
 from omcore.host.linux.ptrace import SeizeError
 
 
-def restart(pids: list[int], seen: Seen) -> None:
-    """Make the threads of these frozen processes wait on.  `seen`: their calls before the freeze.  Raises OSError."""
+def look(pids: list[int], seen: Seen) -> Waits:
+    """Return the calls of processes that have just been frozen.  `seen`: those before the freeze.  Raises OSError."""
     waits = Waits(pids, clocks.Clock(clocks.offset(), pids[0]), seen=seen)
     waits.use_remainders()
+    return waits
+
+
+def restart(pids: list[int], waits: Waits) -> None:
+    """Make the threads of these frozen processes wait on when they are thawed."""
 
     def wait_on(thread: int) -> int:
         stops.wait_on(thread, waits, frozen=True)

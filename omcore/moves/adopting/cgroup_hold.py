@@ -12,6 +12,7 @@ from omcore.adoption import image, shared_ports
 from omcore.adoption.deputy_registry import Adopted
 from omcore.adoption.steps import Save, save
 from omcore.capture.tracing import frozen_calls
+from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.errors import CheckpointFailed
 from omcore.handoff.records import FIRST
 from omcore.host.criu import Criu
@@ -37,6 +38,7 @@ class CgroupHold:
         self._images = jobs.records.images(job, FIRST)
         self._place, self._back = Path(), freezer.procs_files(list(look.standing.pids))
         self._shared: shared_ports.Shared = ()
+        self._waits: Waits | None = None  # while it is frozen
         self.frozen_at = 0.0
 
     async def recorded(self, adopted: Adopted) -> Adopted:
@@ -52,19 +54,27 @@ class CgroupHold:
     async def freeze(self) -> None:
         self.frozen_at = self._jobs.context.now()
         try:
-            await asyncio.to_thread(freezer.gather, self._place, self._look.standing.pid, self._uid)
+            await asyncio.to_thread(self._freeze)
         except OSError as error:
             raise CheckpointFailed(f"It cannot be frozen: {error.strerror}.") from error
+
+    def _freeze(self) -> None:
+        freezer.gather(self._place, self._look.standing.pid, self._uid)
+        if pids := self._members():
+            self._waits = frozen_calls.look(pids, self._look.waits)
+
+    def _members(self) -> list[int]:
+        return [int(pid) for pid in (self._place / "cgroup.procs").read_text().split()]
 
     async def thaw(self) -> None:
         await asyncio.to_thread(self._thaw)
 
     def _thaw(self) -> None:
+        waits, self._waits = self._waits, None
         try:
-            with contextlib.suppress(OSError):  # it was never frozen, or has been killed
-                is_frozen = "frozen 1" in (self._place / "cgroup.events").read_text()
-                if is_frozen and (pids := [*map(int, (self._place / "cgroup.procs").read_text().split())]):
-                    frozen_calls.restart(pids, self._look.waits)
+            if waits is not None:
+                with contextlib.suppress(OSError):  # it has been killed
+                    frozen_calls.restart(self._members(), waits)
         finally:
             freezer.scatter(self._place, self._back)
 
