@@ -18,7 +18,7 @@ import termios
 from types import ModuleType
 from unittest import mock
 
-from omcore.errors import CheckpointFailed, NotMovable, OmError, Refused
+from omcore.errors import CheckpointFailed, MigrationError, NotMovable, OmError, Refused
 from omcore.host.linux import procfs
 from omcore.moves.driver.preflight import Preflight
 from omcore.pods.control.events import Ended, Output
@@ -120,6 +120,10 @@ class Job:
             await self._move()
         except (Refused, NotMovable) as refusal:
             self.way.refusals.append(refusal.text)
+        except MigrationError as error:
+            if not (kill_first and "Address already in use" in error.text):
+                raise
+            self.way.refusals.append("The two engines share a network, in which the original has its ports.")
         else:
             self.way.moves += 1
 
