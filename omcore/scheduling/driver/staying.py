@@ -22,7 +22,7 @@ from omcore.runtime.peer_text import said_by
 from omcore.scheduling.driver.busy_processes import BusyProcesses
 from omcore.scheduling.driver.seen_nodes import seen_nodes
 from omcore.types import KNOWS_STEERING, JobId, NodeId
-from omcore.types.jobs import Staying
+from omcore.types.jobs import LEAVES, Staying
 
 TELL_AFTER_S, LOOK_S, ANSWER_S = 30.0, 3.0, 5.0
 _MOST_JOBS, _MOST_REASONS, _MOST_PIDS = 12, 4, 64  # they travel with every list of jobs
@@ -54,7 +54,7 @@ class StayReasons:
             if not (reasons := self._reasons(job, jobs.host.units(figures.pid), usable, balances)):
                 continue
             jobs.usage.staying[job.id] = reasons
-            if jobs.settings.of(job.id).spreads and any(map(_is_idle, usable)):
+            if jobs.settings.of(job.id).spreads and reasons[0].why != LEAVES and any(map(_is_idle, usable)):
                 self._since[job.id] = before.get(job.id, now)
                 if now - self._since[job.id] >= TELL_AFTER_S and job.id not in self._sent:
                     self._sent.add(job.id)
