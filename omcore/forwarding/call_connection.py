@@ -260,7 +260,5 @@ class CallConnection:
             self._resting[call] = None
         if self._waiting or self.crowded:
             self.start()
-        if not rests and self.network:
-            self.network.answering(call, result, lambda: call.then(result, back))
-        elif not rests:
+        if not (rests or (self.network and self.network.holds_back(call, result, back))):
             call.then(result, back)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 
 from omcore.capture import criu_images, processes
 from omcore.capture.nfs.network_mounts import NetworkMounts
@@ -13,13 +12,13 @@ from omcore.forwarding.memory import direct_reads, pager, worker_memory
 from omcore.forwarding.nodes import top_name
 from omcore.forwarding.places import Borrowed
 from omcore.host.linux import procfs, syscalls
-from omcore.host.linux.polling import events
 from omcore.host.linux.ptrace import SeizeError
 from omcore.protocol import frames
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from mmap import mmap
     from typing import Any
 
 _EXITING = 4  # PF_EXITING
@@ -32,8 +31,8 @@ class Forwarder:
         self.pid = 0
         self.places = Borrowed()
         self.relays = False  # the server has got sockets
-        self.on_network = False  # the order of files and messages is kept, as `network_files.py` says
-        self.has_changes = False  # the worker has changed such files
+        self.flags: mmap | None = None  # of `network_files.py`, on a node with network file systems
+        self.has_changes = False  # the worker has changed files there
         self._orders = self.errands = self._notes = -1  # see `errands.py` and `network_files.py` for the last two
         self._mounted: list[str] = []
         self._open: dict[str, Any] = {}
@@ -52,7 +51,10 @@ class Forwarder:
         self._orders, theirs = syscalls.socketpair()
         self.errands, their_errands = syscalls.socketpair(packets=True)
         self._notes, their_notes = syscalls.socketpair()
-        self.on_network, self.has_changes = bool(saved.get("trapped")) and NetworkMounts().expected, False
+        self.flags, self.has_changes = (
+            _shared_page() if saved.get("trapped") and NetworkMounts().expected else None,
+            False,
+        )
         given, self._memory = [device, theirs, their_errands, their_notes], saved.get("memory")
         if self._memory:
             given += [*pager.mount(), direct_reads.start()]
@@ -77,10 +79,6 @@ class Forwarder:
                 notes = notes[os.write(self._notes, notes) :]
         except ConnectionError:
             return
-
-    def has_heard(self) -> bool:
-        """Return whether the server has got anything from the job since the last call."""
-        return bool(events(self._notes, select.POLLIN) & select.POLLIN and os.read(self._notes, 1 << 16))
 
     def finish(self) -> None:
         """Tell the server to flush its sockets, memory and files and exit, once the worker's root has exited."""
@@ -180,6 +178,12 @@ class Forwarder:
         ends = sockets.disconnect(directory, pids, self._open["sockets"])
         state = {"files": self._open["files"], "directories": directories, "sockets": ends, "memory": self._memory}
         images.add_state(directory, state | {"kept": self._open["kept"], "trapped": trapped})
+
+
+def _shared_page() -> mmap:
+    from mmap import mmap  # only a worker's pod needs it, and has loaded it with the server's code
+
+    return mmap(-1, 4096)
 
 
 def _descriptor_in_deputy(pid: int, fd: int, link: str, _: int) -> int | None:

@@ -6,7 +6,7 @@ needs help, which any user can give with stat(): the writer's node then sends wh
 
 The tracer (`shim/trapped/network_paths.py`) notes on a socket which paths the worker changes or opens.  The deputy
 makes calls that cannot block in their order, so a stat() of each changed path is put in front of the worker's next
-call.  In the other direction, a byte on that socket tells the tracer that something has come from the job.
+call.  Two flags in a page that both share spare a task without files every further system call.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from __future__ import annotations
 import os
 import stat
 import time
+from mmap import mmap
 
 from omcore.capture import processes
 from omcore.capture.nfs.network_mounts import CurrentMounts
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
 
 CHANGED, READ = b"c", b"r"
 """A note is one of these, a path and a NUL."""
+NOTED, HEARD = 0, 1
+"""The flags: the tracer has written notes; the server has got something from the job.  Each reader clears its own."""
 MOST_FOLLOWED = 8
 """Each file that is open for reading costs two round trips for each message, so only the last opened are followed."""
 _MOST_NOTED = 1000
@@ -79,9 +82,9 @@ class _Written:
 class NetworkFiles:
     """The server's side.  `fd` is its end of the socket."""
 
-    def __init__(self, fd: int, line: CallConnection) -> None:
+    def __init__(self, fd: int, flags: mmap, line: CallConnection) -> None:
         os.set_blocking(fd, False)
-        self.fd, self._line = fd, line
+        self.fd, self._flags, self._line = fd, flags, line
         self._mounts = CurrentMounts()
         self._unread = b""
         self._changed: set[str] = set()
@@ -97,13 +100,18 @@ class NetworkFiles:
 
     def hear(self) -> None:
         """Read the tracer's notes, and keep their number within bounds."""
-        self._take_notes()
+        self._read_notes()
         if len(self._changed) > _MOST_NOTED:
             self.share()
         if len(self._read) > _MOST_NOTED:
             self._forget_closed()
 
     def _take_notes(self) -> None:
+        if self._flags[NOTED]:
+            self._flags[NOTED] = 0
+            self._read_notes()
+
+    def _read_notes(self) -> None:
         try:
             while data := os.read(self.fd, 1 << 16):
                 *notes, self._unread = (self._unread + data).split(b"\0")
@@ -120,7 +128,7 @@ class NetworkFiles:
 
     def asking(self, call: Call) -> None:
         """Put the worker's changes in front of a call."""
-        if not isinstance(call, _Stat):
+        if (self._flags[NOTED] or self._changed or self._written) and not isinstance(call, _Stat):
             self.share()
 
     def share(self) -> None:
@@ -160,29 +168,21 @@ class NetworkFiles:
 
     # -- from the job to the worker
 
-    def answering(self, call: Call, result: int, deliver: Callable[[], None]) -> None:
-        """Deliver an answer once the worker will see what the job has written before it."""
+    def holds_back(self, call: Call, result: int, back: bytes) -> bool:
+        """Note an answer.  If the worker must first see more of the files that it has open, deliver it after that."""
         if isinstance(call, _Stat):
-            deliver()
-            return
-        self._tell_tracer()
-        if result >= 0 and call.number in _MESSAGES:
-            self._take_notes()
-            self._forget_closed()
-            self.fetch(list(self._read)[-MOST_FOLLOWED:], deliver)
-        else:
-            deliver()
-
-    def _tell_tracer(self) -> None:
-        try:
-            os.write(self.fd, b".")
-        except (BlockingIOError, ConnectionError):
-            return  # it has yet to read the earlier ones
+            return False
+        self._flags[HEARD] = 1
+        self._take_notes()
+        if not self._read or result < 0 or call.number not in _MESSAGES:
+            return False
+        self._forget_closed()
+        self.fetch(list(self._read)[-MOST_FOLLOWED:], lambda: call.then(result, back))
+        return True
 
     def _forget_closed(self) -> None:
-        if self._read:
-            still_open = open_files(writing=False)
-            self._read = {path: None for path in self._read if path in still_open}
+        still_open = open_files(writing=False)
+        self._read = {path: None for path in self._read if path in still_open}
 
     def fetch(self, paths: Iterable[str], then: Callable[[], None]) -> None:
         """Have the job's node send what it has kept back of these files, and look at them again here."""

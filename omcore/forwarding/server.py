@@ -33,6 +33,7 @@ from omcore.protocol import frames
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from mmap import mmap
     from typing import Any
 
     from omcore.forwarding.nodes import Steps
@@ -60,15 +61,15 @@ class Work:
 class Server:
     """A worker's FUSE server.  `saved`: state from `departure.py` or the last server; `root`: the worker's root PID.
 
-    `fds`: see `Forwarder.begin`; any after the fourth are for a pager.  `on_network`: see `network_files.py`.
+    `fds`: see `Forwarder.begin`; any after the fourth are for a pager.  `flags`: see `network_files.py`.
     """
 
-    def __init__(self, saved: dict[str, Any], root: int, fds: list[int], on_network: bool) -> None:
+    def __init__(self, saved: dict[str, Any], root: int, fds: list[int], flags: mmap | None) -> None:
         device, orders, errands, notes, *paging = fds
         self._device, self._orders, self._root = fuse.Device(device), orders, root
         self._line, self._tree, self._restarts = CallConnection(), Tree(), restarts.Restarts()
         self._recall = Recall(trapped=bool(saved.get("trapped")))
-        self._network = self._line.network = NetworkFiles(notes, self._line) if on_network else None
+        self._network = self._line.network = None if flags is None else NetworkFiles(notes, flags, self._line)
         self._relays = Relays(self._line, saved.get("sockets", []))
         self._errands = Errands(errands, self._line, self._device, self._outlive)
         self._finishing = self._outlived = False

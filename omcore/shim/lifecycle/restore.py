@@ -160,7 +160,7 @@ class Restorer:
     def _serve_worker(self, saved: dict[str, Any]) -> None:
         server, _ = load_worker_code()
         forwarder, worker = self._job.forwarder, saved["worker"]
-        forwarder.begin(worker, lambda given: server(worker, saved["root"], given, forwarder.on_network).serve())
+        forwarder.begin(worker, lambda given: server(worker, saved["root"], given, forwarder.flags).serve())
         if not self._hardening.userns:
             note_mounts()
 

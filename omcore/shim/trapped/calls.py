@@ -54,7 +54,8 @@ class TrappedCalls:
         self._descriptors = self._outputs.descriptors(processes.pids())
         self._debugged = Debugged(self._filter(call_filter.NOTIFY), self.ready)
         self._distant = Distant()
-        self.network = NetworkPaths(self._distant, relay, forwarder, changed) if forwarder.on_network else None
+        flags = forwarder.flags
+        self.network = None if flags is None else NetworkPaths(self._distant, relay, forwarder, flags, changed)
         self._has_kept_locks = bool(saved["locks"])
         self._parent, self._parent_until = 0, 0.0
         self._usage, self._usage_at = b"", 0.0
@@ -68,7 +69,7 @@ class TrappedCalls:
         self._given_up: set[int] = set()  # to a debugger
 
     def _filter(self, action: int) -> bytes:
-        return call_filter.build(action, self._descriptors, paths=self._forwarder.on_network)
+        return call_filter.build(action, self._descriptors, paths=self._forwarder.flags is not None)
 
     def install(self, pids: list[int]) -> None:
         """Give the restored, stopped processes the filter; raises SeizeError or OSError."""

@@ -20,6 +20,8 @@ from omcore.shim.trapped.distant import Distant, resolved
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from mmap import mmap
+
     from omcore.forwarding.forwarder import Forwarder
     from omcore.shim.stdio import Relay
     from omcore.shim.trapped.caller import Caller
@@ -40,8 +42,11 @@ class Use:
 class NetworkPaths:
     """The tracer's side.  `changed` gets the latest changed paths, for the end of the worker."""
 
-    def __init__(self, distant: Distant, relay: Relay, forwarder: Forwarder, changed: dict[str, None]) -> None:
+    def __init__(
+        self, distant: Distant, relay: Relay, forwarder: Forwarder, flags: mmap, changed: dict[str, None]
+    ) -> None:
         self._distant, self._relay, self._forwarder, self._changed = distant, relay, forwarder, changed
+        self._flags = flags
         self._fresh: set[str] = set()
         self._fetched: set[str] = set()
         self._heard, self._trusted_until = (0, 0), 0.0
@@ -82,7 +87,8 @@ class NetworkPaths:
 
     def _forget_after_a_message(self) -> None:
         heard, now = (self._relay.input.taken, self._relay.signals_taken), time.monotonic()
-        if self._forwarder.has_heard() or heard != self._heard or now > self._trusted_until:
+        if self._flags[network_files.HEARD] or heard != self._heard or now > self._trusted_until:
+            self._flags[network_files.HEARD] = 0
             self._heard, self._trusted_until = heard, now + _TRUST_S
             self._fresh.clear()
             self._fetched.clear()
@@ -102,6 +108,7 @@ class NetworkPaths:
         """Tell the server what a call has done, before its thread runs on."""
         notes = [(kind, path) for kind, path in notes if self._distant.on_network(path)]
         self._forwarder.note(b"".join(kind + os.fsencode(path) + b"\0" for kind, path in notes))
+        self._flags[network_files.NOTED] = 1
         for path in (path for kind, path in notes if kind == network_files.CHANGED):
             self._unshared = self._forwarder.has_changes = True
             self._changed.pop(path, None)
