@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.adoptkit import may_adopt
+from tests.support.adoptkit import LAB_SHELL, may_adopt
 from tests.support.lab.cluster import Cluster, Screen
 
 pytestmark = [
@@ -19,10 +19,6 @@ pytestmark = [
     pytest.mark.slow,
     may_adopt,
 ]
-
-BASH = "export PS1='$ '; exec bash --norc --noprofile -i"
-ALONE = f"import os; os.closerange(3, 1024); os.execvp('script', ['script', '-qec', {BASH!r}, '/dev/null'])"
-"""A terminal and a session of the host's own; what the tests' own parents left open must not lead out of the tree."""
 
 DATAGRAMS = """
 import os, socket, sys
@@ -41,7 +37,7 @@ while True:
 
 @pytest.fixture
 def shell(cluster: Cluster) -> Iterator[Screen]:
-    made = Screen(cluster.words("node1", sys.executable, "-c", ALONE), cwd=cluster.shared)
+    made = Screen(cluster.words("node1", sys.executable, "-c", LAB_SHELL), cwd=cluster.shared)
     yield made
     made.close()
 

@@ -2,25 +2,16 @@
 
 import importlib.util
 import shutil
-import subprocess
 import sys
 
 import pytest
 
 from omcore.errors import NotMovable
+from tests.support.debians_python import DEBIANS, needs
 from tests.support.engines.kit import meet, until
 from tests.support.workers.kit import MARKS, PROGRAMS, job
 
 pytestmark = [*MARKS, pytest.mark.long, pytest.mark.shares_engines]
-DEBIANS = "/usr/bin/python3"
-
-
-def needs(*modules):
-    if (
-        not shutil.which(DEBIANS)
-        or subprocess.run([DEBIANS, "-c", f"import {','.join(modules)}"], check=False).returncode
-    ):
-        pytest.skip(f"{DEBIANS} lacks {' or '.join(modules)}")
 
 
 @pytest.mark.parametrize("name", ["joblib_arrays", "cross_validation"])

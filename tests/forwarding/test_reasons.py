@@ -9,7 +9,7 @@ from omcore.scheduling.driver import busy_processes, child_checks
 from omcore.scheduling.driver.plain_reasons import explain
 from omcore.types import Check
 from tests.forwarding.kit import python
-from tests.forwarding.test_libraries import DEBIANS, needs
+from tests.support.debians_python import DEBIANS, needs
 from tests.support.engines.balancing import balanced
 from tests.support.engines.kit import meet, until
 from tests.support.workers.kit import MARKS, PROGRAMS, job

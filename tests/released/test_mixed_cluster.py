@@ -10,10 +10,9 @@ import time
 import pytest
 
 from omcore.forwarding import fuse
-from tests.e2e.test_adopt import ALONE
 from tests.released.install import install
 from tests.released.unpack import FIRST, LATEST, SECOND, THIRD
-from tests.support.adoptkit import may_adopt
+from tests.support.adoptkit import LAB_SHELL, may_adopt
 from tests.support.lab.cluster import SECONDS, Cluster, Screen, counted, finish
 
 pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
@@ -109,7 +108,7 @@ def test_an_adopted_program_gets_its_keys_on_an_older_node_and_afterwards(mixed:
     other = install(mixed, LATEST)
     mixed.omview("node2", "serve", "--stop")
     assert mixed.on("node2", *other, "serve", "--daemon").returncode == 0
-    shell = Screen(mixed.words("node1", sys.executable, "-c", ALONE), cwd=mixed.shared)
+    shell = Screen(mixed.words("node1", sys.executable, "-c", LAB_SHELL), cwd=mixed.shared)
     try:
         shell.wait(r"\$ ")
         shell.type("stty -g >mode; sh -c 'echo pid $$; while read x; do echo got $x.; done'\r")

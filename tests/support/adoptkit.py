@@ -32,6 +32,10 @@ os.execvp("bash", ["bash", *start_up, "--noprofile", "-i"])
 """
 """What the tests' own parents left open must not lead out of the tree, nor what they ignore (nohup) be ignored here."""
 
+_BASH = "export PS1='$ '; exec bash --norc --noprofile -i"
+LAB_SHELL = f"import os; os.closerange(3, 1024); os.execvp('script', ['script', '-qec', {_BASH!r}, '/dev/null'])"
+"""A terminal and a session of the host's own; what the tests' own parents left open must not lead out of the tree."""
+
 ASKING = """
 import os, sys, threading
 threading.Thread(target=threading.Event().wait, daemon=True).start()
