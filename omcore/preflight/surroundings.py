@@ -82,7 +82,7 @@ class Surroundings(msgspec.Struct):
     turns: tuple[SharedPosition, ...] = ()  # files in which a process outside has the same position
     idle_files: tuple[
         SharedPosition, ...
-    ] = ()  # those of them that it has only inherited: see `adoption/idle_files.py`
+    ] = ()  # such files that it has only inherited, and leaves alone
     foreign: tuple[str, ...] = ()  # kinds of namespaces that are neither the machine's nor the engine's own
     apart: tuple[str, ...] = ()  # kinds that are the machine's, and the engine has others
     group_path: str = ""  # of its control group
