@@ -49,6 +49,7 @@ class EngineConnection:
         self.family: tuple[object, ...] = (False, 0, b"", "", None, None)
         self._told_family: tuple[object, ...] = self.family
         self.awaited = self._told_awaited = ""
+        self.unprotected = self._told_unprotected = ""
 
     def read(self) -> bytes:
         """Read from the engine; return b"" at EOF, and raise BlockingIOError if no data is ready."""
@@ -148,6 +149,9 @@ class EngineConnection:
         if self.awaited != self._told_awaited:
             self._told_awaited = self.awaited
             self._waiting += frames.frame(frames.K_AWAITED, self.awaited.encode())
+        if self.unprotected != self._told_unprotected:
+            self._told_unprotected = self.unprotected
+            self._waiting += frames.frame(frames.K_UNPROTECTED, os.fsencode(self.unprotected))
         if self.family != self._told_family:
             self._told_family = self.family
             self._waiting += frames.frame(frames.K_FAMILY, frames.pack(list(self.family)))

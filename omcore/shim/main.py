@@ -128,6 +128,7 @@ class Loop:
             due.append(self._attempt(lambda: self._keys_demand.look(relay)))
             due.append(self._attempt(job.tracer.tick, job.abort_for))
             due.append(self._attempt(job.tracer.trapped.report_usage) if job.tracer.trapped else None)
+            due.append(self._attempt(job.tracer.recorder.tick) if job.tracer.recorder else None)
             due.append(self._attempt(pod.parts.tend_memory, pod.parts.give_up_memory))
         return due
 
@@ -172,7 +173,7 @@ class Loop:
             return self._accept, self._hang_up
         if fd == job.family.fd:
             return lambda: job.family.hear(job.root), None
-        if job.tracer.trapped and fd == job.tracer.trapped.ready.fileno():
+        if job.tracer.trap and fd == job.tracer.trap.ready.fileno():
             return job.tracer.serve, job.abort_for
         if fd == job.pages.status:
             return pod.reaper.pages_ready, None
@@ -211,8 +212,8 @@ class Loop:
         wanted = {self._children: select.POLLIN, self._listener: select.POLLIN}
         if job.family.fd >= 0:
             wanted[job.family.fd] = select.POLLIN
-        if job.tracer.trapped:
-            wanted[job.tracer.trapped.ready.fileno()] = select.POLLIN
+        if job.tracer.trap:
+            wanted[job.tracer.trap.ready.fileno()] = select.POLLIN
         if job.pages.status >= 0:
             wanted[job.pages.status] = select.POLLIN
         if pod.dumper.rounds.fd >= 0 and job.phase == "running":  # lifting the protection would lengthen the freeze
@@ -253,6 +254,7 @@ class Loop:
                 self._engine.link.tell_history(job.tracer.history)
                 self._engine.link.family = (*job.family.report(job.leftovers.killed), job.leftovers.root_end(job.relay))
                 self._engine.link.awaited = job.leftovers.awaited
+                self._engine.link.unprotected = job.tracer.recorder.unprotected if job.tracer.recorder else ""
                 quiet = job.phase in ("restored", "restoring") or series.is_open
                 self._blocked = self._engine.link.send(
                     job.relay, job.stopped, job.status, quiet, job.pages.lost, series.task

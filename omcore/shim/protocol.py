@@ -82,6 +82,15 @@ class DumpCall(CriuCall, ImagesCall):
     ahead: NotRequired[bool]
     streamed: NotRequired[bool]
     verify: NotRequired[bool]
+    to_file: NotRequired[bool]
+
+
+class RecordCall(Call):
+    """Begin a segment of the frozen job's undo log: see `Pod.record`."""
+
+    serial: list[int]
+    within: str
+    room: int
 
 
 class Proof(TypedDict, total=False):

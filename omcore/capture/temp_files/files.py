@@ -34,7 +34,7 @@ IMAGES_PREFIX = ".omview-images-"
 """Begins the directory in which a save is being written, which may be in one of the job's."""
 _ALL_PLACES = (*PLACES, RUN)
 _EXCLUDED = ("/run/criu.kdat", "/run/omview", DEPUTIES_SOCKET, CALLS)
-_LOGIN_PREFIXES = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omview-")
+_LOGIN_PREFIXES = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omview-", ".omview-undo")
 """Prefixes of keys and local sockets, which must not move to another machine unless the job uses them."""
 _IN_MAPS = [os.fsencode(f" {place}/") for place in PLACES]
 _COARSE_NS = 20_000_000  # a file's time may lag the clock by this much

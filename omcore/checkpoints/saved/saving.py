@@ -201,7 +201,7 @@ class FileSaver:
         sockets = await asyncio.to_thread(read_sockets, pod.root_pid)
         tcp = "keep" if home.meta.ties.own_net else fate_of_connections(*sockets, order.tcp)
         await self._jobs.events.clear_pod(home.id)
-        await pod.dump(images, disk_s(self._context, examined.rss_bytes), tcp, scratch=along)
+        await pod.dump(images, disk_s(self._context, examined.rss_bytes), tcp, scratch=along, to_file=True)
         await copy.second_look.check(pod.root_pid, order.unasked)
 
     async def _save_files(

@@ -178,7 +178,8 @@ class HomeJob:
     def with_remark(self, text: str) -> str:
         """Append the remarks about the job's leftovers and checkpoints to a text."""
         killed = "" if self.meta.part_of else left_behind(self.end)  # a part's job is told instead
-        return "; ".join(filter(None, (text, killed, self.checkpoints.remark if self.checkpoints else "")))
+        unprotected = "" if self.end else self.streams.unprotected
+        return "; ".join(filter(None, (text, killed, unprotected, self.checkpoints.remark if self.checkpoints else "")))
 
     def runner_is(self, runner: NodeId, epoch: Epoch) -> None:
         """Record the job's current runner and epoch."""

@@ -62,6 +62,7 @@ class HomeStreams:
         self.started = False  # the runner has confirmed that the job runs
         self.older_runner = False  # the runner's engine does not support parts
         self.family = Family()  # of a part
+        self.unprotected = ""  # which of its changes to files a restart could not undo
         self.on_family: set[Callable[[], None]] = set()
         self.heard = 0.0
         self.taken = 0  # of the input, by the runner's last report; less than the terminal's during a replay
@@ -137,6 +138,9 @@ class HomeStreams:
         self.older_runner = message.wanted is None
         if (info := self._context.cluster.infos.get(sender)) and info.knows < KNOWS_KEYBOARD:
             self.descriptors.runner_is_older()
+        if (unprotected := clean(message.unprotected, 400)) != self.unprotected:
+            self.unprotected = unprotected
+            self._context.changed()
         self.terminal.want(*message.wanted or (0, 0))
         self.terminal.closed(message.closed)
         self._home.files_are(clean(message.note, 600), clean(message.notice, 900))

@@ -56,6 +56,7 @@ class RunnerStreams:
         self._welcome = True  # home knows our stream offsets
         self._flushing: asyncio.TimerHandle | None = None
         self._flushed = 0.0
+        self._unprotected = ""
         self._family: Family | None = None  # as last reported
         self.stopped = 0  # signal by which its user stopped it
         self._closed: dict[str, int] = {}  # where each stream has ended that the job has closed
@@ -146,7 +147,9 @@ class RunnerStreams:
         said = Owner(self._copy.id, generation, number, taken, signals, self.stopped, hello, self.acked, cut, *last)
         if counters.family != self._family:  # repeated until home answers
             self._family, self._welcome = counters.family, False
-        self._context.post(record.authority, replace(said, family=counters.family))
+        if pod and pod.unprotected != self._unprotected:
+            self._unprotected, self._welcome = pod.unprotected, False
+        self._context.post(record.authority, replace(said, family=counters.family, unprotected=self._unprotected))
 
     def say_stranded(self) -> None:
         """Tell home if the job waits for an instruction that this processor lacks."""

@@ -24,7 +24,7 @@ from omcore.moves.driver.forecast import Target, crowding, forecast, plan_target
 from omcore.moves.driver.home_files import HomeFiles
 from omcore.moves.driver.move_times import MoveTimes
 from omcore.moves.driver.node_checks import ASK_S, LOOKS, PASSING, NodeChecks, Route, without_transient_files
-from omcore.moves.driver.options import HAS_GPUS, check_options
+from omcore.moves.driver.options import HAS_GPUS, check_options, is_lazy
 from omcore.moves.driver.past_times import NOTHING, PastTimes
 from omcore.moves.driver.queue import Queue
 from omcore.moves.driver.reachability import Reachability
@@ -91,7 +91,7 @@ class Migrator:
         home = self._jobs.home_of(job)
         _check_runs(home)
         network = home.meta.ties
-        lazy = network.lazy if choice.lazy is None else choice.lazy
+        lazy = is_lazy(home, choice.lazy)
         if (unheard := home.hearing.view()) is not None:  # nobody there would answer
             check = Check.refusal("lost", unheard.text, f"omview resolve {home.meta.name} {unheard.choices[0].word}")
             return MovePlan(job, unheard.missing, 0, (), (check,), home.meta.name)
@@ -214,7 +214,7 @@ class Migrator:
             network,
             checked_tcp(request.tcp or network.tcp),
             pace=checked_pace(request.pace),
-            lazy=network.lazy if request.lazy is None else request.lazy,
+            lazy=is_lazy(home, request.lazy),
             park=request.park,
             user=home.meta.user,
             may_crowd=by not in NEED_CORES,

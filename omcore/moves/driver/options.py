@@ -11,6 +11,11 @@ from omcore.types import KNOWS_PROOF, NodeId
 HAS_GPUS = "it has reserved GPUs of its node", "Wait until it has ended."
 
 
+def is_lazy(home: HomeJob, asked: bool | None) -> bool:
+    """Return whether a move is lazy.  A job with checkpoints is traced, which rules that out, so it moves plainly."""
+    return (home.meta.ties.lazy if asked is None else asked) and not home.meta.checkpoints
+
+
 def check_options(jobs: Jobs, home: HomeJob, dest: NodeId, terms: MoveTerms) -> None:
     """Raise `Refused` if a move's options cannot be honoured, naming the one to leave out."""
     if home.meta.request and home.meta.request.gpus:

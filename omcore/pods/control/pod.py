@@ -5,7 +5,7 @@ it again, and talks to it in the frames of `protocol/frames.py`.  The calls allo
 
     empty      configure, start, restore, retire           a pod may wait here, prepared, for as long as one likes
     running    feed..., signal, resize, acknowledge, system_v, pause, dump, retire
-    frozen     undo, acknowledge, retire         the job is stopped; its relay state is in the images
+    frozen     record, undo, acknowledge, retire the job is stopped; its relay state is in the images
     restored   resume, retire                    stopped; says nothing of its output before resume
     ended      next_task, acknowledge, end, retire
 
@@ -89,6 +89,7 @@ from omcore.shim.protocol import (
     PauseCall,
     Phase,
     Proof,
+    RecordCall,
     RestoreCall,
     Selection,
     StartCall,
@@ -118,6 +119,14 @@ class Scratch(msgspec.Struct, frozen=True):
     def selection(self) -> Selection:
         """Return this as a field of a call."""
         return Selection(elsewhere=list(self.elsewhere), since=self.since, others=list(self.others))
+
+
+class UndoLog(msgspec.Struct, frozen=True):
+    """Where a job's changes to files since one checkpoint are recorded: see `omcore/shim/undo_log/`."""
+
+    directory: bytes
+    segment: tuple[int, int, int]
+    room: int  # bytes for the copies of each segment
 
 
 _MOST_BUGS = 20  # of one pod, whose shim may be another user's
@@ -159,6 +168,7 @@ class Pod:
         self.history = ""  # of the job's processors; the shim of an older omview keeps none
         self.stranded = False  # a thread is held at an instruction that this processor lacks
         self.awaited = ""  # the programs in the background of a task whose root has ended
+        self.unprotected = ""  # which of the job's changes to files a restart could not undo
         self.criu = criu
         self._on_event = on_event
         self.link = ShimLink(directory, self._heard, self._reconnected, lambda: self._on_event(Gone()))
@@ -288,6 +298,9 @@ class Pod:
                 self._on_event(MissesInstruction())
         elif kind == frames.K_AWAITED:
             self.awaited = payload[:200].decode(errors="replace")
+        elif kind == frames.K_UNPROTECTED:
+            self.unprotected = clean(payload.decode(errors="replace"), 400)
+            self._on_event(Taken(self.counters.taken))
         elif kind == frames.K_WHOLE:
             self.fetching = False
             self._on_event(Whole())
@@ -411,6 +424,7 @@ class Pod:
                 "task": run.task,
                 "batch": run.batch,
                 "programs": run.programs,
+                "checkpoints": run.checkpoints is not None,
                 "processor": history,
                 "ignored": run.ignored,
                 "blocked": run.blocked,
@@ -507,6 +521,7 @@ class Pod:
         ahead: bool = False,
         verify: bool = False,
         streamed: bool = False,
+        to_file: bool = False,
     ) -> DumpReport:
         """Dump the running job into the existing, absolute directory `images` and leave it stopped (phase frozen).
 
@@ -516,6 +531,7 @@ class Pod:
         over the page stream that must have come to the pod already; until then the pod must live.
         `ahead`: `images` already holds pages that were copied ahead, which need not be saved again.
         `streamed`: the pages go to the transfer worker that listens in `images`.
+        `to_file`: the images are for a saved job, which takes no undo log along.
         `verify`: record enough to compare all of the job's memory after the restore.
         `scratch`: which temporary files move with the job; None if the destination accepts none.  Raises
         CheckpointFailed, in which case the job keeps running unchanged or has ended.
@@ -531,6 +547,7 @@ class Pod:
             ahead=ahead,
             streamed=streamed,
             verify=verify,
+            to_file=to_file,
             scratch=scratch.selection() if scratch else None,
         )
         answer = await self._checked_call(call)
@@ -592,6 +609,18 @@ class Pod:
     async def release_locks(self) -> None:
         """Make the frozen job release its file locks.  Raises CheckpointFailed."""
         await self._checked_call(Call(op="release_locks"))
+
+    async def record(self, serial: tuple[int, ...], room: int, within: str = "") -> UndoLog | None:
+        """Have the frozen job's changes to files recorded from now on; None if this pod or job cannot do that.
+
+        `serial` is that of the checkpoint, or () for the next one.  Copies of files may take `room` bytes.  A new log
+        is made in the directory `within`, or else near the job's files.
+        """
+        answer = await self.link.call(RecordCall(op="record", serial=list(serial), within=within, room=room))
+        if not (answer["ok"] and answer["directory"]):
+            return None
+        generation, number, moves = map(int, answer["segment"])
+        return UndoLog(os.fsencode(answer["directory"]), (generation, number, moves), room)
 
     async def undo(self) -> str:
         """Resume the frozen job, or return a file whose lock it must first get back.  Raises CheckpointFailed."""

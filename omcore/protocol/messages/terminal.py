@@ -121,6 +121,7 @@ class Owner(msgspec.Struct, frozen=True):
     notice: str = ""  # the same for its terminal, if the user must hear it
     closed: tuple[int, int, int] = (-1, -1, -1)  # where the job has closed its input, output and errors; -1: not
     family: Family | None = None
+    unprotected: str = ""  # which of its changes to files a restart could not undo
 
 
 class Welcome(msgspec.Struct, frozen=True):

@@ -33,6 +33,7 @@ from omcore.shim.lifecycle.files import UsedFiles
 from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import Job
 from omcore.shim.lifecycle.parts import Parts
+from omcore.shim.lifecycle.recording import Recording
 from omcore.shim.lifecycle.released_locks import ReleasedLocks
 from omcore.shim.namespaces import Hardening
 from omcore.shim.stdio import Relay
@@ -74,10 +75,11 @@ class Dumper:
         freezer: Freezer,
         files: UsedFiles,
         parts: Parts,
+        recording: Recording,
         hardening: Hardening,
     ) -> None:
         self._job, self._engine, self._criu, self._freezer, self._files = job, engine, criu, freezer, files
-        self._parts, self._hardening = parts, hardening
+        self._parts, self._recording, self._hardening = parts, recording, hardening
         self.rounds = Rounds(job.tracer)
         self.criu_calls = criu_calls.CriuCalls()
         self._quick = -1  # the directory for the next dump that names none
@@ -137,6 +139,8 @@ class Dumper:
             files.watch.work(FINISH_S)
         if call["lazy"] and job.forwarder.pid:
             raise Refused("a worker cannot move lazily", "Move it with --plain.")
+        if call["lazy"] and job.tracer.recorder:
+            raise Refused("a job with checkpoints cannot move lazily", "Move it with --plain.")
         if call["lazy"] and job.tracer.wanted:
             raise Refused("it is traced on this processor, so it cannot move lazily", "Move it with --plain.")
 
@@ -154,7 +158,7 @@ class Dumper:
             )
         if not any(task.pid == root and task.state not in "ZX" for task in found):
             raise Refused("the job has just ended")
-        if self._job.tracer.trapped and criu_calls.filtered([task for task in found if not task.ended]):
+        if self._job.tracer.trap and criu_calls.filtered([task for task in found if not task.ended]):
             raise Refused("one of its processes is debugged, or has a seccomp filter", "Try again when that has ended.")
         counts = processes.system_v(root)
         if self._hardening.userns and (any(counts[1:]) or system_v.apart(task.pid for task in found)):
@@ -172,7 +176,7 @@ class Dumper:
         whole = WholeJob(call["tcp"], terminal, self._hardening.tap >= 0)
         with Transaction(job.tell_user) as dump:
             carried = freezer.begin_dump(dump, whole, lazy, call.get("verify", False))
-            lookups = carried.memory.lookups(job.root, found, self._has_failed, trapped=bool(job.tracer.trapped))
+            lookups = carried.memory.lookups(job.root, found, self._has_failed, trapped=bool(job.tracer.trap))
             began = time.monotonic()  # this counts towards the freeze too
             pids = [task.pid for task in found]
             waits = interrupted_calls.Waits(pids, job.clock(), self.rounds.waits.lasting(), self._seen)
@@ -350,6 +354,8 @@ class Dumper:
             "relay": relay.save(),
             "lazy": call["lazy"],
         }
+        if not call.get("to_file"):  # whoever resumes a file starts another job
+            own |= self._recording.save(work.undo, _is_move(call))
         size = freezer.carried.save(work.images, found, job.clock(), own)
         if job.forwarder.pid:
             living = [task.pid for task in found if not task.ended]

@@ -69,6 +69,8 @@ class Parts:
             raise Refused("it works on its home's files", "Move all of the job.")
         if self._job.tracer.catches:
             raise Refused(*TRACED_JOB)
+        if self._job.tracer.recorder:
+            raise Refused("its job has checkpoints, which hold its processes on one node only", "Move all of the job.")
         if self._job.forwarder.pid:
             hint = "Move all of that part. One that is started with OMVIEW_TMP=copy can have parts of its own."
             raise Refused("it belongs to a worker that has left its own job", hint)

@@ -26,6 +26,7 @@ from omcore.shim.lifecycle.leftovers import Leftovers
 from omcore.shim.lifecycle.parts import Parts
 from omcore.shim.lifecycle.pause import Pause
 from omcore.shim.lifecycle.reaper import Reaper
+from omcore.shim.lifecycle.recording import Recording
 from omcore.shim.lifecycle.restore import Restorer
 from omcore.shim.lifecycle.series import HARMLESS_CALLS, Series
 from omcore.shim.lifecycle.worker import WorkerCalls
@@ -58,8 +59,9 @@ class Pod:
         self.files = files = UsedFiles(engine, host, hardening)
         self.freezer = freezer = Freezer(job, hardening.userns, lock)
         self.parts = Parts(job, engine, criu, freezer, files, host, hardening)
-        self.dumper = Dumper(job, engine, criu, freezer, files, self.parts, hardening)
-        self.restorer = Restorer(job, engine, criu, freezer, files, hardening, kind)
+        self._recording = recording = Recording(job, engine, freezer, hardening.apart)
+        self.dumper = Dumper(job, engine, criu, freezer, files, self.parts, recording, hardening)
+        self.restorer = Restorer(job, engine, criu, freezer, files, recording, hardening, kind)
         self.reaper: Reaper = Reaper(job, engine, criu, freezer, self.parts, self.dumper, self.restorer)
         worker = WorkerCalls(job, engine, freezer, hardening.userns)
         # For each call: the phase in which it is allowed (None: in any), and its handler.
@@ -86,6 +88,7 @@ class Pod:
             "give_back": ("running", worker.give_back),
             "merge": ("running", files.merge),
             "release_locks": ("frozen", self.dumper.release_locks),
+            "record": ("frozen", recording.record),
             "undo": ("frozen", self.dumper.undo),
             "resume": ("restored", self.restorer.resume),
             "next": ("ended", self._next),
@@ -145,7 +148,8 @@ class Pod:
             processes.count_from(run["first"] - 1)
         if self._kind and not self.series.task:
             self.job.tracer.begin(history_of(run.get("processor", "")) or History(self._kind))
-        pid, number, step, subject = exec.start_job(run, relay, self._hardening, stopped=self.job.tracer.wanted)
+        stopped = self.job.tracer.wanted or run.get("checkpoints", False)
+        pid, number, step, subject = exec.start_job(run, relay, self._hardening, stopped)
         relay.close_job_ends()
         if not pid:
             relay.close()
@@ -156,7 +160,9 @@ class Pod:
             relay.input.end(0)
         self.job.relay, self.job.root, self.job.phase, self.job.status = relay, pid, "running", None
         self.job.leftovers = Leftovers(of_task=run.get("batch", False))
-        if self.job.tracer.wanted:
+        if run.get("checkpoints"):
+            self._recording.trap([])
+        if stopped:
             self.freezer.wake_new_job()
         self.engine.succeed(call)
 

@@ -31,6 +31,7 @@ from omcore.shim.lifecycle.engine import Engine, micro
 from omcore.shim.lifecycle.files import UsedFiles
 from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import KILL, Job, kill_all
+from omcore.shim.lifecycle.recording import Recording
 from omcore.shim.namespaces import Hardening, note_mounts
 from omcore.shim.processor.arrival import Arrival
 from omcore.shim.stdio import Relay
@@ -65,11 +66,12 @@ class Restorer:
         criu: Criu,
         freezer: Freezer,
         files: UsedFiles,
+        recording: Recording,
         hardening: Hardening,
         kind: Kind | None,
     ) -> None:
         self._job, self._engine, self._criu, self._freezer, self._files = job, engine, criu, freezer, files
-        self._hardening = hardening
+        self._recording, self._hardening = recording, hardening
         self._kind = kind  # of this node's processor
         self.store = Store()
         self._told: list[str] = []  # notices for the user from placing the job's files
@@ -250,7 +252,10 @@ class Restorer:
                 restore.roll_back()
                 self._engine.succeed(call, criu_s=micro(took), told=[])
                 return
-            self._resuming = self._freezer.plan_resume()
+            self._resuming = [
+                ("its undo log", lambda: self._recording.resume(work.saved)),
+                *self._freezer.plan_resume(),
+            ]
             self._job.phase = "restored"
             if not call["fetch"]:  # pages that were fetched lazily cannot be fetched again
                 self._freezer.mark_held()
@@ -315,6 +320,7 @@ class Restorer:
             _, trapped_calls = load_worker_code()
             trapped = trapped_calls(worker["trapped"], job.root, relay, job.forwarder, self._files.changed)
             self._trap_calls(work.undo, trapped, found)
+        self._recording.load(work.undo, saved)
         deputy_looks.show_all(job.root, found)
 
     def _trap_calls(self, restore: Transaction, trapped: TrappedCalls, found: list[processes.Task]) -> None:

@@ -2,7 +2,7 @@
 
 On a processor that lacks instructions which the job has met elsewhere, it keeps a thread in front of an instruction
 that faults, until the engine has moved the job.  Under `--processor common` it answers CPUID.  And it serves the
-trapped calls of a worker (`trapped/`).
+trapped calls of a worker (`trapped/`), or of a job with an undo log (`undo_log/`).
 
 Each of these would fail in an untraced thread.  So the job passes from the tracer to CRIU and back only while it is
 stopped: by `hand_over` and `take_over`.
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from omcore.shim.trapped.calls import TrappedCalls
+    from omcore.shim.undo_log.recorder import Recorder
 
 _X86 = ptrace.MACHINES["x86_64"]
 _OPTIONS = 0x3F  # PTRACE_O_TRACESYSGOOD, FORK, VFORK, CLONE, EXEC and VFORKDONE
@@ -49,6 +50,7 @@ class Tracer:
         self.history: History | None = None
         self.catches = False  # instructions that this processor lacks
         self.trapped: TrappedCalls | None = None
+        self.recorder: Recorder | None = None
         self.traced: set[int] = set()
         self.threads: dict[int, int] = {}  # the process of each held thread
         self.stopped: dict[int, int] = {}  # the signal that has stopped a thread
@@ -70,10 +72,20 @@ class Tracer:
     @property
     def wanted(self) -> bool:
         """Whether the job is to be traced here."""
-        return self.catches or self._answers is not None or self.trapped is not None
+        return self.minds_processor or self.trap is not None
+
+    @property
+    def minds_processor(self) -> bool:
+        """Whether the job is traced for the sake of this processor."""
+        return self.catches or self._answers is not None
+
+    @property
+    def trap(self) -> TrappedCalls | Recorder | None:
+        """What serves the job's seccomp filter, if it has ours."""
+        return self.trapped or self.recorder
 
     def _must_not_trace(self, pid: int) -> bool:
-        return not self.trapped and bool(debuggers.why_untraceable(pid))
+        return not self.trap and bool(debuggers.why_untraceable(pid))
 
     def as_untraced(self, found: list[procfs.Stat]) -> list[procfs.Stat]:
         """Replace the state "t" that our tracing causes in these stat records with "T" or "R", and return them."""
@@ -219,7 +231,9 @@ class Tracer:
     # -- serving
 
     def serve(self) -> None:
-        """Handle what has come for the trapped calls of a worker."""
+        """Handle what has come for the trapped calls."""
+        if self.recorder:
+            self.recorder.serve()
         for thread, verdict in self.trapped.serve() if self.trapped else ():
             try:
                 self._enters(thread, verdict)
@@ -230,8 +244,8 @@ class Tracer:
         """Handle a wait status; return True if it was a stop that concerns only the tracer."""
         if not os.WIFSTOPPED(status):
             self._forget(thread)
-            if self.trapped:
-                self.trapped.ended(thread)
+            if self.trap:
+                self.trap.ended(thread)
             return False
         if thread not in self.traced:
             if not ptrace.newborn(status):
@@ -244,6 +258,8 @@ class Tracer:
                 self._paused(thread, status)
             elif event == _TRAPPED and self.trapped:
                 self._enters(thread, self.trapped.enters(thread, self._holding))
+            elif event == _TRAPPED and self.recorder:
+                self._enters(thread, self.recorder.enters(thread))
             elif event:
                 self._event(thread, event)
             elif number != _SYSTEM_CALL:
@@ -251,7 +267,9 @@ class Tracer:
             elif self.trapped:
                 self.trapped.leaves(thread)
                 self._resume(thread)
-            elif self._holding or loader.has_asked_processor(thread):
+            elif (
+                (self.recorder and self.recorder.leaves(thread)) or self._holding or loader.has_asked_processor(thread)
+            ):
                 self._resume(thread)
             else:
                 ptrace.to_next_call(thread)
@@ -261,6 +279,12 @@ class Tracer:
                 self._reset_options(thread)
                 ptrace.let_on(thread, status & 0xFF if number == _SYSTEM_CALL else status)
         return True
+
+    def _has_left_call(self, thread: int) -> bool:
+        """Handle a stop at a system call; False if the thread must stop at its next one too."""
+        if self.recorder and self.recorder.leaves(thread):
+            return True
+        return self._holding or not self.minds_processor or loader.has_asked_processor(thread)
 
     def _enters(self, thread: int, verdict: int) -> None:
         if verdict == RUNS_TO_ITS_END:
@@ -272,7 +296,7 @@ class Tracer:
             self._resume(thread)
 
     def _options(self) -> int:
-        return _OPTIONS | (ptrace.O_TRACE_SECCOMP if self.trapped else 0)
+        return _OPTIONS | (ptrace.O_TRACE_SECCOMP if self.trap else 0)
 
     def _reset_options(self, thread: int) -> None:
         """Set the ptrace options again; an `Agent` may have replaced them."""
@@ -282,7 +306,7 @@ class Tracer:
             return  # it has ended
 
     def _resume(self, thread: int, signal: int = 0) -> None:
-        wanted = thread in self._new or (self.trapped and self.trapped.wants_stop(thread))
+        wanted = thread in self._new or (self.trap and self.trap.wants_stop(thread))
         if wanted or (self._holding and thread not in self._vforks.values()):
             ptrace.try_interrupt(thread)
         self._reset_options(thread)
@@ -302,7 +326,9 @@ class Tracer:
                 ptrace.let_go(thread)
                 return
             self.traced.add(thread)
-            if not self.trapped:
+            if self.recorder:
+                self.recorder.executed(thread)
+            if self.minds_processor:
                 self._new[thread] = _EXECUTED
             if self._answers and self._answers.spare_loader(thread):
                 ptrace.to_next_call(thread)
@@ -314,6 +340,9 @@ class Tracer:
         if number != _SIGTRAP:
             self.stopped[thread] = number
         if self.trapped and self._serve_pause(thread, self.trapped):
+            return
+        if self.recorder and self.recorder.gives_up(thread):
+            self._give_up(thread)
             return
         if how := self._new.pop(thread, ""):
             if self._prepare(thread, how):  # its calls for us may have hidden a stop, or the end of one
@@ -335,9 +364,7 @@ class Tracer:
         """Do what a worker's thread was stopped for; True if it has been resumed."""
         trapped.restart(thread)
         if trapped.gives_up(thread):
-            self._calls.mend(thread)
-            self._forget(thread)
-            ptrace.let_go(thread)
+            self._give_up(thread)
         elif trapped.speeds_up(thread):  # its calls for us may have hidden a stop
             ptrace.try_interrupt(thread)
             self._resume(thread)
@@ -345,9 +372,17 @@ class Tracer:
             return False
         return True
 
+    def _give_up(self, thread: int) -> None:
+        """Leave a held thread to a debugger."""
+        if self._answers:
+            _allow_cpuid(thread, True)
+        self._calls.mend(thread)
+        self._forget(thread)
+        ptrace.let_go(thread)
+
     def _prepare(self, thread: int, how: str) -> bool:
         """Set up CPUID faulting and record signal actions for a newly traced thread; True if calls were injected."""
-        if self.trapped:
+        if not self.minds_processor:
             return False
         arms = self._answers is not None and how != _BORN  # CRIU and exec() clear the flag, a new thread inherits it
         try:
@@ -360,7 +395,7 @@ class Tracer:
     def _signal(self, thread: int, number: int) -> None:
         if self.trapped:
             self.trapped.restart(thread)
-        faults = () if self.trapped else (instructions.SIGILL, instructions.SIGSEGV)
+        faults = (instructions.SIGILL, instructions.SIGSEGV) if self.minds_processor else ()
         if number in faults and instructions.is_refusal(ptrace.signal_of(thread)):
             self._fault(thread, number)
         else:

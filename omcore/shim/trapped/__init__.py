@@ -5,6 +5,8 @@ tracer.  `calls.py` then answers the call (`cpu_times.py`), has the deputy make 
 holds it until the worker is on its job's node (`distant.py`).  CRIU never sees the filter, so each move drops it, and
 the next pod installs a new one.
 
+A job with checkpoints gets such a filter too, for the calls of `file_calls.py`: see `undo_log/`.
+
 Without a tracer a trapped call fails with ENOSYS.  So a worker is stopped whenever it is not traced, except for the
 processes of `debugged.py`.
 """

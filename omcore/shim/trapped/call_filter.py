@@ -1,4 +1,4 @@
-"""Builds the seccomp filter that traps the calls of `table.py`, and puts it into a process."""
+"""Builds the seccomp filter that traps the calls of a table, and puts it into a process."""
 
 from __future__ import annotations
 
@@ -23,17 +23,22 @@ Step = tuple[int, int, int, int]
 
 
 def build(action: int, outputs: list[int], paths: bool) -> bytes:
-    """Return the instructions of the filter.
+    """Return the instructions of a worker's filter.
 
     `outputs` are the descriptors for the rows of `table.ON_OUTPUT`.  `paths`: trap `table.ON_PATHS` too.
     """
-    allow = (_RETURN, 0, 0, _ALLOW)
     ranges = [(fd, fd) for fd in outputs] if len(outputs) <= _MOST_DESCRIPTORS else [(min(outputs), max(outputs))]
     on_outputs = [[table.within(0, *one)] for one in ranges]
-    steps = [(_LOAD, 0, 0, _MACHINE_AT), (_IF_EQUAL, 1, 0, _AUDIT_ARCH_X86_64), allow, (_LOAD, 0, 0, _NUMBER_AT)]
     rows = {name: on_outputs if kind == table.ON_OUTPUT else when for name, (kind, when) in table.TRAPPED.items()}
     if paths:
         rows |= {name: when for name, (_, _, when) in table.ON_PATHS.items()}
+    return for_calls(action, rows)
+
+
+def for_calls(action: int, rows: dict[str, table.Condition]) -> bytes:
+    """Return the instructions of a filter that traps these calls, and those that are newer than our list."""
+    allow = (_RETURN, 0, 0, _ALLOW)
+    steps = [(_LOAD, 0, 0, _MACHINE_AT), (_IF_EQUAL, 1, 0, _AUDIT_ARCH_X86_64), allow, (_LOAD, 0, 0, _NUMBER_AT)]
     for name, cases in rows.items():
         rule = [*(step for tests in cases for step in _if_all(tests, action)), allow]
         steps += [(_IF_EQUAL, 0, len(rule), X86_64[name]), *rule]

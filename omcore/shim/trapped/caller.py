@@ -8,9 +8,13 @@ from omcore.capture import processes
 from omcore.capture.tracing.detours import CALL_BYTES
 from omcore.host.linux import procfs, ptrace
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
 X86 = ptrace.MACHINES["x86_64"]
 _ARGUMENTS = "first", "second", "third", "fourth", "fifth", "sixth"
-_NO_CALL, _LONGEST_PATH = 2**64 - 1, 4096
+_NO_CALL, _LONGEST_PATH, _MOST_LINKS = 2**64 - 1, 4096, 40
 
 RUNS, RUNS_TO_ITS_END, WAITS, IS_POSTPONED = range(4)
 """What the tracer does with a caller: resume it, also stop it behind the call, await the deputy, or try again later."""
@@ -52,6 +56,45 @@ class Caller:
             return os.readlink(f"/proc/{self.thread}/fd/{self.signed(index)}")
         except OSError:
             return ""
+
+    def resolved(
+        self,
+        path: str,
+        directory: str = "",
+        follows: bool = True,
+        stops: Callable[[str], bool] = lambda _: False,
+        visit: Callable[[str], None] | None = None,
+        last_links: list[str] | None = None,
+    ) -> str:
+        """Return a path as the thread means it, without symbolic links; one at its end stays unless it `follows`.
+
+        A relative path starts from `directory`, or the working directory.  The walk ends early where it `stops`.
+        `visit` is called before each step.  `last_links` gets the links that are followed at the path's end.
+        """
+        root = os.readlink(f"/proc/{self.thread}/root").rstrip("/")
+        start = root if path.startswith("/") else directory or os.readlink(f"/proc/{self.thread}/cwd")
+        done, names, links = "", f"{start}/{path}".rstrip("/").split("/")[::-1], 0
+        while names and links < _MOST_LINKS and not stops(done):
+            if (name := names.pop()) in ("", ".", ".."):
+                done = done.rpartition("/")[0] if name == ".." else done
+                continue
+            if done == "/proc" and name in ("self", "thread-self"):
+                name = str(self.thread)
+            if visit:
+                visit(f"{done}/{name}")
+            try:
+                target = os.readlink(f"{done}/{name}") if names or follows else ""
+            except OSError:
+                target = ""
+            if not target:
+                done = f"{done}/{name}"
+                continue
+            links += 1
+            if last_links is not None and not any(names):
+                last_links.append(f"{done}/{name}")
+            names += reversed(target.split("/"))
+            done = root if target.startswith("/") else done
+        return done or "/"
 
     def answer(self, result: int) -> None:
         """Skip the call, and let it return `result`."""

@@ -1,4 +1,4 @@
-"""Lets a worker's process be traced by a debugger or a sanitizer, although a thread can have only one tracer.
+"""Lets a process with trapped calls be traced by a debugger or a sanitizer, although a thread can have only one tracer.
 
 A filter cannot be removed.  So the process gets a second one, which takes precedence, and notifies the shim instead of
 stopping for it.  The shim lets all those calls run, and needs to trace neither the process nor its future children.

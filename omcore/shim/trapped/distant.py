@@ -23,7 +23,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_DNS, _LONGEST_ADDRESS, _MOST_LINKS = 53, 128, 40
+_DNS, _LONGEST_ADDRESS = 53, 128
 _MAY_SHARE = os.O_APPEND | os.O_RDWR
 _SERVICES = ("/run/", "/dev/", "/var/lib/", "/var/spool/")  # each node has its own, as for a job that moves whole
 _HOSTS = {_socket.AF_INET: slice(4, 8), _socket.AF_INET6: slice(8, 24)}
@@ -142,24 +142,4 @@ def resolved(
     `visit` is called before each step.  `last_links` gets the links at the path's end, which a call may not follow.
     The walk ends where it enters the live /tmp: there it could wait for a lock of a thread that waits for us.
     """
-    start = "" if path.startswith("/") else directory or os.readlink(f"/proc/{caller.thread}/cwd")
-    done, names, links = "", f"{start}/{path}".split("/")[::-1], 0
-    while names and links < _MOST_LINKS and not is_in_view(done):
-        if (name := names.pop()) in ("", ".", ".."):
-            done = done.rpartition("/")[0] if name == ".." else done
-            continue
-        if done == "/proc" and name in ("self", "thread-self"):
-            name = str(caller.thread)
-        if visit:
-            visit(f"{done}/{name}")
-        try:
-            target = os.readlink(f"{done}/{name}")
-        except OSError:
-            done = f"{done}/{name}"
-            continue
-        links += 1
-        if last_links is not None and not any(names):
-            last_links.append(f"{done}/{name}")
-        names += reversed(target.split("/"))
-        done = "" if target.startswith("/") else done
-    return done or "/"
+    return caller.resolved(path, directory, stops=is_in_view, visit=visit, last_links=last_links)

@@ -26,15 +26,16 @@ def within(argument: int, lowest: int, highest: int = ALL_BITS) -> Test:
     return argument, ALL_BITS, lowest, highest
 
 
-def _bits(argument: int, wanted: int, unwanted: int = 0) -> Test:
+def bits(argument: int, wanted: int, unwanted: int = 0) -> Test:
+    """Return the test that an argument has all bits of `wanted`, and none of `unwanted`."""
     return argument, wanted | unwanted, wanted, wanted
 
 
 def _may_share(flags: int) -> Condition:
-    return [[_bits(flags, os.O_APPEND)], [_bits(flags, os.O_RDWR)]]
+    return [[bits(flags, os.O_APPEND)], [bits(flags, os.O_RDWR)]]
 
 
-_ALWAYS: Condition = [[]]
+ALWAYS: Condition = [[]]
 _OF_ANOTHER = [[within(0, 1)]]
 _CPU_CLOCK = [
     [clock, caller]
@@ -48,18 +49,18 @@ _F_SETFL, _RWF_APPEND, _S_IFIFO, _CLONE_UNTRACED = 4, 0x10, 0o010000, 0x800000
 
 TRAPPED: dict[str, tuple[str, Condition]] = {
     "clock_gettime": (ANSWERED, _CPU_CLOCK),
-    "getrusage": (ANSWERED, _ALWAYS),
+    "getrusage": (ANSWERED, ALWAYS),
     "times": (ANSWERED, _OF_ANOTHER),
-    "getppid": (BY_DEPUTY, _ALWAYS),
-    "kill": (BY_DEPUTY, _ALWAYS),
-    "tkill": (BY_DEPUTY, _ALWAYS),
-    "rt_sigqueueinfo": (BY_DEPUTY, _ALWAYS),
+    "getppid": (BY_DEPUTY, ALWAYS),
+    "kill": (BY_DEPUTY, ALWAYS),
+    "tkill": (BY_DEPUTY, ALWAYS),
+    "rt_sigqueueinfo": (BY_DEPUTY, ALWAYS),
     "getpgid": (BY_DEPUTY, _OF_ANOTHER),
     "getsid": (BY_DEPUTY, _OF_ANOTHER),
-    "setpgid": (BY_DEPUTY, _ALWAYS),
+    "setpgid": (BY_DEPUTY, ALWAYS),
     "getpriority": (BY_DEPUTY, [[within(0, 0, 0), within(1, 1)]]),
     "setpriority": (BY_DEPUTY, [[within(0, 0, 0), within(1, 1)]]),
-    "flock": (BY_DEPUTY, _ALWAYS),
+    "flock": (BY_DEPUTY, ALWAYS),
     # These are trapped only for the descriptors of such outputs.
     "lseek": (ON_OUTPUT, []),
     "pwrite64": (ON_OUTPUT, []),
@@ -67,23 +68,23 @@ TRAPPED: dict[str, tuple[str, Condition]] = {
     "fsync": (ON_OUTPUT, []),
     "fdatasync": (ON_OUTPUT, []),
     "connect": (RETURNS, _NOT_TO_CRIU),
-    "bind": (RETURNS, _ALWAYS),
-    "listen": (RETURNS, _ALWAYS),
+    "bind": (RETURNS, ALWAYS),
+    "listen": (RETURNS, ALWAYS),
     "sendto": (RETURNS, [[within(5, 1)]]),
-    "sendmmsg": (RETURNS, _ALWAYS),
+    "sendmmsg": (RETURNS, ALWAYS),
     "open": (RETURNS, _may_share(1)),
     "openat": (RETURNS, _may_share(2)),
-    "openat2": (RETURNS, _ALWAYS),
-    "fcntl": (RETURNS, [[within(1, _F_SETFL, _F_SETFL), _bits(2, os.O_APPEND)]]),
-    "pwritev2": (RETURNS, [[_bits(5, _RWF_APPEND)]]),
-    "mmap": (RETURNS, [[_bits(3, _MAP_SHARED, _MAP_ANONYMOUS), _bits(2, _PROT_WRITE, _PROT_EXEC)]]),
-    "mknod": (RETURNS, [[_bits(1, _S_IFIFO)]]),
-    "mknodat": (RETURNS, [[_bits(2, _S_IFIFO)]]),
-    "unlink": (RETURNS, _ALWAYS),
+    "openat2": (RETURNS, ALWAYS),
+    "fcntl": (RETURNS, [[within(1, _F_SETFL, _F_SETFL), bits(2, os.O_APPEND)]]),
+    "pwritev2": (RETURNS, [[bits(5, _RWF_APPEND)]]),
+    "mmap": (RETURNS, [[bits(3, _MAP_SHARED, _MAP_ANONYMOUS), bits(2, _PROT_WRITE, _PROT_EXEC)]]),
+    "mknod": (RETURNS, [[bits(1, _S_IFIFO)]]),
+    "mknodat": (RETURNS, [[bits(2, _S_IFIFO)]]),
+    "unlink": (RETURNS, ALWAYS),
     "unlinkat": (RETURNS, [[within(2, 0, 0)]]),
-    "inotify_add_watch": (RETURNS, _ALWAYS),
-    "ptrace": (DEBUGS, _ALWAYS),
-    "clone": (DEBUGS, [[_bits(0, _CLONE_UNTRACED)]]),
+    "inotify_add_watch": (RETURNS, ALWAYS),
+    "ptrace": (DEBUGS, ALWAYS),
+    "clone": (DEBUGS, [[bits(0, _CLONE_UNTRACED)]]),
 }
 
 LOOKS, OPENS, CHANGES = "looks", "opens", "changes"
@@ -94,21 +95,21 @@ _AT: list[Place] = [(0, 1)]
 _AT_FDCWD, _AT_EMPTY_PATH = -100 & ALL_BITS, 0x1000
 
 ON_PATHS: dict[str, tuple[str, list[Place], Condition]] = {
-    **dict.fromkeys(("stat", "lstat", "access", "readlink", "chdir", "execve"), (LOOKS, _FIRST, _ALWAYS)),
-    **dict.fromkeys(("faccessat", "faccessat2", "execveat"), (LOOKS, _AT, _ALWAYS)),
-    "newfstatat": (LOOKS, _AT, [[_bits(3, 0, _AT_EMPTY_PATH)]]),
-    "statx": (LOOKS, _AT, [[_bits(2, 0, _AT_EMPTY_PATH)]]),
+    **dict.fromkeys(("stat", "lstat", "access", "readlink", "chdir", "execve"), (LOOKS, _FIRST, ALWAYS)),
+    **dict.fromkeys(("faccessat", "faccessat2", "execveat"), (LOOKS, _AT, ALWAYS)),
+    "newfstatat": (LOOKS, _AT, [[bits(3, 0, _AT_EMPTY_PATH)]]),
+    "statx": (LOOKS, _AT, [[bits(2, 0, _AT_EMPTY_PATH)]]),
     # CRIU reads /proc by readlinkat(), by open() without flags, and by openat() from a descriptor without flags.
     "open": (OPENS, _FIRST, [[within(1, 1)]]),
     "openat": (OPENS, _AT, [[within(2, 1)], [within(0, _AT_FDCWD, _AT_FDCWD)]]),
-    "openat2": (OPENS, _AT, _ALWAYS),
-    "creat": (OPENS, _FIRST, _ALWAYS),
-    **dict.fromkeys(("mkdir", "rmdir", "unlink", "truncate", "chmod", "chown", "lchown"), (CHANGES, _FIRST, _ALWAYS)),
-    **dict.fromkeys(("utime", "utimes"), (CHANGES, _FIRST, _ALWAYS)),
-    **dict.fromkeys(("mkdirat", "unlinkat", "fchmodat", "fchmodat2", "fchownat", "utimensat"), (CHANGES, _AT, _ALWAYS)),
-    **dict.fromkeys(("rename", "link"), (CHANGES, [(None, 0), (None, 1)], _ALWAYS)),
-    **dict.fromkeys(("renameat", "renameat2", "linkat"), (CHANGES, [(0, 1), (2, 3)], _ALWAYS)),
-    "symlink": (CHANGES, [(None, 1)], _ALWAYS),
-    "symlinkat": (CHANGES, [(1, 2)], _ALWAYS),
+    "openat2": (OPENS, _AT, ALWAYS),
+    "creat": (OPENS, _FIRST, ALWAYS),
+    **dict.fromkeys(("mkdir", "rmdir", "unlink", "truncate", "chmod", "chown", "lchown"), (CHANGES, _FIRST, ALWAYS)),
+    **dict.fromkeys(("utime", "utimes"), (CHANGES, _FIRST, ALWAYS)),
+    **dict.fromkeys(("mkdirat", "unlinkat", "fchmodat", "fchmodat2", "fchownat", "utimensat"), (CHANGES, _AT, ALWAYS)),
+    **dict.fromkeys(("rename", "link"), (CHANGES, [(None, 0), (None, 1)], ALWAYS)),
+    **dict.fromkeys(("renameat", "renameat2", "linkat"), (CHANGES, [(0, 1), (2, 3)], ALWAYS)),
+    "symlink": (CHANGES, [(None, 1)], ALWAYS),
+    "symlinkat": (CHANGES, [(1, 2)], ALWAYS),
 }
 """Trapped as well, for `network_paths.py`, on a node with network file systems.  Each includes its case above."""

@@ -1,0 +1,127 @@
+"""Gives a job the trap for its undo log, and carries both through checkpoints, moves and restarts."""
+
+from __future__ import annotations
+
+import os
+
+from omcore.capture import failures, processes
+from omcore.capture.nfs.network_mounts import refresh
+from omcore.capture.temp_files.files import RUN, place_of
+from omcore.capture.transaction import Transaction
+from omcore.host.linux import procfs
+from omcore.shim.lifecycle.engine import Engine
+from omcore.shim.lifecycle.freezer import Freezer
+from omcore.shim.lifecycle.job import Job
+from omcore.shim.undo_log import journal, recorder, records
+from omcore.shim.undo_log.recorder import Recorder
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from omcore.shim.protocol import RecordCall
+
+ENTRY = "undo_log"
+"""The entry of relay.img.  An older pod ignores it, and a restart then finds that a segment is missing."""
+
+
+class Recording:
+    """The undo log of the pod's job.  A job that cannot have one runs without it."""
+
+    def __init__(self, job: Job, engine: Engine, freezer: Freezer, apart: list[str]) -> None:
+        self._job, self._engine, self._freezer, self._apart = job, engine, freezer, apart
+        self._room = 0
+
+    def trap(self, temporary: list[str]) -> Recorder | None:
+        """Trap the file calls of the stopped job, unless that is done or impossible."""
+        tracer, pids = self._job.tracer, [task.pid for task in self._job.tasks() if not task.ended]
+        if tracer.recorder is None and not self._job.forwarder.pid and recorder.can_trap(pids):
+            tracer.recorder = Recorder(self._apart, temporary)
+            tracer.recorder.install(pids)
+        return tracer.recorder
+
+    def record(self, call: RecordCall) -> None:
+        """Begin a segment for the checkpoint that the job is frozen for, and tell the engine where it is."""
+        if self._job.tracer.recorder is None:
+            try:
+                self._freezer.leave_stopped()
+                self.trap([])
+            finally:
+                self._freezer.hold()
+        if (found := self._job.tracer.recorder) is None:
+            self._engine.succeed(call, directory="")
+            return
+        last = found.journal if found.journal and os.path.isdir(found.journal.directory) else None
+        generation, number = call["serial"] or (0, last.segment[1] + 1 if last else 1)
+        self._room = call["room"]
+        try:
+            directory = last.directory if last else self._new_directory(call["within"])
+            found.begin(directory, (generation, number, 0), records.name_of(last.segment) if last else "", self._room)
+        except OSError as error:
+            found.unprotected = f"its changes to files are not recorded ({error.strerror})"
+            self._engine.succeed(call, directory="")
+        else:
+            self._engine.succeed(call, directory=directory, segment=[generation, number, 0])
+
+    def _new_directory(self, within: str) -> str:
+        """Choose the file system of the job's working directory: any node that can resume the job sees that."""
+        name, root = os.urandom(8).hex(), self._job.root
+        if within:
+            return f"{within}/{records.PREFIX}-{name}"
+        places = [os.readlink(f"/proc/{root}/cwd"), os.path.realpath(procfs.environment(root).get("HOME", "/"))]
+        for place in sorted(places, key=lambda one: bool(place_of(one))):  # a reboot may empty /tmp
+            if place_of(place) not in (*self._apart, RUN) and (top := journal.top_of(place)):
+                return journal.place_in(top, name)
+        raise OSError(0, "it may write neither to its working directory nor to its home directory")
+
+    def save(self, dump: Transaction, moves: bool) -> dict[str, Any]:
+        """Return the entries of relay.img for the frozen job.  If it `moves`, its next pod continues the log."""
+        if (found := self._job.tracer.recorder) is None:
+            return {}
+        entry: dict[str, Any] = {"temporary": found.existing_temporary(), "log": None}
+        if moves and (last := found.journal):
+            dump.on_rollback("its undo log", lambda: found.note(records.STAYS))
+            found.note(records.LEAVES)
+            generation, number, count = last.segment
+            entry["log"] = [last.directory, [generation, number, count + 1], records.name_of(last.segment), self._room]
+        return {ENTRY: entry}
+
+    def load(self, restore: Transaction, saved: dict[str, Any]) -> None:
+        """Trap the file calls of a restored copy if its original had the trap."""
+        if ENTRY in saved:
+            restore.on_rollback("its trapped calls", self._forget)
+            self.trap(list(map(str, saved[ENTRY]["temporary"])))
+
+    def _forget(self) -> None:
+        if found := self._job.tracer.recorder:
+            self._job.tracer.recorder = None
+            found.ready.close()
+            os.rmdir(processes.TRAP_NOTE)
+
+    def resume(self, saved: dict[str, Any]) -> None:
+        """Continue the log of a copy that is about to run, if it is on a disk that this node sees."""
+        if not (log := saved.get(ENTRY, {}).get("log")):
+            return
+        directory, (generation, number, moves), after, self._room = log
+        segment, found = (generation, number, moves), self._job.tracer.recorder
+        try:
+            refresh([directory])
+            present = records.segments_in(directory)
+            if segment not in present and after not in map(records.name_of, present):
+                return
+            _discard(directory, [one for one in present if one >= segment])
+            if found:
+                found.begin(directory, segment, after, self._room)
+            else:
+                journal.Journal(directory, segment, after, 0).close(is_complete=False)
+        except OSError as error:
+            failures.log(f"its undo log is not continued: {error}")
+
+
+def _discard(directory: str, undone: list[records.Segment]) -> None:
+    """Delete the segments that a restart has undone."""
+    for segment in reversed(undone):
+        records.remove(directory, segment)
+    if os.path.lexists(progress := f"{directory}/{records.PROGRESS}"):
+        records.sync(directory)  # or they could be undone a second time
+        os.unlink(progress)

@@ -1,0 +1,142 @@
+"""The system calls of x86-64 that change files, and what each of them is about to do.
+
+Reading and writing through a descriptor are not among them: the call that opens it says what may follow.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import struct
+
+from omcore.host.linux import procfs
+from omcore.shim.trapped import table
+from omcore.shim.trapped.caller import Caller
+from omcore.shim.trapped.table import ALWAYS, Condition, bits, within
+
+WRITES, APPENDS, MAKES, LINKS, REMOVES = "writes", "appends", "makes", "links", "removes"
+RENAMES, SWAPS, SETS_MODE = "renames", "swaps", "sets the mode"
+_OPENS, _RESHAPES, _BINDS = "opens", "reshapes", "binds"
+ESCAPES = "escapes"
+"""The job can change files without a trapped call from then on."""
+
+_HERE, _AF_UNIX, _F_SETFL = -100, 1, 4
+_NO_REPLACE, _EXCHANGE = 1, 2
+_CHANGING_FLAGS = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
+_KEEP_SIZE = 1
+
+Name = tuple[int | None, int | None]
+"""The arguments that hold a descriptor, and a path that starts from it."""
+
+
+def _any_of(argument: int, mask: int) -> Condition:
+    return [[(argument, mask, 1, table.ALL_BITS)]]
+
+
+_ROWS: dict[str, tuple[str, Condition, list[Name]]] = {
+    "open": (_OPENS, _any_of(1, _CHANGING_FLAGS), [(None, 0)]),
+    "openat": (_OPENS, _any_of(2, _CHANGING_FLAGS), [(0, 1)]),
+    "openat2": (_OPENS, ALWAYS, [(0, 1)]),
+    "creat": (_OPENS, ALWAYS, [(None, 0)]),
+    "truncate": (WRITES, ALWAYS, [(None, 0)]),
+    "mkdir": (MAKES, ALWAYS, [(None, 0)]),
+    "mkdirat": (MAKES, ALWAYS, [(0, 1)]),
+    "mknod": (MAKES, ALWAYS, [(None, 0)]),
+    "mknodat": (MAKES, ALWAYS, [(0, 1)]),
+    "symlink": (MAKES, ALWAYS, [(None, 1)]),
+    "symlinkat": (MAKES, ALWAYS, [(1, 2)]),
+    "bind": (_BINDS, ALWAYS, []),
+    "link": (LINKS, ALWAYS, [(None, 1)]),
+    "linkat": (LINKS, ALWAYS, [(2, 3)]),
+    "unlink": (REMOVES, ALWAYS, [(None, 0)]),
+    "unlinkat": (REMOVES, ALWAYS, [(0, 1)]),
+    "rmdir": (REMOVES, ALWAYS, [(None, 0)]),
+    "rename": (RENAMES, ALWAYS, [(None, 0), (None, 1)]),
+    "renameat": (RENAMES, ALWAYS, [(0, 1), (2, 3)]),
+    "renameat2": (RENAMES, ALWAYS, [(0, 1), (2, 3)]),
+    "chmod": (SETS_MODE, ALWAYS, [(None, 0)]),
+    "fchmod": (SETS_MODE, ALWAYS, [(0, None)]),
+    "fchmodat": (SETS_MODE, ALWAYS, [(0, 1)]),
+    "fchmodat2": (SETS_MODE, ALWAYS, [(0, 1)]),
+    # With these, a descriptor that was opened for appending changes the old content too.
+    "ftruncate": (_RESHAPES, ALWAYS, [(0, None)]),
+    "fallocate": (_RESHAPES, _any_of(1, table.ALL_BITS & ~_KEEP_SIZE), [(0, None)]),
+    "fcntl": (_RESHAPES, [[within(1, _F_SETFL, _F_SETFL), bits(2, 0, os.O_APPEND)]], [(0, None)]),
+    "io_uring_setup": (ESCAPES, ALWAYS, []),
+    "open_by_handle_at": (ESCAPES, _any_of(2, _CHANGING_FLAGS), []),
+}
+TRAPPED = {name: row[:2] for name, row in _ROWS.items()} | {
+    name: row for name, row in table.TRAPPED.items() if row[0] == table.DEBUGS
+}
+
+
+class FileCall:
+    """What a call does to the file at `path`, which has no symbolic links.  `other` is the second name of a rename."""
+
+    def __init__(self, action: str, path: str, other: str = "") -> None:
+        self.action, self.path, self.other = action, path, other
+        self.creates = action in (MAKES, LINKS)
+        self.replaces = True  # of a rename
+        self.by_descriptor = False
+        self.inode: tuple[int, int] | None = None  # once its content is recorded
+
+
+def decode(caller: Caller) -> FileCall | None:
+    """Return what a call of `TRAPPED` would do to a file, if anything; raises OSError."""
+    action, _, names = _ROWS[caller.name]
+    if action == _OPENS:
+        return _open(caller, names[0])
+    if action == _RESHAPES:
+        return _reshape(caller)
+    if action == _BINDS:
+        return _bind(caller)
+    call = FileCall(action, *(_path(caller, name, follows=action in (WRITES, SETS_MODE)) for name in names))
+    if caller.name == "renameat2":
+        call.action = SWAPS if caller.arguments[4] & _EXCHANGE else RENAMES
+        call.replaces = not caller.arguments[4] & _NO_REPLACE
+    return call
+
+
+def _path(caller: Caller, name: Name, follows: bool) -> str:
+    descriptor, text = name
+    start = "" if descriptor is None or caller.signed(descriptor) == _HERE else caller.file(descriptor)
+    return start if text is None else caller.resolved(caller.text(text), start, follows)
+
+
+def _open(caller: Caller, name: Name) -> FileCall | None:
+    flags = caller.arguments[1 if caller.name == "open" else 2]
+    if caller.name == "creat":
+        flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
+    elif caller.name == "openat2":
+        (flags,) = struct.unpack("Q", caller.memory(flags, 8).ljust(8, b"\0"))
+    if not flags & _CHANGING_FLAGS or flags & (os.O_PATH | os.O_DIRECTORY):  # O_TMPFILE has the latter
+        return None
+    is_exclusive = flags & os.O_CREAT and flags & os.O_EXCL
+    if is_exclusive or not flags & (os.O_ACCMODE | os.O_TRUNC):
+        action = MAKES
+    else:
+        action = APPENDS if flags & (os.O_APPEND | os.O_TRUNC) == os.O_APPEND else WRITES
+    call = FileCall(action, _path(caller, name, follows=not (is_exclusive or flags & os.O_NOFOLLOW)))
+    call.creates = bool(flags & os.O_CREAT)
+    return call
+
+
+def _reshape(caller: Caller) -> FileCall | None:
+    path, fd = caller.file(0), caller.signed(0)
+    if not path.startswith("/") or not int(procfs.fdinfo(caller.thread, fd)["flags"], 8) & os.O_APPEND:
+        return None
+    info = os.stat(f"/proc/{caller.thread}/fd/{fd}")
+    grows = caller.name == "ftruncate" and caller.signed(1, 64) >= info.st_size
+    if grows or not (stat.S_ISREG(info.st_mode) and info.st_nlink):
+        return None
+    call = FileCall(WRITES, path)
+    call.by_descriptor = True
+    return call
+
+
+def _bind(caller: Caller) -> FileCall | None:
+    address = caller.memory(caller.arguments[1], min(caller.arguments[2] & table.ALL_BITS, 110))
+    name = os.fsdecode(address[2:].partition(b"\0")[0])
+    if int.from_bytes(address[:2], "little") != _AF_UNIX or not name:
+        return None
+    return FileCall(MAKES, caller.resolved(name, follows=False))

@@ -1,0 +1,279 @@
+"""Serves the trapped file calls of a job for the pod's tracer, and begins and ends the segments of its log.
+
+No error here may harm the job.  Its call runs in any case, and the log then says that it is incomplete.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import select
+import stat
+
+from omcore.capture import failures, processes
+from omcore.capture.kinds.descriptors import rings
+from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.temp_files.files import RUN, place_of
+from omcore.host.linux import ptrace
+from omcore.host.linux.call_numbers import X86_64
+from omcore.shim.trapped import call_filter, file_calls, table
+from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, Caller
+from omcore.shim.trapped.debugged import Debugged
+from omcore.shim.trapped.file_calls import FileCall
+from omcore.shim.undo_log import records
+from omcore.shim.undo_log.changes import TOO_LARGE, Changes
+from omcore.shim.undo_log.journal import Journal
+from omcore.shim.undo_log.other_writers import OtherWriters, open_for_writing
+from omcore.shim.undo_log.records import Record, Segment
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+MOST_TEMPORARY = 500
+_NAMES = {X86_64[name]: name for name in file_calls.TRAPPED}
+_CONDITIONS = {name: condition for name, (_, condition) in file_calls.TRAPPED.items()}
+_NO_FILES = ("/proc/", "/sys/", "/dev/")
+_FAILS_TOO = (errno.ENAMETOOLONG, errno.ELOOP, errno.EACCES, errno.ENOENT, errno.EIO)
+"""If we cannot read a call's path, or look at it, for one of these reasons, the kernel will refuse the call."""
+
+
+def can_trap(pids: list[int]) -> bool:
+    """Return whether these processes can be given the filter."""
+    return os.uname().machine == "x86_64" and all(call_filter.fits(pid) and not _is_32_bit(pid) for pid in pids)
+
+
+class _Open:
+    """The segment that is being written."""
+
+    def __init__(self, journal: Journal, inherited: set[str]) -> None:
+        self.journal, self.changes, self.others = journal, Changes(journal), OtherWriters(journal, inherited)
+        self.gaps: set[str] = set()
+        self.has_unprotected = False
+
+
+class Recorder:
+    """The trap of one job.  `apart` are the pod's own temporary directories, which are in its images anyway."""
+
+    def __init__(self, apart: list[str], temporary: list[str]) -> None:
+        self.ready = select.epoll()  # readable when `serve` has work
+        self.temporary = dict.fromkeys(temporary)  # what the job has made or written in its node's /tmp and the like
+        self.unprotected = ""  # says which file a restart could not put back
+        self._in_images = (*apart, RUN)
+        self._debugged = Debugged(call_filter.for_calls(call_filter.NOTIFY, _CONDITIONS), self.ready)
+        self._given_up: set[int] = set()  # to a debugger
+        self._running: dict[int, tuple[Caller, FileCall, list[Record], range]] = {}  # by thread
+        self._open: _Open | None = None
+        self._is_everywhere = False
+
+    def install(self, pids: list[int]) -> None:
+        """Give the stopped processes the filter.  They must be traced from then on, even if this has failed."""
+        code = call_filter.for_calls(call_filter.TRACE, _CONDITIONS)
+        os.makedirs(processes.TRAP_NOTE, exist_ok=True)
+        try:
+            for pid in pids:
+                with Inside(pid) as agent:
+                    call_filter.install(agent, code)
+        except (ptrace.SeizeError, OSError) as error:
+            failures.log(f"its file calls cannot be trapped: {error}")
+        else:
+            self._is_everywhere = True
+
+    # -- segments; the job is stopped
+
+    @property
+    def journal(self) -> Journal | None:
+        """The segment that is being written, if any."""
+        return self._open.journal if self._open else None
+
+    def begin(self, directory: str, segment: Segment, after: str, room: int) -> None:
+        """Begin a segment, and end the one before.  If this raises OSError, that one goes on."""
+        journal, pids = Journal(directory, segment, after, room), processes.pids()
+        if old := self._open:
+            self.unprotected = self.unprotected if old.has_unprotected else ""
+            self._guarded(lambda now: now.others.beat())
+        if self._open:
+            self._open.journal.close()
+        self._open = _Open(journal, set(filter(self._counts, open_for_writing())))
+        self._running.clear()
+        if not self._is_everywhere or any(map(_is_32_bit, pids)):
+            self._note_gap("one of its programs cannot be trapped")
+        if rings.used(pids):
+            self._note_gap("it uses io_uring")
+
+    def note(self, kind: str) -> None:
+        """Record on the disk that the job `LEAVES` or `STAYS`."""
+
+        def write(now: _Open) -> None:
+            now.others.beat()
+            now.journal.add(Record(kind))
+            now.journal.flush()
+
+        self._guarded(write)
+
+    # -- for the tracer
+
+    def enters(self, thread: int) -> int:
+        """Handle a thread in front of a trapped call; raises SeizeError or OSError if it has been killed."""
+        caller = Caller(thread, _NAMES)
+        action = file_calls.TRAPPED[caller.name][0] if caller.name else file_calls.ESCAPES
+        if action == table.DEBUGS:
+            return self._make_way(caller)
+        if action == file_calls.ESCAPES:
+            self._note_gap(f"it has called {caller.name or f'system call {caller.number}'}")
+            return RUNS
+        try:
+            call = file_calls.decode(caller)
+            if call is None or not self._counts(call.path):
+                return RUNS
+            self._running[thread] = (caller, call, *self._record(call))
+        except Exception as error:
+            if getattr(error, "errno", 0) not in _FAILS_TOO:
+                self._give_up(error)
+            return RUNS
+        return RUNS_TO_ITS_END
+
+    def leaves(self, thread: int) -> bool:
+        """Handle a thread behind a call; False if `enters` has not asked for that."""
+        if thread not in self._running:
+            return False
+        caller, call, made, indexes = self._running.pop(thread)
+        succeeded = not caller.result() >> 63
+        if succeeded and (call.creates or call.other):
+            self._note_temporary(call.other or call.path)
+        self._guarded(lambda now: _finish(now, call, made, indexes, succeeded))
+        if succeeded and self._open:
+            for record in (one for one in made if one.kind == records.UNPROTECTED):
+                more = ": raise checkpoint_files" if record.other == TOO_LARGE else ""
+                self.unprotected, self._open.has_unprotected = f"{record.path} {record.other}{more}", True
+        return True
+
+    def executed(self, thread: int) -> None:
+        """Note that a thread runs another program."""
+        if self._open and _is_32_bit(thread):
+            self._note_gap("one of its programs cannot be trapped")
+
+    def ended(self, thread: int) -> None:
+        """Forget a thread that has ended."""
+        self._running.pop(thread, None)
+        self._given_up.discard(thread)
+
+    def wants_stop(self, thread: int) -> bool:
+        """Return whether a thread must stop for the tracer once more before it executes anything."""
+        return thread in self._given_up
+
+    def gives_up(self, thread: int) -> bool:
+        """Return whether the tracer must let go of this held thread for a debugger."""
+        if thread not in self._given_up:
+            return False
+        self._given_up.remove(thread)
+        return self._debugged.prepare(thread)
+
+    def serve(self) -> None:
+        """Let the calls of debugged processes run."""
+        for fd, _ in self.ready.poll(0):
+            self._debugged.serve(fd)
+            self._note_gap("one of its programs was debugged")
+
+    def tick(self) -> int | None:
+        """Do what is due; return the milliseconds until the next call, or None."""
+        return self._guarded(lambda now: now.others.tick())
+
+    # -- recording
+
+    def _counts(self, path: str) -> bool:
+        if place := place_of(path):
+            return place not in self._in_images and f"/{records.PREFIX}" not in path
+        return path.startswith("/") and not path.startswith(_NO_FILES) and f"/{records.PREFIX}" not in path
+
+    def _record(self, call: FileCall) -> tuple[list[Record], range]:
+        if (now := self._open) is None:
+            return [], range(0)
+        made = now.changes.before(call)
+        signs = [sign for path in _changed_by(call) for sign in now.others.before(path)]
+
+        def write(now: _Open) -> int:
+            first = now.journal.add(*signs, *made).start + len(signs)
+            now.journal.flush()
+            return first
+
+        first = (self._guarded(write) if made or signs else 0) or 0
+        return made, range(first, first + len(made))
+
+    def _note_temporary(self, path: str) -> None:
+        if not place_of(path):
+            return
+        above = os.path.dirname(path)
+        while above not in self.temporary and above != "/":
+            above = os.path.dirname(above)
+        if above == "/" and path not in self.temporary:
+            if len(self.temporary) >= 2 * MOST_TEMPORARY:
+                self.temporary = dict.fromkeys(self.existing_temporary())
+            self.temporary[path] = None
+
+    def existing_temporary(self) -> list[str]:
+        """Return what is left of the files and directories that the job has made in its node's /tmp and the like."""
+        return list(filter(os.path.lexists, self.temporary))[:MOST_TEMPORARY]
+
+    def _make_way(self, caller: Caller) -> int:
+        if not (threads := self._debugged.in_the_way(caller)):
+            return RUNS
+        self._given_up.update(filter(ptrace.try_interrupt, threads))
+        caller.postpone()
+        return IS_POSTPONED
+
+    def _note_gap(self, why: str) -> None:
+        def write(now: _Open) -> None:
+            now.gaps.add(why)
+            now.journal.add(Record(records.GAP, other=why))
+            now.journal.flush()
+
+        if self._open and why not in self._open.gaps:
+            self._guarded(write)
+
+    def _guarded(self, work: Callable[[_Open], int | None]) -> int | None:
+        try:
+            return work(self._open) if self._open else None
+        except Exception as error:
+            self._give_up(error)
+            return None
+
+    def _give_up(self, error: Exception) -> None:
+        """Stop recording until the next checkpoint."""
+        if not isinstance(error, OSError):
+            failures.report(error)
+        if now := self._open:
+            self._open, why = None, getattr(error, "strerror", "") or "omview has a bug"
+            self.unprotected = f"its changes to files are not recorded until the next checkpoint ({why})"
+            try:
+                now.journal.close(is_complete=False)
+            except OSError as another:
+                failures.log(f"its log cannot be marked as incomplete: {another}")
+
+
+def _changed_by(call: FileCall) -> list[str]:
+    return [] if call.action == file_calls.SETS_MODE else [path for path in (call.path, call.other) if path]
+
+
+def _finish(now: _Open, call: FileCall, made: list[Record], indexes: range, succeeded: bool) -> None:
+    for path in _changed_by(call):
+        now.others.after(path)
+    if succeeded:
+        now.changes.after(call, made)
+        for record in made:
+            if record.kind == records.SWAPPED or (record.kind == records.RENAMED and stat.S_ISDIR(record.mode)):
+                now.others.forget_below(record.path)
+                now.others.forget_below(record.other)
+    elif made:  # a neighbour may have been first to make that name
+        now.journal.add(*(Record(records.FAILED, size=index) for index in indexes))
+        for record in made:
+            if record.other.startswith(f"{record.store}/"):
+                os.unlink(record.other)
+
+
+def _is_32_bit(pid: int) -> bool:
+    try:
+        with open(f"/proc/{pid}/exe", "rb", buffering=0) as program:
+            return program.read(5) == b"\x7fELF\1"
+    except OSError:
+        return False
