@@ -170,3 +170,10 @@ def _lock(place: Path) -> int:
 
 if __name__ == "__main__":
     asyncio.run(AllocationEngine(Path(sys.argv[1])).remove())
+
+
+def delete_undo_logs(directory: Path, keep_newest: bool) -> None:
+    """Delete the undo logs of a batch job's saves; with `keep_newest`, not that of the last one.  Blocks."""
+    from omcore.checkpoints.recovery.files.undo.log import prune_within  # as slow to load as the engine
+
+    prune_within(str(directory), keep_newest)

@@ -10,9 +10,11 @@ from collections import Counter
 from collections.abc import Container, Sequence
 
 from omcore.errors import PodError, Refused, UsageError
+from omcore.jobs.checkpoint_options import later_checkpoints
+from omcore.jobs.home.doubts import lasting
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
-from omcore.language.job_settings import changed, may_go, numbers
+from omcore.language.job_settings import changed, checkpoint_setting, may_go, numbers
 from omcore.protocol.messages import Wished
 from omcore.types import JobId, JobWishes, NodeId, replace
 
@@ -46,8 +48,11 @@ class JobSettings:
         home = self._jobs.home_of(job)
         if home.end is not None and not home.suspended:
             raise UsageError(f"{home.meta.name} has ended.")
+        every_s, words = checkpoint_setting(words)
+        policy = home.meta.checkpoints if every_s is None else later_checkpoints(self._jobs, home, every_s)
+        words = words if every_s is None or "together" in words[::2] else (*words, "together", "on")
         wishes = changed(home.meta.wishes, words, self.names())
-        meta = replace(home.meta, wishes=wishes)
+        meta = replace(home.meta, wishes=wishes, checkpoints=policy)
         try:
             self._jobs.homes_store.save(meta)
         except OSError as error:
@@ -59,6 +64,8 @@ class JobSettings:
             self.tell(part)
         self._context.changed()
         text = f"{meta.name}: {', '.join(wishes.words) or 'no rules are set, so it may run anywhere'}"
+        if every_s is not None:
+            text += f"; it gets a checkpoint every {lasting(every_s)}"
         number = self._context.cluster.number(home.runner)
         if not may_go(wishes, number, self.names()):
             text += f"; it still runs on {self._context.cluster.name(home.runner)}: omview migrate {meta.name} NODE"

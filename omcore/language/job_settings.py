@@ -17,6 +17,7 @@ from omcore.types.queue import MOST_TASKS
 
 NAMES = ("only", "not", "priority", "max-moves", "hint", "together")
 OF_LISTS = ("-j", "max-fails")
+CHECKPOINT = "--checkpoint"
 HINTS = ("cpu", "io")
 PRIORITY_MOST = 9
 MOVES_MOST = 1000
@@ -47,6 +48,16 @@ def changed(wishes: JobWishes, words: Sequence[str], nodes: Mapping[str, int]) -
     if not wishes.only and nodes and not set(nodes.values()) - numbers(wishes.never, nodes):
         raise UsageError(f"not {wishes.never} leaves no node.", "omview job JOB not none")
     return wishes
+
+
+def checkpoint_setting(words: Sequence[str]) -> tuple[float | None, Sequence[str]]:
+    """Return the seconds between checkpoints if the words begin with `CHECKPOINT` and those, and the other words."""
+    if len(words) < 2 or words[0] != CHECKPOINT:
+        return None, words
+    try:
+        return float(words[1]), words[2:]
+    except ValueError:
+        raise UsageError(f"{ascii(clean(words[1], 40))} is not an interval.", "For example: --checkpoint 10m") from None
 
 
 def list_settings(words: Sequence[str]) -> tuple[dict[str, int | None], tuple[str, ...]]:

@@ -86,6 +86,7 @@ STEPS = {
     "checkpoints.recovery.files.rollback:check": _RECOVERY,
     "checkpoints.recovery.files.rollback:carry_out": _RECOVERY,
     "checkpoints.recovery.files.rollback:take_back": _FREE_RECOVERY,
+    "checkpoints.recovery.files.undo.log:prune": _FREE_RECOVERY,
 }
 
 

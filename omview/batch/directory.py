@@ -14,6 +14,7 @@ import msgspec
 
 from omcore.common import stored
 from omcore.common.stored import replace_file
+from omcore.engine.allocation_engine import delete_undo_logs
 from omcore.errors import Refused, UsageError
 
 
@@ -67,6 +68,7 @@ class BatchDirectory:
             os.fsync(fd)
         finally:
             os.close(fd)
+        delete_undo_logs(self.path, keep_newest=True)
 
     def log(self, text: str) -> None:
         """Append a message to the batch log, which is separate from the job's output."""
@@ -84,6 +86,8 @@ class BatchDirectory:
                 (self.path / "job.omview.resumed").replace(self.path / "failed.omview.resumed")
             kept = shlex.quote(str(self.saved.replace(self.path / "failed.omview")))
             self.log(f"the job has failed. To resume it from its last save: omview resume --again {kept}")
+        else:
+            delete_undo_logs(self.path, keep_newest=False)
         self._delete(self.saved.name, "job.omview.resumed", self.next.name, self.output.name, "token-*")
         if set(os.listdir(self.path)) <= {"log", self._facts.name}:
             shutil.rmtree(self.path, ignore_errors=True)

@@ -18,7 +18,7 @@ from omcore.engine.allocation_engine import AllocationEngine, allocation_engine
 from omcore.errors import OmError, Refused
 from omcore.protocol.requests import ResumeFile, Save
 from omcore.requests import JobEnded
-from omcore.types import SAVED_STATUS, JobState, JobView, SavedView
+from omcore.types import SAVED_STATUS, JobState, JobView, SavedView, replace
 from omview.batch import nodes
 from omview.batch.directory import BatchDirectory
 from omview.batch.schedule import Schedule
@@ -78,6 +78,7 @@ class BatchRun:
         self._progress = False  # this allocation has saved the job
         self._trouble = ""  # why the last save failed
         self._noted = ""  # the last warning of a save
+        self._records = False  # a job whose processes may spread over nodes cannot have an undo log
         self._again = f"omview batch --dir {shlex.quote(str(directory.path))}"
 
     async def run(self) -> int:
@@ -87,6 +88,7 @@ class BatchRun:
             loop.add_signal_handler(number, self._on_signal, number)
         script = ScriptHold(lambda number: loop.call_soon_threadsafe(self._on_signal, number))
         others = await self._slurm.other_nodes()
+        self._records = not others
         try:
             async with (
                 allocation_engine(self._slurm.node, balance=bool(others)) as engine,
@@ -154,7 +156,7 @@ class BatchRun:
             request = ResumeFile(
                 str(self._directory.saved), again=True, as_is=as_is, put_back=put_back, command=self._again
             )
-            saved = await client.resume_file(request)
+            saved = await client.resume_file(replace(request, records=self._records))
             attached = asyncio.create_task(terminal.attach(await dial(), attach_request(saved), input_of(saved)))
         else:
             attached = asyncio.create_task(terminal.run(await dial(), self._temporary.spec))
@@ -225,7 +227,8 @@ class BatchRun:
 
     async def _save(self, engine: AllocationEngine, client: Client, job: JobView, last: bool) -> SavedView:
         request = Save(job.id, str(self._directory.next), not last, self._options.libraries, "close", trial=False)
-        saved = await client.save(request)
+        logs = str(await asyncio.to_thread(self._directory.path.resolve)) if self._records else ""
+        saved = await client.save(replace(request, undo_logs=logs))
         self._ended_by_us = last
         if engine.jobs_terminated:  # it may have been saved on its way out
             raise Refused(f"{job.name} was not saved: Slurm has sent it SIGTERM.")

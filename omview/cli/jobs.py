@@ -9,6 +9,7 @@ import click
 from omcore.client import Client
 from omcore.common.text import clean
 from omcore.errors import EngineUnreachable, OmError
+from omcore.language.job_settings import CHECKPOINT
 from omcore.language.signals import parse_signal, signal_name
 from omcore.types import ClusterView, JobView
 from omview.cli.connect import view_with, with_client
@@ -16,6 +17,7 @@ from omview.cli.errors import complain
 from omview.cli.find import SHORT_ID, find_job, find_task, require_steering
 from omview.cli.listing import job_fields
 from omview.cli.output import as_json, print_json
+from omview.cli.sizes import seconds
 
 
 def signal_number(ctx: click.Context, param: click.Parameter, value: str) -> int:
@@ -110,8 +112,14 @@ async def _signal(client: Client, view: ClusterView, job: JobView, task: int | N
 @click.command("job", context_settings={"ignore_unknown_options": True})
 @click.argument("job")
 @click.argument("words", nargs=-1, metavar="[WISH VALUE]...")
+@click.option(
+    "--checkpoint",
+    callback=seconds,
+    metavar="EVERY",
+    help="From now on, take a checkpoint at this interval (10m), as `omview run --checkpoint` does.",
+)
 @as_json
-def settings(job: str, words: tuple[str, ...], as_json: bool) -> None:
+def settings(job: str, words: tuple[str, ...], checkpoint: float | None, as_json: bool) -> None:
     """Show or change the settings of JOB. They apply to all its processes, wherever they run.
 
     \b
@@ -129,6 +137,7 @@ def settings(job: str, words: tuple[str, ...], as_json: bool) -> None:
 
     Changing a setting does not move the job. `omview lock` prevents all moves.
     """
+    words = words if checkpoint is None else (CHECKPOINT, str(checkpoint), *words)
     if as_json:
         if words:
             raise click.UsageError(f"--json only shows settings. Change them first, then: omview job {job} --json")

@@ -15,8 +15,9 @@ from pathlib import Path
 
 from omcore.checkpoints.recovery.archive import ARCHIVE, free_bytes, need_room
 from omcore.checkpoints.recovery.calls import ASK_S, Once, ask_long, refusing_os_errors
+from omcore.checkpoints.recovery.files.undo import log
 from omcore.checkpoints.recovery.owners import about_of, aside_bytes, owner_of, trusted
-from omcore.checkpoints.recovery.restart_checks import Prospect, Prospects
+from omcore.checkpoints.recovery.restart_checks import Prospect, Prospects, list_of
 from omcore.checkpoints.recovery.store import Note, Store, StoredCheckpoint, files_of
 from omcore.common import faults
 from omcore.common.file_server import bounded
@@ -169,7 +170,9 @@ class Keeper:
         finally:  # even on a full disk, kill an old copy and free the space
             await self._end_older(by)
             old = [one for one in self.store.of(job) if one <= news.last and one not in news.keep]
-            await self.delete(job, old if status is None else self.store.of(job))
+            unwanted = old if status is None else list(self.store.of(job))
+            await self._prune(job, sender, unwanted, min(news.keep, default=news.last) if status is None else None)
+            await self.delete(job, unwanted)
         return self._standings(sender, [job])
 
     async def _end_older(self, by: Authority) -> None:
@@ -204,6 +207,7 @@ class Keeper:
                     continue
                 told = (await self.survey(job, [note.home])).get(note.home)
                 if told is not None and told.status is not None and told.generation >= note.generation:
+                    await self._prune(job, note.home, list(self.store.of(job)), None)
                     await self.delete(job, self.store.of(job))
                     self.write(job, replace(note, generation=told.generation, status=told.status))
 
@@ -242,6 +246,14 @@ class Keeper:
             self.prospects.failed.pop((job, serial), None)
         for place in [self.store.remove(job, serial) for serial in serials]:
             await asyncio.to_thread(shutil.rmtree, place, True)
+
+    async def _prune(self, job: JobId, home: NodeId, unwanted: list[Serial], oldest: Serial | None) -> None:
+        """Delete what the undo logs of these checkpoints hold from before the `oldest` one that any node keeps."""
+        manifests = [entry.manifest for serial, entry in self.store.of(job).items() if serial in unwanted]
+        with contextlib.suppress(OmError, OSError):
+            own = [one for one in manifests if self._context.me in (home, one.disk)]
+            for directory in {found.directory for one in own if (found := list_of(one).undo_log)}:
+                await owner_of(self._jobs, home, own[0]).do(log.prune, log.Pruning(directory, oldest))
 
     async def keep(self, home: NodeId, order: messages.KeepCheckpoint) -> None:
         """Fetch and store a checkpoint.  A node other than the job's home does so only if it could restore it."""

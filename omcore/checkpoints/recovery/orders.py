@@ -160,7 +160,7 @@ class Orders:
         home = self._jobs.home_of(job)
         if (found := self._supervisor.of(home)) is None:
             text = f"{home.meta.name} has no checkpoints."
-            raise UsageError(text, "A job gets them when it starts: omview run --checkpoint 10m -- COMMAND")
+            raise UsageError(text, f"To give it some: omview job {home.meta.name} --checkpoint 10m")
         return found
 
     async def _take(self, name: JobId) -> requests.Text:

@@ -85,6 +85,11 @@ class Protected:
         home.checkpoints = self
         home.terminal.on_forget = self.input.add
 
+    def follow(self, policy: CheckpointPolicy | None) -> None:
+        """Take over a policy that the user has changed."""
+        if policy is not None and policy != self.policy:
+            self.policy, self.due = policy, min(self.due, self._context.now() + policy.every_s)
+
     @property
     def by(self) -> Authority:
         book = self.home.machine.book

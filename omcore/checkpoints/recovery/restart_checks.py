@@ -58,7 +58,7 @@ class Prospects:
         look = Look(running=True, as_is=True, put_back=True)
         try:
             await self.check_node(entry.manifest, home, owner, look)
-            await self._check_files(entry, owner, look, replace(_list_of(entry.manifest), files=()))
+            await self._check_files(entry, owner, look, replace(list_of(entry.manifest), files=()))
         except Refused as no:
             return no.text.rstrip(".")
         return ""
@@ -71,7 +71,7 @@ class Prospects:
             node_fits = True  # from here on, an option or a file that is put back helps
             if not (look.running or look.as_is) and entry.manifest.image_bytes <= UNPACKED_BYTES:
                 await self._check_with_images(entry, home, owner, look)  # first, because its refusal is the restart's
-            changed = await self._check_files(entry, owner, look, _list_of(entry.manifest))
+            changed = await self._check_files(entry, owner, look, list_of(entry.manifest))
         except OmError as no:
             kind = "remediable" if node_fits or no.code == OTHER_FILES else "refused"
             return Prospect(kind, f"{no.text} {no.hint}".rstrip(". "))
@@ -85,7 +85,7 @@ class Prospects:
         """Raise `Refused` if this node lacks something that the job needs and that a restart does not restore."""
         if manifest.zstd and not compression.known():
             raise Refused("it lacks the Python package zstandard.", "Install omview[zstd] there.")
-        saved = _list_of(manifest)
+        saved = list_of(manifest)
         volumes = open_files.Volumes(manifest.volumes | (manifest.working if unasked else {}), saved.nodes)
         if manifest.disk != self._context.me and (path := await owner.do(open_files.elsewhere, volumes)):
             disk = self._context.cluster.name(manifest.disk)
@@ -127,7 +127,7 @@ class Prospects:
             return await owner.do(rollback.foresee, rollback.Foresight(self.files_of(entry, look), saved))
 
     async def _check_with_images(self, entry: StoredCheckpoint, home: NodeId, owner: UserRunner, look: Look) -> None:
-        """Check the files using the images: only the job's memory shows whether a newly written file is its own."""
+        """Check the files using the images: only they have the names of all files near the job."""
         manifest = entry.manifest
         with refusing_os_errors(self._context):
             images = await new_images(self._jobs, owner)
@@ -139,7 +139,8 @@ class Prospects:
                 await asyncio.to_thread(shutil.rmtree, images, True)
 
 
-def _list_of(manifest: Manifest) -> SavedFiles:
+def list_of(manifest: Manifest) -> SavedFiles:
+    """Return the summary of a checkpoint's files; raises `RemoteProtocolError`."""
     return unpack(manifest.files, SavedFiles) if manifest.files else SavedFiles((), {})
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import secrets
 import shutil
 import time
@@ -18,6 +19,7 @@ from omcore.checkpoints.recovery.files import rollback
 from omcore.checkpoints.recovery.files.open_files import writers
 from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.recovery.files.saved_files import some
+from omcore.checkpoints.recovery.files.undo.steps import KEEPING
 from omcore.checkpoints.recovery.keeper import Keeper, holds_copy
 from omcore.checkpoints.recovery.owners import ON_DISK, about_of, aside_of, check_whose, new_images, owner_of
 from omcore.checkpoints.recovery.restart_checks import Prospect
@@ -241,12 +243,13 @@ def report(outcome: rollback.Outcome, aside: str) -> str:
     actions = {step.action for step, _ in outcome.done}
     back = [step.file.path for step, _ in outcome.done if step.action in ("rename", "make", "create")]
     back += [step.file.path for step, _ in outcome.done if step.closed and step.action == "replace"]
-    cut = [step.file.path for step, _ in outcome.done if step.closed and step.action == "cut"]
     removed = [step.file.path for step, _ in outcome.done if step.closed and step.action in ("remove", "rmdir")]
+    undone = list(dict.fromkeys(os.fsdecode(one.path) for one in outcome.undone.done))
+    actions |= {"remove" for one in outcome.undone.done if one.action in KEEPING}
     sentences = (
         f"What it had written since is kept {aside}." if actions & {"cut", "replace", "remove"} else "",
+        f"Its changes are undone: {some(undone)}." if undone else "",
         f"Put back: {some(back)}." if back else "",
-        f"Cut back: {some(cut)}." if cut else "",
         f"Removed: {some(removed)}." if removed else "",
         *outcome.notes,
     )

@@ -32,7 +32,7 @@ from omcore.pods.control.pod import Pod, Scratch
 from omcore.preflight.needs import Needs, copied_databases
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.frames import STREAMS
-from omcore.protocol.messages import Base, Examine, Examined, Manifest, TakeCheckpoint
+from omcore.protocol.messages import Base, Examine, Examined, Manifest, Serial, TakeCheckpoint
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
 from omcore.transfer import compression
@@ -155,16 +155,17 @@ class Saver:
         tcp = "keep" if network.own_net else fate
         saving = Saving(pod.root_pid, seen.apart, self._context.config.checkpoint_files, seen.home is None, since_ns)
         saving = replace(saving, slack_ns=int(AGE_SLACK_S * 1e9))
+        serial = order.by.generation, order.number
         own = images._replace(fd=os.dup(images.fd))  # the freeze may outlive this call
         # Not one of the engine's tasks: shutdown must wait for it, or the job would stay stopped.
-        freezing = copy.checkpoint = asyncio.create_task(self._freeze(copy, pod, tcp, saving, own, owner))
+        freezing = copy.checkpoint = asyncio.create_task(self._freeze(copy, pod, tcp, saving, own, owner, serial))
         freezing.add_done_callback(lambda _: os.close(own.fd))
         cut = await asyncio.shield(freezing)
         files = cut.files
         listed = await owner.do(open_files.finish, files, os.dup(images.fd))
         manifest = Manifest(
             job=job,
-            serial=(order.by.generation, order.number),
+            serial=serial,
             key=secrets.token_bytes(32),
             zstd=order.zstd and compression.known(),
             size_bytes=0,
@@ -185,7 +186,7 @@ class Saver:
         return manifest, cut.at
 
     async def _freeze(
-        self, copy: LocalCopy, pod: Pod, tcp: str, saving: Saving, images: Images, owner: UserRunner
+        self, copy: LocalCopy, pod: Pod, tcp: str, saving: Saving, images: Images, owner: UserRunner, serial: Serial
     ) -> Cut:
         record, at, began = copy.machine.held, time.time(), self._context.now()
         try:
@@ -194,6 +195,7 @@ class Saver:
             taken, (out, err, tty) = pod.counters.taken, (pod.counters.acked.get(name, 0) for name in STREAMS)
             await copy.second_look.check(pod.root_pid)
             files = await owner.do(open_files.save, saving, os.dup(images.fd))
+            files = replace(files, undo_log=await pod.record(serial, saving.most_bytes))
             if pod.phase != "frozen" or copy.record is None or copy.record.epoch != record.epoch:
                 raise CheckpointFailed("A move that was rolled back resumed it too early.", "Try again.")
         except CheckpointFailed as error:

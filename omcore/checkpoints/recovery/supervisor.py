@@ -64,6 +64,7 @@ class Supervisor:
     def of(self, home: HomeJob) -> Protected | None:
         """Return the home's checkpoint state for a job; None if checkpoints are off or the state is unreadable."""
         if isinstance(home.checkpoints, Protected):
+            home.checkpoints.follow(home.meta.checkpoints)
             return home.checkpoints
         if home.meta.checkpoints is None:
             return None

@@ -20,8 +20,8 @@ from typing import Annotated
 
 import msgspec
 
-from omcore.checkpoints.recovery.files.names_in_memory import LENGTH_SUFFIX
 from omcore.checkpoints.recovery.files.saved_files import copy, is_sparse, open_unnoticed
+from omcore.checkpoints.recovery.files.tmp.names import LENGTH_SUFFIX
 from omcore.common.text import clean
 from omcore.errors import ImageRefused, Refused, RemoteProtocolError
 from omcore.jobs.info import About, checked_about

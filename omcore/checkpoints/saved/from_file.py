@@ -92,7 +92,9 @@ class SavedJobs:
             await asyncio.to_thread(marks.check, saved)
             if (old := self._jobs.homes.get(view.job)) and (old.end is None or old.suspended):
                 raise Refused(f"{old.meta.name} has not ended, and would run twice.", f"omview kill {old.meta.name}")
-        async with self._restorer.unpacked(saved, Choices(command, request.as_is, request.put_back)) as unpacked:
+        async with self._restorer.unpacked(
+            saved, Choices(command, request.as_is, request.put_back, request.records)
+        ) as unpacked:
             if request.dry:
                 return replace(view, note=unpacked.note)
             async with contextlib.AsyncExitStack() as undo:

@@ -44,6 +44,7 @@ class Choices(NamedTuple):
     command: str  # with which to try again
     as_is: bool
     put_back: bool
+    records: bool = False  # see `ResumeFile`
 
 
 class Unpacked(NamedTuple):
@@ -83,6 +84,7 @@ class FileRestorer:
             files = replace(
                 files, command=choices.command, at_ns=int(label.saved_at * 1e9), rested=rested, image="the save"
             )
+            files = replace(files, records=choices.records)
             files = await asyncio.to_thread(tmp_files.with_places, files, label, saved.path)
             if not (files.same_node or choices.as_is):
                 await asyncio.to_thread(_check_volumes, saved, listed, choices)
@@ -161,6 +163,8 @@ class FileRestorer:
             for copy, own in reversed(list(zip(copies, records, strict=True))):
                 copy.take_restored(own)
             undo.pop_all()
+        if not job.files.records:
+            await asyncio.to_thread(rollback.end_log, job.files)
         for copy, own in zip(copies, records, strict=True):
             await copy.run_restored(own)
         for own in records[1:]:

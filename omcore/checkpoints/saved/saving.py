@@ -166,6 +166,8 @@ class FileSaver:
                 frozen.push_async_callback(piece.copy.let_go, piece.copy.machine.held.pod, "frozen")
                 await self._dump(order, piece, images_of(images, number), Scratch(piece.apart) if number else along)
             files = await self._save_files(pieces, images, scratch_files.since, ours)
+            if request.undo_logs and not pieces[1:]:
+                files = replace(files, undo_log=await job.pod.record((), files.job.most_bytes, request.undo_logs))
             if order.unasked:
                 await asyncio.to_thread(_check_alone, files, images, len(pieces))
             label = await asyncio.to_thread(self._label, order, job.examined, files, fd)

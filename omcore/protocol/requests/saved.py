@@ -19,6 +19,7 @@ class Save(msgspec.Struct, frozen=True):
     libraries: bool = True
     tcp: str = ""  # "close": its connections may end; "": as it was started
     trial: bool = True  # before the job ends, restore a copy and compare it, if there is memory for that
+    undo_logs: str = ""  # the directory in which the job records from then on how to undo its changes to files
 
 
 class InspectSaved(msgspec.Struct, frozen=True):
@@ -40,6 +41,7 @@ class ResumeFile(msgspec.Struct, frozen=True):
     dry: bool = False
     command: str = ""  # for hints: how the user tries again
     keep_input: bool = False  # with `detach`: an unfinished standard input waits for an `Attach`, instead of ending
+    records: bool = False  # it continues the undo log of its save, which is deleted otherwise
 
 
 class Suspend(msgspec.Struct, frozen=True):

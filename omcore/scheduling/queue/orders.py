@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from omcore.errors import NotMovable, Refused, UsageError
-from omcore.language.job_settings import changed, list_settings
+from omcore.language.job_settings import changed, checkpoint_setting, list_settings
 from omcore.language.signals import ENDING
 from omcore.monitor.output import read_output
 from omcore.protocol import requests
@@ -128,6 +128,11 @@ async def _correct(shared: Shared, entry: StoredQueueEntry, commands: dict[int, 
 
 
 async def _set(shared: Shared, entry: Queued, words: tuple[str, ...]) -> str:
+    if checkpoint_setting(words)[0] is not None:
+        if entry.settings.is_list or not entry.running:
+            text = f"{entry.name} is a list of tasks or has not started, so it cannot be given checkpoints now."
+            raise UsageError(text, "Queue it with: omview run --checkpoint 10m")
+        return shared.settings.set(next(iter(entry.running.values())).id, words)
     numbers, words = list_settings(words) if entry.settings.is_list else ({}, words)
     wishes = entry.settings.wishes
     if words or not numbers:

@@ -267,9 +267,7 @@ class Tracer:
             elif self.trapped:
                 self.trapped.leaves(thread)
                 self._resume(thread)
-            elif (
-                (self.recorder and self.recorder.leaves(thread)) or self._holding or loader.has_asked_processor(thread)
-            ):
+            elif self._has_left_call(thread):
                 self._resume(thread)
             else:
                 ptrace.to_next_call(thread)

@@ -31,7 +31,7 @@ class Changes:
         """Keep what a call is about to destroy, and return the records that undo it."""
         if call.action in (file_calls.RENAMES, file_calls.SWAPS):
             return self._rename(call)
-        if self._is_new(call.path) and not (call.action == file_calls.REMOVES and os.path.isdir(call.path)):
+        if self._is_new(call.path) and not _outlasts_its_name(call):
             return []
         if call.action == file_calls.APPENDS and (info := _look(call.path)) and _inode(info) in self._kept:
             return []
@@ -49,7 +49,9 @@ class Changes:
     def after(self, call: FileCall, made: list[Record]) -> None:
         """Note that a call with these records has succeeded."""
         for record in made:
-            if record.kind == records.MADE and call.action != file_calls.LINKS:
+            if call.action == file_calls.LINKS:  # the file itself may be an old one
+                self._forget(record)
+            elif record.kind == records.MADE:
                 self._new.setdefault(os.path.dirname(record.path), set()).add(os.path.basename(record.path))
             elif record.kind in (records.RENAMED, records.SWAPPED) or stat.S_ISDIR(record.mode):
                 self._forget(record)
@@ -121,6 +123,11 @@ class Changes:
         if stat.S_ISDIR(moved.st_mode) or not self._is_new(old):
             return [*found, self._record(records.RENAMED, old, moved, new)]
         return found if self._is_new(new) else [*found, self._record(records.MADE, new)]
+
+
+def _outlasts_its_name(call: FileCall) -> bool:
+    """Return whether a call needs a record even for a new name, since older files may be reached through it."""
+    return call.action == file_calls.LINKS or (call.action == file_calls.REMOVES and os.path.isdir(call.path))
 
 
 def _inode(info: os.stat_result) -> tuple[int, int]:

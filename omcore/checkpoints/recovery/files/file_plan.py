@@ -1,7 +1,7 @@
 """Plans the steps that return a job's files to their state at its image, or explains why it cannot.  Blocking.
 
-`resume`, `batch`, `restore` and automatic restarts all decide by this plan.  It changes nothing.  Only the search for
-closed files needs CRIU's images, so checkpoints can be listed without unpacking them.
+`resume`, `batch`, `restore` and automatic restarts all decide by this plan.  It changes nothing.  Only the list of
+the names near the job needs the images, so checkpoints can be listed without unpacking them.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from typing import BinaryIO
 from omcore.capture.nfs.network_mounts import NetworkMounts, refresh
 from omcore.capture.temp_files.files import place_of
 from omcore.checkpoints.recovery.files import locks
-from omcore.checkpoints.recovery.files.closed_plan import ClosedFiles
 from omcore.checkpoints.recovery.files.file_places import Places
 from omcore.checkpoints.recovery.files.inodes import is_same_inode, untouched
+from omcore.checkpoints.recovery.files.nearby_plan import NearbyFiles
 from omcore.checkpoints.recovery.files.open_files import writers
 from omcore.checkpoints.recovery.files.plan_types import Restart, Step
 from omcore.checkpoints.recovery.files.saved_files import (
@@ -124,7 +124,7 @@ class Planner:
         if not self._places.own(path) and not place_of(path):
             raise Refused(f"{name} is not here.", "Choose another node with --on.")
         lacking = any(os.path.dirname(file.path) == path and not file.copied for file in self._saved.closed)
-        # In /tmp, which a reboot empties, `ClosedFiles` names what is missing.
+        # In /tmp, which a reboot empties, `NearbyFiles` names what is missing.
         if (node.partial or lacking) and not (self._restart.as_is or place_of(path)):
             text = f"{name} is gone, with files that were closed and are not in {self._restart.image}."
             raise Refused(
@@ -162,7 +162,7 @@ class Planner:
         now = self.now(file.path)
         if not os.path.isfile(now):
             raise Refused(f"{name} is no longer a regular file.", self._restart.after("Move it away"))
-        same = self._same(file, now, renamed=file.path in self._places.moved)
+        same = self._same(file, now, renamed=file.path in self._places.moved or file.path in self._restart.undone)
         if same or (same is None and self._restart.as_is):
             if os.path.getsize(now) > file.size:
                 self._grown.append(file)
@@ -270,7 +270,7 @@ class Planner:
         raise Refused(text, f"{back}; or, if it was rotated: {self._restart.with_option('--as-is')}")
 
     def _closed_files(self, planned: list[Step]) -> list[Step]:
-        closed = ClosedFiles(self._restart, self._saved, self._places, planned)
+        closed = NearbyFiles(self._restart, self._saved, self._places, planned)
         # A job that reads a list of its own making may open it again to add to it.
         steps = closed.plan([file for file in self._grown if file.stamp and file.stamp.born_ns >= self._saved.began_ns])
         self.changed = closed.changed

@@ -11,6 +11,7 @@ import os
 import shutil
 import stat
 from collections.abc import Iterator
+from itertools import count
 from pathlib import Path
 
 from omcore.capture.temp_files.safe_files import Handle, Spot
@@ -89,6 +90,18 @@ def undo(step: Step, kept: str) -> None:
         os.unlink(kept)
         with contextlib.suppress(OSError):  # the directory is not empty
             os.removedirs(os.path.dirname(kept))
+
+
+def unused(aside: Path, path: str) -> Path:
+    """Return a free place below `aside` for a version of this file.  Further ones go into aside/2/ and so on."""
+    places = ((aside / str(number) if number > 1 else aside) / path.lstrip("/") for number in count(1))
+    return next(kept for kept in places if not os.path.lexists(kept) and _has_way(kept, aside))
+
+
+def _has_way(kept: Path, aside: Path) -> bool:
+    """Return False if a file or link that was set aside has the name of a directory above this path."""
+    way = (one for one in kept.parents if one.is_relative_to(aside))
+    return not any(one.is_symlink() or one.is_file() for one in way)
 
 
 def set_aside(step: Step, kept: Path, aside: Path) -> None:

@@ -14,10 +14,9 @@ import msgspec
 from omcore.capture.criu_images import read_relay
 from omcore.capture.temp_files.files import PLACES, RUN, leased_by, place_of
 from omcore.checkpoints.recovery.files import locks
-from omcore.checkpoints.recovery.files.closed_logs import MOST_NAMES, Candidates, in_and_below, of_the_job
 from omcore.checkpoints.recovery.files.directories import Directories, is_shared
 from omcore.checkpoints.recovery.files.inodes import stamp_of
-from omcore.checkpoints.recovery.files.names_in_memory import series_of
+from omcore.checkpoints.recovery.files.nearby import MOST_NAMES, Nearby, in_and_below
 from omcore.checkpoints.recovery.files.saved_files import (
     LIST,
     Lock,
@@ -27,7 +26,6 @@ from omcore.checkpoints.recovery.files.saved_files import (
     SavedFiles,
     Stamp,
     Use,
-    above,
     content_of,
     copy,
     is_sparse,
@@ -43,11 +41,13 @@ from omcore.errors import CheckpointFailed
 from omcore.files.volumes import identity
 from omcore.host.linux import proc, procfs
 from omcore.host.linux.build_id import build_id
+from omcore.pods.control.pod import UndoLog
 from omcore.preflight.file_numbers.compared_numbers import compared_paths
 from omcore.preflight.file_positions import position
 from omcore.preflight.findings import read_sockets
 from omcore.preflight.preflight import fate_of_connections
 from omcore.protocol.codec import pack
+from omcore.shim.lifecycle.recording import ENTRY
 from omcore.types import replace
 
 COMPANIONS = ("-journal", "-wal", "-shm")
@@ -86,7 +86,7 @@ class Found(msgspec.Struct, frozen=True):
     closed: list[Saved] = []
     number: int = 0  # of the next copy
     room: int = 0  # bytes that further copies may take
-    logs: list[Saved] = []  # these four: see `Candidates`
+    logs: list[Saved] = []  # these four: see `SavedFiles`
     programs: tuple[str, ...] = ()
     searched: tuple[str, ...] = ()
     sizes: dict[str, int | None] = {}
@@ -95,9 +95,10 @@ class Found(msgspec.Struct, frozen=True):
     all_names: bool = False
     locks: tuple[Lock, ...] = ()
     compared: dict[str, Numbers] = {}
-    tops: tuple[str, ...] = ()  # see `Candidates.made_in`
+    tops: tuple[str, ...] = ()  # what it has made in its node's /tmp and the like
     in_tmp: list[Saved] = []  # the closed files there
     input_bytes: int = 0  # of its standard input, that it has read or that are in the image
+    undo_log: UndoLog | None = None  # set once the job records its changes
 
 
 class Volumes(msgspec.Struct, frozen=True):
@@ -120,9 +121,9 @@ def elsewhere(volumes: Volumes) -> str:
 
 def save(job: Saving, images: int) -> Found:
     """Copy a job's open files while it is frozen; raises OSError or CheckpointFailed."""
-    files = OpenFiles(job, path_of(images))
-    files.save()
     state = read_relay(images)
+    files = OpenFiles(job, path_of(images), state[ENTRY]["temporary"] if ENTRY in state else None)
+    files.save()
     files.note_sockets(state.get("socket_names", ()))
     return replace(files.found, input_bytes=state["relay"]["taken"] + len(state["relay"]["queue"]))
 
@@ -131,7 +132,7 @@ def finish(found: Found, images: int) -> bytes:
     """After the job resumes, write its file list and sync all that it wrote; return the list's summary."""
     job, directories = found.job, (*found.volumes, *found.working)
     appended = (one for one in found.saved if one.use == "appends")
-    common = writers((one.path for one in (*appended, *found.logs, *found.in_tmp)), beside=(job.pid, *job.parts))
+    common = writers((one.path for one in appended), beside=(job.pid, *job.parts))
     files = [replace(one, common=one.path in common) for one in found.saved]
     spares = Spares(job.pid, job.since_ns, path_of(images), found.number, found.room, job.most_bytes)
     inputs, written, closed = (
@@ -152,11 +153,16 @@ def finish(found: Found, images: int) -> bytes:
         began_ns=job.since_ns + job.slack_ns,
         locks=found.locks,
         compared=found.compared,
+        logs=tuple(with_digest(one, path_of(images)) for one in (*found.logs, *found.in_tmp)),
+        searched=tuple(dict.fromkeys((*found.searched, *filter(os.path.isdir, found.tops)))),
+        undo_log=found.undo_log,
+        temporary=frozenset(found.tops),
     )
-    saved = _with_names(_with_own_logs(saved, found, common, path_of(images)), found)
+    saved = _with_names(saved, found)
     (path_of(images) / LIST).write_bytes(pack(saved))
     synced: set[int] = set()
-    for directory in (*directories, *{os.path.dirname(one.path) for one in saved.logs}):
+    of_log = [os.fsdecode(found.undo_log.directory)] if found.undo_log else []
+    for directory in (*directories, *of_log, *{os.path.dirname(one.path) for one in saved.logs}):
         path = Path(directory if job.own_root else f"/proc/{job.pid}/root{directory}")
         # The job may have removed the directory by now.
         fd = os.open(next(one for one in (path, *path.parents) if os.access(one, os.R_OK)), os.O_DIRECTORY)
@@ -167,28 +173,6 @@ def finish(found: Found, images: int) -> bytes:
         finally:
             os.close(fd)
     return summary(saved)
-
-
-def _with_own_logs(saved: SavedFiles, found: Found, common: Container[str], images: Path) -> SavedFiles:
-    """Keep the closed files that are probably the job's.  The copies of the others must not reach a keeper."""
-    pid, every = found.job.pid, (*found.logs, *found.in_tmp)
-    named = of_the_job([Saved(top, "reads") for top in found.tops], pid, images, found.programs, ())
-    tops = {top.path for top in named}
-    in_tmp = [one for one in found.in_tmp if not tops.isdisjoint((one.path, *above(one.path)))]
-    alone = [one for one in (*found.logs, *in_tmp) if one.path not in common]
-    logs = of_the_job(alone, pid, images, found.programs, found.searched)
-    series = {series_of(one.path) for one in (*logs, *in_tmp, *found.saved)}
-    siblings = [one for one in alone if one not in logs and series_of(one.path) in series]
-    for other in set(every).difference(logs, siblings):
-        if other.spare is not None:
-            content_of(images, other.spare).unlink()
-    directories = (top for top in sorted(tops) if (stamp := found.names.get(top)) and stat.S_ISDIR(stamp.mode))
-    return replace(
-        saved,
-        logs=tuple(with_digest(one, images) for one in logs),
-        siblings=tuple(with_digest(one, images) for one in siblings),
-        searched=tuple(dict.fromkeys((*found.searched, *directories))),
-    )
 
 
 def _with_names(saved: SavedFiles, found: Found) -> SavedFiles:
@@ -204,7 +188,9 @@ def _with_names(saved: SavedFiles, found: Found) -> SavedFiles:
 class OpenFiles:
     """Collects the files of one checkpoint."""
 
-    def __init__(self, job: Saving, images: Path) -> None:
+    def __init__(self, job: Saving, images: Path, temporary: list[str] | None = None) -> None:
+        """`temporary`: what the job has made in /tmp and the like; None if its file calls are not trapped."""
+        self._temporary = temporary
         self._pid = job.pid
         self._root = f"/proc/{job.pid}/root"
         self._in_image = (*job.apart, RUN)
@@ -246,7 +232,7 @@ class OpenFiles:
                     self._note_directory(self.found.working, path)
                     if place_of(path):
                         self.found.modes[path] = os.stat(self._root + path).st_mode
-        self.found = self._with_logs(pids, uses.keys())
+        self.found = self._with_nearby(pids, uses.keys())
         self.found = self._with_directories({path for path in held if not self._outside(path) and path != "/"})
 
     def note_sockets(self, names: Iterable[str]) -> None:
@@ -265,28 +251,23 @@ class OpenFiles:
                 found[path] = Numbers(info.st_dev, info.st_ino, stat.S_ISDIR(info.st_mode))
         return found
 
-    def _with_logs(self, pids: list[int], opened: Container[str]) -> Found:
+    def _with_nearby(self, pids: list[int], opened: Container[str]) -> Found:
         found, job = self.found, self.found.job
         beside = (os.path.dirname(one.path) for one in (*found.saved, *found.inputs) if not one.path.startswith(SYSTEM))
-        candidates = Candidates(self._root, pids, job.since_ns, job.own_root)
         searched = tuple(path for path in dict.fromkeys((*found.working, *beside)) if not self._outside(path))
-
-        def skip(path: str) -> bool:
-            return path in opened or self._outside(path)
-
-        logs = candidates.record(searched, skip)
-        tops = candidates.made_in(() if job.with_tmp else (place for place in PLACES if not self._outside(place)))
-        in_tmp = candidates.record_trees(tops, skip)
+        nearby = Nearby(self._root, job.since_ns, job.own_root, lambda path: path in opened or self._outside(path))
+        tops = tuple(path for path in self._temporary or () if not (job.with_tmp or self._outside(path)))
+        in_tmp = {one.path: one for one in nearby.record_trees(tops)}
         return replace(
             found,
-            logs=logs,
-            programs=candidates.programs(),
+            logs=[one for one in nearby.record(searched) if one.path not in in_tmp],
+            programs=_programs(pids),
             searched=searched,
-            sizes=candidates.sizes,
-            names=candidates.names,
-            all_names=candidates.all_names,
-            tops=tuple(tops),
-            in_tmp=in_tmp,
+            sizes=nearby.sizes,
+            names=nearby.names,
+            all_names=nearby.all_names,
+            tops=tops,
+            in_tmp=list(in_tmp.values()),
         )
 
     def _with_directories(self, held: set[str]) -> Found:
@@ -301,8 +282,7 @@ class OpenFiles:
             spares.take(kind[:FROZEN_FILES]) + kind[FROZEN_FILES:]
             for kind in (found.inputs, found.saved, directories.closed)
         )
-        copied = {one.path: one for one in spares.take(found.logs)}
-        logs = [copied[one.path] for one in found.logs]
+        logs = spares.take(found.logs) if self._temporary is None else found.logs  # else its undo log keeps copies
         found = replace(found, saved=saved, inputs=inputs, nodes=directories.nodes, closed=closed, logs=logs)
         found = replace(found, in_tmp=spares.take(found.in_tmp))
         return replace(found, number=spares.number, room=self._room - budget + spares.room)
@@ -364,6 +344,14 @@ class OpenFiles:
     def _note_directory(self, known: dict[str, str], path: str) -> None:
         if path not in known:
             known[path] = identity(self._root + path)
+
+
+def _programs(pids: list[int]) -> tuple[str, ...]:
+    found = set()
+    for pid in pids:
+        with contextlib.suppress(OSError):  # a zombie
+            found.add(os.readlink(f"/proc/{pid}/exe"))
+    return tuple(sorted(path for path in found if not path.startswith(SYSTEM)))
 
 
 def written_bytes(roots: Iterable[int]) -> int:

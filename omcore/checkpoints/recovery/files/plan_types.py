@@ -52,6 +52,10 @@ class Restart(msgspec.Struct, frozen=True):
     same_places: tuple[str, ...] = ()  # scratch directories in which a missing file counts as deleted on purpose
     lost_ns: int = 1 << 62  # since when the job has certainly not run
     image: str = "the checkpoint"  # what messages call it
+    records: bool = True  # the job continues its undo log, if it has one
+    recorded: bool = False  # an undo log has all that the job has done to its files
+    gap: str = ""  # why its log may not
+    undone: frozenset[str] = frozenset()  # the names that the log answers for
 
     def with_option(self, option: str = "") -> str:
         """Return the command that tries again, with the options given so far and this one."""

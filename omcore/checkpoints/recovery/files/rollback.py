@@ -1,4 +1,4 @@
-"""Puts a job's files back to the moment of a checkpoint, by the steps of `file_plan.py`.  Blocking.
+"""Puts a job's files back to the moment of a checkpoint, by its undo log and then by `file_plan.py`.  Blocking.
 
 Whatever is cut off, replaced or removed is first copied aside and synced.  Nothing here deletes those copies, except
 after it has put them back itself.
@@ -13,17 +13,23 @@ from pathlib import Path
 
 import msgspec
 
+from omcore.capture import criu_images
 from omcore.capture.temp_files.files import PLACES, place_of
 from omcore.checkpoints.recovery.files import file_steps, image_files
 from omcore.checkpoints.recovery.files.file_plan import Planner
 from omcore.checkpoints.recovery.files.inodes import entries
 from omcore.checkpoints.recovery.files.plan_types import Restart, Step
-from omcore.checkpoints.recovery.files.saved_files import LIST, Node, Saved, SavedFiles, Stamp
+from omcore.checkpoints.recovery.files.saved_files import LIST, Node, Saved, SavedFiles, Stamp, listed
 from omcore.checkpoints.recovery.files.tmp import steps as tmp_steps
 from omcore.checkpoints.recovery.files.tmp.plan import TmpPlanner
+from omcore.checkpoints.recovery.files.undo import log as undo_log
+from omcore.checkpoints.recovery.files.undo import steps as undo_steps
+from omcore.checkpoints.recovery.files.undo.plan import UndoPlan, covers
 from omcore.common.text import clean
 from omcore.errors import Refused
 from omcore.protocol.codec import unpack
+from omcore.shim.lifecycle.recording import ENTRY
+from omcore.types import replace
 
 MOST_LOOKED_AT = 5000
 
@@ -38,6 +44,7 @@ class Outcome(msgspec.Struct, frozen=True):
     changed: tuple[str, ...] = ()  # closed files where the job works that somebody has written since the freeze
     notes: tuple[str, ...] = ()  # see `Planner.notes`
     tmp: tmp_steps.Changes = msgspec.field(default_factory=tmp_steps.Changes)
+    undone: undo_steps.Undone = msgspec.field(default_factory=undo_steps.Undone)
 
 
 class Foresight(msgspec.Struct, frozen=True):
@@ -49,39 +56,83 @@ class Foresight(msgspec.Struct, frozen=True):
 
 def foresee(question: Foresight) -> str:
     """Check a file rollback without the images, raising like `check`; return a note on changed closed files."""
-    planner = Planner(question.restart, question.saved)
+    undo = UndoPlan(question.restart, question.saved)
+    planner = Planner(_with_log(question.restart, undo), _untouched(question.saved, undo))
     try:
         planner.plan()
     except BlockingIOError as error:
         text = f"{clean(str(error.filename), 200)} cannot be checked while a program has a lease on it."
         raise Refused(text, "Try again when it has given up the lease.") from error
-    return planner.changed
+    return "; ".join(filter(None, (undo.doubt, planner.changed)))
 
 
 def check(restart: Restart) -> str:
     """Raise if the job's files cannot be rolled back to the checkpoint; else say what differs.  Change nothing."""
-    tmp = TmpPlanner(restart, _list_of(restart))
-    planner = Planner(restart, tmp.rest)
+    undo = UndoPlan(restart, saved := _list_of(restart))
+    hidden = (*restart.hidden, *filter(place_of, undo.touched))
+    tmp = TmpPlanner(replace(restart, hidden=hidden), _untouched(saved, undo))
+    planner = Planner(_with_log(restart, undo), tmp.rest)
     planner.plan()
-    return " ".join((*planner.notes, tmp.plan().note)).strip()
+    return " ".join(filter(None, (undo.note, *planner.notes, tmp.plan().note)))
 
 
 def carry_out(restart: Restart) -> Outcome:
     """Roll back all of a job's files, or none."""
     done: Done = []
-    tmp = TmpPlanner(restart, _list_of(restart))
-    saved = tmp.rest
-    planner = Planner(restart, saved)
-    steps = planner.plan()
-    image_files.let_grow(Path(restart.images), (*saved.opened, *(restart.older if saved.inputs is None else ())))
-    with contextlib.ExitStack() as undo:
-        undo.callback(take_back, Outcome(done))
+    undo = UndoPlan(restart, whole := _list_of(restart))
+    undoer, restart = undo_steps.Undoer(undo, restart.aside, skips_errors=restart.as_is), _with_log(restart, undo)
+    with contextlib.ExitStack() as on_error:
+        on_error.callback(take_back, Outcome(done, undone=undoer.undone))
+        undoer.carry_out()
+        tmp = TmpPlanner(restart, whole)
+        planner = Planner(restart, saved := tmp.rest)
+        steps = planner.plan()
+        image_files.let_grow(Path(restart.images), (*saved.opened, *(restart.older if saved.inputs is None else ())))
+        _continue_log(restart, whole, undo)
         _put_back(restart, saved, steps, done)
         changes = tmp_steps.carry_out(tmp)
-        undo.pop_all()
+        on_error.pop_all()
     cut = {step.file.path for step, _ in done if step.closed}
-    changed = () if restart.rested else _changed_since(restart, saved)
-    return Outcome(done, tuple(path for path in changed if path not in cut), (*planner.notes, changes.note), changes)
+    changed = () if restart.rested or restart.recorded else _changed_since(restart, saved)
+    failed = f"Could not be put back: {listed(list(map(os.fsdecode, one)))}." if (one := undoer.undone.failed) else ""
+    notes = undo.note, failed, *planner.notes, changes.note
+    return Outcome(done, tuple(path for path in changed if path not in cut), notes, changes, undoer.undone)
+
+
+def _with_log(restart: Restart, undo: UndoPlan) -> Restart:
+    gap = undo.contents.gap if undo.contents else ""
+    return replace(restart, recorded=undo.is_complete, gap=clean(gap, 100), undone=undo.touched)
+
+
+def _untouched(saved: SavedFiles, undo: UndoPlan) -> SavedFiles:
+    """Leave out the files that can be judged only when the log has been undone."""
+
+    def stays(path: str) -> bool:
+        return not covers(undo.touched, path)
+
+    return replace(
+        saved,
+        files=tuple(file for file in saved.files if stays(file.path)),
+        inputs=saved.inputs and tuple(file for file in saved.inputs if stays(file.path)),
+        closed=tuple(file for file in saved.closed if stays(file.path)),
+        nodes={path: node for path, node in saved.nodes.items() if stays(path) or os.path.isdir(path)},
+        directories={path: mode for path, mode in saved.directories.items() if stays(path)},
+        sockets=tuple(filter(stays, saved.sockets)),
+        compared={path: numbers for path, numbers in saved.compared.items() if stays(path)},
+    )
+
+
+def _continue_log(restart: Restart, saved: SavedFiles, undo: UndoPlan) -> None:
+    """Tell the job's new pod to begin the log of this checkpoint again."""
+    if not (restart.records and saved.undo_log):
+        return
+    log = [undo.directory, saved.undo_log.segment, undo.contents.after, saved.undo_log.room] if undo.contents else None
+    images = os.open(restart.images, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        entry = {"temporary": sorted(saved.temporary or ()), "log": log}
+        criu_images.write_relay(images, criu_images.read_relay(images) | {ENTRY: entry})
+    finally:
+        os.close(images)
 
 
 def take_back(outcome: Outcome) -> None:
@@ -89,6 +140,14 @@ def take_back(outcome: Outcome) -> None:
     tmp_steps.take_back(outcome.tmp)
     for step, kept in reversed(outcome.done):
         file_steps.undo(step, kept)
+    undo_steps.take_back(outcome.undone)
+
+
+def end_log(restart: Restart) -> None:
+    """Delete the undo log of a job that is about to run without it."""
+    with contextlib.suppress(OSError):
+        if found := _list_of(restart).undo_log:
+            undo_log.prune(undo_log.Pruning(found.directory, None))
 
 
 def _list_of(restart: Restart) -> SavedFiles:
@@ -110,7 +169,7 @@ def _put_back(restart: Restart, saved: SavedFiles, steps: list[Step], done: Done
         done.append((step, ""))
     planner = Planner(restart, saved)  # a new planner, because the renames are done
     writing = [step for step in steps if step.action not in ("rename", "chmod", "make") and not planner.fits(step)]
-    changing = [(step, aside / step.file.path.lstrip("/")) for step in writing]
+    changing = [(step, file_steps.unused(aside, step.file.path)) for step in writing]
     for step, kept in changing:
         if step.action not in ("create", "rmdir"):
             file_steps.set_aside(step, kept, aside)

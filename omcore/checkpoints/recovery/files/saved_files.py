@@ -18,12 +18,14 @@ import msgspec
 from omcore.capture.temp_files.state import extents_of
 from omcore.common.text import clean
 from omcore.host.linux import procfs
+from omcore.pods.control.pod import UndoLog
 from omcore.protocol.codec import pack
 from omcore.types import replace
 
 LIST = "saved-files.img"
 TAIL_BYTES = 65536
 SUMMARY_BYTES = 100_000
+_MOST_TEMPORARY = 100  # in a summary
 _STEP = 1 << 20
 _BLOCK = 4096
 _ZEROS = bytes(_BLOCK)
@@ -104,17 +106,21 @@ class SavedFiles(msgspec.Struct, frozen=True):
     inputs: tuple[Saved, ...] | None = None  # that it only reads; None: an older omview did not record them
     nodes: dict[str, Node] = {}  # what it holds, and the directories above all that is listed here
     closed: tuple[Saved, ...] = ()  # in directories that it has made
-    logs: tuple[Saved, ...] = ()  # closed ones that it has probably written: see `closed_logs.py`
-    searched: tuple[str, ...] = ()  # these three: see `Candidates`; they are of use only with the images
-    sizes: dict[str, int | None] = {}
-    programs: tuple[str, ...] = ()
+    logs: tuple[Saved, ...] = ()  # closed ones nearby that have changed since it began: see `nearby.py`
+    searched: tuple[str, ...] = ()  # the directories that count as nearby
+    sizes: dict[
+        str, int | None
+    ] = {}  # of the files there; an older omview wrote None for some, and -1 for missing ones
+    programs: tuple[str, ...] = ()  # its executables, for `tmp/names.py`
     sockets: tuple[str, ...] = ()  # paths to which the restore binds
     names: dict[str, Stamp | None] = {}  # in and below `searched`; None: there was no time to look at it
     all_names: bool = False  # no bound has cut that list short
-    siblings: tuple[Saved, ...] = ()  # closed ones that may be its work too, copied in case they are deleted
+    siblings: tuple[Saved, ...] = ()  # like `logs`; only an older omview lists any
     began_ns: int = 1 << 62  # the job's start
     locks: tuple[Lock, ...] = ()
     compared: dict[str, Numbers] = {}  # see `omcore.preflight.file_numbers.compared_numbers`
+    undo_log: UndoLog | None = None
+    temporary: frozenset[str] | None = None  # what it has made in its node's /tmp and the like; None: an older omview
 
     @property
     def opened(self) -> tuple[Saved, ...]:
@@ -125,6 +131,7 @@ class SavedFiles(msgspec.Struct, frozen=True):
 def summary(saved: SavedFiles) -> bytes:
     """Serialize a checkpoint's file list, shortened to fit a message; b"" if it cannot be made to fit."""
     saved = replace(saved, searched=(), sizes={}, programs=(), names={}, all_names=False, siblings=())
+    saved = replace(saved, temporary=saved.temporary and frozenset(sorted(saved.temporary)[:_MOST_TEMPORARY]))
     most = max(len(saved.files), len(saved.inputs or ()), len(saved.nodes), len(saved.closed), len(saved.logs))
     most = max(most, len(saved.sockets), len(saved.locks), len(saved.compared))
     while len(packed := pack(saved)) > SUMMARY_BYTES:
@@ -230,6 +237,14 @@ def some(paths: Sequence[str]) -> str:
     """Format the first few of these file names for a message."""
     names = ", ".join(clean(Path(path).name, 40) for path in paths[:4])
     return f"{names} and {len(paths) - 4} more" if paths[4:] else names
+
+
+def listed(paths: Sequence[str], directory: str = "") -> str:
+    """Name a few paths relative to a directory.  Without one, the first is named in full and gives the directory."""
+    names = [clean(os.path.relpath(path, directory or os.path.dirname(paths[0])), 100) for path in paths[:4]]
+    if not directory:
+        names[0] = clean(paths[0], 200)
+    return ", ".join(names) + (f" and {len(paths) - 4} more" if paths[4:] else "")
 
 
 def above(path: str) -> list[str]:

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from omcore.capture.temp_files.files import PLACES, place_of
-from omcore.checkpoints.recovery.files.names_in_memory import chunks
 
+LENGTH_SUFFIX = ".length"
+"""The suffix of a side file that gives the length of the memory in an image with other data appended."""
+_CHUNK, _MARGIN = 1 << 20, 512
+_MOST_NAMES = 20  # each costs a pass over the memory
 _MOST_TEXTS = 100_000
 _LEAST_STEM = 3  # a shorter beginning fits too many names
 _STARTS = tuple(os.fsencode(place + "/") for place in PLACES)
@@ -45,9 +49,29 @@ class Names:
         return path in self.paths or path.startswith(self._stems)
 
 
+def occurring(names: Sequence[str], sources: list[Path]) -> set[str]:
+    """Return the names that occur in `sources`, or that are too many to look for."""
+    lacking = {name: re.compile(re.escape(os.fsencode(name)) + rb"(?![\w.-])") for name in names[:_MOST_NAMES]}
+    for chunk, _, _ in _chunks(sources):
+        lacking = {name: pattern for name, pattern in lacking.items() if not pattern.search(chunk)}
+    return set(names).difference(lacking)
+
+
+def _chunks(sources: Sequence[Path]) -> Iterator[tuple[bytes, int, int]]:
+    """Read files in overlapping chunks; yield each with the start and end of the range that it alone accounts for."""
+    for path in sources:
+        with contextlib.suppress(FileNotFoundError, PermissionError), open(path, "rb", buffering=0) as file:
+            is_part = path.suffix == ".img" and path.with_suffix(LENGTH_SUFFIX).exists()
+            size = int(path.with_suffix(LENGTH_SUFFIX).read_bytes()) if is_part else path.stat().st_size
+            for offset in range(0, size, _CHUNK):
+                start = min(offset, _MARGIN)
+                length = start + min(_CHUNK + _MARGIN, size - offset)
+                yield os.pread(file.fileno(), length, offset - start), start, start + _CHUNK
+
+
 def _texts(sources: list[Path]) -> set[str]:
     found: set[bytes] = set()
-    for chunk, start, end in chunks(sources):
+    for chunk, start, end in _chunks(sources):
         for hit in (hit for pattern in _TEXTS for hit in pattern.finditer(chunk, start)):
             if hit.start() < end and len(found) < _MOST_TEXTS:
                 longer = chunk[max(0, hit.start() - len("/var")) : hit.end()]

@@ -24,10 +24,9 @@ from omcore.capture.temp_files.files import PLACES, TempFile, listing, place_of,
 from omcore.capture.temp_files.safe_files import Spot
 from omcore.capture.temp_files.state import State, checksum, open_quietly, pieces
 from omcore.checkpoints.recovery.files.inodes import born_ns
-from omcore.checkpoints.recovery.files.names_in_memory import mentioned
 from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.recovery.files.saved_files import SavedFiles
-from omcore.checkpoints.recovery.files.tmp.names import Names, sources_of, way_to
+from omcore.checkpoints.recovery.files.tmp.names import Names, occurring, sources_of, way_to
 from omcore.common.text import clean
 from omcore.errors import ImageRefused, Refused
 from omcore.host.linux import procfs
@@ -262,7 +261,7 @@ class TmpPlanner:
     def _named(self, paths: list[str]) -> set[str]:
         """Return the paths whose top name alone is in the job's memory, as after `$TMPDIR/state` or `shm_open`."""
         tops = {path: os.path.basename(top) for path in paths if (top := way_to(path)[0]) not in self._names.paths}
-        found = mentioned(sorted(set(tops.values())), self._memory) if tops else set()
+        found = occurring(sorted(set(tops.values())), self._memory) if tops else set()
         return {path for path, name in tops.items() if name in found}
 
     def _gets_metadata(self, entry: TempFile, here: State) -> bool:

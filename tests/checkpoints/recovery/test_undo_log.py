@@ -1,0 +1,332 @@
+"""A restart undoes what the job has done to its files since the checkpoint, and nothing that others have done."""
+
+import os
+import random
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from omcore.checkpoints.recovery.files.plan_types import Restart
+from omcore.checkpoints.recovery.files.undo import steps
+from omcore.checkpoints.recovery.files.undo.plan import UndoPlan
+from omcore.checkpoints.recovery.restart_checks import list_of
+from omcore.errors import CheckpointFailed, UsageError
+from omcore.shim.undo_log import records
+from omcore.types import replace
+from tests.checkpoints.recovery.kit import aside, listed, power_failure, refused
+from tests.support import savedkit
+from tests.support.engines.kit import pair, until
+from tests.support.recoverykit import Job, power_off
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.criu,
+    pytest.mark.skipif(os.uname().machine != "x86_64", reason="file calls are trapped on x86-64 only"),
+]
+
+TOOLS = """
+import ctypes
+def put(path, text="", mode="w"):
+    with open(path, mode) as file:
+        file.write(text)
+def sh(script):
+    return os.system(script)
+def swap(first, second):
+    return ctypes.CDLL(None).renameat2(-100, first.encode(), -100, second.encode(), 2)
+"""
+OLD = """
+mkdir -p run tree/deep empty results; cd run
+for name in log log.1 table state gone packed first second shrunk secret ../tree/deep/leaf ../results/far; do
+    echo "old $name" >$name
+done
+ln -s state latest; ln table twin; mkfifo pipe
+"""
+EVERYTHING = (
+    "echo more >>log; mv log.1 log.2; mv log log.1; echo new >log; echo far >>../results/far; "
+    "printf X 1<>twin; echo next >next; mv next state; rm gone pipe; ln -sfn log latest; chmod 400 secret; "
+    "mv packed packed.1; gzip packed.1; mv ../tree ../moved; echo x >>../moved/deep/leaf; rm -r ../moved/deep; "
+    "rmdir ../empty; mkdir -p a/b; echo c >a/b/c; mv a d; echo e >d/b/e; ln first alias; echo y >>alias; rm alias; "
+    r"echo odd >$(printf 'not\\377utf')"
+)
+
+
+def shell(directory, script):
+    subprocess.run(["sh", "-ec", script], cwd=directory, check=True)
+
+
+def tree(top):
+    """The name, mode and content of everything, and each file's inode and time."""
+
+    def state(path):
+        info = path.lstat()
+        if path.is_symlink():
+            return os.readlink(path)
+        return (info.st_mode, path.read_bytes(), info.st_ino, info.st_mtime_ns) if path.is_file() else info.st_mode
+
+    return {str(path.relative_to(top)): state(path) for path in top.rglob("*")}
+
+
+def contents(top):
+    return {name: state[:2] if isinstance(state, tuple) else state for name, state in tree(top).items()}
+
+
+def can_clone(path):
+    return not subprocess.run(
+        ["cp", "--reflink=always", path, f"{path}.clone"], capture_output=True, check=False
+    ).returncode
+
+
+def files_of(job):
+    entries = job.at.node.jobs.recovery.keeper.store.of(job.id)
+    return list_of(entries[max(entries)].manifest)
+
+
+def log_of(job):
+    return Path(os.fsdecode(files_of(job).undo_log.directory))
+
+
+def recorded(job):
+    directory = str(log_of(job))
+    return [one for segment in records.segments_in(directory) for one in records.read(directory, segment)]
+
+
+async def has_closed(job, name):
+    """Wait until the log says that the job has closed a file."""
+    await until(lambda: [one.kind for one in recorded(job) if one.path.endswith(name)][-1:] == [records.RESTS])
+
+
+async def changes_everything(engine, work):
+    shell(work, OLD)
+    job = await Job.start(engine, work / "run", TOOLS, restart="ask")
+    await job.checkpoint()
+    before = tree(work)
+    assert await job.do(f'sh("set -e; {EVERYTHING}")') == "0"
+    assert await job.do("swap('first', 'second'), open('shrunk', 'a').truncate(2)") == "(0, 2)"
+    return job, before
+
+
+async def test_every_kind_of_change_is_undone_and_a_failed_restart_takes_that_back(ash, work, monkeypatch):
+    job, before = await changes_everything(ash, work)
+    after = contents(work)
+    await power_failure(job)
+    assert (await listed(job)).goes_on == ("ash",)
+
+    async def fail(*_, **__):
+        raise CheckpointFailed("CRIU is out of order.")
+
+    with monkeypatch.context() as patch:
+        patch.setattr("omcore.pods.control.pod.Pod.restore", fail)
+        with pytest.raises(CheckpointFailed):
+            await job.restore()
+    assert contents(work) == after
+    await job.lost()
+    assert "Its changes are undone" in (await job.restore()).text
+    assert tree(work) == before
+    assert (aside(ash, work / "run/log"), aside(ash, work / "results/far")) == (b"new\n", b"far\n")
+    assert (work / "run/gone").stat().st_nlink == 1
+
+
+class Crash(BaseException):
+    pass
+
+
+async def test_a_crash_after_any_record_is_made_good_by_the_next_restart(ash, work, tmp_path, monkeypatch):
+    job, before = await changes_everything(ash, work)
+    files, restart = files_of(job), Restart("", (), same_node=True, as_is=False)
+    await power_off(ash)
+    count, left = len(UndoPlan(restart, files).entries), [0]
+
+    def crash(_):
+        left[0] -= 1
+        if not left[0]:
+            raise Crash
+
+    monkeypatch.setattr(steps.faults, "point", crash)
+    assert count > 25
+    # Each attempt gets one record further than the one before, and begins where the stored progress says.
+    for attempt in range(1, count + 1):
+        plan = UndoPlan(restart, files)
+        left[0] = attempt - (count - len(plan.entries))
+        with pytest.raises(Crash):
+            steps.Undoer(plan, str(tmp_path / str(attempt)), skips_errors=False).carry_out()
+    steps.Undoer(UndoPlan(restart, files), str(tmp_path / "last"), skips_errors=False).carry_out()
+    assert tree(work) == before
+    assert UndoPlan(restart, files).entries == []
+
+
+async def test_it_resumes_unasked_among_the_changes_of_neighbours_and_does_so_twice(ash, work):
+    shell(work, "seq -f 'case%g' 2500 | xargs touch; echo a >other.log; echo b >other.state")
+    job = await Job.start(ash, work, TOOLS + "put('own.log', 'one')")
+    await job.checkpoint()
+    for generation in (1, 2):
+        await job.do("put('own.log', 'two', 'a'), os.makedirs('both', exist_ok=True), put('both/own', 'x')")
+        shell(work, f"echo {generation} >>other.log; rm -f other.state case{generation}; touch both/other")
+        await ash.reboot()
+        await job.back(generation)
+        assert ((work / "own.log").read_text(), os.listdir(work / "both")) == ("one", ["other"])
+    assert ((work / "other.log").read_text(), (work / "other.state").exists()) == ("a\n1\n2\n", False)
+
+
+async def test_the_log_follows_a_move_covers_an_older_checkpoint_and_ends_with_the_job(ash, birch, work):
+    await pair(ash, birch)
+    job = await Job.start(ash, work, TOOLS + "put('log', '0'); put('state', 'first')", restart="ask")
+    await job.checkpoint()
+    await job.checkpoint()
+    await job.do("put('log', '1', 'a'), os.rename('state', 'older')")
+    await job.checkpoint()
+    directory = log_of(job)
+    await until(lambda: [segment[1] for segment in records.segments_in(str(directory))] == [2, 3])
+    await job.do("put('log', '2', 'a'), put('state', 'second')")
+    await ash.client.migrate(job.id, "birch", lazy=True)
+    assert job.runs_on(ash, birch) == ["birch"]
+    await job.do("put('log', '3', 'a'), os.remove('older')")
+    await birch.reboot()
+    await job.lost()
+    job.protected.input.forget(job.protected.input.end)  # or the job would do it all again at once
+    await job.restore(number=2, on="ash")
+    assert {path.name: path.read_text() for path in work.iterdir()} == {"log": "0", "state": "first"}
+    await savedkit.kill(job)
+    await until(lambda: not directory.exists())
+
+
+@pytest.mark.parametrize("when", ["between its own lines", "after the crash"])
+async def test_it_asks_about_a_file_that_another_program_has_written_too(ash, work, when):
+    job = await Job.start(ash, work, TOOLS + "put('common', 'a'); put('own', 'a')", restart="ask")
+    await job.checkpoint()
+    await job.do("put('common', 'b', 'a'), put('own', 'b', 'a')")
+    await has_closed(job, "common")
+    if when == "between its own lines":
+        shell(work, "printf N >>common")
+        await job.do("put('common', 'c', 'a')")
+        assert "another program" in (await listed(job)).why_not
+    await power_failure(job)
+    if when == "after the crash":
+        shell(work, "printf Nc >>common")
+    hint = await refused(job, f"the job and another program have both changed {work}/common\\.")
+    assert ("--put-back" in hint, (work / "own").read_text()) == (True, "ab")
+    if when == "after the crash":
+        await job.restore(put_back=True)
+        assert ((work / "common").read_text(), aside(ash, work / "common")) == ("a", b"bNc")
+    else:
+        assert "Not put back" in (await job.restore(as_is=True)).text
+        assert (work / "common").read_text() == "abNc"
+    assert (work / "own").read_text() == "a"
+
+
+async def test_a_file_that_is_too_large_to_protect_is_named_at_once(ash, work):
+    ash.config = replace(ash.config, checkpoint_files=1 << 20)
+    await ash.again()
+    for name in ("large", "deleted"):
+        (work / name).write_bytes(b"x" * (2 << 20))
+    if can_clone(work / "large"):
+        pytest.skip("on this file system a copy takes no room")
+    job = await Job.start(ash, work, TOOLS, restart="ask")
+    await job.checkpoint()
+    await job.do("put('large', 'y', 'r+'), os.remove('deleted')")
+    await until(lambda: job.home.streams.unprotected)
+    (view,) = (await ash.client.snapshot()).jobs
+    assert f"{work}/large is too large to protect: raise checkpoint_files" in view.note
+    await power_failure(job)
+    await refused(job, "large, which is too large to protect", put_back=True)
+    await job.restore(as_is=True)
+    assert ((work / "large").read_bytes()[:2], (work / "deleted").stat().st_size) == (b"yx", 2 << 20)
+
+
+@pytest.mark.parametrize(
+    ("escape", "why"),
+    [
+        ("ctypes.CDLL(None).syscall(425, 0, 0)", "it has called io_uring_setup"),
+        ("sh('strace -o /dev/null touch traced')", "one of its programs was debugged"),
+    ],
+)
+async def test_where_a_call_may_have_got_around_the_trap_it_names_what_has_changed_nearby(ash, work, escape, why):
+    if "strace" in escape and not shutil.which("strace"):
+        pytest.skip("needs strace")
+    job = await Job.start(ash, work, TOOLS + "put('own', 'a')", restart="ask")
+    await job.checkpoint()
+    await job.do(f"put('own', 'b', 'a'), {escape}")
+    (work / "traced").touch()
+    await power_failure(job)
+    await refused(job, f"{work}/traced has been made since the checkpoint, .*: {why}")
+    await job.restore(put_back=True)
+    assert {path.name: path.read_text() for path in work.iterdir()} == {"own": "a"}
+
+
+async def test_a_deleted_file_that_is_still_open_does_not_hinder_the_next_checkpoint(ash, work):
+    job = await Job.start(ash, work, TOOLS + "put('input', 'old')", restart="ask")
+    await job.checkpoint()
+    assert await job.do("os.fstat((held := open('input')).fileno() if not sh('') else 0).st_nlink") == "1"
+    assert await job.do("os.remove('input') or os.fstat(held.fileno()).st_nlink") == "0"
+    await job.checkpoint()
+    await power_failure(job)
+    await job.restore()
+    assert (await job.do("held.read()"), os.listdir(work)) == ("old", [])
+
+
+async def test_trapped_calls_are_not_interrupted_by_signals(ash, work):
+    timer = "import signal; signal.signal(14, lambda *_: 0); signal.setitimer(0, 0.002, 0.002)"
+    job = await Job.start(ash, work, TOOLS + timer)
+    await job.checkpoint()
+    assert await job.do("len([(os.mkdir('d'), os.rename('d', 'e'), os.rmdir('e')) for _ in range(30)])") == "30"
+
+
+async def test_a_running_job_can_be_given_checkpoints(ash, work):
+    job = await savedkit.start(ash, work, TOOLS + "put('log', 'a')")
+    with pytest.raises(UsageError, match="has no checkpoints") as raised:
+        await job.checkpoint()
+    assert raised.value.hint.endswith("omview job sim --checkpoint 10m")
+    with pytest.raises(UsageError, match="from one second"):
+        await ash.client.set_job(job.id, ("--checkpoint", "nan"))
+    assert "a checkpoint every" in await ash.client.set_job(job.id, ("--checkpoint", "7200"))
+    await job.checkpoint()
+    await ash.client.set_job(job.id, ("--checkpoint", "3600"))
+    assert job.protected.policy.every_s == 3600
+    await job.do("put('log', 'b', 'a')")
+    await power_failure(job)
+    await job.restore()
+    await job.do("put('log', 'c', 'a')")
+    assert (work / "log").read_text() == "ac"
+
+
+async def test_a_save_can_have_a_log_as_under_batch(ash, work):
+    (place := work / "batch").mkdir()
+    job = await savedkit.start(ash, work, TOOLS + "put('log', 'a')")
+    await savedkit.save(job, place / "job", keep_running=True, undo_logs=str(place))
+    for neighbour in ("one", "two"):
+        await job.do("put('log', 'b', 'a'), put('new')")
+        await savedkit.kill(job)
+        (work / neighbour).touch()
+        job = await savedkit.resume(ash, place / "job", again=True, records=neighbour == "one")
+        assert ((work / "log").read_text(), (work / "new").exists(), (work / "one").exists()) == ("a", False, True)
+    assert not list(place.glob(f"{records.PREFIX}*"))
+
+
+def draw(chance, count):
+    """Commands on a few names, so that they meet each other.  Many fail, which must change nothing either."""
+    names = ["a", "b", "c", "d", "e", "d/a", "d/e", "e/a", "e/d", "d/e/a"]
+    forms = (
+        "echo {n} >{0}", "echo {n} >>{0}", "echo {n} >>{0}", "printf {n} 1<>{0}", "mv -T {0} {1}", "mv -T {0} {1}",
+        "mv -nT {0} {1}", "rm {0}", "rm -r {0}", "mkdir {0}", "mkdir {0}", "rmdir {0}", "ln -T {0} {1}",
+        "ln -sT {1} {0}", "truncate -s 1 {0}", "cp -T {0} {1}", "chmod u=rwx,go=r {0}", "sed -i s/1/x/ {0}",
+    )  # fmt: skip
+    return "; ".join(chance.choice(forms).format(*chance.sample(names, 2), n=n) for n in range(count))
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 20))])
+async def test_generated_changes_are_undone(ash, work, seed):
+    chance = random.Random(seed)
+    job = await Job.start(ash, work, TOOLS, restart="ask")
+
+    async def change(count):
+        await job.do(f"sh('exec 2>/dev/null; {draw(chance, count)}')")
+
+    for _ in range(2):
+        await change(30)
+        await job.checkpoint()
+        before = tree(work)
+        await change(120)
+        await power_failure(job)
+        await job.restore()
+        assert tree(work) == before
