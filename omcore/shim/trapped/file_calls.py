@@ -46,8 +46,8 @@ _ROWS: dict[str, tuple[str, Condition, list[Name]]] = {
     "symlink": (MAKES, ALWAYS, [(None, 1)]),
     "symlinkat": (MAKES, ALWAYS, [(1, 2)]),
     "bind": (_BINDS, ALWAYS, []),
-    "link": (LINKS, ALWAYS, [(None, 1)]),
-    "linkat": (LINKS, ALWAYS, [(2, 3)]),
+    "link": (LINKS, ALWAYS, [(None, 1), (None, 0)]),
+    "linkat": (LINKS, ALWAYS, [(2, 3), (0, 1)]),
     "unlink": (REMOVES, ALWAYS, [(None, 0)]),
     "unlinkat": (REMOVES, ALWAYS, [(0, 1)]),
     "rmdir": (REMOVES, ALWAYS, [(None, 0)]),
@@ -71,7 +71,7 @@ TRAPPED = {name: row[:2] for name, row in _ROWS.items()} | {
 
 
 class FileCall:
-    """What a call does to the file at `path`, which has no symbolic links.  `other` is the second name of a rename."""
+    """What a call does to the file at `path`, which has no symbolic links.  `other`: its new name or its first one."""
 
     def __init__(self, action: str, path: str, other: str = "") -> None:
         self.action, self.path, self.other = action, path, other

@@ -43,7 +43,7 @@ class OtherWriters:
         self._open.discard(path)
         found = [Record(records.STIRS, path)] if path in self._resting else []
         size = self._closed.pop(path).size if path in self._closed else self._resting.pop(path, None)
-        if size is not None and _state(path).size != size:
+        if size is not None and (state := _state(path)) and state.size != size:
             found.append(Record(records.SHARED, path))
         return found
 
@@ -87,8 +87,12 @@ class OtherWriters:
         closed = self._open
         for _ in range(2):  # one pass misses a descriptor that changes its number or its process meanwhile
             closed = closed and closed - open_for_writing(closed)
-        self._closed |= {path: _state(path) for path in closed}
-        self._open = self._open - closed
+        for path in list(closed):
+            if (state := _state(path)) is None:
+                continue
+            self._open.remove(path)
+            if os.path.realpath(directory := os.path.dirname(path)) == directory:  # else it is another file's name now
+                self._closed[path] = state
 
 
 def open_for_writing(among: set[str] | None = None) -> set[str]:
@@ -103,10 +107,13 @@ def open_for_writing(among: set[str] | None = None) -> set[str]:
     return found
 
 
-def _state(path: str) -> Record:
+def _state(path: str) -> Record | None:
+    """Return how a file rests; None if the job could change it under another name."""
     syscalls.revalidate(path)
     try:
         info = os.lstat(path)
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except OSError:  # it is missing, or out of the job's reach too
         return Record(records.RESTS, path, size=ABSENT)
+    if stat.S_ISREG(info.st_mode) and info.st_nlink > 1:
+        return None
     return Record(records.RESTS, path, size=info.st_size if stat.S_ISREG(info.st_mode) else 0, mtime=info.st_mtime_ns)

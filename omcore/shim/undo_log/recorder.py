@@ -123,7 +123,7 @@ class Recorder:
             self._note_gap(f"it has called {caller.name or f'system call {caller.number}'}")
             return RUNS
         try:
-            call = file_calls.decode(caller)
+            call = self._decode(caller)
             if call is None or not self._counts(call.path):
                 return RUNS
             self._running[thread] = (caller, call, *self._record(call))
@@ -140,7 +140,7 @@ class Recorder:
         caller, call, made, indexes = self._running.pop(thread)
         succeeded = not caller.result() >> 63
         if succeeded and (call.creates or call.other):
-            self._note_temporary(call.other or call.path)
+            self._note_temporary(call.path if call.creates else call.other)
         self._guarded(lambda now: _finish(now, call, made, indexes, succeeded))
         if succeeded and self._open:
             for record in (one for one in made if one.kind == records.UNPROTECTED):
@@ -180,6 +180,13 @@ class Recorder:
         return self._guarded(lambda now: now.others.tick())
 
     # -- recording
+
+    def _decode(self, caller: Caller) -> FileCall | None:
+        try:
+            return file_calls.decode(caller)
+        except PermissionError:  # the user may run its program, but not read it
+            self._note_gap("one of its programs cannot be read")
+            return None
 
     def _counts(self, path: str) -> bool:
         if place := place_of(path):
@@ -240,7 +247,9 @@ class Recorder:
 
     def _give_up(self, error: Exception) -> None:
         """Stop recording until the next checkpoint."""
-        if not isinstance(error, OSError):
+        if isinstance(error, OSError):
+            failures.log(f"its undo log is given up: {error}")
+        else:
             failures.report(error)
         if now := self._open:
             self._open, why = None, getattr(error, "strerror", "") or "omview has a bug"

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 
 from omcore.capture.nfs.network_mounts import NetworkMounts, refresh
 from omcore.capture.temp_files.files import place_of
+from omcore.capture.temp_files.safe_files import Spot
 from omcore.checkpoints.recovery.files.open_files import writers
 from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.recovery.files.saved_files import SavedFiles, above, listed
@@ -78,7 +79,7 @@ class UndoPlan:
             record = entry.record
             if record.kind in (records.REMOVED, records.RENAMED, records.SWAPPED):
                 copied, logs = _apart_from(record, copied), _apart_from(record, logs)
-            is_content = record.kind in (records.GROWN, records.WRITTEN)
+            is_content = record.kind in (records.GROWN, records.WRITTEN, records.UNPROTECTED)
             if not ((is_content and record.path in copied) or (record.kind == records.GROWN and record.path in logs)):
                 yield entry
 
@@ -90,7 +91,7 @@ class UndoPlan:
         busy = {} if self._restart.running else writers(history.first)
         found = []
         for path, first in history.first.items():
-            info = _look(path)
+            info = look(path)
             if (info is None and first.kind == records.MADE) or (info and stat.S_ISDIR(info.st_mode)):
                 continue
             is_noticed = path in history.shared or path in busy
@@ -103,7 +104,7 @@ class UndoPlan:
         found = {}
         for _, record in waiting:
             if record.kind == records.UNPROTECTED:
-                info = _look(record.path)
+                info = look(record.path)
                 if info is None or (info.st_size, info.st_mtime_ns) != (record.size, record.mtime):
                     found[record.path] = record.other
             elif has_copy(record) and not os.path.lexists(record.other):
@@ -207,8 +208,10 @@ def _last_beats(stores: set[str]) -> dict[int, int]:
     return found
 
 
-def _look(path: str) -> os.stat_result | None:
+def look(path: str) -> os.stat_result | None:
+    """Return the status of a name, or None if it is missing or a symbolic link lies on the way to it."""
     try:
-        return os.lstat(path)
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+        with Spot(path, top="/") as spot:
+            return spot.info()
+    except (FileNotFoundError, NotADirectoryError):
         return None

@@ -25,7 +25,7 @@ from omcore.checkpoints.recovery.files.file_steps import unused
 from omcore.checkpoints.recovery.files.saved_files import copy
 from omcore.checkpoints.recovery.files.undo import log
 from omcore.checkpoints.recovery.files.undo.log import Position
-from omcore.checkpoints.recovery.files.undo.plan import UndoPlan, has_copy
+from omcore.checkpoints.recovery.files.undo.plan import UndoPlan, has_copy, look
 from omcore.common import faults
 from omcore.common.libc import checked, libc
 from omcore.shim.undo_log import records
@@ -95,14 +95,14 @@ class Undoer:
         self._unsynced.update(_directories(done))
 
     def _undo(self, record: Record) -> None:
-        path, there = os.fsencode(record.path), _look(record.path)
+        path, there = os.fsencode(record.path), look(record.path)
         if record.kind == records.MADE and there:
             self._clear(record, there)
         elif record.kind == records.REMOVED or (record.kind == records.WRITTEN and there is None):
             self._put_back(record, there)
         elif record.kind in (records.GROWN, records.WRITTEN) and there:
             self._rewrite(record, there)
-        elif record.kind == records.RENAMED and there is None and _look(record.other):
+        elif record.kind == records.RENAMED and there is None and look(record.other):
             _rename(record.other, record.path)
             self._did(Done("renamed", path, self._progress, os.fsencode(record.other)))
         elif record.kind == records.SWAPPED and there and there.st_ino != record.size:
@@ -165,7 +165,10 @@ class Undoer:
         grown = record.kind == records.GROWN
         if not stat.S_ISREG(there.st_mode) or not (grown or os.path.lexists(record.other)):
             return
-        if there.st_size <= record.size if grown else filecmp.cmp(record.other, record.path, shallow=False):
+        filecmp.clear_cache()  # it trusts sizes and times, which we set back
+        if grown and there.st_size <= record.size:
+            return
+        if not grown and there.st_mtime_ns == record.mtime and filecmp.cmp(record.other, record.path, shallow=False):
             return
         start, kept = record.size if grown else 0, self._kept(record.path)
         with _at(record.path) as name:
@@ -234,14 +237,6 @@ def _spot(path: str) -> Spot:
 def _at(path: str) -> Iterator[str]:
     with _spot(path) as spot:
         yield f"/proc/self/fd/{spot.directory}/{spot.name}"
-
-
-def _look(path: str) -> os.stat_result | None:
-    try:
-        with Spot(path, top="/") as spot:
-            return spot.info()
-    except (FileNotFoundError, NotADirectoryError):
-        return None
 
 
 def _is_as_it_was(record: Record, there: os.stat_result) -> bool:
