@@ -83,8 +83,8 @@ def checkpoints(job: str | None, as_json: bool) -> None:
     metavar="NODE",
     help="Restore on NODE (default: where it ran, its home, or a node that stores the checkpoint).",
 )
-@click.option("--as-is", is_flag=True, help="Restore even if a log has rotated or grown, or a file cannot be verified.")
-@click.option("--put-back", is_flag=True, help="Roll back changed inputs and grown logs; newer data is set aside.")
+@click.option("--as-is", is_flag=True, help="Restore even if a file cannot be put back or verified.")
+@click.option("--put-back", is_flag=True, help="Also undo what others have changed; newer data is set aside.")
 @click.option("--dry-run", is_flag=True, help="Show what would be repeated or lost; change nothing.")
 @click.option("--yes", "-y", is_flag=True, help="Do not ask.")
 def restore(job: str, at: str, on: str, as_is: bool, put_back: bool, dry_run: bool, yes: bool) -> None:

@@ -48,7 +48,7 @@ def test_every_habit_and_change_is_drawn_and_many_cases_have_no_change():
         ("save node1 replace:work/feed", "work/log.dat differs", ["mismatch"]),
         ("save node1 grow:work/feed", "work/feed.dat differs", ["mismatch"]),
         ("save node1 empty:tmp", "tmp/sub is gone", ["mismatch"]),
-        ("crash guest use:work/parts", "work/parts-0.dat is gone", []),
+        ("crash guest use:work/parts", "work/parts-0.dat is gone", ["asked"]),
         ("crash guest use:work/log", "work/log.dat differs", ["asked"]),
         ("suspend node1", "it failed", ["mismatch"]),
     ],

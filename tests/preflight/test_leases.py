@@ -8,9 +8,10 @@ from contextlib import contextmanager
 import pytest
 
 from omcore.checkpoints.recovery.files import rollback, saved_files
-from omcore.checkpoints.recovery.files.closed_logs import Candidates
 from omcore.checkpoints.recovery.files.file_plan import Restart
+from omcore.checkpoints.recovery.files.nearby import Nearby
 from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles
+from omcore.checkpoints.recovery.files.spares import Spares
 from omcore.errors import Refused
 from omcore.files import checksum_worker
 from omcore.preflight.connections import stdin_at_eof
@@ -65,9 +66,10 @@ def test_a_leased_file_is_not_shipped(tmp_path):
 def test_a_checkpoint_does_not_read_a_neighbours_leased_file(tmp_path):
     saved_files._leased.cache_clear()
     (tmp_path / "log").write_text("1\n")
+    (images := tmp_path / ".images").mkdir()
     with holder(tmp_path / "leased"):
-        recorded = Candidates("", (), 0, True).record([str(tmp_path)], lambda _: False)
-        assert [os.path.basename(file.path) for file in recorded] == ["log"]
+        taken = Spares(os.getpid(), 0, images, 0, 1 << 20).take(Nearby("", 0, True).record([str(tmp_path)]))
+        assert [os.path.basename(file.path) for file in taken if file.copied] == ["log"]
 
 
 @pytest.mark.parametrize("use", ["reads", "appends"])

@@ -19,12 +19,14 @@ from pathlib import Path
 
 from omcore.setup.lab.record import HostStatus
 from tools.bench import saved as bench_saved
+from tools.bench import undo_log
 from tools.bench.judge import Number
 from tools.bench.lab import BARE_IMAGES, OMVIEW, PROGRAMS, PYTHON, Hosts, Part, Unavailable, chosen, hosts, wait_for
 from tools.bench.programs.bare_hop import find
 
 LAB, ROUNDS = "bench-checkpoint", 5
 PYTHON_MIB = 8
+TODAY_ONLY = ("trap",)
 FILES = 2000  # as many as a checkpoint looks at
 
 
@@ -136,5 +138,5 @@ def in_lab(measure: Callable[[Hosts], Iterator[Number]]) -> Iterator[Number]:
 
 def parts() -> dict[str, Part]:
     """Return the parts that the command line asks for."""
-    known = {"freeze": freezes, "cost": costs, "saved": bench_saved.numbers, "reboot": reboots}
+    known = {"freeze": freezes, "cost": costs, "trap": undo_log.numbers, "saved": bench_saved.numbers, "reboot": reboots}
     return chosen({name: partial(in_lab, measure) for name, measure in known.items()}, sys.argv[1:])

@@ -24,6 +24,13 @@ for n in 1 2 3 4; do sh -c "trap 'echo one >/tmp/four.$$.$n; exit $n' USR1; whil
 trap '' USR1
 for n in 1 2 3 4; do wait ${pids[n]}; echo $? $(cat /tmp/four.$$.$n); done
 """
+CLOSING = """
+echo 0 >state
+for step in $(seq 150); do
+    echo $step >>table; mkdir step$step; cp state step$step/; rm -rf step$((step - 2))
+    echo $(($(cat state) + 1)) >next; mv next state; [ -e hurry ] || sleep 1
+done
+"""
 NODE = """
 const net = require("net"), server = net.createServer(far => far.pipe(far)).listen(0, "127.0.0.1", () => {
     const near = net.connect(server.address().port, "127.0.0.1", () => near.write("0"));
@@ -343,6 +350,26 @@ def checkpoint(first: Machine, second: Machine) -> None:
     assert not (said := second.run("find .local/state/omview -name '*.damaged'")), said
 
 
+def closed_files(first: Machine, second: Machine) -> None:
+    """m2 loses its power; its job resumes unasked, and the files that it had closed are as after a plain run"""
+    ana = Cluster(first, second)
+    second.run("mkdir -p closing/plain closing/cut; touch closing/plain/hurry")
+    second.run(f"cd closing/plain && sh -ec {shlex.quote(CLOSING)}")
+    script = shlex.quote(f"cd closing/cut; {CLOSING}")
+    ana.say(f"run --detach --no-tty --checkpoint 1h --name closing -- sh -ec {script}", second)
+    until("it has begun", lambda: not second.tries("test -s closing/cut/table")[0])
+    ana.say("checkpoint closing", second)
+    rows = int(second.run("wc -l <closing/cut/table"))
+    until("it works on", lambda: int(second.run("wc -l <closing/cut/table")) > rows + 12)
+    second.cut()
+    second.start()
+    second.wait()
+    second.run("touch closing/cut/hurry; ~/.local/bin/omview serve --daemon")
+    until("it has ended", lambda: ana.job("closing").get("state") == "ended", 2 * PATIENCE_S)
+    assert ana.job("closing")["status"] == 0, ana.say("logs closing")
+    second.run("diff -r closing/plain closing/cut")
+
+
 def restarts(machine: Machine) -> None:
     """Say so to systemd, as people do, and wait until one can log in again."""
     boot = machine.run("cat /proc/sys/kernel/random/boot_id").strip()
@@ -385,6 +412,7 @@ SCENES = (
     power,
     connections,
     checkpoint,
+    closed_files,
     boots,
     apparmor,
 )

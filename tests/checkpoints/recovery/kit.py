@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from omcore.errors import Refused
+from omcore.pods.control.pod import Pod
+from omcore.types import CheckpointPolicy, Restart, replace
+from tests.support import savedkit
 from tests.support.engines.kit import Engine
 from tests.support.recoverykit import Job
 
@@ -14,6 +18,16 @@ from tests.support.recoverykit import Job
 async def power_failure(job: Job) -> None:
     await job.at.reboot()
     await job.lost()
+
+
+async def without_a_log(engine: Engine, cwd: Path, setup: str, restart: Restart = "ask") -> Job:
+    """A job whose calls are not trapped at its first checkpoint, which has no undo log, as under an older shim."""
+    job = await savedkit.start(engine, cwd, setup)
+    job.home.meta = replace(job.home.meta, checkpoints=CheckpointPolicy(3600, restart))
+    engine.node.jobs.jobs.homes_store.save(job.home.meta)
+    with mock.patch.object(Pod, "record", mock.AsyncMock(return_value=None)):
+        await job.checkpoint()
+    return job
 
 
 def aside(engine: Engine, path: Path) -> bytes:

@@ -14,6 +14,7 @@ from omcore.checkpoints.recovery.files.saved_files import copy
 from omcore.errors import CheckpointFailed, Refused
 from omcore.protocol.requests import ResumeFile
 from omcore.types import replace
+from tests.checkpoints.recovery.kit import without_a_log
 from tests.support import savedkit as saved
 from tests.support.engines.kit import until
 from tests.support.recoverykit import Job
@@ -51,6 +52,13 @@ class Checkpointed:
             await self.job.restore(**wish)
         assert real.value.text in dry.value.text
         return real.value
+
+
+class Unrecorded(Checkpointed):
+    """The same, without an undo log."""
+
+    async def start(self, setup):
+        self.job = await without_a_log(self.engine, self.work, PUT + setup)
 
 
 class KeptRunning:
@@ -111,7 +119,7 @@ mkdir -p claimed/by; echo me >claimed/by/name; mv older.input claimed
 """
 
 
-@pytest.mark.parametrize("kind", [Checkpointed, pytest.param(KeptRunning, marks=pytest.mark.long)])
+@pytest.mark.parametrize("kind", [Unrecorded, pytest.param(KeptRunning, marks=pytest.mark.long)])
 async def test_names_that_went_and_came_are_named_and_put_back(ash, work, kind, monkeypatch):
     shell(work, "echo old >older.input; touch -d 2001-01-01 older.input")
     await (way := kind(ash, work)).start(PIECES)
@@ -143,10 +151,9 @@ async def test_names_that_went_and_came_are_named_and_put_back(ash, work, kind, 
 async def test_an_automatic_restart_waits_if_an_input_that_it_never_named_is_gone(
     ash, work, monkeypatch, in_the_freeze
 ):
-    monkeypatch.setattr("omcore.checkpoints.recovery.files.closed_logs.MOST_ENTRIES", in_the_freeze)
+    monkeypatch.setattr("omcore.checkpoints.recovery.files.nearby.MOST_ENTRIES", in_the_freeze)
     shell(work, "mkdir inbox; echo 1 >inbox/unheard-of; touch -d 2001-01-01 inbox/unheard-of")
-    job = await Job.start(ash, work, "todo = lambda: os.listdir('inbox')")
-    await job.checkpoint()
+    job = await without_a_log(ash, work, "todo = lambda: os.listdir('inbox')", restart="auto")
     (work / "inbox/unheard-of").unlink()
     await ash.reboot()
     await until(lambda: "unheard-of has been deleted" in job.protected.trouble and not job.protected.restarting)
@@ -155,7 +162,7 @@ async def test_an_automatic_restart_waits_if_an_input_that_it_never_named_is_gon
 
 async def test_the_temporary_names_of_deleted_files_on_nfs_may_come_and_go(ash, work):
     shell(work, f"touch link_remap.14.7beb666edc06 .nfs{1:024x}")
-    await (way := Checkpointed(ash, work)).start("names = os.listdir()")
+    await (way := Unrecorded(ash, work)).start("names = os.listdir()")
     shell(work, "rm link_remap.* .nfs*; touch link_remap.15")
     await way.stop()
     await way.resume()
@@ -166,8 +173,8 @@ async def test_a_refusal_names_all_changes_and_its_hint_spares_the_users_files(a
     monkeypatch.setattr("omcore.checkpoints.recovery.files.directories.MOST_CLOSED", 0)  # as in an older directory
     shell(work, "mkdir run; touch -d 2001-01-01 script.sh run/older.input")
     setup = "script = open('../script.sh'); put('steps.log', 'one'); name = 'frame%d.data'"
-    await (way := Checkpointed(ash, work / "run")).start(setup)
-    shell(work, "rm run/older.input; echo two >>run/steps.log; touch 4.sh")
+    await (way := Unrecorded(ash, work / "run")).start(setup)
+    shell(work, "rm run/older.input; echo two >>run/steps.log")
     await way.stop()
     refusal = await way.refusal()
     assert "older.input has been deleted and steps.log has grown since" in refusal.text
@@ -175,14 +182,15 @@ async def test_a_refusal_names_all_changes_and_its_hint_spares_the_users_files(a
     await until(lambda: way.job.protected.lost_s > 3)  # beyond the delay of the order that carries this age
     shell(work, "touch run/frame1.data")
     await way.resume(as_is=True, put_back=True)
-    assert tree(work) == {"run": False, "script.sh": "", "4.sh": "", "run/steps.log": "one", "run/frame1.data": ""}
+    assert tree(work) == {"run": False, "script.sh": "", "run/steps.log": "one", "run/frame1.data": ""}
 
 
-async def test_a_job_that_has_not_run_asks_only_for_its_own_work(ash, work):
+async def test_a_job_that_has_not_run_is_only_told_what_is_gone(ash, work):
     shell(work, "touch -d 2001-01-01 older.input")
     await (way := Ended(ash, work)).start("put('own.result', 'mine'); names = 'older.input', 'proceed'")
     shell(work, "rm own.result older.input; touch proceed")
-    assert (await way.refusal()).text.startswith(f"{work}/own.result has been deleted since")
+    dry = await ash.client.resume_file(ResumeFile(str(way.file), dry=True))
+    assert (dry.why_not, f"{work}/older.input, own.result" in dry.note) == ("", True)
     assert "older.input" in await way.resume(put_back=True)
     assert tree(work) == {"own.result": "mine", "proceed": ""}
 

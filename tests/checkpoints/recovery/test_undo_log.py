@@ -204,7 +204,7 @@ async def test_it_asks_about_a_file_that_another_program_has_written_too(ash, wo
     await power_failure(job)
     if when == "after the crash":
         shell(work, "printf Nc >>common")
-    hint = await refused(job, f"the job and another program have both changed {work}/common\\.")
+    hint = await refused(job, f"job and another program have both changed {work}/common since")
     assert ("--put-back" in hint, (work / "own").read_text()) == (True, "ab")
     if when == "after the crash":
         await job.restore(put_back=True)
@@ -229,7 +229,7 @@ async def test_a_file_that_is_too_large_to_protect_is_named_at_once(ash, work):
     (view,) = (await ash.client.snapshot()).jobs
     assert f"{work}/large is too large to protect: raise checkpoint_files" in view.note
     await power_failure(job)
-    await refused(job, "large, which is too large to protect", put_back=True)
+    await refused(job, "large is too large to protect, and the job has changed it", put_back=True)
     await job.restore(as_is=True)
     assert ((work / "large").read_bytes()[:2], (work / "deleted").stat().st_size) == (b"yx", 2 << 20)
 

@@ -62,13 +62,17 @@ async def test_files_go_back_to_the_save_of_a_job_that_kept_running(ash, work):
     assert [path.read_text() for path in (work / "job.set-aside").rglob("log")] == ["lost "]
 
 
-async def test_a_neighbours_log_is_not_taken_for_the_jobs(ash, work):
-    """Its name is in the file, behind the job's memory."""
+async def test_a_neighbours_log_is_named_if_the_job_has_run_since_and_stays_as_it_is(ash, work):
     (work / "neighbour.log").write_text("one\n")
+    await save(await start(ash, work), work / "ended")
     await save(job := await start(ash, work), work / "job", keep_running=True)
     await kill(job)
     (work / "neighbour.log").write_text("one\ntwo\n")
-    assert await (await resume(ash, work / "job")).do("1 + 1") == "2"
+    with pytest.raises(Refused, match=r"neighbour\.log has grown"):
+        await resume(ash, work / "job")
+    assert await (await resume(ash, work / "job", as_is=True)).do("1 + 1") == "2"
+    assert await (await resume(ash, work / "ended")).do("1 + 1") == "2"
+    assert (work / "neighbour.log").read_text() == "one\ntwo\n"
 
 
 async def test_a_closed_log_counts_only_if_the_job_has_run_since(ash, work):

@@ -9,7 +9,6 @@ from tests.generated.resumes.steps import (
     INPUTS,
     LOCKS,
     OF_FILES,
-    WRITTEN_CLOSED,
     WRITTEN_OPEN,
     changes_of,
     habit_of,
@@ -57,26 +56,22 @@ def _without_what_is_put_back(steps):
 
 
 def _real_changes(step):
-    """Work on open files is no change, since that is what checkpoints are for."""
-    return [(how, one) for how, one in changes_of(step) if how != "use" or habit_of(one) in WRITTEN_CLOSED]
+    """The job's own work is no change, since that is what checkpoints are for."""
+    return [(how, one) for how, one in changes_of(step) if how != "use"]
 
 
 def is_unchanged(steps):
     return not any(map(_real_changes, steps))
 
 
-def _may_stop(step, how, subject):
-    if how == "empty":  # a checkpoint at home lacks the closed files there
-        return step[:2] == ("crash", "home")
-    if step[0] == "crash" and habit_of(subject) == "table":  # a closed input looks like a log that got its first line
-        return True
-    return how != "logout" and not (how == "grow" and habit_of(subject) in INPUTS)
+def _may_stop(how, subject):
+    return how not in ("logout", "empty") and not (how == "grow" and habit_of(subject) in INPUTS)
 
 
 def judge_refusal(step, said, path_of):
     """A refusal must name something that has changed in this step.  If nothing has, it must still name a file."""
     changes = _real_changes(step)
-    if any(path_of(one) in said for how, one in changes if _may_stop(step, how, one)):
+    if any(path_of(one) in said for how, one in changes if _may_stop(how, one)):
         return []
     needless = not changes and any(path_of(place) in said for place in ("work", "tmp"))
     sign = f"refused after {' '.join([step[0], *sorted({how for how, _ in changes})])}"

@@ -79,7 +79,7 @@ def draw(seed):
                 # One change for each: so a subject has two right results at most, with the change and without it.
                 unchanged = [one for one in unchanged if not words[-1].endswith(f":{one}")]
         if kind == "crash":
-            words += [f"use:{one}" for one in unchanged if habit_of(one) not in WRITTEN_CLOSED]
+            words += [f"use:{one}" for one in unchanged]
         homes += [target] * (kind == "save")
         steps.append((kind, target, *dict.fromkeys(words)))
     return steps

@@ -117,16 +117,16 @@ class UndoPlan:
             clauses.append(f"the job and another program have both changed {listed(shared)}")
         if lost:
             first, why = next(iter(lost.items()))
-            more = f" (and {len(lost) - 1} more)" if len(lost) > 1 else ""
-            clauses.append(f"the job has changed {clean(first, 200)}, which {clean(why, 100)}{more}")
+            more = f" and {len(lost) - 1} more" if len(lost) > 1 else ""
+            clauses.append(f"{clean(first, 200)} {clean(why, 100)}, and the job has changed it{more}")
         if not clauses:
             return
-        self.doubt = f"since {restart.image}, {', and '.join(clauses)}"
+        self.doubt = f"{'; '.join(clauses)} since {restart.image}"
         if left := [*lost, *(() if restart.put_back else shared)]:
             self.note = f"Not put back: {listed(left)}."
         if restart.running or restart.as_is or not left:
             return
-        text, keep = f"S{self.doubt[1:]}.", restart.with_option("--as-is")
+        text, keep = f"{self.doubt[0].upper()}{self.doubt[1:]}.", restart.with_option("--as-is")
         if lost:
             raise Refused(text, f"Put that back yourself, unless the job writes it again; then: {keep}")
         back = f"To set the changes of both aside: {restart.with_option('--put-back')}"
