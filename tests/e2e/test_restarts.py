@@ -1,6 +1,5 @@
 """After a power cut at a random moment, programs resume unasked and leave the same files as a plain run."""
 
-import json
 import os
 import random
 import shutil
@@ -61,6 +60,7 @@ def assert_as_without_a_cut(lab, place, jobs):
     scratch = lab.shared / f"{place.parent.name}-{place.name}"
     signs, plain = scratch / "signs", scratch / "plain"
     signs.mkdir(parents=True)
+    restored = lab.omview("node1", "audit", "--json").stdout.count('"restored"')
     for name, (node, directory, command) in jobs.items():
         (place / directory).mkdir(parents=True, exist_ok=True)
         options = "-d", "--no-tty", "--checkpoint", "1h", "--on", node, "--name", name
@@ -83,14 +83,14 @@ def assert_as_without_a_cut(lab, place, jobs):
 
     wait_for(lambda: all("since the checkpoint" in (note or "") for note in waiting().values()), 400)
     assert waiting() == {}
-    audit = json.dumps(lab.omview("node1", "audit", "--json").stdout)
-    for name, (node, directory, command) in jobs.items():
+    audit = lab.omview("node1", "audit", "--json").stdout
+    for name, (_, directory, command) in jobs.items():
         (plain / directory).mkdir(parents=True, exist_ok=True)
         said = subprocess.check_output(
             command, cwd=plain / directory, env=os.environ | {"SIGNS": str(signs)}, text=True
         )
         assert (name, lab.jobs()[name]["status"], lab.omview("node1", "logs", name).stdout) == (name, 0, said)
-    assert audit.count("restored") >= sum(node == "node2" for node, _, _ in jobs.values())
+    assert audit.count('"restored"') - restored == sum(node == "node2" for node, _, _ in jobs.values())
     got, right = contents(place), contents(plain)
     assert sorted(name for name in got | right if got.get(name) != right.get(name)) == []
 

@@ -197,3 +197,30 @@ def test_a_job_restarts_from_its_checkpoint_after_a_power_failure(two):
     subprocess.run(two.words("node2", "omview", "serve", "--daemon"), check=True)
     wait_for(lambda: place(two.until("kept", state="running")) != before, SECONDS)
     assert answer(two, job).startswith("2 exact")
+
+
+CLOSING = """
+echo 0 >state; echo ready
+for step in $(seq 8); do
+    [ $step != 3 ] || until [ -e ../go ]; do sleep 0.5; done
+    [ $step != 7 ] || until [ -e ../end ]; do sleep 0.5; done
+    echo $step >>table; mkdir step$step; rm -rf step$((step - 2)); echo $(($(cat state) + 1)) >next; mv next state
+done
+echo $(cat table state) *
+"""
+
+
+@pytest.mark.long
+def test_a_restart_undoes_what_the_job_did_to_files_that_it_has_closed(two):
+    (place := two.shared / "closing/run").mkdir(parents=True)
+    options = "-d", "--no-tty", "--on", "node2", "--checkpoint", "1h", "--name", "closing"
+    typed(two, "run", *options, "--", "sh", "-ec", f"cd {place}; {CLOSING}")
+    wait_for((place / "step2").exists, SECONDS)
+    typed(two, "checkpoint", "closing")
+    (place.parent / "go").touch()
+    wait_for((place / "step6").exists, SECONDS)
+    subprocess.run([*OMVIEW, "lab", "off", "--name", two.name, "node2"], check=True)
+    (place.parent / "end").touch()
+    subprocess.run(two.words("node2", "omview", "serve", "--daemon"), check=True)
+    wait_for(lambda: two.jobs()["closing"]["state"] == "ended", 3 * SECONDS)
+    assert two.omview("node1", "logs", "closing").stdout == "ready\n1 2 3 4 5 6 7 8 8 state step7 step8 table\n"

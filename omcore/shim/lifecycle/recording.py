@@ -70,15 +70,19 @@ class Recording:
             return f"{within}/{records.PREFIX}-{name}"
         places = [os.readlink(f"/proc/{root}/cwd"), os.path.realpath(procfs.environment(root).get("HOME", "/"))]
         for place in sorted(places, key=lambda one: bool(place_of(one))):  # a reboot may empty /tmp
-            if place_of(place) not in (*self._apart, RUN) and (top := journal.top_of(place)):
-                return journal.place_in(top, name)
+            for top in () if place_of(place) in (*self._apart, RUN) else journal.tops_of(place):
+                try:
+                    os.makedirs(directory := journal.place_in(top, name), 0o700)
+                except OSError:
+                    continue  # on its home's files, only trying tells
+                return directory
         raise OSError(0, "it may write neither to its working directory nor to its home directory")
 
     def save(self, dump: Transaction, moves: bool) -> dict[str, Any]:
         """Return the entries of relay.img for the frozen job.  If it `moves`, its next pod continues the log."""
         if (found := self._job.tracer.recorder) is None:
             return {}
-        entry: dict[str, Any] = {"temporary": found.existing_temporary(), "log": None}
+        entry: dict[str, Any] = {"temporary": found.existing_temporary(), "disks": [*found.disks.values()], "log": None}
         if moves and (last := found.journal):
             dump.on_rollback("its undo log", lambda: found.note(records.STAYS))
             found.note(records.LEAVES)

@@ -25,17 +25,21 @@ class TooLarge(OSError):
     """A copy would exceed the room of a segment."""
 
 
-def top_of(directory: str) -> str:
-    """Return the highest directory on the way to this one that is on its mount and that we may write to; "" if none.
+def tops_of(directory: str) -> list[str]:
+    """Return the directories on the way to this one that are on its mount and that we may write to, highest first.
 
-    There a log is out of the job's sight, and is not moved or deleted with the job's own directories.
+    In the highest, a log is out of the job's sight, and is not moved or deleted with the job's own directories.
     """
     mount = mount_at(directory, procfs.mounts())
-    top, lowest = "", len(mount.point) if mount else 1
-    while len(directory) >= lowest and directory != "/":
-        top = directory if os.access(directory, os.W_OK | os.X_OK) else top
+    found, shortest = [], len(mount.point) if mount else 1
+    while len(directory) >= shortest and directory != "/":
+        found += [directory] if os.access(directory, os.W_OK | os.X_OK) else []
         directory = os.path.dirname(directory)
-    return top
+    return found[::-1]
+
+
+def _top_of(directory: str) -> str:
+    return next(iter(tops_of(directory)), "")
 
 
 def place_in(top: str, name: str) -> str:
@@ -57,7 +61,7 @@ class Journal:
         self._owner = os.fstat(self._fd).st_uid  # not ours on the files of a job's home
         self._size = self._count = self._kept = 0
         self._by_directory: dict[str, str] = {}
-        self._by_top = {top_of(directory): self._own, "": self._own}
+        self._by_top = {_top_of(directory): self._own, "": self._own}
         self.add(Record(records.BEGINS, other=after))
 
     def add(self, *new: Record) -> range:
@@ -89,7 +93,7 @@ class Journal:
         if directory not in self._by_directory:
             if len(self._by_directory) == _MOST_CACHED:
                 self._by_directory.clear()
-            if (top := top_of(directory)) not in self._by_top:
+            if (top := _top_of(directory)) not in self._by_top:
                 self._by_top[top] = self._new_store(top)
             self._by_directory[directory] = self._by_top[top]
         return self._by_directory[directory]

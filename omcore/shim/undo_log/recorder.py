@@ -59,6 +59,7 @@ class Recorder:
         self.ready = select.epoll()  # readable when `serve` has work
         self.temporary = dict.fromkeys(temporary)  # what the job has made or written in its node's /tmp and the like
         self.unprotected = ""  # says which file a restart could not put back
+        self.disks: dict[int, str] = {}  # a directory on each file system that the job has written to
         self._in_images = (*apart, RUN)
         self._debugged = Debugged(call_filter.for_calls(call_filter.NOTIFY, _CONDITIONS), self.ready)
         self._given_up: set[int] = set()  # to a debugger
@@ -89,9 +90,9 @@ class Recorder:
     def begin(self, directory: str, segment: Segment, after: str, room: int) -> None:
         """Begin a segment, and end the one before.  If this raises OSError, that one goes on."""
         journal, pids = Journal(directory, segment, after, room), processes.pids()
-        if old := self._open:
-            self.unprotected = self.unprotected if old.has_unprotected else ""
-            self._guarded(lambda now: now.others.beat())
+        if not (self._open and self._open.has_unprotected):
+            self.unprotected = ""
+        self._guarded(lambda now: now.others.beat())
         if self._open:
             self._open.journal.close()
         self._open = _Open(journal, set(filter(self._counts, open_for_writing())))
@@ -139,6 +140,8 @@ class Recorder:
             return False
         caller, call, made, indexes = self._running.pop(thread)
         succeeded = not caller.result() >> 63
+        if succeeded:
+            self._note_disk(os.path.dirname(call.path))
         if succeeded and (call.creates or call.other):
             self._note_temporary(call.path if call.creates else call.other)
         self._guarded(lambda now: _finish(now, call, made, indexes, succeeded))
@@ -206,6 +209,12 @@ class Recorder:
 
         first = (self._guarded(write) if made or signs else 0) or 0
         return made, range(first, first + len(made))
+
+    def _note_disk(self, directory: str) -> None:
+        try:
+            self.disks.setdefault(os.stat(directory).st_dev, directory)
+        except OSError:
+            return  # another thread has removed it
 
     def _note_temporary(self, path: str) -> None:
         if not place_of(path):

@@ -98,6 +98,7 @@ class Found(msgspec.Struct, frozen=True):
     tops: tuple[str, ...] = ()  # what it has made in its node's /tmp and the like
     in_tmp: list[Saved] = []  # the closed files there
     input_bytes: int = 0  # of its standard input, that it has read or that are in the image
+    disks: tuple[str, ...] = ()  # directories on the file systems that it has written to
     undo_log: UndoLog | None = None  # set once the job records its changes
 
 
@@ -125,7 +126,8 @@ def save(job: Saving, images: int) -> Found:
     files = OpenFiles(job, path_of(images), state[ENTRY]["temporary"] if ENTRY in state else None)
     files.save()
     files.note_sockets(state.get("socket_names", ()))
-    return replace(files.found, input_bytes=state["relay"]["taken"] + len(state["relay"]["queue"]))
+    found = replace(files.found, disks=tuple(state[ENTRY]["disks"]) if ENTRY in state else ())
+    return replace(found, input_bytes=state["relay"]["taken"] + len(state["relay"]["queue"]))
 
 
 def finish(found: Found, images: int) -> bytes:
@@ -162,7 +164,7 @@ def finish(found: Found, images: int) -> bytes:
     (path_of(images) / LIST).write_bytes(pack(saved))
     synced: set[int] = set()
     of_log = [os.fsdecode(found.undo_log.directory)] if found.undo_log else []
-    for directory in (*directories, *of_log, *{os.path.dirname(one.path) for one in saved.logs}):
+    for directory in (*directories, *of_log, *found.disks, *{os.path.dirname(one.path) for one in saved.logs}):
         path = Path(directory if job.own_root else f"/proc/{job.pid}/root{directory}")
         # The job may have removed the directory by now.
         fd = os.open(next(one for one in (path, *path.parents) if os.access(one, os.R_OK)), os.O_DIRECTORY)

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import stat
+import time
 from collections.abc import Iterable, Iterator
 
-from omcore.capture.nfs.network_mounts import NetworkMounts, refresh
+from omcore.capture.nfs.network_mounts import NetworkMounts, kind_of, refresh
 from omcore.capture.temp_files.files import place_of
 from omcore.capture.temp_files.safe_files import Spot
 from omcore.checkpoints.recovery.files.open_files import writers
@@ -16,6 +17,7 @@ from omcore.checkpoints.recovery.files.undo import log
 from omcore.checkpoints.recovery.files.undo.log import Entry
 from omcore.common.text import clean
 from omcore.errors import Refused
+from omcore.host.linux import procfs
 from omcore.shim.undo_log import records
 from omcore.shim.undo_log.other_writers import BEAT_S
 from omcore.shim.undo_log.records import ABSENT, Record
@@ -201,10 +203,12 @@ def _with_other_names(paths: set[str], changes: list[Entry]) -> set[str]:
 
 
 def _last_beats(stores: set[str]) -> dict[int, int]:
-    """Return for each file system when the job was last alive, by its clock."""
+    """Return for each file system until when the job may have been alive, by its clock."""
     found: dict[int, int] = {}
+    mounts, boot_ns = procfs.mounts(), time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME)
     for info in map(os.stat, stores):
-        found[info.st_dev] = max(found.get(info.st_dev, 0), info.st_mtime_ns)
+        is_local = not kind_of(info.st_dev, mounts)  # a power failure may have lost the last beats there
+        found[info.st_dev] = max(found.get(info.st_dev, 0), info.st_mtime_ns, boot_ns if is_local else 0)
     return found
 
 
