@@ -119,7 +119,7 @@ async def _signal(client: Client, view: ClusterView, job: JobView, task: int | N
     help="From now on, take a checkpoint at this interval (10m), as `omview run --checkpoint` does.",
 )
 @as_json
-def settings(job: str, words: tuple[str, ...], checkpoint: float | None, as_json: bool) -> None:
+def settings(job: str, words: tuple[str, ...], checkpoint: float, as_json: bool) -> None:
     """Show or change the settings of JOB. They apply to all its processes, wherever they run.
 
     \b
@@ -137,7 +137,7 @@ def settings(job: str, words: tuple[str, ...], checkpoint: float | None, as_json
 
     Changing a setting does not move the job. `omview lock` prevents all moves.
     """
-    words = words if checkpoint is None else (CHECKPOINT, str(checkpoint), *words)
+    words = (CHECKPOINT, str(checkpoint), *words) if checkpoint else words
     if as_json:
         if words:
             raise click.UsageError(f"--json only shows settings. Change them first, then: omview job {job} --json")
