@@ -138,5 +138,11 @@ def in_lab(measure: Callable[[Hosts], Iterator[Number]]) -> Iterator[Number]:
 
 def parts() -> dict[str, Part]:
     """Return the parts that the command line asks for."""
-    known = {"freeze": freezes, "cost": costs, "trap": undo_log.numbers, "saved": bench_saved.numbers, "reboot": reboots}
+    known = {
+        "freeze": freezes,
+        "cost": costs,
+        "trap": undo_log.numbers,
+        "saved": bench_saved.numbers,
+        "reboot": reboots,
+    }
     return chosen({name: partial(in_lab, measure) for name, measure in known.items()}, sys.argv[1:])

@@ -37,10 +37,11 @@ class Nearby:
         self.all_names = True
 
     def record(self, directories: Sequence[str]) -> list[Saved]:
-        """List what is in and below these directories, and return the files that have changed since the job began."""
+        """List what is in and below these directories, and return the user's files that are newer than the job."""
         found = self._list(in_and_below(self._root, directories), MOST_ENTRIES)
         recent = (one for one in found if one.stamp and one.stamp.mtime_ns >= self._since_ns)
-        shown = (one for one in recent if not os.path.basename(one.path).startswith("."))
+        own = (one for one in recent if one.stamp and one.stamp.uid in (-1, os.geteuid()))
+        shown = (one for one in own if not os.path.basename(one.path).startswith("."))
         return sorted(shown, key=lambda one: -one.stamp.mtime_ns if one.stamp else 0)[:MOST_RECENT]
 
     def record_trees(self, tops: Sequence[str]) -> list[Saved]:

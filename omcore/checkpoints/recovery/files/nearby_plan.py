@@ -29,7 +29,9 @@ How = Literal["been deleted", "been renamed", "grown", "been written", "been mad
 _HOWS: tuple[How, ...] = ("been deleted", "been renamed", "grown", "been written", "been made")
 _SLACK_NS = 10**9  # the times of files come from a coarse clock
 _SERVER_AHEAD_NS = 900 * 10**9  # a file server stamps files by its own clock
-_PASSING = re.compile(r"/__pycache__(/|$)|/\.omview-(images-|undo)|/(link_remap\.\d+(\.[0-9a-f]{12})?|\.nfs[0-9a-f]{24})$")
+_PASSING = re.compile(
+    r"/__pycache__(/|$)|/\.omview-(images-|undo)|/(link_remap\.\d+(\.[0-9a-f]{12})?|\.nfs[0-9a-f]{24})$"
+)
 """Python's cache, omview's own files, and the names that CRIU and NFS give to a deleted file while it is open."""
 
 
@@ -78,7 +80,8 @@ class NearbyFiles:
             self._ask(changes)
         elif left := [change.path for change in changes if not (restart.put_back and change.steps)]:
             self.note = f"Deleted or renamed since it was saved: {listed(left)}."
-        return [step for change in (*emptied, *(changes if restart.put_back else ())) for step in change.steps]
+        undone = changes if restart.put_back and not restart.running else ()
+        return [step for change in (*emptied, *undone) for step in change.steps]
 
     def _ask(self, changes: Sequence[Change]) -> None:
         restart = self._restart
@@ -198,7 +201,8 @@ class NearbyFiles:
             if self._places.is_renamed_back(path):
                 continue
             info = os.lstat(path)
-            if not (self._counts(path) and (stat.S_ISDIR(info.st_mode) or stat.S_ISREG(info.st_mode))):
+            is_plain = stat.S_ISDIR(info.st_mode) or stat.S_ISREG(info.st_mode)
+            if not (is_plain and self._counts(path) and os.geteuid() in (0, info.st_uid)):
                 return ()
             file = Saved(path, "absent", stamp=stamp_of(path, info, True))
             steps.append(Step("rmdir" if is_directory(file) else "remove", file, closed=True))
