@@ -18,6 +18,7 @@ from omcore.capture.terminal import in_line_mode
 from omcore.host.linux import procfs
 from omcore.host.linux.process_numbers import LOWEST, choose_first, limit
 from omcore.shim.protocol import AdoptedTree
+from omcore.shim.trapped import deputy_files
 
 _FIFO_DATA = "fifo-data.img"
 _HEADER = 8  # two magic numbers
@@ -46,6 +47,8 @@ def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: 
     last = choose_first(procfs.pids(), (LOWEST, limit()), Random())  # the next ones here are for others
     own = {"last": last, "papers": credentials, "relay": relay_state(found, tree), "processor": tree["history"]}
     own["is_adopted"] = True
+    if seekable := tree.get("seekable"):
+        own[deputy_files.ENTRY] = {"files": seekable}
     if root.pid in carried.asleep:
         own["stopped"] = int(signal.SIGTSTP)
     if tree.get("relay", {}).get("channels"):

@@ -269,6 +269,10 @@ def _stdio(surroundings: Surroundings, who: str) -> Iterator[Check]:
             yield Check.warning("stdio_file", text, hint, loss=True)
     if surroundings.dead_terminals:
         yield Check.warning("dead_terminal", "Its terminal has been closed, and /dev/null takes its place")
+    for fd in () if surroundings.traps_seeks else surroundings.seekable[:1]:
+        text = f"Its deputy will write {clean(surroundings.ends[fd].path, 120)}, so it cannot seek there any more"
+        hint = "That is harmless for a log. For a ZIP or WAV file, move the command that has opened the file."
+        yield Check.warning("output_stream", text, hint, loss=True)
     yield from _turns(surroundings, who)
     for path in surroundings.terminals[:1]:
         text = f"{who} has a terminal open that is not its own: {clean(path, 60)}"

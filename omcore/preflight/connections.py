@@ -168,6 +168,7 @@ def _outputs(found: Surroundings, files: list[Position], turns: tuple[SharedPosi
         for fd, end in enumerate(found.ends)
     ]
     found.ends = (ends[0], ends[1], ends[2])
+    found.seekable = tuple(fd for fd in found.pipe_fds if fd in carried and not carried[fd].appends)
     paths = {file.path for file in carried.values()}
     found.turns = tuple(one for one in turns if not one.appends and one.path not in paths)
 

@@ -6,6 +6,8 @@
 
 from __future__ import annotations
 
+import os
+
 import msgspec
 
 from omcore.preflight.file_positions import SharedPosition
@@ -78,11 +80,10 @@ class Surroundings(msgspec.Struct):
     outside: dict[int, list[Holder]] = {}  # by inode: who else holds that pipe
     places: dict[int, str] = {}  # by inode: which descriptor of whom that pipe is, "Descriptor 3 of cat 4711"
     both: tuple[int, ...] = ()  # pipes of 0, 1, 2 of which the tree itself holds the other end
+    seekable: tuple[int, ...] = ()  # its "output" streams that do not only append
     further_pipes: tuple[FurtherPipe, ...] = ()
     turns: tuple[SharedPosition, ...] = ()  # files in which a process outside has the same position
-    idle_files: tuple[
-        SharedPosition, ...
-    ] = ()  # such files that it has only inherited, and leaves alone
+    idle_files: tuple[SharedPosition, ...] = ()  # such files that it has only inherited, and leaves alone
     foreign: tuple[str, ...] = ()  # kinds of namespaces that are neither the machine's nor the engine's own
     apart: tuple[str, ...] = ()  # kinds that are the machine's, and the engine has others
     group_path: str = ""  # of its control group
@@ -116,6 +117,11 @@ class Surroundings(msgspec.Struct):
     def outputs(self) -> set[str]:
         """The paths of the output files that stay with the deputy, which writes them."""
         return {end.path for end in self.ends if end.kind == "output"}
+
+    @property
+    def traps_seeks(self) -> bool:
+        """Whether its deputy will seek for it.  A job with trapped calls can have no parts, so only for one process."""
+        return bool(self.seekable) and len(self.pids) == 1 and os.uname().machine == "x86_64"
 
     @property
     def shares_pipe(self) -> bool:

@@ -31,6 +31,8 @@ KEYS = 1
 job's node is too old to report on that."""
 NICE = 2
 """In place of a descriptor, from the home of an adopted job: the offset is the nice value of its deputy, plus 20."""
+FILE_CALL = 0xFFFFFFFF
+"""In place of a descriptor: a call on a file that an adopted job's deputy writes (`shim/trapped/deputy_files.py`)."""
 
 _HEAD = struct.Struct("<IQB")
 

@@ -79,7 +79,7 @@ class Keyboard:
     def answered(self, piece: bytes, ended: bool) -> None:
         """Handle a piece from the job's home."""
         fd, offset, flag, data = pieces.unpack(piece) or (-1, 0, 0, b"")
-        if fd == pieces.ALL:
+        if fd == pieces.ALL or (fd == pieces.KEYS and flag == pieces.END):
             self.has_deputy, self._answered = flag == pieces.MORE, False
             self._hurry()
         if fd != pieces.KEYS or len(data) < _SERIAL.size:

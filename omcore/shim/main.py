@@ -128,6 +128,8 @@ class Loop:
             due.append(self._attempt(lambda: self._keys_demand.look(relay)))
             due.append(self._attempt(job.tracer.tick, job.abort_for))
             due.append(self._attempt(job.tracer.trapped.report_usage) if job.tracer.trapped else None)
+            if files := job.tracer.deputy_files:
+                due.append(self._attempt(lambda: files.look(self._piece_sender()), job.abort_for))
             due.append(self._attempt(job.tracer.recorder.tick) if job.tracer.recorder else None)
             due.append(self._attempt(pod.parts.tend_memory, pod.parts.give_up_memory))
         return due

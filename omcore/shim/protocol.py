@@ -170,6 +170,7 @@ class AdoptedTree(TypedDict):
     names: list[int | str]
     history: str
     relay: NotRequired[dict[str, Any]]  # further entries for the state of its streams
+    seekable: NotRequired[list[int]]  # the streams in which its deputy seeks for it
     keyboard: NotRequired[bool]  # its deputy follows the mode of its terminal
 
 

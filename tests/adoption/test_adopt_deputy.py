@@ -1,14 +1,17 @@
 """What the deputy of an adopted program carries: keys, further pipes and signals, also across moves and restarts."""
 
+import contextlib
 import hashlib
 import os
 import signal
 import sys
+import zipfile
 
 import pytest
 
 from omcore.client import connect
 from omcore.engine.node.node import Node
+from omcore.errors import OmError
 from omcore.host.linux import procfs
 from omcore.protocol import requests
 from omcore.types import JobState
@@ -171,3 +174,38 @@ async def test_sigstop_reaches_whom_it_was_sent_to(whole_group, root, ash, shell
     await until(lambda: procfs.state(copy.root_pid()) == "T")
     await until(lambda: procfs.state(child) == ("T" if whole_group else "S"))
     os.killpg(pid, signal.SIGKILL)
+
+
+ZIPPER = """
+import zipfile
+with zipfile.ZipFile(sys.stdout.buffer, "w") as archive:
+    count = 0
+    while count < 50 or not os.path.exists("go"):
+        archive.writestr(str(count), str(count) * 999)
+        count += 1
+        count == 3 and ready()
+        time.sleep(0.002)
+os.fsync(1)
+os.write(1, b"????")
+os.pwrite(1, b"end.", os.lseek(1, 0, os.SEEK_CUR) - 4)
+"""
+
+
+@pytest.mark.skipif(os.uname().machine != "x86_64", reason="only x86-64 traps calls")
+async def test_it_seeks_in_a_shared_output_file_while_it_moves(root, ash, birch, shell):
+    await pair(ash, birch)
+    pid = await shell.run(f"timeout 1h {program(root, ZIPPER)} >out.zip")
+    for _ in range(20):
+        with contextlib.suppress(OmError):  # it may be in the middle of the file just then
+            await adopted(ash, pid, "birch")
+            break
+    (job,) = ash.node.jobs.homes
+    for node in ("home", "birch", "home"):
+        assert (await ash.client.migrate(job, node)).ok
+    (root / "go").touch()
+    await shell.ends_with("0")
+    with zipfile.ZipFile(root / "out.zip") as archive:
+        assert all(archive.read(one) == one.filename.encode() * 999 for one in archive.infolist())
+        assert [one.filename for one in archive.infolist()] == [str(n) for n in range(len(archive.infolist()))]
+        assert not any(one.flag_bits & 8 for one in archive.infolist())  # as for a stream
+    assert (root / "out.zip").read_bytes().endswith(b"end.")

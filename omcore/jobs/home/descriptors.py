@@ -17,7 +17,8 @@ ABSENT_S = 30.0
 class DescriptorRelay:
     """Relays the data of one job's extra descriptors.  It may drop data, because the shim resends it."""
 
-    def __init__(self, to_runner: Callable[[bytes], None]) -> None:
+    def __init__(self, to_runner: Callable[[bytes], None], adopted: bool = False) -> None:
+        self._adopted = adopted
         self._to_runner = to_runner
         self._waiting: asyncio.Queue[bytes] | None = None
         self.unknown_to_runner = False  # its engine is too old, and has started the job without them
@@ -31,6 +32,10 @@ class DescriptorRelay:
         if self._to_deputy is not None:
             self._to_deputy(piece)
         if self.has_deputy:
+            return
+        fd, *_ = pieces.unpack(piece) or (pieces.ALL,)
+        if fd in (pieces.KEYS, pieces.FILE_CALL) and not self._adopted:  # it was, before it was saved to a file
+            self._to_runner(pieces.pack(fd, 0, pieces.END))
             return
         if self._waiting is not None:
             with contextlib.suppress(asyncio.QueueFull):

@@ -57,7 +57,9 @@ class HomeStreams:
         terminal.on_ack = lambda stream, offset: self.tell_runner(StreamAck(home.id, stream, offset))
         terminal.on_input = lambda offset, data, eof: self.tell_runner(StreamIn(home.id, offset, data, eof))
         terminal.on_signal = lambda seq, signum: self.tell_runner(_stream_signal(home.id, seq, signum))
-        self.descriptors = DescriptorRelay(lambda piece: self.tell_runner(PieceIn(home.id, piece)))
+        self.descriptors = DescriptorRelay(
+            lambda piece: self.tell_runner(PieceIn(home.id, piece)), adopted=bool(home.meta.deputy)
+        )
         self.stopped = 0  # signal by which its user stopped it
         self.started = False  # the runner has confirmed that the job runs
         self.older_runner = False  # the runner's engine does not support parts

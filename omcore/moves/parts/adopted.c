@@ -4,7 +4,7 @@ It keeps the program's name and words, so that ps and pgrep find it.  Its own wo
 the enumeration below: see omcore/adoption/deputy_program.py.  */
 
 enum { OF_JOB, OF_NAME, OF_ENGINE, OF_TERMINAL, OF_STREAMS, OF_INPUT, OF_PLACE, OF_PIPES, SETTINGS };
-enum { ALONE_MS = 3000, BY_KERNEL = 0x80, BY_TIMER = -2 };
+enum { ALONE_MS = 3000, BY_KERNEL = 0x80 };
 
 static uint64_t alone_since;
 static uint8_t told_alone;
@@ -36,10 +36,47 @@ static void tell_size(void) {
     if (out[2].used && !call(SYS_ioctl, out[2].fd, TIOCGWINSZ, (long)size, 0, 0)) say(WINDOW, size, 4, 0, 0);
 }
 
-static int is_own_timer(const uint8_t *info) { /* the job has the program's timers, and gets their signals itself */
-    int code, n = info[0];
+static int is_own_limit(const uint8_t *info) { /* the job has the program's limit of CPU time, too */
+    int code;
     memcpy(&code, info + 8, sizeof code);
-    return code == BY_TIMER || (code == BY_KERNEL && (n == SIGALRM || n == SIGVTALRM || n == SIGPROF || n == SIGXCPU));
+    return code == BY_KERNEL && info[0] == SIGXCPU;
+}
+
+static struct { /* see omcore/shim/trapped/deputy_files.py */
+    uint32_t number, fd;
+    uint64_t after;
+    long first, second;
+    uint8_t data[FRAME];
+} file_call;
+static uint64_t call_serial;
+static long call_result;
+static uint8_t call_waits;
+
+static void make_file_call(void) { /* once all output before it has been written */
+    if (!call_waits) return;
+    struct stream *s = &out[file_call.fd - 1];
+    for (long before = -1; s->size && s->size != before; print((int)file_call.fd - 1)) before = s->size;
+    if (s->size || s->received < file_call.after) return;
+    long n = file_call.number;
+    if (n == SYS_pwrite64) call_result = call(n, s->fd, (long)file_call.data, file_call.first, file_call.second, 0);
+    else if (n == SYS_lseek || n == SYS_ftruncate || n == SYS_fsync || n == SYS_fdatasync)
+        call_result = call(n, s->fd, file_call.first, file_call.second, 0, 0);
+    else call_result = -ENOSYS;
+    call_waits = 0;
+    say_piece(FILE_CALL, call_serial, MORE, &call_result, sizeof call_result);
+}
+
+static void call_piece(uint64_t serial, long size) {
+    long data = size - (long)(sizeof file_call - FRAME);
+    if (data < 0 || data > FRAME) return;
+    if (serial == call_serial) {
+        if (!call_waits) say_piece(FILE_CALL, serial, MORE, &call_result, sizeof call_result);
+        return;
+    }
+    memcpy(&file_call, piece, (uint64_t)size);
+    if (file_call.number == SYS_pwrite64) file_call.first = data;
+    call_waits = (file_call.fd == 1 || file_call.fd == 2) && out[file_call.fd - 1].file;
+    call_serial = call_waits ? serial : 0;
 }
 
 static void hear_piece(long size) {
@@ -52,6 +89,7 @@ static void hear_piece(long size) {
     if (size < 0 || size > MOST_DATA) hang_up();
     if (!get(&head, sizeof head) || !get(piece, size)) return;
     if (head.number == KEYS) keys_piece(head.offset, head.flag, piece, size);
+    else if (head.number == FILE_CALL) call_piece(head.offset, size);
     else pipe_piece(head.number, head.offset, head.flag, piece, size);
 }
 
@@ -79,7 +117,6 @@ static void release_streams(const char *of_terminal, const char *served) {
 
 /* The tracer lets go after the call that sets the name.  So all before that is done also for a stopped program. */
 static void begin_adopted(char **words, char **settings) {
-    long no_timer[4] = {0};
     int group = (int)call(SYS_getpgid, 0, 0, 0, 0, 0);
     words_size = *settings - *words;
     for (int i = 0; i < SETTINGS; i++)
@@ -91,7 +128,6 @@ static void begin_adopted(char **words, char **settings) {
     call_witness_late();
     for_group &= 1UL << (SIGINT - 1) | 1UL << (SIGQUIT - 1) | 1UL << (SIGTSTP - 1) | 1UL << (SIGHUP - 1);
     call(SYS_prctl, PR_SET_NAME, (long)settings[OF_NAME], 0, 0, 0);
-    for (int which = 0; which < 3; which++) call(SYS_setitimer, which, (long)no_timer, 0, 0, 0);
     job = settings[OF_JOB];
     door_path = settings[OF_ENGINE];
     if (!*settings[OF_TERMINAL]) return;

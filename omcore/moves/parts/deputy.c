@@ -72,6 +72,7 @@ enum {
 enum { GONE = POLLERR | POLLHUP, FRAME = 65536, LINE_MS = 50, FULL_MS = 1000, PAUSE_MS = 50, MOST_PAUSE_MS = 500 };
 enum { END_KEY = 4 };
 enum { MORE, END, LOST, KEYS = 1, MOST_DATA = 240 << 10 }; /* of omcore/protocol/pieces.py */
+#define FILE_CALL 0xffffffff
 enum { ROOM = 5 * FRAME }; /* all that home sends ahead: a full pipe must not hold up what else it has to say */
 
 struct poll {
@@ -435,7 +436,7 @@ static void signalled(void) {
     uint8_t n = what[0], alone = is_alone(n);
     if (n == SIGWINCH || (adopted && n == SIGCONT)) tell_size();
     if (n == SIGCONT) terminal_regained();
-    if (adopted && is_own_timer(what)) return;
+    if (adopted && is_own_limit(what)) return;
     if (n == SIGPIPE || n == SIGCHLD || n == SIGWINCH || n == SIGTTIN || n == SIGTTOU) return;
     told_to_stop = n == SIGTSTP || (told_to_stop && n != SIGCONT);
     goes_on |= n == SIGCONT;
@@ -638,6 +639,7 @@ __attribute__((noreturn, used)) void begin(long *stack) {
         if (line < 0) wait = (long)(dial_at - t);
         else if (read_at > t) wait = (long)(read_at - t);
         if (adopted) tell_if_alone(t);
+        make_file_call();
         int in_front = terminal < 0 || tend_terminal();
         if (!in_front && (wait < 0 || wait > FOREGROUND_MS)) wait = FOREGROUND_MS;
         if (passing.signal) p[0].fd = -1; /* the kernel keeps the next ones */

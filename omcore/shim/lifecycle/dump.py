@@ -37,6 +37,7 @@ from omcore.shim.lifecycle.recording import Recording
 from omcore.shim.lifecycle.released_locks import ReleasedLocks
 from omcore.shim.namespaces import Hardening
 from omcore.shim.stdio import Relay
+from omcore.shim.trapped import deputy_files
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -140,7 +141,7 @@ class Dumper:
         if call["lazy"] and job.forwarder.pid:
             raise Refused("a worker cannot move lazily", "Move it with --plain.")
         if call["lazy"] and job.tracer.recorder:
-            raise Refused("a job with checkpoints cannot move lazily", "Move it with --plain.")
+            raise Refused("its calls on files are trapped, so it cannot move lazily", "Move it with --plain.")
         if call["lazy"] and job.tracer.wanted:
             raise Refused("it is traced on this processor, so it cannot move lazily", "Move it with --plain.")
 
@@ -354,6 +355,8 @@ class Dumper:
             "relay": relay.save(),
             "lazy": call["lazy"],
         }
+        if job.tracer.deputy_files:
+            own[deputy_files.ENTRY] = job.tracer.deputy_files.save()
         if not call.get("to_file"):  # whoever resumes a file starts another job
             own |= self._recording.save(work.undo, _is_move(call))
         size = freezer.carried.save(work.images, found, job.clock(), own)

@@ -137,7 +137,10 @@ class Job:
         return os.getpgid(self.root)
 
     def follow_deputy(self, piece: bytes) -> None:
-        """Give the root the nice value that its deputy has got, if this piece tells one."""
+        """Handle a piece that has the result of a call of its deputy, or a new nice value of that."""
+        if self.tracer.deputy_files and self.phase == "running":
+            self.tracer.deputy_files.answered(piece)
+            self.tracer.serve()
         fd, offset, _, _ = pieces.unpack(piece) or (-1, 0, 0, b"")
         if fd != pieces.NICE or self.phase != "running" or not 0 <= offset < 40 or offset - 20 == self._nice:
             return

@@ -69,6 +69,8 @@ class Parts:
             raise Refused("it works on its home's files", "Move all of the job.")
         if self._job.tracer.catches:
             raise Refused(*TRACED_JOB)
+        if self._job.tracer.recorder and self._job.tracer.deputy_files:
+            raise Refused("its job seeks in its output file through its deputy", "Move all of the job.")
         if self._job.tracer.recorder:
             raise Refused("its job has checkpoints, which hold its processes on one node only", "Move all of the job.")
         if self._job.forwarder.pid:

@@ -12,6 +12,7 @@ from omcore.host.linux import procfs
 from omcore.shim.lifecycle.engine import Engine
 from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import Job
+from omcore.shim.trapped import deputy_files
 from omcore.shim.undo_log import journal, recorder, records
 from omcore.shim.undo_log.recorder import Recorder
 
@@ -36,7 +37,8 @@ class Recording:
         """Trap the file calls of the stopped job, unless that is done or impossible."""
         tracer, pids = self._job.tracer, [task.pid for task in self._job.tasks() if not task.ended]
         if tracer.recorder is None and not self._job.forwarder.pid and recorder.can_trap(pids):
-            tracer.recorder = Recorder(self._apart, temporary)
+            further = tracer.deputy_files.conditions() if tracer.deputy_files else {}
+            tracer.recorder = Recorder(self._apart, temporary, further)
             tracer.recorder.install(pids)
         return tracer.recorder
 
@@ -92,11 +94,14 @@ class Recording:
 
     def load(self, restore: Transaction, saved: dict[str, Any]) -> None:
         """Trap the file calls of a restored copy if its original had the trap."""
-        if ENTRY in saved:
-            restore.on_rollback("its trapped calls", self._forget)
-            self.trap(list(map(str, saved[ENTRY]["temporary"])))
+        restore.on_rollback("its trapped calls", self._forget)
+        if (files := saved.get(deputy_files.ENTRY)) and self._job.relay:
+            self._job.tracer.deputy_files = deputy_files.DeputyFiles(self._job.relay, files)
+        if ENTRY in saved or files:
+            self.trap(list(map(str, saved.get(ENTRY, {}).get("temporary", ()))))
 
     def _forget(self) -> None:
+        self._job.tracer.deputy_files = None
         if found := self._job.tracer.recorder:
             self._job.tracer.recorder = None
             found.ready.close()

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from omcore.shim.trapped.calls import TrappedCalls
+    from omcore.shim.trapped.deputy_files import DeputyFiles
     from omcore.shim.undo_log.recorder import Recorder
 
 _X86 = ptrace.MACHINES["x86_64"]
@@ -51,6 +52,7 @@ class Tracer:
         self.catches = False  # instructions that this processor lacks
         self.trapped: TrappedCalls | None = None
         self.recorder: Recorder | None = None
+        self.deputy_files: DeputyFiles | None = None  # its calls are in the recorder's filter
         self.traced: set[int] = set()
         self.threads: dict[int, int] = {}  # the process of each held thread
         self.stopped: dict[int, int] = {}  # the signal that has stopped a thread
@@ -234,6 +236,8 @@ class Tracer:
         """Handle what has come for the trapped calls."""
         if self.recorder:
             self.recorder.serve()
+        for thread in self.deputy_files.to_resume(self._holding) if self.deputy_files else ():
+            self._resume(thread)
         for thread, verdict in self.trapped.serve() if self.trapped else ():
             try:
                 self._enters(thread, verdict)
@@ -259,7 +263,8 @@ class Tracer:
             elif event == _TRAPPED and self.trapped:
                 self._enters(thread, self.trapped.enters(thread, self._holding))
             elif event == _TRAPPED and self.recorder:
-                self._enters(thread, self.recorder.enters(thread))
+                verdict = self.deputy_files.enters(thread, self._holding) if self.deputy_files else None
+                self._enters(thread, self.recorder.enters(thread) if verdict is None else verdict)
             elif event:
                 self._event(thread, event)
             elif number != _SYSTEM_CALL:

@@ -27,12 +27,17 @@ def build(action: int, outputs: list[int], paths: bool) -> bytes:
 
     `outputs` are the descriptors for the rows of `table.ON_OUTPUT`.  `paths`: trap `table.ON_PATHS` too.
     """
-    ranges = [(fd, fd) for fd in outputs] if len(outputs) <= _MOST_DESCRIPTORS else [(min(outputs), max(outputs))]
-    on_outputs = [[table.within(0, *one)] for one in ranges]
+    on_outputs = on_descriptors(outputs)
     rows = {name: on_outputs if kind == table.ON_OUTPUT else when for name, (kind, when) in table.TRAPPED.items()}
     if paths:
         rows |= {name: when for name, (_, _, when) in table.ON_PATHS.items()}
     return for_calls(action, rows)
+
+
+def on_descriptors(fds: list[int]) -> table.Condition:
+    """Return the condition that a call's first argument is one of these descriptors, or lies between many."""
+    ranges = [(fd, fd) for fd in fds] if len(fds) <= _MOST_DESCRIPTORS else [(min(fds), max(fds))]
+    return [[table.within(0, *one)] for one in ranges]
 
 
 def for_calls(action: int, rows: dict[str, table.Condition]) -> bytes:

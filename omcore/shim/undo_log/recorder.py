@@ -55,13 +55,15 @@ class _Open:
 class Recorder:
     """The trap of one job.  `apart` are the pod's own temporary directories, which are in its images anyway."""
 
-    def __init__(self, apart: list[str], temporary: list[str]) -> None:
+    def __init__(self, apart: list[str], temporary: list[str], further: dict[str, table.Condition]) -> None:
+        """`further` calls are trapped for somebody else, because a job can have only one filter of ours."""
+        self._conditions = further | _CONDITIONS
         self.ready = select.epoll()  # readable when `serve` has work
         self.temporary = dict.fromkeys(temporary)  # what the job has made or written in its node's /tmp and the like
         self.unprotected = ""  # says which file a restart could not put back
         self.disks: dict[int, str] = {}  # a directory on each file system that the job has written to
         self._in_images = (*apart, RUN)
-        self._debugged = Debugged(call_filter.for_calls(call_filter.NOTIFY, _CONDITIONS), self.ready)
+        self._debugged = Debugged(call_filter.for_calls(call_filter.NOTIFY, self._conditions), self.ready)
         self._given_up: set[int] = set()  # to a debugger
         self._running: dict[int, tuple[Caller, FileCall, list[Record], range]] = {}  # by thread
         self._open: _Open | None = None
@@ -69,7 +71,7 @@ class Recorder:
 
     def install(self, pids: list[int]) -> None:
         """Give the stopped processes the filter.  They must be traced from then on, even if this has failed."""
-        code = call_filter.for_calls(call_filter.TRACE, _CONDITIONS)
+        code = call_filter.for_calls(call_filter.TRACE, self._conditions)
         os.makedirs(processes.TRAP_NOTE, exist_ok=True)
         try:
             for pid in pids:
