@@ -38,7 +38,8 @@ RESULT = r"result: .*sim 20100"
 STEPS = {"run.sh": "#!/bin/bash\nperl sim.pl early\npython3 sim.py\necho status $?\nperl sim.pl early\n"}
 ALL_STEPS = ENDED + ".*status 3.*early ended"
 MAKEFILE = {"Makefile": "all: one two\none:\n\t@sh other.sh\ntwo:\n\t@STATUS=0 exec perl sim.pl\n"}
-MAKEFILE["other.sh"] = "until [ -s result ]; do sleep 0.05; done; echo other ended\n"
+# It waits for the program's end: forwarded output may arrive after a file that was written later.
+MAKEFILE["other.sh"] = "until [ -s result ] && [ ! -e /proc/$(cat pid) ]; do sleep 0.05; done; echo other ended\n"
 DISOWN = (ctrl_z, command("bg; disown"))
 KERNEL = """
 import sim, socket, subprocess, sys
