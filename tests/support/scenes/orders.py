@@ -64,6 +64,7 @@ class World:
         await meet(*self.engines)
         setup = {streamed: LARGE, streamed_with_locks: LOCKS, with_locks: LOCKS}.get(scene, "")
         self.sim = await Job.start(self.ash, self.place, setup)
+        self.sim.stream.cancel()  # unread, its messages would fill the client's buffer and block all answers
         self.patch.setattr(faults, "SOCKET_PATH", "in this process")
         self.patch.setattr(faults, "environment", dict)
         self.patch.setattr(faults, "_report", self.reach)
