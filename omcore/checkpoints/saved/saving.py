@@ -109,7 +109,11 @@ class FileSaver:
         copy, pod = self._jobs.copies.get(home.id), self._jobs.running_pod(home.id)
         if not (copy and pod and copy.record and copy.record.resumed):
             raise NotMovable(f"{order.failure}: it does not run here any more.", "See: omview jobs --all")
-        return Piece(home, copy, pod, examined, self._jobs.records.files(home.id).apart)
+        piece = Piece(home, copy, pod, examined, self._jobs.records.files(home.id).apart)
+        if path := await asyncio.to_thread(open_files.leased, pod.root_pid, (*piece.private, RUN)):
+            text = f"{order.failure}: it has a lease on {clean(path, 200)}, and copying the file would break that."
+            raise NotMovable(text, "Try again when it has given up the lease.")
+        return piece
 
     async def _attempt(self, order: Order, gathering: Gathering) -> SavedView:
         pieces = [await self._examine(order, order.home)]  # first: its parts need not come if it cannot be saved

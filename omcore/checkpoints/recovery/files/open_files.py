@@ -367,6 +367,16 @@ def written_bytes(roots: Iterable[int]) -> int:
     return sum(sizes.values())
 
 
+def leased(root: int, private: Container[str]) -> str:
+    """Return a file of a running job whose lease a save would break, or "".  Those in `private` places are spared."""
+    with contextlib.suppress(OSError):  # it has ended or closed the file; the frozen job is checked again
+        for pid, fd in leased_by(proc.tree(root)).values():
+            path = os.readlink(f"/proc/{pid}/fd/{fd}")
+            if place_of(path) not in private and os.path.isfile(f"/proc/{pid}/root{path}"):
+                return path
+    return ""
+
+
 def _mount_of(path: str) -> str:
     return next(str(one) for one in (Path(path), *Path(path).parents) if os.path.ismount(one))
 
