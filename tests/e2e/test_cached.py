@@ -3,11 +3,13 @@
 import re
 import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 
 from tests.support.lab.cluster import finish
 from tests.support.lab.making import lab_of_three
+from tests.support.lab.netkit import eventually
 from tests.support.tiers import long_except
 from tools.machines.nfs_scenes import JOBS, WAYS
 
@@ -76,6 +78,44 @@ def test_a_message_between_a_job_and_its_part_comes_after_their_files(cached, pl
     cached.migrate(f"job/{int(job.stdout.readline().split()[1])}", "node2")
     status, out, err = finish(job)
     assert (status, out, err) == (0, b"right\n", b""), err.decode()
+
+
+MOVES_ON = """
+import os, runpy, sys, threading, time
+jobs = runpy.run_path(sys.argv[1])
+place, (heard, told) = jobs["Path"](sys.argv[2]), os.pipe()
+jobs["fill_cache"](place)
+if not (child := os.fork()):
+    threading.Thread(target=time.sleep, args=[600], daemon=True).start()
+    jobs["until_moved"]()
+    if sys.argv[3] == "by_a_link":
+        os.symlink(place, link := f"/tmp/link{os.getpid()}")
+        jobs["change"](jobs["Path"](link))
+        os.unlink(link)
+    else:
+        jobs["change"](place)
+        (place / "changed").touch()
+        jobs["until_moved"]()
+    os.write(told, b".")
+    time.sleep(600)
+print(child, flush=True)
+os.read(heard, 1)
+jobs["check"](place)
+os.kill(child, 9)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("how", ["before_a_move", "by_a_link"])
+def test_a_job_sees_what_its_worker_changed(cached, place, how):
+    job = start(cached, place, "python3", "-Sc", MOVES_ON, shutil.copy(JOBS, cached.shared), f"{place}-out", how)
+    part = f"job/{int(job.stdout.readline())}"
+    cached.migrate(part, "node2")
+    if how == "before_a_move":
+        eventually(Path(f"{place}-out/changed").exists)
+        cached.migrate(part, "node3")
+    status, _, err = finish(job)
+    assert (status, err) == (0, b""), err.decode()
 
 
 def test_a_job_sees_at_home_what_it_did_elsewhere(cached, place):

@@ -94,7 +94,7 @@ class CurrentMounts:
 
     def __init__(self) -> None:
         self._changes = select.poll()
-        self._changes.register(os.open("/proc/self/mountinfo", os.O_RDONLY | os.O_CLOEXEC), select.POLLPRI)
+        self._changes.register(procfs.open_mounts(), select.POLLPRI)
         self._mounts = NetworkMounts()
 
     def now(self) -> NetworkMounts:

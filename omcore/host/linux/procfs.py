@@ -368,6 +368,11 @@ def parse_mounts(data: bytes) -> list[Mount]:
     return found
 
 
+def open_mounts() -> int:
+    """Return a descriptor that reports POLLPRI when this process's mounts have changed."""
+    return os.open("/proc/self/mountinfo", os.O_RDONLY | os.O_CLOEXEC)
+
+
 def mounts(of: int | str = "self") -> list[Mount]:
     """Read the mounts that a process sees; a later one covers an earlier one at the same point."""
     return parse_mounts(read(of, "mountinfo"))
