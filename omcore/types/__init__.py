@@ -60,6 +60,7 @@ from omcore.types.moves import (
 from omcore.types.net import BoardRow, BoardView, Drop, Link, LinkState, NetView, PeerNet
 from omcore.types.nodes import (
     KNOWS_ADOPTION,
+    KNOWS_FILE_ORDER,
     KNOWS_GPUS,
     KNOWS_KEYBOARD,
     KNOWS_NEWS,
@@ -122,6 +123,7 @@ __all__ = [
     "Dropped",
     "EventView",
     "FILES",
+    "KNOWS_FILE_ORDER",
     "KNOWS_GPUS",
     "KNOWS_KEYBOARD",
     "KNOWS_NEWS",

@@ -31,6 +31,8 @@ KNOWS_STREAMING = 8
 """The `NodeInfo.knows` level from which an engine takes a job whose memory no image holds."""
 KNOWS_KEYBOARD = 9
 """The `NodeInfo.knows` level from which an engine's pods report on the terminal of an adopted job."""
+KNOWS_FILE_ORDER = 9
+"""The `NodeInfo.knows` level from which a worker's messages keep their order with its network files."""
 
 VIEW_ONLY = "view only"
 """How `NodeView.why_not` begins for a machine without an engine, which is looked at by plain ssh."""

@@ -10,6 +10,7 @@ from weakref import WeakValueDictionary
 
 from omcore.adoption.part_rules import STOPPED
 from omcore.adoption.steps import Inspection, stand
+from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.common.text import clean
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.forwarding import fuse
@@ -28,7 +29,7 @@ from omcore.moves.parts.leaver import Leaver, Objection
 from omcore.pods.control.part import Departure, inner_pid
 from omcore.pods.control.pod import Pod
 from omcore.preflight.needs import NO_FUSE
-from omcore.preflight.obstacles import first_obstacle
+from omcore.preflight.obstacles import UNTRAPPED, first_obstacle
 from omcore.preflight.steps import Look
 from omcore.protocol.codec import pack
 from omcore.protocol.frames import STOPPED_ALONE
@@ -43,7 +44,7 @@ from omcore.protocol.messages import (
     PartExamined,
 )
 from omcore.runtime.handlers import Handlers
-from omcore.types import KNOWS_TRAPS, Check, JobId, NodeId, replace
+from omcore.types import KNOWS_FILE_ORDER, KNOWS_TRAPS, Check, JobId, NodeId, replace
 
 PLACES_S = 15.0
 UNMOVED_S = 600.0
@@ -109,7 +110,15 @@ class PartRunner:
             checks.append(Check.refusal("fuse_missing", text, NO_FUSE))
         if inspection.standing.worker and history and history.hidden(history.last):
             checks.append(Check.refusal("traced_job", *TRACED_WORKER))
+        if inspection.standing.trapped and (older := self._older_than(KNOWS_FILE_ORDER)) and NetworkMounts():
+            text = f"{older[0]} has an older omview, where it and its job would see each other's network files late"
+            checks.append(Check.warning(UNTRAPPED, text, "Update omview on all nodes."))
         return replace(inspection, checks=tuple(checks))
+
+    def _older_than(self, level: int) -> list[str]:
+        """Return the names of the nodes that could get a part, and are below this level of `NodeInfo.knows`."""
+        infos, is_lost = self._context.cluster.infos, self._context.is_lost
+        return [info.name for node, info in infos.items() if info.criu and info.knows < level and not is_lost(node)]
 
     async def _question(self, job: JobId, pid: int, workers: bool) -> Look:
         """Build the request to inspect a process.  `workers` says whether its job's home supports workers."""
@@ -118,8 +127,7 @@ class PartRunner:
         history = pod.history if pod else ""
         question = replace(await self._preflight.question(pid), part=True, history=history, workers=workers)
         paging = workers and pod is not None and pod.knows_paging
-        older = (node for node, info in self._context.cluster.infos.items() if info.criu and info.knows < KNOWS_TRAPS)
-        traps = workers and pod is not None and pod.knows_traps and all(map(self._context.is_lost, older))
+        traps = workers and pod is not None and pod.knows_traps and not self._older_than(KNOWS_TRAPS)
         return replace(
             question,
             may_stream=pod is not None and pod.can_stream,
