@@ -45,7 +45,7 @@ async def test_each_kind_of_open_file_is_as_at_the_cut(ash: Engine, work: Path) 
     for path in (work / "log", table, work / "grid", work / "result.tmp"):
         assert path.read_bytes() == b"onenew"
     assert await job.do("os.pread(gone.fileno(), 99, 0)") == "b'onenew'"
-    assert (work / "result").read_bytes() == b"onetwo"  # it was closed: it stays
+    assert not (work / "result").exists()
     assert (work / "log").stat().st_ino == inode  # tail -f goes on
     assert [aside(ash, path) for path in (work / "log", table, work / "grid")] == [b"two", b"Xnetwo", b"onetwo"]
 

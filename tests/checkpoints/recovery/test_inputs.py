@@ -83,7 +83,7 @@ async def test_what_the_job_deleted_or_renamed_later_comes_back(ash, work):
     await job.do("tidy()")
     await power_failure(job)
     assert (await listed(job)).goes_on == ("ash",)
-    assert "Put back: " in (await job.restore()).text
+    assert "Its changes are undone: " in (await job.restore()).text
     assert (stat.S_IMODE((info := (work / "input").stat()).st_mode), info.st_mtime_ns) == (0o640, time)
     seen = await job.do("given.read(), table[:], len(large.read()), nameless.read(), open('../link').read()")
     assert seen == str(("data", b"mapped", 5 << 20, "kept", "kept"))

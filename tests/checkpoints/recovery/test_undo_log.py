@@ -254,6 +254,19 @@ async def test_where_a_call_may_have_got_around_the_trap_it_names_what_has_chang
     assert {path.name: path.read_text() for path in work.iterdir()} == {"own": "a"}
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs a second user")
+async def test_the_log_of_another_user_is_not_used(ash, work):
+    job = await Job.start(ash, work, TOOLS, restart="ask")
+    await job.checkpoint()
+    await job.do("put('new')")
+    await power_failure(job)
+    os.chown(log_of(job), 61241, -1)
+    await refused(job, "new has been made since the checkpoint, and omview has no record")
+    os.chown(log_of(job), 0, -1)
+    await job.restore()
+    assert os.listdir(work) == []
+
+
 async def test_a_deleted_file_that_is_still_open_does_not_hinder_the_next_checkpoint(ash, work):
     job = await Job.start(ash, work, TOOLS + "put('input', 'old')", restart="ask")
     await job.checkpoint()

@@ -401,8 +401,15 @@ def _descriptors(pid: int, only: set[str] | None = None) -> Iterator[tuple[str, 
     for name in os.listdir(f"/proc/{pid}/fd"):
         with contextlib.suppress(FileNotFoundError):
             path = os.readlink(f"/proc/{pid}/fd/{name}")
-            if path.startswith("/") and (only is None or path in only) and (at := position(pid, int(name), path)):
+            if only is not None and not (path in only and _is_on_our_mount(f"/proc/{pid}/fd/{name}", path)):
+                continue
+            if path.startswith("/") and (at := position(pid, int(name), path)):
                 yield path, "reads" if at.reads else "appends" if at.appends else "writes"
+
+
+def _is_on_our_mount(descriptor: str, path: str) -> bool:
+    """The server of a file system may hold a file of the same path, below its own mount."""
+    return os.stat(descriptor).st_dev == os.stat(path).st_dev
 
 
 def _maps(pid: int) -> Iterator[tuple[str, Use]]:
