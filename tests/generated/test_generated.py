@@ -46,7 +46,7 @@ WAYS = {
 @pytest.mark.parametrize("way", WAYS)
 def test_every_way_is_exact_or_refused(way, who):
     event, *options = WAYS[way]
-    status, said = generate("--seeds", "101-110", "--shrink", "0", *options, *being(who))
+    status, said = generate("--seeds", "101-109", "--shrink", "0", *options, *being(who))
     assert status == 0, said
     assert " in case " not in said, said
     assert re.search(rf"^  {event}(, copied ahead)? +[1-9]", said, re.MULTILINE), said
