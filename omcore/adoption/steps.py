@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.adoption import idle_files, image, own_positions, paged_memory, shared_ports, trapping
+from omcore.adoption import idle_files, image, own_positions, paged_memory, shared_ports, system_v, trapping
 from omcore.adoption.part_rules import may_leave, needs_forwarding
 from omcore.adoption.rules import replaceable
 from omcore.capture import failures
@@ -23,7 +23,7 @@ from omcore.capture.tracing import interrupted_calls
 from omcore.errors import BUG, RESTART_SYSTEM_ENGINE, CheckpointFailed, Refused
 from omcore.host.criu import Criu, explain, last_errors
 from omcore.host.linux import freezer
-from omcore.preflight import live_tmp, relayed_sockets, system_v, workers
+from omcore.preflight import live_tmp, relayed_sockets, workers
 from omcore.preflight.connections import neighbours, stdin_at_eof
 from omcore.preflight.descriptors import READS_KEYS
 from omcore.preflight.findings import examine

@@ -110,7 +110,7 @@ ROWS = (
         "System V queues, semaphores and unattached memory that a process which is not a job has used last, or awaits",
         "{owner} uses the System V {thing} of this machine, which a job cannot reach",
         "It can be adopted when it has removed that.",
-        io("system_v", "a_program_that_uses_an_object_is_not_adopted"),
+        io("system_v", "a_program_that_uses_an_object_is_not_adopted", "adoption"),
         code="sysv",
     ),
     lost(
@@ -118,7 +118,7 @@ ROWS = (
         "in an adoption, its user's other System V queues and semaphores that were made or used since it began",
         "{owner} may use the System V {thing}, and cannot reach it as a job",
         "To see that object: ipcs",
-        io("system_v", "an_object_that_it_may_use_is_named"),
+        io("system_v", "an_object_that_it_may_use_is_named", "adoption"),
     ),
     unseen(
         "in an adoption, other System V objects of the machine, and POSIX message queues that it has not open",
