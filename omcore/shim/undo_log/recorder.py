@@ -59,11 +59,11 @@ class Recorder:
         """`further` calls are trapped for somebody else, because a job can have only one filter of ours."""
         self._conditions = further | _CONDITIONS
         self.ready = select.epoll()  # readable when `serve` has work
-        self.temporary = dict.fromkeys(temporary)  # what the job has made or written in its node's /tmp and the like
+        self.temporary = dict.fromkeys(temporary)  # what the job has made or written in /tmp and the like
         self.unprotected = ""  # says which file a restart could not put back
         self.disks: dict[int, str] = {}  # a directory on each file system that the job has written to
-        self._in_images = (*apart, RUN)
         self._debugged = Debugged(call_filter.for_calls(call_filter.NOTIFY, self._conditions), self.ready)
+        self._apart = apart
         self._given_up: set[int] = set()  # to a debugger
         self._running: dict[int, tuple[Caller, FileCall, list[Record], range]] = {}  # by thread
         self._open: _Open | None = None
@@ -127,6 +127,8 @@ class Recorder:
             return RUNS
         try:
             call = self._decode(caller)
+            if call and place_of(call.path) in self._apart:  # a move can bring that to its home
+                self._note_temporary(call)
             if call is None or not self._counts(call.path):
                 return RUNS
             self._running[thread] = (caller, call, *self._record(call))
@@ -144,8 +146,7 @@ class Recorder:
         succeeded = not caller.result() >> 63
         if succeeded:
             self._note_disk(os.path.dirname(call.path))
-        if succeeded and (call.creates or call.other):
-            self._note_temporary(call.path if call.creates else call.other)
+            self._note_temporary(call)
         self._guarded(lambda now: _finish(now, call, made, indexes, succeeded))
         if succeeded and self._open:
             for record in (one for one in made if one.kind == records.UNPROTECTED):
@@ -195,7 +196,7 @@ class Recorder:
 
     def _counts(self, path: str) -> bool:
         if place := place_of(path):
-            return place not in self._in_images and f"/{records.PREFIX}" not in path
+            return place not in (*self._apart, RUN) and f"/{records.PREFIX}" not in path
         return path.startswith("/") and not path.startswith(_NO_FILES) and f"/{records.PREFIX}" not in path
 
     def _record(self, call: FileCall) -> tuple[list[Record], range]:
@@ -218,8 +219,8 @@ class Recorder:
         except OSError:
             return  # another thread has removed it
 
-    def _note_temporary(self, path: str) -> None:
-        if not place_of(path):
+    def _note_temporary(self, call: FileCall) -> None:
+        if place_of(path := call.path if call.creates else call.other) in ("", path):
             return
         above = os.path.dirname(path)
         while above not in self.temporary and above != "/":
@@ -230,7 +231,7 @@ class Recorder:
             self.temporary[path] = None
 
     def existing_temporary(self) -> list[str]:
-        """Return what is left of the files and directories that the job has made in its node's /tmp and the like."""
+        """Return what is left of the files and directories that the job has made in /tmp and the like."""
         return list(filter(os.path.lexists, self.temporary))[:MOST_TEMPORARY]
 
     def _make_way(self, caller: Caller) -> int:

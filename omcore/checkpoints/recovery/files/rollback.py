@@ -129,8 +129,8 @@ def _continue_log(restart: Restart, saved: SavedFiles, undo: UndoPlan) -> None:
     log = [undo.directory, saved.undo_log.segment, undo.contents.after, saved.undo_log.room] if undo.contents else None
     images = os.open(restart.images, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        entry = {"temporary": sorted(saved.temporary or ()), "log": log}
-        criu_images.write_relay(images, criu_images.read_relay(images) | {ENTRY: entry})
+        state = criu_images.read_relay(images)
+        criu_images.write_relay(images, state | {ENTRY: state.get(ENTRY, {"temporary": []}) | {"log": log}})
     finally:
         os.close(images)
 
