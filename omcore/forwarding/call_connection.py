@@ -20,8 +20,17 @@ from omcore.host.linux.call_numbers import X86_64
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from typing import Protocol
 
-    from omcore.forwarding.network_files import NetworkFiles
+    class FileOrder(Protocol):
+        """Adds calls of its own before each call and each answer: see `network_files.py`."""
+
+        def asking(self, call: Call) -> None:
+            """Hear of a call before it is queued."""
+
+        def holds_back(self, call: Call, result: int, back: bytes) -> bool:
+            """Return True to deliver this answer later."""
+
 
 _OWN_CALLS = {
     "sem_trywait": 1000,
@@ -93,7 +102,7 @@ class CallConnection:
     def __init__(self) -> None:
         self.fd = -1
         self.paused = False  # nothing new is sent, and no connection is taken
-        self.network: NetworkFiles | None = None  # adds calls of its own before each call and each answer
+        self.network: FileOrder | None = None
         self.made = 0
         self.open: dict[int, Call] = {}
         self.outgoing = bytearray()

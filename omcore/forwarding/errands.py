@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
+    from omcore.forwarding.network_files import NetworkFiles
+
 CALLS, OUTLIVE, USAGE, RESTART, FETCH, SHARE = range(6)
 _MOST_BYTES = fuse.MOST_BYTES + 4096
 _SLOW = ("written", "fsync")
@@ -45,8 +47,16 @@ def receive(fd: int) -> list[Any]:
 class Errands:
     """The server's side.  `root_ended` is called before the job learns of that."""
 
-    def __init__(self, fd: int, line: CallConnection, device: fuse.Device, root_ended: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        fd: int,
+        line: CallConnection,
+        device: fuse.Device,
+        root_ended: Callable[[], None],
+        network: NetworkFiles | None,
+    ) -> None:
         os.set_blocking(fd, False)
+        self._network = network
         self.fd = fd
         self._line, self._device, self._root_ended = line, device, root_ended
         self._unsent: list[tuple[int, ...]] = []
@@ -82,10 +92,10 @@ class Errands:
             self._usage = rest[0]
         elif kind == RESTART:
             self._device.reply(rest[0], error=errno.EINTR)
-        elif kind == FETCH and self._line.network:
-            self._line.network.fetch(map(os.fsdecode, rest[1]), lambda: self._unsent.append((CALLS, rest[0], 0)))
-        elif kind == SHARE and self._line.network:
-            self._line.network.when_shared(lambda still_open: self._unsent.append((SHARE, still_open)))
+        elif kind == FETCH and self._network:
+            self._network.fetch(map(os.fsdecode, rest[1]), lambda: self._unsent.append((CALLS, rest[0], 0)))
+        elif kind == SHARE and self._network:
+            self._network.when_shared(lambda still_open: self._unsent.append((SHARE, still_open)))
 
     def _make(self, serial: int, calls: list[list[Any]], result: int = 0) -> None:
         if not calls or result < 0:

@@ -71,7 +71,7 @@ class Server:
         self._recall = Recall(trapped=bool(saved.get("trapped")))
         self._network = self._line.network = None if flags is None else NetworkFiles(notes, flags, self._line)
         self._relays = Relays(self._line, saved.get("sockets", []))
-        self._errands = Errands(errands, self._line, self._device, self._outlive)
+        self._errands = Errands(errands, self._line, self._device, self._outlive, self._network)
         self._finishing = self._outlived = False
         self._share_by = 0.0
         self._memory = WorkerPager(self._line, self._restarts, saved["memory"], *paging) if paging else None

@@ -17,9 +17,18 @@ from omcore.protocol import pieces
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from typing import Protocol
 
     from omcore.capture.terminal import Pty
-    from omcore.shim.stdio import Stream
+
+    class Screen(Protocol):
+        """The output of the job's terminal: a `stdio.Stream`."""
+
+        fd: int
+
+        def omit(self, echo: bytes) -> None:
+            """Leave out the next `echo`."""
+
 
 POLLS, READS = 1, 2
 """How a job waits for input.  Only a read stops a program that is in the background."""
@@ -35,7 +44,7 @@ _LAST_S = 2.0  # for the deputy to restore the terminal; then the job ends witho
 class Keyboard:
     """`typed` counts what has come from the deputy.  `first`: the mode at the adoption, as `pack_terminal` gives it."""
 
-    def __init__(self, pty: Pty, screen: Stream, typed: int, first: bytes) -> None:
+    def __init__(self, pty: Pty, screen: Screen, typed: int, first: bytes) -> None:
         self.typed = typed
         self.waits = 0  # or POLLS or READS: see `input_demand.py`
         self._pty, self._screen, self._first = pty, screen, first

@@ -159,6 +159,7 @@ class Seizure:
 
         With `code`, the program is a new file in memory, whose name is `path`.  It inherits 0, 1, 2 and `keeps`.
         Each of those is a number in the root, then a process of the tree that has the file, and its number there.
+        They are in the order of the first.
         """
         root = self.root
         maps = Maps(root, self.uid)
@@ -181,7 +182,7 @@ class Seizure:
 
             try:
                 mask(root, ALL_SIGNALS)  # signals stay pending for the new program
-                for fd, pid, theirs in sorted(keeps):
+                for fd, pid, theirs in keeps:
                     if pid != root:
                         _borrow(run, fd, pid, theirs)
                         undo.append(("close", (fd,)))
