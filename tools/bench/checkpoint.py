@@ -54,7 +54,7 @@ def ticking(made: Hosts, mib: int, on: str = "node1", files: int = 0) -> Iterato
 
 
 def freeze_s(made: Hosts, mib: int, files: int = 0) -> float:
-    """Return the median time from the order to dump until the job runs again; it still runs while CRIU starts."""
+    """Return the median time from the order to dump until the job runs again."""
     times: list[float] = []
     with ticking(made, mib, files=files) as name:
         for _ in range(ROUNDS):
