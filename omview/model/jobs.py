@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
+from collections.abc import Iterable
 from signal import SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM
 
 import msgspec
@@ -32,6 +33,7 @@ STATES = {
     "ended": "muted",
 }
 """The text style of each job state, in the order of the counts above the table."""
+RECENT_S = 3 * 86400.0  # a failure on Friday evening is still news on Monday morning
 _SENT = (SIGHUP, SIGINT, SIGQUIT, SIGKILL, SIGTERM)  # unlike SIGSEGV, these come from outside the program
 
 
@@ -86,6 +88,15 @@ def state_of(job: JobView) -> str:
 def list_of(job: JobView | None) -> QueueView | None:
     """Return the task counts if `job` is a list of tasks, else None."""
     return job.queue if job is not None and job.queue is not None and job.queue.is_list else None
+
+
+def recent_failures(jobs: Iterable[JobView], now: float) -> list[JobView]:
+    """Return the lists and jobs that have failed lately, newest first, unless their name was used again."""
+    own = (job for job in jobs if not (job.task_of or job.part_of))
+    by_end = sorted(own, key=lambda job: job.ended_at if job.state is JobState.ENDED else math.inf)
+    newest = {(job.user, job.name): job for job in by_end}.values()
+    failed = [job for job in newest if state_of(job) == "failed" and now - job.ended_at < RECENT_S]
+    return sorted(failed, key=lambda job: -job.ended_at)
 
 
 def _place(job: JobView) -> tuple[float, ...]:

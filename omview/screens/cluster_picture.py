@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from omcore.language.fields import NODES
-from omcore.types import ClusterView, NodeState, NodeView
+from omcore.types import ClusterView, NodeState, NodeView, replace
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.card_grid import card_grid, leaving_room
@@ -13,12 +13,13 @@ from omview.model.cluster import jobs_on
 from omview.model.node_bars import DISPLAYS
 from omview.model.processes import Filter
 from omview.saved_layouts import State
-from omview.widgets import heatmap, node_rows, skyline
-from omview.widgets.bars import nice_top
+from omview.widgets import heatmap, node_rows, short_rows, skyline
+from omview.widgets.bars import LOAD_TOP, PEAK_TOP, nice_top
 from omview.widgets.cards import ROOMY, card
 from omview.widgets.charts.cluster import LEAST, cluster_chart
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.first_steps import draw_first_steps
+from omview.widgets.list_lines import list_lines
 from omview.widgets.moves import now_line, now_section
 from omview.widgets.process_table import scroll_bar
 from omview.widgets.sheet import Sheet
@@ -27,6 +28,7 @@ from omview.widgets.sums import best_strip, sums_line
 ORDER_S, HOLD_S = 2.0, 3.0
 LAYOUTS = ("auto", "cards", "rows", "bars", "map")
 MOST_CARDS = 16  # more nodes are easier to compare as rows
+MOST_SHORT = 40  # more nodes are easier to compare as bars
 EXAMPLES = ("gpu", "load>1", "free>8G", "name=atlas[1-4]", "!lost", "stay")
 MAP_LEAST = 10  # rows; below that a list tells more
 
@@ -89,7 +91,10 @@ class ClusterPicture:
         if len(look.view.nodes) > 1 and sheet.height >= 20:  # the row stays, so that the nodes below do not jump
             best_strip(sheet, y - 1, look, look.view.best_move)
             y += 1
+        if sheet.height >= 20:
+            y += list_lines(sheet, y - 1, max(2, sheet.height // 8), look)
         nodes = self._ordered(look)
+        look = replace(look, load_top=_common_top(nodes, look) if len(look.view.nodes) > 1 else 0.0)
         y = filter_bar(y - 1) + 1
         now_height = 1 if sheet.height < 30 else max(3, min(6, sheet.height // 8))
         bottom = sheet.height - 1 - now_height
@@ -124,6 +129,8 @@ class ClusterPicture:
             sheet.put(2, top, f"Every node is lost: {key_for('show.lost')} shows them.", "muted")
         elif self._cards(sheet, top, bottom, nodes, look):
             return
+        elif self.layout in {"auto", "cards"} and not rows and self._short_rows(sheet, top, bottom, nodes, look):
+            return
         elif self.layout == "bars" or (self.layout in {"auto", "cards"} and not rows and bars):
             self._bars(sheet, top, bottom, nodes, look)
         elif self.layout == "map" or (self.layout in {"auto", "cards"} and not rows and room >= MAP_LEAST):
@@ -151,7 +158,17 @@ class ClusterPicture:
             row, column = divmod(index, grid.columns)
             # A last row of fewer cards is filled, too.
             left, right = ((sheet.width - 2) * edge // len(self.grid[row]) for edge in (column, column + 1))
-            card(sheet, 2 + left, top + row * (grid.height + 1), right - left - 2, grid.height, node, look, most)
+            card(
+                sheet,
+                2 + left,
+                top + row * (grid.height + 1),
+                right - left - 2,
+                grid.height,
+                node,
+                look,
+                most,
+                grid.width,
+            )
         if above_chart:
             cluster_chart(sheet, top + grid.rows, room - grid.rows, nodes, look)
         return True
@@ -161,7 +178,7 @@ class ClusterPicture:
         room = bottom - top
         detail = max(8, room - len(nodes) - 2)
         listed = min(len(nodes), max(3, room - detail - 2))
-        if room - listed - 2 < 8:
+        if room - listed - 2 < 8 or listed < len(nodes) < room:
             detail, listed = 0, min(len(nodes), room)
         else:
             detail = room - listed - 2
@@ -174,6 +191,19 @@ class ClusterPicture:
         self.line = top + 1 + index - first
         if detail:
             self._detail(sheet, top + listed + 2, detail, nodes, look)
+
+    def _short_rows(self, sheet: Sheet, top: int, bottom: int, nodes: list[NodeView], look: DrawContext) -> bool:
+        """Draw short rows, and the details below them if there is room.  Return False if nothing was drawn."""
+        room = bottom - top
+        above = short_rows.plan(nodes, sheet.width, room - self._split(room) - 1)
+        how = above if above and above.room else short_rows.plan(nodes, sheet.width, room)
+        if how is None or len(nodes) > MOST_SHORT or self.display != "l":
+            return False
+        self.grid = [[node.number for node in nodes[row :: how.lines]] for row in range(how.lines)]
+        short_rows.short_rows(sheet, top, nodes, look, how)
+        if room - how.lines - 2 >= 8:
+            self._detail(sheet, top + how.lines + 2, room - how.lines - 2, nodes, look)
+        return True
 
     def _detail(self, sheet: Sheet, y: int, height: int, nodes: list[NodeView], look: DrawContext) -> None:
         """Draw details of the node under the cursor."""
@@ -207,3 +237,13 @@ class ClusterPicture:
             below = Sheet(sheet.width - how.side - (1 if how.side else 0), detail)
             self._detail(below, 0, detail, nodes, look)
             sheet.paste(below, 0, top + how.height + 1)
+
+
+def _common_top(nodes: list[NodeView], look: DrawContext) -> float:
+    """Return the load at the top of all nodes' graphs.  One node's peak must not flatten the others."""
+    loads = [node.sample.load for node in nodes if node.age_s is not None and node.state is not NodeState.LOST]
+    if len(nodes) <= MOST_SHORT and max(loads, default=0.0) <= LOAD_TOP:
+        recent = (value for node in nodes for value in look.columns(node, "load", 30).values)
+        if max(filter(None, recent), default=0.0) <= LOAD_TOP:
+            return LOAD_TOP
+    return nice_top(sorted(loads)[: (len(loads) + 1) // 2], PEAK_TOP)

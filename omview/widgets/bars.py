@@ -93,6 +93,9 @@ def trend(values: Sequence[float | None], top: float) -> str:
 
 LOAD_TOP = 2.0
 """The minimum upper end of a load chart. It puts 1.0, where threads start to wait, in the middle."""
+PEAK_TOP = 3.0
+"""Where graphs with a common scale cut peaks off, unless most nodes are busier than that."""
+CUT_OFF = "▲"
 
 
 def nice_top(values: Sequence[float | None], least: float) -> float:

@@ -6,20 +6,24 @@ from omcore.types import NodeState, NodeView
 from omview import format as fmt
 from omview.model.cluster import node_sign
 from omview.model.node_words import state_words
-from omview.widgets.bars import LOAD_TOP, area, fit_top, level, nice_top, share_bar
+from omview.widgets.bars import CUT_OFF, LOAD_TOP, PEAK_TOP, area, fit_top, level, nice_top, share_bar
 from omview.widgets.dots import ACROSS
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.gauges import is_tight
 from omview.widgets.node_facts import job_counts, machine, memory, news
 from omview.widgets.programs import program_line, programs_on
+from omview.widgets.room import LONG, meter, room
 from omview.widgets.sheet import Ink, Sheet
 
 ROOMY = (60, 16)  # from this size on, figures are beside the graph
 _FIGURES = 22  # columns for the figures beside the chart
+_METER = 16  # most cells for the cores on a small card
 
 
-def card(sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, look: DrawContext, most: int) -> None:
-    """Draw a node's card, with room for up to `most` jobs."""
+def card(
+    sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, look: DrawContext, most: int, narrowest: int
+) -> None:
+    """Draw a node's card, with room for up to `most` jobs.  Meters suit the `narrowest` card, so that they compare."""
     chosen = node.number == look.node
     sheet.clear(x, y, width, height, "surface")
     sheet.hit(x, y, width, height, "node", node.number)
@@ -34,16 +38,30 @@ def card(sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, 
         load_graph(sheet, x + 6, y + 2, width - 6 - _FIGURES - 4, rows, node, look, axis=True)
         _figures(sheet, x + width - _FIGURES - 1, y + 2, rows, node, look)
         _shares(sheet, x + 2, y + rows + 3, width - 4, node, look)
+        if _has_room_figures(node, look):
+            cores = meter(node, _most_cores(look), narrowest - 6 - LONG)
+            sheet.ink(x + 2, y + rows + 4, [*room(node, LONG), ("  ", "text"), *cores])
         line = y + rows + 5
         _jobs_line(sheet, x + 2, line, width - 4, node, look)
     else:
-        rows = height - 2 - min(most, (height - 5) // 2)
+        rows = height - 3 - min(most, (height - 6) // 2)
         load_graph(sheet, x + 6, y + 1, width - 7, rows, node, look)
-        line = y + rows + 1
-        sheet.fitting(x + 2, line, x + width - 1, _summary(node, look), gap=2)
+        line, inner = y + rows + 1, narrowest - 3
+        if _has_room_figures(node, look):
+            sheet.ink(x + 2, line, room(node, inner))
+            line += 1
+        sheet.fitting(x + 2, line, x + width - 1, _summary(node, look, min(_METER, inner - 6)), gap=2)
     for one in programs_on(look.view, [node])[: y + height - line - 1]:
         line += 1
         program_line(sheet, x + 2, line, min(width - 4, 100), one, look.view, node.number)
+
+
+def _has_room_figures(node: NodeView, look: DrawContext) -> bool:
+    return not look.past and node.age_s is not None and node.state is not NodeState.LOST
+
+
+def _most_cores(look: DrawContext) -> float:
+    return max(node.sample.cores for node in look.view.nodes)
 
 
 def _title(sheet: Sheet, x: int, y: int, width: int, node: NodeView, look: DrawContext, roomy: bool) -> None:
@@ -77,7 +95,7 @@ def _headline(node: NodeView, look: DrawContext) -> list[Ink]:
     return [[value, (arrow, "muted")], [(f"last {fmt.age(look.axis_s)}", "faint")]]
 
 
-def _summary(node: NodeView, look: DrawContext) -> list[Ink]:
+def _summary(node: NodeView, look: DrawContext, meter_cells: int) -> list[Ink]:
     """Return the figures below the graph of a small card, warnings first."""
     if node.age_s is None:
         return [[news(node, look)]]
@@ -88,12 +106,15 @@ def _summary(node: NodeView, look: DrawContext) -> list[Ink]:
     parts += [[(word, "busy")] for word in set_words(node)]
     if disk and is_tight(disk):
         parts.append([(f"! disk {fmt.mem(disk.free_bytes)}", "busy")])
+    if not look.past:
+        parts.append(meter(node, _most_cores(look), meter_cells))
+    signs = zip((("●", "own"), ("◆", "guest"), ("◇", "own"), ("■", "busy")), job_counts(node, look), strict=True)
+    parts += [[sign, (str(count), "text")] for sign, count in signs if count]
     percents = {"cpu": sample.cpu_percent, "mem": 100 * sample.mem_used_bytes / (sample.mem_total_bytes or 1)}
     if node.gpu and node.gpu.busy_percent is not None:
-        percents["gpu"] = node.gpu.busy_percent
+        percents = {"gpu": node.gpu.busy_percent, **percents}
     parts += [[(f"{name} ", "muted"), (fmt.percent(one), "text"), ("%", "faint")] for name, one in percents.items()]
-    signs = zip((("●", "own"), ("◆", "guest"), ("◇", "own"), ("■", "busy")), job_counts(node, look), strict=True)
-    return parts + [[sign, (str(count), "text")] for sign, count in signs if count]
+    return parts
 
 
 def set_words(node: NodeView) -> tuple[str, ...]:
@@ -104,11 +125,20 @@ def set_words(node: NodeView) -> tuple[str, ...]:
 def load_graph(
     sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, look: DrawContext, *, axis: bool = False
 ) -> None:
-    """Draw a node's load on a scale of its own, so that a peak elsewhere does not flatten it."""
+    """Draw a node's load on the common scale, with a mark where it is cut off; without one, on a scale of its own."""
     values = look.columns(node, "load", ACROSS * width).values
-    highest = max(LOAD_TOP, max(filter(None, values), default=0.0))
-    scale = fit_top(highest, height) if highest <= height else nice_top(values, LOAD_TOP)
+    peak = max(filter(None, values), default=0.0)
+    if look.load_top == PEAK_TOP and height > PEAK_TOP:
+        scale = height / round(height / PEAK_TOP + 0.2)  # 1.0 falls on the edge of a row, and few rows are wasted
+    elif look.load_top:
+        scale = fit_top(look.load_top, height)
+    else:
+        scale = fit_top(max(LOAD_TOP, peak), height) if max(LOAD_TOP, peak) <= height else nice_top(values, LOAD_TOP)
     area(sheet, x, y, height, values, scale, fine=True)
+    if peak > scale:
+        for index, value in enumerate(values):
+            if value and value > scale:
+                sheet.signs(x + index // ACROSS, y, CUT_OFF, "hot")
     labels(sheet, x - 1, y, height, scale)
     if axis:
         sheet.put(x, y + height, fmt.age(look.axis_s) + " ago", "faint")

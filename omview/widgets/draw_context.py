@@ -49,6 +49,7 @@ class DrawContext(msgspec.Struct, frozen=True):
     live: bool = True
     past: bool = False  # showing a past moment, for which less data exists
     window_s: float = WINDOW_S  # how far the charts of one node go back
+    load_top: float = 0.0  # the common scale of the nodes' load graphs; 0: each has its own
     pane: str = ""  # which of them has the cursor
 
     @property

@@ -18,6 +18,7 @@ from omview.widgets.draw_context import DrawContext
 from omview.widgets.gauges import is_tight
 from omview.widgets.node_facts import age_spec, job_counts, machine, news
 from omview.widgets.programs import program_line, programs_on
+from omview.widgets.room import cores_ink, free_bytes, free_cores
 from omview.widgets.sheet import Sheet
 
 
@@ -47,13 +48,18 @@ def _disk(node: NodeView) -> str:
     return f"{'! ' * is_tight(disk)}{fmt.mem(disk.free_bytes)} of {fmt.mem(disk.total_bytes):>4}"
 
 
+def _room(node: NodeView) -> str:
+    return f"{fmt.cores(free_cores(node))}/{fmt.cores(node.sample.cores)} {fmt.mem(free_bytes(node)):>9}"
+
+
+NARROW = 120  # below this width, free cores and memory take the place of the percentages
 OLD_S = 5.0  # the age of the data is shown only from this value on
 _EXTRAS: tuple[tuple[str, int, Callable[[NodeView], str]], ...] = (
+    ("cores, mem free", 16, _room),
     ("gpu %", 5, _gpu),
     ("disk free", 13, _disk),
     ("users", 5, lambda node: str(node.gauges.users or fmt.ZERO) if node.gauges else "?"),
     ("wait %", 6, lambda node: fmt.percent(node.sample.wait_percent) if node.sample.wait_percent is not None else ""),
-    ("cores", 5, lambda node: fmt.cores(node.sample.cores)),
     ("up", 9, lambda node: fmt.age(node.sample.uptime_s)),
     ("speed", 5, lambda node: f"{node.sample.speed:.2f}"),
     ("net in", 8, lambda node: " ".join(fmt.rate(node.sample.net_in_bps))),
@@ -72,7 +78,7 @@ def _plan(width: int, nodes: list[NodeView]) -> _Plan:
     fixed = 6 + name_width + 2 + 9 + (trend_width + 3 if trend_width else 0) + 7 + 5 + mem_bar + 1 + 12 + 8
     spare = width - fixed - 13 + (6 if trend_width and width < 100 else 3 if not trend_width else 0)
     extra = []
-    for head, size, value in _EXTRAS:
+    for head, size, value in _EXTRAS[width < NARROW :]:
         if spare >= size + 2 and width >= 100 and any(value(node) not in ("", "?") for node in nodes):
             spare -= size + 2
             extra.append((head, size, value))
@@ -118,8 +124,11 @@ def _heads(sheet: Sheet, y: int, plan: _Plan, display: Display, look: DrawContex
     sheet.put(plan.bar, y, fmt.cut(display.title.lower(), plan.load - plan.bar), "faint")
     if plan.trend_width:
         sheet.put(plan.trend, y, fmt.age(look.axis_s), "faint")
-    sheet.right(plan.cpu - 1, y, [("cpu", "faint")])
-    sheet.put(plan.mem, y, "mem", "faint")
+    if sheet.width < NARROW and not look.past:
+        sheet.put(plan.cpu - 5, y, "cores, mem free", "faint")
+    else:
+        sheet.right(plan.cpu - 1, y, [("cpu", "faint")])
+        sheet.put(plan.mem, y, "mem", "faint")
     sheet.put(plan.jobs, y, "jobs", "faint")
     for head, end, _ in plan.extra:
         sheet.right(end, y, [(head, "faint")])
@@ -171,11 +180,15 @@ def _row(sheet: Sheet, y: int, node: NodeView, look: DrawContext, plan: _Plan, s
     if plan.trend_width:
         values = look.columns(node, "load", plan.trend_width).values
         sheet.put(plan.trend, y, trend(values, max(scale, 2.5) if display.colour == "load" else 2.5), "calm")
-    sheet.right(plan.cpu, y, [(mark + fmt.percent(sample.cpu_percent), "text" + italic), ("%", "faint")])
     share = sample.mem_used_bytes / sample.mem_total_bytes if sample.mem_total_bytes else 0.0
     if plan.mem_bar:
         share_bar(sheet, plan.mem, y, plan.mem_bar, share, "busy" if share >= 0.9 else "mem")
-    sheet.right(plan.mem + plan.mem_bar + 4, y, [(fmt.percent(share * 100), "text" + italic), ("%", "faint")])
+    if sheet.width < NARROW and not look.past:
+        sheet.right(plan.cpu, y, cores_ink(node))
+        sheet.right(plan.mem + plan.mem_bar + 5, y, [(fmt.mem(free_bytes(node)), "text" + italic)])
+    else:
+        sheet.right(plan.cpu, y, [(mark + fmt.percent(sample.cpu_percent), "text" + italic), ("%", "faint")])
+        sheet.right(plan.mem + plan.mem_bar + 4, y, [(fmt.percent(share * 100), "text" + italic), ("%", "faint")])
     _counts(sheet, plan.jobs, y, node, look)
     for _, end, value in plan.extra:
         text = "?" if look.past and value is not _gpu else value(node)

@@ -19,7 +19,7 @@ Ink = list[tuple[str, str]]
 """Styled text: a list of (text, style spec) pairs."""
 
 _TWINS = (
-    "•. ●* ◆@ ◇a ■# »> ·- ✓y …~ →> ↑^ ↓v ⌂H ▌> ▾v ▴^ ░: ━= ╍+ ─- │| ┃| ╸= ┈. ×x "
+    "•. ●* ◆@ ◇a ■# »> ·- ✓y …~ →> ↑^ ↓v ⌂H ▌> ▾v ▴^ ▲^ ▮# ▯o ░: ━= ╍+ ─- │| ┃| ╸= ┈. ×x "
     '▁_ ▂. ▃. ▄- ▅= ▆= ▇# █# ├| ›> ┊: ┌. ┐. └` ┘. ┏+ ┓+ ┗+ ┛+ ►> ◄< ▀^ “" ”" –- °o'
 )
 ASCII = str.maketrans({pair[0]: pair[1] for pair in _TWINS.split()}) | AS_ASCII

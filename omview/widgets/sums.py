@@ -76,12 +76,15 @@ def sums_line(sheet: Sheet, y: int, look: DrawContext, *, totals: bool) -> None:
 
 
 def best_strip(sheet: Sheet, y: int, look: DrawContext, move: ProposedMove | None) -> None:
-    """Draw the one move that helps most, with the key that shows it, or that there is none."""
-    x = 2 if sheet.width >= 100 else 1
-    if move is None:
-        sheet.put(x, y, "" if look.past else "No move would improve the balance.", "faint")
+    """Draw whether balancing is on, and the one move that helps most, with the key that shows it."""
+    if look.past:
         return
-    sheet.fill(x, y, sheet.width - 2 * x, 1, "panel")
+    margin = 2 if sheet.width >= 100 else 1
+    x = sheet.ink(margin, y, _balancing(look)) + 2
+    if move is None:
+        sheet.put(x + 1, y, "No move would help now.", "faint")
+        return
+    sheet.fill(x, y, sheet.width - x - margin, 1, "panel")
     source, dest = (fmt.cut_middle(node_name(look.view, number), 12) for number in (move.source, move.dest))
     head: Ink = [("Best next move  ", "move b"), (fmt.cut_middle(move.name, 20), "text b")]
     parts: list[Ink] = [
@@ -91,9 +94,18 @@ def best_strip(sheet: Sheet, y: int, look: DrawContext, move: ProposedMove | Non
     ]
     if move.gain_s is not None:
         parts.append([("saves it about ", "muted"), (fmt.gain(move.gain_s), "text")])
-    sheet.fitting(x + 1, y, sheet.width - x - 8, parts)
-    sheet.right(sheet.width - x - 1, y, [(key_for("app.best"), "accent b"), (" look", "muted")])
-    sheet.hit(x, y, sheet.width - 2 * x, 1, "key", by_id("app.best").keys[0])
+    sheet.fitting(x + 1, y, sheet.width - margin - 8, parts)
+    sheet.right(sheet.width - margin - 1, y, [(key_for("app.best"), "accent b"), (" look", "muted")])
+    sheet.hit(x, y, sheet.width - x - margin, 1, "key", by_id("app.best").keys[0])
+
+
+def _balancing(look: DrawContext) -> Ink:
+    nodes = [node for node in look.view.nodes if not node.view_only and node.state is not NodeState.LOST]
+    on = sum(bool(node.info.settings.balance) for node in nodes)
+    state = (
+        ("off", "text b") if not on else ("on", "accent b") if on == len(nodes) else (f"on {on}/{len(nodes)}", "busy b")
+    )
+    return [("Balancing ", "muted"), state]
 
 
 def _change(look: DrawContext, node: int, loads: tuple[float, float]) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 
-from omcore.types import NodeView
+from omcore.types import NodeState, NodeView
 from omview import format as fmt
 from omview.commands import key_for
 from omview.widgets import dots
@@ -34,13 +34,16 @@ def cluster_chart(sheet: Sheet, y: int, height: int, nodes: Sequence[NodeView], 
     lines = tuple(map(ChartSeries, names, (one.values for one in loads), tokens.values()))
     chosen = next((index for index, node in enumerate(nodes) if node.number == look.node), 0)
     marks = marks_of(look, look.book.end(look.now, loads[0].span_s, look.axis_s), look.axis_s, tokens)
-    sheet.paste(_drawn(width, height - 2, lines, chosen, marks, f"{fmt.age(look.axis_s)} ago", look.when), 2, y + 1)
+    chart, top = _drawn(width, height - 2, lines, marks, f"{fmt.age(look.axis_s)} ago", look.when)
+    sheet.paste(chart, 2, y + 1)
+    latest = [None if node.age_s is None or node.state is NodeState.LOST else node.sample.load for node in nodes]
+    draw_names(sheet, 2 + _LEFT + cells + 1, y + 1, height - 2, lines, chosen, top, latest)
 
 
 @lru_cache(maxsize=1)  # keys and moves redraw the screen far more often than the chart changes
 def _drawn(
-    width: int, rows: int, lines: tuple[ChartSeries, ...], chosen: int, marks: tuple[Mark, ...], first: str, last: str
-) -> Sheet:
+    width: int, rows: int, lines: tuple[ChartSeries, ...], marks: tuple[Mark, ...], first: str, last: str
+) -> tuple[Sheet, float]:
     sheet, cells = Sheet(width, rows + 1), len(lines[0].values) // dots.ACROSS
     top = nice_top([value for line in lines for value in line.values], 1.5)
     one = max(row for _, row in dots.line([1.0], rows, top))
@@ -57,5 +60,4 @@ def _drawn(
     draw_marks(sheet, _LEFT, 0, cells, rows, marks)
     sheet.put(0, rows, first + " ", "faint")
     sheet.put(_LEFT + cells + 1, rows, last, "faint")
-    draw_names(sheet, _LEFT + cells + 1, 0, rows, lines, chosen, top)
-    return sheet
+    return sheet, top

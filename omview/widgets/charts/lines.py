@@ -29,13 +29,21 @@ def token_of(index: int) -> str:
 
 
 def draw_names(
-    sheet: Sheet, x: int, y: int, height: int, lines: Sequence[ChartSeries], chosen: int, top: float
+    sheet: Sheet,
+    x: int,
+    y: int,
+    height: int,
+    lines: Sequence[ChartSeries],
+    chosen: int,
+    top: float,
+    latest: Sequence[float | None] = (),
 ) -> None:
-    """Draw each line's name at its end, moved apart if they would meet."""
+    """Draw each line's name and `latest` or last value at its end, moved apart if they would meet."""
     wanted = []
     for index, line in enumerate(lines):
         last = next((value for value in reversed(line.values) if value is not None), None)
-        wanted.append((round((1 - (last or 0.0) / top) * (height - 1)), index, line, last))
+        last = latest[index] if latest else last
+        wanted.append((round(max(0.0, 1 - (last or 0.0) / top) * (height - 1)), index, line, last))
     wanted = sorted(wanted, key=lambda each: (each[1] != chosen, each[0]))[:height]  # the highest, if not all fit
     wanted.sort(key=lambda each: -(each[3] or 0.0))
     rows = [place for place, *_ in wanted]
