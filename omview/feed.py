@@ -132,12 +132,21 @@ class Feed:
             await asyncio.sleep(POLL_S)
 
     async def output(
-        self, job: JobId, printed: Printed, last_bytes: int, pause_s: float, changed: Callable[[], None] = lambda: None
+        self,
+        job: JobId,
+        printed: Printed,
+        last_bytes: int,
+        pause_s: float,
+        changed: Callable[[], None] = lambda: None,
+        task: int = 0,
     ) -> None:
-        """Fill `printed` with what a job prints, until it has ended.  Raises `OmError`."""
+        """Fill `printed` with what a job prints, or this task of a list, until it has ended.  Raises `OmError`."""
         while True:
             before = printed.heard, printed.offsets, printed.ended
-            piece = await self.current_client().output(job, printed.offsets, last_bytes)
+            if task:
+                piece = await self.current_client().task_output(job, task, printed.offsets, last_bytes)
+            else:
+                piece = await self.current_client().output(job, printed.offsets, last_bytes)
             printed.take(piece)
             if before != (printed.heard, printed.offsets, printed.ended):
                 changed()

@@ -102,10 +102,15 @@ def output(now: Situation) -> str:
     if now.just_run:
         return live(now)
     if now.job is not None and now.job.queue is not None and now.job.queue.is_list:
-        return f"it is a list of tasks; for task N, type omview logs {now.job.name}.N"
+        return live(now) if now.screen == "jobs" else "it is a list of tasks"
     if now.job is not None:
         return _no_process(now.job) or live(now)
     return "only the output of jobs is kept" if now.proc is not None else HIDDEN
+
+
+def failures(now: Situation) -> str:
+    queue = now.job.queue if now.job is not None else None
+    return "" if queue is not None and queue.is_list and queue.failed else HIDDEN
 
 
 def job_settings(now: Situation) -> str:

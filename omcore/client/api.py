@@ -232,9 +232,11 @@ class Client:
                 yield task
             after = page[-1].number
 
-    async def task_output(self, job: JobId, number: int, offsets: tuple[int, int, int] = (0, 0, 0)) -> JobOutput:
-        """Return the next piece of what a task has printed in its latest run."""
-        return await self._one(requests.AskTaskOutput(job, number, offsets), JobOutput)
+    async def task_output(
+        self, job: JobId, number: int, offsets: tuple[int, int, int] = (0, 0, 0), last_bytes: int = 0
+    ) -> JobOutput:
+        """Return the next piece of what a task has printed in its latest run, or of its `last_bytes` only."""
+        return await self._one(requests.AskTaskOutput(job, number, offsets, last_bytes), JobOutput)
 
     async def retry(self, job: JobId, number: int | None = None) -> str:
         """Queue the failed and cancelled tasks of a list again, or one of them; return a message."""

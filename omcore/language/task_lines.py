@@ -47,11 +47,12 @@ def spec_of(spec: RunSpec, shell: tuple[str, ...], number: int, line: str) -> Ru
     return replace(spec, command=command_of(shell, line), env=(*others, f"{TASK_NUMBER}={number}"), batch=True)
 
 
-def with_threads(spec: RunSpec, cores: int) -> RunSpec:
-    """Limit numerical libraries to this many cores, unless the user has chosen a number."""
-    if not cores or any(one.startswith("OMP_NUM_THREADS=") for one in spec.env):
-        return spec
-    return replace(spec, env=(*spec.env, f"OMP_NUM_THREADS={cores}"))
+def with_variables(spec: RunSpec, cores: int) -> RunSpec:
+    """Limit numerical libraries to this many cores, and make Python print at once, unless the user has chosen."""
+    wanted = {"PYTHONUNBUFFERED": 1, "OMP_NUM_THREADS": cores}
+    chosen = {one.partition("=")[0] for one in spec.env}
+    more = (f"{name}={value}" for name, value in wanted.items() if value and name not in chosen)
+    return replace(spec, env=(*spec.env, *more))
 
 
 def programs_of(line: str) -> tuple[str, ...]:

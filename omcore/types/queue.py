@@ -108,6 +108,7 @@ class TaskView(msgspec.Struct, frozen=True):
     took_s: float = 0.0
     note: str = ""
     note_about: str | None = None  # as in `JobView`
+    error: str = ""  # the last line of stderr, if it has failed
 
     def __post_init__(self) -> None:
         """Supply what an older node has not sent or stored."""

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 
 import click
 
 from omcore.client import Client
 from omcore.common.text import clean
-from omcore.errors import UsageError
+from omcore.errors import OmError, UsageError
 from omcore.protocol.requests import Decisions
 from omcore.types import (
     BY_PROCESSOR,
@@ -27,9 +28,9 @@ from omcore.types import (
 )
 from omcore.types.jobs import LEAVES
 from omview import format as fmt
-from omview.cli import staying
+from omview.cli import failures, staying
 from omview.cli.connect import first_view, view_with, with_client
-from omview.cli.find import find_job, find_part, node_name
+from omview.cli.find import find_job, find_part, find_task, node_name
 from omview.cli.output import Cell, Column, as_json, print_json, print_line, print_table
 from omview.format import about, freeze, gain, load, mem
 from omview.model.cluster import per_core
@@ -130,7 +131,7 @@ def _line(view: ClusterView, one: DecisionView) -> str:
 @until
 @as_json
 def why(job: str, until: str, as_json: bool) -> None:
-    """Explain why JOB was moved or stayed, or what it waits for in the queue.
+    """Explain why JOB was moved or stayed, what it waits for in the queue, or why its tasks failed.
 
     Each decision shows the nodes and jobs that were considered, why they were rejected, and the move's forecast and
     result. Moves requested by a user or a drain are listed too. JOB may have ended up to 30 days ago.
@@ -138,12 +139,35 @@ def why(job: str, until: str, as_json: bool) -> None:
     For a job with several busy processes, it says why they stay. JOB/PID means one of them.
     """
     age_s = _age_s(until)
+    is_task, failed = (False, []) if as_json else with_client(lambda client: _failures(client, job))
+    if is_task:
+        click.echo("\n".join(failed))
+        with contextlib.suppress(UsageError):  # it has never moved
+            _why(job, age_s, as_json, [])
+    else:
+        _why(job, age_s, as_json, failed)
 
+
+async def _failures(client: Client, word: str) -> tuple[bool, list[str]]:
+    """Return whether `word` is a task that does not run, and the lines about it or about its list's failures."""
+    try:
+        job, number = find_task(await view_with(client, word), word)
+    except UsageError:  # the log may still know it
+        return False, []
+    if number is not None:
+        return True, await failures.story(client, job, number)
+    with contextlib.suppress(OmError):  # another user's list, or its home is off
+        if job.queue and job.queue.is_list and job.queue.failed:
+            return False, await failures.story(client, job, None)
+    return False, []
+
+
+def _why(job: str, age_s: float, as_json: bool, failed: list[str]) -> None:
     async def look(client: Client) -> tuple[ClusterView, Decisions, str, str, list[str]]:
         view, found, name, note = await _about(client, job, age_s)
         return view, found, name, note, [] if as_json else await _failures_of_parts(client, view, name, age_s)
 
-    view, found, name, note, failures = with_client(look)
+    view, found, name, note, of_parts = with_client(look)
     view = replace(view, moves=found.moves + view.moves)
     went = [one for one in found.decisions if one.dest is not None][:SHOWN]
     lately = [one for at, one in enumerate(found.decisions) if at < SHOWN or one in went]
@@ -152,8 +176,10 @@ def why(job: str, until: str, as_json: bool) -> None:
         return
     if note:
         click.echo(f"{name}: {clean(note, 1000).rstrip('.')}." + "\n" * bool(lately or found.moves))
+    for line in failed:
+        click.echo(line)
     spread = [line for one in view.jobs if one.name == name for line in staying.story(view, one)]
-    spread = (spread or _former_parts(view, name)) + failures
+    spread = (spread or _former_parts(view, name)) + of_parts
     if spread:
         click.echo("\n".join(spread) + "\n" * bool(lately or found.moves))
     if not (lately or spread or note or any(job.name == name and (job.queue or job.suspended) for job in view.jobs)):

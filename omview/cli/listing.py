@@ -7,6 +7,7 @@ import re
 import shlex
 import shutil
 import sys
+import time
 from collections.abc import Sequence
 from typing import get_args
 
@@ -38,6 +39,7 @@ from omview.format import age, cpu_time
 from omview.format import cpu as percent
 from omview.format import mem as memory
 from omview.json_text import Json
+from omview.model.jobs import recent_failures
 from omview.model.parts import Families, is_deputy
 
 PROCESSES_WITHIN_S = 4.0  # a node that has not answered by then is named as missing
@@ -83,15 +85,19 @@ def nodes(words: tuple[str, ...], as_json: bool) -> None:
 def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
     """List the jobs of the cluster: where each started (HOME) and where it runs now (ON).
 
-    A filter such as 'movable cpu>50 home=ash' keeps those that match.
+    Lists and jobs without a terminal that have failed stay for three days, or until their name is used again.
+    A filter such as 'movable cpu>50 home=ash' keeps those that match; if none does, it shows the ended ones that do.
     """
     test = parse(" ".join(words), PROCESSES)
     view = with_client(whole_view if everything else first_view)
     families = Families(view)
-    chosen = [job for job in view.jobs if everything or job.state is not JobState.ENDED]
+    failed = [] if as_json else [job for job in recent_failures(view.jobs, time.time()) if job.stdio == "pipes"]
+    chosen = [job for job in view.jobs if everything or job.state is not JobState.ENDED or job in failed]
     if not (everything or words or as_json):  # a task has a row of its own only if it needs attention
         chosen = [job for job in chosen if not job.task_of or job.state_word not in ("starting", "running", "moving")]
     chosen = [job for job in chosen if test is None or test(_seen(view, root_of(families.summed(job)), job))]
+    if test is not None and not (chosen or as_json):
+        chosen = [job for job in view.jobs if test(_seen(view, root_of(job), job))]
     chosen = families.with_parts(chosen)
     if as_json:
         print_json([job_fields(view, job) for job in chosen])
@@ -103,6 +109,9 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
         click.echo("No jobs. Start one: omview run -- COMMAND")
     if not as_json:
         say_doubts(chosen)
+        if last := next((job for job in failed if job in chosen), None):
+            command = f"tasks {last.name} --failed" if last.queue and last.queue.is_list else f"logs {last.name}"
+            click.echo(f"omview: {last.name} has failed. See: omview {command}", err=True)
 
 
 @click.command()

@@ -8,6 +8,7 @@ import signal
 import sys
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator
+from typing import BinaryIO
 
 import click
 
@@ -17,11 +18,13 @@ from omcore.errors import Refused, UsageError
 from omcore.protocol import requests
 from omcore.types import JobId, JobState, JobView
 from omcore.types.queue import MOST_TASKS
+from omview.cli import failures
 from omview.cli.connect import view_with
 from omview.cli.find import find_job, find_task, node_name
 from omview.terminal.delivery import DIFFERS, Deliveries
 
-BUFFERED = "Without a terminal, many programs hold their output back until they end. For Python, use python3 -u."
+HELD_BACK = "Without a terminal, many programs hold their output back until they end."
+BUFFERED = f"{HELD_BACK} For Python, use python3 -u."
 REDIRECTED = "If its output was redirected to a file, look there."
 
 
@@ -31,14 +34,15 @@ REDIRECTED = "If its output was redirected to a file, look there."
 @click.option(
     "-n", "last", type=click.IntRange(0, MOST_TASKS), metavar="N", help="Only the last N lines of stdout and of stderr."
 )
+@click.option("--failed", is_flag=True, help="Of a list, only the tasks that have failed, each under a heading.")
 @click.option("--criu", is_flag=True, help="Print CRIU's log of a failed move instead.")
-def logs(job: str, follow: bool, last: int | None, criu: bool) -> None:
+def logs(job: str, follow: bool, last: int | None, failed: bool, criu: bool) -> None:
     """Print the saved output of JOB. Its stderr goes to stderr.
 
-    JOB may be a list, or one of its tasks: sweep.17
+    JOB may be a list, or one of its tasks: sweep.17. With --failed, everything goes to stdout.
     """
     with contextlib.suppress(BrokenPipeError):
-        asyncio.run(_criu_log(job) if criu else _logs(job, follow, last))
+        asyncio.run(_criu_log(job) if criu else _failed_logs(job, last) if failed else _logs(job, follow, last))
 
 
 async def _criu_log(word: str) -> None:
@@ -46,6 +50,23 @@ async def _criu_log(word: str) -> None:
         said = await client.criu_log(find_job(await client.snapshot(), word).id)
     for line in lines_of(said):
         click.echo(clean(line.replace("\t", " "), 4000))
+
+
+async def _failed_logs(word: str, last: int | None) -> None:
+    async with await connect() as client:
+        found, number = find_task(await view_with(client, word), word)
+        if number is not None or not (found.queue and found.queue.is_list):
+            raise UsageError(f"--failed needs a list of tasks, and {word} is none.", f"Type: omview logs {word}")
+        gap = ""
+        async for task in client.tasks(found.id, "failed"):
+            name = f"{found.name}.{task.number}"
+            click.echo(gap + clean(f"==> {name} {failures.outcome(task)}: {task.command}", 400))
+            await _print_task(client, found.id, task.number, name, last, errors_to=sys.stdout.buffer)
+            if task.note:
+                click.echo(f"omview: {clean(task.note, 600)}")
+            gap = "\n"
+        if not gap:
+            _say(f"{found.name} has no failed tasks.")
 
 
 async def _logs(word: str, follow: bool, last: int | None) -> None:
@@ -125,10 +146,12 @@ async def _print_tasks(client: Client, found: JobView, number: int | None, last:
                 _say(f"{name}: {task.note or 'it has not started'}")
             break
     if cut_short and not printed:
-        _say(f"{name if number else found.name} has printed nothing. {BUFFERED}")
+        _say(f"{name if number else found.name} has printed nothing. {HELD_BACK}")
 
 
-async def _print_task(client: Client, job: JobId, number: int, name: str, last: int | None) -> bool:
+async def _print_task(
+    client: Client, job: JobId, number: int, name: str, last: int | None, errors_to: BinaryIO | None = None
+) -> bool:
     """Print a task's output, and return whether it has any."""
     starts = {} if last is None else await _starts_of_last(_task_output(client, job, number), last)
     seen = set()
@@ -136,7 +159,7 @@ async def _print_task(client: Client, job: JobId, number: int, name: str, last: 
         if item.stream not in seen and item.offset and last is None:
             _say(f"the first {item.offset:,} bytes of {name} were not kept; see the setting keep_log_bytes")
         seen.add(item.stream)
-        target = sys.stdout.buffer if item.stream == "out" else sys.stderr.buffer
+        target = sys.stdout.buffer if item.stream == "out" else errors_to or sys.stderr.buffer
         target.write(item.data[max(0, starts.get(item.stream, 0) - item.offset) :])
         target.flush()
     return bool(seen)

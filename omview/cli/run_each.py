@@ -136,7 +136,7 @@ class Each:
 
     def __init__(self, lines: Sequence[str], spec: RunSpec, rules: Rules) -> None:
         reserved = spec.queue.cores if spec.queue else 0
-        self._spec = task_lines.with_threads(spec, reserved or int(not rules.at_once))
+        self._spec = task_lines.with_variables(spec, reserved or int(not rules.at_once))
         self._rules = rules
         self._waiting: set[Stream] = set()
         self._queue = list(reversed(list(enumerate(lines))))

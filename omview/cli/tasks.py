@@ -9,6 +9,7 @@ from omcore.common.text import clean
 from omcore.language.signals import ending
 from omcore.types import JobView, TaskView
 from omview import format as fmt
+from omview.cli import failures
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import find_job
 from omview.cli.output import Cell, Column, as_json, print_json, print_table
@@ -22,7 +23,10 @@ STYLES = {"failed": "bad", "cancelled": "busy", "waiting": "faint"}
 @click.option("--failed", is_flag=True, help="Only the tasks that have failed.")
 @as_json
 def tasks(job: str, failed: bool, as_json: bool) -> None:
-    """List the tasks of a list, with the status, time and node of each."""
+    """List the tasks of a list, with the status, time and node of each.
+
+    A failed task also has the last line of its stderr. Equal errors are counted below the table.
+    """
 
     async def read(client: Client) -> tuple[JobView, list[TaskView]]:
         found = find_job(await view_with(client, job), job)
@@ -33,9 +37,13 @@ def tasks(job: str, failed: bool, as_json: bool) -> None:
         print_json([task_fields(task) for task in rows])
     elif rows:
         columns = Column("TASK"), Column("STATE"), Column("TIME", "right"), Column("NODE"), Column("RUNS", "right", 1)
-        print_table((*columns, Column("COMMAND", cut=True)), [_row(found.name, task) for task in rows])
+        errors = [Column("ERROR", cut=True)] * any(task.error for task in rows)
+        table = [_row(found.name, task) + [task.error] * len(errors) for task in rows]
+        print_table((*columns, Column("COMMAND", cut=True), *errors), table)
         for task in (task for task in rows if task.note):
             click.echo(clean(f"! {found.name}.{task.number}: {task.note}", 600), err=True)
+        for line in failures.counted(rows):
+            click.echo(line, err=True)
     else:
         click.echo(f"{found.name} has no failed tasks.")
 
@@ -58,4 +66,5 @@ def task_fields(task: TaskView) -> Json:
         "started": round(task.started, 3) if task.runs else None,
         "took_s": round(task.took_s, 3) if task.runs else None,
         "note": task.note or None,
+        "error": task.error or None,
     }

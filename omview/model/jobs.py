@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterable
+from itertools import chain
 from signal import SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM
 
 import msgspec
@@ -43,6 +44,17 @@ class KnownTasks(msgspec.Struct, frozen=True):
     tasks: tuple[TaskView, ...] = ()
     failed: tuple[TaskView, ...] = ()
     trouble: str = ""
+
+    def chosen(self, number: int) -> TaskView | None:
+        """Return the task with this number; by default the first that has failed, else one that runs, or the first."""
+        same = (task for task in chain(self.tasks, self.failed) if task.number == number)
+        running = (task for task in self.tasks if task.state == "running")
+        return next(chain(same if number else (), self.failed, running, self.tasks), None)
+
+    def beside(self, number: int, step: int) -> int:
+        """Return the number of the known task that is `step` places from this one."""
+        numbers = sorted({number, *(task.number for task in chain(self.tasks, self.failed))})
+        return numbers[max(0, min(len(numbers) - 1, numbers.index(number) + step))]
 
 
 class Reservation(msgspec.Struct, frozen=True):

@@ -127,9 +127,9 @@ class ClusterPicture:
             self.grid = []
         elif not nodes:
             sheet.put(2, top, f"Every node is lost: {key_for('show.lost')} shows them.", "muted")
-        elif self._cards(sheet, top, bottom, nodes, look):
-            return
-        elif self.layout in {"auto", "cards"} and not rows and self._short_rows(sheet, top, bottom, nodes, look):
+        elif self._cards(sheet, top, bottom, nodes, look) or (
+            not rows and self._short_rows(sheet, top, bottom, nodes, look)
+        ):
             return
         elif self.layout == "bars" or (self.layout in {"auto", "cards"} and not rows and bars):
             self._bars(sheet, top, bottom, nodes, look)
@@ -194,10 +194,12 @@ class ClusterPicture:
 
     def _short_rows(self, sheet: Sheet, top: int, bottom: int, nodes: list[NodeView], look: DrawContext) -> bool:
         """Draw short rows, and the details below them if there is room.  Return False if nothing was drawn."""
+        if self.layout not in {"auto", "cards"} or len(nodes) > MOST_SHORT or self.display != "l":
+            return False
         room = bottom - top
         above = short_rows.plan(nodes, sheet.width, room - self._split(room) - 1)
         how = above if above and above.room else short_rows.plan(nodes, sheet.width, room)
-        if how is None or len(nodes) > MOST_SHORT or self.display != "l":
+        if how is None:
             return False
         self.grid = [[node.number for node in nodes[row :: how.lines]] for row in range(how.lines)]
         short_rows.short_rows(sheet, top, nodes, look, how)

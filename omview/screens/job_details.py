@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
+from omcore.language.failures import by_cause, cause
 from omcore.types import ClusterView, JobState, JobView, QueueView, TaskView
 from omview import format as fmt
+from omview.commands import key_for
 from omview.model.cluster import job_label, node_name
 from omview.model.jobs import KnownTasks, command_line, explanation, first_shown, list_of, reserved_cores, status_words
 from omview.widgets.bars import share_bar
@@ -21,7 +23,9 @@ CELLS = {
 }
 
 
-def draw_details(sheet: Sheet, width: int, job: JobView, view: ClusterView, known: KnownTasks) -> int:
+def draw_details(
+    sheet: Sheet, width: int, job: JobView, view: ClusterView, known: KnownTasks, chosen: TaskView | None
+) -> int:
     """Draw the details of a job at the left of a sheet; return the row below them."""
     roomy, queue = sheet.height > 12, list_of(job)
     sheet.title(0, 0, width, job_label(job), [(f"{job.user}, home {node_name(view, job.home)}", "muted")])
@@ -42,34 +46,57 @@ def draw_details(sheet: Sheet, width: int, job: JobView, view: ClusterView, know
     counts = {state: getattr(queue, state) for state in CELLS}
     legend = [[CELLS[state], (f" {count} {state}", "text")] for state, count in counts.items() if count]
     sheet.fitting(0, y, width, legend, gap=2)
+    keys = [("← →", "accent b"), (" task  ", "muted"), (key_for("job.output"), "accent b"), (" output", "muted")]
+    if chosen and sum(ink_width(one) + 2 for one in legend) + ink_width(keys) <= width:
+        sheet.right(width, y, keys)
     y = sheet.paragraph(0, y + 1, known.trouble, width, 2, "busy")
+    if chosen is None:
+        return y
+    causes = by_cause(known.failed)
+    below = 1 + (roomy + 1 + min(3 if roomy else 2, len(causes)) if causes else 0)
     if known.tasks:
-        below = roomy + 1 + min(2, len(known.failed)) if known.failed else 0
-        y = _grid(sheet, y, width, max(1, sheet.height - y - below), known.tasks, queue)
-    return _failures(sheet, y + roomy, width, known.failed, queue) if known.failed else y
+        y = _grid(sheet, y, width, max(1, sheet.height - y - below), known.tasks, queue, chosen.number)
+    sheet.ink(0, y, _task_line(chosen, width))
+    return _failures(sheet, y + 1 + roomy, width, causes, queue, chosen) if causes else y + 1
 
 
-def _grid(sheet: Sheet, y: int, width: int, rows: int, tasks: Sequence[TaskView], queue: QueueView) -> int:
-    """Draw a cell for each task; if not all fit, for those around the running ones.  Return the row below."""
+def _grid(sheet: Sheet, y: int, width: int, rows: int, tasks: Sequence[TaskView], queue: QueueView, chosen: int) -> int:
+    """Draw a cell for each task; if not all fit, for those around the chosen one.  Return the row below."""
     left = len(str(queue.total)) + 2
     step = 2 if (width - left) // 20 * 10 * rows >= len(tasks) else 1
     across = (width - left) // (10 * step) * 10
-    first = first_shown(queue.ended - tasks[0].number + 1, len(tasks), across * rows, across)
+    middle = chosen if tasks[0].number <= chosen <= tasks[-1].number else queue.ended + 1
+    first = first_shown(middle - tasks[0].number, len(tasks), across * rows, across)
     for start in range(first, len(tasks), across)[:rows]:
         sheet.right(left - 2, y, [(str(tasks[start].number), "faint")])
         for column, task in enumerate(tasks[start : start + across]):
             sheet.put(left + column * step, y, *CELLS[task.state])
+            if task.number == chosen:
+                sheet.fill(left + column * step, y, 1, 1, "accent")
+                sheet.put(left + column * step, y, CELLS[task.state][0], "bg b")
         y += 1
     return y
 
 
-def _failures(sheet: Sheet, y: int, width: int, failed: Sequence[TaskView], queue: QueueView) -> int:
+def _failures(
+    sheet: Sheet, y: int, width: int, causes: Sequence[tuple[str, list[TaskView]]], queue: QueueView, chosen: TaskView
+) -> int:
+    """Draw the failures by node, and a line for each cause, scrolled to that of the chosen task."""
+    failed = [task for _, some in causes for task in some]
     nodes = Counter(task.node or "no node" for task in failed).most_common()
     x = sheet.put(0, y, f"First {len(failed)} failures" if len(failed) < queue.failed else "Failures", "text b") + 2
     sheet.fitting(x, y, width, [[(str(count), "bad b"), (f" on {node}", "text")] for node, count in nodes], gap=2)
-    for task in failed[: max(0, sheet.height - y - 1)]:
+    room, digits = max(0, sheet.height - y - 1), len(str(len(causes[0][1])))
+    at = next(
+        (index for index, (text, _) in enumerate(causes) if chosen.state == "failed" and text == cause(chosen)), -1
+    )
+    for index, (text, some) in list(enumerate(causes))[max(0, at - room + 1) :][:room]:
         y += 1
-        sheet.ink(0, y, _task_line(task, len(str(failed[-1].number)), width))
+        x = sheet.put(0, y, f"{len(some):>{digits}} × ", "bad b")
+        x = sheet.put(x, y, fmt.cut(text, width - x), "text b" if index == at else "text") + 2
+        numbers = f"task{'s' * (len(some) > 1)} {', '.join(str(task.number) for task in some[:20])}"
+        if width - x >= 12:
+            sheet.put(x, y, fmt.cut(numbers, width - x), "faint")
     return y + 1
 
 
@@ -89,17 +116,16 @@ def draw_reserved(sheet: Sheet, x: int, view: ClusterView) -> int:
     return len(nodes) + 2
 
 
-def draw_output(sheet: Sheet, x: int, y: int, job: JobView, lines: Sequence[str]) -> None:
+def draw_output(sheet: Sheet, x: int, y: int, name: str, lines: Sequence[str]) -> None:
     """Fill the rest of a sheet with the last lines that a job has printed."""
-    sheet.title(x, y, sheet.width - x, f"Output of {job_label(job)}")
+    sheet.title(x, y, sheet.width - x, f"Output of {name}")
     for row, line in enumerate(lines[-(sheet.height - y - 1) :], y + 1):
         sheet.put(x, row, fmt.cut(line, sheet.width - x), "muted")
 
 
-def _task_line(task: TaskView, digits: int, width: int) -> Ink:
-    ink = [
-        (f"task {task.number:<{digits}}  ", "text"),
-        (f"{status_words(task.status):<10} ", "bad"),
-        (f"{fmt.pad(fmt.cut_middle(task.node, 8), 8)} {fmt.age(task.took_s):>8}  ", "muted"),
-    ]
+def _task_line(task: TaskView, width: int) -> Ink:
+    state = (status_words(task.status), "bad") if task.state == "failed" else (task.state, "text")
+    ink = [(f"task {task.number}  ", "accent b"), state, ("  ", "text")]
+    if task.runs:
+        ink.append((f"{fmt.cut_middle(task.node, 12)}  {fmt.age(task.took_s)}  ", "muted"))
     return [*ink, (fmt.cut_middle(task.note or task.command, width - ink_width(ink)), "muted")]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from omcore.language.fields import Seen
-from omcore.types import ClusterView, JobView, QueueView
+from omcore.types import ClusterView, JobId, JobView, QueueView, TaskView
 from omview import format as fmt
 from omview.commands import key_for
 from omview.context import confirm
@@ -60,6 +60,8 @@ class JobScreen(FilteredScreen):
         self._at, self._top, self._room = 0, 0, 1
         self._most_rows = 12
         self._tasks, self._tail = TaskReader(self), OutputTail(self)
+        self._known = logic.KnownTasks()  # of the list under the cursor
+        self._picked = JobId(""), 0  # the list and number of the task that the user has selected
 
     # ---- data
 
@@ -99,6 +101,11 @@ class JobScreen(FilteredScreen):
     def job_at_cursor(self) -> JobView | None:
         return self._jobs[self._at] if self._jobs else None
 
+    def _chosen_task(self) -> TaskView | None:
+        """Return the selected task of the list under the cursor."""
+        job = self.job_at_cursor()
+        return self._known.chosen(self._picked[1] if job and job.id == self._picked[0] else 0)
+
     def node_of_row(self) -> int:
         return self._jobs[self._at].node if self._jobs else 0
 
@@ -125,13 +132,15 @@ class JobScreen(FilteredScreen):
 
     def _details(self, pane: Sheet, job: JobView, look: DrawContext, *, beside: bool) -> None:
         width = pane.width * 3 // 5 if beside else pane.width
-        x, y = 0, job_details.draw_details(pane, width, job, look.view, self._tasks.known(job, look))
+        self._known = self._tasks.known(job, look)
+        task = self._chosen_task()
+        x, y = 0, job_details.draw_details(pane, width, job, look.view, self._known, task)
         if beside:
             x, y = width + 3, job_details.draw_reserved(pane, width + 3, look.view)
-        printing = next((one for one in self._jobs if one.task_of == job.id), None) if job.queue else job
-        lines = self._tail.lines(printing if y + 1 < pane.height else None, look.live and self.is_active)
-        if printing and lines:
-            job_details.draw_output(pane, x, y, printing, lines)
+        shown = y + 1 < pane.height and (task.runs if task else job.queue is None)
+        lines = self._tail.lines(job if shown else None, look.live and self.is_active, task.number if task else 0)
+        if lines:
+            job_details.draw_output(pane, x, y, job_label(job) + (f".{task.number}" if task else ""), lines)
 
     def _table(self, sheet: Sheet, y: int, bottom: int, width: int, view: ClusterView) -> None:
         plan, room = drawing.columns(width), bottom - y - 1
@@ -151,6 +160,32 @@ class JobScreen(FilteredScreen):
         """Move the cursor."""
         self._at = max(0, min(len(self._jobs) - 1, self._at + lines))
         self.redraw()
+
+    def action_right(self, cells: int) -> None:
+        """Select the next or previous task of the list."""
+        if task := self._chosen_task():
+            self._pick(self._known.beside(task.number, cells))
+
+    def action_next_failure(self) -> None:
+        """Select the next failed task of the list, or the first again."""
+        if (task := self._chosen_task()) and (failed := self._known.failed):
+            self._pick(next((one for one in failed if one.number > task.number), failed[0]).number)
+
+    def _pick(self, number: int) -> None:
+        self._picked = self._jobs[self._at].id, number
+        self.redraw()
+
+    def action_output(self) -> None:
+        """Show the output of the selected task of a list, or else that of the job."""
+        from omview.screens.output import OutputDialog
+
+        job, task = self.job_at_cursor(), self._chosen_task()
+        if job is None or logic.list_of(job) is None or self.just_run():
+            super().action_output()
+        elif task is None or not task.runs:
+            self.om.say_not_now(job, f"task {task.number} has not started" if task else "its tasks are not known yet")
+        elif self.may("output"):
+            self.om.push_screen(OutputDialog(job.id, f"{job_label(job)}.{task.number}", task.number))
 
     def action_page(self, pages: int) -> None:
         """Move the cursor by a page."""

@@ -21,19 +21,19 @@ class OutputTail:
     def __init__(self, screen: OmScreen) -> None:
         self._screen = screen
         self._following: Worker[None] | None = None
-        self._tail: tuple[JobId, Printed] | None = None
+        self._tail: tuple[tuple[JobId, int], Printed] | None = None
 
-    def lines(self, job: JobView | None, may_begin: bool = True) -> list[str]:
-        """Return the last lines of a job's output, and keep fetching more.  Pass None to stop fetching."""
-        if self._tail and self._following and (job is None or job.id != self._tail[0]):
+    def lines(self, job: JobView | None, may_begin: bool = True, task: int = 0) -> list[str]:
+        """Return the last lines of a job's or task's output, and keep fetching more.  Pass None to stop."""
+        if self._tail and self._following and (job is None or (job.id, task) != self._tail[0]):
             self._following.cancel()
             self._tail = None
         if self._tail is None and job is not None and may_begin:
-            self._tail = job.id, Printed()
+            self._tail = (job.id, task), Printed()
             self._following = self._screen.run_worker(partial(self._follow, *self._tail), group="tail")
         return self._tail[1].lines() if self._tail else []
 
-    async def _follow(self, job: JobId, printed: Printed) -> None:
+    async def _follow(self, source: tuple[JobId, int], printed: Printed) -> None:
         first = True
 
         def changed() -> None:
@@ -43,4 +43,4 @@ class OutputTail:
                 self._screen.redraw()
 
         with suppress(OmError):  # then none is shown, and `L` says why
-            await self._screen.om.feed.output(job, printed, TAIL_BYTES, TAIL_S, changed)
+            await self._screen.om.feed.output(source[0], printed, TAIL_BYTES, TAIL_S, changed, source[1])

@@ -581,7 +581,12 @@ class DemoClient(Client):
             if state in (None, now):
                 self.calls.append(("task", state, number))
                 status, node = 2 if number % 2 else -9, "birch" if number % 3 else "cedar"
-                yield TaskView(number, f"./fit --seed {number}", now, 1, status=status, node=node, took_s=41.0)
+                task = TaskView(number, f"./fit --seed {number}", now, 1, status=status, node=node, took_s=41.0)
+                yield replace(task, error="ValueError: matrix is singular" * (now == "failed"))
+
+    async def task_output(self, job, number, offsets=(0, 0, 0), last_bytes=0) -> JobOutput:
+        printed = b"seed %d\n" % number + self.printed
+        return JobOutput(((offsets[0], printed[offsets[0] :]), (0, b""), (0, b"")), False, True, 0)
 
     async def retry(self, job: JobId) -> str:
         self.calls.append(("retry", job))

@@ -55,6 +55,7 @@ class AskTaskOutput(msgspec.Struct, frozen=True):
     job: JobId
     number: Count
     offsets: tuple[_Offset, _Offset, _Offset] = (0, 0, 0)
+    last_bytes: int = 0  # begin at most this far before the end of each stream; 0: no limit
 
 
 class Retry(msgspec.Struct, frozen=True):

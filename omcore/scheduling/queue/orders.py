@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 
 from omcore.errors import NotMovable, Refused, UsageError
 from omcore.language.job_settings import changed, checkpoint_setting, list_settings
@@ -73,9 +74,13 @@ def _check_number(entry: StoredQueueEntry, number: int) -> None:
 async def _output(shared: Shared, entry: StoredQueueEntry, asked: requests.AskTaskOutput) -> JobOutput:
     _check_number(entry, asked.number)
     if home := entry.running.get(asked.number):
-        return read_output(home, asked.offsets, 1 << 60)
-    task, (out, err, tty) = await shared.store.output(asked.job, asked.number, asked.offsets)
-    more = any(data for _, data in (out, err)) and (any(asked.offsets) or CHUNK in (len(out[1]), len(err[1])))
+        return read_output(home, asked.offsets, max(0, asked.last_bytes) or 1 << 60)
+    offsets: Sequence[int] = asked.offsets
+    if asked.last_bytes > 0:
+        ends = await shared.store.output_ends(asked.job, asked.number)
+        offsets = [max(at, ends.get(stream, 0) - asked.last_bytes) for stream, at in enumerate(offsets)]
+    task, (out, err, tty) = await shared.store.output(asked.job, asked.number, offsets)
+    more = any(data for _, data in (out, err)) and (any(offsets) or CHUNK in (len(out[1]), len(err[1])))
     return JobOutput((out, err, tty), more, task.state not in ("waiting", "running"), task.status)
 
 

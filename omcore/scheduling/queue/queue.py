@@ -16,7 +16,7 @@ from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
 from omcore.jobs.start import JobStarter, shown_command
 from omcore.jobs.store import new_job_id
-from omcore.language.task_lines import POSIX_SHELL, with_threads
+from omcore.language.task_lines import POSIX_SHELL, with_variables
 from omcore.moves.driver.migrate import Migrator
 from omcore.protocol import requests
 from omcore.protocol.codec import pack
@@ -134,7 +134,7 @@ class Queue:
             raise RemoteProtocolError("that is not a shell and the name of a file")
         shell = request.shell or POSIX_SHELL
         settings = replace(settings, shell_command=shell, max_fails=request.max_fails, source=request.source)
-        await self._keep(caller, with_threads(spec, settings.request.cores), settings)
+        await self._keep(caller, with_variables(spec, settings.request.cores), settings)
 
     def _accept(self, caller: Caller, spec: RunSpec) -> Settings:
         starter, cluster = self._shared.starter, self._context.cluster

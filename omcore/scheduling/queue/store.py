@@ -16,6 +16,7 @@ import msgspec
 
 from omcore.common import stored
 from omcore.errors import OmError, Refused
+from omcore.language.failures import TAIL_BYTES, last_error
 from omcore.language.task_lines import POSIX_SHELL
 from omcore.protocol.codec import CHUNK, pack, unpack
 from omcore.types import Actor, JobId, JobWishes, Resources, RunSpec, TaskState, TaskView, replace
@@ -251,8 +252,8 @@ class QueueStore:
         query = f"select {_VIEW} from tasks where key = {_KEY} and number > ? {'and state = ?' if state else ''}"
         found, room = [], PAGE_BYTES
         for row in db.execute(f"{query} order by number limit ?", (entry, after, *filter(None, [state]), most)):
-            found.append(task := TaskView(*row))
-            if (room := room - ROW_BYTES - len((task.command + task.note).encode())) < 0:
+            found.append(task := _with_error(db, entry, TaskView(*row)))
+            if (room := room - ROW_BYTES - len((task.command + task.note + task.error).encode())) < 0:
                 break
         return found
 
@@ -267,6 +268,20 @@ class QueueStore:
             begins, data = db.execute(query, (entry, number, stream, at - CHUNK)).fetchone() or (at, b"")
             found.append((max(at, begins), data[max(0, at - begins) :]))
         return _task(db, entry, number), found
+
+    @transaction
+    def output_ends(self, db: sqlite3.Connection, entry: JobId, number: int) -> dict[int, int]:
+        """Return the offset at which each of a task's output streams ends."""
+        query = f"select stream, max(offset + length(data)) from output where {_TASK} group by stream"
+        return dict(db.execute(query, (entry, number)))
+
+
+def _with_error(db: sqlite3.Connection, entry: JobId, task: TaskView) -> TaskView:
+    if task.state != "failed":
+        return task
+    query = f"select substr(data, -{TAIL_BYTES}) from output where {_TASK} and stream = 1 order by offset desc limit 2"
+    tail = b"".join(data for (data,) in reversed(db.execute(query, (entry, task.number)).fetchall()))
+    return replace(task, error=last_error(tail[-TAIL_BYTES:]))
 
 
 def _begin(db: sqlite3.Connection, entry: JobId, number: int, job: JobId, node: str, now: float) -> TaskView:

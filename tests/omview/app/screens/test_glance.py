@@ -29,11 +29,9 @@ async def test_all_graphs_have_one_scale_and_a_peak_that_is_cut_off_is_marked(si
     async with running(Peaked(demo.view(nodes=(demo.node(1), demo.node(2)))), size=size) as (app, pilot):
         await shows(app, pilot, "▲")
         top = next(line for line in text(app).splitlines() if "▲" in line)
-        first, second = (
-            re.findall(r"  (\d\.\d) ", top + " ")[:2] if size[0] < 200 else re.findall(r"▌ (\S+)|  (\d\.\d)  ", top)[:2]
-        )
-        assert "".join(first) == "".join(second)
-        assert 2 <= float("".join(first)) <= 3.5
+        first, second = re.findall(r"\d\.\d\b", top)
+        assert first == second
+        assert 2 <= float(first) <= 3.5
         assert top.rindex("▲") < size[0] // 2
 
 

@@ -111,15 +111,27 @@ def test_moves_of_the_queue_are_explained(by, words):
 @pytest.mark.parametrize("size", [(80, 24), (200, 55)])
 async def test_a_list_shows_its_progress_and_failed_tasks(size):
     async with running(demo.DemoClient(VIEW), "8", size=size) as (app, pilot):
-        await shows(app, pilot, "task 14  SIGKILL    birch")
+        await shows(app, pilot, "2 × ValueError: matrix is singular  tasks 7, 21")
+        assert "1 × ended by SIGKILL  task 14" in text(app)
         for words in ("1 Cluster", "8 Jobs", "212/500 done", "25 min left", "atlas lacks 1 core", "2 cores and 4 GiB"):
             assert words in text(app)
+
+
+async def test_arrows_select_a_task_whose_output_can_be_read_after_its_end():
+    async with running(demo.DemoClient(VIEW), "8") as (app, pilot):
+        await shows(app, pilot, "task 7  status 2  birch")
+        await pilot.press("enter")
+        await shows(app, pilot, "task 14  SIGKILL  birch")
+        await pilot.press("left")
+        await shows(app, pilot, "task 13  done")
+        await pilot.press("L")
+        await shows(app, pilot, "Output of sweep.13  ended")
 
 
 async def test_only_the_first_failed_tasks_are_read_and_not_for_each_picture():
     client = demo.DemoClient(demo.view(jobs=(replace(SWEEP, queue=QueueView(True, 1, failed=900_000)),)))
     async with running(client, "8") as (app, pilot):
-        await shows(app, pilot, "task 14")
+        await shows(app, pilot, "task 7")
         await pilot.press("down", "up")
         assert sum(call[:2] == ("task", "failed") for call in client.calls) == 250
         assert sum(call[:2] == ("task", None) for call in client.calls) <= 1000

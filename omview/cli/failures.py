@@ -1,0 +1,52 @@
+"""The lines in which `tasks`, `why` and `logs` say why tasks have failed."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from omcore.client import Client
+from omcore.common.text import clean
+from omcore.language.failures import by_cause, cause
+from omcore.language.signals import ending
+from omcore.types import JobView, TaskView
+from omview import format as fmt
+
+MOST_CAUSES = 10
+MOST_READ = 5000  # failed tasks that `why` counts
+
+
+def counted(tasks: Sequence[TaskView]) -> list[str]:
+    """Return a line for each of the most frequent causes: "7 × ValueError: matrix is singular"."""
+    groups = by_cause(tasks)
+    digits = len(str(len(groups[0][1]))) if groups else 0
+    lines = [clean(f"{len(some):>{digits}} × {text}", 400) for text, some in groups[:MOST_CAUSES]]
+    rest = len(groups) - MOST_CAUSES
+    return [*lines, f"and {fmt.count(rest, 'other error')}"] if rest > 0 else lines
+
+
+def outcome(task: TaskView) -> str:
+    """Return how a task's latest run went: "failed with exit status 1 on ash after 3.4 s"."""
+    if task.state in ("waiting", "running") or not task.runs:
+        return {"waiting": "is waiting", "running": "is running"}.get(task.state, "was cancelled before it started")
+    how = {"done": "succeeded", "cancelled": "was cancelled"}.get(task.state, "failed")
+    status = f" with {ending(task.status, 'exit status ', '')}" if task.state == "failed" and task.status else ""
+    return f"{how}{status} on {task.node or 'no node'} after {fmt.age(task.took_s)}"
+
+
+async def story(client: Client, job: JobView, number: int | None) -> list[str]:
+    """Return what `why` says about one task of a list, or about its failures."""
+    if number is not None:
+        await client.task_output(job.id, number, last_bytes=1)  # refuses a number that the list does not have
+        async for task in client.tasks(job.id, after=number - 1):
+            reasons = dict.fromkeys((cause(task) * bool(task.error), task.note))
+            lines = [f"{job.name}.{number} {outcome(task)}.", *filter(None, reasons)]
+            return [clean(line, 600) for line in lines] + [f"Its output: omview logs {job.name}.{number}"] * bool(
+                task.runs
+            )
+    failed = []
+    async for task in client.tasks(job.id, "failed"):
+        failed.append(task)
+        if len(failed) == MOST_READ:
+            break
+    first = [f"Of the first {MOST_READ:,} failures:"] * (len(failed) == MOST_READ)
+    return [*first, *counted(failed), f"Their output: omview logs {job.name} --failed"] if failed else []
