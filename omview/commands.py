@@ -60,7 +60,7 @@ COMMANDS: tuple[Command, ...] = (
     Command("job.checkpoints", ("V",), "checkpoints", "", "list its checkpoints", "job", ("processes", "jobs"), when.checkpoints, 0, "Checkpoints of {job}", True),
     Command("job.restore", ("W",), "restore", "restore", "restore a lost job", "job", ("cluster", *LISTS), when.restore, 1, "Restore a lost job from its checkpoint …", True),
     Command("job.suspend", ("Z",), "suspend_job", "suspend", "suspend to disk, resume", "job", ("processes", "jobs"), when.suspend, 0, "Suspend {job} to disk, or resume it", True),
-    Command("job.failure", ("enter",), "next_failure", "next failure", "select its next failed task", "job", ("jobs",), when.failures, 2.1, "Select the next failed task of {job}"),
+    Command("job.failure", ("enter",), "next_failure", "next failure", "its next failed task", "job", ("jobs",), when.failures, 2.1, "Select the next failed task of {job}"),
     Command("job.retry", ("r",), "retry", "retry", "retry its failed tasks", "job", ("jobs",), when.retry, 1, "Retry the failed tasks of {job} …", True),
     # on a node
     Command("node.open", ("enter",), "open", "open node", "open this node", "node", ("cluster",), when.rows, 1, "Open {node}"),
@@ -82,7 +82,7 @@ COMMANDS: tuple[Command, ...] = (
     Command("node.add", ("A",), "add_machine", "add", "add: install omview there", "node", ("cluster", "node"), when.add, 2, "Add {node} to your cluster …"),
     # on a session
     Command("session.open", ("enter",), "open", "open tree", "its processes as a tree", "session", ("sessions",), when.rows, 1, "Open the processes of this session"),
-    Command("session.migrate", ("m",), "open", "migrate what runs", "migrate, lock what runs", "session", ("sessions",), when.rows, 2),
+    Command("session.migrate", ("m",), "move_busiest", "move", "move its busiest program", "session", ("sessions",), when.session, 2, "Move the busiest program of this session …"),
     Command("session.follow", ("f",), "follow", "follow", "go to foreground program", "session", ("sessions",), when.rows, 5, "Go to the foreground program"),
     Command("session.tell", ("w",), "tell", "write", "write to its terminal", "session", ("sessions",), when.session, 3, "Write to the terminal of this session …"),
     Command("session.disconnect", ("X",), "disconnect", "disconnect", "disconnect: asks first", "session", ("sessions",), when.session, 4, "Disconnect this session …"),

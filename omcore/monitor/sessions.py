@@ -93,7 +93,7 @@ class Sessions:
 
     def users(self) -> int:
         """Return how many people were logged in at the last reading."""
-        return len({view.user for view in self._read})
+        return len({view.user for view in self._read if not view.detached})
 
     async def here(self) -> messages.Sessions:
         """Return this node's sessions, and the latest logins and logouts, newest first."""
@@ -101,7 +101,7 @@ class Sessions:
         now = self._context.now()
         events = tuple(change.event(self._context.info.number, now) for change in reversed(self._events))
         self._forget_processes(views)
-        told = tuple(replace(self._as_jobs(self._named(view)), movable=self._movable(view)) for view in views)
+        told = tuple(self._with_movable(self._as_jobs(self._named(view))) for view in views)
         return messages.Sessions(told, events[:TOLD_EVENTS])
 
     async def _look(self) -> tuple[SessionView, ...]:
@@ -181,22 +181,23 @@ class Sessions:
         procs = tuple(replace(proc, command=names.get(proc.key.pid, proc.command)) for proc in view.procs)
         return replace(view, procs=procs, front=names.get(front, view.front))
 
-    def _movable(self, view: SessionView) -> int | None:
-        """Return how many jobs of a session can move, and how many programs could be adopted; None if unknown yet."""
+    def _with_movable(self, view: SessionView) -> SessionView:
+        """Mark the jobs that can move and the programs that could be adopted, and count them once all are checked."""
         deputies = self._jobs_in(view)
-        count = len({job.id for job in deputies.values() if job.movable is Movable.YES})
-        if os.geteuid() != 0 and view.user != clean(user_name(os.geteuid()), USER_LIMIT):
-            return count
-        known = True
+        may_adopt = os.geteuid() == 0 or view.user == clean(user_name(os.geteuid()), USER_LIMIT)
+        procs, checked = [], []
         for proc in view.procs:
-            if proc.depth > 1 or proc.key.pid in deputies or (proc.depth == 0 and view.tty):
-                continue  # the login shell stays, and deeper processes move with their ancestors
-            looked = self._adoptable.get(proc.key)
-            if looked is None or self._context.now() - looked[0] > LOOKED_S:
-                self._look_at_process(proc.key, looked is None)
-            known = known and looked is not None
-            count += looked is not None and looked[1]
-        return count if known else None
+            if job := deputies.get(proc.key.pid):
+                proc = replace(proc, job=job.id, movable=job.movable is Movable.YES)
+            elif proc.program and may_adopt:
+                looked = self._adoptable.get(proc.key)
+                if looked is None or self._context.now() - looked[0] > LOOKED_S:
+                    self._look_at_process(proc.key, looked is None)
+                proc = replace(proc, movable=None if looked is None else looked[1])
+                checked.append(proc.movable)
+            procs.append(proc)
+        count = len({job.id for job in deputies.values() if job.movable is Movable.YES}) + checked.count(True)
+        return replace(view, procs=tuple(procs), movable=None if None in checked else count)
 
     def _look_at_process(self, key: ProcKey, first: bool) -> None:
         if self._looking < MOST_LOOKING:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore.types.ids import ProcKey
+from omcore.types.ids import JobId, ProcKey
 
 
 class Connection(msgspec.Struct, frozen=True):
@@ -26,11 +26,17 @@ class SessionProc(msgspec.Struct, frozen=True):
     key: ProcKey
     depth: int
     command: str
-    front: bool  # in the foreground of its terminal
+    front: bool  # in the foreground of its terminal, or the busiest in its tmux or screen
+    program: bool = False  # the user has started it; those below it would move with it
+    outlives: bool = False  # it runs in tmux or screen, and so survives the login's end
+    cpu_percent: float = 0.0  # together with those below it, as is its memory
+    rss_bytes: int = 0
+    movable: bool | None = None  # None: not checked
+    job: JobId = JobId("")  # for which it stands
 
 
 class SessionView(msgspec.Struct, frozen=True):
-    """Somebody who is logged in to a node, over ssh or at its console."""
+    """Somebody who is logged in to a node, over ssh or at its console; or work that has outlived a login."""
 
     key: ProcKey  # its first process, such as the login shell; `holder` where there is none
     holder: ProcKey  # what holds the connection or the console: the session ends with it
@@ -48,6 +54,8 @@ class SessionView(msgspec.Struct, frozen=True):
     movable: int | None = None  # of its programs; None where that is not known
     procs: tuple[SessionProc, ...] = ()  # the first of them
     out: tuple[Connection, ...] = ()  # connections of ssh that it made
+    inside: str = ""  # "tmux" or "screen" if its programs run in that; "nohup": left in the background
+    detached: bool = False  # nobody is logged in to it; `key` and `holder` are its first process
 
 
 class SessionEvent(msgspec.Struct, frozen=True):

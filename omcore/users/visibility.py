@@ -141,9 +141,12 @@ def sessions_seen(sessions: Iterable[SessionView], user: str, node: int | None =
 
     `node` restricts this to one node's sessions; None means all.
     """
+
+    def is_whole(session: SessionView) -> bool:
+        return bool(user and session.user == user) or node not in (None, session.key.node)
+
     return tuple(
-        session
-        if (user and session.user == user) or node not in (None, session.key.node)
-        else replace(session, front="", procs=(), out=())
+        session if is_whole(session) else replace(session, front="", procs=(), out=(), inside="")
         for session in sessions
+        if is_whole(session) or not session.detached
     )

@@ -18,7 +18,7 @@ from omview.cli.connect import first_view, with_client
 from omview.cli.find import find_node, node_name
 from omview.cli.output import Cell, Column, as_json, print_json, print_line, print_table
 from omview.json_text import Json
-from omview.model.sessions import IDLE_S, Path, paths, sums
+from omview.model.sessions import IDLE_S, Path, in_front, paths, sums
 
 WATCH_S = 2.0
 HOME_AND_CLEAR = "\x1b[H\x1b[J"
@@ -29,6 +29,8 @@ HOME_AND_CLEAR = "\x1b[H\x1b[J"
 @as_json
 def sessions(watch: bool, as_json: bool) -> None:
     """Show who is logged in to which node over ssh or at its console, from where, and what runs in the foreground.
+
+    A session includes what runs in its tmux or screen. Detached tmux, screen and nohup work has rows of its own.
 
     An ordinary user's engine sees other users' sessions only as `ps` shows them.
     """
@@ -98,9 +100,11 @@ def disconnect(where: str, yes: bool) -> None:
     click.echo(
         f"{one.user}, {one.tty}, since {fmt.age(one.age_s)}. These programs lose their terminal; most end with it:"
     )
-    for proc in one.procs:
+    for proc in (proc for proc in one.procs if not proc.outlives):
         click.echo(f"{proc.key.pid:>9}  {'  ' * proc.depth}{clean(proc.command, 200)}")
-    if one.count > len(one.procs):
+    if one.inside:
+        click.echo(f"What runs in its {one.inside} keeps running.")
+    elif one.count > len(one.procs):
         click.echo(f"           and {one.count - len(one.procs)} more")
     if not yes and not click.confirm("Disconnect?"):
         raise Refused("Nothing was done.")
@@ -141,6 +145,7 @@ def session_fields(view: ClusterView, path: Path) -> Json:
         "processes": one.count,
         "movable": one.movable,
         "front": one.front,
+        **({"inside": one.inside, "detached": one.detached} if one.inside else {}),
         "pid": one.key.pid,
         "holder_pid": one.holder.pid,
         "tree": [
@@ -183,6 +188,8 @@ def _print(view: ClusterView, seen: SessionsSeen) -> None:
         click.echo(
             f"\n{fmt.count(total.sessions, 'session')} of {fmt.count(total.people, 'person', 'people')}, "
             f"{fmt.count(total.chains, 'chain')}, {total.idle} idle for an hour or more."
+            + f" {total.detached} detached."
+            * bool(total.detached)
         )
         if any(path.session.movable for path in every):
             click.echo("To move one program: omview migrate PID NODE; all of yours: omview drain NODE --adopt")
@@ -208,5 +215,5 @@ def _row(path: Path) -> list[Cell | str]:
         fmt.cpu(one.cpu_percent),
         fmt.mem(one.rss_bytes),
         "?" if one.movable is None else str(one.movable),
-        one.front or "·",
+        in_front(one) or "·",
     ]

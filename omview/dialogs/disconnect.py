@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from omcore.types import ClusterView, SessionView
+from omcore.types import ClusterView, SessionView, replace
 from omview import format as fmt
 from omview.dialogs.base import Confirm, buttons
 from omview.model.cluster import node_name
@@ -17,7 +17,9 @@ class DisconnectDialog(Confirm):
 
     def __init__(self, session: SessionView, view: ClusterView) -> None:
         super().__init__()
-        self.session, self.view = session, view
+        ending = tuple(proc for proc in session.procs if not proc.outlives)
+        count = len(ending) if session.inside else session.count
+        self.session, self.view = replace(session, procs=ending, count=count), view
 
     def draw(self, sheet: Sheet) -> None:
         one = self.session
@@ -41,4 +43,6 @@ class DisconnectDialog(Confirm):
             sheet.put(x, row, fmt.cut_middle(proc.command, sheet.width - x - 3), "text b" if proc.front else "muted")
         if one.count > len(shown):
             sheet.put(5, 5 + len(shown), f"… and {one.count - len(shown)} more", "faint")
+        if one.inside:
+            sheet.put(3, 2, f"What runs in its {one.inside} keeps running.", "muted")
         buttons(sheet, sheet.height - 3, "Cancel", "Disconnect", on_no=self.on_no)

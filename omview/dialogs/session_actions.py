@@ -4,16 +4,31 @@ from __future__ import annotations
 
 import signal
 
-from omcore.types import ProcKey, SessionView
+from omcore.types import ProcKey, ProcView, SessionView
 from omview.context import AppContext, ProcessesToShow, confirm
-from omview.model.cluster import node_name
+from omview.dialogs import job_actions
+from omview.model.cluster import live_job, node_name
+from omview.model.sessions import to_move
 
 
 def show(om: AppContext, session: SessionView, key: ProcKey) -> None:
     """Show a session's processes as a tree, with the cursor on the process `key`."""
-    text = f"tty={session.tty}" if session.tty else " or ".join(f"pid={proc.key.pid}" for proc in session.procs)
+    others = (f"pid={proc.key.pid}" for proc in session.procs if proc.outlives or not session.tty)
+    text = " or ".join([f"tty={session.tty}"] * bool(session.tty) + [*others])
     om.processes_to_show = ProcessesToShow(session.key.node, text, key)
     om.go("processes")
+
+
+def ask_migrate(om: AppContext, session: SessionView) -> None:
+    """Open the move dialog of the session's busiest movable program; if none is known, show its processes."""
+    if (proc := to_move(session)) is None:
+        show(om, session, session.key)
+    elif job := live_job(om.view, proc.job):
+        job_actions.ask_migrate(om, job)
+    else:
+        name = proc.command.partition(" ")[0].rpartition("/")[2]
+        row = ProcView(proc.key, 0, session.user, "S", proc.cpu_percent, proc.rss_bytes, 0.0, 1, name, proc.command)
+        job_actions.ask_adopt(om, row)
 
 
 def ask_disconnect(om: AppContext, session: SessionView) -> None:

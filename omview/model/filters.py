@@ -11,7 +11,7 @@ from omcore.language.query import Number, Vocabulary
 from omcore.types import ClusterView, MoveView
 from omview.model.cluster import ENDS, node_name
 from omview.model.decisions import RESULTS, LogEntry
-from omview.model.sessions import Path
+from omview.model.sessions import Path, in_front
 
 
 class Moved(msgspec.Struct, frozen=True):
@@ -74,7 +74,7 @@ SESSIONS: Vocabulary[Path] = Vocabulary(
     },
     flags={"ssh": lambda path: path.session.ssh, "chain": lambda path: path.is_chain},
     search=lambda path, needle: _any(
-        needle, path.session.user, path.session.tty, path.session.front, *(hop.name for hop in path.hops)
+        needle, path.session.user, path.session.tty, in_front(path.session), *(hop.name for hop in path.hops)
     ),
 )
 

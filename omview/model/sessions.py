@@ -9,7 +9,7 @@ from typing import Literal
 import msgspec
 
 from omcore.protocol.requests import SessionsSeen
-from omcore.types import ClusterView, Connection, ProcKey, SessionView
+from omcore.types import ClusterView, Connection, ProcKey, SessionProc, SessionView
 from omview.model.cluster import node_name
 
 GroupBy = Literal["person", "node", "origin"]
@@ -115,7 +115,9 @@ def _group_of(path: Path, by: GroupBy, view: ClusterView) -> str:
 
 def _note(some: list[Path], by: GroupBy) -> str:
     if by == "person":
-        where = Counter(path.origin.name for path in some)
+        where = Counter(path.origin.name for path in some if not path.session.detached)
+        if not where:
+            return "not logged in"
         address = {path.origin.name: first_line(path) for path in some if first_line(path)}
         name = where.most_common(1)[0][0]
         more = len(where) - 1
@@ -131,14 +133,26 @@ def first_line(path: Path) -> str:
     return line.far_address if line is not None and len(path.hops) == 2 else ""
 
 
-def _order(path: Path) -> tuple[str, int, float]:
-    return path.origin.name, len(path.hops), -path.session.age_s
+def _order(path: Path) -> tuple[bool, str, int, float]:
+    return path.session.detached, path.origin.name, len(path.hops), -path.session.age_s
+
+
+def in_front(session: SessionView) -> str:
+    """Return the foreground command, after the name of the tmux or screen in which it runs."""
+    return f"{session.inside}: {session.front}" if session.inside and session.front else session.front
+
+
+def to_move(session: SessionView) -> SessionProc | None:
+    """Return the busiest program that can move; if there is none, the busiest, whose dialog says why it cannot."""
+    rank = {True: 2, None: 1, False: 0}
+    programs = (proc for proc in session.procs if proc.program or proc.job)
+    return max(programs, key=lambda proc: (rank[proc.movable], round(proc.cpu_percent), proc.rss_bytes), default=None)
 
 
 def in_words(path: Path) -> str:
     """Return a session as a line of text: user, path, terminal, foreground program."""
     way = " → ".join(hop.name for hop in path.hops)
-    return "  ".join(word for word in (path.session.user, way, path.session.tty, path.session.front) if word)
+    return "  ".join(word for word in (path.session.user, way, path.session.tty, in_front(path.session)) if word)
 
 
 def through(every: Iterable[Path], node: int) -> list[Path]:
@@ -153,14 +167,17 @@ class Sums(msgspec.Struct, frozen=True):
     people: int
     chains: int
     idle: int
+    detached: int = 0
 
 
 def sums(every: Iterable[Path]) -> Sums:
     """Count sessions and people."""
     some = list(every)
+    detached = sum(path.session.detached for path in some)
     return Sums(
-        len(some),
+        len(some) - detached,
         len({path.session.user for path in some}),
         sum(path.is_chain for path in some),
         sum((path.session.idle_s or 0.0) >= IDLE_S for path in some),
+        detached,
     )

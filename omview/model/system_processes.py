@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from omcore.host.sensors.witnesses import WITNESS
 from omcore.types import ClusterView, ProcView
 from omview.model.cluster import job_label, live_jobs
 from omview.model.parts import DEPUTY
@@ -24,7 +25,7 @@ def is_ours(proc: ProcView) -> bool:
     """Return True for engines, pods, deputies, workers and front ends."""
     if proc.job is not None:
         return False
-    return has_our_name(proc.name) or _PYTHON_WITH_OURS.match(proc.command) is not None
+    return has_our_name(proc.name) or proc.command == WITNESS or _PYTHON_WITH_OURS.match(proc.command) is not None
 
 
 def is_kernel(proc: ProcView) -> bool:

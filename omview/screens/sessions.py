@@ -205,11 +205,20 @@ class SessionScreen(FilteredScreen, PollingScreen):
         if path is not None:
             session_actions.show(self.om, path.session, path.session.key)
 
+    def action_move_busiest(self) -> None:
+        """Ask where the session's busiest movable program should go."""
+        path = self.current()
+        if path is not None and self.may("move_busiest"):
+            session_actions.ask_migrate(self.om, path.session)
+
     def action_follow(self) -> None:
         """Show the session's processes on screen 3, with the cursor on the foreground program."""
         path = self.current()
         if path is not None:
-            front = next((proc.key for proc in path.session.procs if proc.front), path.session.key)
+            front = next(
+                (proc.key for proc in path.session.procs if proc.front and (proc.outlives or not path.session.inside)),
+                path.session.key,
+            )
             session_actions.show(self.om, path.session, front)
 
     def copied(self) -> tuple[str, str]:
@@ -233,4 +242,7 @@ class SessionScreen(FilteredScreen, PollingScreen):
         """End the session, after showing what ends with it."""
         path = self.current()
         if path is not None and self.may("disconnect"):
-            session_actions.ask_disconnect(self.om, path.session)
+            if path.session.detached:
+                self.om.say_not_now(None, "nobody is logged in to it")
+            else:
+                session_actions.ask_disconnect(self.om, path.session)

@@ -9,8 +9,8 @@ import msgspec
 from omcore.types import NodeState, ProcKey, SessionEvent, SessionView
 from omview import format as fmt
 from omview.commands import key_for
-from omview.model.cluster import job_sign, live_jobs, node_name
-from omview.model.sessions import IDLE_S, Group, Path, Sums, addresses, through
+from omview.model.cluster import job_sign, live_job, live_jobs, node_name
+from omview.model.sessions import IDLE_S, Group, Path, Sums, addresses, in_front, through
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Ink, Sheet, ink_width
 
@@ -80,7 +80,7 @@ def draw_path(sheet: Sheet, y: int, columns: Plan, path: Path, look: DrawContext
     if columns.node >= 0:
         name = node_name(look.view, one.key.node)
         sheet.put(columns.node, y, fmt.cut_middle(("~" if stale else "") + name, 9), "busy" if stale else "text")
-    sheet.put(columns.tty, y, one.tty or ("console" if not one.ssh else "·"), "muted")
+    sheet.put(columns.tty, y, one.tty or ("·" if one.ssh or one.detached else "console"), "muted")
     if columns.since >= 0:
         day = one.age_s < 86400
         sheet.right(columns.since, y, [(fmt.clock(look.now - one.age_s, False) if day else fmt.age(one.age_s), "text")])
@@ -96,9 +96,10 @@ def draw_path(sheet: Sheet, y: int, columns: Plan, path: Path, look: DrawContext
         end = sheet.right(end, y, [("blocks drain", "busy b")]) - 1
     program, _, rest = one.front.partition(" ")
     ink: Ink = [(program.rsplit("/", 1)[-1] if program.startswith("/") else program, "text b"), (" " + rest, "muted")]
+    ink.insert(0, (in_front(one).removesuffix(one.front), "guest"))
     text = "".join(part for part, _ in ink)
     if fmt.cells(text) > end - columns.front:
-        ink = [(fmt.cut_middle(text, end - columns.front), "text")]
+        ink = [ink[0], (fmt.cut_middle(text[len(ink[0][0]) :], end - columns.front - len(ink[0][0])), "text")]
     sheet.ink(columns.front, y, ink)
 
 
@@ -127,6 +128,8 @@ def sums_line(sheet: Sheet, y: int, total: Sums, by: str, blocking: int) -> None
         ("  of ", "muted"),
         (fmt.count(total.people, "person", "people"), "text b"),
     ]
+    if total.detached:
+        ink += [("      ", "text"), (str(total.detached), "text b"), (" detached", "muted")]
     if total.chains:
         ink += [("      ", "text"), (fmt.count(total.chains, "chain"), "text b"), ("  over several nodes", "muted")]
     x = sheet.ink(2, y, ink)
@@ -164,7 +167,7 @@ def draw_tree(sheet: Sheet, x: int, y: int, width: int, height: int, one: Sessio
         sheet.put(x, y + 1, "No program runs in it: it only forwards connections.", "faint")
     for line, proc in enumerate(rows, y + 1):
         branch = "  " * max(0, proc.depth - 1) + ("└ " if proc.depth else "")
-        sheet.put(x, line, *job_sign(jobs.get((proc.key.node, proc.key.pid))))
+        sheet.put(x, line, *job_sign(live_job(look.view, proc.job) or jobs.get((proc.key.node, proc.key.pid))))
         at = sheet.put(x + 2, line, branch, "faint")
         pid = str(proc.key.pid)
         sheet.put(
@@ -178,6 +181,12 @@ def draw_tree(sheet: Sheet, x: int, y: int, width: int, height: int, one: Sessio
 def draw_way(sheet: Sheet, x: int, y: int, width: int, path: Path, every: Sequence[Path], look: DrawContext) -> None:
     """Draw a user's chain of logins, and the sessions that depend on it."""
     user = path.session.user
+    if path.session.detached:
+        sheet.title(x, y, width, f"Detached work of {user}")
+        sheet.put(
+            x, y + 1, fmt.cut(f"It runs without a login, and ends if {path.hops[-1].name} goes down.", width), "text"
+        )
+        return
     hops = len(path.hops) - 1
     sheet.title(x, y, width, f"Path of {user}", [(fmt.count(hops, "hop"), "muted")])
     room = min(24, max(10, width // len(path.hops) - 4))
@@ -242,7 +251,7 @@ def draw_strips(
     for row, user in enumerate(shown, y + 1):
         sheet.put(x, row, fmt.cut_middle(user, 8), "muted")
         sheet.put(left, row, "─" * span, "line")
-        now = [path.session for path in every if path.session.user == user]
+        now = [path.session for path in every if path.session.user == user and not path.session.detached]
         past = [event for event in events if event.user == user and not event.opened]
         spans = [(one.age_s, 0.0) for one in now] + [(event.age_s + event.lasted_s, event.age_s) for event in past]
         for since, until in spans:

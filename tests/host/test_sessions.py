@@ -6,7 +6,9 @@ import asyncio
 import os
 import shlex
 import shutil
+import signal
 import subprocess
+import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -18,7 +20,7 @@ from omcore.errors import UsageError
 from omcore.host.sensors.sessions import parse_connection
 from omcore.protocol.requests import SessionsSeen
 from omcore.types import Connection, SessionView, replace
-from omview.model.sessions import paths
+from omview.model.sessions import paths, to_move
 from tests.support import sshkit
 from tests.support.addkit import OMVIEW
 from tests.support.engines.kit import Engine, pair
@@ -97,6 +99,47 @@ async def test_without_a_terminal_there_is_a_session_too_and_nobody_idles_in_it(
         answer = await seen(ash, lambda answer: running(answer, "cat1002"))
         (one,) = running(answer, "cat1002")
         assert (one.tty, one.idle_s, one.count) == ("", None, 1)
+
+
+HEAVY = f"{sys.executable} -Sc 'import time; data = b\"x\" * (40 << 20); time.sleep(1004.7)'"
+
+
+def heavy(answer: SessionsSeen, detached: bool) -> list[SessionView]:
+    found = (one for one in answer.sessions if "1004.7" in one.front and one.rss_bytes > 40 << 20)
+    return [one for one in found if one.detached is detached and one.movable is not None]
+
+
+@pytest.mark.parametrize("kind", ["tmux", "screen"])
+async def test_a_session_includes_its_tmux_or_screen_which_keeps_a_row_when_detached(
+    ash: Engine, there: Sshd, root: Path, kind: str
+) -> None:
+    if not shutil.which(kind):
+        pytest.skip(f"no {kind}: make apt")
+    (root / "screens").mkdir(mode=0o700)
+    (root / "work.sh").write_text(f"{HEAVY}\ntrue\n")
+    program = f"tmux -f /dev/null -S {root}/tmux" if kind == "tmux" else f"env SCREENDIR={root}/screens screen"
+    start, attach, end = ("new -d", "attach", "kill-server") if kind == "tmux" else ("-dm", "-r", "-X quit")
+    await asyncio.to_thread(subprocess.run, f"{program} {start} sh {root}/work.sh".split(), check=True)
+    try:
+        (alone,) = heavy(await seen(ash, lambda answer: heavy(answer, True)), True)
+        assert (alone.inside, alone.tty) == (kind, "")
+        async with logged_in(*there.words(f"TERM=xterm {program} {attach}")):
+            answer = await seen(ash, lambda answer: heavy(answer, False))
+            (one,) = heavy(answer, False)
+            assert (one.inside, heavy(answer, True)) == (kind, [])
+            assert "1004.7" in to_move(one).command
+            assert to_move(one).outlives
+        answer = await seen(ash, lambda answer: heavy(answer, True))
+        assert not [event for event in answer.events if event.origin == "detached"]
+    finally:
+        await asyncio.to_thread(subprocess.run, f"{program} {end}".split(), check=False)
+
+
+async def test_work_that_a_login_has_left_in_the_background_has_a_row(ash: Engine, there: Sshd) -> None:
+    async with logged_in(*there.words(f"nohup {HEAVY} >/dev/null 2>&1 </dev/null &", terminal=False)):
+        (one,) = heavy(await seen(ash, lambda answer: heavy(answer, True)), True)
+    os.kill(one.key.pid, signal.SIGKILL)
+    assert (one.inside, one.count, to_move(one).key) == ("nohup", 1, one.key)
 
 
 async def test_who_comes_and_goes_is_told(ash: Engine, there: Sshd) -> None:

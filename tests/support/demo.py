@@ -390,7 +390,7 @@ def people() -> SessionsSeen:
         (1, "ana", "pts/2", "192.168.1.23", "laptop", 2640, 0, 586, 4.3, 2, 0, "ffmpeg -i /srv/video/talk-2026.mkv out.mp4"),
         (4, "ana", "pts/0", "10.0.0.1", "", 2340, 41, 1, 0.02, 1, 1, "python -m http.server 8000"),
         (2, "ana", "pts/3", "10.7.0.4", "phone", 7260, 6600, 0, 0.007, 0, 0, "-bash"),
-        (1, "ben", "pts/5", "198.51.100.7", "", 12540, 720, 298, 10.2, 2, 0, "tmux new -s train"),
+        (1, "ben", "pts/5", "198.51.100.7", "", 12540, 720, 298, 10.2, 2, 0, "python train.py"),
         (3, "ben", "pts/1", "10.0.0.1", "", 12000, 130, 0, 0.006, 0, 4, "ssh delta"),
         (4, "ben", "pts/4", "10.0.0.3", "", 1260, 125, 0, 0.006, 0, 5, "less hits.tsv"),
         (2, "chen", "tty1", "", "console", 41 * 86400, 0, 597, 2.1, 5, 0, "make -j6 all"),
@@ -406,13 +406,15 @@ def people() -> SessionsSeen:
         shell = ProcKey(node, 2000 + number * 10, 900)
         procs = [SessionProc(shell, 0, "-bash", front == "-bash")]
         if front != "-bash":
-            procs.append(SessionProc(ProcKey(node, 2001 + number * 10, 950), 1, front, True))
+            procs.append(
+                SessionProc(ProcKey(node, 2001 + number * 10, 950), 1, front, True, True, movable=bool(movable))
+            )
         holder = ProcKey(node, 1999 + number * 10, 890)
         size = round(gib * GIB)
         views.append(
             SessionView(
                 shell, holder, user, tty, bool(far), line, origin, float(age), float(idle), front, float(cpu), size,
-                len(procs), movable, tuple(procs),
+                len(procs), movable, tuple(procs), inside="tmux" * front.endswith("train.py"),
             )
         )  # fmt: skip
     events = (

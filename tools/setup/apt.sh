@@ -4,7 +4,7 @@
 # usage: apt.sh [PROGRAM[=PACKAGE]...]    also these, which only some tests and measurements call
 set -eu
 declare -A owner=(
-    [ip]=iproute2 [nft]=nftables [tmux]=tmux [ps]=procps [unshare]=util-linux [nsenter]=util-linux
+    [ip]=iproute2 [nft]=nftables [tmux]=tmux [screen]=screen [ps]=procps [unshare]=util-linux [nsenter]=util-linux
     [setpriv]=util-linux [vi]=vim-tiny [sshd]=openssh-server [ssh]=openssh-client
     [sshfs]=sshfs [sftp-server]=openssh-sftp-server [systemd-analyze]=systemd
 )

@@ -13,6 +13,7 @@ import msgspec
 from omcore.common.text import clean
 from omcore.host.linux.proc import PAGE_BYTES, Stat, parse_stat
 from omcore.host.sensors.logins import parse_who
+from omcore.host.sensors.session_tree import MULTIPLEXERS
 from omcore.host.sensors.sessions import LOGINS, parse_sockets
 from omcore.types import Connection, LoadSample, replace
 
@@ -152,6 +153,14 @@ class ToldHost(msgspec.Struct):
         """Return the inodes of the sockets of a process."""
         return self.held.get(pid, ())
 
+    def open_terminals(self, pid: int) -> frozenset[str] | None:
+        """Return None, because `there.sh` does not report that."""
+        return None
+
+    def ignores_hangup(self, pid: int) -> bool:
+        """Return False, because `there.sh` does not report that."""
+        return False
+
     def told(self, pid: int) -> str:
         """Return SSH_CONNECTION from the environment of a process; "" if unknown."""
         return self.came.get(pid, "")
@@ -175,7 +184,8 @@ def of_logins(stats: Mapping[int, Stat]) -> tuple[set[int], set[int]]:
     leaders = {pid for pid, one in stats.items() if one.ppid in holders}
     clients = {pid for pid, one in stats.items() if one.comm == "ssh"}
     above = {stats[pid].ppid for pid in holders} & stats.keys()
-    inside = {pid for pid, one in stats.items() if one.tty_nr} | set(_below(stats, leaders))
+    servers = {pid for pid, one in stats.items() if one.comm in MULTIPLEXERS}
+    inside = {pid for pid, one in stats.items() if one.tty_nr} | set(_below(stats, leaders)) | servers
     return holders | leaders | clients | above | inside, holders | leaders | clients
 
 

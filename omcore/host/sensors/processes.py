@@ -19,6 +19,7 @@ from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, cpu_ns, owner,
 from omcore.host.sensors.containers import container_of
 from omcore.host.sensors.gpus import GpuSensor
 from omcore.host.sensors.process_io import Traffic, TrafficSensor
+from omcore.host.sensors.witnesses import WITNESS, is_witness
 from omcore.types import JobId, ProcKey, ProcView, replace
 
 KERNEL_THREAD = 0x00200000  # PF_KTHREAD
@@ -199,6 +200,8 @@ class ProcessSensor:
         if not stat.flags & KERNEL_THREAD:
             data = read_bytes(f"/proc/{pid}/cmdline", COMMAND_LIMIT) or b""
             command = data.rstrip(b"\0").replace(b"\0", b" ").decode(errors="surrogateescape")
+            if is_witness(stat.comm, lambda: read_bytes(f"/proc/{stat.ppid}/cmdline", COMMAND_LIMIT) or b""):
+                command = WITNESS
             container = found if (found := container_of(pid)) != self._container else ""
         command = clean(command, COMMAND_LIMIT) or f"[{entry.view.name}]"
         entry.view = replace(entry.view, command=command, user=owner(pid) or entry.view.user, container=container)

@@ -56,7 +56,7 @@ class SessionTracker:
 
     def compare(self, views: tuple[SessionView, ...], now: float) -> list[SessionChange]:
         """Return the sessions that opened and closed since the last reading; none at the first."""
-        present = {view.key: view for view in views}
+        present = {view.key: view for view in views if not view.detached}
         if self._known is None:
             self._known = {key: (view, now - view.age_s) for key, view in present.items()}
             return []

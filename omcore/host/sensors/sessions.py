@@ -1,4 +1,4 @@
-"""Finds the sshd and console sessions of this host from its processes and sockets.
+"""Finds the sshd and console sessions of this host, and its detached work, from its processes and sockets.
 
 Neither sshd nor a log is consulted.  An engine without root sees its own user's sessions in full, and of others what
 /proc shows to everybody.  Process names can be forged, so a session belongs to the owner of its process, and counts
@@ -11,20 +11,19 @@ import contextlib
 import ipaddress
 import os
 import re
+import signal
 import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Literal, Protocol
 
-import msgspec
-
 from omcore.common.text import USER_LIMIT, clean
 from omcore.host.linux import procfs
-from omcore.host.linux.kernel.yama import ANCESTOR
 from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, read_bytes, stat, tty_name
 from omcore.host.linux.user_name import user_name
 from omcore.host.sensors.logins import remote_hosts
-from omcore.types import Connection, ProcKey, SessionProc, SessionView
+from omcore.host.sensors.session_tree import MULTIPLEXERS, Member, Processes, Tree
+from omcore.types import Connection, ProcKey, SessionProc, SessionView, replace
 
 MOST_SESSIONS = 200
 MOST_PROCS = 24
@@ -43,23 +42,15 @@ LOGINS = SSHD | {"login"}
 _TITLE = re.compile(r"sshd(?:-session)?: (\S+?)@(\S+)")
 
 
-class Host(Protocol):
+class Host(Processes, Protocol):
     """What must be read of a host to find its sessions.  Any process may have ended meanwhile."""
 
     def processes(self) -> dict[int, Stat]:
         """All processes by PID."""
         ...
 
-    def uid(self, pid: int) -> int | None:
-        """Return the owner of a process; None if it has ended."""
-        ...
-
     def user(self, uid: int) -> str:
         """Return the name of a user."""
-        ...
-
-    def words(self, pid: int) -> bytes:
-        """Return the command line of a process as /proc has it; b"" if it has none."""
         ...
 
     def connections(self) -> Mapping[int, Connection]:
@@ -68,10 +59,6 @@ class Host(Protocol):
 
     def sockets(self, pid: int) -> Iterable[int]:
         """Return the inodes of the sockets of a process, if its descriptors can be read."""
-        ...
-
-    def told(self, pid: int) -> str:
-        """Return what sshd told a session about its connection (SSH_CONNECTION), if its environment can be read."""
         ...
 
     def logins(self) -> Mapping[str, str]:
@@ -133,6 +120,21 @@ class ThisHost:
                 if target.startswith("socket:["):
                     yield int(target[8:-1])
 
+    def open_terminals(self, pid: int) -> frozenset[str] | None:
+        """Return the terminals that a process has open; None if its descriptors cannot be read."""
+        found = set()
+        try:
+            for name in os.listdir(f"/proc/{pid}/fd")[:MOST_DESCRIPTORS]:
+                with contextlib.suppress(FileNotFoundError):
+                    found.add(os.readlink(f"/proc/{pid}/fd/{name}"))
+        except OSError:
+            return None
+        return frozenset(path[5:] for path in found if path.startswith(("/dev/pts/", "/dev/tty")))
+
+    def ignores_hangup(self, pid: int) -> bool:
+        """Return whether a process ignores SIGHUP."""
+        return bool(int(procfs.status_or_empty(pid).get("SigIgn", "0"), 16) >> signal.SIGHUP - 1 & 1)
+
     def told(self, pid: int) -> str:
         """Return SSH_CONNECTION from the environment of a process; "" if it is unset or unreadable."""
         for word in (read_bytes(f"/proc/{pid}/environ", 65536) or b"").split(b"\0"):
@@ -156,27 +158,6 @@ class ThisHost:
         return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-class _Tree(msgspec.Struct):
-    """All processes at one moment."""
-
-    host: Host
-    stats: dict[int, Stat]
-    below: dict[int, list[int]]
-
-    def of(self, root: int) -> list[tuple[int, int]]:
-        """Return a process and all below it with their depths, parents first.  `omview shell` adds no depth."""
-        found: list[tuple[int, int]] = []
-        todo = [(root, 0)]
-        while todo:
-            pid, depth = todo.pop()
-            found.append((pid, depth))
-            todo += [
-                (child, depth + (self.stats[pid].comm != ANCESTOR))
-                for child in sorted(self.below.get(pid, ()), reverse=True)
-            ]
-        return found
-
-
 class SessionSensor:
     """Reads the sessions of a host.  Not thread-safe; blocking, about 20 us a process."""
 
@@ -192,31 +173,37 @@ class SessionSensor:
     def read(self, node: int, now: float) -> tuple[SessionView, ...]:
         """Return all sessions at `now` (monotonic seconds), the oldest first; `node` is this node's number."""
         self._node = node
-        tree = _read_tree(self.host)
-        holders = [pid for pid in tree.stats if _is_holder(pid, tree)]
-        if not holders:
+        tree = Tree.read(self.host, self.host.processes())
+        holders = sorted(
+            (pid for pid in tree.stats if _is_holder(pid, tree)), key=lambda pid: (tree.stats[pid].start, pid)
+        )
+        logins = [
+            (holder, leader, tree.of_login(leader) if leader != holder else [])
+            for holder in holders[:MOST_SESSIONS]
+            for leader in sorted(tree.below.get(holder, ())) or [holder]
+        ]
+        detached = list(tree.detached(one.pid for _, _, members in logins for one in members))
+        if not (logins or detached):
             self._ticks.clear()
             self.members = {}
             return ()
-        clients = {pid for pid, one in tree.stats.items() if one.comm == "ssh"}
         sockets = self.host.connections()
         hosts = self.host.logins()
         self._measure(tree, now)
         left = MOST_ALL_PROCS
         inside: dict[ProcKey, frozenset[int]] = {}
         views: list[SessionView] = []
-        for holder in sorted(holders, key=lambda pid: (tree.stats[pid].start, pid))[:MOST_SESSIONS]:
-            for leader in sorted(tree.below.get(holder, ())) or [holder]:
-                members = self._members(holder, leader, tree)
-                view = self._view(holder, leader, members, tree, sockets, hosts, clients, min(left, MOST_PROCS))
-                if view is not None and len(views) < MOST_SESSIONS:
-                    left -= len(view.procs)
-                    views.append(view)
-                    inside[view.key] = frozenset(pid for pid, _ in members)
+        found = [(*login, "") for login in logins] + [(some[0].pid, some[0].pid, some, kind) for kind, some in detached]
+        for holder, leader, members, kind in found[:MOST_SESSIONS]:
+            view = self._view(holder, leader, members, tree, sockets, hosts, min(left, MOST_PROCS))
+            if view is not None:
+                left -= len(view.procs)
+                views.append(replace(view, inside=kind, detached=True, origin="detached") if kind else view)
+                inside[view.key] = frozenset(one.pid for one in members)
         self.members = inside
         return tuple(views)
 
-    def _measure(self, tree: _Tree, now: float) -> None:
+    def _measure(self, tree: Tree, now: float) -> None:
         """Update the CPU percentage of each process since the last reading."""
         span = now - self._at
         if self._ticks and span < SHORTEST_S:
@@ -231,26 +218,14 @@ class SessionSensor:
     def _key(self, pid: int, one: Stat) -> ProcKey:
         return ProcKey(self._node, pid, one.start)
 
-    def _members(self, holder: int, leader: int, tree: _Tree) -> list[tuple[int, int]]:
-        """Return the processes of a session with their depths; those that lost their parent come last."""
-        if leader == holder:
-            return []
-        members = tree.of(leader)
-        known = {pid for pid, _ in members}
-        first = tree.stats[leader]
-        terminal = first.tty_nr, first.session  # a terminal in a container or pod may have the same number
-        lost = [pid for pid, one in tree.stats.items() if (one.tty_nr, one.session) == terminal and pid not in known]
-        return members + [(pid, 0) for pid in lost if first.tty_nr]
-
     def _view(
         self,
         holder: int,
         leader: int,
-        members: list[tuple[int, int]],
-        tree: _Tree,
+        members: list[Member],
+        tree: Tree,
         sockets: Mapping[int, Connection],
         hosts: Mapping[str, str],
-        clients: set[int],
         room: int,
     ) -> SessionView | None:
         first = tree.stats[leader]
@@ -260,9 +235,18 @@ class SessionSensor:
             return None  # it has just ended
         ssh = tree.stats[holder].comm in SSHD
         line = (self._connection_of(holder, sockets) or parse_connection(self.host.told(leader))) if ssh else None
-        shares = [self._shares.get(self._key(pid, tree.stats[pid])) for pid, _ in members]
+        shares = [self._shares.get(self._key(one.pid, tree.stats[one.pid])) for one in members]
         measured = [share for share in shares if share is not None]
-        front = _front(first, tree, members)
+        loads = _with_children(
+            members, [(share or 0.0, tree.stats[one.pid].rss_pages) for one, share in zip(members, shares, strict=True)]
+        )
+        front = _front(first, tree, [one.pid for one in members])
+        if members and (leader == holder or tree.stats[front].comm in MULTIPLEXERS):
+            programs = (one.pid for one in members if one.program and (one.inside or leader == holder))
+            front = max(programs, key=loads.__getitem__, default=front)
+        first_ones = sorted(members, key=lambda one: (one.pid not in (leader, front), not one.program, one.depth))
+        shown = set(first_ones[:room])
+        clients = (one.pid for one in members if tree.stats[one.pid].comm == "ssh")
         return SessionView(
             key=self._key(leader, first),
             holder=self._key(holder, tree.stats[holder]),
@@ -275,18 +259,25 @@ class SessionSensor:
             idle_s=self.host.idle_s(tty) if tty else None,
             front=self._command(front, tree.stats[front]) if members else "",
             cpu_percent=sum(measured) if measured or not members else None,
-            rss_bytes=sum(tree.stats[pid].rss_pages for pid, _ in members) * PAGE_BYTES,
+            rss_bytes=sum(tree.stats[one.pid].rss_pages for one in members) * PAGE_BYTES,
             count=len(members),
             procs=tuple(
                 SessionProc(
-                    self._key(pid, tree.stats[pid]),
-                    depth,
-                    self._command(pid, tree.stats[pid]),
-                    bool(tty) and tree.stats[pid].group == first.front,
+                    key=self._key(one.pid, tree.stats[one.pid]),
+                    depth=one.depth,
+                    command=self._command(one.pid, tree.stats[one.pid]),
+                    front=(bool(tty) and tree.stats[one.pid].group == first.front)
+                    or (one.pid == front and one.program),
+                    program=one.program,
+                    outlives=bool(one.inside),
+                    cpu_percent=loads[one.pid][0],
+                    rss_bytes=loads[one.pid][1] * PAGE_BYTES,
                 )
-                for pid, depth in members[:room]
+                for one in members
+                if one in shown
             ),
-            out=tuple(found for pid, _ in members if pid in clients and (found := self._connection_of(pid, sockets))),
+            out=tuple(found for pid in clients if (found := self._connection_of(pid, sockets))),
+            inside=next((one.inside for one in members if one.inside), ""),
         )
 
     def _connection_of(self, pid: int, sockets: Mapping[int, Connection]) -> Connection | None:
@@ -306,21 +297,13 @@ def terminals() -> frozenset[str]:
         return frozenset()
 
 
-def _read_tree(host: Host) -> _Tree:
-    stats = host.processes()
-    below: dict[int, list[int]] = {}
-    for pid, one in stats.items():
-        below.setdefault(one.ppid, []).append(pid)
-    return _Tree(host, stats, below)
-
-
 def _stat(pid: int) -> Stat | None:
     with contextlib.suppress(ValueError):
         return stat(pid)
     return None
 
 
-def _is_holder(pid: int, tree: _Tree) -> bool:
+def _is_holder(pid: int, tree: Tree) -> bool:
     one = tree.stats[pid]
     if one.comm not in LOGINS:
         return False
@@ -337,9 +320,21 @@ def _is_holder(pid: int, tree: _Tree) -> bool:
     return _TITLE.fullmatch(title) is not None
 
 
-def _front(first: Stat, tree: _Tree, members: Iterable[tuple[int, int]]) -> int:
+def _with_children(members: list[Member], own: list[tuple[float, int]]) -> dict[int, tuple[float, int]]:
+    """Return the CPU and memory of each process together with all below it, from those of each alone."""
+    sums: dict[int, tuple[float, int]] = {}
+    deeper: list[tuple[int, float, int]] = []
+    for one, (cpu, pages) in zip(reversed(members), reversed(own), strict=True):
+        while deeper and deeper[-1][0] > one.depth:
+            _, more_cpu, more_pages = deeper.pop()
+            cpu, pages = cpu + more_cpu, pages + more_pages
+        deeper.append((one.depth, cpu, pages))
+        sums[one.pid] = cpu, pages
+    return sums
+
+
+def _front(first: Stat, tree: Tree, found: list[int]) -> int:
     """Return the leader of a session's foreground group, else that group's lowest PID, else the session's first."""
-    found = [pid for pid, _ in members]
     group = [pid for pid in found if tree.stats[pid].group == first.front]
     return first.front if first.front in group else min(group, default=found[0] if found else 0)
 

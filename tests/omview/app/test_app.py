@@ -940,6 +940,13 @@ async def test_what_goes_along_and_what_is_lost_there_is_said_before_the_move() 
         await shows(app, pilot, "No new files can be made in /opt/tool there")
 
 
+async def test_m_on_a_session_opens_the_move_dialog_of_its_program() -> None:
+    async with running(demo.DemoClient(STILL), "5") as (app, pilot):
+        await shows(app, pilot, "tmux: python train.py")
+        await pilot.press("slash", *"tmux", "enter", "m")
+        await shows(app, pilot, "Move python")
+
+
 async def test_sessions_are_shown_grouped_and_followed_to_their_processes() -> None:
     async with running(demo.DemoClient(), "5", size=(160, 50)) as (app, pilot):
         await shows(app, pilot, "9 sessions  of 5 people")

@@ -1,0 +1,166 @@
+"""Which processes belong to a login, and which work outlives one: in tmux, in screen, or left in the background."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import NamedTuple, Protocol
+
+import msgspec
+
+from omcore.host.linux.kernel.yama import ANCESTOR
+from omcore.host.linux.proc import Stat, tty_name
+from omcore.host.sensors.witnesses import is_witness
+
+SHELLS = frozenset(("sh", "ash", "dash", "bash", "zsh", "ksh", "mksh", "csh", "tcsh", "fish"))
+MULTIPLEXERS = {"tmux: server": "tmux", "tmux: client": "tmux", "tmux": "tmux", "screen": "screen", "SCREEN": "screen"}
+BACKGROUND = "nohup"
+_HELPERS = ("omview", "dbus-", "sshd", "ssh-agent", "gpg-agent", "keyboxd", "dirmngr", "scdaemon", "systemd")
+"""How the names of programs begin that a login leaves behind, but that are nobody's work."""
+
+
+class Processes(Protocol):
+    """What must be read of a host's processes.  Any of them may have ended meanwhile."""
+
+    def uid(self, pid: int) -> int | None:
+        """Return the owner of a process; None if it has ended."""
+        ...
+
+    def words(self, pid: int) -> bytes:
+        """Return the command line of a process as /proc has it; b"" if it has none."""
+        ...
+
+    def told(self, pid: int) -> str:
+        """Return what sshd told a session about its connection (SSH_CONNECTION), if its environment can be read."""
+        ...
+
+    def open_terminals(self, pid: int) -> frozenset[str] | None:
+        """Return the terminals that a process has open; None if its descriptors cannot be read."""
+        ...
+
+    def ignores_hangup(self, pid: int) -> bool:
+        """Return whether a process ignores SIGHUP, as it does below `nohup`."""
+        ...
+
+
+class Member(NamedTuple):
+    """A process of a session."""
+
+    pid: int
+    depth: int
+    program: bool = False  # the user has started it, and it would move with all below it
+    inside: str = ""  # "tmux" or "screen" if it runs in that, and so outlives the login
+
+
+class Tree(msgspec.Struct):
+    """All processes at one moment."""
+
+    host: Processes
+    stats: dict[int, Stat]
+    below: dict[int, list[int]]
+    servers: dict[int, frozenset[str] | None]  # of tmux and screen, with the terminals of their clients
+
+    @classmethod
+    def read(cls, host: Processes, stats: dict[int, Stat]) -> Tree:
+        """Arrange the processes, and find the servers among them."""
+        tree = cls(host, stats, {}, {})
+        for pid, one in stats.items():
+            tree.below.setdefault(one.ppid, []).append(pid)
+        for pid, one in stats.items():
+            is_server = one.comm in MULTIPLEXERS and one.session == pid and not one.tty_nr
+            if is_server and pid in tree.below and not tree._is_in_job(pid):
+                tree.servers[pid] = host.open_terminals(pid)
+        return tree
+
+    def of(self, root: int) -> list[tuple[int, int]]:
+        """Return a process and all below it with their depths, parents first.  `omview shell` adds no depth.
+
+        A server of screen is left out, although the client that has started it is its parent.
+        """
+        found: list[tuple[int, int]] = []
+        todo = [(root, 0)]
+        while todo:
+            pid, depth = todo.pop()
+            found.append((pid, depth))
+            todo += [
+                (child, depth + (self.stats[pid].comm != ANCESTOR))
+                for child in sorted(self.below.get(pid, ()), reverse=True)
+                if child not in self.servers and not is_witness(self.stats[child].comm, partial(self.host.words, pid))
+            ]
+        return found
+
+    def of_login(self, leader: int) -> list[Member]:
+        """Return the processes of a login, each client followed by its server; those that lost their parent last."""
+        first, own = self.stats[leader], self.of(leader)
+        known = {pid for pid, _ in own}
+        terminal = first.tty_nr, first.session  # a terminal in a container or pod may have the same number
+        if first.tty_nr:
+            own += [
+                (pid, 0)
+                for pid, one in self.stats.items()
+                if (one.tty_nr, one.session) == terminal and pid not in known
+            ]
+        members: list[Member] = []
+        for pid, depth in own:
+            is_client = self.stats[pid].comm in MULTIPLEXERS
+            is_program = depth == 1 or (depth == 0 and not first.tty_nr)
+            members.append(Member(pid, depth, is_program and not is_client))
+            if is_client and (server := self._server_of(pid)) and all(one.pid != server for one in members):
+                members += self.of_server(server, depth + 1)
+        return members
+
+    def of_server(self, server: int, depth: int = 0) -> list[Member]:
+        """Return a server and all that runs in its windows."""
+        kind, members, in_shell = MULTIPLEXERS[self.stats[server].comm], [], False
+        for pid, level in self.of(server):
+            if level == 1:
+                in_shell = self.stats[pid].comm in SHELLS | {ANCESTOR}
+            members.append(Member(pid, depth + level, level == 1 + in_shell, kind))
+        return members
+
+    def _server_of(self, client: int) -> int | None:
+        """Return the server that has a client's terminal open; where that cannot be seen, its owner's only one."""
+        one = self.stats[client]
+        alike = [pid for pid in self.servers if MULTIPLEXERS[self.stats[pid].comm] == MULTIPLEXERS[one.comm]]
+        own = [pid for pid in alike if self.host.uid(pid) == self.host.uid(client)]
+        if len(own) == 1 and self.servers[own[0]] is None:
+            return own[0]
+        serving = (
+            pid for pid in own if tty_name(one.tty_nr) in (self.servers[pid] or ()) or self.stats[pid].ppid == client
+        )
+        return next(serving, None)
+
+    def detached(self, taken: Iterable[int]) -> Iterator[tuple[str, list[Member]]]:
+        """Yield the kind and the processes of each server and background program that is in no login."""
+        known = set(taken)
+        for pid, one in sorted(self.stats.items()):
+            if pid in known:
+                continue
+            if pid in self.servers:
+                yield MULTIPLEXERS[one.comm], self.of_server(pid)
+            elif self._is_left_behind(pid, one):
+                yield BACKGROUND, [Member(member, depth, not depth) for member, depth in self.of(pid)]
+
+    def _is_left_behind(self, pid: int, one: Stat) -> bool:
+        """Return whether a process has outlived the shell that started it.  A daemon has no trace of a login."""
+        parent = self.stats.get(one.ppid)
+        if one.tty_nr or parent is None or parent.session == one.session or one.state == "Z":
+            return False
+        if one.comm.startswith(_HELPERS) or one.comm in MULTIPLEXERS:
+            return False
+        if one.session == pid:  # after `setsid`, but most services are like that too
+            left = one.ppid == 1 and bool(self.host.told(pid))
+        else:
+            left = one.session not in self.stats and (self.host.ignores_hangup(pid) or bool(self.host.told(pid)))
+        return left and not self._is_in_job(pid) and not _is_engine(self.host.words(pid))
+
+    def _is_in_job(self, pid: int) -> bool:
+        for _ in self.stats:  # a PID that is used again can make a circle
+            if (one := self.stats.get(pid)) is None or one.comm == "omview-pod":
+                return one is not None
+            pid = one.ppid
+        return False
+
+
+def _is_engine(words: bytes) -> bool:
+    return b"omview" in words and b"\0serve" in words
