@@ -93,9 +93,28 @@ async def bring_in(
                 await client.forget_node(key)
             raise
         await _wait_connected(client, session, program, say)
+        text += await _keep_name(client, key, host.rpartition("@")[2])
         return f"{text} {failure}" if failure and not look else text
     finally:
         await session.close()
+
+
+async def _keep_name(client: SocketClient, key: str, name: str) -> str:
+    """Let the name by which ssh knows a machine stand for its node.  Return a sentence if its own name differs."""
+    nodes = (await client.snapshot()).nodes
+    node = next((node for node in nodes if node.id == key), None)
+    if node is None or node.name == name:
+        return ""
+
+    def has_it(view: ClusterView) -> bool:
+        return any(one.id == key and name in one.info.settings.aliases for one in view.nodes)
+
+    if not any(name in (other.name, *other.info.settings.aliases) for other in nodes if other is not node):
+        with contextlib.suppress(OmError):  # the name means something else, or that omview is older
+            await client.set_node(str(node.number), ("alias", name))
+            if await hears(has_it, client):
+                return f" Its own name is {node.name}; commands take both."
+    return f" In commands, call it {node.name}."
 
 
 async def line_of(session: Session, most_s: float) -> str:

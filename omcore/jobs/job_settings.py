@@ -32,11 +32,14 @@ class JobSettings:
         self._told: dict[JobId, float] = {}
 
     def names(self) -> dict[str, int]:
-        """Map the names that rules may use for nodes (unique names, and numbers) to node numbers."""
+        """Map the names that rules may use for nodes (unique names and aliases, and numbers) to node numbers."""
         cluster = self._context.cluster
         called = {number: cluster.infos[key].name for number, key in cluster.numbers.items() if key in cluster.infos}
         count = Counter(called.values())
         found = {f"{name}({number})" if count[name] > 1 else name: number for number, name in called.items()}
+        aliases = [(alias, info.number) for info in cluster.infos.values() for alias in info.settings.aliases]
+        count.update(alias for alias, _ in aliases)
+        found |= {alias: number for alias, number in aliases if count[alias] == 1}
         return found | {str(number): number for number in cluster.numbers}
 
     def wishes(self, words: Sequence[str]) -> JobWishes:

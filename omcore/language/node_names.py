@@ -19,6 +19,13 @@ def usable_name(name: str) -> str:
     return plain
 
 
+def is_alias(name: str) -> bool:
+    """Return whether an ssh alias, address or domain name can stand for a node without meaning something else."""
+    return re.fullmatch(r"\w[\w.:%-]{0,63}|::1", name) is not None and not (
+        name in RESERVED or re.fullmatch(r"\d+|[0-9a-f]{64}", name)
+    )
+
+
 def check_name(name: str) -> None:
     """Raise `UsageError` if a node name chosen by the user is reserved or ambiguous."""
     if (usable := usable_name(name)) != name:

@@ -2,7 +2,7 @@
 
     balance on   together on   stay on   lstay off   block on   quiet off
     speed 1.5   speed auto   max-guests 3   max-guests auto
-    price 3:0.25:110   price auto   lend idle   lend 19:00-07:00   lend always
+    price 3:0.25:110   price auto   lend idle   lend 19:00-07:00   lend always   alias ash   alias none
 
 The old words `nostay`, `nolstay`, `noblock` and `noquiet` mean the same as `... off`.
 """
@@ -16,6 +16,7 @@ from typing import Any
 
 from omcore.common.text import clean
 from omcore.errors import UsageError
+from omcore.language.node_names import is_alias
 from omcore.types import NodeSettings, replace
 from omcore.types.balance import Price
 
@@ -23,6 +24,7 @@ FLAGS = ("balance", "together", "stay", "lstay", "block", "quiet")
 SPEED_LEAST, SPEED_MOST = 0.01, 1000.0
 GUESTS_MOST = 4096
 PRICES_MOST = 4096
+ALIASES_MOST = 4
 MOST_WORDS, MOST_CHARS = 32, 64
 HINT = (
     "balance|together|stay|lstay|block|quiet on|off, speed N|auto, max-guests N|auto, price NUMBER:S:MB|auto, "
@@ -62,6 +64,8 @@ def checked(settings: NodeSettings) -> bool:
     speed = settings.speed
     if not isfinite(speed) or (speed and not SPEED_LEAST <= speed <= SPEED_MOST):
         return False
+    if len(settings.aliases) > ALIASES_MOST or not all(map(is_alias, settings.aliases)):
+        return False
     if settings.lend not in ("", IDLE) and _hours(settings.lend) is None:
         return False
     return -1 <= settings.guests_most <= GUESTS_MOST and all(map(_possible, settings.prices))
@@ -97,7 +101,7 @@ def _pairs(words: Sequence[str]) -> list[tuple[str, str]]:
         name = rest.pop(0)
         if name.removeprefix("no") in FLAGS and name not in FLAGS:
             pairs.append((name.removeprefix("no"), "off"))
-        elif name not in (*FLAGS, "speed", "max-guests", "price", "lend"):
+        elif name not in (*FLAGS, "speed", "max-guests", "price", "lend", "alias"):
             raise UsageError(f"A node has no setting {_shown(name)}.", HINT)
         elif not rest:
             raise UsageError(f"{name} needs a value.", HINT)
@@ -115,6 +119,11 @@ def _with(settings: NodeSettings, name: str, value: str) -> NodeSettings:
         case "lend":
             lend = _lend(value)
             return replace(settings, lend=lend, reclaimed=settings.reclaimed and bool(lend))
+        case "alias":
+            if value != "none" and not is_alias(value):
+                raise UsageError(f"A node cannot be called {_shown(value)}.", "Use letters, digits, '.' and '-'.")
+            others = (one for one in settings.aliases if one != value)
+            return replace(settings, aliases=() if value == "none" else (*others, value)[-ALIASES_MOST:])
         case "price":
             return replace(settings, prices=() if value == "auto" else _priced(settings.prices, value))
     if value not in ("on", "off"):

@@ -187,7 +187,7 @@ class Cluster:
         return info.number if info else 0
 
     def find(self, word: str) -> NodeId:
-        """Return the node with this number, name, `name(number)` or key prefix.
+        """Return the node with this number, name, `name(number)`, key prefix or alias.
 
         Raises `UsageError` with the known names.
         """
@@ -200,6 +200,7 @@ class Cluster:
             for node, name in self.names().items()
             if word in (self.infos[node].name, name) or (len(word) >= 6 and node.startswith(word))
         ]
+        meant = meant or [node for node, info in self.infos.items() if word in info.settings.aliases]
         if len(meant) == 1:
             return meant[0]
         if meant:

@@ -182,6 +182,7 @@ class NodeSettings(msgspec.Struct, frozen=True):
     prices: tuple[Price, ...] = ()  # of moves from it, for its own balancer: they are not spread
     lend: str = ""  # when it takes guests: "idle", or hours such as "19:00-07:00"; "": always
     reclaimed: bool = False  # `lend` does not hold now; the node sets this itself
+    aliases: tuple[str, ...] = ()  # further names: those under which `omview add` has reached it
 
     @property
     def takes_part(self) -> bool:

@@ -26,15 +26,18 @@ from omview.json_text import Json
 @click.option("--last", is_flag=True, help="Show what happened to the jobs at the last shutdown or drain.")
 @click.option("--suspend", is_flag=True, help="Suspend the node's own jobs that cannot leave; undrain resumes them.")
 @click.option("--adopt", is_flag=True, help="Take along your programs that are not jobs; they cannot use sudo then.")
+@click.option("--strict", is_flag=True, help="Exit with status 1 also if a reboot would end other programs of yours.")
 @as_json
-def drain(node: str, deadline: float, dry_run: bool, last: bool, suspend: bool, adopt: bool, as_json: bool) -> int:
+def drain(
+    node: str, deadline: float, dry_run: bool, last: bool, suspend: bool, adopt: bool, strict: bool, as_json: bool
+) -> int:
     """Move all jobs off NODE, and keep new ones away until `omview undrain NODE`.
 
     The plan is printed first: where each job goes, how long it is frozen, and which jobs cannot move. Exit status 0
     means that no job is left on NODE, and that every moved job was seen running elsewhere. ^C does not stop the drain;
     undrain does.
     """
-    if last and (dry_run or deadline or suspend or adopt):
+    if last and (dry_run or deadline or suspend or adopt or strict):
         raise click.UsageError("--last cannot be used with other options")
     return _carry_out(
         node,
@@ -43,6 +46,7 @@ def drain(node: str, deadline: float, dry_run: bool, last: bool, suspend: bool, 
         as_json,
         suspend and not dry_run,
         adopt and not dry_run,
+        strict,
     )
 
 
@@ -77,27 +81,41 @@ def drain_here(deadline_s: float) -> int:
 
 
 def _carry_out(
-    word: str, what: str, deadline_s: float, as_json: bool, suspend: bool = False, adopt: bool = False
+    word: str,
+    what: str,
+    deadline_s: float,
+    as_json: bool,
+    suspend: bool = False,
+    adopt: bool = False,
+    strict: bool = False,
 ) -> int:
-    status, report = _follow(word, what, deadline_s, as_json, suspend, adopt)
+    status, report = _follow(word, what, deadline_s, as_json, suspend, adopt, strict)
     if as_json and report:
         print_json(report)
     return status
 
 
 def _follow(
-    word: str, what: str, deadline_s: float, as_json: bool, suspend: bool = False, adopt: bool = False
+    word: str,
+    what: str,
+    deadline_s: float,
+    as_json: bool,
+    suspend: bool = False,
+    adopt: bool = False,
+    strict: bool = False,
 ) -> tuple[int, Json]:
     """Run a drain or similar operation on one node. Return the exit status, and the report for --json or None."""
     disk = DrainToDisk(quiet=as_json)
     programs: list[ProcView] = []
+    unmovable: list[ProcView] = []
 
     async def session(client: Client) -> tuple[ClusterView, DrainView | None]:
         view = await first_view(client)
         found = find_node(view, word) if word else next(node for node in view.nodes if node.me)
         if what in ("drain", "plan") and found.state is not NodeState.LOST:  # the engine refuses that one
             programs.extend(await _programs_left(client, found.number, adopt))
-        printer = None if as_json else _DrainPrinter(view, what, programs)
+            unmovable.extend(await _unmovable(client, found.number, programs, strict))
+        printer = None if as_json else _DrainPrinter(view, what, programs, unmovable)
         last = None
         stream = client.drain_node(str(found.number), what, deadline_s)
         try:
@@ -117,8 +135,11 @@ def _follow(
     view, last = with_client(session)
     if last is None:
         return 1, None
-    status = 1 if last.staying or last.late or last.unseen or disk.failed or (adopt and programs) else 0
+    would_end = ((adopt or strict) and programs) or (strict and unmovable)
+    status = 1 if last.staying or last.late or last.unseen or disk.failed or would_end else 0
     report: dict[str, Json] = {**drain_fields(view, last), "programs": [one.key.pid for one in programs]}
+    if strict:
+        report["unmovable"] = [one.key.pid for one in unmovable]
     return status, {**report, "suspended": [*disk.suspended], "resumed": [*disk.resumed]}
 
 
@@ -133,11 +154,23 @@ async def _programs_left(client: Client, node: int, adopt: bool) -> list[ProcVie
     return [proc for proc, _ in failed]
 
 
+async def _unmovable(client: Client, node: int, movable: list[ProcView], strict: bool) -> list[ProcView]:
+    """Return the user's other programs.  With `strict`, a node that does not name them is an error."""
+    try:
+        every = await own_programs.every(client, node)
+    except OmError:
+        if strict:
+            raise
+        return []
+    known = {one.key.pid for one in movable}
+    return [one for one in every if not known & {one.key.pid, one.ppid}]
+
+
 class _DrainPrinter:
     """Prints the plan, then each job when it has left or failed, then the result."""
 
-    def __init__(self, view: ClusterView, what: str, programs: list[ProcView]) -> None:
-        self._programs = programs
+    def __init__(self, view: ClusterView, what: str, programs: list[ProcView], unmovable: list[ProcView]) -> None:
+        self._programs, self._unmovable = programs, unmovable
         self._view = view
         self._what = what
         self._planned = False
@@ -220,16 +253,19 @@ class _DrainPrinter:
             click.echo(f"{name} is empty, but not all of its jobs were seen running elsewhere. See: omview jobs --all")
         elif self._what in ("drain", "shutdown"):
             them = "it" if left == 1 else "them"
-            back = f" {_jobs(left)} left; omview undrain {name} brings {them} back." if left else ""
-            click.echo(f"{name} {'is drained' if self._programs else 'is empty and safe to reboot'}.{back}")
+            back = f" {_jobs(left)} moved away; omview undrain {name} brings {them} back." if left else ""
+            click.echo(
+                f"{name} {'is drained' if self._programs or self._unmovable else 'is empty and safe to reboot'}.{back}"
+            )
         else:
             click.echo(DONE[self._what].format(name=name, jobs=_jobs(left)))
             before = [word for node in self._view.nodes if node.name == name for word in node.info.settings.words]
             ended = {"undrain": "drain", "rejoin": "isolated"}.get(self._what)
             if ended and (still := [word for word in before if word != ended]):
                 click.echo(f"Still set there: {', '.join(still)}. See: omview node {name}")
+        if self._programs or self._unmovable:
+            click.echo(f"A reboot would end {own_programs.named(self._programs + self._unmovable)}.")
         if self._programs:
-            click.echo(f"A reboot would end {own_programs.named(self._programs)}.")
             click.echo(f"To take such programs along: omview drain {name} --adopt")
         if self._what in ("drain", "plan") and now.away:
             terminals = (

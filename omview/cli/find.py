@@ -105,11 +105,14 @@ def find_part(view: ClusterView, word: str) -> tuple[JobView, int] | None:
 
 
 def find_node(view: ClusterView, word: str) -> NodeView:
-    """Return the node with this name or number. Raises UsageError with a suggestion."""
+    """Return the node with this name, number or alias. Raises UsageError with a suggestion."""
     for node in view.nodes:
         if word == (str(node.number) if word.isdecimal() else node.name):
             return node
     twins = [node for node in view.nodes if node.name == f"{word}({node.number})"]
+    twins = twins or [node for node in view.nodes if word in node.info.settings.aliases]
+    if len(twins) == 1:
+        return twins[0]
     if twins:
         numbers = ", ".join(str(node.number) for node in twins)
         raise UsageError(f"{len(twins)} nodes are called {ascii(word)}.", f"name one by its number: {numbers}")

@@ -12,6 +12,7 @@ import click
 from omcore.errors import UsageError
 from omview.cli.help_links import sections_on
 from omview.cli.help_pages import ALIASES, pages, search, topic
+from omview.cli.short_help import FULL
 
 WIDEST = 120
 _LINK = re.compile(r"\[([^]]+)\]\((?:(?:[\w.]+/)*([\w-]+)\.md)?(?:#([\w-]+))?\)")
@@ -38,7 +39,7 @@ def show_help(ctx: click.Context, words: tuple[str, ...]) -> None:
     elif asked == "all":
         click.echo(full_help(ctx.find_root()))
     elif command := _command(ctx.find_root(), asked.split()):
-        click.echo(command.get_help())
+        click.echo(full_help(command))
     elif found := search(asked) or [(page, topic(page)) for page in sections_on([asked])]:
         _show("\n\n---\n\n".join(f"{text}\n\nMore: `omview help {page}`" for page, text in found))
     else:
@@ -46,7 +47,8 @@ def show_help(ctx: click.Context, words: tuple[str, ...]) -> None:
 
 
 def full_help(ctx: click.Context) -> str:
-    """Return the help of a command with all options and subcommands, which `omview --help` abridges."""
+    """Return the help of a command with all options and subcommands, which --help abridges."""
+    ctx.meta[FULL] = True
     return click.Command.get_help(ctx.command, ctx)
 
 

@@ -18,6 +18,7 @@ from omview.cli.find import SHORT_ID, find_job, find_task, require_steering
 from omview.cli.listing import job_fields
 from omview.cli.output import as_json, print_json
 from omview.cli.sizes import seconds
+from omview.cli.wait import unfinished
 
 
 def signal_number(ctx: click.Context, param: click.Parameter, value: str) -> int:
@@ -69,8 +70,9 @@ def unlock(job: tuple[str, ...]) -> None:
     show_default=True,
     help="Signal name or number; -9 and -TERM work too.",
 )
-@job_words
-def kill(number: int, job: tuple[str, ...]) -> int:
+@click.option("--all", "everything", is_flag=True, help="All your jobs and lists that have not ended.")
+@click.argument("job", nargs=-1)
+def kill(number: int, everything: bool, job: tuple[str, ...]) -> int:
     """Send a signal to all processes of JOB, wherever they run. It is delivered exactly once.
 
     If the job's node is not responding, the signal is delivered when it is back, and the exit status is 1. KILL does
@@ -79,10 +81,17 @@ def kill(number: int, job: tuple[str, ...]) -> int:
 
     If a JOB has ended or refuses the signal, the others still get it, and the exit status is 1.
     """
+    if everything and job:
+        raise click.UsageError("--all cannot be used with JOB.")
+    if not (everything or job):
+        raise click.UsageError("Missing argument 'JOB...'.")
 
     async def session(client: Client) -> int:
-        view, code = await view_with(client, *job), 0
-        for found, task in [find_task(view, word) for word in job]:  # all first, so that a typo changes nothing
+        words = job or tuple(await unfinished(client, "kill"))
+        if not words:
+            click.echo("You have no jobs.")
+        view, code = await view_with(client, *words), 0
+        for found, task in [find_task(view, word) for word in words]:  # all first, so that a typo changes nothing
             try:
                 code |= await _signal(client, view, found, task, number)
             except EngineUnreachable:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from itertools import islice
@@ -18,25 +19,51 @@ from omview.terminal.user_shell import echo_expands
 
 MOST_LINES = 1_000_000
 MOST_BYTES = 512 << 20
+SLOT = "{}"
 _MOST_NAMED = 4
 _MOST_CHECKED = 10_000  # a longer list is generated, and repeats itself
 _ECHO = re.compile(r"\becho (?!-n?[eE])[^|;&\n]{0,300}\\[abcefnrtuvx0\\]")
 
 
-def read_commands(path: str) -> list[str]:
-    """Return the commands of a file (`-`: standard input) without blank lines and comments."""
-    where = "Standard input" if path == "-" else path
+def _text_of(path: str, where: str) -> str:
     try:
         with contextlib.nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb") as file:
-            text = decode(_read(file, where))
+            return decode(_read(file, where)).replace("\r\n", "\n")
     except MemoryError:
         raise UsageError(f"{where} does not fit into memory. Nothing was run.", "Split it.") from None
     except NotText as error:
         raise UsageError(f"{where}, {error}. Nothing was run.", "Save it as UTF-8.") from error
     except OSError as error:
         raise UsageError(f"{path} cannot be read: {error.strerror}.") from error
+
+
+def filled_in(path: str, template: Sequence[str]) -> list[str]:
+    """Return a command for each line of a file that is not blank.  The line replaces `{}`, or is the last argument."""
+    where = "Standard input" if path == "-" else path
+    text = _text_of(path, where)
+    lines = [found[0] for found in islice(re.finditer(r"(?m)^[^\S\n]*+\S.*", text), MOST_LINES + 1)]
+    if not lines:
+        raise UsageError(
+            f"{where} has no lines. Nothing was run.", "For example: seq 40 | omview run --each - -- ./sim {}"
+        )
+    words = template if any(SLOT in word for word in template) else (*template, SLOT)
+    size = len(text) * sum(word.count(SLOT) for word in words) + len(lines) * len(shlex.join(words))
+    if len(lines) > MOST_LINES or size > MOST_BYTES:
+        raise UsageError(f"{where} makes more than {MOST_LINES} commands or {MOST_BYTES >> 20} MiB.", "Split it.")
+    return [" ".join(_quoted(word.replace(SLOT, line)) for word in words) for line in lines]
+
+
+def _quoted(word: str) -> str:
+    quoted = shlex.quote(word)
+    return f"'{word}'" if quoted.startswith("=") else quoted  # zsh would replace =ls by that program's path
+
+
+def read_commands(path: str) -> list[str]:
+    """Return the commands of a file (`-`: standard input) without blank lines and comments."""
+    where = "Standard input" if path == "-" else path
+    text = _text_of(path, where)
     try:
-        lines = list(islice(commands_of(text.replace("\r\n", "\n")), MOST_LINES + 1))
+        lines = list(islice(commands_of(text), MOST_LINES + 1))
     except Unfinished as error:
         hint = "Complete that command, or quote what the shell should not interpret."
         raise UsageError(f"{where}, {clean(str(error), 200)}. Nothing was run.", hint) from error

@@ -47,6 +47,7 @@ SILENT_S = 1.0
 """How long to wait for silent nodes after the last other node answered. Live nodes start answering within 0.1 s."""
 WHERE_USED = ("disk_bps", "net_bps", "gpu_percent", "gpu_bytes", "container")  # fields that idle processes lack
 RATES = re.compile(r"\b(?:disk|net|gpu)[<>=!]", re.IGNORECASE)  # filters on rates, which the first sample lacks
+ALL_OF_PS = (("aux",), ("ax",), ("auxww",), ("axu",))  # what people type to make ps(1) list all
 SORTS = {
     "cpu": lambda row: -row.cpu_percent,
     "mem": lambda row: -row.rss_bytes,
@@ -135,7 +136,7 @@ def ps(
 
     A terminal gets one screenful, and a pipe all rows. For FILTER, see `omview help filters`.
     """
-    test = parse(" ".join(words), PROCESSES)
+    test = parse("" if words in ALL_OF_PS else " ".join(words), PROCESSES)
     if stopped:
         if test is not None:
             click.echo("omview: the filter is ignored with --stopped.", err=True)
@@ -372,7 +373,7 @@ def _node_row(node: NodeView) -> list[Cell | str]:
     ]
     able = node.can_guest or node.info.settings.guests_why_not
     notes = ["this node"] if node.me else [] if able else [node.why_not or "takes no guests"]
-    note = ", ".join([*notes, *node.info.settings.words])
+    note = ", ".join([*notes, *node.info.settings.words, *(f"also {name}" for name in node.info.settings.aliases)])
     if node.age_s is None:
         return [*start, "?", "?", "?", "?", "?", "?", "?", "?", note]
     sample = node.sample

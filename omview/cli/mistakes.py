@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import re
 
 import click
 
@@ -26,6 +27,15 @@ _MEANT = {
 }
 """Hints for the commands of other tools. Similar spelling would mislead here."""
 _MEANT_OPTIONS = {"--node": "--on", "--to": "--on", "--host": "--on", "--background": "--detach", "-a": "--all"}
+_OTHER_WAYS = {
+    "run --array": "seq 40 | omview run -d --each - -- COMMAND {}",
+    "run --after --dependency": "omview wait JOB && omview run -- COMMAND",
+    "run --time --timeout -t": "omview run -- timeout 2h COMMAND",
+    "run -o --output -e --error": "omview logs JOB prints it. For a file: omview run -- sh -c 'COMMAND >FILE 2>&1'",
+    "ps -e -A -f": "omview ps lists all processes",
+}
+"""Hints for the options of other tools, by the command and those options."""
+_OF_TASKS = ("logs", "retry", "why")
 
 
 def command_hint(word: str, public: list[str]) -> str:
@@ -53,6 +63,8 @@ def explain(error: click.ClickException) -> tuple[str, str]:
         return text, _option_hint(error.option_name, ctx) or near or usage
     if isinstance(ctx.command, click.Group) and text.startswith("No such command"):
         return text, near or f"{ctx.command_path} {'|'.join(_public(ctx.command))}"
+    if (task := re.fullmatch(r"Got unexpected extra argument \((\d+)\)", text)) and ctx.info_name in _OF_TASKS:
+        return text, f"for one task of a list: {ctx.command_path} {ctx.params.get('job')}.{task[1]}"
     if text.startswith(("Missing argument", "Got unexpected extra")):
         examples = EXAMPLES.get(ctx.command_path.partition(" ")[2], ())
         if words := next(filter(None, examples), ""):
@@ -65,6 +77,10 @@ def _public(group: click.Group) -> list[str]:
 
 
 def _option_hint(option: str, ctx: click.Context) -> str:
+    for words, hint in _OTHER_WAYS.items():
+        command, *options = words.split()
+        if command == ctx.info_name and option in options:
+            return hint
     if (meant := _MEANT_OPTIONS.get(option)) and _has(ctx, meant):
         return f"did you mean {meant}?"
     if _has(ctx.find_root(), option):

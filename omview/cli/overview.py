@@ -1,4 +1,4 @@
-"""`omview --help`: all commands by task, on one screen of 80x24."""
+"""`omview --help`: the commands that most people need, and the groups of all for `omview help all`."""
 
 from __future__ import annotations
 
@@ -21,17 +21,25 @@ Usage: omview [--host HOST] [OPTIONS] [COMMAND] [ARGS]...
 
   omview                    Open the app: all nodes, jobs and processes
   omview add HOST           Add a machine to the cluster, over ssh
+  omview nodes              List the machines with their loads
+  omview doctor             Check this machine, and fix problems
+
   omview run -- COMMAND     Start a job; with -d it outlives this terminal
-  omview migrate JOB NODE   Move a running job to another machine
+  omview jobs               List what runs, waits or has failed
+  omview logs JOB           Print a job's output
+  omview wait JOB           Wait until a job or a list of tasks has ended
+  omview retry LIST         Run the failed tasks of a list again
+  omview kill JOB           End a job
 
-{groups}
+  omview migrate JOB NODE   Move a job or running program to another machine
+  omview why JOB            Explain why a job waits, moved, stayed or failed
+  omview drain NODE         Move all jobs off a machine, e.g. for a reboot
 
+omview help all lists all other commands, and the global options.
 omview COMMAND --help shows options and examples. omview help is the manual.
-omview help all describes every command, and the global options.
 """
 
 
 def overview() -> str:
     """Return the short help."""
-    rows = (f"{title:14}{names.replace(' ', '  ')}" for title, names in GROUPS.items())
-    return _SCREEN.format(groups="\n".join(rows))
+    return _SCREEN

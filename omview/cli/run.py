@@ -23,9 +23,10 @@ from omcore.types.checkpoints import MOST_KEPT
 from omcore.types.queue import MOST_CORES, MOST_RETRIES, MOST_TASKS, Resources
 from omview import net_consent
 from omview.cli.find import find_job
-from omview.cli.list_file import read_commands, warnings_for
+from omview.cli.list_file import filled_in, read_commands, warnings_for
 from omview.cli.run_each import MOST_AT_ONCE, Rules, run_each
 from omview.cli.run_queue import connect_to_queue, submit, without_pipes
+from omview.cli.short_help import ShortHelp
 from omview.cli.sizes import seconds, size
 from omview.terminal import courier, descriptors
 from omview.terminal.attach import Attachment
@@ -33,7 +34,11 @@ from omview.terminal.caller import Caller, fill_standard_fds, held_back_by, make
 from omview.terminal.user_shell import shell_for_lines
 
 
-@click.command(context_settings={"ignore_unknown_options": False, "allow_interspersed_args": False})
+class _Run(ShortHelp):
+    MAIN = ("--detach", "--name", "--on", "--queue", "--cores", "--mem", "--each", "-j", "--retries", "--checkpoint")
+
+
+@click.command(cls=_Run, context_settings={"ignore_unknown_options": False, "allow_interspersed_args": False})
 @click.option("--name", default="", metavar="NAME", help="Name of the job (default: the program's name).")
 @click.option("--on", default="", metavar="NODE", help="Start on this node, or on the `best` one (default: here).")
 @click.option("--only", metavar="LIST", help="Run only on these nodes: gpu[1-4],birch.")
@@ -49,7 +54,7 @@ from omview.terminal.user_shell import shell_for_lines
 @click.option("--queue", "-q", is_flag=True, help="Wait until a node has room for it, and reserve that.")
 @click.option("--cores", type=click.IntRange(1, MOST_CORES), metavar="N", help="With -q: cores it needs; 1 by default.")
 @click.option("--gpus", type=click.IntRange(0, MOST_CORES), metavar="N", help="With -q: whole GPUs that it needs.")
-@click.option("--each", metavar="FILE", help="Run each line of FILE (-: standard input), on the best node each.")
+@click.option("--each", metavar="FILE", help="Run each line of FILE (-: standard input), or COMMAND for each line.")
 @click.option(
     "-j", "at_once", type=click.IntRange(1, MOST_AT_ONCE), metavar="N", help="With --each: run N commands at a time."
 )
@@ -190,6 +195,8 @@ def run(
     in a script. By default, one runs per core of the cluster. Without -d, failed commands are written to a file that
     you can pass to --each again, and the exit status is 1.
 
+    With --each and COMMAND, every line is one argument, which replaces {} or comes last. No shell interprets it.
+
     With -d and --each, the list survives a logout or a reboot, and each line waits for room as with -q. See `omview
     help queue`.
     """
@@ -215,22 +222,22 @@ def run(
         return replace(spec, tcp=tcp, files=files, lazy=lazy, mem_bytes=mem, wishes=settings, checkpoints=policy)
 
     if each is not None:
-        if command or ports:
-            raise click.UsageError("--each takes its commands from a file, and cannot be used with COMMAND or --port.")
+        if ports:
+            raise click.UsageError("--each cannot be used with --port.")
         if name and not detach:
             raise click.UsageError("Only a list that the engine keeps has a --name: add -d.")
         if failed and detach:
             raise click.UsageError(
                 "--failed cannot be used with -d; omview retry runs the failed lines of such a list."
             )
-        lines = read_commands(each)
-        for warning in warnings_for(lines):
+        lines = filled_in(each, command) if command else read_commands(each)
+        for warning in () if command else warnings_for(lines):
             _say(warning)
         rules = Rules(at_once or 0, retries, max_fails or 0, shell_for_lines())
         spec = with_all(make_spec((), name=name, on=on or "best", detach=detach, tty=False))
         passing = descriptors.plan(spec, fds, lines, at_once != 1 and len(lines) > 1, descriptors.named_in(each))
         if detach:
-            asyncio.run(submit(each, lines, _with_descriptors(spec, without_pipes(passing)), rules))
+            asyncio.run(submit(each, lines, _with_descriptors(spec, without_pipes(passing)), rules, command))
             return 0
         if mem and not queue and spec.on == "best":
             spec = replace(spec, queue=Resources(mem_bytes=mem))
@@ -268,6 +275,8 @@ def _start_hint(command: tuple[str, ...]) -> str:
     name, equals, _ = command[0].partition("=")
     if equals and name.isidentifier() and command[1:]:
         return f"To set a variable: omview run -- env {shlex.join(command)}"
+    if not command[1:] and command[0].endswith((".txt", ".list")) and os.path.isfile(command[0]):
+        return f"To run each of its lines: omview run -d --each {shlex.quote(command[0])}"
     if "/" not in command[0] and os.path.isfile(command[0]):
         return f"For a file in this directory: omview run -- ./{shlex.join(command)}"
     if set(command[0]) & set(" ;|&<>"):

@@ -38,10 +38,13 @@ def without_pipes(passing: Passing) -> Passing:
     return Passing([one for one in passing.passed if one.number not in served], passing.refused + refused)
 
 
-async def submit(path: str, lines: Sequence[str], spec: RunSpec, rules: Rules) -> None:
-    """Queue the commands read from `path` as a task list, and print its id.  The default name is that of the file."""
-    is_file = path != "-" and not path.startswith(("/dev/fd/", "/dev/stdin", "/proc/"))
-    spec = replace(spec, command=(os.path.basename(path) if is_file else "list",))
+async def submit(path: str, lines: Sequence[str], spec: RunSpec, rules: Rules, template: Sequence[str] = ()) -> None:
+    """Queue the commands read from `path` as a task list, and print its id.
+
+    The default name is that of the file, or of the template's program.  A file of arguments has no lines to correct.
+    """
+    is_file = not template and path != "-" and not path.startswith(("/dev/fd/", "/dev/stdin", "/proc/"))
+    spec = replace(spec, command=tuple(template) or (os.path.basename(path) if is_file else "list",))
     source = os.path.realpath(path) if is_file else ""  # noqa: ASYNC240  # nothing else runs meanwhile
     async with await connect_to_queue() as client:
         if not await _knows(client, KNOWS_STEERING):

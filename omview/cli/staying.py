@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from omcore.common.text import clean
-from omcore.types import ClusterView, JobView
+from omcore.types import ClusterView, JobView, replace
 from omcore.types.jobs import LEAVES, Staying
 from omview.cli.find import node_name
 
@@ -24,10 +24,12 @@ def sentence(reason: Staying) -> str:
 
 def story(view: ClusterView, job: JobView) -> Iterator[str]:
     """Yield a line for each part that has left a job, and for each reason why other processes stay."""
-    for part in view.jobs:
-        if part.part_of == job.id and part.moves:
-            yield f"{part.name} has left its job, and runs on {node_name(view, part.node)}."
-    for reason in job.staying:
+    parts = [part for part in view.jobs if part.part_of == job.id and part.moves]
+    for part in parts:
+        yield f"{part.name} has left its job, and runs on {node_name(view, part.node)}."
+    gone = {part.name.rpartition("/")[2] for part in parts}  # the reasons may be older than these moves
+    reasons = (replace(one, pids=tuple(pair for pair in one.pids if str(pair[0]) not in gone)) for one in job.staying)
+    for reason in (one for one in reasons if one.pids):
         pids = ", ".join(str(pid) for pid, _ in reason.pids[:_MOST_PIDS]) + " and more" * (
             len(reason.pids) > _MOST_PIDS
         )

@@ -42,7 +42,7 @@ def wait(job: tuple[str, ...]) -> int:
             view = with_client(lambda client: view_with(client, *job))
             found = {one.id: one for one in (find_job(view, word) for word in job)}
             _follow(found)
-        while not job and (more := with_client(_unfinished)):  # other homes list only so many at a time
+        while not job and (more := with_client(unfinished)):  # other homes list only so many at a time
             found |= more
             _follow(found)
     finally:
@@ -56,9 +56,12 @@ def wait(job: tuple[str, ...]) -> int:
     return LOST if status is None else status if status >= 0 else 128 - status
 
 
-async def _unfinished(client: Client) -> dict[JobId, JobView]:
+async def unfinished(client: Client, command: str = "wait") -> dict[JobId, JobView]:
+    """Return the user's jobs and lists that have not ended."""
     if Elsewhere.host:
-        raise UsageError("With --host, omview does not know which jobs are yours.", "Name them: omview wait JOB...")
+        raise UsageError(
+            "With --host, omview does not know which jobs are yours.", f"Name them: omview {command} JOB..."
+        )
     user = user_name(os.getuid())
     own = (job for job in (await client.snapshot()).jobs if job.user == user and not (job.task_of or job.part_of))
     return {job.id: job for job in own if not has_ended(job)}

@@ -216,7 +216,7 @@ def _shell() -> str:
 
 
 def _to_output(om: AppContext) -> str:
-    first = f"{key_for('go.processes')}, then " if om.current_mode == "cluster" else ""
+    first = f"{key_for('go.jobs')}, then " if om.current_mode == "cluster" else ""
     return f"Its output: {first}{key_for('job.output')}"
 
 

@@ -156,7 +156,7 @@ def next_hit(rows: Sequence[Item], test: Callable[[Item], bool], start: int, ste
 _KEYS: dict[str, Callable[[Seen], float | str]] = {
     "cpu": lambda seen: -round(seen.proc.cpu_percent) - seen.proc.root / 2,  # idle jobs sort above other idle processes
     "mem": lambda seen: -seen.proc.rss_bytes,
-    "time": lambda seen: -seen.proc.cpu_time_s,
+    "time": lambda seen: -cpu_time_s(seen),
     "pid": lambda seen: seen.proc.key.pid,
     "threads": lambda seen: -seen.proc.threads,
     "disk": lambda seen: -(seen.proc.disk_bps or 0),
@@ -312,7 +312,7 @@ def row(seen: Seen, branch: str, names: Mapping[int, str], here: int | None, sta
         home=names.get(job.home, str(job.home)) if job and proc.root else "",
         cpu=("", quiet) if elsewhere else (figures or fmt.cpu(proc.cpu_percent), "muted i" if stale else busy),
         mem=("", quiet) if elsewhere else (figures or fmt.mem(proc.rss_bytes), quiet),
-        time="" if elsewhere else fmt.cpu_time(proc.cpu_time_s),
+        time="" if elsewhere else fmt.cpu_time(cpu_time_s(seen)),
         moves=str(job.moves) if job and job.moves and proc.root else fmt.ZERO,
         move=("away", "own") if elsewhere and not nowhere else ("", "text") if proc.key.pid == GROUP else movable(job),
         why_not=job.why_not if job and proc.root and not elsewhere and not job.locked else "",
@@ -339,3 +339,9 @@ def _label(seen: Seen, program: str) -> str:
     if seen.job is not None and job_label(seen.job) != program.rpartition("/")[2]:
         return f"{fmt.cut_middle(job_label(seen.job), 16)}: "
     return f"[{fmt.cut(seen.proc.container, 20)}] " if seen.proc.container else ""
+
+
+def cpu_time_s(seen: Seen) -> float:
+    """Return a process's CPU time.  A move resets the kernel's count, so the root of a moved job gets the job's."""
+    moved = seen.job.cpu_s if seen.job and seen.job.moves and seen.proc.root else None
+    return max(seen.proc.cpu_time_s, moved or 0.0)

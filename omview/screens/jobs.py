@@ -150,7 +150,7 @@ class JobScreen(FilteredScreen):
         sheet.fill(0, self.cursor_y, width, 1, "selrow")
         sheet.put(0, self.cursor_y, "▌", "accent")
         for line, job in enumerate(self._jobs[self._top : self._top + room], y + 1):
-            drawing.draw_row(sheet, line, plan, job, view)
+            drawing.draw_row(sheet, line, plan, job, view, self.om.clock())
             sheet.hit(0, line, width, 1, "row", job.id)
         scroll_bar(sheet, width, y + 1, room, self._top, len(self._jobs))
 

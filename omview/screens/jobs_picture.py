@@ -52,7 +52,7 @@ def draw_head(sheet: Sheet, y: int, plan: Columns) -> None:
         _cell(sheet, y, plan, title, title, "faint")
 
 
-def draw_row(sheet: Sheet, y: int, plan: Columns, job: JobView, view: ClusterView) -> None:
+def draw_row(sheet: Sheet, y: int, plan: Columns, job: JobView, view: ClusterView, now: float) -> None:
     """Draw one job, task or list."""
     state, ended, queue = state_of(job), job.state is JobState.ENDED, list_of(job)
     sign = ("×", "bad") if state == "failed" else job_sign(None if ended or job.queue else job)
@@ -64,7 +64,12 @@ def draw_row(sheet: Sheet, y: int, plan: Columns, job: JobView, view: ClusterVie
     if queue is not None:
         x, cells = plan["node"]
         _progress(
-            sheet, (x, plan["command"][0] - x - 1 if sheet.width >= 120 else cells), y, sum(plan["command"]), queue
+            sheet,
+            (x, plan["command"][0] - x - 1 if sheet.width >= 120 else cells),
+            y,
+            sum(plan["command"]),
+            queue,
+            _end(job, now),
         )
         return
     if job.queue is None:
@@ -73,14 +78,21 @@ def draw_row(sheet: Sheet, y: int, plan: Columns, job: JobView, view: ClusterVie
         if not ended and not job.suspended:
             _cell(sheet, y, plan, "cpu", fmt.cpu(job.cpu_percent), "text")
             _cell(sheet, y, plan, "mem", fmt.mem(job.rss_bytes), "text")
-    _cell(sheet, y, plan, "age", fmt.age(job.age_s), "muted")
+    _cell(sheet, y, plan, "age", _end(job, now) or fmt.age(job.age_s), "muted")
     _cell(sheet, y, plan, "command", command_line(job), "muted")
 
 
-def _progress(sheet: Sheet, bar: tuple[int, int], y: int, end: int, queue: QueueView) -> None:
+def _end(job: JobView, now: float) -> str:
+    """Return when a job has ended, "at 04:33" or "on 27 Nov"; "" if it has not, or that is unknown."""
+    if job.state is not JobState.ENDED or not job.ended_at:
+        return ""
+    return f"at {fmt.clock(job.ended_at, False)}" if now - job.ended_at < 20 * 3600 else f"on {fmt.day(job.ended_at)}"
+
+
+def _progress(sheet: Sheet, bar: tuple[int, int], y: int, end: int, queue: QueueView, ended: str) -> None:
     share_bar(sheet, bar[0], y, bar[1], queue.ended / max(1, queue.total), "busy" if queue.failed else "accent")
     x, parts = sum(bar) + 1, queue.words.split(", ")
-    left = [time_left(queue)] if time_left(queue) else []
+    left = list(filter(None, [f"ended {ended}" if ended else time_left(queue)]))
     while len(parts) > 1 and len(", ".join(parts + left)) > end - x:
         parts.pop()
     sheet.put(x, y, fmt.cut(", ".join(parts + left), end - x), "text" if queue.ended < queue.total else "muted")

@@ -469,7 +469,11 @@ class ProcessScreen(FilteredScreen):
     def action_lock(self) -> None:
         """Lock the tagged jobs or the selected one; unlock them if all are locked."""
         jobs = self._jobs()
-        if not self._ask_many("unlock" if jobs and all(job.locked for job in jobs) else "lock"):
+        if self._ask_many("unlock" if jobs and all(job.locked for job in jobs) else "lock"):
+            return
+        if self.job_at_cursor() is None and (proc := self.proc_at_cursor()) is not None:
+            self.om.sentence("no-job", f"{proc.name} is not a job, so there is nothing to lock.", spec="busy")
+        else:
             super().action_lock()
 
     def action_stop(self) -> None:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import subprocess
 from pathlib import Path
 
 import pytest
 
 from omcore.errors import Refused, UsageError
 from omcore.types import RunSpec
-from omview.cli.list_file import read_commands
+from omview.cli.list_file import filled_in, read_commands
 from omview.cli.run_each import Each
 from tests.support.engines.commands import each, run
 from tests.support.engines.kit import Engine, attached, pair, spec, until
@@ -115,3 +116,12 @@ async def test_a_reader_that_leaves_is_no_internal_error(ash: Engine, monkeypatc
     monkeypatch.setattr(Each, "_write", broken)
     with pytest.raises(BrokenPipeError):
         await run(ash, each(["echo a"]))
+
+
+@pytest.mark.parametrize(("template", "before"), [(("printf", "%s|", "<{}"), "<"), (("printf", "%s|"), "")])
+def test_each_line_of_a_template_is_one_argument_that_stays_text(tmp_path: Path, template, before) -> None:
+    values = ["1", " two  words ", "$(touch x); `id` 'a\" \\", "# no comment", "*", "~", "{}", "=ls", "grün"]
+    (tmp_path / "values").write_text("\n \n".join(values))
+    commands = filled_in(str(tmp_path / "values"), template)
+    printed = subprocess.check_output(["bash", "-c", "\n".join(commands)], cwd=tmp_path, text=True)
+    assert printed == "".join(f"{before}{value}|" for value in values)

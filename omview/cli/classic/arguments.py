@@ -61,6 +61,6 @@ def node_of(view: ClusterView, word: str = "0") -> NodeView:
     """Return the node with this number, name or address; 0 is this one.  Raises UsageError."""
     wanted = (int(word) or view.number) if is_number(word) else None
     for node in view.nodes:
-        if node.number == wanted or node.name == word or word in hosts(node):
+        if node.number == wanted or node.name == word or word in (*hosts(node), *node.info.settings.aliases):
             return node
     raise UsageError(f"There is no node {word[:64]!a}.", "omview nodes lists them")

@@ -29,7 +29,7 @@ def test_the_plan_then_each_job_then_safe_to_reboot(client: FakeClient, omview: 
     assert lines[2:] == [
         "1 job to move, about 1 s",
         "moved  worker -> ash  0.7 s",
-        "birch is empty and safe to reboot. 1 job left; omview undrain birch brings it back.",
+        "birch is empty and safe to reboot. 1 job moved away; omview undrain birch brings it back.",
     ]
     assert said.code == 0
     assert client.told == [("drain", "2", "drain", 300.0)]

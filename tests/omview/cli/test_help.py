@@ -12,7 +12,7 @@ from omview.cli.root import VERBS, root
 from tools.docs.generate import helps
 
 
-def test_the_help_names_every_command_on_one_screen(omview):
+def test_the_help_leads_with_twelve_commands_and_all_are_one_step_away(omview):
     said = omview("--help")
     lines = said.out.splitlines()
     assert said.code == 0
@@ -20,7 +20,17 @@ def test_the_help_names_every_command_on_one_screen(omview):
     assert max(map(len, lines)) < 80
     public = sorted(name for name, verb in VERBS.items() if verb.help)
     assert sorted(" ".join(GROUPS.values()).split()) == public
-    assert set(public) <= set(said.out.split())
+    assert len(set(re.findall(r"^  omview (\w+)", said.out, re.MULTILINE)) & set(public)) == 12
+    assert "omview help all" in said.out
+    assert set(public) <= set(omview("help", "all").out.split())
+
+
+def test_the_help_of_run_leads_with_ten_options_and_all_are_one_step_away(omview):
+    short = omview("run", "--help").out
+    assert len(re.findall(r"^  -", short, re.MULTILINE)) == 10
+    assert "omview help run" in " ".join(short.split())
+    full = omview("help", "run").out
+    assert all(name in full for param in root.get_command(None, "run").params[:-1] for name in param.opts)
 
 
 def test_the_full_help_has_every_global_option(omview):
@@ -46,3 +56,7 @@ def test_the_examples_parse(path, omview, tmp_path, monkeypatch):
         while isinstance(command, click.Group):
             command = command.get_command(None, words.pop(0))
         command.make_context(path, words[: words.index("&&")] if "&&" in words else words).close()
+
+
+def test_the_manual_knows_job_arrays(omview):
+    assert "--each -" in omview("help", "job array").out.partition("---")[0]

@@ -13,6 +13,11 @@ from tests.omview.cli.fake import WORKER
 
 MISTAKES = [
     ("status", 2, "omview jobs"),
+    ("run --array 1-9 x", 2, "--each - -- COMMAND {}"),
+    ("run --after sim x", 2, "omview wait JOB &&"),
+    ("run --time 2h x", 2, "timeout 2h"),
+    ("run -o log x", 2, ">FILE"),
+    ("logs sweep 17", 2, "omview logs sweep.17"),
     ("ls", 2, "omview jobs"),
     ("queue", 2, "omview jobs"),
     ("start sleep 9", 2, "omview run -- COMMAND"),
