@@ -93,13 +93,13 @@ async def bring_in(
                 await client.forget_node(key)
             raise
         await _wait_connected(client, session, program, say)
-        text += await _keep_name(client, key, host.rpartition("@")[2])
+        text += await keep_name(client, key, host.rpartition("@")[2])
         return f"{text} {failure}" if failure and not look else text
     finally:
         await session.close()
 
 
-async def _keep_name(client: SocketClient, key: str, name: str) -> str:
+async def keep_name(client: SocketClient, key: str, name: str) -> str:
     """Let the name by which ssh knows a machine stand for its node.  Return a sentence if its own name differs."""
     nodes = (await client.snapshot()).nodes
     node = next((node for node in nodes if node.id == key), None)

@@ -46,10 +46,10 @@ class KnownTasks(msgspec.Struct, frozen=True):
     trouble: str = ""
 
     def chosen(self, number: int) -> TaskView | None:
-        """Return the task with this number; by default the first that has failed, else one that runs, or the first."""
+        """Return the task with this number; by default the first that runs, else that has failed, or the first."""
         same = (task for task in chain(self.tasks, self.failed) if task.number == number)
         running = (task for task in self.tasks if task.state == "running")
-        return next(chain(same if number else (), self.failed, running, self.tasks), None)
+        return next(chain(same if number else (), running, self.failed, self.tasks), None)
 
     def beside(self, number: int, step: int) -> int:
         """Return the number of the known task that is `step` places from this one."""

@@ -16,6 +16,8 @@ from omcore.keys.keys import CLUSTER_KEY, generate_cluster_key, load_node_key
 from omcore.protocol import messages
 from omview import ssh_join
 from omview.cli import add
+from omview.cli.find import find_node
+from omview.ssh_join import keep_name
 from tests.support.addkit import MARKS, OMVIEW, There, admit, begin
 from tests.support.engines.kit import Engine, meet, seen
 
@@ -166,3 +168,16 @@ async def test_this_machine_itself_is_not_admitted(mine: Engine) -> None:
             await mine.client.admit_key(word)
     with pytest.raises(OmError):
         await mine.client.take_seat(b"OMVBUND1" + bytes(300), "f" * 64, ())
+
+
+async def test_the_name_by_which_a_machine_was_added_names_its_node(ash: Engine, birch: Engine) -> None:
+    await meet(ash, birch)
+    key = birch.node.context.me
+    for name in ("big", "10.1.2.3", "birch.lab.example"):
+        assert await keep_name(ash.client, key, name) == " Its own name is birch; commands take both."
+        assert find_node(await ash.client.snapshot(), name).id == ash.node.context.cluster.find(name) == key
+    assert "only big" in ash.node.jobs.job_settings.wishes(("only", "big")).words
+    for name in ("ash", "home"):
+        assert await keep_name(ash.client, key, name) == " In commands, call it birch."
+    await birch.again()
+    assert birch.node.context.cluster.find("big") == key

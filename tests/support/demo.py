@@ -588,7 +588,9 @@ class DemoClient(Client):
 
     async def task_output(self, job, number, offsets=(0, 0, 0), last_bytes=0) -> JobOutput:
         printed = b"seed %d\n" % number + self.printed
-        return JobOutput(((offsets[0], printed[offsets[0] :]), (0, b""), (0, b"")), False, True, 0)
+        return JobOutput(
+            ((offsets[0], printed[offsets[0] :]), (0, b""), (0, b"")), False, number <= self._job(job).queue.ended, 0
+        )
 
     async def retry(self, job: JobId) -> str:
         self.calls.append(("retry", job))

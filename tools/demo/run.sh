@@ -27,7 +27,7 @@ on() { "$omview" lab exec --name "$lab" "$@"; }
 # Without a CPU limit, each host counts all cores that it may use. With more than two, node1 would not be overloaded.
 "$python" -c "import os; os.sched_setaffinity($$, sorted(os.sched_getaffinity(0))[:2])"
 "$omview" lab up --name "$lab" -n 3 --jobs
-on node2 -- "$python" -P -m tools.demo.logins "$lab" </dev/null >/dev/null 2>&1 & # ends with the lab
+"$python" -P -m tools.demo.logins "$lab" || echo "omview: the demo has no logins" >&2
 if [ $# -gt 0 ]; then
     on node1 -- "$@"
 elif [ -t 0 ] && [ -t 1 ]; then

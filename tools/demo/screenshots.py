@@ -16,8 +16,6 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import msgspec
@@ -30,8 +28,8 @@ from omview.model.cluster import MetricHistory
 from omview.palettes import palette
 from omview.widgets.canvas import Canvas
 from tools.bench.lab import OMVIEW, PYTHON, ROOT, Hosts, hosts
+from tools.demo import logins, svg
 from tools.demo import story as demo_story
-from tools.demo import svg
 from tools.demo.browser import chromium, find_chromium
 
 SETTLE_S = 100.0  # the time axis is then nearly full, and still holds the first moves
@@ -83,7 +81,7 @@ SHOTS = (
     Shot("palette", ("3", *"/job", "enter", "ctrl+p", *"mo"), "Move ", (128, 36)),
     Shot("tiny", size=(38, 9)),
     Shot("history", ("7",), "Load per core", (140, 40)),
-    Shot("sessions", ("5",), "in front", (140, 36)),
+    Shot("sessions", ("5",), "tmux: ", (140, 36)),
     JOBS,
 )
 
@@ -193,8 +191,10 @@ def fill_queue() -> None:
     """Queue a list of which some tasks fail, and later a job that has to wait."""
     run = (sys.executable, "-P", "-m", "omview", "run", "-d", "--name")
     with tempfile.NamedTemporaryFile("w", prefix="sweep-", suffix=".txt") as file:
-        steps = "for step in $(seq 8); do echo step $step of 8 on $(uname -n); sleep 0.{}; done; test {} != 3\n"
-        file.writelines(steps.format(4 + seed % 4, seed % 11) for seed in range(90))
+        steps = "for step in $(seq 8); do echo step $step of 8 on $(uname -n); sleep 0.{}; done; {}\n"
+        errors = {3: "ValueError: matrix is singular", 9: "ValueError: matrix is singular", 11: "MemoryError"}
+        ends = (f"echo {errors[seed % 14]} >&2; exit 1" if seed % 14 in errors else "true" for seed in range(90))
+        file.writelines(steps.format(4 + seed % 4, end) for seed, end in enumerate(ends))
         file.flush()
         subprocess.run([*run, "sweep", "--each", file.name], check=True)
     time.sleep(25.0)  # until a third of the tasks have ended
@@ -220,37 +220,6 @@ async def inside(folder: Path, names: list[str], settle_s: float) -> None:
     keeping.cancel()
 
 
-@contextmanager
-def people(made: Hosts) -> Iterator[None]:
-    """Somebody works on node3 over node2, and somebody on node2: real logins, by keys made for them."""
-    with ExitStack() as undo:
-        place = Path(undo.enter_context(tempfile.TemporaryDirectory(prefix="omview-pictures-", dir="/var/tmp")))
-        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", place / "key"], check=True)
-        (place / "sshd").write_text(
-            f"HostKey {place}/key\nAuthorizedKeysFile {place}/key.pub\nPidFile none\nStrictModes no\nUsePAM no\n"
-            "PasswordAuthentication no\nKbdInteractiveAuthentication no\nPermitRootLogin yes\n"
-        )
-        ssh = f"ssh -tt -i {place}/key -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=ERROR"
-        _, second, third, _ = made.status.hosts
-
-        def start(node: str, command: str) -> None:
-            process = subprocess.Popen(
-                made.words(node, "sh", "-c", command),
-                stdin=subprocess.PIPE,
-                stdout=subprocess.DEVNULL,
-                stderr=subprocess.DEVNULL,
-            )
-            undo.callback(process.wait)
-            undo.callback(process.terminate)
-
-        for host in (second, third):
-            start(host.name, f"mkdir -pm755 /run/sshd; exec /usr/sbin/sshd -D -f {place}/sshd")
-        time.sleep(3.0)
-        start("node1", f"exec {ssh} {second.address} top")
-        start("node1", f"exec {ssh} {second.address} {ssh} {third.address} less /etc/services")
-        yield
-
-
 def start_work(made: Hosts) -> None:
     """Give every node a job that the balancers leave there, so that all are busy."""
     folder = demo_directory(made.status.name)
@@ -266,9 +235,6 @@ def main(folder: Path, wanted: list[str]) -> None:
     folder.mkdir(exist_ok=True)
     if os.geteuid() == 0:
         print("All jobs in these pictures will belong to root. For the manual, use an ordinary account.", flush=True)
-    elif "sessions" in names:
-        names.remove("sessions")
-        print("sessions.svg is left as it is: its logins need a lab of root's.", flush=True)
     again = PYTHON, "-P", "-m", "tools.demo.screenshots", "--inside"
 
     def there(made: Hosts, *which: str, settle_s: float) -> None:
@@ -284,10 +250,8 @@ def main(folder: Path, wanted: list[str]) -> None:
             there(made, JOBS.name, settle_s=1.0)
     rest = [name for name in names if name not in (DEMO.name, FIRST.name, JOBS.name)]
     if rest:
-        with (
-            hosts("pictures", 4, settings=("balance = true",)) as made,
-            people(made) if "sessions" in rest else contextlib.nullcontext(),
-        ):
+        with hosts("pictures", 4, settings=("balance = true",)) as made:
+            logins.main(made.status.name)
             start_jobs(made.status)
             start_work(made)
             there(made, *rest, settle_s=SETTLE_S)

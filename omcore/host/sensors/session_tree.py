@@ -92,7 +92,7 @@ class Tree(msgspec.Struct):
     def of_login(self, leader: int) -> list[Member]:
         """Return the processes of a login, each client followed by its server; those that lost their parent last."""
         first, own = self.stats[leader], self.of(leader)
-        known = {pid for pid, _ in own}
+        known = {pid for parent, _ in own for pid in (parent, *self.below.get(parent, ()))}
         terminal = first.tty_nr, first.session  # a terminal in a container or pod may have the same number
         if first.tty_nr:
             own += [
@@ -115,7 +115,7 @@ class Tree(msgspec.Struct):
         for pid, level in self.of(server):
             if level == 1:
                 in_shell = self.stats[pid].comm in SHELLS | {ANCESTOR}
-            members.append(Member(pid, depth + level, level == 1 + in_shell, kind))
+            members.append(Member(pid, depth + level, level == 1 + in_shell and self.stats[pid].state != "Z", kind))
         return members
 
     def _server_of(self, client: int) -> int | None:

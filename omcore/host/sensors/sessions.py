@@ -241,7 +241,7 @@ class SessionSensor:
             members, [(share or 0.0, tree.stats[one.pid].rss_pages) for one, share in zip(members, shares, strict=True)]
         )
         front = _front(first, tree, [one.pid for one in members])
-        if members and (leader == holder or tree.stats[front].comm in MULTIPLEXERS):
+        if members and (not tty or tree.stats[front].comm in MULTIPLEXERS):
             programs = (one.pid for one in members if one.program and (one.inside or leader == holder))
             front = max(programs, key=loads.__getitem__, default=front)
         first_ones = sorted(members, key=lambda one: (one.pid not in (leader, front), not one.program, one.depth))

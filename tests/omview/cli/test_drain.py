@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from omcore.types import DrainRow, DrainView, Leaving, replace
-from tests.omview.cli.fake import TWIN_A, WORKER, FakeClient, Omview
+from omcore.types import DrainRow, DrainView, Leaving, ProcDelta, replace
+from tests.omview.cli.fake import TWIN_A, WORKER, FakeClient, Omview, proc
 
 MIB = 1 << 20
 GOES = DrainRow(WORKER, "worker", 1, 1, Leaving.WAITS, 64 * MIB, 0.2, 0.9)
@@ -33,6 +33,21 @@ def test_the_plan_then_each_job_then_safe_to_reboot(client: FakeClient, omview: 
     ]
     assert said.code == 0
     assert client.told == [("drain", "2", "drain", 300.0)]
+
+
+@pytest.mark.parametrize(("name", "safe"), [("train", False), ("bash", True), ("tmux: server", True)])
+def test_with_strict_the_status_agrees_with_the_words(client, omview, monkeypatch, name, safe) -> None:
+    async def cannot_move(*_):
+        return []
+
+    monkeypatch.setattr("omview.own_programs.find", cannot_move)
+    monkeypatch.setattr("omview.own_programs.user_name", lambda _: "ana")
+    client.drained, client.deltas = [BEGUN, LEFT], [ProcDelta((2,), (replace(proc(2, 77, 0.0, name), tty="pts/1"),))]
+    said = omview("drain", "birch", "--strict")
+    assert (said.code == 0, "safe to reboot" in said.out, "would end 1 program" not in said.out) == (safe,) * 3
+    assert omview("drain", "birch").code == 0
+    client.deltas = [ProcDelta((), missing=(2,))]
+    assert omview("drain", "birch", "--strict").code != 0
 
 
 def test_what_stays_is_named_with_its_reason_and_the_exit_status_says_so(client: FakeClient, omview: Omview) -> None:

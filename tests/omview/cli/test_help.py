@@ -27,7 +27,7 @@ def test_the_help_leads_with_twelve_commands_and_all_are_one_step_away(omview):
 
 def test_the_help_of_run_leads_with_ten_options_and_all_are_one_step_away(omview):
     short = omview("run", "--help").out
-    assert len(re.findall(r"^  -", short, re.MULTILINE)) == 10
+    assert len(re.findall(r"^  -", short.partition("Options:")[2], re.MULTILINE)) == 10
     assert "omview help run" in " ".join(short.split())
     full = omview("help", "run").out
     assert all(name in full for param in root.get_command(None, "run").params[:-1] for name in param.opts)

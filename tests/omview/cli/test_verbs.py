@@ -159,6 +159,14 @@ def test_kill_takes_signals_as_people_write_them(client: FakeClient, omview: Omv
     assert omview("kill", "-s", "0", "worker").code == 2
 
 
+def test_kill_all_ends_only_the_users_own_jobs(client: FakeClient, omview: Omview, monkeypatch) -> None:
+    monkeypatch.setattr("omview.cli.wait.user_name", lambda _: "nobody else")
+    assert (omview("kill", "--all").out, client.told) == ("You have no jobs.\n", [])
+    monkeypatch.setattr("omview.cli.wait.user_name", lambda _: "ana")
+    assert omview("kill", "--all").code == 0
+    assert ("signal", WORKER, signal.SIGTERM) in client.told
+
+
 def test_kill_says_that_a_signal_waits(client: FakeClient, omview: Omview) -> None:
     client.signal_waits = "SIGTERM waits for worker: birch does not answer."
     said = omview("kill", "worker")

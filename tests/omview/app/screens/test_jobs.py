@@ -85,9 +85,9 @@ def test_the_filter_knows_states_lists_and_tasks(typed, names):
 @pytest.mark.parametrize(
     ("name", "keys"),
     [
-        ("sweep", "Kwr"),
+        ("sweep", [*"LKwr", "enter"]),
         ("assemble", "Kw"),
-        ("resize", ""),
+        ("resize", "L"),
         ("tests", "Ly"),
         ("nap", "LAKwyZ"),
         ("sweep.99", "mLAhlzKwyZ"),
@@ -119,6 +119,8 @@ async def test_a_list_shows_its_progress_and_failed_tasks(size):
 
 async def test_arrows_select_a_task_whose_output_can_be_read_after_its_end():
     async with running(demo.DemoClient(VIEW), "8") as (app, pilot):
+        await shows(app, pilot, "task 216  running")
+        await pilot.press("enter")
         await shows(app, pilot, "task 7  status 2  birch")
         await pilot.press("enter")
         await shows(app, pilot, "task 14  SIGKILL  birch")
@@ -158,7 +160,7 @@ async def test_reserved_cores_and_live_output_are_beside_the_details():
     node = replace(demo.node(1), gauges=Gauges(reserved=Resources(6)))
     client = demo.DemoClient(replace(VIEW, nodes=(node,)))
     async with running(client, "8") as (app, pilot):
-        await shows(app, pilot, "Output of sweep.99")
+        await shows(app, pilot, "Output of sweep.216")
         assert "─     6 of 8" in text(app)
         client.printed += b"\x1b[31m[bold]later\n"
         await shows(app, pilot, " [bold]later")

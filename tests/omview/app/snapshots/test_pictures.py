@@ -110,7 +110,7 @@ def test_picture(case: str, snap_compare: Callable[..., bool], monkeypatch: pyte
             "2": "swap",
             "4": "median freeze",
             "5": "ffmpeg",
-            "8": "task 7",
+            "8": "task 14",
             "X": "lose",
         }.get(keys[-1] if keys else "")
         while case == "jobs_256" and "frame 200" not in drawn():
