@@ -49,8 +49,8 @@ async def every(client: Client, node: int) -> list[ProcView]:
         raise PeerUnreachable("The node did not say which programs run on it.")
     listed = [proc for delta in deltas for proc in delta.changed if not _in_our_pipeline(proc)]
     deputies = {proc.ppid for proc in listed if proc.command == WITNESS}
-    detached = {proc.key.pid for one in seen.sessions if one.detached for proc in one.procs if proc.program}
-    own = candidates(listed, user, detached)
+    of_sessions = {proc.key.pid for one in seen.sessions for proc in one.procs if proc.program}
+    own = candidates(listed, user, of_sessions)
     work = {pid: one for pid, one in own.items() if pid not in deputies and not _only_hosts_programs(one)}
     return [one for one in work.values() if one.ppid not in work]
 

@@ -47,7 +47,7 @@ class OutputDialog(Dialog[JobView | None]):
 
     def __init__(self, job: JobId, name: str, task: int = 0) -> None:
         super().__init__()
-        self._job, self._label, self._task = job, name, task
+        self._job, self._label, self._number = job, name, task
         self._printed = Printed()
         self._top: int | None = None  # first visible line, counting dropped ones; None: follow the output
         self._last_top = 0  # the value of `_top` that shows the last line
@@ -62,7 +62,7 @@ class OutputDialog(Dialog[JobView | None]):
     async def _follow(self) -> None:
         while not self._printed.ended:
             try:
-                await self.om.feed.output(self._job, self._printed, LAST_BYTES, ASK_S, self._changed, self._task)
+                await self.om.feed.output(self._job, self._printed, LAST_BYTES, ASK_S, self._changed, self._number)
             except OmError as error:
                 self._error, self._printed.heard = fmt.with_hint(error.text, error.hint), False
                 self.redraw()
