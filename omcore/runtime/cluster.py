@@ -92,6 +92,7 @@ class Cluster:
         self._state = state
         self.infos: dict[NodeId, NodeInfo] = {me.id: me}
         self.numbers: dict[int, NodeId] = {me.number: me.id}
+        self._former: dict[NodeId, str] = {}  # names of nodes that have left since this engine started
         self._history: dict[int, deque[float | None]] = {}
         self._events: deque[tuple[float, EventView]] = deque(maxlen=MAX_EVENTS)
         self._serial = 0
@@ -110,7 +111,7 @@ class Cluster:
                 old = known.get(node) or NodeInfo(node, number, f"node {number}")
                 self.infos[node] = replace(old, proto=0)  # it may have been updated meanwhile
         for node in [node for node in self.infos if node not in keep]:
-            del self.infos[node]
+            self._former[node] = self.infos.pop(node).name
 
     def reached(self, node: NodeId, addresses: tuple[str, ...]) -> None:
         """Store the addresses at which a member was seen during a join, unless it has announced its own."""
@@ -169,7 +170,7 @@ class Cluster:
         key = self.numbers.get(node) if isinstance(node, int) else node
         info = self.infos.get(key) if key is not None else None
         if info is None:
-            return f"node {node}" if isinstance(node, int) else node[:8]
+            return f"node {node}" if isinstance(node, int) else self._former.get(node, node[:8])
         twins = sum(other.name == info.name for other in self.infos.values())
         return f"{info.name}({info.number})" if twins > 1 else info.name
 

@@ -342,8 +342,8 @@ def node_sign(node: NodeView, view: ClusterView | None = None) -> tuple[str, str
 
 
 def node_name(view: ClusterView, number: int) -> str:
-    """Return the name of a node, or its number if the name is unknown."""
-    return next((node.name for node in view.nodes if node.number == number), f"node {number}")
+    """Return the name of a node, or its number if the name is unknown.  A node that has left has the number 0."""
+    return next((node.name for node in view.nodes if node.number == number), f"node {number}" if number else "(left)")
 
 
 def per_core(view: ClusterView, number: int, load: float) -> float:

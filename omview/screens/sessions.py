@@ -127,6 +127,9 @@ class SessionScreen(FilteredScreen, PollingScreen):
         elif sheet.height >= 36:
             extra = 6
         below = TREE_ROWS + 1 if sheet.height >= 30 else 5 if sheet.height >= 20 else 0
+        if below and sheet.height < 46:  # the tree gets the rows that the list does not need
+            spare = bottom - extra - y - len(every) - len({path.session.user for path in every}) - 3
+            below = max(below, min(spare, 2 * TREE_ROWS)) if self.by == "person" else below
         end = self._list(sheet, y, bottom - extra - below, look)
         at = self.current()
         if at is None:

@@ -255,7 +255,7 @@ def draw_strips(
         past = [event for event in events if event.user == user and not event.opened]
         spans = [(one.age_s, 0.0) for one in now] + [(event.age_s + event.lasted_s, event.age_s) for event in past]
         for since, until in spans:
-            start = max(0, round(span * (1 - since / STRIPS_S)))
+            start = max(0, min(span - 1, round(span * (1 - since / STRIPS_S))))
             end = min(span, max(start + 1, round(span * (1 - until / STRIPS_S))))
             if until < STRIPS_S:
                 sheet.put(left + start, row, "━" * (end - start), "own" if user != "root" else "muted")

@@ -51,6 +51,7 @@ def main(lab: str) -> None:
     hosts = "".join(f"Host {host.name}\nHostName {host.address}\n" for host in (second, third))
     (place / "ssh").write_text(
         f"Port 2222\nIdentityFile key\nUserKnownHostsFile known\nBatchMode yes\nConnectionAttempts 20\n{hosts}"
+        f"RemoteCommand cd {shlex.quote(str(place)).replace('%', '%%')} && exec python3 plot.py 6\n"
     )
     for host in (second, third):
         on(host.name, f'mkdir -pm755 /run/sshd; {sshd} -f "$PWD/sshd" -o ListenAddress={host.address}')
@@ -62,7 +63,7 @@ def main(lab: str) -> None:
     if shutil.which("tmux") and shutil.which("script"):
         on(second.name, f"tmux -f /dev/null -L demo new -d 'bash --norc' \\; send-keys '{train}' Enter")
         train = "env TERM=xterm script -qc 'tmux -L demo attach' /dev/null"
-    for command in (train, ssh(third.name, "python3 plot.py 6")):
+    for command in (train, f"ssh -F ssh {third.name}"):
         on(first.name, f"sleep infinity | {ssh(second.name, command)} &")
 
 

@@ -285,6 +285,8 @@ class SessionSensor:
         return next((sockets[inode] for inode in self.host.sockets(pid) if inode in sockets), None)
 
     def _command(self, pid: int, one: Stat) -> str:
+        if one.comm == "tmux: server":  # its arguments are those of the client that once started it
+            return one.comm
         data = self.host.words(pid).rstrip(b"\0").replace(b"\0", b" ")
         return clean(data.decode(errors="surrogateescape") or f"[{one.comm}]", COMMAND_CHARS)
 

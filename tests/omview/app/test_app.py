@@ -944,7 +944,7 @@ async def test_m_on_a_session_opens_the_move_dialog_of_its_program() -> None:
     async with running(demo.DemoClient(STILL), "5") as (app, pilot):
         await shows(app, pilot, "tmux: python train.py")
         await pilot.press("slash", *"tmux", "enter", "m")
-        await shows(app, pilot, "Move python")
+        await shows(app, pilot, "move python from atlas")
 
 
 async def test_sessions_are_shown_grouped_and_followed_to_their_processes() -> None:
