@@ -60,7 +60,7 @@ COMMANDS: tuple[Command, ...] = (
     Command("job.checkpoints", ("V",), "checkpoints", "", "list its checkpoints", "job", ("processes", "jobs"), when.checkpoints, 0, "Checkpoints of {job}", True),
     Command("job.restore", ("W",), "restore", "restore", "restore a lost job", "job", ("cluster", *LISTS), when.restore, 1, "Restore a lost job from its checkpoint …", True),
     Command("job.suspend", ("Z",), "suspend_job", "suspend", "suspend to disk, resume", "job", ("processes", "jobs"), when.suspend, 0, "Suspend {job} to disk, or resume it", True),
-    Command("job.failure", ("enter",), "next_failure", "next failure", "its next failed task", "job", ("jobs",), when.failures, 2.1, "Select the next failed task of {job}", True),
+    Command("job.failure", ("enter",), "next_failure", "next failure", "its next failed task", "job", ("jobs",), when.failures, 2, "Select the next failed task of {job}", True),
     Command("job.retry", ("r",), "retry", "retry", "retry its failed tasks", "job", ("jobs",), when.retry, 1, "Retry the failed tasks of {job} …", True),
     # on a node
     Command("node.open", ("enter",), "open", "open node", "open this node", "node", ("cluster",), when.rows, 1, "Open {node}"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 
 from omcore.language.fields import NODES
@@ -9,7 +10,7 @@ from omcore.types import ClusterView, NodeState, NodeView, replace
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.card_grid import card_grid, leaving_room
-from omview.model.cluster import jobs_on
+from omview.model.cluster import live_jobs
 from omview.model.node_bars import DISPLAYS
 from omview.model.processes import Filter
 from omview.saved_layouts import State
@@ -153,7 +154,8 @@ class ClusterPicture:
         self.shown = "cards"
         numbers = [node.number for node in nodes]
         self.grid = [numbers[at : at + grid.columns] for at in range(0, count, grid.columns)]
-        most = max(4, *(len(jobs_on(look.view, node.number)) for node in nodes))
+        counts = Counter(job.node for job in live_jobs(look.view))
+        most = max(4, *(counts[node.number] for node in nodes))
         for index, node in enumerate(nodes):
             row, column = divmod(index, grid.columns)
             # A last row of fewer cards is filled, too.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from omcore.types import NodeState, NodeView
 from omview import format as fmt
-from omview.model.cluster import jobs_away, jobs_on
+from omview.model.cluster import live_jobs
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Ink
 
@@ -52,6 +52,7 @@ def job_counts(node: NodeView, look: DrawContext) -> tuple[int, int, int, int]:
     """Return the jobs of a node: own ones here, guests, away, locked; for the past only the first two are known."""
     if look.past:
         return node.sample.jobs_here, node.sample.jobs_guest, 0, 0
-    here = jobs_on(look.view, node.number)
+    jobs = live_jobs(look.view)
+    here = [job for job in jobs if job.node == node.number]
     own = sum(job.home == node.number for job in here)
-    return own, len(here) - own, len(jobs_away(look.view, node.number)), sum(job.locked for job in here)
+    return own, len(here) - own, sum(job.home == node.number for job in jobs) - own, sum(job.locked for job in here)
