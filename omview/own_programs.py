@@ -11,8 +11,7 @@ from omcore.common.text import USER_LIMIT, clean
 from omcore.errors import OmError, PeerUnreachable
 from omcore.host.linux.proc import stat
 from omcore.host.linux.user_name import user_name
-from omcore.host.sensors.session_tree import MULTIPLEXERS, SHELLS
-from omcore.host.sensors.witnesses import WITNESS
+from omcore.language.programs import MULTIPLEXERS, SHELLS, WITNESS
 from omcore.types import ProcView
 from omview import format as fmt
 from omview.model.system_processes import BUSY_PERCENT, is_kernel, is_ours

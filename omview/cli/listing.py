@@ -86,13 +86,13 @@ def nodes(words: tuple[str, ...], as_json: bool) -> None:
 def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
     """List the jobs of the cluster: where each started (HOME) and where it runs now (ON).
 
-    Lists and jobs without a terminal that have failed stay for three days, or until their name is used again.
+    Lists and jobs that have failed stay for up to three days, or until their name is used again.
     A filter such as 'movable cpu>50 home=ash' keeps those that match; if none does, it shows the ended ones that do.
     """
     test = parse(" ".join(words), PROCESSES)
     view = with_client(whole_view if everything else first_view)
     families = Families(view)
-    failed = [] if as_json else [job for job in recent_failures(view.jobs, time.time()) if job.stdio == "pipes"]
+    failed = [] if as_json else recent_failures(view.jobs, time.time())
     chosen = [job for job in view.jobs if everything or job.state is not JobState.ENDED or job in failed]
     if not (everything or words or as_json):  # a task has a row of its own only if it needs attention
         chosen = [job for job in chosen if not job.task_of or job.state_word not in ("starting", "running", "moving")]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from omcore.host.sensors.witnesses import WITNESS
+from omcore.language.programs import WITNESS
 from omcore.types import ClusterView, ProcView
 from omview.model.cluster import job_label, live_jobs
 from omview.model.parts import DEPUTY

@@ -14,13 +14,14 @@ from omview.model.cluster import live_jobs
 from omview.model.node_bars import DISPLAYS
 from omview.model.processes import Filter
 from omview.saved_layouts import State
-from omview.widgets import heatmap, node_rows, short_rows, skyline
+from omview.widgets import heatmap, node_rows, skyline
 from omview.widgets.bars import LOAD_TOP, PEAK_TOP, nice_top
 from omview.widgets.cards import ROOMY, card
 from omview.widgets.charts.cluster import LEAST, cluster_chart
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.first_steps import draw_first_steps
-from omview.widgets.list_lines import list_lines
+from omview.widgets.glance import short_rows
+from omview.widgets.glance.list_lines import list_lines
 from omview.widgets.moves import now_line, now_section
 from omview.widgets.process_table import scroll_bar
 from omview.widgets.sheet import Sheet

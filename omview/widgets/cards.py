@@ -10,9 +10,9 @@ from omview.widgets.bars import CUT_OFF, LOAD_TOP, PEAK_TOP, area, fit_top, leve
 from omview.widgets.dots import ACROSS
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.gauges import is_tight
+from omview.widgets.glance.room import LONG, meter, room
 from omview.widgets.node_facts import job_counts, machine, memory, news
 from omview.widgets.programs import program_line, programs_on
-from omview.widgets.room import LONG, meter, room
 from omview.widgets.sheet import Ink, Sheet
 
 ROOMY = (60, 16)  # from this size on, figures are beside the graph

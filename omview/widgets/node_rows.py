@@ -16,9 +16,9 @@ from omview.widgets.bars import level, load_bar, plain_bar, share_bar, trend
 from omview.widgets.cards import figures, load_graph
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.gauges import is_tight
+from omview.widgets.glance.room import cores_ink, free_bytes, free_cores
 from omview.widgets.node_facts import age_spec, job_counts, machine, news
 from omview.widgets.programs import program_line, programs_on
-from omview.widgets.room import cores_ink, free_bytes, free_cores
 from omview.widgets.sheet import Sheet
 
 

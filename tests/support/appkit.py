@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 
 from textual.pilot import Pilot
 
-from omcore.types import JobState
+from omcore.types import ClusterView, JobState, NodeState, replace
 from omview.app import OmView
 from omview.screens.processes import ProcessScreen
 from omview.widgets.canvas import Canvas
@@ -16,6 +16,19 @@ from tests.support import demo
 
 FFMPEG, POVRAY, MYSQLD = demo.JOBS[0], demo.JOBS[1], demo.JOBS[9]
 STILL = demo.view(moves=demo.MOVES[1:], jobs=tuple(job for job in demo.JOBS if job.state is not JobState.MOVING))
+
+
+def many(count: int) -> ClusterView:
+    """Nodes of two groups of names; the third is lost, the fourth stale, the fifth the hottest."""
+    nodes = []
+    for number in range(1, count + 1):
+        name = f"atlas{number:03}" if number <= count // 2 else f"gpu{number:03}"
+        load = 3.7 if number == 5 else number % 10 / 10
+        state = {3: NodeState.LOST, 4: NodeState.STALE}.get(number, NodeState.UP)
+        base = demo.node(number % 4 + 1)
+        sample = replace(base.sample, load=load)
+        nodes.append(replace(base, number=number, name=name, state=state, age_s=0.5, me=number == 1, sample=sample))
+    return demo.view(nodes=tuple(nodes), moves=(), events=())
 
 
 def text(app: OmView) -> str:

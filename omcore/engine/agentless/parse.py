@@ -13,8 +13,8 @@ import msgspec
 from omcore.common.text import clean
 from omcore.host.linux.proc import PAGE_BYTES, Stat, parse_stat
 from omcore.host.sensors.logins import parse_who
-from omcore.host.sensors.session_tree import MULTIPLEXERS
 from omcore.host.sensors.sessions import LOGINS, parse_sockets
+from omcore.language.programs import MULTIPLEXERS
 from omcore.types import Connection, LoadSample, replace
 
 MOST_PROCESSES = 20_000

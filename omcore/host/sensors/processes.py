@@ -19,7 +19,7 @@ from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, cpu_ns, owner,
 from omcore.host.sensors.containers import container_of
 from omcore.host.sensors.gpus import GpuSensor
 from omcore.host.sensors.process_io import Traffic, TrafficSensor
-from omcore.host.sensors.witnesses import WITNESS, is_witness
+from omcore.language.programs import WITNESS, is_witness
 from omcore.types import JobId, ProcKey, ProcView, replace
 
 KERNEL_THREAD = 0x00200000  # PF_KTHREAD

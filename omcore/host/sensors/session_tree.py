@@ -10,10 +10,8 @@ import msgspec
 
 from omcore.host.linux.kernel.yama import ANCESTOR
 from omcore.host.linux.proc import Stat, tty_name
-from omcore.host.sensors.witnesses import is_witness
+from omcore.language.programs import MULTIPLEXERS, SHELLS, is_witness
 
-SHELLS = frozenset(("sh", "ash", "dash", "bash", "zsh", "ksh", "mksh", "csh", "tcsh", "fish"))
-MULTIPLEXERS = {"tmux: server": "tmux", "tmux: client": "tmux", "tmux": "tmux", "screen": "screen", "SCREEN": "screen"}
 BACKGROUND = "nohup"
 _HELPERS = ("omview", "dbus-", "sshd", "ssh-agent", "gpg-agent", "keyboxd", "dirmngr", "scdaemon", "systemd")
 """How the names of programs begin that a login leaves behind, but that are nobody's work."""

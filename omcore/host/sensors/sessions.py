@@ -22,7 +22,8 @@ from omcore.host.linux import procfs
 from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, read_bytes, stat, tty_name
 from omcore.host.linux.user_name import user_name
 from omcore.host.sensors.logins import remote_hosts
-from omcore.host.sensors.session_tree import MULTIPLEXERS, Member, Processes, Tree
+from omcore.host.sensors.session_tree import Member, Processes, Tree
+from omcore.language.programs import MULTIPLEXERS
 from omcore.types import Connection, ProcKey, SessionProc, SessionView, replace
 
 MOST_SESSIONS = 200

@@ -8,10 +8,9 @@ import pytest
 
 from omcore.types import Gauges, JobState, NodeSettings, QueueView, Resources, Series, replace
 from omview.model.jobs import recent_failures
-from omview.widgets.room import free_cores
-from tests.omview.app.screens.test_layouts import many
+from omview.widgets.glance.room import free_cores
 from tests.support import demo
-from tests.support.appkit import running, shows, text
+from tests.support.appkit import many, running, shows, text
 
 SIZES = [(80, 24), (120, 36), (200, 55)]
 FAILED = replace(

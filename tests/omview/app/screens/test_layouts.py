@@ -4,26 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.types import ClusterView, NodeState, replace
 from omview.app import OmView
 from omview.model.node_bars import DISPLAYS, groups, heat
 from omview.screens.cluster import ClusterScreen
 from omview.widgets import heatmap
 from tests.support import demo
-from tests.support.appkit import running, shows, text, until
-
-
-def many(count: int) -> ClusterView:
-    """Nodes of two groups of names; the third is lost, the fourth stale, the fifth the hottest."""
-    nodes = []
-    for number in range(1, count + 1):
-        name = f"atlas{number:03}" if number <= count // 2 else f"gpu{number:03}"
-        load = 3.7 if number == 5 else number % 10 / 10
-        state = {3: NodeState.LOST, 4: NodeState.STALE}.get(number, NodeState.UP)
-        base = demo.node(number % 4 + 1)
-        sample = replace(base.sample, load=load)
-        nodes.append(replace(base, number=number, name=name, state=state, age_s=0.5, me=number == 1, sample=sample))
-    return demo.view(nodes=tuple(nodes), moves=(), events=())
+from tests.support.appkit import many, running, shows, text, until
 
 
 def screen_of(app: OmView) -> ClusterScreen:

@@ -12,8 +12,8 @@ from omview.model.cluster import node_sign
 from omview.model.node_words import state_words
 from omview.widgets.bars import CUT_OFF, level, trend
 from omview.widgets.draw_context import DrawContext
+from omview.widgets.glance.room import cores_ink, free_bytes
 from omview.widgets.node_facts import news
-from omview.widgets.room import cores_ink, free_bytes
 from omview.widgets.sheet import Sheet
 
 LEAST_GRAPH, MOST_GRAPH = 5, 40
