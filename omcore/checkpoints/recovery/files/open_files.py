@@ -155,7 +155,7 @@ def finish(found: Found, images: int) -> bytes:
         began_ns=job.since_ns + job.slack_ns,
         locks=found.locks,
         compared=found.compared,
-        logs=tuple(with_digest(one, path_of(images)) for one in (*found.logs, *found.in_tmp)),
+        logs=tuple(with_digest(one, path_of(images)) for one in (*found.logs, *spares.take(found.in_tmp))),
         searched=tuple(dict.fromkeys((*found.searched, *filter(os.path.isdir, found.tops)))),
         undo_log=found.undo_log,
         temporary=frozenset(found.tops),
