@@ -48,7 +48,7 @@ def command_hint(word: str, public: list[str]) -> str:
         return f"did you mean {near[0]}?"
     if below := [f"omview {path}" for path in EXAMPLES if path.endswith(f" {word}")]:
         return f"did you mean {' or '.join(below)}?"
-    return "omview --help lists the commands. To start a program: omview run -- COMMAND"
+    return "omview help all lists the commands. To start a program: omview run -- COMMAND"
 
 
 def explain(error: click.ClickException) -> tuple[str, str]:

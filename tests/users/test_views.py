@@ -53,7 +53,9 @@ def test_of_others_sessions_is_seen_what_who_tells() -> None:
     everybody = demo.people().sessions
     mine = everybody[0]
     for session, shown in zip(everybody, sessions_seen(everybody, mine.user), strict=True):
-        assert shown == (session if session.user == mine.user else replace(session, front="", procs=(), out=()))
+        assert shown == (
+            session if session.user == mine.user else replace(session, front="", procs=(), out=(), inside="")
+        )
     elsewhere = [session for session in everybody if session.key.node != mine.key.node]
     assert [s for s in sessions_seen(everybody, "nobody", mine.key.node) if s.key.node != mine.key.node] == elsewhere
     assert all(not shown.front and not shown.procs for shown in sessions_seen(everybody, ""))
