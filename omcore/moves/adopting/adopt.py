@@ -232,7 +232,7 @@ class Adoptions:
                 text = f"{_name(look.standing)} cannot be adopted: {error.strerror or error}."
                 raise PodError(text, "It keeps running unchanged.") from error
 
-        # The caller may disconnect at any moment, which must not leave an adoption half done.
+        # A shutdown cancels the caller, and `settle` then waits until the adoption is done or rolled back.
         work = self._in_progress[pid] = asyncio.create_task(check_and_adopt())
         work.add_done_callback(lambda _: self._in_progress.pop(pid))
         home, result = await asyncio.shield(work)
