@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 import msgspec
 
 LEAST_WIDTH, LEAST_HEIGHT = 36, 7
@@ -35,6 +37,7 @@ def card_grid(count: int, width: int, height: int) -> CardGrid | None:
     return max(grids, key=lambda grid: min(grid.width, grid.height * _SHAPE), default=None)
 
 
+@lru_cache(maxsize=4)  # each picture asks the same
 def leaving_room(count: int, width: int, height: int, least: int) -> CardGrid | None:
     """Return a grid that leaves up to half of the height free, and at least `least` rows; None if none does."""
     most = max(least, height // 2 - max(0, count - 3))

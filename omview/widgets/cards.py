@@ -87,7 +87,7 @@ def _title(sheet: Sheet, x: int, y: int, width: int, node: NodeView, look: DrawC
 
 def _headline(node: NodeView, look: DrawContext) -> list[Ink]:
     """Return the facts for the title of a small card, the most useful first."""
-    name, value, arrow = figures(node, look)[0]
+    name, value, arrow = figures(node, look, only_load=True)[0]
     if name == "lost":
         return [[("lost", "bad b")]]
     if node.age_s is None:
@@ -162,7 +162,7 @@ def _figures(sheet: Sheet, x: int, y: int, room: int, node: NodeView, look: Draw
         sheet.put(x + 12, y + row, unit, "faint")
 
 
-def figures(node: NodeView, look: DrawContext) -> list[tuple[str, tuple[str, str], str]]:
+def figures(node: NodeView, look: DrawContext, *, only_load: bool = False) -> list[tuple[str, tuple[str, str], str]]:
     """Return the name, (value, style) and unit of each metric of a node. A lost node also gets a `lost` row."""
     sample = node.sample
     if node.age_s is None:
@@ -173,10 +173,10 @@ def figures(node: NodeView, look: DrawContext) -> list[tuple[str, tuple[str, str
     rows = []
     if node.state is NodeState.LOST:
         rows.append(("lost", (fmt.age(look.age(node)), "bad b"), "ago"))
-    rows += [
-        ("load", (mark + fmt.load(sample.load), f"{level(sample.load)} b{fade}"), arrow),
-        ("cpu", (mark + fmt.percent(sample.cpu_percent), "text" + fade), "%"),
-    ]
+    rows.append(("load", (mark + fmt.load(sample.load), f"{level(sample.load)} b{fade}"), arrow))
+    if only_load:
+        return rows
+    rows.append(("cpu", (mark + fmt.percent(sample.cpu_percent), "text" + fade), "%"))
     if node.gpu:
         rows.append(("gpu", (mark + fmt.percent(node.gpu.busy_percent), "text" + fade), "%"))
     if look.past:
