@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 # The values of `OmError.code`, beside the codes of checks.  They travel between nodes, and never change.
+HOME_DISK = "home disk"  # the home could not write to its state directory
 TRANSIENT = "transient"  # the obstacle passes, so a move is retried a few times
 OTHER_FILES = "other_files"  # a file was missing or differed at the restore
 FILES_CHANGED = "files_changed"  # since its checkpoint, where the job ran; no other node may restart it unasked

@@ -22,7 +22,9 @@ from omcore.common import paths, startup
 from omcore.common.file_server import deferred
 from omcore.common.patience import patience
 from omcore.config import Config, load_config
+from omcore.engine import supervisor
 from omcore.errors import ConfigError, EngineUnreachable, OmError
+from omcore.host.forking.client import STANDALONE
 from omcore.host.linux import procfs, systemd
 from omcore.host.linux.proc import inside_job
 from omcore.setup.local.linger import ALL_ENDS, linger
@@ -136,8 +138,10 @@ class _NodeLifecycle:
 
 async def _serve(places: paths.Paths, config: Config, kind: str) -> None:
     lifecycle = _NodeLifecycle(places, config, kind)
+    token = os.environ.pop(supervisor.TOKEN, "")
     startup.loading()
     await lifecycle.start()
+    supervisor.claim(places.runtime, token)
     startup.loaded()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):  # SIGHUP: the end of a login brings both
@@ -146,6 +150,7 @@ async def _serve(places: paths.Paths, config: Config, kind: str) -> None:
     loop.add_signal_handler(ALL_ENDS, lifecycle.leave)
     try:
         await lifecycle.run()
+        supervisor.release(places.runtime)
         if lifecycle.all_ends:
             await lifecycle.node.drain.leave(await asyncio.to_thread(systemd.leaving_s, shutdown_s(places, config)))
             await lifecycle.node.drain.end_all()
@@ -190,15 +195,23 @@ def serve(name: str = "", listen: tuple[str, ...] = (), daemon: bool = False, sy
 
 
 def _spawn(
-    log_path: Path, name: str, listen: tuple[str, ...], system: bool, before: tuple[str, ...]
+    places: paths.Paths, name: str, listen: tuple[str, ...], system: bool, before: tuple[str, ...]
 ) -> tuple[subprocess.Popen[bytes], int]:
-    """Start `omview serve` in a new session; return the process and the offset at which its log begins."""
-    words = [*before, sys.executable, "-c", "from omview.__main__ import main; main()", "serve"]
+    """Start `omview serve` under a supervisor in a new session; return that, and the offset at which the log begins."""
+    words = [*before, sys.executable, "-I", "-S", str(STANDALONE), "engine.supervisor"]
+    words += [
+        str(places.runtime),
+        str(places.socket),
+        sys.executable,
+        "-c",
+        "from omview.__main__ import main; main()",
+        "serve",
+    ]
     words += ["--system"] if system else []
     words += ["--name", name] if name else []
     for address in listen:
         words += ["--listen", address]
-    with open(log_path, "ab") as output:
+    with open(places.engine_log, "ab") as output:
         mark = output.tell()
         child = subprocess.Popen(
             words, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True, cwd="/"
@@ -212,7 +225,7 @@ async def _start_background(
     places, _ = settings(name, listen, system)
     if before is None:
         before = () if system else (await asyncio.to_thread(linger)).words
-    child, mark = _spawn(places.engine_log, name, listen, system, before)
+    child, mark = _spawn(places, name, listen, system, before)
     last = time.monotonic() + START_MOST_S
     deadline, worked, again = 0.0, -1.0, True
     while (now := time.monotonic()) < last:
@@ -226,7 +239,7 @@ async def _start_background(
             if not again:
                 break
             # It may have collided with another engine: either that answers now, or it has exited and ours can start.
-            child, mark = _spawn(places.engine_log, name, listen, system, before)
+            child, mark = _spawn(places, name, listen, system, before)
             again = False
         await asyncio.sleep(0.05)
     lines = places.engine_log.read_bytes()[mark:].decode(errors="replace").strip().splitlines()
@@ -238,8 +251,8 @@ async def _start_background(
 
 
 def _cpu_seconds(pid: int) -> float:
-    """Return the CPU time of a child process; 0 once it has ended."""
-    return sum(child.busy for child in procfs.stats([pid])) / os.sysconf("SC_CLK_TCK")
+    """Return the CPU time of a supervisor and its engine; 0 once they have ended."""
+    return sum(child.busy for child in procfs.stats([pid, *procfs.children(pid)])) / os.sysconf("SC_CLK_TCK")
 
 
 async def wait_until_ended(system: bool = False) -> None:

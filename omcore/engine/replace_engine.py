@@ -13,7 +13,7 @@ from typing import NamedTuple
 from omcore.client import connect
 from omcore.common import paths
 from omcore.config import load_config
-from omcore.engine import launch
+from omcore.engine import launch, supervisor
 from omcore.errors import EngineUnreachable, OmError, ProtocolError, Refused
 from omcore.runtime.control_socket import peer_pid, peer_uid
 from omcore.setup.local.systemd import Service
@@ -59,6 +59,7 @@ def running(system: bool) -> Running | None:
 
 async def stop(engine: Running) -> None:
     """Ask an engine to exit, and wait.  If the request fails, send SIGTERM, which all versions obey."""
+    supervisor.release(engine.socket.parent)  # it may crash before it obeys
     try:
         async with asyncio.timeout(ASK_S), await connect(engine.socket) as client:
             await client.stop_engine()

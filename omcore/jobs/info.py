@@ -8,7 +8,7 @@ import msgspec
 
 from omcore.common.text import clean
 from omcore.runtime.peer_text import plain_name
-from omcore.types import CheckpointPolicy, Files, Resources, replace
+from omcore.types import CheckpointPolicy, Files, JobId, Resources, replace
 from omcore.types.input_mark import InputMark
 
 NAME_CHARS = 64
@@ -36,6 +36,7 @@ class About(msgspec.Struct, frozen=True):
     uid: Annotated[int, msgspec.Meta(ge=-1, lt=1 << 32)] = -1  # of its owner; told with checkpoints only
     request: Resources | None = None  # what is reserved for it wherever it runs
     input: InputMark | None = None  # in an image only: see `omcore.jobs.home.input_marks`
+    task_of: JobId = JobId("")  # the list of which it is a task
 
 
 def checked_about(about: About) -> About:
@@ -58,4 +59,5 @@ def checked_about(about: About) -> About:
         moves=max(0, min(about.moves, 1 << 31)),
         age_s=max(0.0, min(about.age_s, OLDEST_S)),
         noted=0.0,
+        task_of=JobId(plain_name(about.task_of[:32])) if about.task_of else about.task_of,
     )

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from omcore.capture.nfs.network_mounts import refresh
 from omcore.common.text import clean
 from omcore.errors import (
+    HOME_DISK,
     MAY_HAVE_STARTED,
     NotTrusted,
     OmError,
@@ -208,7 +209,7 @@ class JobStarter:
         except OSError as error:
             self._jobs.homes_store.forget(job)
             text = f"The job cannot be recorded in {self._context.paths.state}: {error.strerror}."
-            raise PodError(text, "Is the disk full, or not writable?") from error
+            raise PodError(text, "Is the disk full, or not writable?", code=HOME_DISK) from error
         if spec.rows and spec.cols and spec.tty:
             home.terminal.window = (spec.rows, spec.cols)
         if spec.detach:
@@ -255,7 +256,9 @@ class JobStarter:
             await asyncio.to_thread(sync_path, self._jobs.homes_store.root)
             if await until(self._context, lambda: home.durable, LAUNCH_S):
                 return
-        raise PodError(f"The job cannot be recorded in {self._context.paths.state}.", "Is the disk full?")
+        raise PodError(
+            f"The job cannot be recorded in {self._context.paths.state}.", "Is the disk full?", code=HOME_DISK
+        )
 
     def _is_used(self, address: str) -> bool:
         homes = self._jobs.homes.values()

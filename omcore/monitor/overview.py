@@ -13,6 +13,7 @@ from omcore.errors import OmError
 from omcore.jobs.home.doubts import homeless_view
 from omcore.jobs.registry import Jobs
 from omcore.keys.passes import Role
+from omcore.monitor.homeless_lists import list_of, without_home
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.preflight import Preflight
 from omcore.moves.driver.takeover import Takeovers
@@ -158,6 +159,9 @@ class Overview:
             # The runner may have lost contact with a home that we can still reach.
             if known is None or (view.id not in fresh and known.generation <= view.generation):
                 found[view.id] = view
+        for job in {view.task_of for view in orphans if view.task_of} - found.keys():
+            tasks = [view for view in orphans if view.task_of == job]
+            found[job] = without_home(list_of(tasks), self._context.cluster.name(tasks[0].home))
         lost = self._context.gossip.lost(now)
         return without_departed(
             merge_figures(seen, None if seen.state in NOWHERE or seen.suspended else figures.get(job.id))
@@ -170,6 +174,8 @@ class Overview:
         if job.home not in lost or job.node not in lost or job.state in (JobState.ENDED, JobState.LOST):
             return job
         name = self._context.cluster.name(job.home)
+        if job.queue is not None:
+            return without_home(job, name)
         silent_s = self._context.gossip.board.age(job.home, now) or 0.0
         told_at = self._told_at.get(self._context.cluster.numbers.get(job.home, self._context.me), now)
         if job.checkpoints and job.checkpoints.age_s is not None:

@@ -10,7 +10,7 @@ import msgspec
 from omcore import older_wording
 from omcore.types.checkpoints import CheckpointPolicy, Protection
 from omcore.types.ids import Files, JobId, NodeId
-from omcore.types.queue import QueueView, Resources
+from omcore.types.queue import STALLED, QueueView, Resources
 from omcore.types.saved import SUSPENDED
 
 SHARE_MEMORY = "OMVIEW_SHARE_MEMORY"
@@ -153,12 +153,14 @@ class JobView(msgspec.Struct, frozen=True):
     frozen: bool = False  # because its node is not lent now
     # "exited" | "killed" | "saved" | "dropped" | "lost" | "superseded"; "": not ended, a `queue` entry, an older home
     end: str = ""
-    # "files" in /tmp, missing "input", what a suspended job is "waiting" for, killed "leftovers", or ""
+    # "files" in /tmp, missing "input", what a suspended job is "waiting" for, killed "leftovers", why it or
+    # some of its tasks are "stalled", or ""
     note_about: str | None = None
     ended_at: float = 0.0  # seconds since 1970; 0: not ended, or an older home
     staying: tuple[Staying, ...] = ()
     adopted_pid: int = 0  # the PID that it had on its home when it was adopted
     cancelled: bool = False  # `omview kill` has ended it; False also from an older home
+    stalled: bool = False  # it waits for a silent node, its home or a disk; the note says which
 
     def __post_init__(self) -> None:
         """Supply what an older node has not sent."""
@@ -170,6 +172,8 @@ class JobView(msgspec.Struct, frozen=True):
     @property
     def state_word(self) -> str:
         """The job's state as shown to the user."""
+        if self.stalled:
+            return STALLED
         if self.queue is not None and self.state is JobState.STARTING:
             return "running" if self.queue.is_list and self.queue.running > self.queue.suspended else "waiting"
         if self.frozen and self.state is JobState.RUNNING:

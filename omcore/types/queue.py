@@ -16,6 +16,11 @@ MOST_CORES = 1 << 16
 LONGEST_COMMAND = (128 << 10) - 1
 """In bytes: the kernel's limit for one argument."""
 
+STALLED = "stalled"
+"""The word for work that waits for a silent node, for its home or for a disk, and the `note_about` of the reason."""
+UNUSABLE = "The queue in"
+"""How the warning about a queue that cannot be read begins."""
+
 TaskState = Literal["waiting", "running", "done", "failed", "cancelled"]
 Count = Annotated[int, msgspec.Meta(ge=0, le=MOST_TASKS)]
 
@@ -69,6 +74,9 @@ class QueueView(msgspec.Struct, frozen=True):
     held: bool = False  # no further task starts
     at_once: Count = 0  # 0: as many as there is room for
     max_fails: Count = 0
+    stalled: Count = 0  # of those that count as running
+    silent: tuple[int, ...] = ()  # the numbers of the nodes that those wait for
+    partial: bool = False  # its home is silent, and only the tasks that other nodes hold are counted
 
     @property
     def settings(self) -> tuple[str, ...]:
@@ -87,8 +95,11 @@ class QueueView(msgspec.Struct, frozen=True):
     @property
     def words(self) -> str:
         """The task counts as text, for example "12/500 done, 2 failed, 6 running"."""
+        if self.partial:
+            return f"{self.running} task{'s' * (self.running != 1)} known"
         counts = {"failed": self.failed, "cancelled": self.cancelled}
-        counts |= {"running": self.running - self.suspended, "suspended": self.suspended}
+        counts |= {"running": self.running - self.suspended - self.stalled, "suspended": self.suspended}
+        counts[STALLED] = self.stalled
         counts["held"] = self.waiting * self.held
         others = (f"{count} {name}" for name, count in counts.items() if count)
         return ", ".join((f"{self.done}/{self.total} done", *others))

@@ -270,6 +270,10 @@ def _note(job: JobView) -> str:
         return "; ".join(filter(None, (job.queue.words * job.queue.is_list, job.note))) or "it is about to start"
     if job.suspended:
         return f"it is suspended {job.suspended}" + (f"; {job.note}" if job.note_about == "waiting" else "")
+    if job.stalled:
+        return f"it is stalled: {job.note}"
+    if job.doubt is not None:
+        return job.doubt.text
     if job.part_of or job.frozen:
         return job.note
     locked = job.locked and job.state is not JobState.ENDED

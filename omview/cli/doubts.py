@@ -11,6 +11,7 @@ from omcore.client import Client
 from omcore.common.text import clean
 from omcore.types import ClusterView, DoubtView, JobState, JobView, Protection, StoppedView
 from omcore.types.jobs import LEAVES
+from omcore.types.queue import STALLED
 from omcore.types.saved import FOR_ROOM
 from omview import format as fmt
 from omview.cli.connect import first_view, with_client
@@ -37,6 +38,8 @@ def say_doubts(jobs: Iterable[JobView]) -> None:
         if job.doubt is not None:
             for line in doubt_lines(job, job.doubt):
                 click.echo(line)
+        elif job.note_about == STALLED:
+            click.echo(f"\n{stall_line(job)}")
         elif job.state is JobState.LOST and job.note:
             click.echo(f"\n{paint(f'× {job.name or job.id[:SHORT_ID]} is', 'bad', wants_colour())} {job.note}.")
         elif job.suspended and job.suspended != FOR_ROOM:  # that one resumes automatically
@@ -51,10 +54,16 @@ def say_doubts(jobs: Iterable[JobView]) -> None:
             _say_checkpoints(job, job.checkpoints)
 
 
+def stall_line(job: JobView) -> str:
+    """Return the line that says what a stalled job or list waits for."""
+    head = f"! {job.name} is {STALLED}:" if job.stalled else f"! {job.name}:"
+    return f"{paint(head, 'busy', wants_colour())} {clean(job.note, 1000)}"
+
+
 def _say_checkpoints(job: JobView, checkpoints: Protection) -> None:
     if job.doubt is not None and job.doubt.unheard_s is not None and checkpoints.age_s is not None:
         click.echo(f"    omview restore {job.name}: resume it from its last checkpoint (asks first)")
-    elif checkpoints.failed and job.note_about != "input":  # that note is printed already
+    elif checkpoints.failed and job.note_about not in ("input", STALLED):  # that note is printed already
         click.echo(f"\n{paint(f'! {job.name}:', 'busy', wants_colour())} {clean(job.note, 1000)}.")
 
 

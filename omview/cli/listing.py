@@ -31,8 +31,9 @@ from omcore.types import (
     QueueView,
     TaskState,
 )
+from omcore.types.queue import STALLED, UNUSABLE
 from omview.cli.connect import close_stream, first_view, whole_view, with_client
-from omview.cli.doubts import doubt_fields, list_stopped, say_doubts
+from omview.cli.doubts import doubt_fields, list_stopped, say_doubts, stall_line
 from omview.cli.find import SHORT_ID, find_node, node_name
 from omview.cli.output import Cell, Column, as_json, print_json, print_table
 from omview.format import age, cpu_time
@@ -77,6 +78,8 @@ def nodes(words: tuple[str, ...], as_json: bool) -> None:
         print_json([node_fields(node) for node in chosen])
     else:
         _print_nodes(chosen, view.warnings)
+        for job in (job for job in view.jobs if job.note_about == STALLED and not job.task_of):
+            click.echo(stall_line(job), err=True)
 
 
 @click.command()
@@ -113,6 +116,8 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
         if last := next((job for job in failed if job in chosen), None):
             command = f"tasks {last.name} --failed" if last.queue and last.queue.is_list else f"logs {last.name}"
             click.echo(f"omview: {last.name} has failed. See: omview {command}", err=True)
+        for warning in (text for text in view.warnings if text.startswith(UNUSABLE)):
+            click.echo(f"\n! {warning}")
 
 
 @click.command()
@@ -417,7 +422,7 @@ def _job_row(view: ClusterView, families: Families, job: JobView, with_ports: bo
     if job.queue is not None:
         return _queued_row(view, job, job.queue, with_ports + saved)
     bad = job.state in (JobState.LOST, JobState.DOUBT)
-    busy = job.state in (JobState.MOVING, JobState.STOPPED)
+    busy = job.stalled or job.state in (JobState.MOVING, JobState.STOPPED)
     state = job.state_word if job.status is None else f"{job.state.value} {ending(job.status)}"
     if job.doubt is not None and job.doubt.unheard_s is not None:
         state = "may be lost"
@@ -454,7 +459,7 @@ def _queued_row(view: ClusterView, job: JobView, queue: QueueView, blanks: int) 
         job.user,
         node_name(view, job.home),
         f"{nodes[0]} +{len(nodes) - 1}" if nodes[1:] else "".join(nodes) or "·",
-        Cell(state, "busy" if state == "waiting" else ""),
+        Cell(state, "busy" if state in ("waiting", STALLED) else ""),
         percent(sum(one.cpu_percent or 0.0 for one in tasks)) if tasks else "·",
         memory(sum(one.rss_bytes or 0 for one in tasks)) if tasks else "·",
         *"·" * (2 + blanks),

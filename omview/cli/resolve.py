@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import os
 import sys
 
 import click
 
 from omcore.client import Client
 from omcore.errors import OmError, UsageError
-from omcore.types import ClusterView, JobId, JobView, NodeState
+from omcore.host.linux.user_name import user_name
+from omcore.types import ClusterView, JobId, JobView, NodeState, NodeView
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import SHORTEST_PREFIX, find_job, find_node, node_name
 
@@ -19,6 +21,8 @@ ASKED = {
     "it is released. If {word} comes back with the job, it keeps running.",
     "off": "Check that {word} is off or was rebooted since the freeze, and that nobody took {job} over there. "
     "Otherwise {job} may run twice.",
+    "many": "Check that {word} is off or was rebooted. Its tasks will run again, and its other jobs will be marked as "
+    "lost. If {word} is only cut off, a task may run twice.",
     "takeover": "{word} becomes the home of {job} permanently. Its saved output and any terminal stay on {home}.",
     "anyway": "{home} is up and is the home of {job}. {word} becomes its home permanently, and any terminal on {home} "
     "is disconnected from the job.",
@@ -54,6 +58,8 @@ def resolve(job: str, choice: str, word: str, here: bool, yes: bool) -> None:
                 as lost; if NODE comes back with it, it keeps running
       drop      abandon the job; if its node comes back, the job is killed
 
+    With off, JOB may be a list, or `all` for all your jobs and tasks on NODE. Tasks are queued again.
+
     If the job is running and its home is permanently gone:
 
     \b
@@ -78,6 +84,8 @@ def resolve(job: str, choice: str, word: str, here: bool, yes: bool) -> None:
 
     async def session(client: Client) -> str:
         view = await view_with(client, job)
+        if choice == "off" and job == "all" and all(one.name != job for one in view.jobs):
+            return await _all_off(client, view, find_node(view, word), yes)
         found = await _find_stopped_copy(client, view, job) if local else _resolvable_id(find_job(view, job), choice)
         seen = next((one for one in view.jobs if one.id == found), None)
         name = seen.name if seen is not None and seen.name else job
@@ -87,12 +95,36 @@ def resolve(job: str, choice: str, word: str, here: bool, yes: bool) -> None:
         if risky and not yes:
             unheard = seen is not None and seen.doubt is not None and seen.doubt.unheard_s is not None
             asked = "gone" if choice == "off" and unheard else choice
+            asked = "many" if choice == "off" and seen is not None and seen.queue else asked
             ask(ASKED[asked].format(job=name, word=target.name if target else ""))
         if local:
             return await client.carry(found, choice, word)
         return await client.resolve(found, choice, str(target.number) if target else "")
 
     click.echo(with_client(session))
+
+
+async def _all_off(client: Client, view: ClusterView, node: NodeView, yes: bool) -> str:
+    """Confirm that a node is off for all of the user's jobs and lists.  One that fails does not hold up the others."""
+    if node.state is NodeState.UP:
+        raise OmError(f"{node.name} is responding: it is not off.", "See: omview nodes")
+    own = [job for job in view.jobs if view.engine != "system" or job.user == user_name(os.getuid())]
+    lists = {job.id: job for job in own if job.queue and node.number in job.queue.silent}
+    doubts = (job for job in own if job.doubt and job.doubt.missing == node.number and job.task_of not in lists)
+    jobs = [job for job in doubts if job.doubt and any(one.word.startswith("off ") for one in job.doubt.choices)]
+    if not (lists or jobs):
+        return f"Nothing waits for {node.name}."
+    if not yes:
+        ask(ASKED["many"].format(word=node.name))
+    said, errors = [], []
+    for job in (*lists.values(), *jobs):
+        try:
+            said.append(await client.resolve(job.id, "off", str(node.number)))
+        except OmError as error:
+            errors.append(f"{job.name}: {error.text}")
+    if errors:
+        raise OmError(" ".join((*said, *errors)), "See: omview jobs")
+    return "\n".join(said)
 
 
 async def _take_over(client: Client, view: ClusterView, job: JobView, yes: bool) -> str:
@@ -117,7 +149,7 @@ def ask(text: str) -> None:
 
 def _resolvable_id(found: JobView, choice: str) -> JobId:
     """Return the job's id, but reject `off` unless the job is in doubt. The job's home checks the other choices."""
-    if choice == "off" and found.doubt is None:
+    if choice == "off" and found.doubt is None and found.queue is None:
         raise OmError(f"{found.name} is not in doubt: there is nothing to decide.", "See: omview jobs")
     return found.id
 

@@ -8,7 +8,7 @@ import click
 
 from omcore import __version__
 from omcore.config import parse_config
-from omcore.engine import launch, replace_engine
+from omcore.engine import launch, replace_engine, supervisor
 from omcore.errors import EngineUnreachable
 from omcore.language.node_names import check_name
 
@@ -16,7 +16,7 @@ from omcore.language.node_names import check_name
 @click.command()
 @click.option("--name", default="", metavar="NAME", help="Name of this node (default: the host name).")
 @click.option("--listen", multiple=True, metavar="ADDR", help="Listen for peers on this address; may be repeated.")
-@click.option("--daemon", is_flag=True, help="Go to the background once the engine answers.")
+@click.option("--daemon", is_flag=True, help="Go to the background once it answers; restart after a crash.")
 @click.option("--system", is_flag=True, help="As root: one engine for all users of this machine (see service).")
 @click.option("--stop", is_flag=True, help="Stop the engine; its jobs keep running.")
 @click.option("--restart", is_flag=True, help="Restart the engine with this version; its jobs keep running.")
@@ -30,6 +30,9 @@ def serve(name: str, listen: tuple[str, ...], daemon: bool, system: bool, stop: 
         raise click.UsageError("--stop and --restart cannot be used together.")
     if stop:
         if (old := replace_engine.running(system)) is None:
+            if supervisor.release(launch.places_of(system).runtime):
+                click.echo("The engine has crashed, and will not be started again.")
+                return
             raise EngineUnreachable("No engine runs here.", "Start one: omview serve --daemon (or just: omview)")
         asyncio.run(replace_engine.stop(old))
         click.echo("The engine has ended.")

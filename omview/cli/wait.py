@@ -16,6 +16,7 @@ from omcore.errors import EngineUnreachable, UsageError
 from omcore.host.linux.user_name import user_name
 from omcore.language.signals import ending
 from omcore.types import JobId, JobState, JobView
+from omcore.types.queue import STALLED
 from omcore.types.saved import FOR_ROOM
 from omview.cli import progress
 from omview.cli.connect import view_with, whole_view, with_client
@@ -79,7 +80,7 @@ def _name_earlier_failures(jobs: Iterable[JobView], awaited: Container[JobId]) -
 
 def _follow(found: dict[JobId, JobView]) -> None:
     heard = time.monotonic()
-    told: set[JobId] = set()
+    told: dict[JobId, str] = {}
 
     async def watch(client: Client) -> None:
         nonlocal heard
@@ -87,8 +88,11 @@ def _follow(found: dict[JobId, JobView]) -> None:
             heard = time.monotonic()
             found.update(now)
             for job in now.values():
-                if job.id not in told and not has_ended(job) and (text := _obstacle(job)):
-                    told.add(job.id)
+                text, subject = "" if has_ended(job) else _obstacle(job), job.state_word + (job.note_about or "")
+                if not text:
+                    told.pop(job.id, None)
+                elif told.get(job.id) != subject:
+                    told[job.id] = subject
                     progress.show()
                     click.echo(clean(f"omview: {job.name}: {text}", 1000), err=True)
             progress.show(_line(found.values()))
@@ -110,6 +114,10 @@ def _obstacle(job: JobView) -> str:
     """Return why a job may not end unless the user does something, or ""."""
     if job.suspended and job.suspended != FOR_ROOM:
         return f"it is suspended. To resume it: omview resume {job.name}"
+    if job.note_about == STALLED:
+        return f"{STALLED}: {job.note}" if job.stalled else job.note
+    if job.doubt is not None and job.doubt.missing and job.state is JobState.DOUBT:
+        return f"{job.doubt.text}. See: omview jobs"
     held = job.queue is not None and job.queue.held and job.queue.waiting
     return job.note if held or job.state is JobState.LOST or job.note_about == "input" else ""
 

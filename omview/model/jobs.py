@@ -22,6 +22,7 @@ STATES = {
     "running": "text",
     "starting": "text",
     "moving": "move",
+    "stalled": "busy",
     "frozen": "busy",
     "stopped": "busy",
     "suspended": "busy",

@@ -10,10 +10,12 @@ import socket
 import struct
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 
 from tests.support.hostkit import OMVIEW, places
@@ -32,11 +34,16 @@ class Machine:
     def omview(self, *words: str) -> str:
         return subprocess.run([OMVIEW, *words], env=self._env, check=True, capture_output=True, text=True).stdout
 
+    def engine(self) -> int:
+        """The PID of the engine; 0 if none answers."""
+        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
+            if sock.connect_ex(str(self._socket)):
+                return 0
+            return struct.unpack("3i", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
+
     def tell(self, number: int) -> None:
         """Send a signal to the engine, which must end."""
-        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
-            sock.connect(str(self._socket))
-            pid, _, _ = struct.unpack("3i", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+        assert (pid := self.engine())
         engine = os.pidfd_open(pid)
         os.kill(pid, number)
         assert select.select([engine], [], [], 60.0)[0] == [engine]
@@ -69,6 +76,24 @@ def test_its_jobs_end_in_order_and_the_next_engine_says_why(machine: Machine) ->
     assert job["state"] == "ended"
     assert job["note"].startswith("ended as cedar went down, because it could not leave: ")
     assert "nap" in machine.omview("drain", "cedar", "--last")
+
+
+def test_a_killed_engine_starts_again_and_a_stopped_one_does_not(machine: Machine) -> None:
+    assert (killed := machine.engine())
+    supervisor = psutil.Process(killed).parent()
+    os.kill(killed, signal.SIGKILL)
+    deadline = time.monotonic() + 60
+    while machine.engine() in (0, killed):
+        assert time.monotonic() < deadline
+        time.sleep(0.1)
+    assert machine.job()["state"] == "running"
+    assert psutil.Process(machine.engine()).parent() == supervisor
+    gone = os.pidfd_open(supervisor.pid)
+    machine.omview("serve", "--stop")
+    assert select.select([gone], [], [], 60.0)[0] == [gone]
+    os.close(gone)
+    assert not machine.engine()
+    machine.omview("serve", "--daemon")
 
 
 @pytest.mark.long

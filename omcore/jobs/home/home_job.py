@@ -41,6 +41,7 @@ from omcore.protocol.messages import NotOwner, Owner, PieceOut, Progressed, Stre
 from omcore.runtime.tasks import logging_errors, origin
 from omcore.types import DoubtView, JobId, JobState, JobView, NodeId, Step, replace
 from omcore.types.input_mark import InputMark
+from omcore.types.queue import STALLED
 from omcore.types.saved import FOR_ROOM
 
 log = logging.getLogger(__name__)
@@ -160,6 +161,11 @@ class HomeJob:
         return self.end is not None and not self.hopeful
 
     @property
+    def disk_note(self) -> str:
+        """What of the job waits for this home's disk, or ""."""
+        return f"{self.streams.waits} on {self.context.info.name}" if self.streams.waits and self.end is None else ""
+
+    @property
     def durable(self) -> bool:
         """Whether the journal is on the disk as it is in memory."""
         return self.machine.syncing is None and self.machine.state is not HomeState.OPENING
@@ -260,7 +266,7 @@ class HomeJob:
         """Return the description of the job for its runner, or for an image that holds `input_bytes` of its input."""
         meta = self.meta
         about = About(meta.name, meta.command, meta.user, meta.cwd, meta.tty, meta.files, checkpoints=meta.checkpoints)
-        about = replace(about, request=meta.request)
+        about = replace(about, request=meta.request, task_of=meta.task_of)
         if input_bytes is not None and 0 not in meta.tty:
             about = replace(about, input=self.terminal.mark_at(input_bytes))
         age_s = max(0.0, time.time() - meta.started)
@@ -653,7 +659,10 @@ class HomeJob:
 
     def view(self) -> JobView:
         """Return the job as front ends show it."""
-        return job_view(self, self.state(), None if self.end else self.doubt_view())
+        view = job_view(self, self.state(), None if self.end else self.doubt_view())
+        if self.disk_note and view.doubt is None:
+            return replace(view, stalled=True, note=self.disk_note, note_about=STALLED)
+        return view
 
     def close(self) -> None:
         """Close the job's files and timers when the engine exits.  The job keeps running."""

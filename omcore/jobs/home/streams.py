@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
-from omcore.common.file_server import Stalled, stalled
 from omcore.common.text import clean
 from omcore.handoff import inputs
 from omcore.handoff.records import End, Epoch
@@ -34,7 +33,6 @@ from omcore.types import KNOWS_KEYBOARD, JobId, NodeId, replace
 SYNC_S = 0.2
 """Minimum interval between syncs of a log that nobody reads.  Unsynced output is not acknowledged."""
 FAILED_S = 1.0
-STALLED = f"its output waits: {Stalled().strerror}"
 ASK_RUNNER_S = 10.0
 """How often a silent remote runner is asked whether it still has the job."""
 ASKS_HERE_PER_S = 2
@@ -67,6 +65,7 @@ class HomeStreams:
         self.unprotected = ""  # which of its changes to files a restart could not undo
         self.on_family: set[Callable[[], None]] = set()
         self.heard = 0.0
+        self.waits = ""  # why the disk takes no output
         self.taken = 0  # of the input, by the runner's last report; less than the terminal's during a replay
         self._asked = 0.0
         self._urgent = False  # query the runner at the next tick
@@ -90,13 +89,14 @@ class HomeStreams:
         speakers = {self._home.runner} if move is None else {self._home.runner, move.source, move.dest}
         if sender not in speakers or message.stream not in self.terminal.logs:
             return
+        before = self.terminal.received(message.stream)
         try:
             self.terminal.deliver(message.stream, message.offset, message.data)
         except OSError as error:  # disk full: nothing is acknowledged, so the job waits and loses nothing
             self._waits(error)
             return
-        if self._home.note == STALLED and not stalled():
-            self._home.note = ""
+        if self.terminal.attached and self.terminal.received(message.stream) > before:  # else after the sync
+            self._flows()
         if message.stream in self.closed:  # the runner missed the close: lost, or sent during a move
             self.tell_runner(StreamClose(self._home.id, message.stream))
         self._check_output()
@@ -196,15 +196,22 @@ class HomeStreams:
                     await asyncio.sleep(FAILED_S)
                 else:
                     self.terminal.synced(ends)
+                    self._flows()
                     self._check_output()
                 self._synced_at = self._context.now()
         finally:
             self._syncing = None
 
     def _waits(self, error: OSError) -> None:
-        if not self._home.note:
-            self._home.note = f"its output waits: {error.strerror}"
-            self._context.cluster.event("error", self._home.meta.name, self._home.note)
+        if not self.waits:
+            self.waits = f"its output waits: {error.strerror}"
+            self._home.note = self._home.note or self.waits
+            self._context.cluster.event("error", self._home.meta.name, self.waits)
+
+    def _flows(self) -> None:
+        if self.waits and self._home.note == self.waits:
+            self._home.note = ""
+        self.waits = ""
 
     # -- after a doubt
 

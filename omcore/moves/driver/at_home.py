@@ -84,6 +84,8 @@ class AtHome:
         """Execute a request about a job whose home is here, or a takeover.  Raises `OmError`."""
         self.check(message, actor)
         if self._jobs.is_queued(message.job):
+            if isinstance(message, requests.Resolve) and message.choice == "off":
+                return requests.Text(await self._resolver.off_for_list(message.job, message.node))
             return await self._queued(message.job, message)
         match message:
             case requests.AskTasks() | requests.AskTaskOutput() | requests.Retry() | requests.RetryTask():

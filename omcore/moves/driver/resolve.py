@@ -23,6 +23,11 @@ CONFIRM_S = 8.0
 """How long to wait for the node that carries out a decision, which takes effect when that node confirms."""
 
 
+def _waits_for(home: HomeJob, node: NodeId) -> bool:
+    move = home.machine.book.move
+    return home.end is None and node in ({home.runner} if move is None else {move.source, move.dest})
+
+
 class Resolver:
     """Decisions about the jobs whose home is here."""
 
@@ -92,6 +97,17 @@ class Resolver:
             return f"{name} is given up." if choice == "drop" else f"{name} could not be saved: {home.end.text}."
         return f"{name} has resumed on {self._context.cluster.name(home.runner)}."
 
+    async def off_for_list(self, job: JobId, word: str) -> str:
+        """Confirm for all tasks of a list that a node is off, which queues them again.  Raises `OmError`."""
+        node, name = self._context.cluster.find(word), self._jobs.queued[job].name
+        where = self._context.cluster.name(node)
+        tasks = [one for one in self._jobs.homes.values() if one.meta.task_of == job and _waits_for(one, node)]
+        if not tasks:
+            raise UsageError(f"{name} does not wait for {where}.", f"See: omview tasks {name}")
+        await asyncio.gather(*(self._off(task, node) for task in tasks))
+        count = f"{len(tasks)} task{'s' * (len(tasks) > 1)}"
+        return f"{name} no longer waits for {count} on {where}. See: omview tasks {name}"
+
     async def _give_up(self, home: HomeJob) -> str:
         """Give up a job whose runner is silent.  If that node turns up, it ends its copy."""
         where, errors = self._context.cluster.name(home.runner), home.disk_errors
@@ -117,8 +133,7 @@ class Resolver:
         name, word = home.meta.name, self._context.cluster.name(node)
         if node == self._context.me:
             raise UsageError(f"{word} is this node, and it is not off.")
-        move = home.machine.book.move
-        if home.end is not None or node not in ({home.runner} if move is None else {move.source, move.dest}):
+        if not _waits_for(home, node):
             raise UsageError(f"{name} does not wait for {word}.", "See: omview jobs")
         if self._context.is_up(node):
             raise Refused(

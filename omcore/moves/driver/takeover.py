@@ -23,6 +23,7 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
 from omcore.types import Choice, DoubtView, JobId, JobState, JobView, JobWishes, NodeId, NodeState, replace
+from omcore.types.queue import STALLED
 
 log = logging.getLogger(__name__)
 
@@ -65,10 +66,11 @@ class Takeovers:
         text = f"its home {home} is not responding; it {'has ended' if ended else 'is running'} on {me}"
         if copy.ending.waits:
             text = f"its home {home} is not responding; it has ended on {me}, where its files in /tmp wait"
+        stalled = ended or copy.ending.waits
         meaning = f"{me} becomes its home permanently: what it prints from now on is kept there, its terminal is there"
         doubt = DoubtView(
             text,
-            (Choice("takeover", meaning),),
+            () if about.task_of else (Choice("takeover", meaning),),  # its list would count it as failed
             None,
             self._context.info.number,
             cluster.number(record.authority),
@@ -91,6 +93,9 @@ class Takeovers:
             note=text,
             doubt=doubt,
             generation=record.generation,
+            task_of=about.task_of,
+            stalled=stalled,
+            note_about=STALLED if stalled else "",
         )
 
     def holds(self, job: JobId) -> bool:

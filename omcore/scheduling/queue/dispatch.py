@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 from omcore.common import file_server
 from omcore.common.text import clean
 from omcore.decisions.admission import capacity_of
-from omcore.errors import OmError
+from omcore.errors import HOME_DISK, OmError
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
 from omcore.language.job_settings import numbers
@@ -54,6 +54,7 @@ class Waiter(ABC):
     def __init__(self, now: float) -> None:
         self.since = now
         self.failures: dict[NodeId, tuple[float, float, str]] = {}  # after a failed start: retry time, delay, reason
+        self.disk_error = ""  # why the home could not record the latest start
 
     @property
     @abstractmethod
@@ -258,10 +259,12 @@ class Dispatcher:
                 await asyncio.sleep(self._paces[node].take(self._context.now()))
             await starting
             waiter.failures.pop(node, None)
+            waiter.disk_error = ""
         except OmError as error:
+            waiter.disk_error = error.text.rstrip(".") if error.code == HOME_DISK else ""
             until, pause_s, _ = waiter.failures.get(node, (0.0, AVOID_S / 2, ""))
             if until <= (now := self._context.now()):
-                pause_s = min(2 * pause_s, AVOID_MOST_S)
+                pause_s = AVOID_S if waiter.disk_error else min(2 * pause_s, AVOID_MOST_S)
                 why = f"it could not start on {self._context.cluster.name(node)}: {error.text.rstrip('.')}"
                 waiter.failures[node] = now + pause_s, pause_s, why
                 self._context.spawn(self._changed_after(pause_s))

@@ -20,6 +20,7 @@ from omcore.protocol.messages import NextTask, TaskDone
 from omcore.scheduling.queue import series
 from omcore.scheduling.queue.outcome import outcome_of, output_of
 from omcore.scheduling.queue.queued import Queued, Shared
+from omcore.scheduling.queue.stalls import with_stalls
 from omcore.scheduling.queue.store import Chunk, Settings, Summary
 from omcore.scheduling.queue.task_choice import LOOKED_AT, TaskChoice
 from omcore.types import (
@@ -68,7 +69,9 @@ class StoredQueueEntry(Queued):
             note = limited if self.counts["waiting"] > self._starting and not self.ready else view.note
             suspended = sum(bool(home.suspended) for home in self.running.values())
             queue = replace(view.queue, left_s=self._left_s(), suspended=suspended)
-            return replace(view, note=self._trouble or self._with_remarks(note), queue=queue)
+            view = replace(view, note=self._with_remarks(note), queue=queue)
+            disk = self._trouble or (self.disk_error and self.ready and f"it waits for the disk: {self.disk_error}")
+            return with_stalls(view, self.running.values(), disk or "")
         if self.settings.is_list:
             status = int(view.queue.done < view.queue.total)
             cancelled = bool(status and self.settings.cancelled)
@@ -305,6 +308,7 @@ class StoredQueueEntry(Queued):
             await self._retry(lambda: self.change(lambda old: replace(old, killed=f"task {task.number}: {killed}")))
         if home.meta.cancelled:
             self._cancelled[task.number] = signal.SIGTERM
+        earlier = task.note.partition("; ")[0]  # kept only after an interrupted run
         task = replace(task, status=home.status, node=self._context.cluster.name(home.runner), took_s=took_s, note=note)
         task = replace(task, note_about="files" if home.end.of_files else "")
         outcome, again = await outcome_of(home.end), False
@@ -317,6 +321,10 @@ class StoredQueueEntry(Queued):
             again = (
                 failures < self.settings.retries if outcome == "failed" else task.runs - failures < MOST_INTERRUPTIONS
             )
+        if again and outcome == "interrupted":
+            task = replace(task, note=f"an earlier run on {task.node} was interrupted by a reboot or another failure")
+        elif earlier:
+            task = replace(task, note="; ".join(filter(None, (earlier, task.note))))
         self._note_time(task)
 
         async def read() -> list[Chunk]:

@@ -63,7 +63,9 @@ def _as_now(shared: Shared, entry: StoredQueueEntry, task: TaskView) -> TaskView
     task = replace(task, job=job, took_s=max(0.0, time.time() - task.started))
     if (home := entry.running.get(task.number)) is None:
         return task
-    return replace(task, node=home.context.cluster.name(home.runner), note=home.notice[:150])
+    return replace(
+        task, node=home.context.cluster.name(home.runner), note=(home.notice or home.disk_note)[:150] or task.note
+    )
 
 
 def _check_number(entry: StoredQueueEntry, number: int) -> None:

@@ -15,11 +15,12 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 import msgspec
 
 from omcore.common import stored
-from omcore.errors import OmError, Refused
+from omcore.errors import HOME_DISK, OmError, Refused
 from omcore.language.failures import TAIL_BYTES, last_error
 from omcore.language.task_lines import POSIX_SHELL
 from omcore.protocol.codec import CHUNK, pack, unpack
 from omcore.types import Actor, JobId, JobWishes, Resources, RunSpec, TaskState, TaskView, replace
+from omcore.types.queue import UNUSABLE
 from omcore.users.confinement import Confinement
 
 P = ParamSpec("P")
@@ -114,8 +115,8 @@ def transaction(
         except (sqlite3.Error, OSError, OmError) as error:
             damaged = type(error) is sqlite3.DatabaseError or isinstance(error, OmError)
             hint = "To begin a new queue, move that file away, then: omview serve --restart"
-            text = f"The queue in {store.path} cannot be used: {error}."
-            raise Refused(text, hint if damaged else "Is the disk full?") from error
+            text = f"{UNUSABLE} {store.path} cannot be used: {error}."
+            raise Refused(text, hint if damaged else "Is the disk full?", code=HOME_DISK) from error
 
     return call
 
@@ -287,7 +288,8 @@ def _with_error(db: sqlite3.Connection, entry: JobId, task: TaskView) -> TaskVie
 def _begin(db: sqlite3.Connection, entry: JobId, number: int, job: JobId, node: str, now: float) -> TaskView:
     first = f"select number from tasks where key = {_KEY} and state = 'waiting' order by number limit 1"
     number = number or db.execute(first, (entry,)).fetchone()[0]
-    fields = "state = 'running', runs = runs + 1, job = ?, node = ?, started = ?, status = null, note = ''"
+    fields = "state = 'running', runs = runs + 1, job = ?, node = ?, started = ?, status = null"
+    fields += ", note = case when runs > failures then note else '' end"  # it tells of an interrupted run
     db.execute(f"update tasks set {fields} where {_TASK}", (job, node, now, entry, number))
     return _task(db, entry, number)
 

@@ -1,0 +1,44 @@
+"""Adds to a list's row what it waits for: silent nodes, or its home's disk."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from omcore.common.text import clean
+from omcore.jobs.home.home_job import HomeJob
+from omcore.types import JobView, replace
+from omcore.types.queue import STALLED
+
+NAMED = 4
+
+
+def with_stalls(view: JobView, tasks: Iterable[HomeJob], disk: str) -> JobView:
+    """Mark a list as stalled if none of its tasks can get on.  `disk` is why the queue cannot be written, or ""."""
+    assert view.queue is not None
+    silent: dict[int, str] = {}
+    count, output = 0, ""
+    for task in (task for task in tasks if task.end is None):
+        doubt = task.doubt_view()
+        if doubt is not None and doubt.waits and doubt.choices:
+            count, silent[doubt.missing] = count + 1, task.context.cluster.name(doubt.missing)
+        elif task.disk_note:
+            count, output = count + 1, task.disk_note
+    if not (count or disk):
+        return view
+    count = min(count, view.queue.running - view.queue.suspended)
+    reasons = (disk or output, _silence(sorted(silent.values())))
+    return replace(
+        view,
+        stalled=bool(disk) or count == view.queue.running - view.queue.suspended,
+        note=clean("; ".join(filter(None, reasons)), 400),
+        note_about=STALLED,
+        queue=replace(view.queue, left_s=None, stalled=max(0, count), silent=tuple(silent)),
+    )
+
+
+def _silence(nodes: list[str]) -> str:
+    if not nodes:
+        return ""
+    names = ", ".join(nodes[:NAMED]) + ", …" * (len(nodes) > NAMED)
+    verb = "are" if nodes[1:] else "is"
+    return f"it waits for {names}, which {verb} not responding. If {nodes[0]} is off: omview resolve all off {nodes[0]}"
