@@ -151,10 +151,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """System engine: users see others' command lines as /proc shows them, or only their names."""
     keep_files_bytes: FileBytes = 4096 * MIB
     """Room for files that came with guests. With 0 none are taken."""
-    keep_log_bytes: LogBytes = 1 * MIB
-    """How much output of each job is kept for `omview logs`."""
+    keep_log_bytes: LogBytes = 256 * MIB
+    """How much output of each job is kept for `omview logs`: its end and, above 1 MiB, its beginning."""
     keep_log_hours: Annotated[float, Meta(ge=0.01, le=87600)] = 24.0
-    """How long a user's last 50 jobs, and 50 lines of `run --each`, are kept. Queued jobs stay at least 30 days."""
+    """How long a user's last 50 jobs, and 50 lines of `run --each`, are kept. Detached jobs stay at least 30 days."""
     checkpoint_files: FileBytes = 256 * MIB
     """Maximum size of the files open for writing that a checkpoint copies; above it, no checkpoint is taken."""
     users: Users = ()

@@ -191,9 +191,9 @@ class SocketClient(Client):
         """Connect a terminal to a job."""
         return self.open(request)
 
-    def logs(self, job: JobId, follow: bool = False) -> Stream:
-        """Stream a job's saved output as `Output` items."""
-        return self.open(requests.AskLogs(job, follow))
+    def logs(self, job: JobId, follow: bool = False, last_bytes: int = 0) -> Stream:
+        """Stream a job's saved output as `Output` items.  What precedes the `last_bytes` may be left out."""
+        return self.open(requests.AskLogs(job, follow, last_bytes))
 
     def peer_pid(self) -> int:
         """Return the engine's process ID."""

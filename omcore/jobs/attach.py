@@ -78,7 +78,7 @@ class Attach:
         start: Callable[[Caller, RunSpec], Awaitable[HomeJob | None]],
         sessions: Sessions,
         home_name: Callable[[JobId], str],
-        send_kept_output: Callable[[Caller, JobId], Awaitable[bool]],
+        send_kept_output: Callable[[Caller, requests.AskLogs], Awaitable[bool]],
     ) -> None:
         """`start` starts or queues a job; it returns None, having answered the caller, if the job has not started."""
         self._context = jobs.context
@@ -134,17 +134,17 @@ class Attach:
 
     async def logs(self, caller: Caller, request: requests.AskLogs) -> None:
         """Send what a job has printed, and with `follow` what it prints from now on."""
-        if request.job not in self._jobs.homes and await self._send_kept_output(caller, request.job):
+        if request.job not in self._jobs.homes and await self._send_kept_output(caller, request):
             return
         job = self._here(request.job, caller.actor)
         sent: list[int] = []
         for name, log in job.terminal.logs.items():
-            offset = log.floor
+            offset = log.kept_from(0, max(0, request.last_bytes))
             while offset < log.end:
                 data = log.read(offset, CHUNK)
                 await caller.channel.send(requests.Output(name, offset, data))
                 # While the reader took its time the log may have been trimmed: what is gone reads as zeros.
-                offset = max(offset + len(data), log.floor)
+                offset = log.kept_from(offset + len(data))
             sent.append(offset)
         if request.follow and not job.ended.is_set():
             # Continue from the offsets already sent, so that the reader misses nothing.

@@ -19,7 +19,7 @@ class HeldFile:
     """A file that is created or reopened on demand.  Only `sync` may run in a thread.  Raises OSError."""
 
     def __init__(self, path: Path) -> None:
-        self._path = path
+        self.path = path
         self._fd = os.open(path, _FLAGS | os.O_CREAT, 0o600)
         self._closed = False
         self._syncs = 0
@@ -40,7 +40,7 @@ class HeldFile:
         if self._closed:
             raise OSError(errno.EBADF, os.strerror(errno.EBADF))
         if self._fd < 0:
-            self._fd = os.open(self._path, _FLAGS)
+            self._fd = os.open(self.path, _FLAGS)
         return self._fd
 
     def sync(self) -> None:

@@ -36,6 +36,7 @@ class About(msgspec.Struct, frozen=True):
     uid: Annotated[int, msgspec.Meta(ge=-1, lt=1 << 32)] = -1  # of its owner; told with checkpoints only
     request: Resources | None = None  # what is reserved for it wherever it runs
     input: InputMark | None = None  # in an image only: see `omcore.jobs.home.input_marks`
+    detached: bool = False  # it was started without a terminal that waits for its output
     task_of: JobId = JobId("")  # the list of which it is a task
 
 

@@ -198,6 +198,7 @@ class JobStarter:
             lasting=bool(entry),
             request=spec.queue,
             entry=entry,
+            detached=spec.detach,
             input=InputMark(closed=spec.detach and not spec.tty) if spec.checkpoints and 0 not in spec.tty else None,
         )
         share = self._context.cpu.of(actor.uid)

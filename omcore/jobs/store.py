@@ -90,6 +90,7 @@ class Meta(msgspec.Struct, frozen=True):
     entry: JobId = JobId("")  # of the queue: the list that has started it, or its own id
     input: InputMark | None = None  # of a job that has checkpoints or has resumed: it has at least this much
     cancelled: tuple[int, float] | None = None  # the last signal of `omview kill` that ends programs, and its time
+    detached: bool = False  # it was started so
 
     @property
     def task_of(self) -> JobId:

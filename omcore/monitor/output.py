@@ -59,10 +59,8 @@ class JobOutputs:
 def read_output(home: HomeJob, offsets: tuple[int, int, int], last_bytes: int) -> JobOutput:
     """Return the next chunk of each output stream, starting at most `last_bytes` before its end."""
     logs = [home.terminal.logs[name] for name in STREAMS]
-    starts = [
-        min(log.end, max(offset, log.floor, log.end - last_bytes)) for log, offset in zip(logs, offsets, strict=True)
-    ]
+    starts = [log.kept_from(max(offset, log.end - last_bytes)) for log, offset in zip(logs, offsets, strict=True)]
     out, err, tty = ((start, log.read(start, CHUNK)) for log, start in zip(logs, starts, strict=True))
-    more = any(start + CHUNK < log.end for log, start in zip(logs, starts, strict=True))
+    more = any(start + len(data) < log.end for log, (start, data) in zip(logs, (out, err, tty), strict=True))
     ended = home.ended.is_set()
     return JobOutput((out, err, tty), more, ended, home.status if ended else None)

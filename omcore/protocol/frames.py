@@ -67,6 +67,7 @@ K_TASK_DONE = 40  # packed {"task", "out", "err"}: see `omcore/shim/lifecycle/se
 K_BUG = 41  # the text of a traceback
 K_AWAITED = 42  # text: the programs in the background for which a task waits after its shell has ended
 K_UNPROTECTED = 45  # text: which of the job's changes to files a restart could not undo
+K_OUTPUT_WAITS = 43  # one byte: whether the job, or its end, waits until the home takes output
 
 SERIES_S = 3.0
 """For so long after its start, a pod may take further tasks of its list."""

@@ -29,7 +29,7 @@ def _has_more_to_show(relay: Relay) -> bool:
         return False
     if stream.fd >= 0 and not stream.full:
         stream.read()
-    return stream.sent < stream.made
+    return stream.sent < stream.buffered
 
 
 class EngineConnection:
@@ -44,7 +44,7 @@ class EngineConnection:
         self._told_signals = -1
         self._told_stop = 0
         self._told_wanted = (0, 0)
-        self._told_end = self._told_refused = False
+        self._told_end = self._told_refused = self._told_waits = False
         self._told_waits_at = 0
         self.family: tuple[object, ...] = (False, 0, b"", "", None, None)
         self._told_family: tuple[object, ...] = self.family
@@ -146,6 +146,9 @@ class EngineConnection:
         if relay and relay.input.refused and not self._told_refused:
             self._told_refused = True
             self._waiting += frames.frame(frames.K_IN_CLOSED)
+        if relay and relay.output_waits != self._told_waits:
+            self._told_waits = relay.output_waits
+            self._waiting += frames.frame(frames.K_OUTPUT_WAITS, bytes((self._told_waits,)))
         if self.awaited != self._told_awaited:
             self._told_awaited = self.awaited
             self._waiting += frames.frame(frames.K_AWAITED, self.awaited.encode())
@@ -164,7 +167,8 @@ class EngineConnection:
         moved = False
         for stream in relay.streams.values():
             start = stream.sent - stream.base
-            size = min((stream.made if stream.held_from is None else stream.held_from) - stream.sent, frames.MAX_DATA)
+            end = stream.buffered if stream.held_from is None else min(stream.held_from, stream.buffered)
+            size = min(end - stream.sent, frames.MAX_DATA)
             if size > 0 and not self._waiting:
                 self._send_piece(stream.number, stream.sent, stream.kept, start, size)
                 stream.sent += size

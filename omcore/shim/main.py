@@ -43,7 +43,8 @@ _AFTER_A_BUG_MS = 100  # what has failed may fail again at once, and must not us
 class Loop:
     """The shim's main loop: serves the job's copy and the connected engine."""
 
-    def __init__(self, pod: Pod, listener: int, userns: bool) -> None:
+    def __init__(self, pod: Pod, listener: int, userns: bool, spool: str = "") -> None:
+        self._spool = spool  # the directory for output that the home does not take
         self._pod, self._job, self._engine, self._pause = pod, pod.job, pod.engine, pod.pause
         self._userns = userns
         self._listener = listener
@@ -89,6 +90,7 @@ class Loop:
         due = self._tend_running_job() if job.phase == "running" else []
         due.append(self._attempt(self._look_at_channels))
         due.append(self._attempt(self._look_at_keyboard))
+        due.append(self._attempt(self._tend_spools))
         self._attempt(self._push, self._hang_up)
         if job.phase == "running":
             self._attempt(pod.restorer.store.close)
@@ -133,6 +135,12 @@ class Loop:
             due.append(self._attempt(job.tracer.recorder.tick) if job.tracer.recorder else None)
             due.append(self._attempt(pod.parts.tend_memory, pod.parts.give_up_memory))
         return due
+
+    def _tend_spools(self) -> int | None:
+        relay, phase = self._job.relay, self._job.phase
+        if relay is None or phase not in ("running", "dumping", "ended"):
+            return None
+        return relay.tend_spools(self._pod.host, "" if phase == "dumping" else self._spool, phase == "ended")
 
     def _serving(self) -> Channels | None:
         """Return the pipes for descriptors above 2, if there are any and this copy is the active one."""
@@ -390,7 +398,7 @@ def serve(config: dict[str, Any], listener: int, pages: int) -> None:
         held = lock(config["directory"], config["lock"])
         host, hardening = enter(config)
         pod = Pod(host, hardening, config["kdat"], pages, held, kind_of(config.get("processor", "")))
-        loop = Loop(pod, listener, hardening.userns)
+        loop = Loop(pod, listener, hardening.userns, config.get("spool", ""))
         syscalls.listen(listener)
         syscalls.listen(pages)
         null = os.open("/dev/null", os.O_RDWR)

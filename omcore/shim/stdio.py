@@ -10,16 +10,20 @@ import fcntl
 import os
 import select
 import termios
+import time
 
 from omcore.capture.terminal import Pty
 from omcore.host.linux.polling import events
 from omcore.protocol.frames import MAX_DATA, STREAMS, WINDOW
 from omcore.shim.inherited.channels import Channels
 from omcore.shim.keyboard import Keyboard
+from omcore.shim.spool import AFTER_S, MOST_BYTES, Spool
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
+
+    from omcore.shim.namespaces import Host
 
 F_SETPIPE_SZ, F_GETPIPE_SZ = 1031, 1032
 MOST_QUEUED = 4 * WINDOW
@@ -28,7 +32,10 @@ resent only a second later."""
 
 
 class Stream:
-    """One output stream: acknowledged up to offset `base`, sent to the engine up to `sent`, buffered in `kept`."""
+    """One output stream: acknowledged up to offset `base`, sent to the engine up to `sent`, buffered in `kept`.
+
+    What does not fit there waits in `spool`.
+    """
 
     def __init__(self, name: str, fd: int) -> None:
         self.name = name
@@ -39,17 +46,37 @@ class Stream:
         self.sent = 0
         self.held_from: int | None = None  # the offset from which output must not be sent yet
         self.eof_sent = False
+        self.spool: Spool | None = None
+        self.spills = False  # further output goes to the spool
+        self.full_since = 0.0  # without an acknowledgement; 0: it is not full
         self._omitted: list[bytes] = []
 
     @property
     def made(self) -> int:
         """The stream offset after the last byte of output that was read from the job."""
+        return self.buffered + len(self.spool or ())
+
+    @property
+    def buffered(self) -> int:
+        """The stream offset after the last byte in `kept`."""
         return self.base + len(self.kept)
 
     @property
     def full(self) -> bool:
         """Whether the buffer of unacknowledged output is full, so that the job's writes must wait."""
-        return len(self.kept) >= WINDOW
+        return not self.spills and (len(self.kept) >= WINDOW or bool(self.spool))
+
+    def append(self, data: bytes) -> None:
+        """Add to the end of the output."""
+        if self.spool is not None and (self.spills or self.spool):
+            self.spool.append(data)
+        else:
+            self.kept += data
+
+    def refill(self) -> None:
+        """Move spooled output into the buffer, as far as that has room.  Raises OSError."""
+        if self.spool and len(self.kept) < WINDOW:
+            self.kept += self.spool.take(WINDOW - len(self.kept))
 
     def unread(self) -> int:
         """Return how much the job has written that was not read yet."""
@@ -58,7 +85,7 @@ class Stream:
     def read(self, limit: int = WINDOW) -> bool:
         """Read the job's output once, buffering at most `limit` bytes; False if there is none now.  Closes at EOF."""
         try:
-            data = os.read(self.fd, min(MAX_DATA, limit - len(self.kept)))
+            data = os.read(self.fd, MAX_DATA if self.spills else min(MAX_DATA, limit - len(self.kept)))
         except BlockingIOError:
             return False
         except OSError:  # EIO: the last slave end of the pty is closed
@@ -66,7 +93,7 @@ class Stream:
         if data:
             while self._omitted and self._omitted[0] in data:
                 data = data.replace(self._omitted.pop(0), b"", 1)
-            self.kept += data
+            self.append(data)
             return True
         self.close()
         return False
@@ -87,7 +114,8 @@ class Stream:
         """Discard the buffered output before `offset`; an offset beyond what was sent is ignored."""
         if self.base < offset <= self.sent:
             del self.kept[: offset - self.base]
-            self.base = offset
+            self.base, self.spills, self.full_since = offset, False, 0.0
+            self.refill()
 
     def rewind(self) -> None:
         """Resend from the first unacknowledged byte, for a newly connected engine."""
@@ -209,6 +237,7 @@ class Relay:
         self.channels = Channels(self.say)
         self.keyboard: Keyboard | None = None
         self.signals_taken = 0
+        self.output_waits = False  # the home takes none, and the job or its end must wait for that
         self.inodes = [0, 0, 0]
         self.capacity = [0, 0, 0]
         self.input: Input = self._open_input()
@@ -246,7 +275,7 @@ class Relay:
         """Add a line with the prefix "omview:" to the job's standard error, unless that stream is closed."""
         stream = self.streams.get("err") or self.streams["tty"]
         if stream.fd >= 0:
-            stream.kept += f"omview: {text}".encode() + (b"\n" if stream.name == "err" else b"\r\n")
+            stream.append(f"omview: {text}".encode() + (b"\n" if stream.name == "err" else b"\r\n"))
 
     def close_job_ends(self) -> None:
         """Close our copies of the job's pipe ends, which would hide end-of-file from both sides."""
@@ -261,6 +290,8 @@ class Relay:
         self.channels.close()
         for stream in self.streams.values():
             stream.close()
+            if stream.spool is not None:
+                stream.spool.close()
         if self.input.fd >= 0 and not self.input.is_pty:
             os.close(self.input.fd)
         os.close(self.input.handle)
@@ -270,11 +301,31 @@ class Relay:
     def add_error(self, text: str) -> None:
         """Add a line to what the job has written on its standard error, unless that has ended."""
         if (stream := self.streams.get("err") or self.streams.get("tty")) and not stream.eof_sent:
-            stream.kept += os.fsencode(text + ("\r\n" if stream.name == "tty" else "\n"))
+            stream.append(os.fsencode(text + ("\r\n" if stream.name == "tty" else "\n")))
+
+    def tend_spools(self, host: Host, directory: str, ended: bool) -> int | None:
+        """Decide which streams spool their output in `directory`, if any.  Return the milliseconds until next time."""
+        now, due_ms, self.output_waits = time.monotonic(), None, False
+        stored = sum(stream.spool.stored for stream in self.streams.values() if stream.spool)
+        for stream in self.streams.values():
+            stream.spills = False
+            stream.refill()
+            stream.full_since = (stream.full_since or now) if stream.full else 0.0
+            if not stream.full_since:
+                continue
+            if now - stream.full_since >= AFTER_S:
+                if directory and stream.spool is None:
+                    stream.spool = Spool(host, directory)
+                wanted = bool(directory) and stored < MOST_BYTES
+                stream.spills = wanted and stream.spool is not None and stream.spool.has_room()
+                self.output_waits |= ended or not stream.spills
+            due_ms = due_ms if stream.spills else int(AFTER_S * 1000)
+        return due_ms
 
     def drain(self) -> None:
-        """Read all output of the stopped job, even beyond the usual buffer limit."""
+        """Read all output of the stopped job, even beyond the usual buffer limit.  The spools must be empty."""
         for stream in self.streams.values():
+            stream.spills = False
             while stream.fd >= 0 and stream.read(1 << 30):
                 pass
 

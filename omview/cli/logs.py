@@ -7,7 +7,7 @@ import contextlib
 import signal
 import sys
 from collections import defaultdict, deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import BinaryIO
 
 import click
@@ -25,6 +25,7 @@ from omview.terminal.delivery import DIFFERS, Deliveries
 
 HELD_BACK = "Without a terminal, many programs hold their output back until they end."
 BUFFERED = f"{HELD_BACK} For Python, use python3 -u."
+GROWTH_BYTES = 1 << 20  # that a running job may print between the search for its last lines and their output
 REDIRECTED = "If its output was redirected to a file, look there."
 
 
@@ -88,10 +89,11 @@ async def _logs(word: str, follow: bool, last: int | None) -> None:
 
 async def _print_job(client: SocketClient, job: JobView, follow: bool, last: int | None) -> None:
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-    starts = {} if last is None else await _starts_of_last(client.logs(job.id), last)
+    starts, last_bytes = await _find_last(lambda size: client.logs(job.id, last_bytes=size), last)
+    ends: dict[str, int] = {}
     if (explanation := _why_empty(job)) and not await _has_output(client, job.id):
         _say(explanation)
-    stream = client.logs(job.id, follow)
+    stream = client.logs(job.id, follow, last_bytes)
     deliveries = Deliveries()
     targets = {name: deliveries.open(name, fd) for name, fd in (("out", 1), ("err", 2), ("tty", 1))}
     for target in targets.values():
@@ -99,9 +101,11 @@ async def _print_job(client: SocketClient, job: JobView, follow: bool, last: int
     async for item in stream:
         if isinstance(item, requests.Output):
             if (skipped := max(0, starts.get(item.stream, 0) - item.offset)) < len(item.data):
+                _mark_gap(ends, item)
                 targets[item.stream].write(item.offset + skipped, item.data[skipped:])
             stream.send(requests.Consumed(item.stream, item.offset + len(item.data)))
         elif isinstance(item, requests.Rewound):
+            ends.pop(item.stream, None)
             targets[item.stream].rewind(item.offset)
     for target in targets.values():
         target.finish()
@@ -153,22 +157,26 @@ async def _print_task(
     client: Client, job: JobId, number: int, name: str, last: int | None, errors_to: BinaryIO | None = None
 ) -> bool:
     """Print a task's output, and return whether it has any."""
-    starts = {} if last is None else await _starts_of_last(_task_output(client, job, number), last)
+    starts, last_bytes = await _find_last(lambda size: _task_output(client, job, number, size), last)
+    ends: dict[str, int] = {}
     seen = set()
-    async for item in _task_output(client, job, number):
+    async for item in _task_output(client, job, number, last_bytes):
         if item.stream not in seen and item.offset and last is None:
             _say(f"the first {item.offset:,} bytes of {name} were not kept; see the setting keep_log_bytes")
         seen.add(item.stream)
+        if item.offset + len(item.data) > starts.get(item.stream, 0):
+            _mark_gap(ends, item)
         target = sys.stdout.buffer if item.stream == "out" else errors_to or sys.stderr.buffer
         target.write(item.data[max(0, starts.get(item.stream, 0) - item.offset) :])
         target.flush()
     return bool(seen)
 
 
-async def _task_output(client: Client, job: JobId, number: int) -> AsyncIterator[requests.Output]:
+async def _task_output(client: Client, job: JobId, number: int, last_bytes: int) -> AsyncIterator[requests.Output]:
     offsets, more = [0, 0], True
     while more:
-        piece = await client.task_output(job, number, (offsets[0], offsets[1], 0))
+        piece = await client.task_output(job, number, (offsets[0], offsets[1], 0), last_bytes)
+        last_bytes = 0  # a running task's end moves on
         for stream, name in enumerate(("out", "err")):
             at, data = piece.streams[stream]
             if data:
@@ -177,18 +185,41 @@ async def _task_output(client: Client, job: JobId, number: int) -> AsyncIterator
         more = piece.more
 
 
-async def _starts_of_last(output: AsyncIterator[requests.Output], count: int) -> dict[str, int]:
-    """Return the offset in each stream at which its last `count` lines begin."""
+def _mark_gap(ends: dict[str, int], item: requests.Output) -> None:
+    """Say how much is missing before this piece.  `ends` holds the offset after the last piece of each stream."""
+    if (missing := item.offset - ends.get(item.stream, item.offset)) > 0:
+        click.echo(f"\nomview: {missing:,} bytes were not kept here; see the setting keep_log_bytes", err=True)
+    ends[item.stream] = item.offset + len(item.data)
+
+
+async def _find_last(
+    read: Callable[[int], AsyncIterator[requests.Output]], count: int | None
+) -> tuple[dict[str, int], int]:
+    """Return where the last `count` lines of each stream begin, and how many bytes of its end hold them (0: all)."""
+    if count is None:
+        return {}, 0
+    for size in (1 << 16, 1 << 20, 1 << 24, 1 << 28):
+        starts, cut = await _starts_of_last(read(size), count)
+        if all(starts[name] for name in cut):
+            return starts, size + GROWTH_BYTES
+    return (await _starts_of_last(read(0), count))[0], 0
+
+
+async def _starts_of_last(output: AsyncIterator[requests.Output], count: int) -> tuple[dict[str, int], set[str]]:
+    """Return the offset in each stream at which its last `count` lines begin, and the streams that came cut."""
     starts: dict[str, deque[int]] = defaultdict(lambda: deque([0], maxlen=count + 1))
-    ends = {}
+    ends: dict[str, int] = {}
+    cut = set()
     async for item in output:
+        if item.offset and item.stream not in ends:
+            cut.add(item.stream)
         at, ends[item.stream] = 0, item.offset + len(item.data)
         while at := item.data.find(b"\n", at) + 1:
             starts[item.stream].append(item.offset + at)
     for name, end in ends.items():
         if starts[name][-1] != end:
             starts[name].append(end)
-    return {name: found[0] for name, found in starts.items()}
+    return {name: found[0] for name, found in starts.items()}, cut
 
 
 def _say(text: str) -> None:

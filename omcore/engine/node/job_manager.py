@@ -21,6 +21,7 @@ from omcore.checkpoints.saved.restoring import FileRestorer
 from omcore.checkpoints.saved.saving import FileSaver
 from omcore.checkpoints.saved.suspension import Suspensions
 from omcore.common import faults
+from omcore.engine.node.log_budget import LogBudget
 from omcore.engine.node.spent_records import SpentRecords
 from omcore.engine.node.stored_ends import StoredEnds
 from omcore.errors import RemoteProtocolError
@@ -134,6 +135,7 @@ class JobManager:
         self._asleep_with: int | None = None  # the number of homes when `asleep` was found true
         self._spent = SpentRecords(jobs)
         self._ends = StoredEnds(jobs)
+        self._log_budget = LogBudget(jobs)
         self.stopped = StoppedCopies(jobs)
         self.deputies = DeputyRegistry(jobs)
         self.adopting = Adoptions(jobs, self.deputies, self.preflight, self.migrator)
@@ -269,6 +271,7 @@ class JobManager:
             lambda: self.reservations.tick(now),
             lambda: self.evictions.tick(now),
             self._ends.tick,
+            lambda: self._log_budget.tick(now),
             self.jobs.pod_fork_server.reap,
             self._forget_old,
             lambda: self._drop_spent(now),
@@ -303,7 +306,8 @@ class JobManager:
             whose = job.meta.uid, job.meta.batch
             newer[whose] -= 1
             if (newer[whose] >= KEEP_ENDED or job.meta.ended < old) and not job.needed:
-                (self.queue.results.take if job.meta.entry == job.id else self.jobs.forget_home)(job)
+                lasts = job.meta.entry == job.id or (job.meta.detached and not job.meta.batch and not job.meta.task_of)
+                (self.queue.results.take if lasts else self.jobs.forget_home)(job)
 
     # -- messages
 

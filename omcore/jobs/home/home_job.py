@@ -266,7 +266,7 @@ class HomeJob:
         """Return the description of the job for its runner, or for an image that holds `input_bytes` of its input."""
         meta = self.meta
         about = About(meta.name, meta.command, meta.user, meta.cwd, meta.tty, meta.files, checkpoints=meta.checkpoints)
-        about = replace(about, request=meta.request, task_of=meta.task_of)
+        about = replace(about, request=meta.request, task_of=meta.task_of, detached=meta.detached)
         if input_bytes is not None and 0 not in meta.tty:
             about = replace(about, input=self.terminal.mark_at(input_bytes))
         age_s = max(0.0, time.time() - meta.started)

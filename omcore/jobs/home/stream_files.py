@@ -17,21 +17,28 @@ from omcore.protocol.frames import is_signal
 MOST_SIGNALS = 256
 """The maximum number of signals that may wait for the runner."""
 
+LEAST_KEPT = 1 << 20
+"""No log is cut below this to make room for others.  A log with a higher limit keeps its beginning as well."""
+_HEAD_STEP = LEAST_KEPT // 2
+
 _PUNCH_HOLE_KEEP_SIZE = 0x03
 
 
 class LogFile:
-    """One output stream on disk: file offset = stream offset; the oldest part is freed as a hole."""
+    """One output stream on disk: file offset = stream offset.  What lies between `head` and `floor` is a hole."""
 
     @bounded
     def __init__(self, path: Path, keep_bytes: int, floor: int = 0) -> None:
         """Open the log.  `floor` is the first offset kept here; a shorter file is extended.  Raises OSError."""
         self.file = HeldFile(path)
         self._keep = keep_bytes
+        self._keeps_head = keep_bytes > LEAST_KEPT
         self.end = os.fstat(self.file.fd).st_size
-        data_start = 0
+        self.head = data_start = 0
         with contextlib.suppress(OSError):
-            data_start = os.lseek(self.file.fd, 0, os.SEEK_DATA) if self.end else 0
+            hole = os.lseek(self.file.fd, 0, os.SEEK_HOLE) if self.end else 0
+            if hole < self.end and not hole % _HEAD_STEP:  # some file systems make other holes of a job's zeros
+                data_start, self.head = os.lseek(self.file.fd, hole, os.SEEK_DATA), 0 if floor else hole
         self.floor = min(max(data_start, floor), self.end)
         if floor > self.end:
             self.skip(floor)
@@ -55,20 +62,44 @@ class LogFile:
         self.file.call(os.ftruncate, offset)
         self.file.call(os.fsync)
         self.end, self.floor = offset, min(self.floor, offset)
+        if self.head and offset <= self.head:
+            self.head = self.floor = 0
+
+    @property
+    def kept_bytes(self) -> int:
+        """How much of the stream is on disk."""
+        return self.head + self.end - self.floor
+
+    def kept_from(self, offset: int, last_bytes: int = 0) -> int:
+        """Return the first offset from `offset` on that is kept, and within `last_bytes` of the end if given."""
+        offset = max(offset, self.end - last_bytes) if last_bytes else offset
+        return offset if offset < self.head else min(self.end, max(offset, self.floor))
 
     def read(self, offset: int, size: int) -> bytes:
-        """Return at most `size` bytes from `offset` on."""
-        return self.file.call(os.pread, max(0, min(size, self.end - offset)), offset)
+        """Return at most `size` bytes from `offset` on, and none of the hole."""
+        end = self.head if offset < self.head else self.end
+        return self.file.call(os.pread, max(0, min(size, end - offset)), offset)
 
     def trim(self, before: int) -> None:
         """Free old output before `before` that exceeds the size limit, in steps of a quarter of the limit."""
-        limit = min(before, self.end - self._keep) & ~0xFFFF
-        if limit - self.floor < self._keep // 4:
+        self._cut(before, self._keep // 4)
+
+    def shrink(self, keep_bytes: int, before: int) -> int:
+        """Lower the size limit, free the output before `before` that exceeds it, and return how much that was."""
+        kept, self._keep = self.kept_bytes, min(self._keep, max(LEAST_KEPT, keep_bytes))
+        self._cut(before, 1)
+        return kept - self.kept_bytes
+
+    def _cut(self, before: int, least_bytes: int) -> None:
+        head = self._keep // 2 // _HEAD_STEP * _HEAD_STEP if self._keeps_head else 0
+        head = min(head, self.head) if self.floor else head
+        limit = max(self.floor, min(before, self.end - self._keep + head) & ~0xFFFF)
+        if self.kept_bytes - (head + self.end - limit) < max(1, least_bytes):
             return
         with contextlib.suppress(Stalled):  # the hole may still come, and must not be read as output
-            if self.file.call(libc.fallocate, _PUNCH_HOLE_KEEP_SIZE, ctypes.c_long(0), ctypes.c_long(limit)):
+            if self.file.call(libc.fallocate, _PUNCH_HOLE_KEEP_SIZE, ctypes.c_long(head), ctypes.c_long(limit - head)):
                 return
-        self.floor = limit
+        self.head, self.floor = head, limit
 
     def sync(self) -> None:
         """Flush the log to disk (call this in a thread); raises OSError if that may have failed."""

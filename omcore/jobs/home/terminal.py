@@ -175,9 +175,7 @@ class Terminal:
             seat.sent[stream] += len(data)
 
     def _acknowledge(self, stream: str, again: bool = False) -> None:
-        log = self.logs[stream]
-        nobody = self._seen[stream] if self.awaited else log.end
-        slowest = min((seat.consumed[stream] for seat in self._seats.values()), default=nobody)
+        log, slowest = self.logs[stream], self._slowest(stream)
         offset = min(self.safe(stream), slowest + WINDOW)
         if offset < log.end and not self._seats:
             self.on_unsynced()
@@ -185,6 +183,15 @@ class Terminal:
             self._acked[stream] = max(offset, self._acked[stream])
             self.on_ack(stream, self._acked[stream])
         log.trim(slowest - _BEHIND if self.awaited else slowest)
+
+    def _slowest(self, stream: str) -> int:
+        nobody = self._seen[stream] if self.awaited else self.logs[stream].end
+        return min((seat.consumed[stream] for seat in self._seats.values()), default=nobody)
+
+    def shrink(self, log: LogFile, keep_bytes: int) -> int:
+        """Lower the limit of one of the logs, sparing what a deputy needs.  Return the number of bytes freed."""
+        slowest = self._slowest(next(name for name, one in self.logs.items() if one is log))
+        return log.shrink(keep_bytes, slowest - _BEHIND if self.awaited else slowest)
 
     def unread(self, stream: str) -> tuple[int, bytes]:
         """Return all output that a part's deputy may still ask for, and its offset; raises OSError."""

@@ -154,7 +154,7 @@ class LocalCopy:
         Raises `PodError` when the program cannot be started.
         """
         record = first_record(self.id, home, token)
-        self.pods.starter = home
+        self.pods.starter, self.pod_options.detached = home, spec.detach
         network = checked(network_options_for(spec))
         async with self._jobs.addresses.claim(network.address) if network.address else contextlib.nullcontext():
             self._jobs.records.write_network(self.id, network)

@@ -10,6 +10,7 @@ from omcore.errors import PodError
 from omcore.files.home_mount import CALLS
 from omcore.handoff.records import Epoch
 from omcore.jobs.context import JobContext
+from omcore.jobs.runner.spool_place import spool_place
 from omcore.pods.control import limits
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import PodSpec, TapSpec
@@ -23,6 +24,7 @@ class PodOptions:
         self._jobs = jobs
         self._context = jobs.context
         self._id = job
+        self.detached = False  # known at its start; after a move its description tells
         self._unconfined: set[Epoch] = set()  # pods that this engine has put into no cgroup
 
     async def spec(self, epoch: Epoch, home: NodeId | None, tap: TapSpec | None) -> PodSpec:
@@ -45,6 +47,7 @@ class PodOptions:
             helper=self._jobs.permissions.helper,
             tap=tap,
             processor=self._context.info.processor,
+            spool=spool_place() if self.detached or records.about(self._id).detached else "",
         )
 
     async def confine(self, epoch: Epoch, home: NodeId | None, shim: int) -> None:

@@ -67,6 +67,8 @@ class Takeovers:
         if copy.ending.waits:
             text = f"its home {home} is not responding; it has ended on {me}, where its files in /tmp wait"
         stalled = ended or copy.ending.waits
+        if not stalled and copy.pod is not None and copy.pod.output_waits:
+            stalled, text = True, f"its home {home} is not responding; it waits on {me} until its output is taken"
         meaning = f"{me} becomes its home permanently: what it prints from now on is kept there, its terminal is there"
         doubt = DoubtView(
             text,
@@ -238,6 +240,7 @@ def meta_of(job: JobId, about: About, network: NetworkOptions, settings: JobSett
         files=about.files,
         checkpoints=about.checkpoints,
         request=about.request,
+        detached=about.detached,
     )
 
 

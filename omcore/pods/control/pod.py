@@ -169,6 +169,7 @@ class Pod:
         self.stranded = False  # a thread is held at an instruction that this processor lacks
         self.awaited = ""  # the programs in the background of a task whose root has ended
         self.unprotected = ""  # which of the job's changes to files a restart could not undo
+        self.output_waits = False  # the job, or its end, waits until its home takes output
         self.criu = criu
         self._on_event = on_event
         self.link = ShimLink(directory, self._heard, self._reconnected, lambda: self._on_event(Gone()))
@@ -263,6 +264,7 @@ class Pod:
             self._learn(answer["state"])
             self.link.replied(answer)
         elif kind == frames.K_STATE:
+            self.output_waits = False
             self._learn(frames.unpack(payload))
             if self.link.greeted() and self.stopped:
                 self._on_event(Stopped(self.stopped))
@@ -301,6 +303,8 @@ class Pod:
         elif kind == frames.K_UNPROTECTED:
             self.unprotected = clean(payload.decode(errors="replace"), 400)
             self._on_event(Taken(self.counters.taken))
+        elif kind == frames.K_OUTPUT_WAITS:
+            self.output_waits = payload != b"\0"
         elif kind == frames.K_WHOLE:
             self.fetching = False
             self._on_event(Whole())

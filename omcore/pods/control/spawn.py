@@ -63,6 +63,7 @@ class PodSpec(msgspec.Struct, frozen=True):
     helper: Helper | None = None  # creates the pod for that account
     tap: TapSpec | None = None  # its own network leads to its home
     processor: str = ""  # this node's, see `omcore.host.processor.kind`
+    spool: str = ""  # the directory for output that the job's home does not take; "": the job waits
 
 
 @contextlib.contextmanager
@@ -167,6 +168,7 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> socket.soc
             "files": {"store": str(spec.store), "covers": spec.files.covers, "binds": spec.files.binds},
             "home": root_of(spec.home, spec.criu, *spec.call_back) if spec.home else {},
             "processor": spec.processor,
+            "spool": spec.spool,
             "lock": -1,
             "maps": [],
         }

@@ -28,6 +28,7 @@ class AskLogs(msgspec.Struct, frozen=True):
 
     job: JobId
     follow: bool = False
+    last_bytes: int = 0  # only this much of the end of each stream; 0: all
 
 
 class ServeDescriptors(msgspec.Struct, frozen=True):

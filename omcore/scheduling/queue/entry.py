@@ -17,8 +17,8 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.start import Granted
 from omcore.language import task_lines
 from omcore.protocol.messages import NextTask, TaskDone
-from omcore.scheduling.queue import series
-from omcore.scheduling.queue.outcome import outcome_of, output_of
+from omcore.scheduling.queue import large_output, series
+from omcore.scheduling.queue.outcome import outcome_of
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.stalls import with_stalls
 from omcore.scheduling.queue.store import Chunk, Settings, Summary
@@ -326,11 +326,8 @@ class StoredQueueEntry(Queued):
         elif earlier:
             task = replace(task, note="; ".join(filter(None, (earlier, task.note))))
         self._note_time(task)
-
-        async def read() -> list[Chunk]:
-            return output_of(home)
-
-        output = await self._retry(read)
+        place = large_output.place_of(self._context.paths.state, self.settings.id, task.number)
+        output = await self._retry(lambda: large_output.keep(home, place))
         if (size := sum(len(data) for _, _, data in output)) and size > self._shared.room_bytes(self.uid):
             task, output, size = (
                 replace(task, note="its output was not kept: your lists have used up their quota"),

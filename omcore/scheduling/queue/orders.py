@@ -11,6 +11,7 @@ from omcore.language.signals import ENDING
 from omcore.monitor.output import read_output
 from omcore.protocol import requests
 from omcore.protocol.codec import CHUNK
+from omcore.scheduling.queue import large_output
 from omcore.scheduling.queue.entry import StoredQueueEntry
 from omcore.scheduling.queue.limits import check_possible, commands_in
 from omcore.scheduling.queue.queued import Queued, Shared
@@ -83,7 +84,11 @@ async def _output(shared: Shared, entry: StoredQueueEntry, asked: requests.AskTa
         offsets = [max(at, ends.get(stream, 0) - asked.last_bytes) for stream, at in enumerate(offsets)]
     task, (out, err, tty) = await shared.store.output(asked.job, asked.number, offsets)
     more = any(data for _, data in (out, err)) and (any(offsets) or CHUNK in (len(out[1]), len(err[1])))
-    return JobOutput((out, err, tty), more, task.state not in ("waiting", "running"), task.status)
+    pieces, place = [out, err, tty], large_output.place_of(shared.jobs.context.paths.state, asked.job, asked.number)
+    for stream, offset in enumerate(asked.offsets):
+        if found := large_output.read(place, task.job, stream, offset, max(0, asked.last_bytes)):
+            pieces[stream], more = found[:2], more or found[2]
+    return JobOutput((pieces[0], pieces[1], pieces[2]), more, task.state not in ("waiting", "running"), task.status)
 
 
 async def _retry(shared: Shared, entry: StoredQueueEntry) -> str:

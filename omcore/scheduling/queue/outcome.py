@@ -1,4 +1,4 @@
-"""Derives a task's outcome and output from the job that ran it."""
+"""Derives a task's outcome from the job that ran it."""
 
 from __future__ import annotations
 
@@ -9,11 +9,7 @@ from typing import Literal
 from omcore.handoff.records import End, How
 from omcore.host.linux import systemd
 from omcore.jobs.home.exit_messages import kind_of_end
-from omcore.jobs.home.home_job import HomeJob
-from omcore.protocol.codec import CHUNK
-from omcore.scheduling.queue.store import Chunk
 
-MOST_KEPT = 64 << 20
 Outcome = Literal["done", "failed", "interrupted", "taken away"]
 
 
@@ -34,12 +30,3 @@ async def outcome_of(end: End) -> Outcome:
     if pod_died or end.cause == "shutdown" or (terminated and await asyncio.to_thread(systemd.ends_programs)):
         return "interrupted"
     return "failed"
-
-
-def output_of(home: HomeJob) -> list[Chunk]:
-    """Return a job's saved output, up to the last `MOST_KEPT` bytes of each stream; raises OSError."""
-    return [
-        (stream, offset, log.read(offset, CHUNK))
-        for stream, log in enumerate(home.terminal.logs.values())
-        for offset in range(max(log.floor, log.end - MOST_KEPT), log.end, CHUNK)
-    ]

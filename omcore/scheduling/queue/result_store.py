@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Iterable, Sequence
 
 from omcore.protocol.codec import pack, unpack
+from omcore.scheduling.queue import large_output
 from omcore.scheduling.queue.store import PAGE_BYTES, Chunk, QueueStore, transaction
 from omcore.types import JobId, JobView
 
@@ -34,6 +35,14 @@ def expire(_: QueueStore, db: sqlite3.Connection, before: float) -> None:
     """Delete the results of the jobs that ended before this time."""
     for (job,) in db.execute("select id from results where ended < ?", (before,)).fetchall():
         _delete(db, job)
+
+
+@transaction
+def sweep_files(store: QueueStore, db: sqlite3.Connection) -> None:
+    """Delete the large output of the lists and results that are gone."""
+    if (store.path.parent / large_output.FOLDER).exists():
+        known = {job for (job,) in db.execute("select id from entries union select id from results")}
+        large_output.sweep(store.path.parent, known)
 
 
 @transaction

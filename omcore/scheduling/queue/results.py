@@ -1,4 +1,4 @@
-"""Keeps the results of queued jobs after they have left the cluster view, which has room for only a few ended jobs."""
+"""Keeps the results of queued and detached jobs after they have left the cluster view, which has room for few."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ from omcore.keys.passes import Role
 from omcore.protocol import messages, requests
 from omcore.protocol.frames import STREAMS
 from omcore.runtime.handlers import Caller, Handlers
-from omcore.scheduling.queue import result_store
-from omcore.scheduling.queue.outcome import output_of
+from omcore.scheduling.queue import large_output, result_store
 from omcore.scheduling.queue.store import Chunk, QueueStore
 from omcore.types import KNOWS_STEERING, JobId, JobView, NodeId
 from omcore.users.rules import owns
@@ -29,7 +28,7 @@ ANSWER_S, DISK_S = 3.0, 60.0
 
 
 class Results:
-    """The results of this home's single queued jobs."""
+    """The results of this home's single jobs that were queued or detached."""
 
     def __init__(self, jobs: Jobs, store: QueueStore) -> None:
         self._jobs, self._context, self._store = jobs, jobs.context, store
@@ -48,7 +47,8 @@ class Results:
     async def _take(self, home: HomeJob) -> None:
         try:
             async with self._writing:
-                await self.keep(home.meta.uid, home.view(), output_of(home))
+                output = await large_output.keep(home, large_output.place_of(self._context.paths.state, home.id))
+                await self.keep(home.meta.uid, home.view(), output)
             if home.ended.is_set() and not home.needed:
                 self._jobs.forget_home(home)
         except (Refused, OSError):
@@ -66,6 +66,8 @@ class Results:
             kept_s = max(KEEP_S, self._context.config.keep_log_hours * 3600)
             with contextlib.suppress(Refused):
                 await result_store.expire(self._store, time.time() - kept_s)
+                async with self._writing:
+                    await result_store.sweep_files(self._store)
 
     async def _named(self, words: Sequence[str]) -> list[JobView]:
         return await result_store.named(self._store, words) if self._store.is_open and not stalled() else []
@@ -96,8 +98,9 @@ class Results:
             for answer in answers.told.values():
                 yield answer.homes
 
-    async def send_output(self, caller: Caller, job: JobId) -> bool:
+    async def send_output(self, caller: Caller, request: requests.AskLogs) -> bool:
         """Send what a job has printed.  Return False if its result is not kept here."""
+        job = request.job
         if not (self._store.is_open and valid_job_id(job)):
             return False
         if (uid := await result_store.owner(self._store, job)) is None:
@@ -108,4 +111,10 @@ class Results:
         while piece := await result_store.output_after(self._store, job, stream, offset):
             stream, offset, data = piece
             await caller.channel.send(requests.Output(STREAMS[stream], offset, data))
+        place = large_output.place_of(self._context.paths.state, job)
+        for stream, name in enumerate(STREAMS):
+            offset = 0
+            while (found := large_output.read(place, job, stream, offset, max(0, request.last_bytes))) and found[1]:
+                await caller.channel.send(requests.Output(name, *found[:2]))
+                offset = found[0] + len(found[1])
         return True

@@ -131,6 +131,10 @@ class Dumper:
             raise Refused("it has just come from another pod", "Try again.")
         if job.pages.fetching:
             raise Refused.for_now("its memory is still arriving here")
+        for stream in job.relay.streams.values() if job.relay else ():
+            stream.spills = False
+            if stream.spool:
+                raise Refused.for_now("its earlier output is still on the way to its home")
         self._parts.refuse_if_sharing()
         if files.scratch.apart and not call["scratch"]:
             text = f"its files in {' and '.join(files.scratch.apart)} would stay behind: an engine is too old for them"

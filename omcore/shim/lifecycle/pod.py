@@ -49,7 +49,7 @@ class Pod:
     """All objects of one pod.  Only the main loop gets the whole; each object gets the others that it needs."""
 
     def __init__(self, host: Host, hardening: Hardening, kdat: str, pages: int, lock: int, kind: Kind | None) -> None:
-        self._hardening = hardening
+        self.host, self._hardening = host, hardening
         self._kind = kind  # of this node's processor
         self.pause = Pause()
         self.engine = engine = Engine(self.state)

@@ -1,0 +1,84 @@
+"""Keeps the large output of ended tasks and jobs as files beside the queue's database.
+
+`output/ENTRY/NUMBER/JOB.STREAM` is a second name for the log that the job's home has written, so nothing is copied.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import os
+import shutil
+from collections.abc import Container
+from pathlib import Path
+
+from omcore.common.file_server import bounded
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.stream_files import LEAST_KEPT, LogFile
+from omcore.keys.private_files import sync_path
+from omcore.protocol.codec import CHUNK
+from omcore.protocol.frames import STREAMS
+from omcore.scheduling.queue.store import Chunk
+from omcore.types import JobId
+
+FOLDER = "output"
+MOST_COPIED = 64 << 20  # where the file system has no hard links
+
+
+def place_of(state: Path, entry: JobId, number: int = 0) -> Path:
+    """Return the directory for the output of a list's task, or of a single job."""
+    return state / FOLDER / entry / str(number)
+
+
+async def keep(home: HomeJob, place: Path) -> list[Chunk]:
+    """Put an ended job's large streams in place of an earlier run's, and return the others.  Raises OSError."""
+    logs = home.terminal.logs
+    large = {name: log.file.path for name, log in logs.items() if log.head or log.kept_bytes > LEAST_KEPT}
+    linked = await asyncio.to_thread(_link, large, place, home.id)
+    return [
+        (stream, offset, log.read(offset, CHUNK))
+        for stream, (name, log) in enumerate(logs.items())
+        if not (linked and name in large)
+        for offset in range(max(log.floor, log.end - MOST_COPIED), log.end, CHUNK)
+    ]
+
+
+def _link(logs: dict[str, Path], place: Path, job: JobId) -> bool:
+    shutil.rmtree(place, ignore_errors=True)
+    if not logs:
+        return True
+    for directory in (place.parent.parent, place.parent, place):
+        directory.mkdir(mode=0o700, exist_ok=True)
+    try:
+        for name, path in logs.items():
+            os.link(path, place / f"{job}.{name}")
+            sync_path(path)
+    except OSError as error:
+        if error.errno not in (errno.EPERM, errno.EOPNOTSUPP, errno.EXDEV):
+            raise
+        return False
+    for directory in (place, *place.parents[:3]):
+        sync_path(directory)
+    return True
+
+
+def read(place: Path, job: JobId, stream: int, offset: int, last_bytes: int = 0) -> tuple[int, bytes, bool] | None:
+    """Return a stream's next piece, with its offset and whether more follows; None if it has no file.
+
+    With `last_bytes`, skip what is further from the end.  Raises OSError.
+    """
+    path = place / f"{job}.{STREAMS[stream]}"
+    if not bounded(path.exists)():
+        return None
+    with contextlib.closing(LogFile(path, 0)) as log:
+        start = log.kept_from(offset, last_bytes)
+        data = log.read(start, CHUNK)
+        return start, data, start + len(data) < log.end
+
+
+def sweep(state: Path, known: Container[str]) -> None:
+    """Delete the files of the lists and jobs that are not `known` any more.  Blocking."""
+    for path in (state / FOLDER).glob("*"):
+        if path.name not in known:
+            shutil.rmtree(path, ignore_errors=True)
