@@ -31,6 +31,7 @@ class Spool:
         try:
             if self._fd < 0:
                 self._fd = self._host.open(self._directory, os.O_TMPFILE | os.O_RDWR | os.O_EXCL)
+            if not self.stored:
                 self._spared_bytes = self._free_bytes() * 9 // 10
             self._write()
             return not self._rest and self._free_bytes() > self._spared_bytes

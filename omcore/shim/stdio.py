@@ -319,7 +319,9 @@ class Relay:
                 wanted = bool(directory) and stored < MOST_BYTES
                 stream.spills = wanted and stream.spool is not None and stream.spool.has_room()
                 self.output_waits |= ended or not stream.spills
-            due_ms = due_ms if stream.spills else int(AFTER_S * 1000)
+                if stream.spills or not directory:
+                    continue
+            due_ms = int(AFTER_S * 1000)
         return due_ms
 
     def drain(self) -> None:

@@ -73,7 +73,7 @@ async def _failed_logs(word: str, last: int | None) -> None:
 async def _logs(word: str, follow: bool, last: int | None) -> None:
     async with await connect() as client:
         found, number = find_task(view := await view_with(client, word), word)
-        if found.queue is None and found.home != view.number and found.state is JobState.ENDED and found.request:
+        if found.queue is None and found.home != view.number and found.state is JobState.ENDED:
             home = node_name(view, found.home)
             raise UsageError(f"The output of {found.name} is at its home, {home}.", f"Run this on {home}.")
         if found.queue is None:

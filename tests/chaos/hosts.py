@@ -14,9 +14,11 @@ import subprocess
 import sys
 import tempfile
 import uuid
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar
+
+import psutil
 
 from omcore.client import SocketClient, connect
 from omcore.common import faults
@@ -184,14 +186,31 @@ class Host:
             words = ["del", "dev", device, "root"]
         _run(*self.switch(), "tc", "qdisc", *words, check=bool(rate))
 
-    def split(self, other: str) -> None:
-        """Drop all packets from and to another host's address; "": none any more."""
+    def split(self, other: str, hooks: tuple[str, ...] = ("input", "output")) -> None:
+        """Drop all packets from and to other hosts' addresses, or only those of one hook; "": none any more."""
         nft = [*self.inside("-n"), "nft"]
         _run(*nft, "delete table inet chaos", check=False)
         if other:
-            for hook, side in (("input", "saddr"), ("output", "daddr")):
+            for hook in hooks:
+                side = "saddr" if hook == "input" else "daddr"
                 chain = f"chain {hook} {{ type filter hook {hook} priority 0; ip {side} {other} drop; }}"
                 _run(*nft, f"table inet chaos {{ {chain}; }}")
+
+    @contextlib.contextmanager
+    def stopped(self) -> Iterator[None]:
+        """Stop all its processes for the block, as when a virtual machine is paused."""
+        found: set[psutil.Process] = set()
+        try:
+            while more := set(psutil.Process(self.init).children(recursive=True)) - found:
+                found |= more
+                for process in more:
+                    with contextlib.suppress(psutil.NoSuchProcess):
+                        process.suspend()
+            yield
+        finally:
+            for process in found:
+                with contextlib.suppress(psutil.NoSuchProcess):
+                    process.resume()
 
     def fill(self, place: str, free: int | None) -> None:
         """Leave so many bytes free on one of its tmpfs; None: as many as ever."""

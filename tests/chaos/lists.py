@@ -1,4 +1,4 @@
-"""Two homes run lists while engines are killed, hosts lose power and links break; part of `make chaos`.
+"""Two homes run lists while engines are killed, hosts lose power or stand still, and links break; part of `make chaos`.
 
 `python -m tests.chaos.lists SEED...`.  Tasks are so short that a fault meets some of them at each step.  A task may run
 again only if its host has lost power, and never once its home has shown it as done.
@@ -15,6 +15,9 @@ from tests.chaos.hosts import IN_MEMORY, ChaosLab, end_on_sigterm, kill
 from tests.chaos.power import until
 
 TASKS, FAULTS, WAIT_S = 100, 4, 240
+SILENT_S = 12  # so long that the others count the host as lost
+ONE_WAY = {"deaf": ("input",), "mute": ("output",)}
+KINDS = ("engine", "engine", "power", "link", "stop", *ONE_WAY)
 ENDINGS = {"node1": ":", "node2": ": >/run/lock/x"}
 """What a home's tasks do last, for odd seeds.  One that leaves a file in its pod shares its job with no later one."""
 
@@ -40,6 +43,15 @@ async def strike(host, fault):
         await asyncio.sleep(3)
         host.link(True)
         return
+    if fault == "stop":
+        with host.stopped():
+            await asyncio.sleep(SILENT_S)
+        return
+    if fault in ONE_WAY:
+        host.split("10.77.0.0/24", ONE_WAY[fault])
+        await asyncio.sleep(SILENT_S)
+        host.split("")
+        return
     kill(pid := host.engine())
     if fault == "power":
         await host.do("reboot", IN_MEMORY)
@@ -62,9 +74,7 @@ async def play(lab, seed):
             for task in await tasks_of(lab.hosts[name], job, "done"):
                 done.setdefault((name, task.number), task.started)
         await asyncio.sleep(rng.random() / 4)
-        story.append(
-            (victim := rng.choice(list(lab.hosts)), fault := rng.choice(("engine", "engine", "power", "link")))
-        )
+        story.append((victim := rng.choice(list(lab.hosts)), fault := rng.choice(KINDS)))
         await strike(lab.hosts[victim], fault)
     for name, job in lists.items():
         async with asyncio.timeout(WAIT_S), await lab.hosts[name].ready() as client:

@@ -124,3 +124,27 @@ def test_an_adopted_program_gets_its_keys_on_an_older_node_and_afterwards(mixed:
         shell.wait("same")
     finally:
         shell.close()
+
+
+@pytest.mark.long
+def test_lists_keep_their_output_and_name_a_silent_node_across_versions(mixed: Cluster) -> None:
+    other = install(mixed, LATEST)
+    mixed.omview("node2", "serve", "--stop")
+    assert mixed.on("node2", *other, "serve", "--daemon").returncode == 0
+    gate, listed = mixed.shared / "across-go", mixed.shared / "across.txt"
+    listed.write_text(f"until test -e {gate}; do sleep 0.2; done; seq 400000\n")
+    homes = (("node1", ("omview",), "ours", "node2"), ("node2", other, "theirs", "node1"))
+    for home, omview, name, on in homes:
+        assert mixed.on(home, *omview, "run", "-d", "--name", name, "--on", on, "--each", str(listed)).returncode == 0
+        mixed.until(f"{name}.1", state="running")
+    mixed.omview("node2", "serve", "--stop")
+    assert "omview resolve all off node2" in mixed.until("ours", state="stalled")["note"]
+    assert "its home node2 is not responding" in mixed.until("theirs", state="stalled")["note"]
+    gate.touch()
+    assert mixed.on("node2", *other, "serve", "--daemon").returncode == 0
+    for home, omview, name, _ in homes:
+        assert mixed.on(home, *omview, "wait", name).returncode == 0
+        assert mixed.on(home, *omview, "logs", "-n", "1", f"{name}.1").stdout == "400000\n"
+    whole = "".join(f"{number}\n" for number in range(1, 400001))
+    assert mixed.on("node2", *other, "logs", "ours.1").stdout == whole
+    assert mixed.omview("node2", "serve", "--restart").returncode == 0

@@ -45,6 +45,36 @@ def lists(first: Machine, second: Machine) -> None:
     ana.say("kill aside")
 
 
+def silent(first: Machine, second: Machine) -> None:
+    """a task on m2 prints on while it is cut off; after a power cut there, one command lets its list finish"""
+    ana = Cluster(first, second)
+    line = "touch began; until test -e {0}; do sleep 1; done; seq 400000; touch printed\n".format
+    first.run("touch rest; cat >tasks", text=line("cut") + line("rest"))
+    second.run("rm -f began cut printed rest")
+    ana.say("run -d --name night --only m2 -j 1 --each tasks")
+    until("the first task runs", lambda: not second.tries("rm began")[0])
+    second.run("ip route add blackhole 10.99.0.1", "root")
+    try:
+        until("the list is stalled", lambda: ana.job("night").get("state") == "stalled", 120)
+        second.run("touch cut")
+        until("all is printed", lambda: not second.tries("test -e printed")[0])
+    finally:
+        second.run("ip route del blackhole 10.99.0.1", "root")
+    until("the second task runs", lambda: not second.tries("rm began")[0])
+    assert len(ana.say("logs night.1").split()) == 400000
+    second.cut()
+    try:
+        until("the list is stalled", lambda: ana.job("night").get("state") == "stalled", 120)
+        ana.say("job night only m1")
+        ana.say("resolve all off m2 --yes")
+        ana.say("wait night")
+        assert "interrupted" in (note := json.loads(ana.say("tasks night --json"))[1]["note"]), note
+    finally:
+        second.start()
+        second.wait()
+        ana.say("serve --daemon", second)
+
+
 def desktop(first: Machine, second: Machine) -> None:
     """another user's graphical session counts as use of the machine until logind calls it idle"""
 
@@ -67,4 +97,4 @@ def desktop(first: Machine, second: Machine) -> None:
         first.run("systemctl stop desk", "root")
 
 
-SCENES = (lists, desktop)
+SCENES = (lists, silent, desktop)

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import math
 import os
+import sys
 from pathlib import Path
 
 from omcore.jobs.home.home_job import HomeJob
@@ -52,7 +53,8 @@ class LogBudget:
             over = used - int(min(MOST_BYTES, SHARE * (free_bytes + used)))
             for path, size in files.items():
                 if over > 0 and size > 2 * LEAST_KEPT:
-                    over -= await asyncio.to_thread(_cut, path, over)
+                    over -= _cut(path, over)  # not in a thread: a reader could take the new hole for output
+                    await asyncio.sleep(0)
             self._cut_logs(over)
 
     def _cut_logs(self, over: int) -> None:
@@ -80,5 +82,5 @@ def _stored(state: Path) -> tuple[dict[Path, int], int]:
 
 
 def _cut(path: Path, wanted_bytes: int) -> int:
-    with contextlib.closing(LogFile(path, MOST_BYTES)) as log:
+    with contextlib.closing(LogFile(path, sys.maxsize)) as log:
         return log.shrink(log.kept_bytes - wanted_bytes, log.end)
