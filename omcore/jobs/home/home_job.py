@@ -163,7 +163,7 @@ class HomeJob:
     @property
     def disk_note(self) -> str:
         """What of the job waits for this home's disk, or ""."""
-        return f"{self.streams.waits} on {self.context.info.name}" if self.streams.waits and self.end is None else ""
+        return self.streams.waits if self.end is None else ""
 
     @property
     def durable(self) -> bool:

@@ -65,7 +65,7 @@ async def test_output_that_waits_for_the_disk_is_named_until_there_is_room(ash, 
         patch.setattr(LogFile, "append", full)
         job = await submit(ash, work, [f"echo result; {GATE}"])
         await until(lambda: row(ash, job).stalled)
-        assert row(ash, job).note == "its output waits: No space left on device on ash"
+        assert row(ash, job).note == "its output waits: No space left on device"
     await until(lambda: (row(ash, job).state_word, row(ash, job).note) == ("running", ""))
     (work / "go").touch()
     await wait(ash, job)
