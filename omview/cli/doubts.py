@@ -34,7 +34,11 @@ WAITS_FOR = {
 
 def say_doubts(jobs: Iterable[JobView]) -> None:
     """Print notes on the jobs that need attention, such as those in doubt, lost or suspended."""
+    jobs = tuple(jobs)
+    stalled = {job.id for job in jobs if job.note_about == STALLED}
     for job in jobs:
+        if job.task_of in stalled and job.doubt and (job.doubt.runs or job.doubt.unheard_s is not None):
+            continue  # its list speaks for all its tasks
         if job.doubt is not None:
             for line in doubt_lines(job, job.doubt):
                 click.echo(line)

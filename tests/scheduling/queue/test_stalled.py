@@ -27,8 +27,9 @@ async def test_a_list_names_its_silent_node_and_one_command_frees_all(ash, birch
     await until(lambda: row(ash, job).stalled and row(ash, single).doubt)
     shown = row(ash, job)
     assert (shown.state_word, shown.queue.words, shown.queue.left_s) == ("stalled", "0/2 done, 2 stalled", None)
-    say_doubts([shown])
-    for text in (capsys.readouterr().out, _note(shown), _obstacle(shown)):
+    say_doubts(ash.node.jobs.jobs.home_views())
+    assert "sweep.1" not in (listed := capsys.readouterr().out)
+    for text in (listed, _note(shown), _obstacle(shown)):
         assert "stalled" in text
         assert "omview resolve all off birch" in text
     view = await ash.client.snapshot()
