@@ -57,6 +57,11 @@ def running(system: bool) -> Running | None:
     return None
 
 
+def call_off_restart(system: bool) -> bool:
+    """Keep a crashed engine from being started again; return whether it would have been."""
+    return supervisor.release(launch.places_of(system).runtime)
+
+
 async def stop(engine: Running) -> None:
     """Ask an engine to exit, and wait.  If the request fails, send SIGTERM, which all versions obey."""
     supervisor.release(engine.socket.parent)  # it may crash before it obeys

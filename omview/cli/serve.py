@@ -8,7 +8,7 @@ import click
 
 from omcore import __version__
 from omcore.config import parse_config
-from omcore.engine import launch, replace_engine, supervisor
+from omcore.engine import launch, replace_engine
 from omcore.errors import EngineUnreachable
 from omcore.language.node_names import check_name
 
@@ -30,7 +30,7 @@ def serve(name: str, listen: tuple[str, ...], daemon: bool, system: bool, stop: 
         raise click.UsageError("--stop and --restart cannot be used together.")
     if stop:
         if (old := replace_engine.running(system)) is None:
-            if supervisor.release(launch.places_of(system).runtime):
+            if replace_engine.call_off_restart(system):
                 click.echo("The engine has crashed, and will not be started again.")
                 return
             raise EngineUnreachable("No engine runs here.", "Start one: omview serve --daemon (or just: omview)")

@@ -15,7 +15,7 @@ from omview.cli import logs
 from omview.cli.connect import view_with
 from omview.cli.find import find_job
 from tests.support.engines.kit import pair, spec, until
-from tests.support.queuekit import GATE, output, submit, wait
+from tests.support.queuekit import GATE, output, submit, tasks, wait
 
 MIB = 1 << 20
 LAST = 700_000
@@ -87,6 +87,13 @@ async def test_a_task_runs_on_without_its_home_and_its_large_output_stays_a_file
     capfdbinary.readouterr()
     await logs._print_task(ash.client, job, 1, "sweep.1", 2)
     assert capfdbinary.readouterr() == (b"699999\n700000\n", b"e\n")
+
+
+@pytest.mark.criu
+async def test_the_last_error_is_found_at_the_end_of_a_large_log(ash, work):
+    await wait(ash, job := await submit(ash, work, ["seq 300000 >&2; echo 'error: no luck' >&2; exit 1"]))
+    assert [task.error for task in await tasks(ash, job)] == ["error: no luck"]
+    assert (await output(ash, job, 1))[1] == NUMBERS[: NUMBERS.index(b"300001")] + b"error: no luck\n"
 
 
 @pytest.mark.criu

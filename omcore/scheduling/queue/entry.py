@@ -16,6 +16,7 @@ from omcore.jobs.home.exit_messages import left_behind
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.start import Granted
 from omcore.language import task_lines
+from omcore.language.failures import TAIL_BYTES
 from omcore.protocol.messages import NextTask, TaskDone
 from omcore.scheduling.queue import large_output, series
 from omcore.scheduling.queue.outcome import outcome_of
@@ -69,9 +70,9 @@ class StoredQueueEntry(Queued):
             note = limited if self.counts["waiting"] > self._starting and not self.ready else view.note
             suspended = sum(bool(home.suspended) for home in self.running.values())
             queue = replace(view.queue, left_s=self._left_s(), suspended=suspended)
-            view = replace(view, note=self._with_remarks(note), queue=queue)
+            row = replace(view, note=self._with_remarks(note), queue=queue)
             disk = self._trouble or (self.disk_error and self.ready and f"it waits for the disk: {self.disk_error}")
-            return with_stalls(view, self.running.values(), disk or "")
+            return with_stalls(row, self.running.values(), disk or "")
         if self.settings.is_list:
             status = int(view.queue.done < view.queue.total)
             cancelled = bool(status and self.settings.cancelled)
@@ -327,7 +328,7 @@ class StoredQueueEntry(Queued):
             task = replace(task, note="; ".join(filter(None, (earlier, task.note))))
         self._note_time(task)
         place = large_output.place_of(self._context.paths.state, self.settings.id, task.number)
-        output = await self._retry(lambda: large_output.keep(home, place))
+        output = await self._retry(lambda: large_output.keep(home, place, TAIL_BYTES))  # for its last error
         if (size := sum(len(data) for _, _, data in output)) and size > self._shared.room_bytes(self.uid):
             task, output, size = (
                 replace(task, note="its output was not kept: your lists have used up their quota"),

@@ -31,16 +31,19 @@ def place_of(state: Path, entry: JobId, number: int = 0) -> Path:
     return state / FOLDER / entry / str(number)
 
 
-async def keep(home: HomeJob, place: Path) -> list[Chunk]:
-    """Put an ended job's large streams in place of an earlier run's, and return the others.  Raises OSError."""
+async def keep(home: HomeJob, place: Path, tail_bytes: int = 0) -> list[Chunk]:
+    """Put an ended job's large streams in place of an earlier run's.  Raises OSError.
+
+    Return the other streams, and the last `tail_bytes` of the large ones.
+    """
     logs = home.terminal.logs
     large = {name: log.file.path for name, log in logs.items() if log.head or log.kept_bytes > LEAST_KEPT}
     linked = await asyncio.to_thread(_link, large, place, home.id)
     return [
         (stream, offset, log.read(offset, CHUNK))
         for stream, (name, log) in enumerate(logs.items())
-        if not (linked and name in large)
-        for offset in range(max(log.floor, log.end - MOST_COPIED), log.end, CHUNK)
+        for most_bytes in [tail_bytes if linked and name in large else MOST_COPIED]
+        for offset in range(max(log.floor, log.end - most_bytes), log.end, CHUNK)
     ]
 
 
