@@ -37,8 +37,8 @@ def test_a_size_that_is_none_is_refused(client: FakeClient, omview: Omview, word
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        (("--each", "f", "true"), "--each takes its commands from a file"),
-        (("--each", "f", "--port", "8080"), "--each takes its commands from a file"),
+        (("--each", "f", "true"), "f cannot be read"),
+        (("--each", "f", "--port", "8080"), "--each cannot be used with --port"),
         (("-j", "2", "true"), "require --each"),
         (("--failed", "f", "true"), "require --each"),
         ((), "Missing argument"),
