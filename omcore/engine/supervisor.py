@@ -12,13 +12,17 @@ import socket
 import sys
 import time
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from pathlib import Path
+
 TOKEN, FILE = "OMVIEW_SUPERVISOR", "supervised"
 FIRST_S, MOST_S = 1.0, 60.0
 """The pause before a restart.  It doubles until an engine has run for `MOST_S`."""
 _ENDING = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGURG}
 
 
-def claim(runtime: os.PathLike[str], token: str) -> None:
+def claim(runtime: Path, token: str) -> None:
     """Let the supervisor with this token restart the engine; with "", let none."""
     try:
         with open(os.path.join(runtime, FILE), "w", encoding="ascii") as file:
@@ -27,9 +31,9 @@ def claim(runtime: os.PathLike[str], token: str) -> None:
         return  # the engine is of use without a supervisor, too
 
 
-def release(runtime: os.PathLike[str]) -> bool:
+def release(runtime: Path) -> bool:
     """Let no supervisor restart the engine.  Return whether one would have."""
-    claimed = bool(_token_in(os.fspath(runtime)))
+    claimed = bool(_token_in(str(runtime)))
     try:
         os.unlink(os.path.join(runtime, FILE))
     except OSError:
