@@ -19,7 +19,7 @@ from omview.model.system_processes import BUSY_PERCENT, is_kernel, is_ours
 LEAST_CPU_S = 10.0
 """A program without a terminal counts only if it or a descendant has computed this long."""
 MOST_CHECKS = 100
-_OF_LOGINS = ("sshd", "sshd-session", "login", "systemd", "dbus-daemon", "dbus-broker", "mosh-server")
+_OF_LOGINS = ("sshd", "sshd-session", "login", "script", "systemd", "dbus-daemon", "dbus-broker", "mosh-server")
 
 
 async def find(client: Client, node: int) -> list[ProcView]:
@@ -49,9 +49,17 @@ async def every(client: Client, node: int) -> list[ProcView]:
     listed = [proc for delta in deltas for proc in delta.changed if not _in_our_pipeline(proc)]
     deputies = {proc.ppid for proc in listed if proc.command == WITNESS}
     of_sessions = {proc.key.pid for one in seen.sessions for proc in one.procs if proc.program}
-    own = candidates(listed, user, of_sessions)
+    own = candidates(_outside_pods(listed), user, of_sessions)
     work = {pid: one for pid, one in own.items() if pid not in deputies and not _only_hosts_programs(one)}
     return [one for one in work.values() if one.ppid not in work]
+
+
+def _outside_pods(listed: Sequence[ProcView]) -> list[ProcView]:
+    """Leave out the processes of jobs, also of one that is too new for the list to name it."""
+    inside = {proc.key.pid for proc in listed if proc.name == "omview-pod"}
+    while more := {proc.key.pid for proc in listed if proc.ppid in inside} - inside:
+        inside |= more
+    return [proc for proc in listed if proc.key.pid not in inside]
 
 
 def _only_hosts_programs(proc: ProcView) -> bool:

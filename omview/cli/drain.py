@@ -113,8 +113,10 @@ def _follow(
         view = await first_view(client)
         found = find_node(view, word) if word else next(node for node in view.nodes if node.me)
         if what in ("drain", "plan") and found.state is not NodeState.LOST:  # the engine refuses that one
-            programs.extend(await _programs_left(client, found.number, adopt))
-            unmovable.extend(await _unmovable(client, found.number, programs, strict))
+            movable = await own_programs.find(client, found.number)
+            # Before any adoption, because the list of processes would show its program for a moment longer.
+            unmovable.extend(await _unmovable(client, found.number, movable, strict))
+            programs.extend(await _not_adopted(client, movable) if adopt else movable)
         printer = None if as_json else _DrainPrinter(view, what, programs, unmovable)
         last = None
         stream = client.drain_node(str(found.number), what, deadline_s)
@@ -143,11 +145,8 @@ def _follow(
     return status, {**report, "suspended": [*disk.suspended], "resumed": [*disk.resumed]}
 
 
-async def _programs_left(client: Client, node: int, adopt: bool) -> list[ProcView]:
-    """Return the user's programs that the drain will leave behind; with `adopt`, try to make them jobs first."""
-    programs = await own_programs.find(client, node)
-    if not adopt:
-        return programs
+async def _not_adopted(client: Client, programs: list[ProcView]) -> list[ProcView]:
+    """Try to make the user's programs jobs, and return those that the drain will leave behind."""
     failed = await own_programs.adopt_all(client, programs)
     for _, error in failed:
         complain(error.text, error.hint)

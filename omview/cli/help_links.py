@@ -24,7 +24,7 @@ CODES = {
     "the-checks": "arch page_size criu_old",
     "ubuntu-and-yama": "yama",
     "what-does-not-come-along": "unknown device",
-    "what-is-not-adopted": "container init low_code session_leader socket_named sshd pipe_outside",
+    "what-is-not-adopted": "container fifo init low_code session_leader socket_named sshd pipe_outside",
     "workers": "worker worker_holds",
 }
 """The codes of checks and errors, by the anchor of their section."""

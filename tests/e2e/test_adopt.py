@@ -184,7 +184,7 @@ def test_a_drain_offers_to_take_a_program_along(cluster, shell):
         said = cluster.omview("node2", "drain", "node1").stdout
         assert (f"python3 {pid}" in said, "--adopt" in said, "safe to reboot" in said) == (True, True, False), said
         done = cluster.omview("node2", "drain", "node1", "--adopt")
-        assert (done.returncode, "safe to reboot" in done.stdout) == (0, True), done.stderr
+        assert (done.returncode, "safe to reboot" in done.stdout) == (0, True), done.stdout + done.stderr
         cluster.on("node1", "kill", "-USR1", pid)
         shell.wait("NODE[23]")
     finally:
@@ -228,5 +228,5 @@ def test_its_deputy_is_no_second_writer_of_its_log(cluster, shell, then):
 
 def test_a_refusal_points_to_its_section_of_the_manual(shell):
     shell.wait(r"\$ ")
-    shell.type(f"exec 3< <(sleep 600); sleep 600 & {sys.executable} -m omview migrate $! node2\r")
+    shell.type(f"mkfifo /tmp/named; exec 3<>/tmp/named; sleep 600 & {sys.executable} -m omview migrate $! node2\r")
     assert "behaviour what-is-not-adopted" in shell.wait(r"more: omview help behaviour \S+\s")

@@ -116,7 +116,7 @@ def tuning(sh: Shell) -> None:
     measured = re.search(r"1 -> 2  (\S+) s .*\n2 -> 1 ", sh("tune -m 4 2"))
     assert measured
     assert re.fullmatch(rf"2 {measured[1]} s .*\n3 0.300 s 110.0 MB/s", sh("mosctl gettune"))
-    sh.until("omview jobs | grep -c 'tune.*running'", "0")
+    sh.until("omview jobs 2>/dev/null | grep -c 'tune.*running'", "0")
 
 
 def the_files(sh: Shell, pid: str) -> None:

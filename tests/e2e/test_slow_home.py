@@ -36,6 +36,7 @@ def test_a_job_that_the_quick_view_lacks_is_waited_for(cluster):
     job = cluster.ticker("slow-home")
     host = next(one for one in lab.status(cluster.name).hosts if one.name == "node1")
     engines = [one for one in psutil.Process(host.pid).children() if one.cmdline()[-1:] == ["serve"]]
+    engines = [one.children()[0] if "engine.supervisor" in one.cmdline() else one for one in engines]
     assert engines
     words = cluster.words("node2", sys.executable, "-c", LOOKS)
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as looking:
