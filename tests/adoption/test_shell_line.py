@@ -33,7 +33,7 @@ def login(request, work):
     omview.chmod(0o755)
     for name in (".bash_profile", ".zshrc"):
         (work / name).write_text(f"export READ=x$READ\n{start_up.line(str(omview))}\nPS1='prompt> '\n")
-    return ["env", f"HOME={work}", f"ZDOTDIR={work}", request.param, "-l"]
+    return ["env", "HISTFILE=", f"HOME={work}", f"ZDOTDIR={work}", request.param, "-l"]
 
 
 @pytest.fixture

@@ -77,21 +77,31 @@ async def test_each_scope(root, service):
 
 
 async def test_a_stop_that_ends_with_the_work_of_the_ancestor_is_no_obstacle(root, service):
-    async def is_called_stopped():
-        return any(check.code == "stopped" for check in (await client.plan_process(pid)).checks)
-
     async with await service.start() as client:
         with with_the_line(root) as shell:
-            pid = await shell.run("sleep 600 & sleep 1; echo ready $!.", r"ready (\d+)\.")
+            pid = await shell.run("sh -c 'echo ready $$; until [ -e go ]; do sleep 1; done' &")
             os.kill(pid, signal.SIGSTOP)
             await until(lambda: procfs.stat(pid).state == "T")
-            assert await is_called_stopped()
             with permission.await_turn(pid):
-                answer = asyncio.create_task(is_called_stopped())
+                answer = asyncio.create_task(client.adopt(pid, "home"))
                 await asyncio.wait([answer], timeout=2)  # it must not answer yet
                 os.kill(pid, signal.SIGCONT)
-            assert not await answer
-            os.kill(pid, signal.SIGKILL)
+            assert (await answer).ok
+            (root / "go").touch()
+            await until(lambda: procfs.state(pid) in "ZX")
+
+
+async def test_a_program_that_its_user_has_stopped_stays_so_until_fg(root, service):
+    async with await service.start() as client:
+        with with_the_line(root) as shell:
+            pid = await shell.run(asking(root))
+            shell.type("\x1a")
+            await shell.see(r"Stopped[^$]*\$ ")
+            assert (await client.adopt(pid, "home")).ok
+            assert (is_deputy(pid), procfs.state(pid)) == (True, "T")
+            shell.type("fg\n")
+            await shell.see("asking.py")
+            await answers_and_ends(shell, pid)
 
 
 @pytest.mark.long

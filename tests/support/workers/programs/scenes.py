@@ -150,7 +150,7 @@ def semaphores(child):
     meet(child)
     if child:
         began = time.monotonic()
-        yield lock.acquire(False), lock.acquire(timeout=0.2), time.monotonic() - began >= 0.2
+        yield lock.acquire(False), lock.acquire(timeout=0.2), time.monotonic() - began >= 0.19  # two clocks
         for _ in range(3):
             counted.release()
         value = ctypes.c_int()
