@@ -40,7 +40,9 @@ def reboot(lab):
 
 def tidy(lab):
     kill_all = "omview jobs | awk 'NR > 1 {print $1}' | xargs -rn1 omview kill -9"
-    script = f"omview node all balance off; {kill_all}; omview wait"
+    # A job that has failed is listed until its name is used again.
+    forget = "omview jobs | awk '/ ended / {print $2}' | xargs -rI{} omview run --name {} true"
+    script = f"omview node all balance off; {kill_all}; omview wait; {forget}"
     subprocess.run(lab.words("node1", "sh", "-c", script), stdin=subprocess.DEVNULL, check=False)
 
 
