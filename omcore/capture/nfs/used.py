@@ -20,8 +20,15 @@ def by_command(cwd: str, command: Iterable[str], mounts: NetworkMounts) -> list[
     if not mounts:
         return []
     parts = dict.fromkeys(part for word in command for part in paths_in(word) if not part.startswith("-"))
-    paths = (os.path.realpath(os.path.join(cwd, part)) for part in (".", *list(parts)[:MOST_WORDS]))
+    paths = (_without_links(os.path.join(cwd, part)) for part in (".", *list(parts)[:MOST_WORDS]))
     return [path for path in paths if mounts.kind_at(path)]
+
+
+def _without_links(path: str) -> str:
+    try:
+        return os.path.realpath(path)
+    except OSError:  # a link cannot be read, as in the live /tmp of a frozen worker
+        return os.path.normpath(path)
 
 
 def by_processes(pids: list[int], mounts: NetworkMounts) -> list[str]:
