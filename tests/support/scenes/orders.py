@@ -167,7 +167,7 @@ class World:
 
     def end(self):
         while self._strays:
-            self._strays[-1].kill()
+            os.killpg(self._strays[-1].pid, signal.SIGKILL)
             self._strays.pop().wait()
 
     def name(self):
@@ -179,11 +179,14 @@ class World:
 
     async def stray(self):
         """Start a program that is no job, and return its PID."""
+        words = ["sh", "-c", "sleep 600 & wait"]  # an engine does not adopt its own children
         quiet = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
-        program = await asyncio.to_thread(subprocess.Popen, ["sleep", "600"], cwd="/", start_new_session=True, **quiet)
-        self._strays.append(program)
-        await until(lambda: procfs.stat(program.pid).state == "S")
-        return program.pid
+        shell = await asyncio.to_thread(subprocess.Popen, words, cwd="/", start_new_session=True, **quiet)
+        self._strays.append(shell)
+        await until(
+            lambda: [(one.name, one.state) for one in procfs.stats(procfs.children(shell.pid))] == [("sleep", "S")]
+        )
+        return procfs.children(shell.pid)[0]
 
     def runs_at(self, engine, wanted):
         homes = self.ash.node.jobs.homes.values()
