@@ -48,7 +48,7 @@ def test_a_guide_page_begins_with_a_transcript_and_ends_with_its_limits(name):
 
 
 def test_every_page_is_in_the_index_under_a_name_of_its_own():
-    listed = set(re.findall(r"([\w-]+)\.md\)", pages()["index"]))
+    listed = set(re.findall(r"([\w-]+)\.md\)", pages()["index"] + pages()["behaviour"]))
     assert sorted(listed | {"index"}) == sorted(path.stem for path in ROOT.glob("docs/**/*.md"))
 
 
@@ -59,6 +59,7 @@ def test_every_link_leads_to_a_file_and_to_one_heading():
             target = page.parent / name if name else page
             text = target.read_text("utf-8") if wanted and target.exists() else ""
             anchors = [anchor(heading) for heading in re.findall(r"^#+ (.*)", text, re.MULTILINE)]
+            anchors += re.findall(r'<a id="([\w-]+)">', text)
             if not target.exists() or (wanted and anchors.count(wanted) != 1):
                 broken.append(f"{page.name}: {name}#{wanted}")
     assert broken == []

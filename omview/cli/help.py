@@ -16,7 +16,7 @@ from omview.cli.short_help import FULL
 
 WIDEST = 120
 _LINK = re.compile(r"\[([^]]+)\]\((?:(?:[\w.]+/)*([\w-]+)\.md)?(?:#([\w-]+))?\)")
-_PICTURE = re.compile(r"^!\[.*\n\n?", re.MULTILINE)
+_UNSHOWN = re.compile(r'^!\[.*\n\n?|<a id="[\w-]+"></a>', re.MULTILINE)  # pictures and anchors
 
 
 @click.command("help")
@@ -69,7 +69,7 @@ def _as_command(link: re.Match[str]) -> str:
 
 def _show(text: str) -> None:
     """Print Markdown: as it is into a pipe, and rendered on a terminal."""
-    text = _LINK.sub(_as_command, _PICTURE.sub("", text))
+    text = _LINK.sub(_as_command, _UNSHOWN.sub("", text))
     if not sys.stdout.isatty():
         click.echo(text)
         return

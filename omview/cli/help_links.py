@@ -1,4 +1,4 @@
-"""Points from a refusal to the section of docs/reference/behaviour.md that explains it."""
+"""Points from a refusal to the section of docs/reference/behaviour/ that explains it."""
 
 from __future__ import annotations
 

@@ -11,17 +11,14 @@ SHOWN = 3  # sections that a search finds
 WEIGHTS = {"guide": 2.0, "reference": 1.0}
 """The folders that are searched, and how much a match in each counts."""
 ALIASES = {
-    "adopting": "behaviour adoption",
-    "balancing": "behaviour balancing",
-    "checkpoints": "behaviour checkpoints",
-    "copy-ahead": "behaviour copy-ahead",
+    "adopting": "adoption",
     "guide": "index",
-    "network": "behaviour connections",
-    "nfs": "behaviour nfs",
-    "processors": "behaviour processors",
-    "recovery": "behaviour failures",
+    "network": "connections",
+    "recovery": "failures",
 }
 """Released topics that have no page of their own."""
+RULES = "reference/behaviour"
+"""The folder in whose pages "behaviour ANCHOR" is looked up."""
 _FILLERS = frozenset("a an and are can do does how i if in is it must my of the to was what when which".split())
 
 
@@ -41,6 +38,14 @@ def topic(name: str) -> str:
     text = pages().get(page, "")
     if not wanted:
         return text
+    if page != "behaviour":
+        return _section(text, wanted)
+    rules = pages(RULES).values()
+    titled = [text for text in rules if anchor(text.partition("\n")[0]) == anchor(wanted)]
+    return next(filter(None, (*titled, *(_section(text, wanted) for text in rules))), "")
+
+
+def _section(text: str, wanted: str) -> str:
     for heading in re.finditer(r"^(##+) (.*)", text, re.MULTILINE):
         if anchor(heading[2]) == anchor(wanted):
             return re.split(rf"\n#{{2,{len(heading[1])}}} ", text[heading.start() :])[0]
@@ -53,6 +58,7 @@ def search(asked: str) -> list[tuple[str, str]]:
         (weight, page, section)
         for folder, weight in WEIGHTS.items()
         for page, text in pages(folder).items()
+        if page != "behaviour"  # a list of headings answers nothing
         for section in re.split(r"\n(?=##+ )", text)
     ]
     stems = [(_stems(text.partition("\n")[0]), _stems(text)) for _, _, text in sections]

@@ -49,7 +49,7 @@ IN_A_FROZEN_CGROUP = {
     "all_locked": "MCL_FUTURE is not seen",
     **dict.fromkeys(("interrupted_sleeps", "moments_of_timers", "overruns", "ticks"), "sleeps and timers are late"),
 }
-"""An engine of root adopts a program frozen, so that it cannot be asked.  docs/reference/behaviour.md names these."""
+"""An engine of root adopts a program frozen, so that it cannot be asked.  adoption.md names these."""
 
 
 def case(scene: str, way: str):

@@ -52,9 +52,9 @@ def documented(name, expected, got, steps):
     """The row of docs/reference/what-is-carried.md that allows this difference in an operation's answer, or ""."""
     in_tmp = name != "locks" or any(map(_in_tmp, filter(is_operation, steps)))
     if any(step[0] == "part" for step in steps) and (name, got) in _OF_WORKERS and in_tmp:
-        return "what is different for a worker, in docs/reference/behaviour.md"
+        return "what is different for a worker, in docs/reference/behaviour/workers.md"
     if any(step[0] == "part" for step in steps) and (name, expected) == ("lease", "EINVAL"):
-        return "a worker's pipes are regular files, in docs/reference/behaviour.md"
+        return "a worker's pipes are regular files, in docs/reference/behaviour/workers.md"
     if ("start", "adopted") in steps and name == "family" and (expected[2], got) == ("first", [*expected[:2], "other"]):
         return "the session of an adopted process, in docs/reference/what-may-differ.md"
     if "ECONNRESET" in str(expected) or (name in ("ready", "events") and _without_reset(expected) == got):
@@ -131,14 +131,14 @@ def _without_unseen_state_of_timers(steps):
 
 
 def _without_inexact_lazy_moves(steps):
-    """what-is-carried.md: a lazy move does not see an unused protection key.  behaviour.md: timers are late."""
+    """what-is-carried.md: a lazy move does not see an unused protection key.  move-rules.md: timers are late."""
     if not any(step[1:2] == ("key_allocate",) or step[1:] == ("begin_change", "timers") for step in steps):
         return steps
     return [(*step[:2], "plain") if step[0] == "move" and step[2] == "lazy" else step for step in steps]
 
 
 def _with_one_connection_over_a_restart(steps):
-    """behaviour.md: if one TCP connection has no other end in the job, a restart resets all of them."""
+    """checkpoints.md: if one TCP connection has no other end in the job, a restart resets all of them."""
     last = max((at for at, step in enumerate(steps) if step == ("restart",)), default=0)
     further = [at for at, step in enumerate(steps[:last]) if step[1:2] == ("tcp_pair",)][1:]
     return [step for at, step in enumerate(steps) if at not in further]
@@ -165,7 +165,7 @@ def _faults_of_parts_not_fixed_yet(step, left, leaving, steps):
 
 
 def _what_is_different_for_a_part(step, left, leaving, steps):
-    """The section of that name in docs/reference/behaviour.md."""
+    """The section of that name in docs/reference/behaviour/."""
     if ("start", "sharing") in steps and step[1:2] + step[4:] == ("advise", "remove"):
         # That gathers the workers, and waits for one that has since locked the memory or made it code.
         return any(one[1:2] == ("lock_page",) or one[-1] == "rx" for one in steps)
@@ -195,7 +195,7 @@ def _held_on_both_sides(path, part, steps):
 
 
 def _without_what_a_restart_cannot_repeat(steps):
-    """behaviour.md: closed files do not go back, also in home's /tmp; a job with checkpoints has no parts."""
+    """checkpoints.md: closed files do not go back, also in home's /tmp; a job with checkpoints has no parts."""
     kept, since = [], None
     for step in steps:
         if step[0] == "restart" and since is None:

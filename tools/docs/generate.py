@@ -19,7 +19,7 @@ from omcore.preflight.table import GROUPS, Fate, Row
 from omview import commands
 from omview.cli.help import full_help
 from omview.cli.root import root
-from tools.docs import limits
+from tools.docs import behaviour, limits
 
 DOCS = Path(__file__).parents[2] / "docs"
 MADE = "`make docs` writes this page from the code."
@@ -36,7 +36,8 @@ VARIABLES = """## Environment variables
 | `NO_COLOR` | turns colours off |"""
 HOLDINGS = """Before a move, an adoption or a checkpoint, omview lists what each process holds and looks it up in this
 table. `omview can-move JOB` shows the result. [What moves](what-moves.md) has the programs that were tried."""
-DIFFERENCES = """Before the commit, omview [compares the copy with the original](behaviour.md#the-comparison).
+DIFFERENCES = """Before the commit, omview
+[compares the copy with the original](behaviour/move-rules.md#the-comparison).
 These differences are accepted. Any other that it finds rolls the move back."""
 FATES = {
     Fate.CARRIED: ("Carried", "A test moves each of these and checks it afterwards.", ""),
@@ -150,6 +151,7 @@ def made() -> dict[str, str]:
         + "| key | default | meaning | allowed |\n|---|---|---|---|\n"
         + "".join(f"| `{key}` | `{default}` | {meaning} | {allowed} |\n" for key, default, meaning, allowed in known)
         + f"\n{VARIABLES}\n",
+        "behaviour.md": behaviour.page(MADE),
         "limits.md": limits.page(MADE),
         "what-is-carried.md": holdings(),
         "what-may-differ.md": f"# What may differ\n\n{DIFFERENCES}\n\n{MADE}\n\n| what | why |\n|---|---|\n"

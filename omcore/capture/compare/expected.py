@@ -242,7 +242,7 @@ TABLE = (
     Expected(
         "The host name, and the numbers of devices, inodes and mounts",
         "They belong to the node. An SQLite database must keep its inode number. For other programs that "
-        "[compare these numbers](behaviour.md#device-and-inode-numbers), a change is named as a loss.",
+        "[compare these numbers](behaviour/move-rules.md#device-and-inode-numbers), a change is named as a loss.",
     ),
     Expected(
         "The device and inode numbers that glibc's loader has noted for each library",
@@ -254,7 +254,7 @@ TABLE = (
         _stream,
     ),
     Expected(
-        "The pipes, semaphores, common logs, locked files and files in `/tmp` of a [worker](behaviour.md#workers)",
+        "The pipes, semaphores, common logs, locked files and files in `/tmp` of a [worker](behaviour/workers.md)",
         "They stay in its job, and files in its pod act as proxies.",
         _forwarded,
     ),
@@ -270,7 +270,7 @@ TABLE = (
     ),
     Expected(
         "The path of a library that was shipped to a node with a newer C library",
-        "It is kept beside the node's own; see [files](behaviour.md#files).",
+        "It is kept beside the node's own; see [files](behaviour/file-rules.md).",
         _shipped_library,
     ),
     Expected(
@@ -370,7 +370,7 @@ TABLE = (
     ),
     Expected(
         "The moments and overruns of timers, in a few cases",
-        "Linux does not show all about a timer; see [timers](behaviour.md#timers).",
+        "Linux does not show all about a timer; see [timers](behaviour/move-rules.md#timers).",
     ),
     Expected(
         "`setpgid()` of a child that has called `exec` succeeds, instead of failing with `EACCES`",
@@ -383,7 +383,7 @@ TABLE = (
     ),
     Expected(
         "On another kind of processor: a size in the dynamic loader, and a new page for each signal frame",
-        "They make room for its registers; see [processors](behaviour.md#processors).",
+        "They make room for its registers; see [processors](behaviour/processors.md).",
     ),
 )
 

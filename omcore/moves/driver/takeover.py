@@ -1,4 +1,4 @@
-"""Lists guests whose home is gone, and makes this node their home on request (see docs/reference/behaviour.md)."""
+"""Lists guests whose home is gone, and makes this node their home on request."""
 
 from __future__ import annotations
 

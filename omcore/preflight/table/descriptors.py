@@ -299,7 +299,8 @@ ROWS = (
     ),
     lost(
         "file_numbers",
-        "the [device and inode numbers](behaviour.md#device-and-inode-numbers) that a program compares, if they change",
+        "the [device and inode numbers](behaviour/move-rules.md#device-and-inode-numbers) "
+        "that a program compares, if they change",
         "{owner} probably knows {thing} by its device and inode numbers, which change: it may skip or confuse files",
         "Move it when that program has ended, or has closed the file.",
         "tests/e2e/test_file_numbers.py::test_a_walk_is_a_loss_only_where_the_numbers_change",

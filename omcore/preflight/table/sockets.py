@@ -263,7 +263,7 @@ ROWS = (
     ),
     unseen(
         "the name of the sender of an unread unix datagram, if the sending socket is bound",
-        "The [comparison](behaviour.md#the-comparison) rolls the move back. "
+        "The [comparison](behaviour/move-rules.md#the-comparison) rolls the move back. "
         "Try again when the job has read the datagram.",
     ),
 )

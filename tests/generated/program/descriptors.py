@@ -67,7 +67,7 @@ def kind_of(fd):
     mode = os.fstat(fd).st_mode
     name = os.readlink(f"/proc/self/fd/{fd}")
     if stat.S_ISREG(mode) and attempt(os.lseek, fd, 0, os.SEEK_CUR) == "ESPIPE":
-        return "p"  # of a worker; see docs/reference/behaviour.md
+        return "p"  # of a worker; see docs/reference/behaviour/workers.md
     return name.partition(":")[2].strip("[]") if name.startswith("anon_inode:") else stat.filemode(mode)[0]
 
 

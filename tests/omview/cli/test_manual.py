@@ -19,7 +19,7 @@ README = (Path(__file__).parents[3] / "README.md").read_text("utf-8")
 RELEASED = """adopting all-users alternatives api app architecture balancing checkpoints cluster commands copy-ahead
 files filters from-openmosix glossary guide install json keys limits maintenance metrics moving network nfs performance
 processors queue recovery remote running saving security settings simulator slurm spread testing troubleshooting
-tutorial watching what-is-carried what-may-differ what-moves"""
+tutorial watching what-is-carried what-may-differ what-moves behaviour"""
 
 
 @pytest.mark.parametrize(
@@ -60,14 +60,22 @@ def test_every_released_topic_finds_its_page() -> None:
     assert [name for name in RELEASED.split() if not topic(name)] == []
 
 
+def test_every_released_section_can_be_shown_and_linked_to() -> None:
+    released = (Path(__file__).parents[2] / "released/sections-1b011be7.txt").read_text("utf-8").split()
+    assert released
+    assert [name for name in released if not topic(f"behaviour {name}")] == []
+    assert [name for name in released if PAGES["behaviour"].count(f'<a id="{name}">') != 1] == []
+
+
 def test_a_section_is_shown_with_its_subsections_only() -> None:
     headings = re.findall(r"^#+ .*", topic("behaviour workers"), re.MULTILINE)
-    assert headings == ["## Workers", "### When a worker returns to its job", "### Sockets"]
+    assert headings == ["# Workers", "## When a worker returns to its job", "## Sockets"]
+    assert re.findall(r"^#+ .*", topic("behaviour timers"), re.MULTILINE) == ["## Timers"]
 
 
 def test_a_link_is_shown_as_the_command_that_follows_it() -> None:
     shown = subprocess.check_output([sys.executable, "-m", "omview", "help", "running"], text=True)
-    assert "placement rules (`help behaviour placement-rules`)" in shown
+    assert "placement rules (`help job-rules placement-rules`)" in shown
 
 
 def test_refusals_point_to_sections_that_exist() -> None:
