@@ -15,6 +15,7 @@ from omcore.host.processor.history import History, history_of
 from omcore.host.processor.kind import Kind
 from omcore.protocol.frames import STOPPED_ALONE, STOPPED_LIKE_PART
 from omcore.shim import exec, part
+from omcore.shim.launch.launcher import Launcher
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.lifecycle.criu import Criu
 from omcore.shim.lifecycle.dump import Dumper
@@ -51,6 +52,7 @@ class Pod:
     def __init__(self, host: Host, hardening: Hardening, kdat: str, pages: int, lock: int, kind: Kind | None) -> None:
         self.host, self._hardening = host, hardening
         self._kind = kind  # of this node's processor
+        self._launcher = Launcher(hardening)
         self.pause = Pause()
         self.engine = engine = Engine(self.state)
         self.job = job = Job(Tracer(lambda: self.reaper.reap()), Pages(pages))
@@ -149,7 +151,9 @@ class Pod:
         if self._kind and not self.series.task:
             self.job.tracer.begin(history_of(run.get("processor", "")) or History(self._kind))
         stopped = self.job.tracer.wanted or run.get("checkpoints", False)
-        pid, number, step, subject = exec.start_job(run, relay, self._hardening, stopped)
+        pid = 0 if stopped else exec.launch_task(run, relay, self._launcher)
+        if not pid:
+            pid, number, step, subject = exec.start_job(run, relay, self._hardening, stopped)
         relay.close_job_ends()
         if not pid:
             relay.close()

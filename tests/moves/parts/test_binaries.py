@@ -25,6 +25,8 @@ def test_a_rebuild_gives_the_same_bytes(tmp_path):
     for machine in ("x86_64", "aarch64"):
         require_recorded_tools(machine)
     subprocess.run([ROOT / "tools/setup/deputy.sh", tmp_path], check=True)
-    for name in ("deputy-x86_64", "deputy-aarch64", "wrappers-x86_64"):
-        same = (tmp_path / name).read_bytes() == (ROOT / "omcore/moves/parts" / name).read_bytes()
+    places = dict.fromkeys(("deputy-x86_64", "deputy-aarch64", "wrappers-x86_64"), "omcore/moves/parts")
+    places |= dict.fromkeys(("launcher-x86_64", "launcher-aarch64"), "omcore/shim/launch")
+    for name, place in places.items():
+        same = (tmp_path / name).read_bytes() == (ROOT / place / name).read_bytes()
         assert same, f"{name} differs from its source: make deputy"
