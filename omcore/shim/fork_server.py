@@ -1,8 +1,8 @@
 """The fork server of pods: one process that has loaded the shim, and forks the first process of each pod.
 
-The engine starts it on first use (`control/spawn.py`).  It exits with the engine, or after an idle period.
-Starting Python costs 18 ms of CPU and a fork 3 ms, which matters when ten guests arrive at once.  It knows nothing
-about jobs, and the pods that it made outlive it.
+The engine starts it on first use (`control/spawn.py`).  It exits with the engine, or when that has had no pod for a
+while.  A fork costs a fraction of Python's start, and shares most of its memory with the other pods.  The server knows
+nothing about jobs, and the pods that it made outlive it.
 
 Each request (see `host/forking`) has four descriptors: a socket for the pod's configuration and the reply ("ok" or
 an error); the pod's log; and its two listening sockets.
@@ -14,19 +14,19 @@ import codecs
 import gc
 import os
 
-from omcore.host.forking.loop import KEEP_S, serve
+from omcore.host.forking.loop import serve
 from omcore.host.linux import syscalls
 from omcore.shim import main as shim_main
 from omcore.shim.lifecycle.restore import load_worker_code
 
 
 def main() -> None:
-    """Make pods until the engine closes descriptor 0 or there was none to make for `KEEP_S`."""
+    """Make pods until the engine closes descriptor 0."""
     syscalls.set_name(b"omview-pods")
     codecs.lookup("ascii")  # or each pod would import it
     load_worker_code()
     gc.freeze()  # what is loaded stays shared with the pods
-    serve(_run_shim, descriptors=4, idle_s=KEEP_S)
+    serve(_run_shim, descriptors=4)
 
 
 def _run_shim(engine: int, log: int, listener: int, pages: int) -> int:

@@ -95,6 +95,20 @@ async def test_a_pod_is_made_without_a_fork_server_that_ends_just_then(
         assert here.pods[0].phase == "empty"
 
 
+async def test_a_fork_server_stays_while_there_are_jobs_and_ends_later(
+    fork_server: PodForkServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fork_server.warm_up()
+    monkeypatch.setattr("omcore.pods.control.spawn.KEEP_S", 1000.0)
+    fork_server._used_at -= 2000
+    for has_jobs in (True, False):
+        fork_server.tick(has_jobs)
+        assert fork_server._client.is_running()
+    fork_server._used_at -= 2000
+    fork_server.tick(False)
+    assert await asyncio.to_thread(fork_server._client.process.wait, LIMIT_S) == 0
+
+
 async def test_a_directory_has_one_pod_whoever_makes_it(fork_server: PodForkServer) -> None:
     async with home() as here:
         spec = here.spec()

@@ -272,7 +272,7 @@ class JobManager:
             lambda: self.evictions.tick(now),
             self._ends.tick,
             lambda: self._log_budget.tick(now),
-            self.jobs.pod_fork_server.reap,
+            lambda: self.jobs.pod_fork_server.tick(any(copy.pod for copy in self.copies.values())),
             self._forget_old,
             lambda: self._drop_spent(now),
         )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import _signal  # type: ignore[import-not-found]  # `signal` would bring 1 MiB of enumerations
 import os
-import select
 import sys
 
 from omcore.host.linux import syscalls
@@ -18,13 +17,13 @@ KEEP_S = 300.0
 """How long a fork server outlasts its last use.  A job that has spread often moves again as its first parts end."""
 
 
-def serve(work: Callable[..., int], descriptors: int = 1, idle_s: float | None = None) -> NoReturn:
-    """Fork a child for each request, until the engine hangs up or sends nothing for `idle_s` seconds.
+def serve(work: Callable[..., int], descriptors: int = 1) -> NoReturn:
+    """Fork a child for each request, until the engine hangs up.
 
     A request carries this many `descriptors`.  The child calls `work` with them, and exits with the result.
     """
     _signal.signal(_signal.SIGCHLD, _signal.SIG_IGN)  # nobody waits for the children: they report on their sockets
-    while select.select([0], [], [], idle_s)[0]:
+    while True:
         given = syscalls.receive_fds(0, descriptors)
         if len(given) != descriptors:
             break

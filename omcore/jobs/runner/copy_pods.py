@@ -19,7 +19,7 @@ from omcore.jobs.runner.network import RunnerNetwork
 from omcore.jobs.runner.pod_options import PodOptions
 from omcore.pods.control.events import PodEvent
 from omcore.pods.control.pod import Pod
-from omcore.pods.control.spawn import PodForkServer, is_alive
+from omcore.pods.control.spawn import is_alive
 from omcore.types import NodeId
 
 log = logging.getLogger(__name__)
@@ -56,8 +56,8 @@ class CopyPods(dict[Epoch, Pod]):
         self.address_lock = asyncio.Lock()  # serializes changes to who answers for the job's own address
         self.cgroup: Path | None = None  # in which the job was frozen for a lazy move
 
-    async def create(self, epoch: Epoch, fork_server: PodForkServer | None = None) -> Pod:
-        """Create a pod for the job, through `fork_server` if given; raises `OmError` or `OSError`."""
+    async def create(self, epoch: Epoch) -> Pod:
+        """Create a pod for the job; raises `OmError` or `OSError`."""
         if reaper := self._reapers.get(epoch):
             # Wait for the previous pod in this directory: its cleanup would remove the new pod's files.
             await asyncio.wait({reaper})
@@ -67,7 +67,7 @@ class CopyPods(dict[Epoch, Pod]):
         spec = await self._options.spec(epoch, home, await self._network.prepare(home, may_refuse))
         within_s = START_TURN_S if self._machine.record is None else MOVE_TURN_S
         async with self._context.cpu.costly(self._options.user() if may_refuse else None, within_s):
-            pod = self[epoch] = await Pod.create(spec, partial(self._on_event, epoch), fork_server)
+            pod = self[epoch] = await Pod.create(spec, partial(self._on_event, epoch), self._jobs.pod_fork_server)
         self._options.tie_to_owner(pod)
         try:
             await self._options.confine(epoch, home, pod.shim_pid)

@@ -105,7 +105,7 @@ class Destination:
             )
             # Let both finish even if one fails: only what has been created can be cleaned up.
             pod, address = await asyncio.gather(
-                self._copy.pods.create(action.pod, self._jobs.pod_fork_server),
+                self._copy.pods.create(action.pod),
                 receiver.listen(),
                 return_exceptions=True,
             )

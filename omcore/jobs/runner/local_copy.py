@@ -160,7 +160,7 @@ class LocalCopy:
             self._jobs.records.write_network(self.id, network)
             self._jobs.records.write_owner(self.id, account)
             try:
-                pod = await self.pods.create(record.pod, self._jobs.pod_fork_server if spec.batch else None)
+                pod = await self.pods.create(record.pod)
                 await self.pods.address(pod, self._jobs.addresses.answer)
                 await self.network.join(pod, home)
                 self._jobs.records.write(record)

@@ -9,6 +9,7 @@ import os
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Any
@@ -22,6 +23,7 @@ from omcore.files.home_mount import prefix_of, root_of
 from omcore.files.placement import Places
 from omcore.host.criu import Criu
 from omcore.host.forking.client import STANDALONE, ForkClient
+from omcore.host.forking.loop import KEEP_S
 from omcore.host.linux import procfs
 from omcore.protocol import frames
 from omcore.shim.namespaces import HELD
@@ -102,13 +104,15 @@ def certainly_held(directory: Path) -> bool:
 
 
 class PodForkServer:
-    """The engine's client of `shim/fork_server.py`, which forks pods for moves and tasks.  Its calls block."""
+    """The engine's client of `shim/fork_server.py`, which forks the pods.  Its calls block."""
 
     def __init__(self) -> None:
         self._client = ForkClient("shim.fork_server", inherit=True)
+        self._used_at = time.monotonic()
 
     def make(self, config: bytes, log: int, listener: int, pages: int) -> bytes:
         """Fork a pod and return its shim's reply, or b"" if none was made.  Raises OSError on timeout."""
+        self._used_at = time.monotonic()
         try:
             ours = self._client.fork(log, listener, pages)
         except OSError:
@@ -127,12 +131,19 @@ class PodForkServer:
 
     def warm_up(self) -> None:
         """Start the fork server now, because a move is likely to follow."""
+        self._used_at = time.monotonic()
         with contextlib.suppress(OSError):  # that move then starts its shim directly
             self._client.keep_running()
 
-    def reap(self) -> None:
-        """Reap the fork server if it has exited.  Called once a second; does not block."""
-        self._client.is_running()
+    def tick(self, has_jobs: bool) -> None:
+        """Reap the fork server, or end it when it is no longer needed.  Called once a second; does not block.
+
+        It stays while there are jobs: it has little memory but theirs, and pods of another server could not share that.
+        """
+        if has_jobs:
+            self._used_at = time.monotonic()
+        if self._client.is_running() and time.monotonic() - self._used_at >= KEEP_S:
+            self._client.hang_up()
 
     def close(self) -> None:
         """Stop the fork server.  Its pods keep running."""

@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
 
 def load_worker_code() -> tuple[type[Server], type[TrappedCalls]]:
-    """Import what only the pod of a worker needs.  It would add 5 % to the memory of every shim that starts a job."""
+    """Import what only the pod of a worker needs.  It would add 5 % to the memory of a shim that is not forked."""
     from omcore.forwarding.server import Server
     from omcore.shim.trapped.calls import TrappedCalls
 
