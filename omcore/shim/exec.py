@@ -205,7 +205,10 @@ def start_criu(
     moved = {target: fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, 64) for target, fd in wanted.items()}
     actions: list[tuple[int, int, int]] = [(os.POSIX_SPAWN_DUP2, null, number) for number in (0, 1, 2)]
     actions += [(os.POSIX_SPAWN_DUP2, fd, target) for target, fd in moved.items()]
+    files = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
+        # Criu needs room above the job's highest descriptor, and as an ordinary user does not raise its soft limit.
+        resource.setrlimit(resource.RLIMIT_NOFILE, (files[1], files[1]))
         if not own_ipc and not first:
             try:
                 return os.posix_spawn(
@@ -221,6 +224,7 @@ def start_criu(
                     raise
         return _fork_criu(argv, [(fd, target) for target, fd in moved.items()], null, own_ipc, first)
     finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, files)
         for fd in (null, *moved.values(), *(more or {}).values()):
             os.close(fd)
 

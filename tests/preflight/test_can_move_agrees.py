@@ -67,7 +67,9 @@ async def test_a_process_close_to_its_limits_moves():
         await memorykit.right(job)
 
 
-@pytest.mark.parametrize("scene", [pytest.param("at_limits", marks=AS_USER)])
+@pytest.mark.parametrize(
+    "scene", [pytest.param(name, marks=AS_USER) for name in ("at_limits", "above_the_usual_limit")]
+)
 def test_so_does_an_ordinary_users(scene):
     run_as_user("memorykit", scene)
 

@@ -6,6 +6,7 @@ line of input with the list of its checks that fail.
 
 import asyncio
 import os
+import resource
 import shutil
 import signal
 import sys
@@ -406,6 +407,13 @@ async def attributes():
 
 async def at_limits():
     await survives(AT_LIMITS)
+
+
+async def above_the_usual_limit():
+    """The job has raised its limit on open files, and its pod has the 1,024 of a login."""
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (1024, hard))
+    await survives(f"import resource; resource.setrlimit(7, (2048, {hard})); os.dup2(1, 2000); serve()")
 
 
 async def wide():
