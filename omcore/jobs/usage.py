@@ -46,7 +46,7 @@ class UsageMeter:
             meter.slept_until(now)
             self.resting[job] = pid
             return
-        figures = meter.update(pid, now)
+        figures = meter.update(pid, now, self._host.trees.unchanged(pid))
         self._figures[job] = Figures(
             job,
             pid,

@@ -10,7 +10,7 @@ import msgspec
 from omcore.host.linux.proc import cpu_ns, stat, tree
 
 FEW_JOBS = 16
-"""With up to this many jobs, all are read on every update, even sleeping ones."""
+"""With up to this many jobs, none counts as asleep, so all are measured every second."""
 _LARGE_TREE = 32  # tasks; larger trees are walked every fourth time
 _MOST_SKIPS = 60  # a sleeping job can still lose memory
 
@@ -37,7 +37,7 @@ class JobTrees:
         for root, known in self._trees.items():
             if len(known.pids) >= _LARGE_TREE and self._turn - known.walked < 4:
                 continue
-            clocks = list(map(cpu_ns, known.pids)) if len(roots) > FEW_JOBS else []
+            clocks = list(map(cpu_ns, known.pids))
             if clocks and clocks == known.clocks and -1 not in clocks and (self._turn + root) % _MOST_SKIPS:
                 known.still += 1
             else:
@@ -52,9 +52,14 @@ class JobTrees:
         """Return the PIDs of a job, without its shim."""
         return self._trees[root].pids if root in self._trees else []
 
+    def unchanged(self, root: int) -> list[int]:
+        """Return the PIDs of a job if none of them has run since they were found, and otherwise []."""
+        known = self._trees.get(root)
+        return known.pids if known and known.still and list(map(cpu_ns, known.pids)) == known.clocks else []
+
     def sleeps(self, root: int) -> bool:
-        """Return True if none of a job's processes ran between the last two updates."""
-        return root in self._trees and self._trees[root].still > 0
+        """Return True if there are many jobs, and none of this one's processes ran between the last two updates."""
+        return len(self._trees) > FEW_JOBS and root in self._trees and self._trees[root].still > 0
 
 
 def _shim(root: int) -> list[int]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import msgspec
 
 from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, stat, tree
@@ -16,9 +18,12 @@ class TreeFigures(msgspec.Struct, frozen=True):
     state: str  # letter of /proc/PID/stat: R if any runs, else T if all are stopped, else the root's
 
 
-def tree_figures(root_pid: int) -> TreeFigures | None:
-    """Measure `root_pid` and all processes below it, in about 60 us a process; None if the root has ended."""
-    found = [reading for reading in map(stat, tree(root_pid)) if reading is not None]
+def tree_figures(root_pid: int, pids: Sequence[int] = ()) -> TreeFigures | None:
+    """Measure `root_pid` and all processes below it, in about 60 us a process; None if the root has ended.
+
+    `pids` are those processes, if the caller knows them.  Finding them takes a file for each thread.
+    """
+    found = [reading for reading in map(stat, pids or tree(root_pid)) if reading is not None]
     if not found or stat(root_pid) is None:
         return None
     alive = [reading.state for reading in found if reading.state not in "ZX"]
@@ -45,9 +50,9 @@ class JobMeter:
         self.cpu_percent: float | None = None
         """Percentage of one core between the last two updates; None until the second."""
 
-    def update(self, root_pid: int, now: float) -> TreeFigures | None:
+    def update(self, root_pid: int, now: float, pids: Sequence[int] = ()) -> TreeFigures | None:
         """Return a job's usage and update `cpu_percent`, at `now` (monotonic seconds); None if the job has ended."""
-        figures = tree_figures(root_pid)
+        figures = tree_figures(root_pid, pids)
         if figures is None:
             self._last = self.cpu_percent = None
             return None

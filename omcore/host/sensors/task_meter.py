@@ -25,7 +25,7 @@ class _Task(msgspec.Struct):
     rss_bytes: int
     read_at: float
     rate: float  # runnable tasks on average since the reading before
-    clock_ns: int = -1  # its CPU clock just before; -1: not read
+    clock_ns: int = -1  # its CPU clock just before
     skips: int = 0
 
 
@@ -49,16 +49,17 @@ class TaskMeter:
         """Read these processes; return the CPU seconds that they and their ended children used since the last call."""
         reaped = self._reaped(self._tasks.keys() - pids)
         for pid in self._due(pids, reaped):
-            clock_ns = cpu_ns(pid) if len(pids) > self._budget else -1
+            clock_ns = cpu_ns(pid)
             old = self._tasks.get(pid)
-            if old and 0 <= clock_ns == old.clock_ns and not old.rate and old.skips < _MOST_SKIPS:
+            slept = old is not None and 0 <= clock_ns == old.clock_ns
+            if old and slept and len(pids) > self._budget and not old.rate and old.skips < _MOST_SKIPS:
                 old.read_at, old.skips = now, old.skips + 1
                 continue
             reading = stat(pid)
             if reading is None:
                 self._tasks.pop(pid, None)
             else:
-                self._note(pid, reading, reaped.get(pid, 0.0), now)
+                self._note(pid, reading, reaped.get(pid, 0.0), now, slept)
                 self._tasks[pid].clock_ns = clock_ns
         total = sum(task.own_s + task.reaped_s for task in self._tasks.values())
         used, first = max(0.0, total - self._used_s), self._last is None
@@ -104,11 +105,11 @@ class TaskMeter:
         chosen = _slice(busy, self._turn, self._budget)
         return chosen + _slice(idle, self._turn, min(self._budget - len(chosen), 8 + len(idle) // 4))
 
-    def _note(self, pid: int, reading: Stat, already_counted_s: float, now: float) -> None:
+    def _note(self, pid: int, reading: Stat, already_counted_s: float, now: float, slept: bool) -> None:
         own_s = (reading.utime + reading.stime) / TICKS_PER_S
         reaped_s = (reading.cutime + reading.cstime) / TICKS_PER_S
-        ran_ns = run_wait_ns(pid, reading.threads)
         old = self._tasks.get(pid)
+        ran_ns = old.run_wait_ns if old and slept else run_wait_ns(pid, reading.threads)  # a file for each thread
         if old is not None and old.start == reading.start:
             span = now - old.read_at
             # Children too short-lived to be seen count once their parent has waited for them.
