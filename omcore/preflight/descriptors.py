@@ -78,6 +78,7 @@ class Descriptors:
         """Note the descriptors of a process; raises OSError."""
         numbers = list(map(int, os.listdir(f"/proc/{pid}/fd")))
         priorities.add_descriptor(self._found.limits, max(numbers, default=0), who)
+        self._found.descriptors += len(numbers)
         for fd in numbers:
             try:
                 link = os.readlink(f"/proc/{pid}/fd/{fd}")

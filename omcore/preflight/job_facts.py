@@ -84,6 +84,8 @@ class Findings(msgspec.Struct):
     arch: str = ""
     rss_bytes: int = 0
     cpu_s: float = 0.0  # the most that one of its processes has used on this node
+    mappings: int = 0  # of all its processes
+    descriptors: int = 0
     tasks: list[Task] = []
     mapped: list[MappedFile] = []
     files: list[OpenFile] = []

@@ -33,10 +33,13 @@ class Mappings:
 
     def add(self, pid: int, who: str, flags: bool) -> None:
         """Record the mappings of a process, with their VmFlags if `flags` is set; raises OSError."""
-        mappings = procfs.smaps(pid) if flags else procfs.maps(pid)
+        mappings = procfs.each_of_smaps(pid) if flags else procfs.maps(pid)
         kinds: set[str] = set()
         words: dict[str, str] = {}  # each line of flags, with a mapping that has it
+        first = None
         for one in mappings:
+            first = first or one
+            self._found.mappings += 1
             if kind := self._kind(pid, who, one):
                 kinds.add(kind)
             if kind in ("anonymous", "named", "file", "nameless", "sysv", *_OF_THE_PROGRAM):  # not the kernel's own
@@ -47,7 +50,7 @@ class Mappings:
             self._found.hold(f"map {kind}", who)
         for word, path in {word: path for line, path in words.items() for word in line.split()}.items():
             self._found.hold(f"vm {word}", who, path)
-        if mappings and "lo" in mappings[0].flags.split():  # mlock() is for data, and this is the program
+        if first and "lo" in first.flags.split():  # mlock() is for data, and this is the program
             self._found.hold("memory_lock", who)
 
     def _kind(self, pid: int, who: str, one: Mapping) -> str:

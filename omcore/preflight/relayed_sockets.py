@@ -26,6 +26,7 @@ def find(tree: tuple[int, ...], job: Iterable[int]) -> tuple[int, ...]:
     peers = {one.ends[::-1] for one in tcp.connections(procfs.stats(rest)) if one.ends and one.inode not in own}
     connected = tcp.connections(procfs.stats(tree), (tcp.ESTABLISHED,))
     found = {one.inode for one in connected if one.ends and one.ends in peers and is_loopback(one.ends[0][0])}
+    unix_peers, only_others = socket_state.Peers(len(own)), others - own
     for _, _, sock in borrow_sockets(procfs.sockets(tree)):
         with contextlib.suppress(OSError):
             inode = os.fstat(sock.fileno()).st_ino
@@ -33,7 +34,7 @@ def find(tree: tuple[int, ...], job: Iterable[int]) -> tuple[int, ...]:
                 continue
             passes = procfs.fdinfo("self", sock.fileno()).get("scm_fds", "0") != "0"
             passes |= bool(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED))
-            if not passes and socket_state.peer_inode(inode) in others - own:
+            if not passes and unix_peers.of(inode) in only_others:
                 found.add(inode)
     return tuple(sorted(found - others))[: sockets.MOST]
 

@@ -17,6 +17,7 @@ from omcore.preflight.needs import Needs, check_needs, image_room, needs_of
 from omcore.preflight.preflight import judge
 from omcore.preflight.processors import use_of
 from omcore.preflight.room import needs_images, streamed_bytes
+from omcore.protocol.messages.moves import Counts
 from omcore.types import Check, Machine, Movable, replace
 
 
@@ -56,6 +57,7 @@ class Seen(msgspec.Struct, frozen=True):
     tasks: int
     streamed_bytes: int = 0
     lock_or_fifo: bool = False  # the original keeps those until it ends
+    counts: Counts = Counts()
 
 
 class Compare(msgspec.Struct, frozen=True):
@@ -95,7 +97,16 @@ def judged(findings: Findings, question: Look) -> Seen:
     if room:
         movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
     lock_or_fifo = bool(findings.locks) or "fd fifo" in findings.holds
-    return Seen(movable, (*room, *checks), needs, findings.rss_bytes, len(findings.tasks), streamed, lock_or_fifo)
+    return Seen(
+        movable,
+        (*room, *checks),
+        needs,
+        findings.rss_bytes,
+        len(findings.tasks),
+        streamed,
+        lock_or_fifo,
+        counts=Counts(findings.threads, findings.mappings, findings.descriptors, len(findings.sockets)),
+    )
 
 
 def compare(question: Compare) -> tuple[Check, ...]:

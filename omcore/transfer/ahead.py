@@ -19,7 +19,8 @@ from omcore.transfer.frames import CHUNK, PATCH, PLACE, STORED, TransferConnecti
 from omcore.transfer.memory import Ballast
 from omcore.transfer.reports import PROGRESS_S, Say
 
-_LOOK_S = 0.25
+_FIRST_LOOK_S, _LOOK_S = 0.02, 0.25  # the time between looks doubles from one to the other
+_MOST_PAUSE_S = 1.0  # after which the destination hears of us again
 _LOOK_SHARE = 20  # scanning a large job is slow, and may take only one part in this many of the time
 _TOO_FAST = "it writes to its memory faster than that can be sent"
 
@@ -48,6 +49,7 @@ class Ahead:
         self._round = self._sent = self._planned = 0
         self._began = self._report_at = time.monotonic()
         self._top = 0  # of the store
+        self._paused_s = 0.0
         self.left = self.spared = 0
 
     def run(self, directory: int | None, within_s: float, left_s: float, most_bytes: int) -> int:
@@ -92,7 +94,7 @@ class Ahead:
                 for fd in files:
                     os.close(fd)
             now = time.monotonic()
-            speed = speed or size / (now - began)
+            speed = speed or size / (now - began - self._paused_s)
             self._look(
                 "the network is too slow" if now > until else _TOO_FAST, op="done", unread=protocol.pack_runs(unread)
             )
@@ -117,21 +119,42 @@ class Ahead:
             raise _GiveUp(why if answer["all"] else "it has no large private memory")
 
     def _copy(self, runs: list[protocol.Run], memories: dict[int, int], store: int, until: float) -> list[protocol.Run]:
-        """Copy one round's page ranges; return those that were unmapped meanwhile, or for which no time was left."""
+        """Copy one round's page ranges; return those that were unmapped meanwhile, or for which no time was left.
+
+        While the job writes so fast that the first round would be in vain, almost nothing is sent.  Only time can tell
+        whether it keeps to a part of its memory.  If it does not, a later look gives up.
+        """
         unread: list[protocol.Run] = []
-        look_at = time.monotonic() + _LOOK_S
+        began = looked = time.monotonic()
+        wait_s, left, outrun = _FIRST_LOOK_S if self._round == 1 else _LOOK_S, None, False
         for number, batch in enumerate(protocol.batches(runs, CHUNK)):
+            if outrun:
+                self._pause(min(looked + wait_s, until))
             now = time.monotonic()
             unread += batch if now > until else self._copy_batch(batch, memories, store)
             if number == 0:
                 faults.point("source.ahead.round")
             if now >= self._report_at:
                 self._report()
-            if now >= look_at:
+            if now >= looked + wait_s:
                 asked = time.monotonic()
                 self._look(_TOO_FAST, op="left")
-                look_at = asked + max(_LOOK_S, _LOOK_SHARE * (time.monotonic() - asked))
+                wait_s = min(2 * wait_s, _LOOK_S)
+                if left is not None or self._round > 1:  # the rate of writing is not known before a second look
+                    wait_s = max(wait_s, _LOOK_SHARE * (time.monotonic() - asked))
+                if left is not None and self._round == 1:
+                    outrun = self._is_outrun((self.left - left) / (asked - looked), asked - began)
+                looked, left = asked, self.left
         return unread
+
+    def _is_outrun(self, writes_per_s: float, took_s: float) -> bool:
+        rest_s = (took_s - self._paused_s) * (self._planned - self._sent) / max(1, self._sent)
+        return rounds.looks_hopeless(self.left, self.left + self.spared, writes_per_s, rest_s)
+
+    def _pause(self, until: float) -> None:
+        began = time.monotonic()
+        time.sleep(min(max(0.0, until - began), _MOST_PAUSE_S))
+        self._paused_s += time.monotonic() - began
 
     def _copy_batch(self, batch: list[protocol.Run], memories: dict[int, int], store: int) -> list[protocol.Run]:
         unread, places, filled = [], [], 0

@@ -15,6 +15,11 @@ def hopeless(left: float, whole: float) -> bool:
     return 2 * left >= whole
 
 
+def looks_hopeless(left: float, whole: float, writes_per_s: float, rest_s: float) -> bool:
+    """Return whether a round would end as `hopeless`, if the job went on writing at this rate for its `rest_s`."""
+    return hopeless(left + writes_per_s * rest_s, whole)
+
+
 def enough(rounds: int, copied: float, left: float, fits: float) -> bool:
     """Return whether to stop copying ahead: the bytes `left` fit in the freeze, or more rounds would not help."""
     return left <= fits or left > _SHRINKS * copied or rounds >= MOST_ROUNDS

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from omcore.jobs.move_terms import MoveTerms
 from omcore.moves.driver.ahead import BYTES_PER_S
 from omcore.moves.driver.forecast import (
     AROUND_S,
@@ -16,14 +17,17 @@ from omcore.moves.driver.forecast import (
     Target,
     crowding,
     expected,
+    extra_s,
     forecast,
     freeze_s,
     plan_targets,
     share,
 )
+from omcore.moves.driver.move_times import MoveTimes
 from omcore.moves.driver.past_times import Factors, Learned, Parts
 from omcore.protocol.messages import Examined
-from omcore.types import LoadSample, Movable, NodeId, NodeInfo, NodeState, NodeView
+from omcore.protocol.messages.moves import Counts
+from omcore.types import LoadSample, Movable, NodeId, NodeInfo, NodeState, NodeView, replace
 
 
 def node(number: int, load: float = 0.0, cores: float = 4.0, speed: float = 1.0) -> NodeView:
@@ -47,6 +51,21 @@ def look(
 def test_freeze_grows_with_memory() -> None:
     assert freeze_s(0) == FIXED_S
     assert freeze_s(1_200_000_000) == pytest.approx(FIXED_S + 2.0)
+
+
+@pytest.mark.parametrize(
+    ("counts", "measured_s"),
+    [(Counts(threads=3000), 6.0), (Counts(mappings=10_000), 0.8), (Counts(descriptors=4000, sockets=4000), 5.5)],
+)
+def test_forecast_and_freeze_limit_count_threads_mappings_and_descriptors(counts: Counts, measured_s: float) -> None:
+    examined = replace(job(), counts=counts)
+    shown = forecast(node(2), node(1), examined, False, False, "", "").forecast.freeze_s
+    assert shown == MoveTimes(examined, MoveTerms(), 0, 1.0, Learned()).slow_freeze_s()
+    assert shown == pytest.approx(measured_s, rel=0.3)
+
+
+def test_what_any_process_has_adds_nothing_to_the_forecast() -> None:
+    assert extra_s(replace(job(), tasks=10, counts=Counts(10, 600, 30))) == 0
 
 
 def test_all_takes_longer_on_a_busy_node() -> None:

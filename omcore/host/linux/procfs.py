@@ -326,7 +326,19 @@ def shared_for_writing(of: int | str) -> list[Mapping]:
 
 def smaps(of: int | str) -> list[Mapping]:
     """Read a process's mappings with flags, keys and sizes, which makes the kernel walk all its page tables."""
-    return parse_smaps(read(of, "smaps"))
+    return list(each_of_smaps(of))
+
+
+def each_of_smaps(of: int | str) -> Iterator[Mapping]:
+    """Yield what `smaps` returns, without ever holding the whole text: that is a kilobyte for each mapping."""
+    with open(f"/proc/{of}/smaps", "rb", buffering=_CHUNK) as file:
+        rest = b""
+        while piece := file.read(_CHUNK):
+            data = rest + piece
+            last = data.rfind(_FLAGS, 0, data.rfind(b"\n") + 1)  # the last block that is whole
+            end = data.index(b"\n", last + 1) + 1 if last >= 0 else 0
+            yield from parse_smaps(data[:end])
+            rest = data[end:]
 
 
 # -- mountinfo

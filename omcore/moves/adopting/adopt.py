@@ -147,7 +147,9 @@ class Adoptions:
             looked = look.looked
         load = self._jobs.host.runnable(pid) / self._context.sample.cores
         needs = pack_wire(looked.needs)
-        examined = Examined(looked.movable, look.checks, needs, looked.rss_bytes, load, looked.tasks, apart=())
+        examined = Examined(
+            looked.movable, look.checks, needs, looked.rss_bytes, load, looked.tasks, apart=(), counts=looked.counts
+        )
         targets = await self._migrator.forecast_process(examined)
         number, name = self._context.info.number, looked.needs.name
         plan = MovePlan(JobId(""), number, looked.rss_bytes, targets, look.checks, name, look.standing.pid)

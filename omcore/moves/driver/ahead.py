@@ -10,6 +10,7 @@ from omcore.common.text import clean
 from omcore.moves.driver.past_times import Learned
 from omcore.protocol.messages import Examined, NeedsChecked
 from omcore.transfer import rounds
+from omcore.types import replace
 
 BYTES_PER_S = 600e6
 """Throughput of dump, encryption, transfer and restore on one machine.  Measured freezes correct for networks."""
@@ -28,6 +29,12 @@ class Outlook(msgspec.Struct, frozen=True):
 
 
 PLAIN = Outlook()
+_LEAST_DRAINED_BYTES = 256 << 20
+
+
+def in_a_drain(examined: Examined) -> Examined:
+    """Leave a small job nothing to copy ahead.  Its rounds would delay the other jobs by more than they save it."""
+    return replace(examined, memory=None) if examined.rss_bytes < _LEAST_DRAINED_BYTES else examined
 
 
 def outlook(examined: Examined, answer: NeedsChecked, dest: str, learned: Learned, limit: int = 0) -> Outlook:

@@ -92,7 +92,7 @@ class AtHome:
                 name = self._jobs.home_of(message.job).meta.name
                 raise UsageError(f"{name} is not a list of tasks.", "To make one: omview run -d --each FILE")
             case requests.AskPlan():
-                return await self._migrator.plan(message.job, message.choice)
+                return await self._migrator.plan(message.job, message.choice, message.drains)
             case requests.Migrate():
                 by = "undrain" if message.undrain else "you"
                 gathers = message.to == "home" and len(self._jobs.family(message.job)) > 1

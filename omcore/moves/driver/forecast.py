@@ -18,6 +18,10 @@ TASK_S = 0.02
 """Time to stop, dump, restore and resume each additional process."""
 FILE_S = 0.0003
 """Time to save, create and read back each scratch file."""
+THREAD_S, MAPPING_S, DESCRIPTOR_S, SOCKET_S = 0.002, 0.00008, 0.0005, 0.001
+"""Time to save, restore and compare one of each.  A socket counts as a descriptor too."""
+_USUAL_MAPPINGS, _USUAL_DESCRIPTORS = 100, 3  # of a process, which `FIXED_S` and `TASK_S` include
+_MOST_COUNTED = 1 << 20
 AROUND_S = 0.25
 """What a move takes beside the freeze: both checks, an empty pod at the destination, four exchanges."""
 MOST_CROWDED = 20.0
@@ -37,10 +41,22 @@ def freeze_s(rss_bytes: int, tasks: int = 1) -> float:
     return FIXED_S + rss_bytes / BYTES_PER_S + max(0, tasks - 1) * TASK_S
 
 
-def scratch_s(examined: Examined) -> float:
-    """Estimate the time that a job's scratch files add to the freeze."""
+def extra_s(examined: Examined) -> float:
+    """Estimate the time that a job's scratch files, threads, mappings and descriptors add to the freeze."""
     files = min(max(0, examined.scratch_files), MOST_ENTRIES)  # another node's figures
-    return files * FILE_S + max(0, examined.scratch_bytes) / BYTES_PER_S
+    counts, processes = examined.counts, max(1, examined.tasks)
+    return (
+        files * FILE_S
+        + max(0, examined.scratch_bytes) / BYTES_PER_S
+        + _beyond(counts.threads, processes) * THREAD_S
+        + _beyond(counts.mappings, processes * _USUAL_MAPPINGS) * MAPPING_S
+        + _beyond(counts.descriptors, processes * _USUAL_DESCRIPTORS) * DESCRIPTOR_S
+        + _beyond(counts.sockets, 0) * SOCKET_S
+    )
+
+
+def _beyond(count: int, usual: int) -> int:
+    return min(max(0, count - usual), _MOST_COUNTED)
 
 
 def crowding(sample: LoadSample, tasks: float = 0.0, moves: int = 0) -> float:
@@ -59,10 +75,10 @@ def expected(
     crowd: float = 1.0,
     lazy: bool = False,
     ahead: Outlook = PLAIN,
-    scratch: float = 0.0,
+    extra: float = 0.0,
 ) -> tuple[Parts, Parts]:
-    """Estimate a move's freeze and total time.  Load slows it by the factor `crowd`; /tmp adds `scratch` seconds."""
-    fixed = freeze_s(0, tasks) + ahead.spared_bytes / FILL_BYTES_PER_S + scratch
+    """Estimate a move's freeze and total time.  Load slows it by the factor `crowd`.  `extra`: see `extra_s`."""
+    fixed = freeze_s(0, tasks) + ahead.spared_bytes / FILL_BYTES_PER_S + extra
     size = (rss_bytes - ahead.spared_bytes) / BYTES_PER_S
     frozen = Parts(fixed * crowd, 0.0 if lazy else size * crowd)
     return frozen, Parts((AROUND_S + fixed) * crowd, (size + (files_bytes + ahead.copied_bytes) / BYTES_PER_S) * crowd)
@@ -113,7 +129,7 @@ def forecast(
     crowd = crowding(sample, 0.0, moves)
     if source:
         crowd = max(crowd, crowding(source.sample, tasks, moves))
-    frozen, total = expected(examined.rss_bytes, examined.tasks, files_bytes, crowd, lazy, ahead, scratch_s(examined))
+    frozen, total = expected(examined.rss_bytes, examined.tasks, files_bytes, crowd, lazy, ahead, extra_s(examined))
     made = Forecast(
         node=node.number,
         ok=not reason and not here,

@@ -17,7 +17,7 @@ from omcore.jobs.network_options import checked_tcp
 from omcore.jobs.ownership import check_leaves
 from omcore.jobs.registry import Jobs
 from omcore.language.node_settings import how_to_open
-from omcore.moves.driver.ahead import PLAIN, Outlook, outlook
+from omcore.moves.driver.ahead import PLAIN, Outlook, in_a_drain, outlook
 from omcore.moves.driver.family_turns import wait_for_family
 from omcore.moves.driver.file_parcels import NO_PARCEL, Parcels
 from omcore.moves.driver.forecast import Target, crowding, forecast, plan_targets
@@ -86,7 +86,7 @@ class Migrator:
         """Return a job's move in progress, if any."""
         return self._tracks.of(job)
 
-    async def plan(self, job: JobId, choice: MoveChoice = NO_CHOICE) -> MovePlan:
+    async def plan(self, job: JobId, choice: MoveChoice = NO_CHOICE, drains: bool = False) -> MovePlan:
         """Forecast the job's move to each node, without changing anything."""
         home = self._jobs.home_of(job)
         _check_runs(home)
@@ -105,7 +105,7 @@ class Migrator:
         terms = MoveTerms(network, lazy=lazy)
         before: Needs | None = None
         for _ in range(LOOKS):
-            examined, before = without_transient_files(examined, before)
+            examined, before = without_transient_files(in_a_drain(examined) if drains else examined, before)
             parcels, parted = Parcels(self._context, home, examined), self._checks.parted(home)
             targets = await asyncio.gather(
                 *(self._target(examined, terms, view, source, home, parted, choice.files, parcels) for view in views)
@@ -253,6 +253,7 @@ class Migrator:
                 examined, answer, parcel, taken = await self._checks.prepare(
                     request, home, dest, terms, policy, progress
                 )
+                examined = in_a_drain(examined) if by == "drain" else examined
                 await wait_for_family(self._jobs, home, examined, progress)
                 self._check_request(home, dest, by)  # again: meanwhile another move may have begun or ended
                 if not progress.running:  # cancelled

@@ -6,7 +6,7 @@ import msgspec
 
 from omcore.jobs.move_terms import MOST_AHEAD_S, AheadTerms, MoveTerms
 from omcore.moves.driver.ahead import PLAIN, Outlook
-from omcore.moves.driver.forecast import expected, scratch_s
+from omcore.moves.driver.forecast import expected, extra_s
 from omcore.moves.driver.past_times import Learned, Parts
 from omcore.protocol.messages import Examined
 
@@ -42,7 +42,7 @@ class MoveTimes(msgspec.Struct, frozen=True):
             self.crowd,
             self.terms.lazy,
             ahead,
-            scratch_s(examined),
+            extra_s(examined),
         )
 
     def seconds(self, ahead: Outlook = PLAIN) -> tuple[float, float]:

@@ -36,6 +36,7 @@ from omcore.preflight.room import SPARE_BYTES, to_arrive
 from omcore.preflight.steps import Compare, Look, Seen, compare, look
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, Figures, NeedsChecked
+from omcore.protocol.messages.moves import Counts
 from omcore.runtime.handlers import Handlers
 from omcore.types import Account, Actor, Check, JobId, Machine, Movable, NodeId, replace
 
@@ -60,6 +61,7 @@ class PreflightResult(msgspec.Struct):
     tasks: int
     streamed_bytes: int = 0
     lock_or_fifo: bool = False
+    counts: Counts = Counts()
 
     @property
     def why_not(self) -> str:
@@ -223,6 +225,7 @@ class Preflight:
             seen.tasks,
             seen.streamed_bytes,
             seen.lock_or_fifo,
+            seen.counts,
         )
 
     async def system_v(self, copy: LocalCopy | None) -> tuple[int, int, int]:
@@ -290,6 +293,7 @@ class Preflight:
             found.files,
             streamed_bytes=streamed,
             short_of_memory=self._is_short(size),
+            counts=looked.counts,
         )
 
     def _is_short(self, rss_bytes: int) -> bool:

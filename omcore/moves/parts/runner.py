@@ -167,6 +167,7 @@ class PartRunner:
             seen.tasks,
             apart=apart,
             streamed_bytes=seen.streamed_bytes,
+            counts=seen.counts,
         )
         return PartExamined(examined, inspection.standing.name, pid)
 

@@ -47,6 +47,15 @@ class MemoryUse(msgspec.Struct, frozen=True):
     why_not: str = ""
 
 
+class Counts(msgspec.Struct, frozen=True):
+    """What a job has many of, besides memory and processes.  Each is saved, restored and compared in its freeze."""
+
+    threads: int = 0
+    mappings: int = 0
+    descriptors: int = 0
+    sockets: int = 0  # among those
+
+
 class Examined(msgspec.Struct, frozen=True):
     """A runner's report on whether a job can move; `needs` is a packed `preflight.Needs`.  Answers `Examine`."""
 
@@ -64,6 +73,7 @@ class Examined(msgspec.Struct, frozen=True):
     scratch_files: int = 0
     streamed_bytes: int = 0  # 0: the move cannot be streamed
     short_of_memory: bool = False  # for whole images
+    counts: Counts = Counts()
 
 
 class CheckNeeds(msgspec.Struct, frozen=True):

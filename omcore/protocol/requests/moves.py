@@ -12,6 +12,7 @@ class AskPlan(msgspec.Struct, frozen=True):
 
     job: JobId
     choice: MoveChoice = NO_CHOICE
+    drains: bool = False  # forecast the move that a drain would make
 
 
 class AskProcess(msgspec.Struct, frozen=True):

@@ -14,6 +14,7 @@ class LeavingJob(msgspec.Struct):
     name: str
     home: NodeId
     back: bool = False
+    drained: bool = False  # its node is being emptied of all jobs
     user: Actor | None = None  # the job's owner, on a multi-user engine
     load: float = 0.0
     from_node: NodeId | None = None  # where it must still be, to be brought back

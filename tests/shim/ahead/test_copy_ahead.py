@@ -15,6 +15,7 @@ from omcore.host.linux import written_pages
 from omcore.moves.driver.preflight import Preflight
 from omcore.pods.control.pod import Pod
 from omcore.protocol.messages import NeedsChecked
+from omcore.protocol.requests import Migrate
 from omcore.types import Pace, replace
 from tests.support.engines.copy_ahead import CHURN, MIB, REMAPS, Job, mostly_ahead, there_and_back
 from tests.support.engines.kit import Engine, pair, spec, until
@@ -163,6 +164,40 @@ async def test_plain_for_an_older_engine_and_on_request(job: Job, monkeypatch: p
     assert (await job.client.plan(job.id)).targets[0].ahead_why_not == "birch has an older omview"
     assert (await job.client.migrate(job.id, "birch")).ahead is None
     await job.do("check")
+
+
+SWEEPS = """
+while True:
+    for at in range(0, {} << 20, 1 << 20):
+        data[at : at + (1 << 20) : 4096] = bytes(256)
+        time.sleep(0.015)
+"""
+
+
+async def test_little_is_sent_ahead_of_a_job_that_rewrites_its_memory_faster(ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    job = await Job(ash, spec(sys.executable, "-c", HOLDS + SWEEPS.format(96))).start()
+    moved = await ash.client.migrate(job.id, "birch", pace=Pace(24 * MIB, "off"))
+    assert moved.ahead.given_up
+    assert moved.ahead.bytes_done < 16 * MIB  # 24 MiB could be sent until half has changed, 6 of them at once
+
+
+async def test_a_job_that_rewrites_a_third_as_fast_is_still_copied_ahead(ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    job = await Job(ash, spec(sys.executable, "-c", HOLDS + SWEEPS.format(32))).start()
+    assert mostly_ahead(await ash.client.migrate(job.id, "birch", pace=Pace(48 * MIB, "off")))
+
+
+async def test_a_drain_sends_a_small_job_once_and_forecasts_that(ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    job = await Job(ash, spec(sys.executable, "-c", HOLDS + "time.sleep(600)")).start()
+    plan = ash.node.jobs.migrator.plan
+    assert [bool((await plan(job.id, drains=drains)).targets[0].ahead_bytes) for drains in (False, True)] == [
+        True,
+        False,
+    ]
+    moved = await ash.node.jobs.migrator.migrate(Migrate(job.id, "birch"), "drain")
+    assert moved.ahead is None
 
 
 @pytest.mark.long

@@ -5,7 +5,7 @@ from __future__ import annotations
 import select
 import socket
 import struct
-from collections.abc import Container
+from collections.abc import Container, Iterator
 
 from omcore.host.linux.net import netlink
 from omcore.host.linux.net.tcp_queues import closed_by_move, unacknowledged, unread
@@ -21,10 +21,28 @@ _NUMBERED_STAMPS = 1 << 7  # SOF_TIMESTAMPING_OPT_ID
 _SOL_NETLINK, _NETLINK_LIST_MEMBERSHIPS = 270, 9
 _SOL_UDP, _UDP_CORK = 17, 1
 _TCP_CLOSE = bytes([7])
+_FEW = 64
+_DIAG_HEAD = 32  # bytes of the netlink header and of unix_diag_msg, whose inode is at 20
 _GROUPS_SAVED = 4  # bytes of the mask: 32 groups
 
 
-def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[int]) -> str:
+class Peers:
+    """Finds the peers of `count` unix sockets in our network namespace.
+
+    The kernel searches all its sockets for each question, so for many it is asked for its whole list once.
+    """
+
+    def __init__(self, count: int) -> None:
+        self._listed: dict[int, int] | None = None if count > _FEW else {}
+
+    def of(self, inode: int) -> int | None:
+        """Return a socket's peer inode; 0 if not yet accepted, None if there is no peer."""
+        if self._listed is None:
+            self._listed = {one: peer for one, said in _diag_all(_SHOW_PEER) if (peer := _peer(said))}
+        return self._listed.get(inode) or _peer(_diag(inode, _SHOW_PEER))
+
+
+def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[int], peers: Peers) -> str:
     """Return the `omcore.preflight.table` key for socket state that CRIU cannot save, or "".
 
     `inodes` are those of the job's sockets.  No data is consumed.  State that the kernel cannot report is ignored.
@@ -40,7 +58,7 @@ def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[in
         if sock.family == socket.AF_UNIX:
             if sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
                 return "" if own_net else _of_callers(inode, inodes)
-            if unacknowledged(sock.fileno()) and not own_net and peer_inode(inode) == 0:
+            if unacknowledged(sock.fileno()) and not own_net and peers.of(inode) == 0:
                 return "unix_unaccepted"
             if _names_senders(sock) and unread(sock.fileno()):  # the memory of this queue is charged to the sender
                 return "unix_unread"
@@ -95,28 +113,38 @@ def _of_callers(inode: int, inodes: Container[int]) -> str:
     return "unix_queue" if len(numbers) > 1 else ""
 
 
-def peer_inode(inode: int) -> int | None:
-    """Return the peer inode of a unix socket in our network namespace; 0 if not yet accepted, None if no peer."""
-    peer = _diag(inode, _SHOW_PEER).get(_UNIX_DIAG_PEER)
+def _peer(attributes: dict[int, bytes]) -> int | None:
+    peer = attributes.get(_UNIX_DIAG_PEER)
     return int(struct.unpack_from("=I", peer)[0]) if peer else None
 
 
 def _diag(inode: int, show: int) -> dict[int, bytes]:
     """Return the sock_diag attributes, by type, of a unix socket in our network namespace."""
-    request = struct.pack("=BBHIIIII", socket.AF_UNIX, 0, 0, 0xFFFFFFFF, inode, show, 0xFFFFFFFF, 0xFFFFFFFF)
+    return next(_diag_all(show, inode), (0, {}))[1]
+
+
+def _diag_all(show: int, only: int = 0) -> Iterator[tuple[int, dict[int, bytes]]]:
+    """Yield the inode and the attributes of each unix socket, or of `only` one.  An error ends the list."""
+    request = struct.pack("=BBHIIIII", socket.AF_UNIX, 0, 0, 0xFFFFFFFF, only, show, 0xFFFFFFFF, 0xFFFFFFFF)
     try:
         with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as diag:
             diag.settimeout(1.0)
-            diag.send(netlink.message(_SOCK_DIAG_BY_FAMILY, 0, request))
-            reply = diag.recv(1 << 16)
+            diag.send(netlink.message(_SOCK_DIAG_BY_FAMILY, 0 if only else netlink.DUMP, request))
+            while replies := memoryview(diag.recv(1 << 16)):
+                while replies:
+                    size, kind = struct.unpack_from("=IH", replies)
+                    if kind != _SOCK_DIAG_BY_FAMILY or not _DIAG_HEAD <= size <= len(replies):
+                        return
+                    yield struct.unpack_from("=I", replies, 20)[0], _attributes(bytes(replies[_DIAG_HEAD:size]))
+                    replies = replies[size + 3 & ~3 :]
     except OSError:
-        return {}
-    if len(reply) < 32 or struct.unpack_from("=H", reply, 4)[0] != _SOCK_DIAG_BY_FAMILY:
-        return {}
-    found = {}
-    at = 32
-    while at + 4 <= len(reply):
-        size, kind = struct.unpack_from("=HH", reply, at)
-        found[kind] = reply[at + 4 : at + max(4, size)]
+        return
+
+
+def _attributes(data: bytes) -> dict[int, bytes]:
+    found, at = {}, 0
+    while at + 4 <= len(data):
+        size, kind = struct.unpack_from("=HH", data, at)
+        found[kind] = data[at + 4 : at + max(4, size)]
         at += max(4, size + 3 & ~3)
     return found

@@ -70,6 +70,7 @@ class SocketReader:
     def __init__(self, inodes: Mapping[int, tuple[int, int, str]], pids: Container[int]) -> None:
         self._inodes = inodes
         self._pids = pids
+        self._peers = socket_state.Peers(len(inodes))
         self._here = os.readlink("/proc/self/ns/net")
         self._tables: dict[str, dict[int, list[str]]] = {}
 
@@ -87,7 +88,7 @@ class SocketReader:
             else:
                 with borrowed:
                     sock = self._ask(borrowed, inode, owner, own_net)
-                    trouble = socket_state.trouble(borrowed, inode, own_net, self._inodes)
+                    trouble = socket_state.trouble(borrowed, inode, own_net, self._inodes, self._peers)
                     sock = replace(sock, trouble=trouble, sort=_sort(borrowed))
             found.append(replace(sock, inode=inode))
         return _paired(found)
@@ -110,7 +111,7 @@ class SocketReader:
             other = _path(sock.getpeername())
         except OSError:
             return Sock(owner, "unix", local=local, own_net=own_net)  # not connected
-        peer = None if own_net else socket_state.peer_inode(inode)
+        peer = None if own_net else self._peers.of(inode)
         pid = struct.unpack("iII", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
         # Another network namespace, or not accepted yet: who made the other end? Nobody, if that one has ended.
         made_inside = pid in self._pids or (pid > 0 and not os.path.exists(f"/proc/{pid}"))
@@ -135,7 +136,7 @@ class SocketReader:
         local = row[7] if len(row) > 7 else ""
         if row[5] != _UNIX_CONNECTED or row[3] != "00000000":
             return Sock(owner, "unix", local=local, own_net=own_net)
-        peer = None if own_net else socket_state.peer_inode(inode)
+        peer = None if own_net else self._peers.of(inode)
         outside = peer is not None and peer not in self._inodes
         return Sock(owner, "unix", "connected", local, "another program" if outside else "", outside)
 
