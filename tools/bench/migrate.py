@@ -5,12 +5,13 @@ lab: with omview (encrypted, journalled, undoable) and with nothing but CRIU (`p
 restore).
 
 python -m tools.bench migrate [16] [256] [1024] [ahead] [idle] [speed] [lazy] [ten] [gigabit] [shim]
-    [release] [comparison] [traced] [adoption] [large] [--rounds N]
+    [release] [comparison] [traced] [adoption] [large] [sleeping] [threads] [checks] [--rounds N]
 
 only plain moves of these sizes (MiB); copy ahead of a busy job, of an idle one, and its cost in speed over gigabit;
 a large one whose memory follows; ten jobs at once, over a network that costs nothing and over gigabit Ethernet;
 a shim's memory; the freeze beside that of the latest release, and beside the last commit without the comparison;
-the speed of a traced job; the freeze of an adoption (run that as an ordinary user); jobs that fill their hosts
+the speed of a traced job; the freeze of an adoption (run that as an ordinary user); jobs that fill their hosts;
+the engine of many sleeping threads, their move, and the checks of many sockets and mappings
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from pathlib import Path
 from omcore.setup import lab
 from tests.released.unpack import LATEST, unpack
 from tests.support.pipes import wide_pipes
+from tools.bench import many
 from tools.bench.judge import Number
 from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, Part, Unavailable, chosen, gaps, hosts, wait_for
 from tools.bench.large import large
@@ -47,7 +49,7 @@ TEN_GOAL = 1.3
 TEN_ROUNDS = 6
 TEN_FREEZE = 0.75  # of the freeze of each where all go at once
 GIGABIT = ("tbf", "rate", "1gbit", "burst", "1mb", "latency", "50ms")
-SHIM_MIB = 12.0
+SHIM_MIB, OWN_SHIM_MIB = 12.0, 4.6
 LAZY_MIB, LAZY_ROUNDS = 1024, 5
 BUSY_MIB, BUSY_RATE, BUSY_FREEZE, BUSY_TOTAL, BUSY_LOSS = 1024, 20, 0.25, 1.5, 10.0
 IDLE_MIB = 256
@@ -336,8 +338,17 @@ def shim() -> list[Number]:
             start_job(made, f"ticker{number}", TEN_MIB)
         engine = lab.status(LAB).hosts[0].engine_pid
         assert engine is not None
-        found = [pss_mib([pid]) for pid in tree(_parent(engine)) if _is_shim(pid)]
-    return [Number("a shim, PSS", max(found), SHIM_MIB, "MiB", f"promised; {len(found)} shims")]
+        shims = [pid for pid in tree(_parent(engine)) if _is_shim(pid)]
+        pss, own = max(pss_mib([pid]) for pid in shims), max(map(_own_mib, shims))
+    return [
+        Number("a shim, PSS", pss, SHIM_MIB, "MiB", f"promised; {len(shims)} shims"),
+        Number("  its own memory", own, OWN_SHIM_MIB, "MiB", "what each further job costs", noise=0.5),
+    ]
+
+
+def _own_mib(pid: int) -> float:
+    rows = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
+    return next(int(row.split()[1]) for row in rows if row.startswith("Private_Dirty:")) / 1024
 
 
 def _parent(pid: int) -> int:
@@ -376,6 +387,9 @@ def parts() -> dict[str, Part]:
         "traced": partial(traced, rounds or TRACED_ROUNDS),
         "adoption": partial(adoption, rounds or AHEAD_ROUNDS),
         "large": large,
+        "sleeping": many.sleeping,
+        "threads": many.threads,
+        "checks": many.checks,
         **{name: partial(each_size, reference, rounds) for name, reference in REFERENCES.items()},
     }
     return chosen(known, asked.what)

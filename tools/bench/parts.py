@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tools.bench.cpu_clock import CpuClock
 from tools.bench.judge import Number
 from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, gaps, hosts, wait_for, wait_for_gaps
 
@@ -86,6 +87,7 @@ def twelve(cpu: float, seconds: float) -> list[Number]:
 
 def leaving() -> list[Number]:
     """Children of 16 MiB leave one after the other; each measures its own freeze."""
+    clock = CpuClock()
     with hosts(LAB, 2) as made:
         script = f"{PYTHON} {PROGRAMS / 'ticker.py'} 8 0.005 & " * CHILDREN + "wait"
         made.on("node1", OMVIEW, "run", "--detach", "--name", "many", "--", "sh", "-c", script)
@@ -95,7 +97,9 @@ def leaving() -> list[Number]:
 
         wait_for(lambda: said().count("READY") == CHILDREN)
         each = [f"many/{pid}" for pid in re.findall(r"READY (\d+)", said())]
-        _, began, _, ended = made.on("node1", PYTHON, "-m", "tools.bench.programs.move_all", "node2", *each).split()
+        moving, told = (PYTHON, "-m", "tools.bench.programs.move_all", "node2", *each), list[str]()
+        cpu_s = clock.added_by(lambda: told.append(made.on("node1", *moving)))
+        _, began, _, ended = told[0].split()
         took = float(ended) - float(began)
         wait_for_gaps(said, CHILDREN)
         frozen = gaps(said())
@@ -107,6 +111,7 @@ def leaving() -> list[Number]:
         Number("  its parent", statistics.median(held), None, "ms", f"longest {max(held):.1f}"),
         Number("  its deputy", max(map(int, re.findall(r"Pss: +(\d+)", memory))), 64, "KiB", "PSS"),
         Number("  from one child to the next", took / CHILDREN, None, "s", "asked for one after the other"),
+        Number("  CPU for each, on both hosts", cpu_s / CHILDREN * 1e3, None, "ms of CPU", ""),
     ]
 
 

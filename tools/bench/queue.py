@@ -1,6 +1,6 @@
 """What the queue costs and gains, beside GNU parallel and task-spooler.  `python -m tools.bench queue [PART...]`.
 
-CPU time is that of the whole machine, so nothing else may run.
+A task's CPU time is that of all processes that take part.  omview and GNU parallel both run it with bash.
 """
 
 from __future__ import annotations
@@ -8,13 +8,15 @@ from __future__ import annotations
 import json
 import math
 import os
+import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from functools import partial
 
 import psutil
 
+from tools.bench.cpu_clock import CpuClock
 from tools.bench.judge import Number
 from tools.bench.lab import OMVIEW, PYTHON, Hosts, Part, chosen, hosts, wait_for
 
@@ -23,50 +25,42 @@ TASKS, MANY, WAITING = 2000, 20_000, 100_000
 MIXED, MIXED_S = (20, 100, 250), 15
 SPIN = "while :; do :; done"
 SHELLS = ("sh", "bash", "zsh")
-
-
-def _cpu_s() -> float:
-    times = psutil.cpu_times()
-    return float(times.user + times.nice + times.system + times.irq + times.softirq)
-
-
-def _each_ms(work: Callable[[], object], count: int) -> float:
-    before = _cpu_s()
-    work()
-    return (_cpu_s() - before) / count * 1e3
+FROM_BASH = ("bash", "-c", '"$@"; exit', "-")  # a list runs with the shell that has started it
 
 
 def _submit(made: Hosts, name: str, line: str, count: int, *options: str) -> None:
-    words = made.words("node1", OMVIEW, "run", "-d", "--name", name, "--each", "-", *options)
+    words = made.words("node1", *FROM_BASH, OMVIEW, "run", "-d", "--name", name, "--each", "-", *options)
     lines = "".join(f"{line} {number}\n" for number in range(count))
     subprocess.run(words, input=lines, text=True, stdout=subprocess.DEVNULL, check=True)
 
 
-def _ours(count: int) -> float:
+def _ours(clock: CpuClock, count: int) -> float:
     def work() -> None:
         _submit(made, "list", "/bin/true", count)
         made.on("node1", OMVIEW, "wait", "list")
 
     with hosts(LAB, 3) as made:
-        return _each_ms(work, count)
+        return clock.during(work) / count * 1e3
 
 
-def _theirs(script: str) -> float:
+def _theirs(clock: CpuClock, script: str) -> float:
     environment = {**os.environ, "TS_SOCKET": f"/tmp/{LAB}-{os.getpid()}", "TS_SLOTS": "6"}
-    return _each_ms(
-        lambda: subprocess.run(["sh", "-c", script], env=environment, capture_output=True, check=True), TASKS
-    )
+    environment["PARALLEL_SHELL"] = shutil.which("bash") or "bash"
+    work = partial(subprocess.run, ["sh", "-c", script], env=environment, capture_output=True, check=True)
+    return clock.during(work) / TASKS * 1e3
 
 
 def trivial(long: bool = False) -> list[Number]:
     """CPU time for each task that does nothing, on three hosts."""
-    parallel = _theirs(f"seq {TASKS} | parallel -j6 /bin/true")
-    spooler = _theirs(f"for n in $(seq {TASKS}); do tsp -n /bin/true $n; done; tsp -w; tsp -K")
-    ours = _ours(TASKS)
+    clock = CpuClock()
+    parallel = _theirs(clock, f"seq {TASKS} | parallel -j6 /bin/true")
+    spooler = _theirs(clock, f"for n in $(seq {TASKS}); do tsp -n /bin/true $n; done; tsp -w; tsp -K")
+    ours = _ours(clock, TASKS)
     why = f"{ours:.1f} ms; GNU parallel {parallel:.1f} ms, task-spooler {spooler:.1f} ms"
-    found = [Number(f"CPU for each of {TASKS:,} tasks", ours / parallel, 2.0, "x parallel", why)]
+    found = [Number(f"CPU for each of {TASKS:,} tasks", ours / parallel, 0.9, "x parallel", why)]
     if long:
-        found.append(Number(f"  for each of {MANY:,}", (many := _ours(MANY)) / ours, 1.1, "x that", f"{many:.1f} ms"))
+        many = _ours(clock, MANY)
+        found.append(Number(f"  for each of {MANY:,}", many / ours, 1.1, "x that", f"{many:.1f} ms"))
     return found
 
 

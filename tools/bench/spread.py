@@ -15,16 +15,15 @@ from __future__ import annotations
 import argparse
 import json
 import subprocess
-import tempfile
 import time
-from pathlib import Path
 
 from tools.bench import parts as bench_parts
 from tools.bench import pools as bench_pools
 from tools.bench import shared_memory as bench_shared_memory
 from tools.bench.balancer_cost import own_cost
+from tools.bench.drain import drain
 from tools.bench.judge import Number
-from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, Part, chosen, hosts, wait_for
+from tools.bench.lab import OMVIEW, PYTHON, Hosts, Part, chosen, hosts, wait_for
 
 LAB = "bench-spread"
 HOSTS = 4
@@ -33,7 +32,6 @@ CALIBRATE = 3_000_000
 AS_GOOD = 1.15  # times the ideal spread
 MIB = 1 << 20
 WORTH = 1.25  # times faster than leaving all where they were started
-DRAINED, DRAINED_MIB = 10, 64
 MEMORY_MIB, FILLED, BELOW = 2048, 1.05, 90.0  # of each host; what its jobs want of that; percent used at the end
 BESIDES, BESIDES_MIB = 12, 110  # jobs that hold their memory, while one more takes its own
 PACE_MIB_S = 8
@@ -100,31 +98,6 @@ def spread(count: int, cpu: float, work_s: float) -> list[Number]:
         Number(f"{count} jobs on one of {HOSTS} hosts", ours / ideal, AS_GOOD, "x ideal", f"{ours:.1f} s; {why}"),
         Number("  of the time without balancing", ours / static, 1 / WORTH, "x static", "promised"),
     ]
-
-
-def drain() -> list[Number]:
-    """Ten jobs of 64 MB leave a host."""
-    with hosts(LAB, HOSTS) as made:
-        for number in range(DRAINED):
-            ticker = (PYTHON, str(PROGRAMS / "ticker.py"), str(DRAINED_MIB))
-            made.on("node2", OMVIEW, "run", "--detach", "--name", f"t{number}", "--", *ticker)
-        wait_for(lambda: made.on("node2", OMVIEW, "jobs", "--json").count('"running"') == DRAINED, 120)
-        for number in range(DRAINED):
-            wait_for(lambda n=number: "READY" in made.on("node2", OMVIEW, "logs", f"t{n}"), 120)  # type: ignore[misc]
-        began = time.monotonic()
-        found = json.loads(made.on("node1", OMVIEW, "drain", "node2", "--json"))
-        took = time.monotonic() - began
-        left = sum(job["state"] == "left" for job in found["jobs"])
-    if not found["empty"] or left != DRAINED:
-        raise SystemExit(f"not drained: {found}")
-    why = f"bare CRIU, all to one host, {_bare_drain_s():.1f} s"
-    return [Number(f"drain of {DRAINED} jobs of {DRAINED_MIB} MiB", took, None, "s", why)]
-
-
-def _bare_drain_s() -> float:
-    with hosts(LAB, 2) as made, tempfile.TemporaryDirectory(dir=Path.home()) as room:
-        pids = [made.start_bare(Path(room, f"bare{number}.log"), str(DRAINED_MIB)) for number in range(DRAINED)]
-        return made.bare_hop(0, pids)
 
 
 def usher() -> list[Number]:
