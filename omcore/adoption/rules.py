@@ -18,6 +18,7 @@ from omcore.capture.temp_files.files import PLACES, place_of
 from omcore.common.text import clean
 from omcore.host.linux.kernel.yama import ANCESTOR, SETTING
 from omcore.host.linux.ptrace import MACHINES
+from omcore.host.linux.removable import is_on_disks
 from omcore.preflight.descriptors import PSEUDOTERMINALS
 from omcore.preflight.job_facts import Findings
 from omcore.preflight.surroundings import Surroundings
@@ -231,7 +232,7 @@ def replaceable(surroundings: Surroundings, findings: Findings) -> Iterator[Chec
     yield from _sockets(findings)
     inside = [file.path for file in findings.files if not file.deleted]
     for path in (*inside, *findings.directories, *(mapped.path for mapped in findings.mapped)):
-        if path.startswith(_PRIVATE):
+        if path.startswith(_PRIVATE) and not is_on_disks(path):
             yield Check.refusal("run_private", f"It uses {clean(path, 120)}, and /run is private to each job", AS_JOB)
             break
 

@@ -16,6 +16,7 @@ import msgspec
 
 from omcore.common.text import clean
 from omcore.errors import Refused
+from omcore.host.linux.removable import is_on_disks
 from omcore.types import Check, ShippedFile
 
 MAX_ENTRIES = 4096
@@ -44,7 +45,7 @@ def place(files: Iterable[ShippedFile], working: Iterable[str], hidden: Iterable
         name = clean(file.path, 200)
         parent = os.path.realpath(os.path.dirname(file.path))
         target = os.path.join(parent, os.path.basename(file.path))
-        if any(_below(target, place) for place in (*_NOWHERE, *hidden)):
+        if any(_below(target, place) for place in (hidden if is_on_disks(target) else (*_NOWHERE, *hidden))):
             raise Refused(f"{name} cannot be put there: each pod has its own {parent}.", _COPY)
         try:
             mode = os.lstat(target).st_mode

@@ -336,7 +336,8 @@ def private_files(pid: int, who: str, mounts: bytes, most: int = 64) -> list[Hel
     try:
         device = os.stat(top).st_dev
         for place, folders, names in os.walk(top):
-            folders[:] = [name for name in folders if os.lstat(f"{place}/{name}").st_dev == device]
+            for listed in (folders, names):  # what is mounted there is the node's
+                listed[:] = [name for name in listed if _is_on(device, f"{place}/{name}")]
             where = place.removeprefix(f"/proc/{pid}/root")
             found += [Held(who, f"{where}/{name}") for name in sorted(names) if f"{where}/{name}" not in _OURS]
             if len(found) >= most:
@@ -344,6 +345,13 @@ def private_files(pid: int, who: str, mounts: bytes, most: int = 64) -> list[Hel
     except OSError:
         return found  # not ours to read, or just gone: CRIU will meet what is open there
     return found[:most]
+
+
+def _is_on(device: int, path: str) -> bool:
+    try:
+        return os.lstat(path).st_dev == device
+    except FileNotFoundError:
+        return False
 
 
 def namespaces(pid: int, kinds: Iterable[str] = _NAMESPACES) -> dict[str, str]:

@@ -9,6 +9,7 @@ from omcore.capture.kinds.descriptors import inotify
 from omcore.common.libc import libc
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import read_bytes
+from omcore.host.linux.removable import is_on_disks
 from omcore.preflight.job_facts import Findings
 
 _OF_EACH_POD = ("/proc/", "/sys/", "/dev/", "/run/")
@@ -90,5 +91,5 @@ def add_places_of_sockets(found: Findings) -> None:
         elif not os.path.exists(f"/proc/{found.root_pid}/root{sock.local}"):
             if found.rootless:
                 found.hold("unix_deleted", sock.owner, sock.local)
-        elif place not in found.directories and not f"{place}/".startswith(_OF_EACH_POD):
+        elif place not in found.directories and (is_on_disks(place) or not f"{place}/".startswith(_OF_EACH_POD)):
             found.directories.append(place)

@@ -9,11 +9,13 @@ from __future__ import annotations
 import fcntl
 import os
 import resource
+import stat
 
 from omcore.capture.processes import MOUNTS_NOTE
 from omcore.capture.temp_files import places as scratch
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.net import tap
+from omcore.host.linux.removable import DISKS
 from omcore.shim import own_root, ssh_config
 from omcore.shim.file_mounts import ShippedFiles, cover
 from omcore.shim.home_root import HomeRoot
@@ -26,7 +28,7 @@ if TYPE_CHECKING:
 
 _RESOLVERS = ("/run/systemd/resolve", "/run/resolvconf", "/run/NetworkManager")
 _ACCOUNTS = ("/run/nslcd", "/run/samba/winbindd", "/run/systemd/userdb")
-"""Names of hosts and users are looked up in these, and all else of /run is hidden, but for Slurm's.
+"""Names of hosts and users are looked up in these, and most else of /run is hidden.
 
 That includes nscd: the C library would map its cache, a file that CRIU may not open.
 """
@@ -140,7 +142,7 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     if config.get("in_slurm") and "/tmp" in config["apart"]:
         own_root.replace_tmp()
     files = ShippedFiles(config["files"])
-    _mounts(config["masks"], uid, _ACCOUNTS if at_home else _ACCOUNTS + _RESOLVERS + _SLURM)
+    _mounts(config["masks"], uid, _shown_of_run(config.get("linked", []), at_home["names"] if at_home else None))
     if config["apart"]:
         scratch.give(config["apart"], config["kept"])
     files.mount()
@@ -173,20 +175,59 @@ def _await_maps(said: int, heard: int) -> None:
     os.close(heard)
 
 
-def _mounts(masks: list[str], uid: int, services: Iterable[str]) -> None:
-    """Mount a private /proc, a /run with only the `services` directories, and an empty read-only tmpfs on `masks`."""
-    kept = [(path, os.open(path, os.O_PATH | os.O_CLOEXEC)) for path in services if os.path.isdir(path)]
+def _shown_of_run(linked: list[str], home_names: Iterable[str] | None) -> list[str]:
+    """Return the directories and files of the node's /run that a job sees.
+
+    `linked`: what /etc has links to.  `home_names`: the files in /etc that a job with `--net home` gets from its home.
+    """
+    services = _ACCOUNTS + _RESOLVERS + _SLURM if home_names is None else _ACCOUNTS
+    shown = [path for path in (*services, DISKS) if os.path.isdir(path)]
+    covered = [os.path.realpath(f"/etc/{name}") for name in home_names or ()]
+    for path in linked:
+        # A service replaces its file by another, which only a mount of the directory shows.
+        for choice in (os.path.dirname(path), path):
+            if _is_within(choice, shown):
+                break
+            if choice != "/run" and not any(_is_within(one, [choice]) for one in covered) and _is_plain(choice):
+                shown = [*(one for one in shown if not _is_within(one, [choice])), choice]
+                break
+    return shown
+
+
+def _is_within(path: str, places: list[str]) -> bool:
+    return any(f"{path}/".startswith(f"{place}/") for place in places)
+
+
+def _is_plain(path: str) -> bool:
+    """Return whether this is a file, or a directory with only files: a socket would let a job reach a service."""
+    try:
+        if not os.path.isdir(path):
+            return os.path.isfile(path)
+        return all(stat.S_ISREG(os.lstat(f"{path}/{name}").st_mode) for name in os.listdir(path))
+    except OSError:
+        return False
+
+
+def _mounts(masks: list[str], uid: int, shown: list[str]) -> None:
+    """Mount a private /proc, a /run with only the `shown` paths, and an empty read-only tmpfs on `masks`."""
+    kept = [(path, os.open(path, os.O_PATH | os.O_CLOEXEC)) for path in shown]
     hidden = [os.open(path, os.O_PATH | os.O_CLOEXEC) for path in masks if os.path.isdir(path)]
     for fd in hidden:
-        flags = syscalls.MS_RDONLY | syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC
-        syscalls.mount("omview-mask", f"/proc/self/fd/{fd}", "tmpfs", flags, "size=4k,mode=555")
+        _mask(f"/proc/self/fd/{fd}")
         os.close(fd)
     syscalls.mount("omview-run", "/run", "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=755")
     usual = os.umask(0o022)  # a job of root may become another user
     for path, fd in kept:
-        os.makedirs(path)
+        if stat.S_ISDIR(os.fstat(fd).st_mode):
+            os.makedirs(path)
+        else:
+            os.makedirs(os.path.dirname(path), exist_ok=True)
+            os.mknod(path)
         syscalls.mount(f"/proc/self/fd/{fd}", path, flags=syscalls.MS_BIND | syscalls.MS_REC)
         os.close(fd)
+    if DISKS not in shown:  # or results that are meant for a disk would end with the pod
+        os.mkdir(DISKS)
+        _mask(DISKS)
     os.umask(usual)
     os.makedirs(f"/run/user/{uid}", 0o755)
     os.chmod(f"/run/user/{uid}", 0o700)
@@ -195,6 +236,11 @@ def _mounts(masks: list[str], uid: int, services: Iterable[str]) -> None:
     flags = syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC
     syscalls.mount("proc", "/proc", "proc", flags)
     _terminals()
+
+
+def _mask(path: str) -> None:
+    flags = syscalls.MS_RDONLY | syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC
+    syscalls.mount("omview-mask", path, "tmpfs", flags, "size=4k,mode=555")
 
 
 def note_mounts() -> None:

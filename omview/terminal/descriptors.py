@@ -20,6 +20,7 @@ import msgspec
 from omcore.common.text import clean
 from omcore.errors import UsageError
 from omcore.host.linux import kcmp, procfs
+from omcore.host.linux.removable import is_on_disks
 from omcore.protocol.pieces import MOST_DESCRIPTORS
 from omcore.types import Descriptor, RunSpec, replace
 from omview.terminal.caller import is_shell
@@ -172,7 +173,8 @@ def _way(
         return stream
     if not meant:
         return f"{clean(path, 200)} would keep the job from moving. To pass it anyway: --fd {fd}"
-    if not path.startswith("/") or path.startswith(NOT_IN_A_JOB) or not found.st_nlink:
+    hidden = path.startswith(NOT_IN_A_JOB) and not is_on_disks(path)
+    if not path.startswith("/") or hidden or not found.st_nlink:
         return f"the job cannot open {clean(path, 200)}. Use a file that has a name outside of /run"
     offset = os.lseek(fd, 0, os.SEEK_CUR) if kind == stat.S_IFREG and not flags & os.O_PATH else 0
     return Descriptor(fd, "path", path=path, flags=flags, offset=offset)

@@ -4,6 +4,7 @@ import shutil
 
 import pytest
 
+from omcore.host.linux import kernel
 from tests.support.pods.rootless import AS_USER, UID, run_as_user
 
 pytestmark = [pytest.mark.io, *AS_USER]
@@ -46,6 +47,18 @@ printf 'uri ldapi://%%2fmnt%%2fldap\\nbase o=lab\\n' >nslcd.conf; mount --bind n
 printf 'passwd: files ldap\\ngroup: files\\n' >nsswitch.conf; mount --bind nsswitch.conf /etc/nsswitch.conf
 /usr/sbin/nslcd
 """
+# As on openSUSE Leap and Fedora.  The links are made in an overlay, so this machine's /etc stays as it is.
+LINKS_AND_DISKS = """
+mkdir upper work; mount -t overlay -o lowerdir=/etc,upperdir=upper,workdir=work none /etc
+mount -t tmpfs -o mode=755 none /run; mount --make-shared /run; cd /run
+mkdir -m 777 netconfig daemon media media/ana media/ana/disk /etc/deep
+echo old >netconfig/resolv.conf; echo yp >netconfig/yp.conf; echo hello >motd; echo secret >unlinked
+echo set >daemon/settings; mkfifo daemon/control; chmod a+r netconfig/* motd daemon/settings
+rm -f /etc/resolv.conf /etc/motd; ln -s /var/run/netconfig/resolv.conf /etc; ln -s /run/netconfig/yp.conf /etc
+ln -s ../run/motd /etc; ln -s ../../run/daemon/settings /etc/deep; ln -s /run/daemon /run/gone/file /run/user/0/x /etc
+mkfifo -m 666 /mnt/ask /mnt/done
+(: </mnt/ask; mount -t tmpfs none media/ana/disk; printf onetwo >media/ana/disk/data; : >/mnt/done) &
+"""
 NSCD = "mount -t tmpfs -o mode=755 none /var/cache/nscd; /usr/sbin/nscd\n"
 
 
@@ -64,3 +77,19 @@ def test_a_user_of_a_directory_has_a_name_and_moves_after_asking_for_it(cache):
 
 def test_a_connection_that_a_service_has_closed_does_not_hold_a_job():
     run_as_user("sitescenes", "hung_up", machine=SCRATCH)
+
+
+@pytest.mark.parametrize("uid", [UID, "0"])
+@pytest.mark.parametrize("scene", ["linked_files", "removable_disk"])
+def test_what_the_machine_keeps_in_run_is_seen(scene, uid):
+    run_as_user("sitescenes", scene, uid, machine=SCRATCH + LINKS_AND_DISKS)
+
+
+@pytest.mark.parametrize("uid", [UID, "0"])
+def test_nothing_is_written_to_a_disk_that_the_machine_lacks(uid):
+    run_as_user("sitescenes", "no_disks", uid, machine="mount -t tmpfs -o mode=755 none /run")
+
+
+@pytest.mark.skipif(kernel.VERSION < (6, 11), reason="no droppable memory")
+def test_the_state_of_getrandom_does_not_fail_the_comparison_of_all_memory():
+    run_as_user("sitescenes", "droppable")

@@ -100,9 +100,9 @@ def differences(saved: dict[str, Any], copy: Fingerprint) -> Iterator[tuple[int,
 
 
 def _is_memory(mapping: procfs.Mapping) -> bool:
-    """Return False for a mapping whose contents come from the kernel or a device."""
+    """Return False for a mapping whose contents come from the kernel or a device, or which the kernel may empty."""
     of_kernel = mapping.path.startswith(("[v", "[uprobes]", "anon_inode:", "/[aio]"))
-    return not of_kernel and {"io", "pf"}.isdisjoint(mapping.flags.split())
+    return not of_kernel and {"io", "pf", "dp"}.isdisjoint(mapping.flags.split())
 
 
 def _without(spans: list[Span], holes: list[Span]) -> Iterator[Span]:

@@ -10,6 +10,7 @@ import stat
 
 from omcore.capture.temp_files.state import State, open_quietly
 from omcore.host.linux import procfs
+from omcore.host.linux.removable import is_on_disks
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -107,7 +108,7 @@ def check(path: str) -> None:
 
 def place_of(path: str) -> str:
     """Return which of /tmp, /var/tmp, /dev/shm and /run contains a path, or ""."""
-    if not path.startswith(_ALL_PLACES):  # asked for each mapping of each process
+    if not path.startswith(_ALL_PLACES) or is_on_disks(path):  # asked for each mapping of each process
         return ""
     return next((place for place in _ALL_PLACES if path == place or path.startswith(place + "/")), "")
 

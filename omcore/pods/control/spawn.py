@@ -24,7 +24,7 @@ from omcore.files.placement import Places
 from omcore.host.criu import Criu
 from omcore.host.forking.client import STANDALONE, ForkClient
 from omcore.host.forking.loop import KEEP_S
-from omcore.host.linux import procfs
+from omcore.host.linux import procfs, run_links
 from omcore.protocol import frames
 from omcore.shim.namespaces import HELD
 from omcore.types import Account, HomeDoor, JobId
@@ -170,6 +170,7 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> socket.soc
             "listener": listener.fileno(),
             "pages": pages.fileno(),
             "masks": [str(spec.directory), *spec.masks],
+            "linked": list(run_links.targets()),
             "kdat": str(spec.kdat) if spec.kdat else "",
             "own_net": spec.own_net,
             "tap": msgspec.structs.asdict(spec.tap) if spec.tap else {},

@@ -17,6 +17,7 @@ from omcore.capture.nfs.network_mounts import CurrentMounts
 from omcore.forwarding.call_connection import HERE
 from omcore.forwarding.holdings import is_forwarded, is_in_view
 from omcore.host.linux import procfs
+from omcore.host.linux.removable import is_on_disks
 from omcore.shim.trapped.caller import Caller
 
 TYPE_CHECKING = False
@@ -115,7 +116,7 @@ def _of_name(caller: Caller, name: str) -> str:
     if name[:1] in ("", "\0"):
         return "the socket @" + name.strip("\0")
     path = resolved(caller, name.partition("\0")[0])
-    return "" if is_in_view(path) or path.startswith(_SERVICES) else path
+    return "" if is_in_view(path) or (path.startswith(_SERVICES) and not is_on_disks(path)) else path
 
 
 def _is_own(family: int, host: str) -> bool:

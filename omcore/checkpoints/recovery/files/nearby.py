@@ -15,6 +15,7 @@ from omcore.checkpoints.recovery.files.inodes import stamp_of
 from omcore.checkpoints.recovery.files.saved_files import Saved, Stamp
 from omcore.checkpoints.recovery.files.spares import SYSTEM
 from omcore.host.linux import procfs
+from omcore.host.linux.removable import is_on_disks
 from omcore.shim.undo_log.records import PREFIX
 
 MOST_ENTRIES, MOST_RECENT = 2000, 200
@@ -68,7 +69,7 @@ def is_listed(path: str, info: os.stat_result) -> bool:
     """Return False for sockets, and for the files of the system."""
     if stat.S_ISSOCK(info.st_mode) or path in PLACES or os.path.dirname(path) == "/":
         return False
-    return bool(place_of(path)) or not path.startswith((*SYSTEM, *_VOLATILE))
+    return bool(place_of(path)) or is_on_disks(path) or not path.startswith((*SYSTEM, *_VOLATILE))
 
 
 def in_and_below(root: str, directories: Sequence[str]) -> Iterator[str]:
