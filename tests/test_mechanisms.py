@@ -38,6 +38,7 @@ def test_files_are_replaced_by_replace_file() -> None:
         "omcore/checkpoints/saved/",  # renames finished files
         "omview/batch/directory.py",  # renames a finished file
         "omview/batch/transcript.py",  # keeps writing to the new file
+        "omcore/common/apparmor.py",  # renames a program after trying it
         "omcore/common/audit.py",  # rotates logs
         "omcore/shim/",  # cannot import msgspec, which stored.py needs
         "omcore/setup/local/systemd.py",  # hosts that share a home directory need different temporary names

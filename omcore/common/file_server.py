@@ -21,12 +21,16 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, wait
 from typing import Any, ParamSpec, TypeVar
 
+from omcore.types.nodes import TICKET_EXPIRED
+
 P = ParamSpec("P")
 T = TypeVar("T")
 
 WAIT_S = 2.0
 ASK_S = 5.0
 MOST_DEFERRED = 20_000
+EXPIRED, RENEW = TICKET_EXPIRED, "Run kinit on that node."
+_NO_TICKET = (errno.EKEYEXPIRED, errno.EKEYREVOKED, errno.EKEYREJECTED, errno.ENOKEY)
 
 
 class Stalled(OSError):
@@ -43,6 +47,8 @@ class _Worker:
         self.last: Future[Any] = Future()
         self.last.set_result(None)
         self._probe = self.last
+        self.expired = False  # as the latest probe found
+        self.asked = 0.0
         self.began = 0.0  # when the thread last went from idle to busy
         threading.Thread(target=self._run, name="file server", daemon=True).start()
 
@@ -61,8 +67,11 @@ class _Worker:
     def ask(self) -> Future[Any]:
         """Probe the file server with an uncached call, unless a probe that has not begun is queued already."""
         if self._probe.running() or self._probe.done():
-            self._probe = self.submit(lambda: list(map(os.statvfs, self.places)))
+            self._probe, self.asked = self.submit(self._reach), time.monotonic()
         return self._probe
+
+    def _reach(self) -> None:
+        self.expired = any(map(lacks_ticket, self.places))
 
     def _run(self) -> None:
         for work, result in iter(self.queue.get, None):
@@ -70,6 +79,7 @@ class _Worker:
             try:
                 result.set_result(work())
             except Exception as error:
+                self.expired |= isinstance(error, OSError) and error.errno in _NO_TICKET
                 result.set_exception(error)
             del work, result  # it may be a key
 
@@ -101,9 +111,32 @@ def stalled() -> bool:
     return _local.worker is not None and not _local.worker.left_s
 
 
+def expired() -> bool:
+    """Return whether the file server refuses this user for want of a Kerberos ticket."""
+    return _local.worker is not None and _local.worker.expired
+
+
+def hint(otherwise: str = "Is the disk full?") -> str:
+    """Return the next step after a write to the engine's state has failed."""
+    return f"The Kerberos ticket for the file server has expired. {RENEW}" if expired() else otherwise
+
+
+def lacks_ticket(directory: str) -> bool:
+    """Ask the server of one of this user's directories, with an uncached call, and test its answer; blocking."""
+    try:
+        os.statvfs(directory)
+        os.close(os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
+    except PermissionError:  # what NFS says once the ticket is gone altogether
+        with open("/proc/self/mounts", "rb") as mounts:
+            return b"sec=krb5" in mounts.read()
+    except OSError as error:
+        return error.errno in _NO_TICKET
+    return False
+
+
 def tick() -> None:
     """Probe the file server periodically, so that a stall is usually known before the loop needs a file."""
-    if (worker := _local.worker) and time.monotonic() - worker.began > ASK_S:
+    if (worker := _local.worker) and time.monotonic() - worker.asked > ASK_S:
         worker.ask()
 
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import platform
 import re
-import shlex
 import shutil
-import sys
 from pathlib import Path
+
+from omcore.common import apparmor
 
 _INSTALL = {"apt-get": "install", "dnf": "install", "zypper": "install", "pacman": "-S"}
 _CALLED = {
@@ -18,11 +17,11 @@ _CALLED = {
 }
 """Where a package has another name than in Debian."""
 _APPARMOR = "kernel.apparmor_restrict_unprivileged_userns"
-_USER_NAMESPACES = (
-    ("kernel.unprivileged_userns_clone", "0", 1),
-    ("user.max_user_namespaces", "0", 28633),
-    (_APPARMOR, "1", 0),
-)
+_USER_NAMESPACES = {
+    "kernel.unprivileged_userns_clone": ("0", 1),
+    "user.max_user_namespaces": ("0", 28633),
+    _APPARMOR: ("1", 0),
+}
 
 
 def install(*packages: str) -> str:
@@ -72,25 +71,20 @@ def sysctl(key: str, value: int) -> str:
     return f"as root: echo {key}={value} >>/etc/sysctl.d/zz-omview.conf && sysctl --system"
 
 
-def user_namespaces(proc: Path = Path("/proc")) -> tuple[str, str] | None:
-    """Return the setting that keeps ordinary users from making user namespaces, and the remedy; None if none does."""
-    for key, forbids, allows in _USER_NAMESPACES:
+def forbidding_setting(proc: Path = Path("/proc")) -> str:
+    """Return the name of the setting that keeps ordinary users from making user namespaces, or ""."""
+    for key, (forbids, _) in _USER_NAMESPACES.items():
         try:
             if (proc / "sys" / key.replace(".", "/")).read_text().strip() == forbids:
-                return f"{key} = {forbids}", _profile() if key == _APPARMOR else sysctl(key, allows)
+                return key
         except OSError:
             continue
-    return None
+    return ""
 
 
-def _profile() -> str:
-    """Return the commands that install an AppArmor profile which lets only omview's Python create user namespaces."""
-    program, own = os.path.realpath(sys.executable), ""
-    if sys.prefix != sys.base_prefix and not program.startswith(f"{sys.prefix}/"):
-        # AppArmor follows links, so the profile would be that of every Python program of the machine.
-        own, program = f"{shlex.join(('cp', '--remove-destination', program, sys.executable))}; then ", sys.executable
-    if (releases := Path(sys.prefix).parent).match("omview/releases"):  # `omview add` makes one for each update
-        program = f"{os.path.realpath(releases)}/*/bin/python"
-    profile = shlex.quote(f'abi <abi/4.0>, profile omview-{os.getuid()} "{program}" flags=(unconfined) {{ userns, }}')
-    path = f"/etc/apparmor.d/omview-{os.getuid()}"
-    return f"{own}as root: echo {profile} >{path} && apparmor_parser -r {path}"
+def user_namespaces(proc: Path = Path("/proc")) -> tuple[str, str] | None:
+    """Return the setting that keeps ordinary users from making user namespaces, and the remedy; None if none does."""
+    if not (key := forbidding_setting(proc)):
+        return None
+    forbids, allows = _USER_NAMESPACES[key]
+    return f"{key} = {forbids}", apparmor.remedy() if key == _APPARMOR else sysctl(key, allows)

@@ -326,6 +326,13 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
         ),
     ),
     (
+        r"Disk quota exceeded",
+        _words(
+            "the images do not fit into your quota",
+            "Delete files of yours: on the disk for a saved or suspended job, else in /dev/shm.",
+        ),
+    ),
+    (
         r"suspending seccomp|seccomp",
         _words("the job filters its system calls (seccomp)", "Such jobs move only when the engine runs as root."),
     ),

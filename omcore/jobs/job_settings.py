@@ -9,6 +9,7 @@ import time
 from collections import Counter
 from collections.abc import Container, Sequence
 
+from omcore.common import file_server
 from omcore.errors import PodError, Refused, UsageError
 from omcore.jobs.checkpoint_options import later_checkpoints
 from omcore.jobs.home.doubts import lasting
@@ -59,7 +60,7 @@ class JobSettings:
         try:
             self._jobs.homes_store.save(meta)
         except OSError as error:
-            raise PodError(f"The setting cannot be saved: {error.strerror}.", "Is the disk full?") from error
+            raise PodError(f"The setting cannot be saved: {error.strerror}.", file_server.hint()) from error
         home.meta = meta
         self.tell(home)
         for part in self._jobs.family(job)[1:]:

@@ -11,6 +11,7 @@ from pathlib import Path
 from random import Random
 from typing import Protocol
 
+from omcore.common import file_server
 from omcore.common.file_server import bounded
 from omcore.errors import OmError, UsageError
 from omcore.handoff.records import AS_DEST, CopyState, first_journal
@@ -191,7 +192,7 @@ class Jobs(JobContext):
             self.homes_store.save(meta)
         except OSError as error:
             text = f"{meta.name} stays as it was: {self.context.paths.state} cannot be written: {error.strerror}."
-            raise UsageError(text, "Is the disk full?") from error
+            raise UsageError(text, file_server.hint()) from error
         home.meta = meta
         self.events.tell_settings(job)
         self.context.changed()

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from typing import NamedTuple
 
 from omcore.capture.nfs.network_mounts import refresh
+from omcore.common import file_server
 from omcore.common.text import clean
 from omcore.errors import (
     HOME_DISK,
@@ -210,7 +211,7 @@ class JobStarter:
         except OSError as error:
             self._jobs.homes_store.forget(job)
             text = f"The job cannot be recorded in {self._context.paths.state}: {error.strerror}."
-            raise PodError(text, "Is the disk full, or not writable?", code=HOME_DISK) from error
+            raise PodError(text, file_server.hint("Is the disk full, or not writable?"), code=HOME_DISK) from error
         if spec.rows and spec.cols and spec.tty:
             home.terminal.window = (spec.rows, spec.cols)
         if spec.detach:
@@ -258,7 +259,7 @@ class JobStarter:
             if await until(self._context, lambda: home.durable, LAUNCH_S):
                 return
         raise PodError(
-            f"The job cannot be recorded in {self._context.paths.state}.", "Is the disk full?", code=HOME_DISK
+            f"The job cannot be recorded in {self._context.paths.state}.", file_server.hint(), code=HOME_DISK
         )
 
     def _is_used(self, address: str) -> bool:

@@ -11,7 +11,7 @@ from functools import cache
 from omcore.capture.processes import MOUNTS_NOTE, seccomp_mode
 from omcore.forwarding.holdings import SERVER, is_worker
 from omcore.forwarding.memory.regions import is_mounted
-from omcore.host.linux import proc, procfs
+from omcore.host.linux import inherited_filter, proc, procfs
 from omcore.host.linux.net.sockets import Sock, SocketReader
 from omcore.host.linux.proc import PAGE_BYTES, Stat, control_groups, cpu_ns, parse_stat, read_bytes, task_ids, tree
 from omcore.host.linux.proc import stat as read_stat
@@ -237,6 +237,7 @@ class _Examination:
         status = procfs.status_or_empty(pid)
         who = f"{stat.comm} {pid}"
         filtered = seccomp_mode(pid, status) != "0" and stat.state not in "ZX"
+        found.filter_inherited |= filtered and inherited_filter.is_present()
         tracer = int(status.get("TracerPid", "0"))
         found.tasks.append(
             Task(

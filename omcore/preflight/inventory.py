@@ -57,7 +57,9 @@ def _tasks(findings: Findings) -> _Holds:
         name = f"{task.name} {task.pid}"
         if task.tracer:
             yield "traced", name, task.tracer
-        if task.seccomp:
+        if task.seccomp and findings.filter_inherited:
+            yield "seccomp_inherited", name, ""
+        elif task.seccomp:
             yield "seccomp" if findings.rootless else "seccomp_root", name, ""
     if not (findings.rootless and findings.in_pod):  # there every process has it
         for held in findings.holds.get("status NoNewPrivs", ()):

@@ -90,6 +90,7 @@ class Findings(msgspec.Struct):
     mapped: list[MappedFile] = []
     files: list[OpenFile] = []
     directories: list[str] = []  # working directories
+    filter_inherited: bool = False  # omview itself runs below a seccomp filter
     watched: list[str] = []  # paths with an inotify watch; "" for one whose name was not found
     sockets: list[Sock] = []
     holds: dict[str, dict[Held, None]] = {}  # by key of the table: who holds that, in the order seen

@@ -22,7 +22,7 @@ from omcore.common.text import clean
 from omcore.forwarding import fuse
 from omcore.forwarding.holdings import is_in_view
 from omcore.host.criu import Criu
-from omcore.host.linux import io_uring
+from omcore.host.linux import inherited_filter, io_uring, quota
 from omcore.host.linux.build_id import build_id
 from omcore.host.linux.memory import ARCSTATS, available_bytes
 from omcore.host.linux.proc import read_bytes
@@ -217,6 +217,7 @@ def check_needs(
     """
     return (
         *_machine(needs, criu, machine, program, lazy),
+        *_filter(),
         *_users(needs),
         *_room(needs, mem_free_bytes, image_dir, streamed_bytes),
         *_directories(needs, root),
@@ -240,6 +241,11 @@ def _as_worker(needs: Needs, machine: Machine | None, lazy: bool) -> Iterator[Ch
         yield Check.refusal("traced_job", *TRACED_WORKER)
     if lazy:
         yield Check.refusal("lazy", "A worker cannot move lazily", "Move it with --plain.")
+
+
+def _filter() -> Iterator[Check]:
+    if inherited_filter.is_present():
+        yield Check.refusal("seccomp", f"Here {inherited_filter.TEXT}", inherited_filter.remedy())
 
 
 def _rings(needs: Needs) -> Iterator[Check]:
@@ -368,12 +374,18 @@ def _room(needs: Needs, mem_free_bytes: int | None, image_dir: str, streamed_byt
 def image_room(rss_bytes: int, image_dir: str) -> Iterator[Check]:
     """Check that a job's image fits into `image_dir`; both source and destination need that room."""
     try:
-        s = os.statvfs(image_dir)
+        have, in_quota = quota.free_bytes(image_dir), quota.left_bytes(image_dir)
     except OSError as error:
         yield Check.refusal("no_room", f"No place for images: {clean(error.strerror or '', 80)}", f"It is {image_dir}.")
         return
-    have = s.f_bavail * s.f_frsize
-    if have < rss_bytes + rss_bytes // 10:
+    if have >= rss_bytes + rss_bytes // 10:
+        return
+    if in_quota is not None and in_quota <= have:
+        text = f"Too little room for the image: {_gib(have)} left of your quota, {_gib(rss_bytes)} needed"
+        yield Check.refusal(
+            "no_room", text, f"Delete files of yours where {image_dir} is, or have root raise the quota."
+        )
+    else:
         text = f"Too little room for the image: {_gib(have)} free, {_gib(rss_bytes)} needed"
         yield Check.refusal("no_room", text, f"Free some space in {image_dir}.")
 

@@ -29,8 +29,10 @@ def add_watched(found: Findings, pids: list[int]) -> None:
     names = inotify.names(wanted, pids, root)
     found.watched = sorted((names.get(key, "") for key in wanted), reverse=True)
     if len(names) != len(wanted) and (found.rootless or not _can_be_found(pids, wanted - names.keys())):
+        btrfs = inotify.on_btrfs(wanted - names.keys(), found.root_pid) if found.rootless else ""
+        key = "watch_btrfs" if btrfs else "watch_nameless" if found.rootless else "watch_gone"
         for held in watching:
-            found.hold("watch_nameless" if found.rootless else "watch_gone", held.owner, "inotify")
+            found.hold(key, held.owner, btrfs or "inotify")
     for path in names.values():
         if os.path.isdir(f"{root}{path}") and path not in found.directories:
             found.directories.append(path)

@@ -76,6 +76,7 @@ def checked(info: NodeInfo) -> NodeInfo:
         firewall=info.firewall if info.firewall in FIREWALLS else "",
         knows=info.knows,
         live_tmp=info.live_tmp,
+        forbids_pods=info.forbids_pods,
         processor=str(kind_of(info.processor) or ""),
         queue_gpus=max(0, min(info.queue_gpus, 64)),
     )

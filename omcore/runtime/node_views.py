@@ -51,6 +51,8 @@ def _view(
 
 def no_guests(info: NodeInfo) -> str:
     """Return why a node takes no guests, as it says itself; "" if it does."""
+    if info.forbids_pods:
+        return "it forbids user namespaces. Run there: omview doctor"
     if not info.criu and info.serial:
         return "it has no CRIU. Run there: omview doctor --fix"
     return info.settings.guests_why_not

@@ -36,6 +36,8 @@ KNOWS_FILE_ORDER = 9
 
 VIEW_ONLY = "view only"
 """How `NodeView.why_not` begins for a machine without an engine, which is looked at by plain ssh."""
+TICKET_EXPIRED = "the Kerberos ticket for the file server has expired"
+"""How the warning begins while an engine cannot reach its files for that reason."""
 
 
 class NodeState(StrEnum):
@@ -232,6 +234,7 @@ class NodeInfo(msgspec.Struct, frozen=True):
     processor: str = ""  # see `omcore.host.processor.kind`; "": no x86-64, or an older omview
     live_tmp: bool = False  # a part can see its job's /tmp live here
     queue_gpus: int = 0  # that jobs can reserve
+    forbids_pods: bool = False  # its system forbids user namespaces, so no job can run there
 
 
 class NodeView(msgspec.Struct, frozen=True):

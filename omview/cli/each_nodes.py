@@ -20,7 +20,11 @@ class EachNodes:
         rules = JobWishes(only=self._rule("only", "any"), never=self._rule("not", "none"))
         numbers = {word: node.number for node in view.nodes for word in (node.name, str(node.number))}
         up = (node for node in view.nodes if node.state is NodeState.UP and spec.on == "best")
-        able = (node for node in up if (not node.info.settings.drain if node.me else node.can_guest))
+        able = (
+            node
+            for node in up
+            if (not (node.info.settings.drain or node.info.forbids_pods) if node.me else node.can_guest)
+        )
         self._nodes = {node.name: node for node in able if may_go(rules, node.number, numbers)}
         self.failing = FailingNodes()
         self.running = Counter[str]()

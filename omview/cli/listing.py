@@ -31,6 +31,7 @@ from omcore.types import (
     QueueView,
     TaskState,
 )
+from omcore.types.nodes import TICKET_EXPIRED
 from omcore.types.queue import STALLED, UNUSABLE
 from omview.cli.connect import close_stream, first_view, whole_view, with_client
 from omview.cli.doubts import doubt_fields, list_stopped, say_doubts, stall_line
@@ -116,7 +117,7 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
         if last := next((job for job in failed if job in chosen), None):
             command = f"tasks {last.name} --failed" if last.queue and last.queue.is_list else f"logs {last.name}"
             click.echo(f"omview: {last.name} has failed. See: omview {command}", err=True)
-        for warning in (text for text in view.warnings if text.startswith(UNUSABLE)):
+        for warning in (text for text in view.warnings if text.startswith((UNUSABLE, TICKET_EXPIRED))):
             click.echo(f"\n! {warning}")
 
 
@@ -378,6 +379,7 @@ def _node_row(node: NodeView) -> list[Cell | str]:
     ]
     able = node.can_guest or node.info.settings.guests_why_not
     notes = ["this node"] if node.me else [] if able else [node.why_not or "takes no guests"]
+    notes = [*notes[: node.me], "runs no jobs: it forbids user namespaces"] if node.info.forbids_pods else notes
     note = ", ".join([*notes, *node.info.settings.words, *(f"also {name}" for name in node.info.settings.aliases)])
     if node.age_s is None:
         return [*start, "?", "?", "?", "?", "?", "?", "?", "?", note]

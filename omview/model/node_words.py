@@ -26,8 +26,9 @@ def state_words(node: NodeView) -> tuple[str, ...]:
     settings = node.info.settings
     if node.view_only:
         return (VIEW_ONLY,)
-    closed = settings.drain or settings.isolated
+    closed = settings.drain or settings.isolated or node.info.forbids_pods
     states = (
+        (node.info.forbids_pods, "runs no jobs"),
         (settings.drain, "draining" if node.sample.jobs_here + node.sample.jobs_guest else "drained"),
         (settings.isolated, "isolated"),
         (not closed and (settings.guests_why_not or not node.can_guest), "no guests"),

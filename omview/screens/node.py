@@ -204,6 +204,8 @@ class NodeScreen(PollingScreen):
         settings, x = node.info.settings, 2 if sheet.width >= 120 else 1
         if look.past:
             sheet.put(x, y, "Past settings are not recorded.", "faint")
+        elif node.info.forbids_pods:
+            sheet.put(x, y, fmt.cut(f"It runs no jobs: {node.why_not}", sheet.width - 3), "busy")
         elif not node.can_guest and not settings.guests_why_not:
             text = node.why_not if node.view_only else f"It takes no guests: {node.why_not}"
             sheet.put(x, y, fmt.cut(text, sheet.width - 3), "busy")

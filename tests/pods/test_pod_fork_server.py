@@ -115,3 +115,10 @@ async def test_a_directory_has_one_pod_whoever_makes_it(fork_server: PodForkServ
         here.pods.append(await Pod.create(spec, Sink(), fork_server))
         with pytest.raises(PodError, match="a pod already"):
             await Pod.create(spec, Sink(), fork_server)
+
+
+async def test_a_fork_server_from_before_the_apparmor_profile_keeps_no_job_from_starting(monkeypatch):
+    async with home() as here:
+        await here.pod(lambda _: None)
+        monkeypatch.setattr(here.fork_server, "make", lambda *_: b"Permission denied: /proc/self/setgroups")
+        assert await (await here.start(["true"])).sink.status() == 0

@@ -1,6 +1,7 @@
 """Jobs on a machine as labs have them: shares that are mounted late, and users from a directory."""
 
 import shutil
+from pathlib import Path
 
 import pytest
 
@@ -93,3 +94,11 @@ def test_nothing_is_written_to_a_disk_that_the_machine_lacks(uid):
 @pytest.mark.skipif(kernel.VERSION < (6, 11), reason="no droppable memory")
 def test_the_state_of_getrandom_does_not_fail_the_comparison_of_all_memory():
     run_as_user("sitescenes", "droppable")
+
+
+def test_a_watch_on_btrfs_is_named():
+    mkfs = shutil.which("mkfs.btrfs") or shutil.which("mkfs.btrfs", path="/usr/sbin")
+    if not (mkfs and "btrfs" in Path("/proc/filesystems").read_text() and Path("/dev/loop-control").exists()):
+        pytest.skip("no btrfs: `make test-all` installs its programs")
+    disk = f"truncate -s 120M disk; {mkfs} -q disk; mkdir home; mount -o loop disk home; chmod 777 home"
+    run_as_user("sitescenes", "watch_on_btrfs", machine=SCRATCH + disk)

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import secrets
-import shutil
 from pathlib import Path
 
 from omcore.checkpoints.recovery.files.inodes import bytes_below
 from omcore.common.file_server import bounded
 from omcore.common.paths import ASIDE, IMAGES_MODE, RUNTIME_MODE, is_tmpfs, make_public
 from omcore.errors import Refused
+from omcore.host.linux import quota
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
@@ -58,7 +58,7 @@ def trusted(jobs: Jobs, node: NodeId, uid: int) -> bool:
 
 def needs_disk(jobs: Jobs, owner: UserRunner, size: int) -> bool:
     """Return whether images of this size must go to disk because they do not fit into memory."""
-    room = min(jobs.room(), shutil.disk_usage(jobs.images).free)
+    room = min(jobs.room(), quota.free_bytes(jobs.images))
     return size > 0 and size + size // 10 + _SPARE_BYTES > room and _has_disk(jobs, owner)
 
 

@@ -12,7 +12,7 @@ from omcore.checkpoints.recovery.keeper import LOOK_S, Keeper
 from omcore.checkpoints.recovery.owners import check_whose, trusted
 from omcore.checkpoints.recovery.protected import Protected
 from omcore.checkpoints.recovery.restoring import report_changed
-from omcore.common import faults
+from omcore.common import faults, file_server
 from omcore.common.text import clean
 from omcore.errors import FILES_CHANGED, ImageRefused, OmError, PeerUnreachable, Refused, UsageError
 from omcore.handoff import inputs
@@ -250,7 +250,9 @@ class Restarter:
         with home.relaunching():
             try:
                 if not await until(context, lambda: home.durable, DISK_S):
-                    raise Refused(f"{context.info.name} could not record the restart.", "Is its disk full?")
+                    raise Refused(
+                        f"{context.info.name} could not record the restart.", file_server.hint("Is its disk full?")
+                    )
                 faults.point("restart.committed")
                 order = messages.RestartNow(job.by, session, home.machine.book.before, bool(job.ledger.suspects))
                 said = await ask_long(context, node, order, Said)

@@ -23,6 +23,7 @@ from omcore.checkpoints.saved.gathering import SETTLE_S
 from omcore.checkpoints.saved.order import Order
 from omcore.checkpoints.saved.restoring import Choices, FileRestorer
 from omcore.checkpoints.saved.saving import FileSaver, check_own_engine
+from omcore.common import file_server
 from omcore.common.paths import ASIDE
 from omcore.common.text import mib
 from omcore.errors import IN_A_MOMENT, TRANSIENT, OmError, Refused, UsageError
@@ -171,7 +172,9 @@ class Suspensions:
 
     async def _written(self, home: HomeJob) -> None:
         if not await until(self._context, lambda: home.durable, SETTLE_S):
-            raise Refused(f"{self._context.info.name} could not record the change.", "Is its disk full?")
+            raise Refused(
+                f"{self._context.info.name} could not record the change.", file_server.hint("Is its disk full?")
+            )
 
     async def _move(self, home: HomeJob, node: NodeId, asked: bool) -> str:
         """Move a resumed job to `node`.  Return the reason for a failure if the user chose that node, else ""."""

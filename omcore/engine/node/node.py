@@ -51,6 +51,7 @@ from omcore.engine.node.gossip_loop import GossipLoop
 from omcore.engine.node.gossip_settings import gossip_config
 from omcore.engine.node.job_manager import JobManager
 from omcore.engine.node.packets import Packets
+from omcore.engine.node.pod_rights import PodRights
 from omcore.forwarding import fuse, holdings
 from omcore.gossip.gossip import Gossip
 from omcore.host.criu import Criu, find_criu, stamp
@@ -153,6 +154,7 @@ class Node:
         self.config = config
         self.kind = kind
         self.criu: Criu | None = None
+        self._pod_rights = PodRights()
         self.rng = random.Random(secrets.randbits(64))
         self.recorder = Recorder()
         self.past = HistoryFile(places.state)
@@ -401,6 +403,7 @@ class Node:
         ):
             self.context.spawn(work)
         self.context.spawn(self._follow_criu())
+        self.context.spawn(self._pod_rights.follow(self._rights_changed))
         if self.config.metrics:
             self.context.spawn(MetricsServer(self.context, self.news).run())
         self._watching.enter_context(file_server.watching(stalls.places_on_servers(self.places)))
@@ -419,6 +422,8 @@ class Node:
         self.criu = await asyncio.to_thread(self._find_criu)
         self._criu_stamp = await asyncio.to_thread(stamp, self.criu, places.criu)
         info = own_info(state, config, self.criu, int(time.time()), system=self.permissions.system)
+        await asyncio.to_thread(self._pod_rights.look)
+        info = replace(info, forbids_pods=self._pod_rights.forbidden)
         self.duplicate_key.said(info.serial)
         cluster = Cluster(info, places.state)
         audit = AuditTrail(state, cluster, Audit(places.state))
@@ -432,7 +437,13 @@ class Node:
             context.warnings = (NO_CRIU,)
         if config.name not in ("", info.name):
             context.warnings += (f"{config.name} cannot be a node's name, so this one is called {info.name}",)
+        context.warnings = self._pod_rights.warnings(context.warnings)
         return context
+
+    def _rights_changed(self) -> None:
+        self.context.warnings = self._pod_rights.warnings(self.context.warnings)
+        self.node_settings.tell()
+        self.context.changed()
 
     def _find_criu(self) -> Criu | None:
         return find_criu(None, self.places.criu if self.permissions.system else None)
@@ -557,6 +568,7 @@ class Node:
             system=self.permissions.system,
         )
         info = replace(info, queue_gpus=len(cuda_devices(context.config.queue_gpus, context.gpu_users)))
+        info = replace(info, forbids_pods=self._pod_rights.forbidden)
         self.duplicate_key.said(serial)
         context.cluster.update_me(info)
         if info.number != old.number:
@@ -653,7 +665,7 @@ class Node:
             self._audit_refusals,
             self.node_settings.tick,
         )
-        if not file_server.stalled():  # these read the cluster key
+        if not (file_server.stalled() or file_server.expired()):  # these read the cluster key
             tick_each(lambda: self.roster_freshness.tick(now), lambda: self.pass_renewal.tick(now))
         with logging_errors("tick"):
             await self._crowding.tick(self.node_settings.balances, now)

@@ -20,6 +20,7 @@ from omcore.transfer import compression
 WAIT_S = 45.0
 """A command gives up after a minute, and should hear the reason before that."""
 WARNING = "the file server does not answer: jobs keep running, but their output, starts and moves wait for it"
+NO_TICKET = f"{file_server.EXPIRED}: run kinit. Jobs keep running, but their output and starts wait"
 NEED_FILES = frozenset((
     requests.AcceptKey, requests.AdmitKey, requests.Adopt, requests.AskKeys, requests.AskLogs, requests.AskPlan,
     requests.Carry, requests.Checkpoint, requests.ExportKey, requests.Forget, requests.ImportKey, requests.Invite,
@@ -70,10 +71,15 @@ async def answering(context: Context, asked: object) -> AsyncIterator[None]:
 
 
 def tick(context: Context) -> None:
-    """Show or clear the warning about a stalled file server.  Called once a second."""
+    """Show or clear the warnings about a stalled file server and an expired ticket.  Called once a second."""
     file_server.tick()
-    if (stalled := file_server.stalled()) != (WARNING in context.warnings):
-        context.warnings = (*(text for text in context.warnings if text != WARNING), *[WARNING] * stalled)
-        kind, text = ("error", WARNING) if stalled else ("back", "the file server answers again")
+    _warn(context, WARNING, file_server.stalled(), "the file server answers again")
+    _warn(context, NO_TICKET, file_server.expired(), "the Kerberos ticket is valid again")
+
+
+def _warn(context: Context, warning: str, holds: bool, over: str) -> None:
+    if holds != (warning in context.warnings):
+        context.warnings = (*(text for text in context.warnings if text != warning), *[warning] * holds)
+        kind, text = ("error", warning) if holds else ("back", over)
         context.cluster.event(kind, context.info.name, text)
         context.changed()

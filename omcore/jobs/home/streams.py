@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 from collections.abc import Callable
 
+from omcore.common import file_server
 from omcore.common.text import clean
 from omcore.handoff import inputs
 from omcore.handoff.records import End, Epoch
@@ -204,7 +206,9 @@ class HomeStreams:
 
     def _waits(self, error: OSError) -> None:
         if not self.waits:
-            self.waits = f"its output waits: {error.strerror}"
+            self.waits = (
+                f"its output waits: {file_server.EXPIRED if error.errno == errno.EKEYEXPIRED else error.strerror}"
+            )
             self._home.note = self._home.note or self.waits
             self._context.cluster.event("error", self._home.meta.name, self.waits)
 

@@ -6,11 +6,10 @@ import asyncio
 import contextlib
 import functools
 import logging
-import shutil
 
 from omcore.errors import CheckpointFailed, OmError
 from omcore.handoff.records import Epoch
-from omcore.host.linux import written_pages
+from omcore.host.linux import quota, written_pages
 from omcore.jobs.context import JobContext
 from omcore.jobs.move_terms import AheadTerms
 from omcore.jobs.runner.interfaces import JobCopy
@@ -31,7 +30,7 @@ _kernel_can = functools.cache(written_pages.available)
 def has_room(jobs: JobContext, rss_bytes: int, copies: int = 0) -> bool:
     """Return whether the memory copied ahead, plus half for the final dump, fits beside `copies` copies of the job."""
     try:
-        free = shutil.disk_usage(jobs.images).free
+        free = quota.free_bytes(jobs.images)
     except OSError:
         return False
     return 1.5 * rss_bytes <= min(free, jobs.room() - copies * rss_bytes)

@@ -173,6 +173,8 @@ class Migrator:
             reason, hint, code = unwished, "omview job JOB only any not none", "not_wished"
         elif view.info.settings.guests_why_not and not at_home:
             reason, hint, code = _closed(view.name, view.info.settings)
+        elif view.info.forbids_pods and not here:
+            reason, hint, code = "it forbids user namespaces", f"on {view.name}: omview doctor", "no_guests"
         elif not view.can_guest and not (at_home and view.info.criu):
             reason, hint, code = view.why_not, f"on {view.name}: omview doctor --fix", "criu_missing"
         elif not here:

@@ -10,6 +10,7 @@ import asyncio
 import secrets
 import time
 
+from omcore.common import file_server
 from omcore.common.text import clean
 from omcore.errors import NotMovable, OmError, PeerUnreachable, PodError, Refused, UsageError
 from omcore.jobs.guests import refuse_job
@@ -178,4 +179,4 @@ class Parts:
 
 
 def _not_written(error: OSError) -> PodError:
-    return PodError(f"The part cannot be recorded: {error.strerror}.", "Is the disk full?")
+    return PodError(f"The part cannot be recorded: {error.strerror}.", file_server.hint())

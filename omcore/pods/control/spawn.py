@@ -191,7 +191,8 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> socket.soc
             else:
                 packed = frames.pack(config)
                 said = fork_server.make(packed, log.fileno(), *sockets) if fork_server else b""
-                said = said or _run(packed, sockets, log)
+                if not said or _is_forbidden(said.decode("utf-8", "replace")):  # a new Python may have a new profile
+                    said = _run(packed, sockets, log)
     except (OSError, subprocess.SubprocessError) as error:
         listener.close()
         raise PodError(f"a pod cannot be started: {error}") from error
@@ -236,13 +237,17 @@ def _become_user(spec: PodSpec, config: dict[str, Any], sockets: tuple[int, int]
     return said
 
 
+def _is_forbidden(text: str) -> bool:
+    return any(step in text for step in ("unshare", "setgroups", "uid_map"))  # Ubuntu 24.04 refuses only the second
+
+
 def _pod_error(text: str, directory: Path) -> PodError:
     if "unshare" in text and os.geteuid() == 0:  # as the service of all users is root, with four capabilities
         return PodError(
             "this engine holds too few rights to run programs of root",
             "Run it as an ordinary user, or with root's own engine: XDG_RUNTIME_DIR=/run/user/0 omview serve --daemon",
         )
-    if any(step in text for step in ("unshare", "setgroups", "uid_map")):  # Ubuntu 24.04 refuses only the second
+    if _is_forbidden(text):
         if restriction := remedies.user_namespaces():
             return PodError(f"this system does not let you make a pod: {restriction[0]}", restriction[1])
         return PodError(

@@ -169,6 +169,14 @@ ROWS = (
         code="inotify",
     ),
     refused(
+        "watch_btrfs",
+        "a watch on btrfs, in an ordinary user's job",
+        "{owner} watches files on btrfs (inotify, in {thing}), where CRIU cannot find them without root",
+        "It can move if it watches no file there (tail has ---disable-inotify), or if root starts the job.",
+        io("site", "a_watch_on_btrfs_is_named", "pods"),
+        code="inotify",
+    ),
+    refused(
         "watch_gone",
         "a watch on a deleted file, or in `/proc` or `/sys`",
         "{owner} watches a file that is deleted, or of the kernel's own (/proc, /sys), which cannot be saved",

@@ -88,6 +88,14 @@ ROWS = (
         kind("seccomp", user=True),
     ),
     refused(
+        "seccomp_inherited",
+        "a seccomp filter that omview itself runs below, as in WSL2 with mirrored networking",
+        "{owner} cannot be saved, because omview itself runs below a seccomp filter on its node",
+        "Run there: omview doctor",
+        io("other_systems", "an_inherited_filter_is_named_and_no_move_is_tried", "e2e"),
+        code="seccomp",
+    ),
+    refused(
         words("ns", "mnt pid user net ipc uts cgroup time"),
         "namespaces of its own",
         "{owner} made namespaces of its own ({thing}), as containers do",

@@ -25,6 +25,7 @@ from omcore.decisions.offers import Answer, Offer, Refusal
 from omcore.decisions.outputs import Ask, Cancel, Decision, Move, Output
 from omcore.errors import OmError, Refused
 from omcore.handoff.records import CopyState
+from omcore.host.linux import inherited_filter
 from omcore.host.linux.proc import tree
 from omcore.jobs import processors
 from omcore.jobs.guests import guests_most
@@ -220,10 +221,13 @@ class Balancing:
             mem_wait_percent=self._jobs.host.memory_wait(),
             stay=settings.stay,
             lstay=settings.lstay,
-            block=self._jobs.criu is None or bool(settings.guests_why_not) or not settings.takes_part or room == 0,
+            block=not self._can_restore() or bool(settings.guests_why_not) or not settings.takes_part or room == 0,
             guests=sample.jobs_guest,
             guests_most=room,
         )
+
+    def _can_restore(self) -> bool:
+        return self._jobs.criu is not None and not self._context.info.forbids_pods and not inherited_filter.is_present()
 
     def _candidates(self, now: float) -> list[Candidate]:
         jobs = self._jobs

@@ -84,4 +84,7 @@ class Placement:
 
     def _here(self) -> Seen:
         context = self._context
-        return seen_node(context.info.number, context.sample, 0.0, "it is drained" if context.settings.drain else "")
+        why_not = (
+            "it is drained" if context.settings.drain else "it forbids user namespaces" * context.info.forbids_pods
+        )
+        return seen_node(context.info.number, context.sample, 0.0, why_not)

@@ -304,7 +304,7 @@ def capacity(node: NodeView) -> Resources:
 def why_closed(node: NodeView) -> str:
     """Return why a node accepts no jobs from this queue, as a phrase to follow its name; "" if it does."""
     if node.me:
-        return "is drained" if node.info.settings.drain else ""
+        return "is drained" if node.info.settings.drain else "forbids user namespaces" * node.info.forbids_pods
     if node.state is not NodeState.UP:
         return "is not responding"
     if node.info.knows < KNOWS_QUEUE:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from omcore.common import file_server
 from omcore.common.text import clean
 from omcore.jobs.home.home_job import HomeJob
 from omcore.types import JobView, replace
@@ -15,6 +16,8 @@ NAMED = 4
 def with_stalls(view: JobView, tasks: Iterable[HomeJob], disk: str) -> JobView:
     """Mark a list as stalled if none of its tasks can get on.  `disk` is why the queue cannot be written, or ""."""
     assert view.queue is not None
+    if file_server.expired():  # not even the end of a task can be recorded
+        disk = f"it waits because {file_server.EXPIRED}. {file_server.RENEW}"
     silent: dict[int, str] = {}
     count, output = 0, ""
     for task in (task for task in tasks if task.end is None):

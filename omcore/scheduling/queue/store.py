@@ -14,7 +14,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import msgspec
 
-from omcore.common import stored
+from omcore.common import file_server, stored
 from omcore.errors import HOME_DISK, OmError, Refused
 from omcore.language.failures import TAIL_BYTES, last_error
 from omcore.language.task_lines import POSIX_SHELL
@@ -113,6 +113,9 @@ def transaction(
         try:
             return await asyncio.get_running_loop().run_in_executor(store.thread, run)
         except (sqlite3.Error, OSError, OmError) as error:
+            if await asyncio.to_thread(file_server.lacks_ticket, str(store.path.parent)):  # SQLite does not tell
+                text = f"{UNUSABLE} {store.path} cannot be used: {file_server.EXPIRED}."
+                raise Refused(text, file_server.RENEW, code=HOME_DISK) from error
             damaged = type(error) is sqlite3.DatabaseError or isinstance(error, OmError)
             hint = "To begin a new queue, move that file away, then: omview serve --restart"
             text = f"{UNUSABLE} {store.path} cannot be used: {error}."

@@ -18,7 +18,7 @@ import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from omcore.common import remedies
+from omcore.common import apparmor, remedies
 from omcore.common.paths import (
     ASIDE,
     SHARED_MEMORY,
@@ -34,11 +34,13 @@ from omcore.errors import OmError
 from omcore.files.home_mount import prefix_of
 from omcore.forwarding import fuse
 from omcore.host.criu import check, find_criu
+from omcore.host.forking.client import STANDALONE
 from omcore.host.get_criu import MINIMUM, dotted, get_criu, get_passt
-from omcore.host.linux import cgroups, kernel
+from omcore.host.linux import cgroups, inherited_filter, kernel, quota
 from omcore.host.linux.kernel import rseq
 from omcore.host.linux.user_name import user_name
 from omcore.jobs.store import volatile_directory
+from omcore.setup.local.doctor_filter import filter_lines
 from omcore.setup.local.doctor_network import network_lines, wants_passt
 from omcore.setup.local.doctor_ports import port_lines
 from omcore.setup.local.doctor_security import memory_lines, read_or_empty
@@ -68,6 +70,7 @@ def examine(paths: Paths | None = None) -> tuple[DoctorLine, ...]:
         line
         for lines in (
             criu_lines(in_use),
+            filter_lines(in_use),
             pod_lines(),
             kernel_lines(),
             cgroup_lines(),
@@ -100,6 +103,8 @@ def mend(say: Say, paths: Paths | None = None) -> None:
     for path in (places.state,) if shared else (places.state, places.runtime):
         if path.is_dir() and not path.is_symlink() and path.stat().st_uid == os.geteuid():
             os.chmod(path, 0o700)
+    if copy := apparmor.renew_copy():
+        say(f"copied Python to {copy} again, for its AppArmor profile")
     in_use = places_in_use() if shared and os.geteuid() == 0 else places
     try:
         if _wants_criu():
@@ -131,6 +136,8 @@ def criu_lines(in_use: Paths | None = None) -> Lines:
         return
     yield _ok("CRIU", f"{version} in {criu.command[-1]}")
     yield from version_lines(criu, in_use or find_paths())
+    if inherited_filter.is_present():  # `filter_lines` says why the trial would fail
+        return
     if why := why_no_move(criu):
         fix = "fix the other bad lines first; otherwise report this output"
         yield _bad("CRIU check", f"a program could not be saved and restored: {clean(why, 200)}", fix)
@@ -151,12 +158,13 @@ def fuse_lines() -> Lines:
 
 def pod_lines(proc: Path = PROC) -> Lines:
     """Check that a pod can be made without root: namespaces for users, processes and mounts, and a /proc of its own."""
-    done = _try([sys.executable, "-P", "-m", "omcore.setup.local.doctor_trial"])
+    done = _try([sys.executable, "-I", "-S", str(STANDALONE), "users.namespace_trial"])
     if done is not None and done.returncode == 0:
         yield _ok("rootless pods", "user, pid and mount namespaces can be made")
         return
     if (found := remedies.user_namespaces(proc)) is not None:
-        yield _bad("rootless pods", f"{found[0]} forbids user namespaces", found[1])
+        fix = "omview doctor --fix" if apparmor.has_lost_copy() else found[1]
+        yield _bad("rootless pods", f"{found[0]} forbids user namespaces", fix)
         return
     where = " (in a container? it must allow them)" if os.path.exists("/.dockerenv") else ""
     yield _bad("rootless pods", f"{_complaint(done)}{where}", "omview works as root here; jobs of others do not")
@@ -213,10 +221,12 @@ def image_lines(paths: Paths, own: bool = True) -> Lines:
         yield _bad("images", f"{place} {fault}", fix)
         return
     mount = _mount_of(place)
-    room = shutil.disk_usage(mount).free
-    text = f"{mount}, {room / (1 << 30):.1f} GiB free"
+    room = quota.free_bytes(mount)
+    text, fix = f"{mount}, {room / (1 << 30):.1f} GiB free", f"mount -o remount,size=50% {mount}"
+    if room == quota.left_bytes(mount):
+        text, fix = f"{text} in your quota", f"delete files of yours in {mount}, or have root raise the quota"
     if room < ROOM_BYTES:
-        yield _warn("images", f"{text}: large programs will not fit", f"mount -o remount,size=50% {mount}")
+        yield _warn("images", f"{text}: large programs will not fit", fix)
     else:
         yield _ok("images", text)
     yield from (line for line in memory_lines() if line.subject == "swap" and line.level != "ok")

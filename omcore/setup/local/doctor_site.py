@@ -41,13 +41,17 @@ def site_lines(paths: Paths, mounts: list[procfs.Mount] | None = None) -> Iterat
         if option := min(_LOCAL_LOCKS.intersection(mount.super_options), default=""):
             text = f"{clean(mount.point, 120)} is mounted with {option}: a job's file locks hold on one node only"
             yield DoctorLine("warn", "shared files", text, f"as root: mount it without {option}")
-        if any(option.startswith("sec=krb5") for option in mount.super_options):
+        if _has_kerberos(mount):
             text = f"{clean(mount.point, 120)} needs Kerberos, and a ticket does not move with a job"
             yield DoctorLine("warn", "shared files", text, "run kinit on each node")
-    if mount_at(state := os.path.realpath(paths.state), mounts) in shares:
-        kind = network.kind_at(state)
-        text = f"the engine's state is on {kind}: while that server stalls, the output of jobs and their moves wait"
+    if (own := mount_at(state := os.path.realpath(paths.state), mounts)) and own in shares:
+        when = "once your Kerberos ticket expires, or " * _has_kerberos(own) + "while that server stalls"
+        text = f"the engine's state is on {network.kind_at(state)}: {when}, the output of jobs and their moves wait"
         yield DoctorLine("warn", "shared files", text, "keep it on a local disk: omview help nfs")
+
+
+def _has_kerberos(mount: procfs.Mount) -> bool:
+    return any(option.startswith("sec=krb5") for option in mount.super_options)
 
 
 def sharing_lines(paths: Paths) -> Iterator[DoctorLine]:

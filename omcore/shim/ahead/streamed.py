@@ -13,7 +13,7 @@ from omcore.capture import criu_images, mapping_images
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.memory import page_images, spans
 from omcore.capture.mapping_images import END, FLAGS, PRIVATE_WITHOUT_FILE, PROTECTION, START, STATUS
-from omcore.host.linux import syscalls
+from omcore.host.linux import quota, syscalls
 from omcore.host.linux.written_pages import PAGE
 from omcore.shim.ahead import protocol
 
@@ -80,8 +80,7 @@ def _shares_of_criu(images: int, found: list[_Image], free_bytes: int) -> list[s
     """Return the pages of each image that CRIU restores.  Only it can share pages between a parent and its child."""
     plain = [_plain_mappings(images, image.pid) if image.pid else [] for image in found]
     inherited = list(mapping_images.common(plain))
-    areas, space = thread_areas(images), os.fstatvfs(images)
-    room = min(free_bytes, space.f_bavail * space.f_frsize)
+    areas, room = thread_areas(images), min(free_bytes, quota.free_bytes(images))
     for unfilled, most in ((spans.joined(areas + inherited), room // 2), (areas, room)):
         shares = [
             spans.without(image.pages, spans.without(mappings, unfilled))

@@ -6,7 +6,7 @@ import struct
 
 from omcore.capture import processes
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent
-from omcore.host.linux import procfs
+from omcore.host.linux import kernel, procfs
 from omcore.host.linux.call_numbers import X86_64, X86_64_RANGES
 from omcore.shim.trapped import table
 
@@ -15,6 +15,9 @@ _LOAD, _AND, _IF_EQUAL, _IF_ABOVE, _IF_AT_LEAST, _RETURN = 0x20, 0x54, 0x15, 0x2
 _NUMBER_AT, _MACHINE_AT, _ARGUMENTS_AT = 0, 4, 16
 _AUDIT_ARCH_X86_64, _NO_CALL = 0xC000003E, 0xFFFFFFFF
 _SET_FILTER, _ALL_THREADS, _KEEP_SPECULATION, _LISTENER = 1, 1 | 16, 4, 8
+_KILLABLE_WAIT = 32 if kernel.VERSION >= (5, 19) else 0
+LISTENING = _ALL_THREADS | _KEEP_SPECULATION | _LISTENER | _KILLABLE_WAIT
+"""A signal interrupts a call that waits for its listener; from Linux 5.19 on, only until the listener has read it."""
 _CAP_SYS_ADMIN = 21
 _MOST_DESCRIPTORS = 16  # a jump reaches 255 instructions
 _STEP, _PROGRAM = struct.Struct("HBBI"), struct.Struct("HP")
@@ -77,5 +80,5 @@ def install(agent: Agent, code: bytes, listens: bool = False) -> int:
     start = agent.map(0, _PROGRAM.size + len(code), 3, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
     processes.poke(agent.pid, start, _PROGRAM.pack(len(code) // _STEP.size, start + _PROGRAM.size) + code)
     if listens:
-        return agent.open("seccomp", _SET_FILTER, _ALL_THREADS | _KEEP_SPECULATION | _LISTENER, start)
+        return agent.open("seccomp", _SET_FILTER, LISTENING, start)
     return agent.call("seccomp", _SET_FILTER, _ALL_THREADS | _KEEP_SPECULATION, start)

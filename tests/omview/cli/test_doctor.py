@@ -89,6 +89,14 @@ def test_the_switch_that_forbids_rootless_pods_is_named(
     assert fix in line.fix
 
 
+def test_a_lost_copy_of_python_needs_no_root(tmp_path, monkeypatch):
+    (tmp_path / "sys/kernel").mkdir(parents=True)
+    (tmp_path / "sys/kernel/apparmor_restrict_unprivileged_userns").write_text("1\n")
+    monkeypatch.setattr(doctor, "_try", lambda _command: None)
+    monkeypatch.setattr(doctor.apparmor, "has_lost_copy", lambda: True)
+    assert [line.fix for line in doctor.pod_lines(tmp_path)] == ["omview doctor --fix"]
+
+
 def test_a_forbidden_ptrace_is_bad(tmp_path: Path) -> None:
     scope = tmp_path / "sys/kernel/yama/ptrace_scope"
     scope.parent.mkdir(parents=True)

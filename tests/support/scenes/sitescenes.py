@@ -13,7 +13,7 @@ from omcore.preflight.preflight import judge
 from tests.support.pods.kit import home
 from tests.support.scenes.podrootless import said
 
-ANSWERS = "import mmap, os, pwd, socket, sys\nfor line in sys.stdin: print(eval(line), flush=True)"
+ANSWERS = "import ctypes, mmap, os, pwd, socket, sys\nfor line in sys.stdin: print(eval(line), flush=True)"
 
 
 async def ask(job, question):
@@ -100,6 +100,16 @@ async def no_disks():
     async with home() as here:
         job = await here.start([sys.executable, "-c", ANSWERS])
         assert await ask(job, "os.system('mkdir -p /run/media/ana/disk 2>/dev/null') > 0") == "True"
+
+
+async def watch_on_btrfs():
+    async with home() as here:
+        job = await here.start([sys.executable, "-c", ANSWERS])
+        await ask(job, "(libc := ctypes.CDLL(None)).inotify_add_watch(watch := libc.inotify_init(), b'/mnt/home', 2)")
+        (refusal,) = [check for check in judge(examine(job.pod.root_pid))[1] if check.fatal]
+        assert "watches files on btrfs (inotify, in /mnt/home)" in refusal.text
+        await ask(job, "os.close(watch)")
+        assert objections(job) == []
 
 
 async def droppable():

@@ -99,10 +99,23 @@ def _places(wanted: set[Key], pids: list[int]) -> Iterator[str]:
                 yield path
     devices = {device for device, _ in wanted}
     for mount in procfs.mounts(pids[0]):
-        major, _, minor = mount.device.partition(":")
-        if int(major) << 20 | int(minor) in devices and mount.point not in seen:
+        if _device_of(mount) in devices and mount.point not in seen:
             seen.add(mount.point)
             yield mount.point
+
+
+def on_btrfs(wanted: set[Key], pid: int) -> str:
+    """Return where a btrfs with one of these inodes is mounted, or "".
+
+    There stat() gives each subvolume a device of its own, so neither we nor CRIU can match a path to a watch.
+    """
+    devices = {device for device, _ in wanted}
+    return next((one.point for one in procfs.mounts(pid) if one.kind == "btrfs" and _device_of(one) in devices), "")
+
+
+def _device_of(mount: procfs.Mount) -> int:
+    major, _, minor = mount.device.partition(":")
+    return int(major) << 20 | int(minor)
 
 
 def _used(pid: int) -> list[str]:
