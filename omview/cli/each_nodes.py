@@ -10,21 +10,21 @@ from omcore.language.job_settings import may_go
 from omcore.language.task_lines import programs_of
 from omcore.scheduling.failing_nodes import FailingNodes
 from omcore.types import ClusterView, JobWishes, NodeState, RunSpec, replace
+from omcore.users.forbidding_nodes import check_some_allow_pods
 
 
 class EachNodes:
-    """The nodes that a list may use, as they were at its start."""
+    """The nodes that a list may use, as they were at its start.  Raises `Refused` if none can run any job."""
 
     def __init__(self, view: ClusterView, spec: RunSpec) -> None:
         self._wishes = dict(zip(spec.wishes[::2], spec.wishes[1::2], strict=True))
         rules = JobWishes(only=self._rule("only", "any"), never=self._rule("not", "none"))
         numbers = {word: node.number for node in view.nodes for word in (node.name, str(node.number))}
+        named = (node for node in view.nodes if spec.on == "best" or node.number == numbers.get(spec.on))
+        check_some_allow_pods(node for node in named if may_go(rules, node.number, numbers))
         up = (node for node in view.nodes if node.state is NodeState.UP and spec.on == "best")
-        able = (
-            node
-            for node in up
-            if (not (node.info.settings.drain or node.info.forbids_pods) if node.me else node.can_guest)
-        )
+        up = (node for node in up if not node.info.forbids_pods)
+        able = (node for node in up if (not node.info.settings.drain if node.me else node.can_guest))
         self._nodes = {node.name: node for node in able if may_go(rules, node.number, numbers)}
         self.failing = FailingNodes()
         self.running = Counter[str]()

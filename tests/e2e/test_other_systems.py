@@ -56,6 +56,11 @@ def test_a_node_without_user_namespaces_is_marked_and_gets_no_list_until_root_al
             assert "node2 forbids user namespaces" in refused.stderr
             assert step in refused.stderr
         assert "nowhere" not in site.jobs()
+        tasks = site.shared / "nowhere.txt"
+        for words in (("--each", str(tasks)), ("--on", "best", "--", "true"), ("-q", "--", "true")):
+            refused = site.on("node2", *IMITATE, "without_user_namespaces", "omview", "run", "--only", "node2", *words)
+            assert (refused.returncode, refused.stderr.count("user.max_user_namespaces=28633")) == (1, 1)
+        assert not list(site.shared.glob("nowhere*.failed"))
         assert submit(site, "node1", "elsewhere", ["true"] * 6).returncode == 0
         site.until("elsewhere", state="ended", status=0)
 

@@ -13,8 +13,10 @@ from omcore.language.job_settings import may_go
 from omcore.protocol import requests
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
+from omcore.runtime.node_views import node_views
 from omcore.scheduling.driver.seen_nodes import seen_node, seen_nodes
 from omcore.types import JobWishes, NodeId, Place, replace
+from omcore.users.forbidding_nodes import check_some_allow_pods
 
 BEST = "best"
 COUNTED_S = 6.0  # time until a new job shows in the load; until then the node that placed it adds it
@@ -64,6 +66,7 @@ class Placement:
             return found
         ranked = [one for one in self._ranked(mem_bytes) if may_go(wishes, one[0].number, names)]
         if not ranked:
+            check_some_allow_pods(one for one in node_views(self._context) if may_go(wishes, one.number, names))
             room = f" with {mem_bytes >> 20} MiB to spare" if mem_bytes else ""
             raise Refused(
                 f"No node{room} takes a job now.", "omview nodes says why; omview run without --on starts it here."

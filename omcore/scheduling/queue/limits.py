@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from omcore.common import remedies
 from omcore.errors import Refused, RemoteProtocolError
 from omcore.runtime.node_views import node_views
 from omcore.scheduling.queue.dispatch import Demand, capacity
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.store import ROW_BYTES
-from omcore.types import KNOWS_QUEUE, NodeView
+from omcore.types import KNOWS_QUEUE
 from omcore.types.queue import LONGEST_COMMAND, MOST_TASKS
+from omcore.users.forbidding_nodes import check_some_allow_pods
 
 MOST_OF_A_USER, MOST_ENTRIES = 1000, 2500
 """Limits on unfinished entries in one queue, per user and in total.  Each has a row in every view of the cluster."""
@@ -26,22 +26,12 @@ def check_possible(shared: Shared, demand: Demand) -> None:
         raise Refused("--on, --only and --not leave no node.", "Leave one of them out.")
     if not (able := [node for node in nodes if node.info.knows >= KNOWS_QUEUE]):
         raise Refused(f"The omview on {nodes[0].name} has no queue.", f"Update omview on {nodes[0].name}.")
-    if all(node.info.forbids_pods for node in able):
-        raise _forbidden(able)
+    check_some_allow_pods(able)
     able = [node for node in able if not node.info.forbids_pods]
     nearest = min(able, key=lambda node: (demand.request - capacity(node)).share_of(demand.request))
     if demand.request - capacity(nearest):
         text = f"No node that it may use has {demand.request}; {nearest.name} can offer {capacity(nearest)}."
         raise Refused(text, "Ask for less with --cores, --mem and --gpus.")
-
-
-def _forbidden(nodes: list[NodeView]) -> Refused:
-    node = max(nodes, key=lambda node: node.me)
-    who = f"{node.name} forbids" if len(nodes) == 1 else f"All {len(nodes)} nodes that it may use forbid"
-    text = f"{who} user namespaces, without which no job can run. Nothing was queued."
-    if node.me and (restriction := remedies.user_namespaces()):
-        return Refused(text, f"On {node.name}: {restriction[1]}")
-    return Refused(text, f"Run on {node.name}: omview doctor")
 
 
 def check_count(entries: Collection[Queued], uid: int) -> None:
