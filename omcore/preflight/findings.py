@@ -11,7 +11,7 @@ from functools import cache
 from omcore.capture.processes import MOUNTS_NOTE, seccomp_mode
 from omcore.forwarding.holdings import SERVER, is_worker
 from omcore.forwarding.memory.regions import is_mounted
-from omcore.host.linux import proc, procfs
+from omcore.host.linux import inherited_filter, proc, procfs
 from omcore.host.linux.net.sockets import Sock, SocketReader
 from omcore.host.linux.proc import PAGE_BYTES, Stat, control_groups, cpu_ns, parse_stat, read_bytes, task_ids, tree
 from omcore.host.linux.proc import stat as read_stat
@@ -237,6 +237,7 @@ class _Examination:
         status = procfs.status_or_empty(pid)
         who = f"{stat.comm} {pid}"
         filtered = seccomp_mode(pid, status) != "0" and stat.state not in "ZX"
+        found.filter_inherited |= filtered and inherited_filter.is_present()
         tracer = int(status.get("TracerPid", "0"))
         found.tasks.append(
             Task(
@@ -336,7 +337,8 @@ def private_files(pid: int, who: str, mounts: bytes, most: int = 64) -> list[Hel
     try:
         device = os.stat(top).st_dev
         for place, folders, names in os.walk(top):
-            folders[:] = [name for name in folders if os.lstat(f"{place}/{name}").st_dev == device]
+            for listed in (folders, names):  # what is mounted there is the node's
+                listed[:] = [name for name in listed if _is_on(device, f"{place}/{name}")]
             where = place.removeprefix(f"/proc/{pid}/root")
             found += [Held(who, f"{where}/{name}") for name in sorted(names) if f"{where}/{name}" not in _OURS]
             if len(found) >= most:
@@ -344,6 +346,13 @@ def private_files(pid: int, who: str, mounts: bytes, most: int = 64) -> list[Hel
     except OSError:
         return found  # not ours to read, or just gone: CRIU will meet what is open there
     return found[:most]
+
+
+def _is_on(device: int, path: str) -> bool:
+    try:
+        return os.lstat(path).st_dev == device
+    except FileNotFoundError:
+        return False
 
 
 def namespaces(pid: int, kinds: Iterable[str] = _NAMESPACES) -> dict[str, str]:

@@ -9,6 +9,7 @@ from omcore.capture.kinds.descriptors import inotify
 from omcore.common.libc import libc
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import read_bytes
+from omcore.host.linux.removable import is_on_disks
 from omcore.preflight.job_facts import Findings
 
 _OF_EACH_POD = ("/proc/", "/sys/", "/dev/", "/run/")
@@ -28,8 +29,10 @@ def add_watched(found: Findings, pids: list[int]) -> None:
     names = inotify.names(wanted, pids, root)
     found.watched = sorted((names.get(key, "") for key in wanted), reverse=True)
     if len(names) != len(wanted) and (found.rootless or not _can_be_found(pids, wanted - names.keys())):
+        btrfs = inotify.on_btrfs(wanted - names.keys(), found.root_pid) if found.rootless else ""
+        key = "watch_btrfs" if btrfs else "watch_nameless" if found.rootless else "watch_gone"
         for held in watching:
-            found.hold("watch_nameless" if found.rootless else "watch_gone", held.owner, "inotify")
+            found.hold(key, held.owner, btrfs or "inotify")
     for path in names.values():
         if os.path.isdir(f"{root}{path}") and path not in found.directories:
             found.directories.append(path)
@@ -90,5 +93,5 @@ def add_places_of_sockets(found: Findings) -> None:
         elif not os.path.exists(f"/proc/{found.root_pid}/root{sock.local}"):
             if found.rootless:
                 found.hold("unix_deleted", sock.owner, sock.local)
-        elif place not in found.directories and not f"{place}/".startswith(_OF_EACH_POD):
+        elif place not in found.directories and (is_on_disks(place) or not f"{place}/".startswith(_OF_EACH_POD)):
             found.directories.append(place)

@@ -24,7 +24,7 @@ from omcore.files.placement import Places
 from omcore.host.criu import Criu
 from omcore.host.forking.client import STANDALONE, ForkClient
 from omcore.host.forking.loop import KEEP_S
-from omcore.host.linux import procfs
+from omcore.host.linux import procfs, run_links
 from omcore.protocol import frames
 from omcore.shim.namespaces import HELD
 from omcore.types import Account, HomeDoor, JobId
@@ -170,6 +170,7 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> socket.soc
             "listener": listener.fileno(),
             "pages": pages.fileno(),
             "masks": [str(spec.directory), *spec.masks],
+            "linked": list(run_links.targets()),
             "kdat": str(spec.kdat) if spec.kdat else "",
             "own_net": spec.own_net,
             "tap": msgspec.structs.asdict(spec.tap) if spec.tap else {},
@@ -190,7 +191,8 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> socket.soc
             else:
                 packed = frames.pack(config)
                 said = fork_server.make(packed, log.fileno(), *sockets) if fork_server else b""
-                said = said or _run(packed, sockets, log)
+                if not said or _is_forbidden(said.decode("utf-8", "replace")):  # a new Python may have a new profile
+                    said = _run(packed, sockets, log)
     except (OSError, subprocess.SubprocessError) as error:
         listener.close()
         raise PodError(f"a pod cannot be started: {error}") from error
@@ -235,13 +237,17 @@ def _become_user(spec: PodSpec, config: dict[str, Any], sockets: tuple[int, int]
     return said
 
 
+def _is_forbidden(text: str) -> bool:
+    return any(step in text for step in ("unshare", "setgroups", "uid_map"))  # Ubuntu 24.04 refuses only the second
+
+
 def _pod_error(text: str, directory: Path) -> PodError:
     if "unshare" in text and os.geteuid() == 0:  # as the service of all users is root, with four capabilities
         return PodError(
             "this engine holds too few rights to run programs of root",
             "Run it as an ordinary user, or with root's own engine: XDG_RUNTIME_DIR=/run/user/0 omview serve --daemon",
         )
-    if any(step in text for step in ("unshare", "setgroups", "uid_map")):  # Ubuntu 24.04 refuses only the second
+    if _is_forbidden(text):
         if restriction := remedies.user_namespaces():
             return PodError(f"this system does not let you make a pod: {restriction[0]}", restriction[1])
         return PodError(

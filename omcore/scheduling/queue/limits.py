@@ -11,6 +11,7 @@ from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.store import ROW_BYTES
 from omcore.types import KNOWS_QUEUE
 from omcore.types.queue import LONGEST_COMMAND, MOST_TASKS
+from omcore.users.forbidding_nodes import check_some_allow_pods
 
 MOST_OF_A_USER, MOST_ENTRIES = 1000, 2500
 """Limits on unfinished entries in one queue, per user and in total.  Each has a row in every view of the cluster."""
@@ -25,6 +26,8 @@ def check_possible(shared: Shared, demand: Demand) -> None:
         raise Refused("--on, --only and --not leave no node.", "Leave one of them out.")
     if not (able := [node for node in nodes if node.info.knows >= KNOWS_QUEUE]):
         raise Refused(f"The omview on {nodes[0].name} has no queue.", f"Update omview on {nodes[0].name}.")
+    check_some_allow_pods(able)
+    able = [node for node in able if not node.info.forbids_pods]
     nearest = min(able, key=lambda node: (demand.request - capacity(node)).share_of(demand.request))
     if demand.request - capacity(nearest):
         text = f"No node that it may use has {demand.request}; {nearest.name} can offer {capacity(nearest)}."
