@@ -75,7 +75,8 @@ async def bring_in(
     from omcore.setup.remote.trial import result_of_trial
 
     words = ("seat", *(["--again"] if again else []))
-    session = await Session.open(host, remote_command(program, *words) if program else command(), alone=alone)
+    start = remote_command(program, *words) if program else command(any_kernel=look or await _is_member(client, host))
+    session = await Session.open(host, start, alone=alone)
     failure = ""
     try:
         if not program:
@@ -97,6 +98,12 @@ async def bring_in(
         return f"{text} {failure}" if failure and not look else text
     finally:
         await session.close()
+
+
+async def _is_member(client: SocketClient, host: str) -> bool:
+    """Test if a node has this ssh name, so that adding it is an update."""
+    name = host.rpartition("@")[2]
+    return any(name in (node.name, *node.info.settings.aliases) for node in (await client.snapshot()).nodes)
 
 
 async def keep_name(client: SocketClient, key: str, name: str) -> str:

@@ -33,7 +33,12 @@ def install(*packages: str) -> str:
 
 
 def newer_python(system: str) -> str:
-    """Return the command that installs Python 3.11 or newer; `system` is "ID:VERSION_ID:ID_LIKE" of os-release(5)."""
+    """Return the ways to get Python 3.11 or newer; `system` is "ID:VERSION_ID:ID_LIKE" of os-release(5)."""
+    own = "without root: install uv (one file), and run uv python install 3.12"
+    return f"{own}; or {package}" if (package := _python_package(system)) else own
+
+
+def _python_package(system: str) -> str:
     name, version, like, *_ = f"{system}::".split(":")
     family = {name, *like.split()}
     major = int(version[:4].partition(".")[0]) if re.match(r"[0-9]{1,4}(\.|$)", version) else None
@@ -47,7 +52,7 @@ def newer_python(system: str) -> str:
         return "as root: zypper install python311"
     if "arch" in family:
         return "as root: pacman -S python"
-    return "python3 -m pip install --user uv && python3 -m uv python install 3.12"
+    return ""
 
 
 def debian_tools() -> str:

@@ -25,11 +25,15 @@ ALIVE = ("-o", "ServerAliveInterval=5", "-o", "ServerAliveCountMax=3")  # detect
 MAX_HOST = 255
 MAX_ERROR_BYTES = 16 * 1024
 NO_SSH = "There is no ssh on this machine."
+FULL_PATH = 'PATH="$PATH:$HOME/.local/bin:/usr/local/bin"'
+MAX_COMMAND = 128 * 1024 - 1  # the kernel's limit for one argument, on both machines
 
 END_S = 2.0
 CONNECT_S = 10  # for unattended logins
 LOGIN_S = 120.0  # somebody may have to type a passphrase
 _HOST = re.compile(r"[A-Za-z0-9._:@%-]+")
+_UNSAFE_IN_QUOTES = re.compile(rb"[^ -~]|['!\\]")
+_UNSAFE_IN_FORMAT = re.compile(_UNSAFE_IN_QUOTES.pattern + rb'|["$`%]')
 _NOT_FOUND = 127
 _SSH_FAILED = 255
 
@@ -46,7 +50,20 @@ def check_host(host: str) -> str:
 def remote_command(program: str, *words: str) -> str:
     """Return a command string for any remote login shell; `program` is also searched for in pip's directories."""
     call = " ".join(shlex.quote(word) for word in (program, *words))
-    return "exec sh -c " + shlex.quote(f'PATH="$PATH:$HOME/.local/bin:/usr/local/bin"; exec {call}')
+    return in_sh(f"{FULL_PATH}; exec {call}")
+
+
+def in_sh(script: str) -> str:
+    """Return a command string with which any login shell hands this script to sh unchanged.
+
+    Shells disagree even about single quotes: tcsh expands "!" and ends the command at a newline, and fish halves
+    backslashes.  So such a script travels as octal escapes, which sh decodes; the other side needs nothing of ours.
+    """
+    data = os.fsencode(script)
+    if _UNSAFE_IN_QUOTES.search(data):
+        escaped = _UNSAFE_IN_FORMAT.sub(lambda found: b"\\%03o" % found[0][0], data)
+        data = b'eval "$(printf -- "%s")"' % escaped
+    return f"exec sh -c '{data.decode()}'"
 
 
 def options(*, terminal: bool = False, alone: bool = False, packed: bool = False) -> tuple[str, ...]:
@@ -66,8 +83,10 @@ def options(*, terminal: bool = False, alone: bool = False, packed: bool = False
 def become(host: str, command: str, *, terminal: bool) -> NoReturn:
     """Replace this process with ssh running `command`, so terminal, signals and exit status behave as usual.
 
-    Raises UsageError for an invalid host name, OmError if there is no ssh.
+    Raises UsageError for an invalid host name or too long a command, OmError if there is no ssh.
     """
+    if len(command) > MAX_COMMAND:
+        raise UsageError("The command is too long for ssh.", f"Put it into a script on {check_host(host)}.")
     words = (*options(terminal=terminal), check_host(host), command)
     try:
         os.execvp("ssh", words)

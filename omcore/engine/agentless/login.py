@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import shlex
 import signal
 from pathlib import Path
 
-from omcore.common.ssh import CONNECT_S, Session
+from omcore.common.ssh import CONNECT_S, Session, in_sh
 from omcore.errors import OmError, PeerUnreachable
 
 THERE = Path(__file__).with_name("there.sh")
@@ -22,7 +21,7 @@ MAX_ANSWER_BYTES = 16 << 20
 
 def command(size: int) -> str:
     """Return the command for the remote login shell that runs the script we send."""
-    return "exec sh -c " + shlex.quote(f'eval "$(dd bs=1 count={size} 2>/dev/null)"')
+    return in_sh(f'eval "$(dd bs=1 count={size} 2>/dev/null)"')
 
 
 class Login:

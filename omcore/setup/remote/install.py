@@ -9,19 +9,19 @@ import asyncio
 import contextlib
 import json
 import platform
-import shlex
 import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from omcore.common import remedies
-from omcore.common.ssh import LOGIN_S, Session
+from omcore.common.ssh import FULL_PATH, LOGIN_S, Session, in_sh
 from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.setup.remote import installer, wheels
 from omcore.setup.remote.wheels import Kind, Wheel
 
+KERNEL = (5, 10)  # as the doctor asks
 OLDEST = (3, 11)  # as pyproject asks
 NEWER = tuple(f"python3.{minor}" for minor in range(16, 10, -1))  # where `python3` itself is too old
 INSTALL_S = 900.0
@@ -30,20 +30,31 @@ MAX_LINES = 200  # of login banners and notes
 Say = Callable[[str], None]
 
 _LOADER = "import sys; s = sys.stdin.buffer; exec(compile(s.read(int(s.readline(9))), 'omview-add', 'exec'))"
+_KERNEL = f"""
+release=$(uname -r); minor=${{release#*.}}
+if [ $((${{release%%.*}} * 1000 + ${{minor%%[!0-9]*}})) -lt {KERNEL[0] * 1000 + KERNEL[1]} ]; then
+    printf '{installer.SAYS}{{"kernel": "%s"}}\\n' "${{release%%[!0-9.]*}}"; exit
+fi"""
+_PYTHON = f"""
+{FULL_PATH}; data=${{XDG_DATA_HOME:-$HOME/.local/share}}
+omview=$(readlink -f "$(command -v omview)" 2>/dev/null)
+for p in python3 {" ".join(NEWER)} "${{omview%/*}}/python" \\
+    "$data"/omview/releases/*/bin/python "${{UV_PYTHON_INSTALL_DIR:-$data/uv/python}}"/cpython-*/bin/python3
+do
+    "$p" -I -c 'import sys; sys.exit(sys.version_info < {OLDEST})' </dev/null >/dev/null 2>&1 &&
+        exec "$p" -I -c "{_LOADER}"
+done
+[ -r /etc/os-release ] && . /etc/os-release
+printf '{installer.SAYS}{{"old": "%s", "system": "%s"}}\\n' "$(python3 -V 2>/dev/null)" "$ID:$VERSION_ID:$ID_LIKE"
+"""
 
 
-def command() -> str:
-    """Return the remote shell command that finds a recent enough Python and runs the script we send."""
-    test = f"import sys; sys.exit(sys.version_info < {OLDEST})"
-    script = (
-        'PATH="$PATH:$HOME/.local/bin:/usr/local/bin"; '
-        f"for p in python3 {' '.join(NEWER)}; do "
-        f'"$p" -c "{test}" </dev/null >/dev/null 2>&1 && exec "$p" -I -c "{_LOADER}"; done; '
-        "[ -r /etc/os-release ] && . /etc/os-release; "
-        f'echo "{installer.SAYS}{{\\"old\\": \\"$(python3 -V 2>/dev/null)\\", '
-        '\\"system\\": \\"$ID:$VERSION_ID:$ID_LIKE\\"}"'
-    )
-    return "exec sh -c " + shlex.quote(script)
+def command(any_kernel: bool = False) -> str:
+    """Return the remote shell command that checks the kernel, finds a Python, and runs the script we send.
+
+    Where the machine's own Python is too old, that of an omview in a shared home will do, or one that uv installed.
+    """
+    return in_sh(_PYTHON if any_kernel else _KERNEL + _PYTHON)
 
 
 async def bring(session: Session, words: tuple[str, ...], say: Say) -> None:
@@ -56,6 +67,8 @@ async def bring(session: Session, words: tuple[str, ...], say: Say) -> None:
     await talk.write(b"%d\n" % len(text) + text)
     await talk.order(imprint=mark)
     facts = await talk.answer(LOGIN_S)
+    if "kernel" in facts:
+        raise _old_kernel(session.host, str(facts["kernel"]))
     if "old" in facts:
         raise _old(session.host, str(facts["old"]), str(facts.get("system", "")))
     if not facts.get("have"):
@@ -117,10 +130,15 @@ def _kind(facts: dict[str, Any]) -> Kind:
     return Kind(*words)
 
 
+def _old_kernel(host: str, version: str) -> OmError:
+    text = f"{host} runs Linux {clean(version, 40)}, and jobs need {KERNEL[0]}.{KERNEL[1]} or newer."
+    return OmError(text, f"Boot a newer kernel there. To watch it as it is: omview --agentless {host}")
+
+
 def _old(host: str, version: str, system: str) -> OmError:
     need = ".".join(map(str, OLDEST))
     has = f"only {clean(version, 40)}" if version.strip() else "no Python"
-    hint = f"There: {remedies.newer_python(system)}"
+    hint = f"There, {remedies.newer_python(system)}. Then: omview add {host}"
     return OmError(f"{host} has {has}, and omview needs Python {need} or newer.", hint)
 
 
