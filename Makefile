@@ -31,7 +31,7 @@ apt:
 	@bash tools/setup/apt.sh
 
 criu: venv ## Get CRIU 4.2 or newer for this user, beside the system's packages
-	@$(BIN)/python -P -m omcore.host.get_criu
+	@$(BIN)/python -P -m omcore.setup.local.criu.fetch
 
 demo: venv apt criu ## A cluster of three hosts on this machine, some jobs, and the app on the first
 	@bash tools/demo/run.sh

@@ -8,3 +8,4 @@ except ImportError:  # a source tree that was never built
 __all__ = ["__version__"]
 
 __import__("omcore.common.missing_calls", fromlist=["add"]).add()
+__import__("omcore.common.bundled", fromlist=["add_libraries"]).add_libraries()

@@ -25,6 +25,7 @@ OWNERS = {
         "omcore/transfer/",
         "omcore/keys/",
         "omcore/files/home_channel.py",
+        "omcore/setup/local/criu/signature.py",
     ),
     "psutil": ("omcore/host/sensors/",),
     "zeroconf": ("omcore/cluster/discovery/",),

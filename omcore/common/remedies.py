@@ -55,21 +55,18 @@ def _python_package(system: str) -> str:
     return ""
 
 
-def debian_tools() -> str:
-    """Return the command that installs the tools for downloading Debian packages on this distribution, or ""."""
+def criu_package() -> str:
+    """Return the command that installs this distribution's own CRIU; "" unless that is known to be new enough."""
     try:
         system = platform.freedesktop_os_release()
     except OSError:
         return ""
-    family = {system["ID"], *system.get("ID_LIKE", "").split()}
-    if family & {"debian", "ubuntu"}:
-        return "as root: apt-get install python-apt-common"
-    tools = "dnf install apt dpkg debootstrap"
-    if system["ID"] == "rhel":  # only its rebuilds have the package epel-release
-        return f"as root, with EPEL enabled: {tools}"
-    if "rhel" in family:
-        return f"as root: dnf install epel-release && {tools}"
-    return f"as root: {tools}" if "fedora" in family else ""
+    name, version = system["ID"], system.get("VERSION_ID", "")
+    if name == "fedora" and version.isdecimal() and int(version) >= 42:
+        return "as root: dnf install criu"
+    if "arch" in (name, *system.get("ID_LIKE", "").split()):
+        return "as root: pacman -S criu"
+    return "as root: zypper install criu" if name in ("opensuse-tumbleweed", "opensuse-slowroll") else ""
 
 
 def sysctl(key: str, value: int) -> str:

@@ -20,8 +20,8 @@ from omcore.config import Config, load_config
 from omcore.engine.launch import engine_inside
 from omcore.errors import NEEDS_CRIU, OmError, Refused
 from omcore.host.criu import find_criu
-from omcore.host.get_criu import MINIMUM
 from omcore.host.linux import procfs, syscalls
+from omcore.host.private_criu import MINIMUM
 from omcore.pods.control.pod import Pod
 
 _PREFIX = "omview-batch-"

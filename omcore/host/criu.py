@@ -16,7 +16,7 @@ import msgspec
 from omcore.common.paths import find_paths
 from omcore.common.text import clean
 from omcore.errors import IN_A_MOMENT, OTHER_FILES
-from omcore.host.get_criu import MINIMUM, dotted, prefix_command, version
+from omcore.host.private_criu import MINIMUM, dotted, prefix_command, version
 from omcore.protocol.frames import IMAGES_FD, JOB_FDS, PAGES_FD, STATUS_FD, TTY_FD
 
 SAME_VERSION = "Install the same version on both nodes."

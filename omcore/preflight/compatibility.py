@@ -23,9 +23,9 @@ from pathlib import Path
 from omcore.common.text import clean
 from omcore.host.criu import Criu, last_errors
 from omcore.host.forking.client import STANDALONE
-from omcore.host.get_criu import MINIMUM, dotted
 from omcore.host.linux import kernel
 from omcore.host.linux.kernel import rseq
+from omcore.host.private_criu import MINIMUM, dotted
 from omcore.host.processor.history import History, history_of, new_history
 from omcore.host.processor.kind import kind_of
 from omcore.preflight import processors

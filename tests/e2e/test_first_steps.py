@@ -3,7 +3,7 @@
 Two hosts are namespaces with an sshd on the loopback, each with its own home and without the checkout. Left out:
 
 - `make`, and the installation with git, apt and pipx (see test_install.py). omview is installed as `add` does it.
-- Debian's mirror: a stand-in for apt-get delivers this machine's CRIU as a package.
+- Debian's mirror: one in a directory has this machine's CRIU, and the hosts trust its key.
 """
 
 import contextlib
@@ -20,9 +20,12 @@ import pytest
 from omcore.common.paths import find_paths
 from omcore.common.ssh import Session
 from omcore.host.criu import find_criu
+from omcore.host.private_criu import dotted, prefix_version
+from omcore.setup.local.criu.suite import KEYRINGS
 from omcore.setup.remote.install import bring, command
 from tests.support import covering
 from tests.support.addkit import MARKS, PRIVSEP, SSHD, fits
+from tests.support.debian_mirror import gpg, publish
 from tests.support.sshkit import _wait_for
 from tests.support.transcript import BASHRC, Terminal, steps
 
@@ -32,13 +35,12 @@ pytestmark = [
     *MARKS,
     pytest.mark.criu,
     pytest.mark.lab,
-    pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("dpkg-deb"), reason="it takes root, and dpkg"),
+    pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("gpg-agent"), reason="it takes root, and gpg"),
     pytest.mark.skipif(not fits(), reason="the system's Python is of another kind than ours"),
 ]
 
 PROJECT = Path(__file__).parents[2]
 UID = 61237
-APT_GET = '#!/bin/sh\nfor word; do case $word in Dir::Cache=*) cp {deb} "${{word#*=}}/archives";; esac; done\n'
 
 
 def sh(script, place):
@@ -59,12 +61,12 @@ def hosts(monkeypatch):
             pytest.skip("it takes `make criu`, and a system without CRIU")
         write(top / "passwd", f"{Path('/etc/passwd').read_text()}newcomer:*:{UID}:{UID}::{top}/home:/bin/bash\n")
         write(top / "group", f"{Path('/etc/group').read_text()}newcomer:x:{UID}:\n")
-        write(top / "bin/apt-get", APT_GET.format(deb=top / "criu.deb"))
         write(top / "bin/ssh", f'#!/bin/sh\nexec {shutil.which("ssh")} -F {top}/ssh "$@"\n')
-        shutil.copytree(find_paths().criu / "root", top / "criu", symlinks=True)
-        write(top / "criu/DEBIAN/control", "Package: criu\nVersion: 1\nArchitecture: all\n")
-        sh("mkdir home; chmod -R a+rX .; chmod 755 bin/*; dpkg-deb --nocheck -Znone -b criu criu.deb", top)
-        sh(f"for key in host me; do ssh-keygen -q -t ed25519 -N '' -f $key; done; chown {UID} me* criu.deb", top)
+        publish(top / "debian", "forky", dotted(prefix_version(find_paths().criu)), criu=find_paths().criu / "root")
+        (top / "keyrings").mkdir()
+        (top / "keyrings" / KEYRINGS[0].name).write_bytes(gpg("--export"))
+        sh("mkdir home; chmod -R a+rX .; chmod 755 bin/*", top)
+        sh(f"for key in host me; do ssh-keygen -q -t ed25519 -N '' -f $key; done; chown {UID} me*", top)
         ports = "".join(start(top, host, number, stack) for number, host in enumerate(("desk", "ash"), 1))
         write(top / "known", f"* {(top / 'host.pub').read_text()}")
         write(
@@ -90,10 +92,11 @@ def start(top, host, number, stack):
         f"ListenAddress 127.0.0.1:{port}\nHostKey {top}/host\nAuthorizedKeysFile {top}/me.pub\nPidFile none\n"
         "StrictModes no\nUsePAM no\nPasswordAuthentication no\nKbdInteractiveAuthentication no\n"
         f"SetEnv PATH={top}/home/.local/bin:{top}/bin:/usr/bin:/bin XDG_RUNTIME_DIR={top}/home/run LANG=C.UTF-8"
-        " PIP_CONFIG_FILE=/dev/null PIP_NO_INDEX=1 OMVIEW_DEBIAN_MIRROR=file:/none\n",
+        f" PIP_CONFIG_FILE=/dev/null PIP_NO_INDEX=1 OMVIEW_DEBIAN_MIRROR=file:{top}/debian\n",
     )
     PRIVSEP.mkdir(mode=0o755, exist_ok=True)
     steps = [covering.accounts(str(top)), f"hostname {host}", f"mount --bind {host} home"]
+    steps += [f"mount --bind keyrings {KEYRINGS[0].parent}"]
     steps += [f"mount -t tmpfs none {shlex.quote(str(place))}" for place in (PROJECT, "/dev/shm", "/var/log")]
     script = " && ".join([*steps, f"exec {SSHD} -D -q -f {top}/sshd.{host}"])
     words = ["unshare", "-mup", "--mount-proc", "--kill-child", "sh", "-c", script]

@@ -13,7 +13,8 @@ from importlib import metadata
 from pathlib import Path
 
 from omcore.common.paths import find_paths
-from omcore.host.get_criu import NoCriu, find_mirror
+from omcore.host.private_criu import NoCriu
+from omcore.setup.local.criu.mirror import find_mirror
 
 SUITES = ("trixie", "bookworm")
 PACKAGES = ("python3", "sshfs")

@@ -8,7 +8,7 @@ import pytest
 from omcore.engine.node import node as engine
 from omcore.errors import Refused
 from omcore.host.criu import find_criu
-from omcore.host.get_criu import settle, workshop
+from omcore.host.private_criu import settle, workshop
 from omcore.protocol import requests
 from omcore.setup.local import doctor_versions
 from tests.support.engines.balancing import BUSY, balanced

@@ -9,7 +9,7 @@ import pytest
 
 from omcore.common.paths import find_paths
 from omcore.host.criu import find_criu
-from omcore.host.get_criu import MINIMUM, prefix_version
+from omcore.host.private_criu import MINIMUM, prefix_version
 from omcore.setup.remote import bring_criu
 from omcore.setup.remote.bring_criu import Parcel
 from tests.support.addkit import MARKS, OMVIEW, There, admit, begin
@@ -86,15 +86,13 @@ async def test_a_damaged_one_is_refused_and_leaves_nothing(
     assert not left(there)
 
 
-async def test_without_one_to_give_apt_is_tried_there(
+async def test_without_one_to_give_the_mirror_is_tried_there(
     mine: Engine, there: There, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(bring_criu, "pack", lambda: None)
     assert await admit(program=None) == DONE
     told = capsys.readouterr().err
-    assert (
-        "cedar: CRIU could not be installed there: apt " in told
-    )  # how far it gets depends on whether a mirror is known
+    assert "cedar: CRIU could not be installed there: file:/none/dists/forky/InRelease could not be" in told
     assert LACKS in told
     assert left(there) == {".criu.lock"}
 

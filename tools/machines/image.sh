@@ -66,7 +66,7 @@ if [ $# -gt 2 ]; then
     exit
 fi
 again=$(printf '%q ' "$(realpath "$0")" "$suite" "$(realpath -m "$folder")")
-mirror=$("$(dirname "$0")/../../.venv/bin/python" -c 'from omcore.host.get_criu import find_mirror; print(find_mirror())')
+mirror=$("$(dirname "$0")/../../.venv/bin/python" -c 'from omcore.setup.local.criu.mirror import find_mirror; print(find_mirror())')
 rm -rf --one-file-system "$folder"
 mkdir -p "$folder"
 [ -e "$folder/../key" ] || ssh-keygen -q -t ed25519 -N '' -C omview-machines -f "$folder/../key"

@@ -5,7 +5,7 @@ private_apt() {
     shift 2
     mkdir -p "$folder"/{lists,archives}/partial
     touch "$folder/status" # nothing is installed, so apt fetches all that a package needs
-    mirror=$(.venv/bin/python -c "from omcore.host.get_criu import find_mirror; print(find_mirror())")
+    mirror=$(.venv/bin/python -c "from omcore.setup.local.criu.mirror import find_mirror; print(find_mirror())")
     keyring=$(ls /usr/share/keyrings/debian-archive-keyring.* | head -1)
     printf "deb [signed-by=$keyring] $mirror %s main\n" "$@" >"$folder/sources.list"
     apt_options=(

@@ -15,8 +15,8 @@ from omcore.errors import NotMovable, PodError, Refused
 from omcore.files import scratch
 from omcore.files.home_mount import mount_checks
 from omcore.files.missing import Lacking, find_lacking
-from omcore.host.get_criu import note_wanted
 from omcore.host.linux import freezer
+from omcore.host.private_criu import note_wanted
 from omcore.host.processor.history import new_history
 from omcore.jobs.network_options import checked_tcp
 from omcore.jobs.ownership import account_for, check_policy

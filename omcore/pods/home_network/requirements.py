@@ -12,8 +12,8 @@ from pathlib import Path
 
 from omcore.files.home_mount import prefix_of
 from omcore.host.criu import Criu
-from omcore.host.get_criu import prefix_command
 from omcore.host.linux.net.tap import TUN
+from omcore.host.private_criu import prefix_command
 from omcore.pods.home_network.orders import Program
 from omcore.types import Account, Check
 

@@ -34,11 +34,12 @@ from omcore.errors import OmError
 from omcore.files.home_mount import prefix_of
 from omcore.forwarding import fuse
 from omcore.host.criu import check, find_criu
-from omcore.host.get_criu import MINIMUM, dotted, get_criu, get_passt
 from omcore.host.linux import cgroups, kernel
 from omcore.host.linux.kernel import rseq
 from omcore.host.linux.user_name import user_name
+from omcore.host.private_criu import MINIMUM, dotted
 from omcore.jobs.store import volatile_directory
+from omcore.setup.local.criu.fetch import get_criu, get_passt, way_to_criu
 from omcore.setup.local.doctor_network import network_lines, wants_passt
 from omcore.setup.local.doctor_ports import port_lines
 from omcore.setup.local.doctor_security import memory_lines, read_or_empty
@@ -123,11 +124,11 @@ def criu_lines(in_use: Paths | None = None) -> Lines:
     if criu is None:
         named = os.environ.get("OMVIEW_CRIU")
         text = f"OMVIEW_CRIU={named} does not run" if named else "not found: jobs run here, but none can move"
-        yield _bad("CRIU", text, "unset OMVIEW_CRIU" if named else "omview doctor --fix")
+        yield _bad("CRIU", text, "unset OMVIEW_CRIU" if named else way_to_criu())
         return
     version = dotted(criu.version)
     if criu.version < MINIMUM:
-        yield _bad("CRIU", f"{version} is too old to move programs", "omview doctor --fix")
+        yield _bad("CRIU", f"{version} is too old to move programs", way_to_criu())
         return
     yield _ok("CRIU", f"{version} in {criu.command[-1]}")
     yield from version_lines(criu, in_use or find_paths())

@@ -12,8 +12,8 @@ from pathlib import Path
 from omcore.common.paths import Paths
 from omcore.common.text import clean
 from omcore.host.criu import Criu
-from omcore.host.get_criu import MINIMUM
 from omcore.host.linux import procfs
+from omcore.host.private_criu import MINIMUM
 from omcore.types import DoctorLine
 
 PROC = Path("/proc")

@@ -15,7 +15,8 @@ from omcore.common.paths import Paths, system_paths
 from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.host.criu import Criu, find_criu
-from omcore.host.get_criu import NoCriu, Say, dotted, get_criu, noted_wanted, untested
+from omcore.host.private_criu import NoCriu, Say, dotted, noted_wanted, untested
+from omcore.setup.local.criu.fetch import get_criu
 from omcore.setup.local.doctor_site import some_names
 from omcore.types import DoctorLine
 

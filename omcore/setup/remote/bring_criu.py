@@ -1,7 +1,7 @@
 """Bringing CRIU to a machine that has none or an older one, while `omview add` installs omview there.
 
 Our own CRIU includes its loader and libraries, so it runs on any Linux of the same architecture.  It is packed on the
-machine where `omview add` is typed, and `omview seat` unpacks it on the other.  Otherwise apt is tried there.
+machine where `omview add` is typed, and `omview seat` unpacks it on the other.  Otherwise it is fetched there.
 """
 
 from __future__ import annotations
@@ -9,11 +9,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-import io
 import os
 import platform
 import re
-import tarfile
 from pathlib import Path
 from typing import BinaryIO
 
@@ -24,7 +22,9 @@ from omcore.common.ssh import LOGIN_S, Session
 from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.host.criu import find_criu
-from omcore.host.get_criu import MINIMUM, NoCriu, dotted, get_criu, prefix_version, settle, untested, workshop
+from omcore.host.private_criu import MINIMUM, NoCriu, dotted, prefix_version, settle, untested, workshop
+from omcore.setup.local.criu.fetch import get_criu
+from omcore.setup.local.criu.packed import packed, unpack
 from omcore.setup.remote import installer
 from omcore.setup.remote.install import INSTALL_S, InstallerSession, Say
 
@@ -147,24 +147,9 @@ def pack() -> Parcel | None:
     prefix, version = _own()
     if version >= MINIMUM:
         with contextlib.suppress(OSError):  # somebody replaces it just now, or it cannot be read whole
-            data = _packed(prefix)
+            data = packed(prefix)
             return Parcel(dotted(version), data, hashlib.sha256(data).hexdigest())
     return None
-
-
-def _packed(prefix: Path) -> bytes:
-    data = io.BytesIO()
-    with tarfile.open(fileobj=data, mode="w:gz", compresslevel=6) as archive:
-        archive.add(prefix / "root", "root", filter=_for_all)
-    return data.getvalue()
-
-
-def _for_all(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    """Let every user run the files, and none change them."""
-    member.uid = member.gid = 0
-    member.uname = member.gname = ""
-    member.mode = 0o755 if member.isdir() or member.mode & 0o100 else 0o644
-    return member
 
 
 def take(target: Path, data: bytes, sha256: str) -> None:
@@ -175,12 +160,7 @@ def take(target: Path, data: bytes, sha256: str) -> None:
     if hashlib.sha256(data).hexdigest() != sha256:
         raise NoCriu("it arrived damaged")
     with workshop(target) as scratch:
-        coming = scratch / "criu"
-        coming.mkdir()
-        with tarfile.open(fileobj=io.BytesIO(data), mode="r:gz") as archive:
-            # Nothing outside the directory; the first releases of Python 3.11 have no such filter.
-            archive.extraction_filter = getattr(tarfile, "tar_filter", None)
-            archive.extractall(coming)
+        unpack(data, coming := scratch / "criu")
         version = prefix_version(coming)
         if version < MINIMUM:
             raise NoCriu("it does not run there")

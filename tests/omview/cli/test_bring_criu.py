@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from omcore.common.paths import find_paths
-from omcore.host.get_criu import NoCriu, prefix_version
+from omcore.host.private_criu import NoCriu, prefix_version
 from omcore.setup.remote import bring_criu
 from omcore.setup.remote.bring_criu import Parcel, Supply, pack, take
 from tests.support.fake_criu import fake_prefix

@@ -11,7 +11,7 @@ from omcore.common import remedies
 from omcore.common.paths import Paths, find_paths
 from omcore.errors import PodError
 from omcore.host.criu import Criu
-from omcore.host.get_criu import note_wanted
+from omcore.host.private_criu import note_wanted
 from omcore.pods.control.spawn import PodSpec, spawn
 from omcore.setup.local import doctor
 from omcore.types import DoctorLine

@@ -1,0 +1,1 @@
+"""Gets a private CRIU for this user, without root and without a package manager."""
