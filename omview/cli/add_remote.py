@@ -15,7 +15,7 @@ import msgspec
 
 from omcore.engine.launch import connect_or_stay
 from omcore.errors import OmError, UsageError
-from omcore.setup.local.systemd import misses_boot
+from omcore.setup.local.systemd import Service, misses_boot
 from omcore.types import ClusterView, NodeState
 from omview.ssh_join import GREETING, IDS, NO_CRIU, NOTE, Seat, closed_ways, hears
 
@@ -34,6 +34,7 @@ def seat(again: bool, equip: bool) -> None:
 
         equipped = be_equipped(sys.stdin.buffer)
         make_trial()
+        Service(system=False).follow_update()
     try:
         text, inviter = asyncio.run(_seat(again))
     except OmError as error:

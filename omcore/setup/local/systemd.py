@@ -6,6 +6,7 @@ first, so nothing is left half done.  Running a command again is harmless.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import socket
@@ -29,8 +30,9 @@ from omcore.setup.local.systemd_unit import (
     SUBGROUPS_FROM,
     command_line,
     hosts_of,
+    pythons_of,
+    shared_unit,
     system_unit,
-    user_unit,
     with_hosts,
     with_subgroup,
 )
@@ -61,9 +63,14 @@ class Service:
 
     def text(self) -> str:
         """Return the text of the unit file, as this version writes it."""
-        unit = system_unit(sys.executable, CAPABILITIES.values()) if self.system else user_unit(sys.executable)
-        unit = unit if self.system else with_hosts(unit, (_hosts(self.unit) or set()) | {paths.host_id()})
+        unit = system_unit(sys.executable, CAPABILITIES.values()) if self.system else shared_unit(self._pythons())
         return with_subgroup(unit, SUBGROUP) if _systemd_runs() and systemd.version() >= SUBGROUPS_FROM else unit
+
+    def _pythons(self) -> dict[str, str]:
+        """Return this host's Python, and those of the other hosts with this home that have the service."""
+        hosts = _hosts(self.unit) or set()
+        named = pythons_of(self.unit.read_text(errors="replace")) if hosts else {}
+        return {host: named.get(host, sys.executable) for host in hosts} | {paths.host_id(): sys.executable}
 
     # -- actions
 
@@ -84,6 +91,15 @@ class Service:
         if not self.system and not (LINGER / user_name(os.geteuid())).exists():
             said.append("It ends with your last login here, unless you run: loginctl enable-linger")
         return said
+
+    def follow_update(self) -> None:
+        """If this host's unit starts an earlier release of `omview add`, let it start this one from now on."""
+        with contextlib.suppress(OSError, OmError):
+            unit = self.unit.read_text(errors="replace")
+            python = pythons_of(unit).get(paths.host_id(), sys.executable)
+            if unit.startswith(MARK) and python != sys.executable and Path(python).match("omview/releases/*/bin/*"):
+                self._write(self.text())
+                self._systemctl("daemon-reload")
 
     def remove(self) -> list[str]:
         """Stop the service and delete the unit; keys, settings and jobs stay.  Raises `OmError`."""

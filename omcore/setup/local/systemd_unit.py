@@ -6,12 +6,17 @@ engine only what no job may need.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+import re
+import shlex
+from collections.abc import Iterable, Mapping, Sequence
 
 MARK = "# Written by `omview service install`; `omview service remove` takes it away."
 NAME = "omview.service"
 SUBGROUPS_FROM = 254  # the version of systemd
 _HOST = "ConditionHost=|"
+_PICK = 'while [ "$1" != "$0" ]; do shift 2; done; omview_python=$2; while [ "$1" != -- ]; do shift; done; shift'
+_BY_HOST = ("/bin/sh", "-c", f'{_PICK}; exec "$omview_python" "$@"')
+"""Its arguments are this machine's ID, pairs of an ID and a Python, "--", and the arguments for that Python."""
 
 _SYSTEM = """{mark}
 [Unit]
@@ -107,6 +112,29 @@ def system_unit(python: str, capabilities: Iterable[str]) -> str:
 def user_unit(python: str) -> str:
     """Return the unit of a user's own engine."""
     return _USER.format(mark=MARK, **_commands(python, system=False))
+
+
+def shared_unit(pythons: Mapping[str, str]) -> str:
+    """Return the unit of a user's own engine for hosts that share a home: the Python of each, by its machine ID."""
+    first, *others = dict.fromkeys(pythons.values())
+    unit = with_hosts(user_unit(first), pythons)
+    if not others:
+        return unit
+    pairs = [word for pair in sorted(pythons.items()) for word in pair]
+    return unit.replace(f"={quoted([first])} ", f"={quoted(_BY_HOST)} %m {quoted(pairs)} -- ")
+
+
+def pythons_of(unit: str) -> dict[str, str]:
+    """Return the Python with which each host starts a user's unit, by machine ID; none if that is unreadable."""
+    found = re.search(r"^ExecStart=(.+)", unit, re.MULTILINE)
+    try:
+        words = [word.replace("%%", "%").replace("$$", "$") for word in shlex.split(found[1] if found else "")]
+        if words[:1] != [_BY_HOST[0]]:
+            return dict.fromkeys(hosts_of(unit), words[0])
+        pairs = words[len(_BY_HOST) + 1 : words.index("--")]
+        return dict(zip(pairs[::2], pairs[1::2], strict=True))
+    except (ValueError, IndexError):
+        return {}
 
 
 def with_subgroup(unit: str, name: str) -> str:

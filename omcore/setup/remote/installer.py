@@ -3,6 +3,7 @@
 It reports what it found in lines of JSON, and executes requests: install the wheels that come next, or become `omview
 seat`. Each release has a directory with a virtual environment, named after its code.  The last step of an installation
 writes a mark; a directory without it is left over from a failure, and is deleted by the next attempt.
+Machines that share a home may need different releases, so ~/.local/bin/omview leads to a launcher that picks one.
 """
 
 from __future__ import annotations
@@ -36,6 +37,37 @@ WHEEL = re.compile(r"[A-Za-z0-9_.+!-]{1,200}\.whl")
 IMPRINT = re.compile(r"[0-9a-f]{32}")
 RESTRICTION = Path("/proc/sys/kernel/apparmor_restrict_unprivileged_userns")
 PIP = ("install", "-q", "--no-input", "--disable-pip-version-check", "--only-binary", ":all:", "--retries", "1")
+RUNS_HERE = (
+    "import importlib.util, omview.__main__; "
+    "[__import__(name) for name in ('msgspec', 'zmq', 'psutil', 'cryptography.x509') "
+    "if importlib.util.find_spec(name.split('.')[0])]"
+)
+"""Fails in an environment that was made for another Python, architecture or C library."""
+LAUNCHER = r"""
+# Starts the omview that runs on this machine: `other`, such as one of pipx, or else the newest release that does.
+# Trying them takes a while, so each machine notes its choice until omview or that Python changes.
+read -r omview_id 2>/dev/null </etc/machine-id
+read -r omview_host </proc/sys/kernel/hostname
+omview_note=$omview_data/launcher/hosts/$omview_id-$omview_host
+{ read -r omview_seen && read -r omview_env && read -r omview_python; } 2>/dev/null <"$omview_note" &&
+    [ "$omview_seen" = "$omview_newest" ] && [ "$omview_env/bin/python" -ef "$omview_python" ] &&
+    [ "$omview_note" -nt "$omview_env/pyvenv.cfg" ] && exec "$omview_env/bin/python" "$0" "$@"
+omview_env=$(
+    PATH=$PATH:/usr/bin:/bin
+    { readlink "$omview_data/launcher/other"; ls -td "$omview_data"/releases/*/complete; } 2>/dev/null |
+    while read -r place; do
+        place=${place%/complete}
+        "$place/bin/python" -I -c "$omview_test" </dev/null >/dev/null 2>&1 || continue
+        { printf '%s\n' "$omview_newest" "$place"; readlink -f "$place/bin/python"; } 2>/dev/null >"$omview_note"
+        printf %s "$place"
+        break
+    done
+)
+[ -n "$omview_env" ] && exec "$omview_env/bin/python" "$0" "$@"
+echo "omview: No omview in this home directory runs with the Python of $omview_host." >&2
+echo "  hint: On a machine where it runs: omview add $omview_host" >&2
+exit 1
+"""
 
 
 class Fault(Exception):
@@ -58,9 +90,15 @@ def data_home() -> Path:
 
 
 def release_of(imprint: str) -> Path:
-    """Return a release's directory.  It is per Python and architecture, as machines may share a home directory."""
+    """Return a release's directory.  It is one for each kind of machine, as machines may share a home directory."""
     kind = f"{sys.implementation.name}{sys.version_info[0]}.{sys.version_info[1]}-{platform.machine()}"
-    return data_home() / "releases" / f"{imprint[:16]}-{kind}"
+    system = hashlib.sha256(os.fsencode(f"{base_python()} {platform.libc_ver()}")).hexdigest()[:6]
+    return data_home() / "releases" / f"{imprint[:16]}-{kind}-{system}"
+
+
+def base_python() -> str:
+    """Return this Python's own file.  A name such as /usr/bin/python3 means another version on another machine."""
+    return os.path.realpath(getattr(sys, "_base_executable", sys.executable))
 
 
 def program_of(release: Path) -> str:
@@ -70,12 +108,16 @@ def program_of(release: Path) -> str:
 
 def found(imprint: str) -> str:
     """Return the path of an installed omview whose files have the checksum `imprint`; "" if there is none."""
-    if own := program_of(release_of(imprint)):
+    if own := program_of(release := release_of(imprint)):
+        with contextlib.suppress(OSError), alone(release.parent):
+            point(release)
         return own
     path = os.environ.get("PATH", os.defpath) + f":{Path.home()}/.local/bin:/usr/local/bin"
     other = shutil.which("omview", path=path)
     if other is None:
         return ""
+    if os.path.realpath(other) == os.path.realpath(data_home() / "launcher/omview"):
+        other = os.path.realpath(data_home() / "launcher/other/bin/omview")  # not a release of another kind of machine
     with contextlib.suppress(OSError, ValueError, subprocess.SubprocessError):
         said = subprocess.run(
             [other, "version", "--json"], stdin=subprocess.DEVNULL, capture_output=True, timeout=LOOK_S, check=True
@@ -154,23 +196,19 @@ def taken(source: BinaryIO, entry: dict[str, Any]) -> tuple[str, bytes]:
 
 def build(release: Path, wheels: list[tuple[str, bytes]], registry: bool) -> None:
     """Create the virtual environment with all dependencies, and test it."""
-    import venv
-
-    venv.EnvBuilder(symlinks=True).create(release)
+    asked(Path(base_python()), "place", "-I", "-m", "venv", "--without-pip", str(release))
     python = release / "bin/python"
     copy_for_apparmor(python)
     if registry:
         name, data = wheels[0]
         (release / name).write_bytes(data)
-        # pip runs out of the wheel that Python brings along: to install it first takes longer than all the rest.
-        loader = f"import sys; sys.path.insert(0, {str(pip_wheel())!r}); from pip._internal.cli.main import main"
-        asked(python, "registry", "-I", "-c", f"{loader}; sys.exit(main())", *PIP, str(release / name))
+        asked(python, "registry", *bundled_pip(), *PIP, str(release / name))
         (release / name).unlink()
     else:
         version = f"python{sys.version_info[0]}.{sys.version_info[1]}"
         for name, data in wheels:
             unpack(release, release / "lib" / version / "site-packages", name, data)
-        script(release / "bin/omview", python)
+        write_script(release / "bin/omview", f'exec {quoted(python)} "$0" "$@"')
     asked(python, "broken", "-I", "-c", "import omcore.engine.node.node, omview.app")
 
 
@@ -200,6 +238,12 @@ def pip_wheel() -> Path | None:
     return next((path for place in places for path in sorted(place.glob("pip-*.whl"))), None)
 
 
+def bundled_pip() -> tuple[str, ...]:
+    """Return Python's arguments that run pip out of `pip_wheel`: to install it first takes longer than all the rest."""
+    loader = f"import sys; sys.path.insert(0, {str(pip_wheel())!r}); from pip._internal.cli.main import main"
+    return "-I", "-c", f"{loader}; sys.exit(main())"
+
+
 def unpack(release: Path, site: Path, name: str, data: bytes) -> None:
     """Unpack a wheel into site-packages, leaving out scripts of other packages."""
     path = release / name
@@ -219,14 +263,24 @@ def unpack(release: Path, site: Path, name: str, data: bytes) -> None:
     path.unlink()
 
 
-def script(path: Path, python: Path) -> None:
-    """Write the script `omview`.  Its first line names sh, as the kernel limits such lines and splits at spaces."""
-    words = str(python).replace("\\", "\\\\").replace('"', '\\"').replace("$", "\\$").replace("`", "\\`")
-    path.write_text(
-        f"#!/bin/sh\n'''exec' \"{words}\" \"$0\" \"$@\"\n' '''\n"
-        "import sys\n\nfrom omview.__main__ import main\n\nsys.exit(main())\n"
-    )
-    path.chmod(0o755)
+def quoted(word: object) -> str:
+    """Quote a word for the shell code of `write_script`, where three apostrophes would end Python's string."""
+    return '"' + re.sub(r'([\\"$`])', r"\\\1", str(word)).replace("'", '\'""') + '"'
+
+
+def write_script(path: Path, code: str) -> None:
+    """Write a script `omview`, whose shell code hands the same file to a Python.
+
+    Its first line cannot name that Python: the kernel limits the line, and splits it at spaces.  bash is preferred
+    because dash drops exported functions from the environment, and -p keeps it from running any of them.
+    """
+    shell = "/bin/bash -p" if os.path.exists("/bin/bash") else "/bin/sh"
+    text = f"#!{shell}\n# coding: latin-1\n\"true\" r''' '\n{code}\n'''\n"
+    text += "import sys\n\nfrom omview.__main__ import main\n\nsys.exit(main())\n"
+    coming = path.with_name(".next")
+    coming.write_bytes(os.fsencode(text))
+    coming.chmod(0o755)
+    coming.replace(path)
 
 
 def asked(python: Path, kind: str, *words: str) -> None:
@@ -246,17 +300,59 @@ def asked(python: Path, kind: str, *words: str) -> None:
 
 
 def point(release: Path) -> None:
-    """Let `omview` in this user's ~/.local/bin lead to this release, unless somebody else put one there."""
-    current = data_home() / "current"
-    (data_home() / ".next").unlink(missing_ok=True)
-    os.symlink(release, data_home() / ".next")
-    os.replace(data_home() / ".next", current)
-    link = Path.home() / ".local/bin/omview"
+    """Let `omview` in this user's ~/.local/bin start this release on this machine, unless another one there runs."""
+    data, link = data_home(), Path.home() / ".local/bin/omview"
+    launcher = write_launcher(release)
+    relink(data / "current", release)
     if not os.path.lexists(link):
         link.parent.mkdir(parents=True, exist_ok=True)
-        os.symlink(current / "bin/omview", link)
-    elif not link.is_symlink() or os.readlink(link) != str(current / "bin/omview"):
-        say(note=f"{link} is another omview, and was left as it is; this one is {current}/bin/omview")
+    elif link.is_symlink() and link.readlink() in (launcher, data / "current/bin/omview"):  # the latter: older omviews
+        pass
+    elif environment := made_elsewhere(link):
+        relink(launcher.with_name("other"), environment)
+        say(note=f"{environment} does not run on this machine; {link} now starts the right omview on each")
+    else:
+        say(note=f"{link} is another omview, and was left as it is; this one is {release}/bin/omview")
+        return
+    relink(link, launcher)
+
+
+def write_launcher(release: Path) -> Path:
+    """Write the script that picks a release, and note this one as the choice of this machine."""
+    launcher, newest = data_home() / "launcher/omview", release.name.partition("-")[0]
+    launcher.with_name("hosts").mkdir(parents=True, exist_ok=True)
+    values = {"data": data_home(), "newest": newest, "test": RUNS_HERE}
+    write_script(launcher, "\n".join(f"omview_{name}={quoted(value)}" for name, value in values.items()) + LAUNCHER)
+    (release / MARK).touch()
+    machine = ""
+    with contextlib.suppress(OSError):
+        machine = Path("/etc/machine-id").read_text().strip()
+    note = f"{newest}\n{release}\n{(release / 'bin/python').resolve()}\n"
+    (launcher.with_name("hosts") / f"{machine}-{platform.node()}").write_bytes(os.fsencode(note))
+    return launcher
+
+
+def made_elsewhere(link: Path) -> Path | None:
+    """Return the virtual environment to which this link leads, if it is one that does not run on this machine."""
+    program = Path(os.path.realpath(link))
+    if not link.is_symlink() or not program.match("bin/omview"):
+        return None
+    environment = program.parents[1]
+    if program.exists() and not (environment / "pyvenv.cfg").exists():
+        return None
+    try:
+        asked(environment / "bin/python", "broken", "-I", "-c", RUNS_HERE)
+    except (Fault, OSError):
+        return environment
+    return None
+
+
+def relink(link: Path, target: Path) -> None:
+    """Make or change a symbolic link in one step."""
+    coming = link.with_name(".omview-next")
+    coming.unlink(missing_ok=True)
+    coming.symlink_to(target)
+    coming.replace(link)
 
 
 def line(source: BinaryIO) -> dict[str, Any]:

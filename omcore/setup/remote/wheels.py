@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import importlib.util
 import io
+import os
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -23,6 +26,7 @@ import msgspec
 import omcore
 from omcore.common.paths import manual
 from omcore.errors import OmError
+from omcore.setup.remote import installer
 
 PACKAGES = ("omcore", "omview")
 NO_PACKAGE = "This omview was not installed by pip, so no wheel can be made of it."
@@ -180,7 +184,7 @@ def downloaded(kind: Kind) -> list[Wheel]:
     with tempfile.TemporaryDirectory(prefix="omview-wheels") as place:
         target = Path(place, own.name)
         target.write_bytes(own.data)
-        pip = [sys.executable, "-m", "pip", "download", "-q", "--no-input", "--disable-pip-version-check"]
+        pip = [*_pip(), "download", "-q", "--no-input", "--disable-pip-version-check"]
         try:
             done = subprocess.run(
                 [*pip, "--retries", "1", "--only-binary", ":all:", "--dest", f"{place}/got", *words, str(target)],
@@ -196,6 +200,17 @@ def downloaded(kind: Kind) -> list[Wheel]:
             raise OmError(f"pip here could not get them either: {lines[-1].strip()[:200]}")
         got = sorted(Path(place, "got").glob("*.whl"))
         return [Wheel(path.name, path.read_bytes()) for path in got if path.name != own.name]
+
+
+def _pip() -> list[str]:
+    """Return a command that runs pip, which the environments of uv lack.  Raises OmError."""
+    if importlib.util.find_spec("pip"):
+        return [sys.executable, "-m", "pip"]
+    if installer.pip_wheel():
+        return [sys.executable, *installer.bundled_pip()]
+    if uv := shutil.which("uv", path=f"{os.environ.get('PATH', '')}:{Path.home()}/.local/bin"):
+        return [uv, "tool", "run", "--quiet", "--python", installer.base_python(), "pip"]
+    raise OmError("There is neither pip nor uv here to fetch its dependencies.")
 
 
 def platforms(kind: Kind) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import shutil
 import socket
@@ -17,10 +18,11 @@ from omcore.errors import NotTrusted, OmError
 from omcore.setup.local import systemd as installing
 from omcore.setup.local.doctor_pods import CAPABILITIES
 from omcore.setup.local.systemd import Service, refuse_writable
-from omcore.setup.local.systemd_unit import MARK, command_line, quoted, system_unit, user_unit
+from omcore.setup.local.systemd_unit import MARK, command_line, pythons_of, quoted, system_unit, user_unit, with_hosts
 from omcore.types import DrainView
 from omview.cli.root import run_cli
 from tests.omview.cli.fake import FakeClient
+from tests.support.fake_criu import fake_program
 
 FILTERED = (
     "SystemCallFilter", "RestrictAddressFamilies", "RestrictNamespaces", "PrivateDevices", "ProtectKernelModules",
@@ -277,6 +279,47 @@ def test_hosts_with_one_home_have_the_service_each_for_itself(systemd, monkeypat
     assert "disable" not in systemd.read_text()
     assert on("birch", "remove") == 0
     assert not unit.exists()
+
+
+def started_by(unit, host, setting="ExecStart"):
+    """Run a command of a unit as systemd does on the machine with this ID; return what it prints."""
+    words = shlex.split(settings_of(unit.read_text())[setting])
+    words = [re.sub(r"%%|%m|\$\$", lambda found: host if found[0] == "%m" else found[0][0], word) for word in words]
+    return subprocess.check_output(words, text=True).splitlines()
+
+
+def test_hosts_with_one_home_start_the_service_each_with_its_own_python(systemd, monkeypatch):
+    def on(host, command):
+        monkeypatch.setattr("omcore.common.paths.host_id", lambda *_: host)
+        monkeypatch.setattr(sys, "executable", str(systemd.parent / f'{host}\'s 100% "$own"' / "python"))
+        fake_program(Path(sys.executable).parent, "python", f'printf "%s\\n" {host} "$@"')
+        return run_cli(["service", command, "--user"])
+
+    unit = systemd.parent / "config/systemd/user/omview.service"
+    assert [on(host, "install") for host in ("cedar", "ash", "birch")] == [0, 0, 0]
+    for host in ("ash", "birch", "cedar"):
+        assert started_by(unit, host) == [host, "-P", "-c", "from omview.__main__ import main; main()", "serve"]
+        assert started_by(unit, host, "ExecStop")[::4] == [host, "service"]
+        assert on(host, "status") == 0
+        assert unit.read_text() == installing.Service(system=False).text()
+    if shutil.which("systemd-analyze"):
+        said = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, check=True).stderr
+        assert [line for line in said.splitlines() if b"DelegateSubgroup" not in line] == []
+    assert [on("ash", "remove"), on("cedar", "remove"), on("birch", "install")] == [0, 0, 0]
+    assert "/bin/sh" not in unit.read_text()
+    assert started_by(unit, "birch")[0] == "birch"
+
+
+@pytest.mark.parametrize(("before", "follows"), [("/d/omview/releases/old/bin/python", True), ("/pipx/python", False)])
+def test_an_update_by_add_reaches_the_unit_of_this_host_alone(systemd, monkeypatch, before, follows):
+    monkeypatch.setattr("omcore.common.paths.host_id", lambda *_: "ash")
+    service = installing.Service(system=False)
+    service.follow_update()
+    assert not service.unit.exists()
+    service.unit.parent.mkdir(parents=True)
+    service.unit.write_text(with_hosts(user_unit(before), ["ash", "birch"]))  # as the releases wrote it
+    service.follow_update()
+    assert pythons_of(service.unit.read_text()) == {"ash": sys.executable if follows else before, "birch": before}
 
 
 def test_a_users_service_imports_nothing_from_the_home_directory(tmp_path: Path) -> None:
