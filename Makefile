@@ -69,6 +69,7 @@ docs: venv ## Write the reference pages and the man pages from the code
 # Install the last commit by pipx, uv, a wheel and on conda's Python, and move jobs: INSTALL_PYTHON=/path/to/python INSTALL_CONDA="3.11 newest"
 test-install: venv apt criu
 	@INSTALL_WAYS="pipx uv wheel conda" $(BIN)/python -m pytest -rsP tests/e2e/test_install.py
+	@OMVIEW_TEST_WITHOUT_APT=1 $(BIN)/python -m pytest -rs tests/e2e/test_without_apt.py
 
 format: venv ## Rewrite the code in the house format
 	@$(BIN)/ruff format .
@@ -205,9 +206,10 @@ chaos: venv apt criu
 screenshots: venv apt criu
 	@$(BIN)/python -m tools.demo.screenshots screenshots $(SHOTS)
 
-build: venv ## Build the wheel and the source archive into dist/
+build: venv ## Build the source archive, the wheel, and an offline wheel with CRIU and all libraries, into dist/
 	@rm -rf dist
 	@$(BIN)/python -m build
+	@$(BIN)/python -m tools.setup.offline_wheel dist/*-any.whl
 
 clean: ## Remove what the other targets made
 	@rm -rf .venv dist build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis ./*.egg-info

@@ -109,10 +109,11 @@ def stands_on(kind: Kind) -> list[Wheel]:
 
     Raises OmError if neither is possible.
     """
-    if (kind.python, kind.implementation, kind.machine, kind.libc) == _here()[:4]:
+    python, *system, _ = _here()
+    if [kind.implementation, kind.machine, kind.libc] == system:
         with contextlib.suppress(OmError):
-            own = wheels.own_dependencies()
-            if wheels.glibc_needed(own) <= kind.glibc or not kind.libc:
+            own = wheels.own_dependencies() if kind.python == python else wheels.bundled_dependencies(kind.python)
+            if own and (wheels.glibc_needed(own) <= kind.glibc or not kind.libc):
                 return own
     return wheels.downloaded(kind)
 

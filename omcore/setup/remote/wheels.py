@@ -24,6 +24,7 @@ from pathlib import Path, PurePosixPath
 import msgspec
 
 import omcore
+from omcore.common import bundled
 from omcore.common.paths import manual
 from omcore.errors import OmError
 from omcore.setup.remote import installer
@@ -95,10 +96,10 @@ def own_wheel() -> Wheel:
         raise OmError(NO_PACKAGE, "pip install .") from error
     folder = f"omview-{dist.version}.dist-info"
     files = dict(code())
-    files[f"{folder}/METADATA"] = (dist.read_text("METADATA") or "").encode()
+    files[f"{folder}/METADATA"] = (dist.read_text("METADATA") or "").replace(bundled.ONLY_LATER, "").encode()
     files[f"{folder}/entry_points.txt"] = (dist.read_text("entry_points.txt") or "").encode()
     files[f"{folder}/WHEEL"] = PURE.encode()
-    return Wheel(f"omview-{dist.version}-py3-none-any.whl", _zipped(files, folder))
+    return Wheel(f"omview-{dist.version}-py3-none-any.whl", zipped(files, folder))
 
 
 def dependencies() -> list[metadata.Distribution]:
@@ -129,6 +130,11 @@ def own_dependencies() -> list[Wheel]:
     return [_rebuild_wheel(dist) for dist in dependencies()]
 
 
+def bundled_dependencies(python: str) -> list[Wheel]:
+    """Rebuild the wheels that the offline wheel has for a version of Python; none after another installation."""
+    return [_rebuild_wheel(dist) for dist in metadata.distributions(path=bundled.libraries(python))]
+
+
 def glibc_needed(wheels: list[Wheel]) -> int:
     """Return the lowest minor version of glibc on which all these wheels run."""
     return max((min(map(int, found)) for wheel in wheels if (found := _GLIBC.findall(wheel.name))), default=0)
@@ -154,10 +160,11 @@ def _rebuild_wheel(dist: metadata.Distribution) -> Wheel:
     if not folder or not tags:
         raise OmError(f"{dist.name} here was not installed from a wheel, so it cannot be passed on.")
     tag = "-".join(".".join(sorted(set(part))) for part in zip(*tags, strict=True))
-    return Wheel(f"{folder.removesuffix('.dist-info')}-{tag}.whl", _zipped(files, folder))
+    return Wheel(f"{folder.removesuffix('.dist-info')}-{tag}.whl", zipped(files, folder))
 
 
-def _zipped(files: dict[str, bytes], folder: str) -> bytes:
+def zipped(files: dict[str, bytes], folder: str) -> bytes:
+    """Return a wheel of these files, with a RECORD in `folder`."""
     lines = []
     for name, data in sorted(files.items()):
         digest = base64.urlsafe_b64encode(hashlib.sha256(data).digest()).decode().rstrip("=")
