@@ -31,7 +31,7 @@ apt:
 	@bash tools/setup/apt.sh
 
 criu: venv ## Get CRIU 4.2 or newer for this user, beside the system's packages
-	@$(BIN)/python -P -m omcore.host.get_criu
+	@$(BIN)/python -P -m omcore.setup.local.criu.fetch
 
 demo: venv apt criu ## A cluster of three hosts on this machine, some jobs, and the app on the first
 	@bash tools/demo/run.sh
@@ -44,12 +44,12 @@ test: venv apt criu ## Before a commit: make check, the fast tests, and a real m
 	@$(PYTEST) -rfEs -m "smoke or $(FAST)"
 
 test-rest: venv apt criu ## What CI runs after make test: all other tests that are not marked `long`
-	@bash tools/setup/apt.sh g++ parallel zsh
+	@bash tools/setup/apt.sh g++ parallel zsh tcsh fish
 	@$(PYTEST) -rfEs -m "not (long or smoke or $(FAST))"
 
 test-all: venv apt criu ## Every test, also those marked `long`
 	@$(MAKE) -j2 check compile-tests
-	@bash tools/setup/apt.sh g++ parallel zsh screen bzip2 /usr/bin/time=time $(SLURM) chromium mkfs.btrfs=btrfs-progs slapd nscd nslcd=libnss-ldapd Rscript=r-base-core node=nodejs python3-sklearn python3-tqdm python3-torch python3-mpi4py
+	@bash tools/setup/apt.sh g++ parallel zsh tcsh fish screen bzip2 /usr/bin/time=time $(SLURM) chromium mkfs.btrfs=btrfs-progs slapd nscd nslcd=libnss-ldapd Rscript=r-base-core node=nodejs python3-sklearn python3-tqdm python3-torch python3-mpi4py
 	@$(PYTEST)
 
 # Once and beside the checks; otherwise each worker would compile all tests. The run itself reports errors.
@@ -69,6 +69,7 @@ docs: venv ## Write the reference pages and the man pages from the code
 # Install the last commit by pipx, uv, a wheel and on conda's Python, and move jobs: INSTALL_PYTHON=/path/to/python INSTALL_CONDA="3.11 newest"
 test-install: venv apt criu
 	@INSTALL_WAYS="pipx uv wheel conda" $(BIN)/python -m pytest -rsP tests/e2e/test_install.py
+	@OMVIEW_TEST_WITHOUT_APT=1 $(BIN)/python -m pytest -rs tests/e2e/test_without_apt.py
 
 format: venv ## Rewrite the code in the house format
 	@$(BIN)/ruff format .
@@ -205,9 +206,10 @@ chaos: venv apt criu
 screenshots: venv apt criu
 	@$(BIN)/python -m tools.demo.screenshots screenshots $(SHOTS)
 
-build: venv ## Build the wheel and the source archive into dist/
+build: venv ## Build the source archive, the wheel, and an offline wheel with CRIU and all libraries, into dist/
 	@rm -rf dist
 	@$(BIN)/python -m build
+	@$(BIN)/python -m tools.setup.offline_wheel dist/*-any.whl
 
 clean: ## Remove what the other targets made
 	@rm -rf .venv dist build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis ./*.egg-info

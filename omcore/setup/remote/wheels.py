@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import importlib.util
 import io
+import os
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -21,8 +24,10 @@ from pathlib import Path, PurePosixPath
 import msgspec
 
 import omcore
+from omcore.common import bundled
 from omcore.common.paths import manual
 from omcore.errors import OmError
+from omcore.setup.remote import installer
 
 PACKAGES = ("omcore", "omview")
 NO_PACKAGE = "This omview was not installed by pip, so no wheel can be made of it."
@@ -91,10 +96,10 @@ def own_wheel() -> Wheel:
         raise OmError(NO_PACKAGE, "pip install .") from error
     folder = f"omview-{dist.version}.dist-info"
     files = dict(code())
-    files[f"{folder}/METADATA"] = (dist.read_text("METADATA") or "").encode()
+    files[f"{folder}/METADATA"] = (dist.read_text("METADATA") or "").replace(bundled.ONLY_LATER, "").encode()
     files[f"{folder}/entry_points.txt"] = (dist.read_text("entry_points.txt") or "").encode()
     files[f"{folder}/WHEEL"] = PURE.encode()
-    return Wheel(f"omview-{dist.version}-py3-none-any.whl", _zipped(files, folder))
+    return Wheel(f"omview-{dist.version}-py3-none-any.whl", zipped(files, folder))
 
 
 def dependencies() -> list[metadata.Distribution]:
@@ -125,6 +130,11 @@ def own_dependencies() -> list[Wheel]:
     return [_rebuild_wheel(dist) for dist in dependencies()]
 
 
+def bundled_dependencies(python: str) -> list[Wheel]:
+    """Rebuild the wheels that the offline wheel has for a version of Python; none after another installation."""
+    return [_rebuild_wheel(dist) for dist in metadata.distributions(path=bundled.libraries(python))]
+
+
 def glibc_needed(wheels: list[Wheel]) -> int:
     """Return the lowest minor version of glibc on which all these wheels run."""
     return max((min(map(int, found)) for wheel in wheels if (found := _GLIBC.findall(wheel.name))), default=0)
@@ -150,10 +160,11 @@ def _rebuild_wheel(dist: metadata.Distribution) -> Wheel:
     if not folder or not tags:
         raise OmError(f"{dist.name} here was not installed from a wheel, so it cannot be passed on.")
     tag = "-".join(".".join(sorted(set(part))) for part in zip(*tags, strict=True))
-    return Wheel(f"{folder.removesuffix('.dist-info')}-{tag}.whl", _zipped(files, folder))
+    return Wheel(f"{folder.removesuffix('.dist-info')}-{tag}.whl", zipped(files, folder))
 
 
-def _zipped(files: dict[str, bytes], folder: str) -> bytes:
+def zipped(files: dict[str, bytes], folder: str) -> bytes:
+    """Return a wheel of these files, with a RECORD in `folder`."""
     lines = []
     for name, data in sorted(files.items()):
         digest = base64.urlsafe_b64encode(hashlib.sha256(data).digest()).decode().rstrip("=")
@@ -180,7 +191,7 @@ def downloaded(kind: Kind) -> list[Wheel]:
     with tempfile.TemporaryDirectory(prefix="omview-wheels") as place:
         target = Path(place, own.name)
         target.write_bytes(own.data)
-        pip = [sys.executable, "-m", "pip", "download", "-q", "--no-input", "--disable-pip-version-check"]
+        pip = [*_pip(), "download", "-q", "--no-input", "--disable-pip-version-check"]
         try:
             done = subprocess.run(
                 [*pip, "--retries", "1", "--only-binary", ":all:", "--dest", f"{place}/got", *words, str(target)],
@@ -196,6 +207,17 @@ def downloaded(kind: Kind) -> list[Wheel]:
             raise OmError(f"pip here could not get them either: {lines[-1].strip()[:200]}")
         got = sorted(Path(place, "got").glob("*.whl"))
         return [Wheel(path.name, path.read_bytes()) for path in got if path.name != own.name]
+
+
+def _pip() -> list[str]:
+    """Return a command that runs pip, which the environments of uv lack.  Raises OmError."""
+    if importlib.util.find_spec("pip"):
+        return [sys.executable, "-m", "pip"]
+    if installer.pip_wheel():
+        return [sys.executable, *installer.bundled_pip()]
+    if uv := shutil.which("uv", path=f"{os.environ.get('PATH', '')}:{Path.home()}/.local/bin"):
+        return [uv, "tool", "run", "--quiet", "--python", installer.base_python(), "pip"]
+    raise OmError("There is neither pip nor uv here to fetch its dependencies.")
 
 
 def platforms(kind: Kind) -> list[str]:
