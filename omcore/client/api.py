@@ -47,6 +47,7 @@ from omcore.types import (
     TaskView,
     replace,
 )
+from omcore.types.batches import BatchRow
 from omcore.types.queue import MOST_RESULT_WORDS, MOST_TASKS
 
 T = TypeVar("T")
@@ -265,6 +266,22 @@ class Client:
                 found |= {job.id: job for job in page.found}
         older = map(found.__getitem__, found.keys() - {job.id for job in view.jobs})
         return replace(view, jobs=(*sorted(older, key=lambda job: job.ended_at), *view.jobs))
+
+    # -- batch jobs
+
+    async def submit_batch(self, request: requests.SubmitBatch) -> requests.Submitted:
+        """Queue a batch job or an array; return its number when it is on the disk."""
+        return await self._one(request, requests.Submitted)
+
+    async def batches(self, request: requests.AskBatches) -> AsyncIterator[BatchRow]:
+        """Yield the user's batch jobs at this node, and the tasks of arrays."""
+        async for page in self._items(request, requests.Batches):
+            for row in page.rows:
+                yield row
+
+    async def steer_batch(self, request: requests.SteerBatch) -> None:
+        """Cancel, requeue or signal a batch job, or one task of an array."""
+        await self._done(request)
 
     # -- moves
 

@@ -8,22 +8,19 @@ from __future__ import annotations
 
 import contextlib
 import os
-import socket
 import stat
 from collections.abc import Mapping
 from pathlib import Path
 
 import msgspec
 
+from omcore.common import engine_socket
+from omcore.common.engine_socket import blake2b
+from omcore.common.engine_socket import host_id as host_id
+from omcore.common.engine_socket import host_tag as host_tag
 from omcore.errors import ConfigError, NotTrusted
 
-try:  # avoids hashlib, which loads OpenSSL: a tenth of a command's startup time
-    from _blake2 import blake2b
-except ImportError:
-    from hashlib import blake2b
-
 SOCKET_NAME_MAX = 107  # bytes of sun_path without the closing zero
-MACHINE_ID = Path("/etc/machine-id")
 MOUNTS = Path("/proc/self/mountinfo")
 IMAGES_NOTE = "images-at"  # in the runtime directory: the name that `claim_images` chose
 ASIDE = "set-aside"  # the directory for data that restarts truncated from files
@@ -33,7 +30,7 @@ SHARED_MEMORY = Path("/dev/shm")  # the system's tmpfs; what we make in it is 07
 
 SYSTEM_PLACES = {
     "state": ("STATE_DIRECTORY", "/var/lib/omview"),
-    "runtime": ("RUNTIME_DIRECTORY", "/run/omview"),
+    "runtime": ("RUNTIME_DIRECTORY", engine_socket.SYSTEM_RUNTIME),
     "config": ("CONFIGURATION_DIRECTORY", "/etc/omview"),
     "data": ("CACHE_DIRECTORY", "/var/cache/omview"),
 }
@@ -53,7 +50,7 @@ class Paths(msgspec.Struct, frozen=True):
     @property
     def socket(self) -> Path:
         """The engine's control socket."""
-        return self.runtime / "engine.sock"
+        return self.runtime / engine_socket.NAME
 
     @property
     def crash_log(self) -> Path:
@@ -79,7 +76,7 @@ def find_paths(environ: Mapping[str, str] | None = None, uid: int | None = None)
     env = os.environ if environ is None else environ
     who = os.geteuid() if uid is None else uid
     state = _xdg(env, "XDG_STATE_HOME", ".local/state") / "omview" / host_tag()
-    runtime = _runtime(env, who, state)
+    runtime = Path(engine_socket.runtime_of(env, who))
     config = _xdg(env, "XDG_CONFIG_HOME", ".config") / "omview" / "config.toml"
     data = _xdg(env, "XDG_DATA_HOME", ".local/share") / "omview"
     paths = Paths(state, runtime, config, data, _images(runtime, who))
@@ -102,7 +99,7 @@ def system_paths(environ: Mapping[str, str] | None = None) -> Paths:
 
 def system_socket() -> Path:
     """Return the path of the system engine's control socket, whether or not it runs."""
-    return Path(SYSTEM_PLACES["runtime"][1]) / "engine.sock"
+    return Path(SYSTEM_PLACES["runtime"][1]) / engine_socket.NAME
 
 
 def places_in_use() -> Paths:
@@ -118,19 +115,6 @@ def places_in_use() -> Paths:
 def control_socket() -> Path:
     """Return the control socket of this user's engine on this machine."""
     return find_paths().socket
-
-
-def host_id(machine_id: Path = MACHINE_ID) -> str:
-    """Return this machine's ID, or else its name."""
-    try:
-        return machine_id.read_text().strip() or socket.gethostname()
-    except OSError:
-        return socket.gethostname()
-
-
-def host_tag(machine_id: Path = MACHINE_ID) -> str:
-    """Return a short tag for this machine in a shared home directory; it does not reveal the machine ID."""
-    return blake2b(host_id(machine_id).encode(), digest_size=5, person=b"omview-host").hexdigest()
 
 
 def make_private(path: Path) -> Path:
@@ -282,16 +266,6 @@ def _xdg(env: Mapping[str, str], variable: str, below_home: str) -> Path:
     except RuntimeError as error:
         raise ConfigError("there is no home directory for this user", f"set HOME or {variable}") from error
     return base / below_home
-
-
-def _runtime(env: Mapping[str, str], uid: int, state: Path) -> Path:
-    given = env.get("XDG_RUNTIME_DIR", "")
-    if os.path.isabs(given):
-        return Path(given) / "omview"
-    if uid == 0:
-        return Path("/run/omview")
-    usual = Path(f"/run/user/{uid}")
-    return usual / "omview" if usual.is_dir() else state / "run"
 
 
 def _images(runtime: Path, uid: int) -> Path:

@@ -19,6 +19,7 @@ from pathlib import Path
 
 from omcore.client import SocketClient, connect
 from omcore.common import paths, startup
+from omcore.common.engine_socket import inside_job
 from omcore.common.file_server import deferred
 from omcore.common.patience import patience
 from omcore.config import Config, load_config
@@ -26,7 +27,6 @@ from omcore.engine import supervisor
 from omcore.errors import ConfigError, EngineUnreachable, OmError
 from omcore.host.forking.client import STANDALONE
 from omcore.host.linux import procfs, systemd
-from omcore.host.linux.proc import inside_job
 from omcore.setup.local.linger import ALL_ENDS, linger
 from omcore.types import replace
 

@@ -60,6 +60,7 @@ from omcore.types.moves import (
 from omcore.types.net import BoardRow, BoardView, Drop, Link, LinkState, NetView, PeerNet
 from omcore.types.nodes import (
     KNOWS_ADOPTION,
+    KNOWS_BATCHES,
     KNOWS_FILE_ORDER,
     KNOWS_GPUS,
     KNOWS_KEYBOARD,
@@ -90,7 +91,7 @@ from omcore.types.nodes import (
 )
 from omcore.types.past import EventView, NodeThen, PastEvent, PastProgram, PastSeries, PastView, Series
 from omcore.types.processes import JobOutput, ProcDelta, ProcSection, ProcView
-from omcore.types.queue import QueueView, Resources, TaskState, TaskView
+from omcore.types.queue import OutputFiles, QueueView, Resources, TaskState, TaskView, TimeLimit
 from omcore.types.saved import SAVED_STATUS, SUSPENDED, SavedView, SuspendReason
 from omcore.types.sessions import Connection, SessionEvent, SessionProc, SessionView
 from omcore.types.trust import Dropped, Keyholder, KeysView, SecurityView
@@ -123,6 +124,7 @@ __all__ = [
     "Dropped",
     "EventView",
     "FILES",
+    "KNOWS_BATCHES",
     "KNOWS_FILE_ORDER",
     "KNOWS_GPUS",
     "KNOWS_KEYBOARD",
@@ -195,7 +197,9 @@ __all__ = [
     "RuleView",
     "RunSpec",
     "QueueView",
+    "OutputFiles",
     "Resources",
+    "TimeLimit",
     "TaskState",
     "TaskView",
     "SecurityView",

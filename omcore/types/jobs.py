@@ -10,7 +10,7 @@ import msgspec
 from omcore import older_wording
 from omcore.types.checkpoints import CheckpointPolicy, Protection
 from omcore.types.ids import Files, JobId, NodeId
-from omcore.types.queue import STALLED, QueueView, Resources
+from omcore.types.queue import STALLED, OutputFiles, QueueView, Resources, TimeLimit
 from omcore.types.saved import SUSPENDED
 
 SHARE_MEMORY = "OMVIEW_SHARE_MEMORY"
@@ -256,3 +256,7 @@ class RunSpec(msgspec.Struct, frozen=True):
     queue: Resources | None = None  # it waits until a node reserves this much; `on` "" then means any node
     task: int = 0  # set by the queue: the number of a task that others may follow in the same pod
     programs: tuple[str, ...] = ()  # a node that lacks one of these refuses to start it
+    output: OutputFiles | None = None
+    time: TimeLimit | None = None
+    after: tuple[JobId, ...] = ()  # with `queue`: it waits until these have succeeded, and is cancelled if one fails
+    script: bytes = b""  # the job finds it as the executable file `omcore.types.batches.SCRIPT`

@@ -31,6 +31,8 @@ KNOWS_STREAMING = 8
 """The `NodeInfo.knows` level from which an engine takes a job whose memory no image holds."""
 KNOWS_KEYBOARD = 9
 """The `NodeInfo.knows` level from which an engine's pods report on the terminal of an adopted job."""
+KNOWS_BATCHES = 9
+"""The `NodeInfo.knows` level from which an engine has batch jobs, output files and time limits, and serves its jobs."""
 KNOWS_FILE_ORDER = 9
 """The `NodeInfo.knows` level from which a worker's messages keep their order with its network files."""
 

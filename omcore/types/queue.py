@@ -23,6 +23,30 @@ UNUSABLE = "The queue in"
 
 TaskState = Literal["waiting", "running", "done", "failed", "cancelled"]
 Count = Annotated[int, msgspec.Meta(ge=0, le=MOST_TASKS)]
+SignalNumber = Annotated[int, msgspec.Meta(ge=1, le=64)]
+Seconds = Annotated[float, msgspec.Meta(ge=0, le=1e10)]
+Whom = Literal["all", "first", "others"]
+"""Who gets a signal: all processes of a job, only its first, or only those outside of the first one's group."""
+
+GRACE_S = 30.0
+"""From SIGTERM to SIGKILL, for a job that the queue ends."""
+
+
+class TimeLimit(msgspec.Struct, frozen=True):
+    """How long a job may really run.  It then gets SIGTERM, and SIGKILL after `GRACE_S`."""
+
+    seconds: Seconds
+    warning: SignalNumber | None = None  # a further signal, `before_s` earlier
+    before_s: Seconds = 0.0
+    whom: Whom = "all"  # gets the warning
+
+
+class OutputFiles(msgspec.Struct, frozen=True):
+    """The files that a job's node opens as its standard output and error.  See `omcore.language.placeholders`."""
+
+    out: str  # absolute, or relative to the job's directory
+    err: str = ""  # "": the same
+    append: bool = False  # else each run empties them first
 
 
 class Resources(msgspec.Struct, frozen=True):

@@ -205,12 +205,6 @@ def tty_name(number: int) -> str:
     return f"{major}:{minor}" if number else ""
 
 
-def inside_job() -> bool:
-    """Return whether this process is in a pod, where no engine is reachable; detected by the shim's /run mount."""
-    with open("/proc/self/mounts", "rb") as mounts:
-        return b"\nomview-run /run " in mounts.read()
-
-
 def lock_rows() -> list[list[str]]:
     """Return the words of each line of /proc/locks; the kernel takes milliseconds to list them."""
     rows = (line.split() for line in (read_bytes("/proc/locks", 1 << 24) or b"").decode().splitlines())

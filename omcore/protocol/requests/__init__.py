@@ -156,6 +156,10 @@ TABLE = (
     Row(198, queue.CancelTask, OWNER, ORDER),
     Row(199, queue.CorrectTasks, OWNER, ORDER),
     Row(200, queue.AskResults, ANYBODY, QUESTION, looks=True),
+    Row(202, queue.SubmitBatch, ANYBODY, ORDER),
+    Row(204, queue.AskBatches, ANYBODY, QUESTION, looks=True),
+    Row(206, queue.SteerBatch, ANYBODY, ORDER),
+    Row(207, queue.AskAbout, ANYBODY, QUESTION, looks=True),
     # terminals
     Row(12, terminal.Attach, OWNER, QUESTION),
     Row(13, terminal.AskLogs, OWNER, QUESTION, looks=True),
@@ -218,6 +222,8 @@ ITEMS: dict[int, type] = {
     195: queue.Tasks,
     196: queue.Waiting,
     201: queue.Results,
+    203: queue.Submitted,
+    205: queue.Batches,
     # a terminal, both ways
     20: terminal.Attached,
     21: terminal.Output,

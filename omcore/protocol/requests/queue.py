@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, Literal
 
 import msgspec
 
 from omcore.types import JobId, JobView, RunSpec, TaskState, TaskView
-from omcore.types.queue import MOST_RESULT_WORDS, MOST_RETRIES, Count
+from omcore.types.batches import LONGEST_LABEL, MOST_NUMBERS, BatchRow, Index, Indexes, Number, Numbers
+from omcore.types.queue import MOST_RESULT_WORDS, MOST_RETRIES, Count, SignalNumber, Whom
 
 _Offset = Annotated[int, msgspec.Meta(ge=0, le=1 << 60)]
 
@@ -96,3 +97,59 @@ class Results(msgspec.Struct, frozen=True):
     """Ended jobs that have left the cluster view.  Answers `AskResults`."""
 
     found: tuple[JobView, ...]
+
+
+class SubmitBatch(msgspec.Struct, frozen=True):
+    """Queue `spec.command` as a batch job, or once for each index.  `Submitted` says that it is on the disk."""
+
+    names_files: ClassVar[bool] = True
+    spec: RunSpec
+    label: Annotated[str, msgspec.Meta(max_length=LONGEST_LABEL)] = ""  # any text
+    indexes: Indexes = ()
+    at_once: Count = 0  # 0: as many as there is room for
+    variables: tuple[str, ...] = ()  # "KEY=value", added to `spec.env` for each run; values may have placeholders
+    after_ok: Numbers = ()  # it waits until these have succeeded, and is cancelled if one fails
+    after_any: Numbers = ()  # it waits until these have ended
+    rerun: bool = True  # it is queued again if its node is lost; else it then fails
+
+
+class Submitted(msgspec.Struct, frozen=True):
+    """Answers `SubmitBatch`."""
+
+    number: int
+    job: JobId  # of its list
+    name: str
+
+
+class AskBatches(msgspec.Struct, frozen=True):
+    """Send, in several `Batches`, the caller's batch jobs at this home that meet all conditions."""
+
+    numbers: Numbers = ()  # (): any.  Unknown ones are left out.
+    labels: Annotated[tuple[str, ...], msgspec.Meta(max_length=1000)] = ()  # (): any
+    unended: bool = False
+    since: float = 0.0  # leaves out the jobs that had ended by then, in seconds since 1970
+
+
+class Batches(msgspec.Struct, frozen=True):
+    """Batch jobs by number, and the tasks of an array in the order of their submission.  Answers `AskBatches`."""
+
+    rows: tuple[BatchRow, ...]
+
+
+class SteerBatch(msgspec.Struct, frozen=True):
+    """Act on one of the caller's batch jobs at this home, or on one task of an array.
+
+    "cancel" and "requeue" send SIGTERM to what runs, and SIGKILL after `GRACE_S`.  "signal" only sends `signum`.
+    """
+
+    number: Number
+    action: Literal["cancel", "requeue", "signal"]
+    index: Index | None = None  # None: all
+    signum: SignalNumber = 15
+    whom: Whom = "all"
+
+
+class AskAbout(msgspec.Struct, frozen=True):
+    """Send one `ClusterView` that has, of all jobs, only those of this home with these names or whole ids."""
+
+    words: Annotated[tuple[str, ...], msgspec.Meta(max_length=MOST_NUMBERS)]

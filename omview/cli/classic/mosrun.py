@@ -10,8 +10,8 @@ from typing import NoReturn
 
 import msgspec
 
+from omcore.common.engine_socket import inside_job
 from omcore.errors import CommandNotExecutable, CommandNotFound, EngineUnreachable, Refused
-from omcore.host.linux.proc import inside_job
 from omcore.types import ClusterView, NodeView
 from omview.cli.classic.arguments import Misuse, local, node_of, note, number, omview
 from omview.cli.classic.figures import figure, is_up
