@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import signal
 from collections import defaultdict, deque
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Container, Iterator, Sequence
 from contextlib import AsyncExitStack
-from itertools import count
+from itertools import chain, count
 from pathlib import Path
 from random import Random
 from typing import Protocol
@@ -33,11 +33,15 @@ from omcore.types import JobId, JobView, NodeId, replace
 from omcore.users.permissions import Permissions
 
 MAX_VIEWS_BYTES = MAX_PEER_BYTES * 3 // 4
+FEW_SUFFIXES = 100
+"""A name gets the lowest free suffix below this.  Beyond it they only grow, so that a long queue is not searched."""
 
 
 class Queued(Protocol):
     """A queued list of tasks, or a job that has not started; see `omcore.scheduling.queue`."""
 
+    @property
+    def id(self) -> JobId: ...
     @property
     def name(self) -> str: ...
     @property
@@ -47,8 +51,22 @@ class Queued(Protocol):
     def view(self) -> JobView: ...
 
 
+class Queue(Protocol):
+    """The queued lists and jobs by id; see `omcore.scheduling.queue.entries`."""
+
+    def __contains__(self, job: object, /) -> bool: ...
+    def __getitem__(self, job: JobId, /) -> Queued: ...
+    def __len__(self) -> int: ...
+    def get(self, job: JobId, /) -> Queued | None: ...
+    def named(self, name: str) -> Sequence[Queued]: ...
+    def listed(self) -> Sequence[Queued]: ...
+    def count_unlisted(self) -> int: ...
+
+
 class Jobs(JobContext):
     """The registry that finds and counts a node's jobs.  Other classes act on them."""
+
+    queued: Queue  # set by the queue
 
     def __init__(
         self,
@@ -62,8 +80,8 @@ class Jobs(JobContext):
         super().__init__(context, permissions, host, images, criu, events, self.busy)
         self.homes: dict[JobId, HomeJob] = {}
         self.copies: dict[JobId, LocalCopy] = {}
-        self.queued: Mapping[JobId, Queued] = {}
         self.series: Container[JobId] = ()  # jobs that may yet take another task of their list
+        self._suffix = FEW_SUFFIXES
         self._unreadable = {view.id: view for view in unreadable_jobs(self.homes_store)}
         self._recent_first_pids: deque[int] = deque(maxlen=64)  # first PIDs of recent jobs, some still starting
 
@@ -123,11 +141,11 @@ class Jobs(JobContext):
             found += [part for part in self.parts_of(one.id) if part.listed]
         return found
 
-    def signal_all(self, home: HomeJob, signum: int) -> bool:
+    def signal_all(self, home: HomeJob, signum: int, cancels: bool = True) -> bool:
         """Send a user's signal to all processes of a job and its parts.  Return False if too many are pending."""
         if not home.signal(signum if signum == signal.SIGKILL else signum | OTHERS):
             return False
-        if signum in ENDING:
+        if cancels and signum in ENDING:
             home.note_cancel(signum)
         for part in self.family(home.id)[1:] if signum != signal.SIGKILL else ():
             part.signal(signum | ONLY_OTHERS)  # its first group gets the signal from its deputy
@@ -142,31 +160,51 @@ class Jobs(JobContext):
         """Return the name of the locked job that forbids moving this one: itself, or one of which it is a part."""
         return next((one.meta.name for one in self.ancestry(home) if one.meta.locked), None)
 
-    def names(self) -> set[str]:
-        """Return the names of the running and queued jobs of this home."""
-        running = {job.meta.name for job in self.homes.values() if not job.ended.is_set()}
-        return running | {entry.name for entry in self.queued.values() if not entry.ended}
+    def is_taken(self, name: str) -> bool:
+        """Return whether a running or queued job of this home has this name."""
+        return name in self._running_names() or self._is_queued_name(name)
+
+    def _running_names(self) -> set[str]:
+        return {job.meta.name for job in self.homes.values() if not job.ended.is_set()}
+
+    def _is_queued_name(self, name: str) -> bool:
+        return any(not entry.ended for entry in self.queued.named(name))
 
     def free_name(self, program: str) -> str:
         """Return a job name derived from the program that is unused at this home."""
-        wanted = name_of(program)
-        taken = self.names()
-        if wanted not in taken:
-            return wanted
-        return next(name for n in range(2, 10_000) if (name := f"{wanted}-{n}") not in taken)
+        wanted, running = name_of(program), self._running_names()
+        self._suffix = max(self._suffix, FEW_SUFFIXES) if len(self.queued) >= FEW_SUFFIXES else FEW_SUFFIXES
+        for suffix in chain(range(1, FEW_SUFFIXES), count(self._suffix)):
+            name = f"{wanted}-{suffix}" if suffix > 1 else wanted
+            if name not in running and not self._is_queued_name(name):
+                break
+        self._suffix = max(self._suffix, suffix)
+        return name
 
-    def _listed(self) -> Iterator[HomeJob | Queued]:
+    def _listed(self, queued: bool = True) -> Iterator[HomeJob | Queued]:
         """Yield the jobs to list.  Ended tasks and those in a series appear only in the counts of their list."""
-        yield from (entry for job, entry in self.queued.items() if job not in self.homes)
-        for job in self.homes.values():
-            if job.listed and not (job.meta.task_of and (job.ended.is_set() or job.id in self.series)):
-                yield job
+        yield from (entry for entry in (self.queued.listed() if queued else ()) if entry.id not in self.homes)
+        yield from filter(self._is_listed, self.homes.values())
 
-    def home_views(self) -> tuple[JobView, ...]:
-        """Return the jobs whose home is here."""
+    def _is_listed(self, job: HomeJob) -> bool:
+        return job.listed and not (job.meta.task_of and (job.ended.is_set() or job.id in self.series))
+
+    def views_of(self, *words: str) -> list[JobView]:
+        """Return the jobs and lists of this home that have one of these ids or names."""
+        wanted = set(words)
+        named = (job for job in self.homes.values() if job.meta.name in wanted and self._is_listed(job))
+        found: dict[JobId, HomeJob | Queued] = {job.id: job for job in named}
+        for word in words:
+            found |= {entry.id: self.homes.get(entry.id) or entry for entry in self.queued.named(word)}
+            if job := self.homes.get(JobId(word)) or self.queued.get(JobId(word)):
+                found[job.id] = job
+        return [job.view() for job in found.values()]
+
+    def home_views(self, queued: bool = True) -> tuple[JobView, ...]:
+        """Return the jobs whose home is here; with `queued` also the lists, and the jobs that have not started."""
         here = self.context.info.number
         unread = [view for job, view in self._unreadable.items() if job not in self.homes and self.is_stored(job)]
-        views = (job.view() for job in self._listed())
+        views = (job.view() for job in self._listed(queued))
         return (*views, *(replace(view, home=here, node=here) for view in unread))
 
     def views_for_peers(self) -> tuple[JobView, ...]:

@@ -39,14 +39,17 @@ from omcore.jobs.processors import mode_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.reservations import Reservations
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.jobs.store import Meta, PodFiles, new_job_id, valid_job_id
+from omcore.jobs.store import Clock, Meta, PodFiles, new_job_id, valid_job_id
 from omcore.jobs.waiting import until
 from omcore.keys.private_files import sync_path
+from omcore.language import job_variables
+from omcore.language.placeholders import filled
 from omcore.language.task_lines import as_typed
 from omcore.protocol.codec import MAX_PEER_BYTES, pack, unpack
 from omcore.protocol.messages import Launch, Launched, Reserve, Reserved, Unreserve
 from omcore.runtime.handlers import Handlers
 from omcore.types import (
+    KNOWS_BATCHES,
     KNOWS_QUEUE,
     Account,
     Actor,
@@ -57,6 +60,7 @@ from omcore.types import (
     RunSpec,
     replace,
 )
+from omcore.types.batches import LONGEST_SCRIPT
 from omcore.types.input_mark import InputMark
 from omcore.users.confinement import FREE, Confinement, within
 
@@ -75,6 +79,7 @@ class Granted(NamedTuple):
     node: NodeId
     wishes: JobWishes
     entry: JobId = JobId("")  # the queued list or job that starts it
+    values: tuple[tuple[str, int], ...] = ()  # of placeholders, where the queue knows better
 
 
 class Checked(NamedTuple):
@@ -125,6 +130,10 @@ class JobStarter:
             check_request(self._jobs, spec, network)
         if not spec.command or not spec.command[0] or any("\0" in word for word in spec.command):
             raise UsageError("There is no command to run.", "omview run -- COMMAND ARG...")
+        if spec.output and (not spec.output.out or "\0" in spec.output.out + spec.output.err):
+            raise UsageError("That is not the name of a file for the output.")
+        if len(spec.script) > LONGEST_SCRIPT:
+            raise UsageError(f"A script can have {LONGEST_SCRIPT >> 10} KiB.", "Move its data into another file.")
         together = ("together", "on") if spec.checkpoints or gpus else ()
         return Checked(network, wishes or self._settings.wishes((*spec.wishes, *together)), account)
 
@@ -170,7 +179,7 @@ class JobStarter:
         return info is not None and info.knows >= KNOWS_QUEUE
 
     async def _run(self, spec: RunSpec, actor: Actor, checked: Checked, granted: Granted) -> HomeJob:
-        (network, wishes, account), (job, runner, _, entry), user = checked, granted, self.owner(actor)
+        (network, wishes, account), (job, runner, _, entry, _), user = checked, granted, self.owner(actor)
         spec = replace(spec, net=f"own={network.address}" if network.address else network.net)
         spec = replace(spec, processor=mode_for(self._context, spec, runner))
         if runner == self._context.me and self._context.settings.drain:
@@ -179,6 +188,7 @@ class JobStarter:
                 f"{name} is drained: nothing starts on it.", f"omview run --on NODE; or: omview undrain {name}"
             )
         refuse_job(self._jobs, actor.uid)
+        spec = self._for_runner(spec, granted)
         token = secrets.token_bytes(16)
         meta = Meta(
             id=job,
@@ -199,6 +209,8 @@ class JobStarter:
             request=spec.queue,
             entry=entry,
             detached=spec.detach,
+            clock=Clock(spec.time, since=time.time()) if spec.time else None,
+            output=clean(spec.output.out, 300) if spec.output else "",
             input=InputMark(closed=spec.detach and not spec.tty) if spec.checkpoints and 0 not in spec.tty else None,
         )
         share = self._context.cpu.of(actor.uid)
@@ -217,6 +229,19 @@ class JobStarter:
             home.terminal.type(0, b"", eof=not spec.tty)
         await self._begin(home, spec, runner, token, account, actor)
         return home
+
+    def _for_runner(self, spec: RunSpec, granted: Granted) -> RunSpec:
+        """Fill in the job's id and the names of its files.  Raises `Refused` if its node would ignore them."""
+        cluster, whole = self._context.cluster, granted.entry or granted.job
+        name = cluster.name(granted.node)
+        if (spec.output or spec.script) and cluster.infos[granted.node].knows < KNOWS_BATCHES:
+            raise Refused(f"The omview on {name} is too old for output files.", f"Update omview on {name}.")
+        env = job_variables.with_id(spec.env, whole, is_task=spec.batch or whole != granted.job)
+        if files := spec.output:
+            task = job_variables.value_of(env, job_variables.TASK) or 0
+            values = {"j": whole, "a": task, "N": name, "r": 0, **dict(granted.values)}
+            files = replace(files, out=filled(files.out, values), err=filled(files.err, values))
+        return replace(spec, env=env, output=files, after=())
 
     async def _begin(
         self, home: HomeJob, spec: RunSpec, runner: NodeId, token: bytes, account: Account | None, actor: Actor
@@ -304,7 +329,7 @@ class JobStarter:
         if not spec.name:
             return self._jobs.free_name(spec.command[0])
         wanted = checked_name(spec.name)
-        if wanted in self._jobs.names():
+        if self._jobs.is_taken(wanted):
             raise UsageError(f"A job called {wanted} runs already.", "Choose another --name.")
         return wanted
 

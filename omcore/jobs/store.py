@@ -14,7 +14,7 @@ import secrets
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TypeVar
+from typing import Literal, TypeVar
 
 import msgspec
 
@@ -34,7 +34,7 @@ from omcore.jobs.network_options import NetworkOptions
 from omcore.keys.private_files import sync_path
 from omcore.pods.control.spawn import is_alive
 from omcore.protocol.codec import pack, unpack
-from omcore.types import Account, CheckpointPolicy, Files, HomeDoor, JobId, JobWishes, Resources
+from omcore.types import Account, CheckpointPolicy, Files, HomeDoor, JobId, JobWishes, Resources, TimeLimit
 from omcore.types.input_mark import InputMark
 
 META = "job.json"
@@ -53,6 +53,30 @@ _JOB_ID = re.compile("[0-9a-f]{32}")
 
 T = TypeVar("T")
 D = TypeVar("D")
+
+
+Why = Literal["time", "cancel", "requeue"]
+
+
+class Clock(msgspec.Struct, frozen=True):
+    """How long a job with a time limit has run; see `time_limits.py`."""
+
+    limit: TimeLimit
+    ran_s: float = 0.0  # before `since`
+    since: float = 0.0  # it has been running since then, in seconds since 1970; 0: it does not run
+    warned: bool = False
+
+    def ran_s_at(self, now: float) -> float:
+        """Return how long the job has run by then."""
+        return self.ran_s + (max(0.0, now - self.since) if self.since else 0.0)
+
+
+class Ending(msgspec.Struct, frozen=True):
+    """Why omview has told a job to end, and when it kills it."""
+
+    why: Why
+    kill_at: float  # seconds since 1970
+    killed: bool = False
 
 
 class Meta(msgspec.Struct, frozen=True):
@@ -91,6 +115,14 @@ class Meta(msgspec.Struct, frozen=True):
     input: InputMark | None = None  # of a job that has checkpoints or has resumed: it has at least this much
     cancelled: tuple[int, float] | None = None  # the last signal of `omview kill` that ends programs, and its time
     detached: bool = False  # it was started so
+    clock: Clock | None = None
+    ending: Ending | None = None
+    output: str = ""  # the file that it was given for its output
+
+    @property
+    def timed_out(self) -> bool:
+        """Whether the job was told to end because its time was used up."""
+        return self.ending is not None and self.ending.why == "time"
 
     @property
     def task_of(self) -> JobId:

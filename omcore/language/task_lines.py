@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 
+from omcore.language.job_variables import TASK, value_of, with_threads, with_values
 from omcore.types import RunSpec, replace
 from omcore.types.queue import LONGEST_COMMAND
 
-TASK_NUMBER = "OMVIEW_TASK"
 POSIX_SHELL = ("/bin/sh",)
 LAST_LINE = "\nexit"
 """Keeps bash and zsh from replacing themselves with the last program, which changes statuses and what `setsid` does."""
@@ -43,16 +43,13 @@ def as_typed(command: tuple[str, ...]) -> tuple[str, ...]:
 
 def spec_of(spec: RunSpec, shell: tuple[str, ...], number: int, line: str) -> RunSpec:
     """Return the request that starts one line of the list that `spec` describes."""
-    others = (one for one in spec.env if not one.startswith(f"{TASK_NUMBER}="))
-    return replace(spec, command=command_of(shell, line), env=(*others, f"{TASK_NUMBER}={number}"), batch=True)
+    return replace(spec, command=command_of(shell, line), env=with_values(spec.env, {TASK: number}), batch=True)
 
 
 def with_variables(spec: RunSpec, cores: int) -> RunSpec:
     """Limit numerical libraries to this many cores, and make Python print at once, unless the user has chosen."""
-    wanted = {"PYTHONUNBUFFERED": 1, "OMP_NUM_THREADS": cores}
-    chosen = {one.partition("=")[0] for one in spec.env}
-    more = (f"{name}={value}" for name, value in wanted.items() if value and name not in chosen)
-    return replace(spec, env=(*spec.env, *more))
+    unbuffered = ("PYTHONUNBUFFERED=1",) if value_of(spec.env, "PYTHONUNBUFFERED") is None else ()
+    return replace(spec, env=with_threads((*spec.env, *unbuffered), cores))
 
 
 def programs_of(line: str) -> tuple[str, ...]:

@@ -206,6 +206,11 @@ def _request_fields(message: Any) -> dict[str, str | int] | None:
             return {"what": "restore", "target": message.job, "to": message.on}
         case requests.SubmitList():
             return {"what": "queue", "target": clean(message.spec.name, 64) or "a list"}
+        case requests.SubmitBatch():
+            return {"what": "queue", "target": clean(message.label, 64) or "a batch job"}
+        case requests.SteerBatch():
+            index = "" if message.index is None else f"_{message.index}"
+            return {"what": message.action, "target": f"batch job {message.number}{index}"}
         case requests.Retry():
             return {"what": "retry", "target": message.job}
         case requests.RetryTask():

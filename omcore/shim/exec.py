@@ -110,6 +110,7 @@ def _become_job(run: dict[str, Any], relay: Relay, hardening: Hardening, step: l
         syscalls.give_up_privileges()
     if run.get("descriptors"):
         first_process.take_descriptors(run["descriptors"], relay.channels, report)
+        first_process.take_files(run["descriptors"], step)
     _limits(files, step)  # only now: a descriptor may be above it
     syscalls.reset_signals(run.get("ignored", ()), run.get("blocked", ()))
     for name in run.get("programs", ()):

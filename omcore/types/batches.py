@@ -12,7 +12,7 @@ import msgspec
 from omcore.types.ids import JobId
 from omcore.types.queue import MOST_TASKS
 
-SCRIPT = "/run/omview-script"
+SCRIPT = "/run/batch-script"
 """Where a job finds `RunSpec.script`, on whichever node it runs."""
 LONGEST_SCRIPT = 128 << 10
 LONGEST_LABEL = 1024

@@ -161,6 +161,8 @@ class JobView(msgspec.Struct, frozen=True):
     adopted_pid: int = 0  # the PID that it had on its home when it was adopted
     cancelled: bool = False  # `omview kill` has ended it; False also from an older home
     stalled: bool = False  # it waits for a silent node, its home or a disk; the note says which
+    timed_out: bool = False  # it was told to end because its time was used up
+    output: str = ""  # the file that it was given for its output
 
     def __post_init__(self) -> None:
         """Supply what an older node has not sent."""

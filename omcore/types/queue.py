@@ -12,6 +12,7 @@ from omcore.types.ids import JobId
 MOST_TASKS = 1_000_000
 MOST_RETRIES = 100
 MOST_RESULT_WORDS = 32  # in one question, so that the answer fits in a message
+MOST_ASKED = 200  # jobs in one `AskAbout`
 MOST_CORES = 1 << 16
 LONGEST_COMMAND = (128 << 10) - 1
 """In bytes: the kernel's limit for one argument."""

@@ -125,7 +125,7 @@ def jobs_seen(jobs: Iterable[JobView], user: str, hides: bool = False) -> tuple[
     """Reduce other users' jobs to their names; if /proc hides processes, also remove program and PID."""
 
     def see(job: JobView) -> JobView:
-        job = replace(job, why_not=withheld(job.why_not), note="", note_about="", staying=())
+        job = replace(job, why_not=withheld(job.why_not), note="", note_about="", staying=(), output="")
         return replace(job, command=(), pid=0) if hides else replace(job, command=job.command[:1])
 
     return tuple(job if user and job.user == user else see(job) for job in jobs)

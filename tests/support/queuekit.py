@@ -1,8 +1,11 @@
 """Queued jobs and lists on real engines of two cores each."""
 
 import asyncio
+import contextlib
 
+from omcore.protocol.requests import AskBatches, SubmitBatch
 from omcore.types import Resources, replace
+from omcore.types.batches import SCRIPT
 from tests.support.engines.kit import WAIT_S, spec, until
 
 GATE = "until test -e go; do sleep 0.05; done"
@@ -61,3 +64,23 @@ async def nothing_is_reserved(*engines):
 
 def lines(path):
     return path.read_text().split() if path.exists() else []
+
+
+async def batch(at, cwd, script, on="", output=None, time=None, **more):
+    run = replace(spec(SCRIPT, on=on), cwd=str(cwd), script=f"#!/bin/sh\n{script}\n".encode(), output=output, time=time)
+    return await at.client.submit_batch(SubmitBatch(run, **more))
+
+
+async def batch_rows(at, **conditions):
+    return [row async for row in at.client.batches(AskBatches(**conditions))]
+
+
+async def batch_until(at, *states):
+    rows = []
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(WAIT_S):
+            while tuple(row.state for row in rows) != states:
+                await asyncio.sleep(0.05)
+                rows = await batch_rows(at)
+    assert tuple(row.state for row in rows) == states
+    return rows

@@ -47,5 +47,7 @@ class FrontEnds:
         if sandbox and not (who is requests.Who.ANYBODY and type(request) in requests.LOOKING):
             text = f"This program {sandbox}, so the engine for all users gives it read-only access."
             raise Refused(text, "Run the command in an ordinary login.")
-        if isinstance(request, requests.Run | requests.SubmitList | requests.Adopt | requests.AdoptAt):
+        if isinstance(
+            request, requests.Run | requests.SubmitList | requests.SubmitBatch | requests.Adopt | requests.AdoptAt
+        ):
             self._permissions.check_runs(actor)

@@ -33,6 +33,7 @@ from omcore.handoff.takeover import receivers
 from omcore.host.criu import Criu
 from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.job_trees import FEW_JOBS
+from omcore.jobs import time_limits
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.job_settings import JobSettings
@@ -268,6 +269,7 @@ class JobManager:
             lambda: self.recovery.tick(now),
             lambda: self.memory_guard.tick(now),
             lambda: self.queue.tick(now),
+            lambda: time_limits.tick(self.jobs),
             lambda: self.reservations.tick(now),
             lambda: self.evictions.tick(now),
             self._ends.tick,
@@ -391,6 +393,7 @@ class JobManager:
             self.queue,
             self.queue.displaced,
             self.queue.results,
+            self.queue.batches,
         )
 
     # -- what jobs report, see `JobEvents`

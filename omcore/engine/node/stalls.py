@@ -31,6 +31,7 @@ NEED_FILES = frozenset((
     messages.SendCheckpoint, messages.SendFiles, messages.SumFiles, messages.TakeCheckpoint, messages.TakeFiles,
     messages.TakeKey, requests.SubmitList, requests.AskTasks, requests.AskTaskOutput, requests.Retry,
     requests.RetryTask, requests.CancelTask, requests.CorrectTasks, requests.AdoptAt, messages.AdoptHere,
+    requests.SubmitBatch, requests.AskBatches, requests.SteerBatch,
 ))  # fmt: skip
 _LOADED_LATE = (
     "cryptography.exceptions",

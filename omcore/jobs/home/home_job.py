@@ -51,6 +51,7 @@ TELL_S = 7 * 24 * 3600.0
 WAIT_S = 15.0
 """Report which node a move waits for after this long without progress, and at least three times its forecast."""
 PARKED = "parked-"
+_FROZEN = (Step.FREEZE, Step.SHIP, Step.RESTORE, Step.COMMIT)
 
 
 class HomeJob:
@@ -175,6 +176,12 @@ class HomeJob:
         """Whether a move is open, or the job is being saved: nothing else may freeze it then."""
         open_move = self.machine.journal is not None and self.machine.journal.move is not None
         return open_move or self.saving or any(progress.running for progress in self._tracks.values())
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether the job stands still for a move."""
+        progress = self._current()
+        return self._silent is not None or (progress is not None and progress.step in _FROZEN)
 
     @property
     def migrating(self) -> bool:

@@ -59,6 +59,7 @@ class HomeStreams:
             lambda piece: self.tell_runner(PieceIn(home.id, piece)), adopted=bool(home.meta.deputy)
         )
         self.stopped = 0  # signal by which its user stopped it
+        self.paused = False  # frozen, because its node is not lent now
         self.started = False  # the runner has confirmed that the job runs
         self.older_runner = False  # the runner's engine does not support parts
         self.family = Family()  # of a part
@@ -131,7 +132,7 @@ class HomeStreams:
             self.terminal.adopt_input(message.taken, message.sig_taken)
         self.heard = self._context.now()
         self._urgent = False
-        self.started, self.taken = True, message.taken
+        self.started, self.taken, self.paused = True, message.taken, message.paused
         self.terminal.took_input(message.taken)
         self._home.note_end_of_input(message.taken)
         if self._home.checkpoints:

@@ -155,12 +155,12 @@ class LocalCopy:
         """
         record = first_record(self.id, home, token)
         self.pods.starter, self.pod_options.detached = home, spec.detach
-        network = checked(network_options_for(spec))
+        network, many = checked(network_options_for(spec)), spec.batch or spec.script
         async with self._jobs.addresses.claim(network.address) if network.address else contextlib.nullcontext():
             self._jobs.records.write_network(self.id, network)
             self._jobs.records.write_owner(self.id, account)
             try:
-                pod = await self.pods.create(record.pod, self._jobs.pod_fork_server if spec.batch else None)
+                pod = await self.pods.create(record.pod, self._jobs.pod_fork_server if many else None)
                 await self.pods.address(pod, self._jobs.addresses.answer)
                 await self.network.join(pod, home)
                 self._jobs.records.write(record)

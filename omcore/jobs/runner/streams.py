@@ -56,7 +56,7 @@ class RunnerStreams:
         self._welcome = True  # home knows our stream offsets
         self._flushing: asyncio.TimerHandle | None = None
         self._flushed = 0.0
-        self._unprotected = ""
+        self._unprotected, self._paused = "", False
         self._family: Family | None = None  # as last reported
         self.stopped = 0  # signal by which its user stopped it
         self._closed: dict[str, int] = {}  # where each stream has ended that the job has closed
@@ -149,7 +149,13 @@ class RunnerStreams:
             self._family, self._welcome = counters.family, False
         if pod and pod.unprotected != self._unprotected:
             self._unprotected, self._welcome = pod.unprotected, False
-        self._context.post(record.authority, replace(said, family=counters.family, unprotected=self._unprotected))
+        if self._is_paused() != self._paused:
+            self._paused, self._welcome = not self._paused, False
+        said = replace(said, family=counters.family, unprotected=self._unprotected, paused=self._paused)
+        self._context.post(record.authority, said)
+
+    def _is_paused(self) -> bool:
+        return self._copy.pod is not None and self._copy.pod.paused
 
     def say_stranded(self) -> None:
         """Tell home if the job waits for an instruction that this processor lacks."""
@@ -204,7 +210,7 @@ class RunnerStreams:
     def tick(self, now: float) -> None:
         """Once a second, resend what home has not acknowledged."""
         self.say_stranded()
-        if not self._welcome:
+        if not self._welcome or self._is_paused() != self._paused:
             self.say_runner(hello=True)
         if self._copy.machine.state is not CopyState.GONE and self._relay.due(now):
             self._flush_soon()

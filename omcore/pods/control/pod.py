@@ -19,7 +19,7 @@ import asyncio
 import contextlib
 import os
 import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 from typing import Any, Self
 
@@ -96,6 +96,7 @@ from omcore.shim.protocol import (
     WaiveCall,
 )
 from omcore.types import RunSpec
+from omcore.types.batches import SCRIPT
 
 _PROBE_S = 60.0
 
@@ -433,7 +434,7 @@ class Pod:
                 "ignored": run.ignored,
                 "blocked": run.blocked,
                 "settings": run.settings,
-                "descriptors": [msgspec.structs.asdict(one) for one in run.descriptors],
+                "descriptors": [*(msgspec.structs.asdict(one) for one in run.descriptors), *_files_of(run)],
             },
         )
         answer = await self.link.call(call)
@@ -738,3 +739,12 @@ def _family(payload: bytes) -> Family:
     if stop and not all(0 <= number < 1 << 63 for number in (stop.signum, stop.sig_taken, *stop.printed)):
         stop = None
     return Family(forked, count % (1 << 63), signals[-frames.PARENT_SIGNALS :], killed[:200], stop, end)
+
+
+def _files_of(run: RunSpec) -> Iterator[dict[str, Any]]:
+    """Describe the script and the output files for `omcore.shim.inherited.first_process`, after other descriptors."""
+    if run.script:
+        yield {"kind": "script", "number": 0, "path": SCRIPT, "data": run.script}
+    if files := run.output:
+        yield {"kind": "output", "number": 1, "path": files.out, "append": files.append}
+        yield {"kind": "output", "number": 2, "path": files.err or files.out, "append": files.append}

@@ -42,6 +42,9 @@ def start_error(answer: dict[str, Any]) -> PodError:
         return CommandNotFound(f"{subject}: command not found", hint, missing=subject)
     if step == "exec":
         return CommandNotExecutable(f"{subject}: {why}", "Is it a program, and may you run it?", missing=subject)
+    if step == "output":
+        text = f"The output cannot be written to {subject}: {why}"
+        return CommandNotExecutable(text, "Name a file that the job's node may write.", missing=subject)
     if step == "cwd":
         hint = "The working directory must exist inside the pod; /run is empty there."
         return PodError(f"{subject}: {why}", hint, missing=subject)

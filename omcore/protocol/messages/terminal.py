@@ -122,6 +122,7 @@ class Owner(msgspec.Struct, frozen=True):
     closed: tuple[int, int, int] = (-1, -1, -1)  # where the job has closed its input, output and errors; -1: not
     family: Family | None = None
     unprotected: str = ""  # which of its changes to files a restart could not undo
+    paused: bool = False  # it is frozen, because its node is not lent now
 
 
 class Welcome(msgspec.Struct, frozen=True):

@@ -160,6 +160,7 @@ TABLE = (
     Row(204, queue.AskBatches, ANYBODY, QUESTION, looks=True),
     Row(206, queue.SteerBatch, ANYBODY, ORDER),
     Row(207, queue.AskAbout, ANYBODY, QUESTION, looks=True),
+    Row(208, queue.AskWaiting, ANYBODY, QUESTION, looks=True),
     # terminals
     Row(12, terminal.Attach, OWNER, QUESTION),
     Row(13, terminal.AskLogs, OWNER, QUESTION, looks=True),

@@ -7,8 +7,8 @@ from typing import Annotated, ClassVar, Literal
 import msgspec
 
 from omcore.types import JobId, JobView, RunSpec, TaskState, TaskView
-from omcore.types.batches import LONGEST_LABEL, MOST_NUMBERS, BatchRow, Index, Indexes, Number, Numbers
-from omcore.types.queue import MOST_RESULT_WORDS, MOST_RETRIES, Count, SignalNumber, Whom
+from omcore.types.batches import LONGEST_LABEL, BatchRow, Index, Indexes, Number, Numbers
+from omcore.types.queue import MOST_ASKED, MOST_RESULT_WORDS, MOST_RETRIES, Count, SignalNumber, Whom
 
 _Offset = Annotated[int, msgspec.Meta(ge=0, le=1 << 60)]
 
@@ -152,4 +152,8 @@ class SteerBatch(msgspec.Struct, frozen=True):
 class AskAbout(msgspec.Struct, frozen=True):
     """Send one `ClusterView` that has, of all jobs, only those of this home with these names or whole ids."""
 
-    words: Annotated[tuple[str, ...], msgspec.Meta(max_length=MOST_NUMBERS)]
+    words: Annotated[tuple[str, ...], msgspec.Meta(max_length=MOST_ASKED)]
+
+
+class AskWaiting(msgspec.Struct, frozen=True):
+    """Send, in several `Results`, the waiting jobs of this home that a `ClusterView` counts as `unlisted`."""

@@ -7,6 +7,7 @@ notifies the home when it has room.  Requests are repeated periodically in case 
 from __future__ import annotations
 
 import asyncio
+import bisect
 import contextlib
 import itertools
 import math
@@ -75,6 +76,13 @@ class Waiter(ABC):
         """Claim the next waiting job now.  Return a coroutine that starts it, or requeues it and raises `OmError`."""
 
 
+class Place(NamedTuple):
+    """Where a waiter that is ready stands."""
+
+    demand: Demand
+    turn: tuple[float, int]
+
+
 class WaitingLine:
     """The queued jobs with the same resource and placement needs, and the nodes' answers to their request."""
 
@@ -91,8 +99,12 @@ class WaitingLine:
 class Dispatcher:
     """Reserves resources on the nodes for all queued jobs of this home."""
 
-    def __init__(self, jobs: Jobs, settings: JobSettings, waiters: Callable[[], Iterable[Waiter]]) -> None:
-        self._jobs, self._context, self._settings, self._waiters = jobs, jobs.context, settings, waiters
+    def __init__(self, jobs: Jobs, settings: JobSettings) -> None:
+        self._jobs, self._context, self._settings = jobs, jobs.context, settings
+        self._groups: dict[Demand, list[Waiter]] = {}  # the waiters that are ready, each group in its turns
+        self._places: dict[Waiter, Place] = {}
+        self._arrivals = itertools.count()
+        self._stopped = False
         self._lines: dict[Demand, WaitingLine] = {}
         self._life = 1 + secrets.randbits(40)
         self._tickets = itertools.count(self._life)
@@ -166,8 +178,36 @@ class Dispatcher:
 
     # -- lines
 
-    def changed(self) -> None:
-        """Note that a queue entry was added or removed, or that its needs or number of waiting jobs changed."""
+    def changed(self, waiter: Waiter) -> None:
+        """Note that a waiter is new, or that its needs or its number of ready jobs may have changed."""
+        old = self._places.get(waiter)
+        demand = self._demand(waiter) if waiter.ready and not self._stopped else None
+        if old is not None and (old.demand, old.turn[0]) != (demand, waiter.since):
+            group = self._groups[old.demand]
+            del group[bisect.bisect_left(group, old.turn, key=self._turn)], self._places[waiter]
+            if not group:
+                del self._groups[old.demand]
+        if demand is not None and waiter not in self._places:
+            self._places[waiter] = Place(demand, (waiter.since, next(self._arrivals)))
+            group = self._groups.setdefault(demand, [])
+            bisect.insort(group, waiter, key=self._turn)
+            if (line := self._lines.get(demand)) and not line.waiters and len(group) == 1:
+                line.waiters = group
+        if old or demand:
+            self._group_soon()
+
+    def stop(self) -> None:
+        """Start no more jobs."""
+        self._stopped = True
+        for group in self._groups.values():
+            group.clear()
+        self._groups, self._places = {}, {}
+        self._group_soon()
+
+    def _turn(self, waiter: Waiter) -> tuple[float, int]:
+        return self._places[waiter].turn
+
+    def _group_soon(self) -> None:
         if not self._grouping:
             self._grouping = True
             asyncio.get_running_loop().call_soon(self._group)
@@ -179,14 +219,12 @@ class Dispatcher:
 
     def _group(self) -> None:
         self._grouping = False
-        groups: dict[Demand, list[Waiter]] = defaultdict(list)
-        for waiter in sorted((one for one in self._waiters() if one.ready), key=lambda one: one.since):
-            groups[self._demand(waiter)].append(waiter)
+        groups = self._groups
         for line in self._lines.values():
             line.waiters = []
             line.woken.set()
         lines = Counter[Actor]()
-        for demand in sorted(groups, key=lambda one: -one.wishes.priority):
+        for demand in sorted(groups, key=lambda one: (-one.wishes.priority, groups[one][0].since)):
             lines[demand.actor] += 1
             if lines[demand.actor] <= MOST_LINES:
                 if demand not in self._lines:
@@ -204,7 +242,7 @@ class Dispatcher:
 
     async def _serve(self, line: WaitingLine) -> None:
         try:
-            while ready := [one for one in line.waiters if one.ready]:
+            while ready := list(itertools.islice((one for one in line.waiters if one.ready), 2)):
                 line.woken.clear()
                 due = self._best(line.demand, lambda node: line.due[node] <= self._context.now())
                 if due and not (self._jobs.going_down or file_server.stalled()):
@@ -220,7 +258,7 @@ class Dispatcher:
                 self._context.post(node, Unreserve(ticket=line.ticket))
 
     async def _try(self, line: WaitingLine, ready: list[Waiter], node: NodeId) -> None:
-        now, demand, waiter = self._context.now(), line.demand, min(ready, key=lambda one: one.since)
+        now, demand, waiter = self._context.now(), line.demand, ready[0]
         again_s = min(MOST_LASTS_S / 3, max(AGAIN_S, len(self._open) * len(self._lines) / QUESTIONS_PER_S))
         job, line.due[node] = waiter.next_id(), now + again_s
         waiting = line.ticket, now - line.since, 3 * again_s, node in line.holders, len(ready) + waiter.ready > 2
@@ -230,14 +268,13 @@ class Dispatcher:
             return
         for other in (line.holders - {node}) | ({node} if not (answer.why and waiting[-1]) else set()):
             line.due.pop(other, None)
-        if not (waiter.ready and waiter in line.waiters):
+        if not (waiter.ready and line.waiters and waiter in self._places and self._places[waiter].demand == demand):
             self._context.post(node, Unreserve(job))
             return
         line.holders &= {node}
         line.since = waiter.since = self._context.now()
         self._context.spawn(self._start(waiter, job, node, waiter.start(job, node)))
-        if not waiter.ready:
-            self.changed()
+        self.changed(waiter)
 
     def _hold(self, line: WaitingLine) -> bool:
         """Choose one more node to save up freed resources for these queued jobs, if they have waited long enough."""
@@ -267,15 +304,15 @@ class Dispatcher:
                 pause_s = AVOID_S if waiter.disk_error else min(2 * pause_s, AVOID_MOST_S)
                 why = f"it could not start on {self._context.cluster.name(node)}: {error.text.rstrip('.')}"
                 waiter.failures[node] = now + pause_s, pause_s, why
-                self._context.spawn(self._changed_after(pause_s))
-            self.changed()
+                self._context.spawn(self._changed_after(waiter, pause_s))
         finally:
+            self.changed(waiter)
             starting.close()
             self._context.post(node, Unreserve(job))
 
-    async def _changed_after(self, seconds: float) -> None:
+    async def _changed_after(self, waiter: Waiter, seconds: float) -> None:
         await asyncio.sleep(seconds + 0.01)
-        self.changed()
+        self.changed(waiter)
 
     # -- explanations
 

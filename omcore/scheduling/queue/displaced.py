@@ -32,7 +32,6 @@ class Displaced:
         self._jobs, self._context = jobs, jobs.context
         self._dispatcher, self._suspensions, self._migrator = dispatcher, suspensions, migrator
         self.waiters: dict[JobId, Suspended] = {}
-        self._ready: dict[JobId, Demand] = {}
 
     def handlers(self) -> Handlers:
         return Handlers(nodes={MakeWay: self._make_way})
@@ -72,9 +71,8 @@ class Displaced:
             if home.end is not None and home.suspended == FOR_ROOM:
                 self.waiters[job] = before.get(job) or Suspended(home, self._suspensions, self._migrator)
                 home.note = self._dispatcher.why(self.waiters[job])
-        if (ready := {job: one.demand for job, one in self.waiters.items() if one.ready}) != self._ready:
-            self._ready = ready
-            self._dispatcher.changed()
+        for waiter in {*before.values(), *self.waiters.values()}:
+            self._dispatcher.changed(waiter)
 
 
 class Suspended(Waiter):

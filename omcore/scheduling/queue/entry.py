@@ -12,14 +12,17 @@ from typing import Any, TypeVar
 from omcore.common.text import clean
 from omcore.errors import CommandNotExecutable, CommandNotFound, OmError, Refused
 from omcore.handoff import inputs
-from omcore.jobs.home.exit_messages import left_behind
+from omcore.jobs import time_limits
+from omcore.jobs.home.exit_messages import OUT_OF_TIME, left_behind
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.start import Granted
 from omcore.language import task_lines
 from omcore.language.failures import TAIL_BYTES
+from omcore.language.job_variables import TASK, with_values
+from omcore.language.placeholders import filled
 from omcore.protocol.messages import NextTask, TaskDone
-from omcore.scheduling.queue import large_output, series
-from omcore.scheduling.queue.outcome import outcome_of
+from omcore.scheduling.queue import batch_store, large_output, series
+from omcore.scheduling.queue.outcome import Outcome, outcome_of
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.stalls import with_stalls
 from omcore.scheduling.queue.store import Chunk, Settings, Summary
@@ -34,6 +37,7 @@ from omcore.types import (
     TaskView,
     replace,
 )
+from omcore.types.batches import Reason
 
 T = TypeVar("T")
 
@@ -67,7 +71,8 @@ class StoredQueueEntry(Queued):
             limited = f"it runs at most {self.settings.at_once} at a time (-j)"
             if self.settings.held:
                 limited = f"it is held. To let it continue: omview job {self.name} -j {self.settings.at_once or 'any'}"
-            note = limited if self.counts["waiting"] > self._starting and not self.ready else view.note
+            is_limited = self.counts["waiting"] > self._starting and not self.ready
+            note = limited if is_limited and not self.settings.awaited else view.note
             suspended = sum(bool(home.suspended) for home in self.running.values())
             queue = replace(view.queue, left_s=self._left_s(), suspended=suspended)
             row = replace(view, note=self._with_remarks(note), queue=queue)
@@ -76,9 +81,9 @@ class StoredQueueEntry(Queued):
         if self.settings.is_list:
             status = int(view.queue.done < view.queue.total)
             cancelled = bool(status and self.settings.cancelled)
-            return replace(view, status=status, note=self._with_remarks(""), cancelled=cancelled)
+            return replace(view, status=status, note=self._with_remarks(view.note), cancelled=cancelled)
         if self.last is None or self.last.status is None:
-            note = "it was cancelled before it started"
+            note = view.note or "it was cancelled before it started"
             return replace(view, status=-self.settings.cancelled, note=note, cancelled=True)
         return replace(view, status=self.last.status, note=self.last.note, note_about=self.last.note_about)
 
@@ -105,7 +110,7 @@ class StoredQueueEntry(Queued):
             await self._shared.store.save(settings := how(self.settings), states, become)
             self.settings = settings
             self.counts[become] += sum(self.counts.pop(state, 0) for state in states)
-        self._shared.dispatcher.changed()
+        self._shared.changed(self)
         self._context.changed()
 
     async def cancel(self, signum: int) -> None:
@@ -123,18 +128,18 @@ class StoredQueueEntry(Queued):
         await self.conclude()
         return state
 
-    async def run_again(self, number: int = 0) -> TaskState:
-        """Queue one task again, or with 0 all, if it has failed or was cancelled.  Return the state that it had."""
+    async def run_again(self, number: int = 0, states: tuple[TaskState, ...] = ("failed", "cancelled")) -> TaskState:
+        """Queue one task again, or with 0 all, if it is in one of `states`.  Return the state that it had."""
 
         def reopened(old: Settings) -> Settings:
             others = self.counts["failed"] if number else 0
-            return replace(old, cancelled=0, ended=0.0, earlier_fails=others, failing="")
+            return replace(old, cancelled=0, ended=0.0, earlier_fails=others, failing="", failed_before="")
 
         self.failures.clear()
         self._choice.failing.try_again(self._context.now())
         if number:
-            return await self._turn(reopened, number, ("failed", "cancelled"), "waiting")
-        await self.change(reopened, ("failed", "cancelled"))
+            return await self._turn(reopened, number, states, "waiting")
+        await self.change(reopened, states)
         return "failed"
 
     async def _turn(
@@ -145,7 +150,7 @@ class StoredQueueEntry(Queued):
             if (state := await self._shared.store.turn(settings, number, states, become)) in states:
                 self.settings = settings
                 self._count(state, become)
-        self._shared.dispatcher.changed()
+        self._shared.changed(self)
         self._context.changed()
         return state
 
@@ -155,6 +160,8 @@ class StoredQueueEntry(Queued):
         if home.suspended:
             await self._shared.suspensions.discard(home.id)
         elif home.end is None:
+            if self.settings.number:
+                time_limits.kill_later(home, "cancel")
             self._shared.jobs.signal_all(home, signum)
             if signum == signal.SIGKILL and home.hearing.silent_s is not None:
                 home.feed(inputs.Decision("drop"))
@@ -176,13 +183,19 @@ class StoredQueueEntry(Queued):
             finally:
                 self._starting -= 1
         settings, spec = self.settings, replace(how.spec, name=self.name, task=0)
-        if settings.is_list:
+        values = {"r": task.runs - 1}
+        if settings.number:
+            values |= {"j": settings.number, "a": int(task.command) if settings.is_array else 0}
+            given = dict(filled(one, {**values, "N": name}).partition("=")[::2] for one in how.variables)
+            env = with_values(spec.env, {**given, TASK: task.number})
+            spec = replace(spec, name=series.name_of(self.name, task), env=env)
+        elif settings.is_list:
             spec = task_lines.spec_of(spec, settings.shell_command, task.number, task.command)
             spec = replace(spec, name=series.name_of(self.name, task), programs=self._programs(task))
             if self._short and self.counts["waiting"] and series.is_possible(shared.jobs, spec, node):
                 spec, shared.series[job] = replace(spec, task=task.number), series.Series(node)
         self._unable.discard(name)
-        granted = Granted(job, node, settings.wishes, settings.id)
+        granted = Granted(job, node, settings.wishes, settings.id, tuple(values.items()))
         try:
             shared.jobs.permissions.check_runs(settings.actor)
             await shared.starter.run(spec, settings.actor, how.gid, how.caller, granted)
@@ -200,7 +213,8 @@ class StoredQueueEntry(Queued):
 
     def _may_start(self, running: int) -> bool:
         full = 0 < self.settings.at_once <= running
-        return bool(self.counts["waiting"]) and not (full or self.settings.held or self.failed_too_often)
+        stands = self.settings.held or self.failed_too_often or self.settings.awaited
+        return bool(self.counts["waiting"]) and not (full or stands)
 
     async def _choose(self, node: str) -> int:
         """Return the number of the next task for this node, or 0 for the first.  Raises `Refused` if none suits it."""
@@ -223,7 +237,7 @@ class StoredQueueEntry(Queued):
             await self._put_back(task)
             return
         self.failures.clear()  # all nodes are equally bad
-        self._shared.dispatcher.changed()
+        self._shared.changed(self)
         if error.missing in spec.programs and error.missing != spec.command[0]:
             await self._put_back(task)
         else:
@@ -286,7 +300,7 @@ class StoredQueueEntry(Queued):
         self.size_bytes += len(done.out) + len(done.err)
         self._note_time(task)
         if not self.counts["waiting"]:
-            self._shared.dispatcher.changed()
+            self._shared.changed(self)
         return following
 
     async def _put_back(self, task: TaskView) -> None:
@@ -312,8 +326,11 @@ class StoredQueueEntry(Queued):
         earlier = task.note.partition("; ")[0]  # kept only after an interrupted run
         task = replace(task, status=home.status, node=self._context.cluster.name(home.runner), took_s=took_s, note=note)
         task = replace(task, note_about="files" if home.end.of_files else "")
-        outcome, again = await outcome_of(home.end), False
-        if outcome in ("done", "failed") and not (self.settings.cancelled or task.number in self._cancelled):
+        outcome, again = await self._outcome(home), False
+        if home.meta.timed_out:
+            task = replace(task, note="; ".join(filter(None, (OUT_OF_TIME, task.note))))
+        was_ended = self.settings.cancelled or task.number in self._cancelled or home.meta.ending
+        if outcome in ("done", "failed") and not was_ended:
             self._judge_node(task)
         if home.hopeful:  # if the lost node comes back, its copy is killed
             home.feed(inputs.Decision("drop"))
@@ -322,6 +339,11 @@ class StoredQueueEntry(Queued):
             again = (
                 failures < self.settings.retries if outcome == "failed" else task.runs - failures < MOST_INTERRUPTIONS
             )
+        if home.meta.ending and home.meta.ending.why == "requeue" and outcome != "taken away":
+            again = True
+        elif self.settings.number:
+            again &= self.settings.rerun
+            await self._note_reason(home, outcome)
         if again and outcome == "interrupted":
             task = replace(task, note=f"an earlier run on {task.node} was interrupted by a reboot or another failure")
         elif earlier:
@@ -339,9 +361,23 @@ class StoredQueueEntry(Queued):
         state: TaskState = "done" if outcome == "done" else "waiting" if again else "failed"
         await self._record(replace(task, state=state), outcome == "failed", output)
 
+    @staticmethod
+    async def _outcome(home: HomeJob) -> Outcome:
+        """Classify a job's end.  One that omview has told to end has not done its work, whatever its status."""
+        assert home.end is not None
+        outcome = await outcome_of(home.end)
+        return "failed" if home.meta.ending and outcome != "taken away" else outcome
+
+    async def _note_reason(self, home: HomeJob, outcome: Outcome) -> None:
+        reason: Reason = "time" if home.meta.timed_out else "node" if outcome == "interrupted" else ""
+        if reason:
+            store, number = self._shared.store, self.settings.number
+            await self._retry(lambda: batch_store.note_reason(store, number, home.id, reason))
+
     def _judge_node(self, task: TaskView) -> None:
         self._has_failed |= bool(task.status)
-        is_nowhere = task.status and set(task_lines.programs_of(task.command)).difference(self._programs(task))
+        called = () if self.settings.number else task_lines.programs_of(task.command)
+        is_nowhere = task.status and set(called).difference(self._programs(task))
         if not is_nowhere:  # a mistyped name is no fault of the node
             self._choice.failing.ended(task.node, task.status or 0, task.took_s, self._context.now())
 
@@ -355,7 +391,7 @@ class StoredQueueEntry(Queued):
                 self.last, was_ready = last, self.ready
                 self._count("running", last.state)
                 if self.ready and not was_ready:
-                    self._shared.dispatcher.changed()
+                    self._shared.changed(self)
 
         await self._retry(write)
         await self.conclude()
@@ -375,6 +411,7 @@ class StoredQueueEntry(Queued):
     def _count(self, old: TaskState, new: TaskState) -> None:
         self.counts[old] -= 1
         self.counts[new] += 1
+        self._shared.entries.update(self)
 
     async def _retry(self, work: Callable[[], Awaitable[T]]) -> T:
         """Retry `work` until it succeeds, so that a full or unresponsive disk loses no result."""

@@ -34,7 +34,7 @@ class Foreground(Queued):
             await line.send(requests.Waiting(""))
             told = -1  # the numbers change constantly, so report again only after a failed start
             while not (await asyncio.wait({self._result}, timeout=TELL_S))[0]:
-                if told < len(self.failures) and (why := self._shared.dispatcher.why(self)):
+                if told < len(self.failures) and (why := self.why()):
                     told = len(self.failures)
                     await line.send(requests.Waiting(f"{self.name}{why.removeprefix('it')}"))
         except BaseException:
@@ -46,7 +46,8 @@ class Foreground(Queued):
         if isinstance(result := self._result.result(), OmError):
             raise result
         if result is None:
-            await line.send(requests.JobEnded(-self.settings.cancelled, f"{self.name} was cancelled before it started"))
+            why = self.why().removeprefix("it") or " was cancelled before it started"
+            await line.send(requests.JobEnded(-self.settings.cancelled, self.name + why))
         return result
 
     async def _listen(self, line: Channel) -> None:
@@ -78,6 +79,7 @@ class Foreground(Queued):
 
     def _finish(self, result: HomeJob | OmError | None) -> None:
         self.counts.clear()
+        self._shared.changed(self)
         if self.settings.cancelled and isinstance(result, HomeJob):
             result.signal(self.settings.cancelled)
         if not self._result.done():

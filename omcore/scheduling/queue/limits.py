@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-
 from omcore.errors import Refused, RemoteProtocolError
 from omcore.runtime.node_views import node_views
 from omcore.scheduling.queue.dispatch import Demand, capacity
-from omcore.scheduling.queue.queued import Queued, Shared
+from omcore.scheduling.queue.entries import Entries
+from omcore.scheduling.queue.queued import Shared
 from omcore.scheduling.queue.store import ROW_BYTES
 from omcore.types import KNOWS_QUEUE
 from omcore.types.queue import LONGEST_COMMAND, MOST_TASKS
 
-MOST_OF_A_USER, MOST_ENTRIES = 1000, 2500
-"""Limits on unfinished entries in one queue, per user and in total.  Each has a row in every view of the cluster."""
+MOST_OF_A_USER, MOST_ENTRIES = 20_000, 50_000
+"""Limits on unfinished entries in one queue, per user and in total."""
 
 
 def check_possible(shared: Shared, demand: Demand) -> None:
@@ -31,12 +30,12 @@ def check_possible(shared: Shared, demand: Demand) -> None:
         raise Refused(text, "Ask for less with --cores, --mem and --gpus.")
 
 
-def check_count(entries: Collection[Queued], uid: int) -> None:
+def check_count(entries: Entries, uid: int) -> None:
     """Raise `Refused` if this user may not add another entry to the queue."""
-    users = [entry.uid for entry in entries if not entry.ended]
-    if users.count(uid) >= MOST_OF_A_USER or (uid in users and len(users) >= MOST_ENTRIES):
+    own = entries.unended[uid]
+    if own >= MOST_OF_A_USER or (own and entries.unended.total() >= MOST_ENTRIES):
         hint = "Put the commands into a file, one on each line: omview run -d --each FILE"
-        raise Refused(f"You have {users.count(uid):,} jobs in this queue, and it is full.", hint)
+        raise Refused(f"You have {own:,} jobs in this queue, and it is full.", hint)
 
 
 def commands_in(piece: bytes, before: int) -> tuple[list[str], int]:

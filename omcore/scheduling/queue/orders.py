@@ -114,7 +114,7 @@ def _held(entry: StoredQueueEntry) -> str:
 
 
 def _check_name(shared: Shared, entry: StoredQueueEntry) -> None:
-    if entry.ended and entry.name in shared.jobs.names():
+    if entry.ended and shared.jobs.is_taken(entry.name):
         raise UsageError(f"Another job is called {entry.name} now.", "Try again when that one has ended.")
 
 
@@ -128,6 +128,8 @@ async def _cancel_task(entry: StoredQueueEntry, order: requests.CancelTask) -> N
 
 
 async def _correct(shared: Shared, entry: StoredQueueEntry, commands: dict[int, str]) -> None:
+    if entry.settings.number:
+        raise UsageError(f"{entry.name} is a batch job, and has no lines to correct.")
     for number in commands:
         _check_number(entry, number)
     checked, size = commands_in("\0".join(commands.values()).encode(errors="surrogatepass"), 0)

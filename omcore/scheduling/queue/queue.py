@@ -7,29 +7,34 @@ import contextlib
 import math
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 
 from omcore.checkpoints.saved.suspension import Suspensions
 from omcore.errors import Refused, RemoteProtocolError, UsageError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.job_settings import JobSettings
+from omcore.jobs.names import name_of
 from omcore.jobs.registry import Jobs
 from omcore.jobs.start import JobStarter, shown_command
 from omcore.jobs.store import new_job_id
+from omcore.language.job_variables import with_threads
 from omcore.language.task_lines import POSIX_SHELL, with_variables
 from omcore.moves.driver.migrate import Migrator
 from omcore.protocol import requests
 from omcore.protocol.codec import pack
 from omcore.protocol.messages import NextTask, TaskDone
 from omcore.runtime.handlers import Caller, Handlers
-from omcore.scheduling.queue import limits, orders
-from omcore.scheduling.queue.dispatch import Demand, Dispatcher, Waiter
+from omcore.scheduling.queue import batch_store, limits, orders
+from omcore.scheduling.queue.batches import Batches
+from omcore.scheduling.queue.dependencies import Dependencies
+from omcore.scheduling.queue.dispatch import Demand, Dispatcher
 from omcore.scheduling.queue.displaced import Displaced
+from omcore.scheduling.queue.entries import Entries
 from omcore.scheduling.queue.entry import StoredQueueEntry
 from omcore.scheduling.queue.foreground import Foreground
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.results import KEEP_S, Results
-from omcore.scheduling.queue.store import QueueStore, Settings, Start, Summary
+from omcore.scheduling.queue.store import ROW_BYTES, QueueStore, Settings, Start, Summary
 from omcore.types import JobId, NodeId, Resources, RunSpec, replace
 from omcore.users.rules import ROOT
 
@@ -37,6 +42,7 @@ KEEP_ENDED, TIDY_S = 50, 60.0
 USER_BYTES = 1 << 30
 """Each user's quota for queued commands and their output, on a system engine."""
 SHOWN_CHARS = 200
+LABEL_CHARS = 40  # of a batch job's label, in its name
 
 
 class Queue:
@@ -46,15 +52,26 @@ class Queue:
         self, jobs: Jobs, settings: JobSettings, starter: JobStarter, suspensions: Suspensions, migrator: Migrator
     ) -> None:
         self._jobs, self._context = jobs, jobs.context
-        self.entries: dict[JobId, Queued] = {}
-        jobs.queued = self.entries
-        self.dispatcher = Dispatcher(jobs, settings, self._waiters)
+        jobs.queued = self.entries = Entries()
+        self.dispatcher = Dispatcher(jobs, settings)
         self.displaced = Displaced(jobs, self.dispatcher, suspensions, migrator)
         self._store = store = QueueStore(self._context.paths.state)
         self._shared = Shared(
-            jobs, settings, starter, suspensions, store, self.dispatcher, self._room, self._remove, {}
+            jobs=jobs,
+            settings=settings,
+            starter=starter,
+            suspensions=suspensions,
+            store=store,
+            dispatcher=self.dispatcher,
+            room_bytes=self._room,
+            remove=self.entries.remove,
+            series={},
+            entries=self.entries,
+            changed=self._changed,
         )
-        self.results = Results(jobs, store)
+        self.results = Results(jobs, store, self.entries)
+        self.batches = Batches(self._shared)
+        self._dependencies = Dependencies(jobs, self.results)
         jobs.series = self._shared.series
         self._arriving = Counter[int]()  # bytes of each user's partly received lists
         self._naming = asyncio.Lock()
@@ -62,7 +79,7 @@ class Queue:
         self._closed = False
 
     def handlers(self) -> Handlers:
-        return Handlers(front_ends={requests.SubmitList: self._submit})
+        return Handlers(front_ends={requests.SubmitList: self._submit, requests.SubmitBatch: self._submit_batch})
 
     async def start(self) -> None:
         """Load the queue.  If its database is unreadable, warn, and keep the file and the records of its jobs."""
@@ -75,26 +92,22 @@ class Queue:
         for home in self._jobs.homes.values():
             home.in_queue = home.id in followed
         for settings, summary in found:
-            entry = self.entries[settings.id] = StoredQueueEntry(self._shared, settings, summary)
-            self._context.spawn(entry.conclude())
-        self.dispatcher.changed()
+            self._add(entry := StoredQueueEntry(self._shared, settings, summary))
+            if entry.ended or entry.failed_too_often:
+                self._context.spawn(entry.conclude())
 
     def stop(self) -> None:
         """Stop starting queued jobs."""
         self._closed = True
+        self.dispatcher.stop()
 
     async def close(self) -> None:
         """Close the queue's database when the engine stops."""
         await asyncio.to_thread(self._store.close)
 
-    def _waiters(self) -> Iterator[Waiter]:
-        if not self._closed:
-            yield from self.displaced.waiters.values()
-            yield from self.entries.values()
-
     def waiting(self) -> int:
         """Return the number of waiting jobs and tasks."""
-        return sum(entry.counts["waiting"] for entry in self.entries.values()) + len(self.displaced.waiters)
+        return self.entries.waiting_tasks + len(self.displaced.waiters)
 
     async def obey(self, job: JobId, order: object) -> object:
         """Carry out a request about a queue entry."""
@@ -115,11 +128,14 @@ class Queue:
         if line.gone and not spec.detach:  # while the request waited for the file server; nobody would read the job
             return None
         if spec.queue is None:
+            if spec.after:
+                raise UsageError("Only a queued job can wait for another.")
             return await self._shared.starter.run(spec, caller.actor, line.gid, line.confinement)
+        await self._dependencies.check(spec.after)
+        spec, settings = replace(spec, env=with_threads(spec.env, spec.queue.cores)), self._accept(caller, spec)
         if spec.detach:
-            await self._keep(caller, spec, self._accept(caller, spec))
+            await self._keep(caller, spec, settings)
             return None
-        settings = self._accept(caller, spec)
         waiting = Foreground(self._shared, settings, Start(spec, line.gid, line.confinement))
         self._add(waiting)
         return await waiting.started(line)
@@ -129,12 +145,45 @@ class Queue:
         spec = replace(spec, command=spec.command or ("list",))
         if spec.ports or spec.net.startswith("own="):
             raise UsageError("The tasks of a list cannot share a port or an address.", "Leave that option out.")
+        await self._dependencies.check(spec.after)
         settings = replace(self._accept(caller, spec), is_list=True, retries=request.retries, at_once=request.at_once)
         if len(pack((request.shell, request.source))) > 8192 or any("\0" in word or not word for word in request.shell):
             raise RemoteProtocolError("that is not a shell and the name of a file")
         shell = request.shell or POSIX_SHELL
         settings = replace(settings, shell_command=shell, max_fails=request.max_fails, source=request.source)
         await self._keep(caller, with_variables(spec, settings.request.cores), settings)
+
+    async def _submit_batch(self, caller: Caller, request: requests.SubmitBatch) -> requests.Submitted:
+        line, need = caller.channel, request.spec.queue or Resources(1)
+        if len(set(request.indexes)) < len(request.indexes):
+            raise UsageError("An array cannot have an index twice.")
+        after = (*request.spec.after, *await self.batches.ids_of(caller, request.after_ok))
+        after_any = await self.batches.ids_of(caller, request.after_any)
+        await self._dependencies.check(after + after_any)
+        env = with_threads(request.spec.env, need.cores)
+        spec = replace(request.spec, name="", detach=True, tty=(), queue=need, env=env, after=after)
+        settings = replace(
+            self._accept(caller, spec),
+            name=name_of((request.label or spec.command[0]).replace("/", "-"))[:LABEL_CHARS],
+            is_list=True,
+            at_once=request.at_once,
+            after_any=after_any,
+            label=request.label.encode(errors="replace").decode(),
+            is_array=bool(request.indexes),
+            rerun=request.rerun,
+            limit_s=spec.time.seconds if spec.time else 0.0,
+        )
+        tasks = [str(index) for index in request.indexes] or [" ".join(settings.command)]
+        start, uid = Start(spec, line.gid, line.confinement, request.variables), settings.actor.uid
+        size = len(pack(start)) + ROW_BYTES * len(tasks)
+        self._arriving[uid] += size
+        try:
+            await self._make_space(uid)
+            settings = await batch_store.create(self._store, settings, start, tasks)
+        finally:
+            self._arriving[uid] -= size
+        self._add(StoredQueueEntry(self._shared, settings, Summary({"waiting": len(tasks)}, size)))
+        return requests.Submitted(settings.number, settings.id, settings.name)
 
     def _accept(self, caller: Caller, spec: RunSpec) -> Settings:
         starter, cluster = self._shared.starter, self._context.cluster
@@ -148,9 +197,10 @@ class Queue:
         on = cluster.number(cluster.find(spec.on)) if spec.on not in ("", "best") else 0
         actor = starter.owner(caller.actor)
         limits.check_possible(self._shared, Demand(actor, spec.queue, wishes, on))
-        limits.check_count(self.entries.values(), actor.uid)
+        limits.check_count(self.entries, actor.uid)
         shown = shown_command(spec.command, SHOWN_CHARS)
-        return Settings(new_job_id(), starter.name(spec), shown, actor, spec.queue, wishes, time.time(), on)
+        settings = Settings(new_job_id(), starter.name(spec), shown, actor, spec.queue, wishes, time.time(), on)
+        return replace(settings, after=tuple(dict.fromkeys(spec.after)))
 
     async def _keep(self, caller: Caller, spec: RunSpec, settings: Settings) -> None:
         """Store a new queue entry.  If the caller disconnects before sending the last command, none runs."""
@@ -186,18 +236,19 @@ class Queue:
         await line.send(requests.Attached(settings.id, -1, (), settings.name, descriptors=True))
 
     def _add(self, entry: Queued) -> None:
-        self.entries[entry.settings.id] = entry
-        self.dispatcher.changed()
+        self.entries.add(entry)
+        self._changed(entry)
         self._context.changed()
+
+    def _changed(self, entry: Queued) -> None:
+        self.entries.update(entry)
+        self.dispatcher.changed(entry)
+        self._dependencies.changed(entry)
 
     # -- old entries
 
-    def _remove(self, job: JobId) -> None:
-        self.entries.pop(job, None)
-        self.dispatcher.changed()
-
     async def _delete(self, job: JobId) -> None:
-        self._remove(job)
+        self.entries.remove(job)
         with contextlib.suppress(Refused):  # the next engine finds it again
             await self._store.delete(job)
 
@@ -207,7 +258,7 @@ class Queue:
         return USER_BYTES - self._arriving[uid] - sum(one.size_bytes for one in self.entries.values() if one.uid == uid)
 
     def _ended(self) -> list[Queued]:
-        ended = (one for one in self.entries.values() if one.ended and one.settings.ended)
+        ended = (one for one in self.entries.ended.values() if one.settings.ended)
         return sorted(ended, key=lambda one: one.settings.ended)
 
     async def _make_space(self, uid: int) -> None:
@@ -217,25 +268,37 @@ class Queue:
                 raise Refused(
                     "Your lists have used up their quota in this engine.", "Try again when one of them has ended."
                 )
-            await self._delete(oldest.settings.id)
+            await (self._retire(oldest) if oldest.settings.number else self._delete(oldest.id))
 
     def tick(self, now: float) -> None:
         """Requeue displaced jobs and delete old finished entries; called once a second."""
         self.displaced.tick()
+        self._dependencies.tick()
         if now - self._tidied >= TIDY_S:
-            self._tidied, newer = now, Counter[tuple[int, bool]]()
+            self._tidied, newer = now, Counter[tuple[int, bool, bool]]()
+            old = []
             for entry in reversed(self._ended()):
-                newer[kind := (entry.uid, entry.settings.is_list)] += 1
+                newer[kind := (entry.uid, entry.settings.is_list, bool(entry.settings.number))] += 1
                 if newer[kind] > KEEP_ENDED or entry.settings.ended < time.time() - KEEP_S:
-                    self._context.spawn(self._retire(entry))
-            self._context.spawn(self.results.expire())
+                    old.append(entry)
+            self._context.spawn(self._tidy(old))
 
     async def _retire(self, entry: Queued) -> None:
+        """Take an ended entry out of the queue; raises `Refused`.  A single job or batch job leaves its result."""
+        if entry.settings.number or not entry.settings.is_list:
+            await self.results.keep(entry.uid, entry.view())
+        if entry.ended and entry.settings.number:
+            self.entries.remove(entry.id)
+            await batch_store.retire(self._store, entry.id)
+        elif entry.ended:
+            await self._delete(entry.id)
+
+    async def _tidy(self, old: list[Queued]) -> None:
         with contextlib.suppress(Refused):
-            if not entry.settings.is_list:
-                await self.results.keep(entry.uid, entry.view())
-            if entry.ended:
-                await self._delete(entry.settings.id)
+            for entry in old:
+                if entry.ended and entry.id in self.entries:
+                    await self._retire(entry)
+        await self.results.expire()
 
 
 async def _pieces(caller: Caller, is_list: bool) -> AsyncIterator[bytes]:

@@ -15,6 +15,7 @@ from omcore.jobs.start import JobStarter
 from omcore.jobs.store import new_job_id
 from omcore.scheduling.queue import series
 from omcore.scheduling.queue.dispatch import Demand, Dispatcher, Waiter
+from omcore.scheduling.queue.entries import Entries
 from omcore.scheduling.queue.store import QueueStore, Settings
 from omcore.types import (
     JobId,
@@ -39,6 +40,8 @@ class Shared(NamedTuple):
     room_bytes: Callable[[int], float]  # returns the unused storage quota of a uid
     remove: Callable[[JobId], None]
     series: dict[JobId, series.Series]
+    entries: Entries
+    changed: Callable[[Queued], None]  # to be called when an entry's settings or its ready jobs have changed
 
 
 class Queued(Waiter):
@@ -51,6 +54,10 @@ class Queued(Waiter):
         self.running: dict[int, HomeJob] = {}
         self.size_bytes = 0
         self._starting = 0  # tasks that are being started, but still counted as waiting
+
+    @property
+    def id(self) -> JobId:
+        return self.settings.id
 
     @property
     def name(self) -> str:
@@ -74,7 +81,7 @@ class Queued(Waiter):
 
     @property
     def ready(self) -> int:
-        if self.settings.held or self.failed_too_often:
+        if self.settings.held or self.failed_too_often or self.settings.awaited:
             return 0
         waiting, most = self.counts["waiting"], self.settings.at_once
         return max(0, (min(waiting, most - self.counts["running"]) if most else waiting) - self._starting)
@@ -85,11 +92,23 @@ class Queued(Waiter):
     async def change(self, how: Callable[[Settings], Settings]) -> None:
         """Change the queue entry's settings; raises `OmError`."""
         self.settings = how(self.settings)
-        self._shared.dispatcher.changed()
+        self._shared.changed(self)
 
     async def cancel(self, signum: int) -> None:
         """Cancel the queue entry, so that it starts no more jobs."""
         await self.change(lambda old: replace(old, cancelled=signum))
+
+    def why(self) -> str:
+        """Describe what the entry waits for, or which failure has cancelled it; "" if that is not known."""
+        settings, jobs = self.settings, self._shared.jobs
+        if settings.failed_before:
+            return f"it was cancelled, because {settings.failed_before} did not succeed"
+        if self.ended or not settings.awaited:
+            return self._shared.dispatcher.why(self)
+        first, *others = settings.awaited
+        known = jobs.homes[first].meta if first in jobs.homes else jobs.queued.get(first)
+        more = f" and {len(others):,} more" if others else ""
+        return f"it waits for {known.name if known else first[:8]}{more} to {'succeed' if settings.after else 'end'}"
 
     def view(self) -> JobView:
         """Return the queue entry's row for `omview jobs`."""
@@ -98,7 +117,7 @@ class Queued(Waiter):
         return JobView(
             *(settings.id, settings.name, settings.command, settings.actor.name, here, here, 0, state),
             age_s=max(0.0, (settings.ended or time.time()) - settings.submitted),
-            note=self._shared.dispatcher.why(self),
+            note=self.why(),
             movable=Movable.NO,
             wishes=settings.wishes,
             request=settings.request,

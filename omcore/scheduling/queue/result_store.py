@@ -41,7 +41,8 @@ def expire(_: QueueStore, db: sqlite3.Connection, before: float) -> None:
 def sweep_files(store: QueueStore, db: sqlite3.Connection) -> None:
     """Delete the large output of the lists and results that are gone."""
     if (store.path.parent / large_output.FOLDER).exists():
-        known = {job for (job,) in db.execute("select id from entries union select id from results")}
+        query = "select id from entries where start is not null union select id from results"
+        known = {job for (job,) in db.execute(query)}
         large_output.sweep(store.path.parent, known)
 
 

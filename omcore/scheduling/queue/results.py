@@ -16,7 +16,8 @@ from omcore.keys.passes import Role
 from omcore.protocol import messages, requests
 from omcore.protocol.frames import STREAMS
 from omcore.runtime.handlers import Caller, Handlers
-from omcore.scheduling.queue import large_output, result_store
+from omcore.scheduling.queue import batch_store, large_output, result_store
+from omcore.scheduling.queue.entries import Entries
 from omcore.scheduling.queue.store import Chunk, QueueStore
 from omcore.types import KNOWS_STEERING, JobId, JobView, NodeId
 from omcore.users.rules import owns
@@ -25,18 +26,20 @@ from omcore.users.visibility import FIGURES
 KEEP_S = 30 * 86400.0
 USER_BYTES = 1 << 30
 ANSWER_S, DISK_S = 3.0, 60.0
+PAGE_ENTRIES = 200
 
 
 class Results:
     """The results of this home's single jobs that were queued or detached."""
 
-    def __init__(self, jobs: Jobs, store: QueueStore) -> None:
-        self._jobs, self._context, self._store = jobs, jobs.context, store
+    def __init__(self, jobs: Jobs, store: QueueStore, entries: Entries) -> None:
+        self._jobs, self._context, self._store, self._entries = jobs, jobs.context, store, entries
         self._taken: set[JobId] = set()
         self._writing = asyncio.Lock()  # so that the output of only one job is in memory
 
     def handlers(self) -> Handlers:
-        return Handlers(nodes={messages.FindResults: self._answer}, front_ends={requests.AskResults: self._ask})
+        front_ends = {requests.AskResults: self._ask, requests.AskWaiting: self._unlisted}
+        return Handlers(nodes={messages.FindResults: self._answer}, front_ends=front_ends)
 
     def take(self, home: HomeJob) -> None:
         """Store the result of an ended job, and only then forget the job."""
@@ -66,11 +69,29 @@ class Results:
             kept_s = max(KEEP_S, self._context.config.keep_log_hours * 3600)
             with contextlib.suppress(Refused):
                 await result_store.expire(self._store, time.time() - kept_s)
+                await batch_store.expire(self._store, time.time() - kept_s)
                 async with self._writing:
                     await result_store.sweep_files(self._store)
 
-    async def _named(self, words: Sequence[str]) -> list[JobView]:
+    async def view_of(self, job: JobId) -> JobView | None:
+        """Return the kept result of a job, or None; raises `Refused`."""
+        found = await result_store.named(self._store, (job,)) if self._store.exists else ()
+        return next((view for view in found if view.id == job), None)
+
+    async def kept(self, words: Sequence[str]) -> list[JobView]:
+        """Return the kept results with these names or ids."""
         return await result_store.named(self._store, words) if self._store.is_open and not stalled() else []
+
+    async def _named(self, words: Sequence[str]) -> list[JobView]:
+        """Return the jobs with these names or ids that a view of the cluster may lack."""
+        waiting = (view for view in self._jobs.views_of(*words) if view.queue and view.status is None)
+        return [*waiting, *await self.kept(words)]
+
+    async def _unlisted(self, caller: Caller, _: requests.AskWaiting) -> AsyncIterator[requests.Results]:
+        entries = self._entries.unlisted()
+        for at in range(0, len(entries), PAGE_ENTRIES):
+            yield requests.Results(caller.sight.jobs(entry.view() for entry in entries[at : at + PAGE_ENTRIES]))
+            await asyncio.sleep(0)
 
     async def _answer(self, asker: NodeId, question: messages.FindResults) -> messages.Jobs:
         works = self._context.role(asker) is Role.WORK and self._context.config.share == "work"

@@ -43,7 +43,8 @@ def is_possible(jobs: Jobs, spec: RunSpec, node: NodeId) -> bool:
         network = network_options_for(spec, jobs.context.config.net)
     except UsageError:  # the default has changed since the list was queued; the job's start reports it
         return False
-    return not (network.own_net or jobs.permissions.system or spec.checkpoints or spec.descriptors)
+    is_special = spec.checkpoints or spec.descriptors or spec.output or spec.time or spec.script
+    return not (network.own_net or jobs.permissions.system or is_special)
 
 
 class Series:

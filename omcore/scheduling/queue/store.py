@@ -39,7 +39,7 @@ create index if not exists by_state on tasks (key, state, number);
 create table if not exists output (
     key integer, number integer, stream integer, offset integer, data blob, primary key (key, number, stream, offset));
 """
-_RESULT_TABLES = """
+_LATER_TABLES = """
 create table if not exists results (
     id text primary key, name text, uid integer, failed integer, ended real, size integer, view blob);
 create index if not exists by_name on results (name);
@@ -47,8 +47,16 @@ create index if not exists by_end on results (ended);
 create index if not exists by_user on results (uid, failed, ended, size, id);
 create table if not exists result_output (
     id text, stream integer, offset integer, data blob, primary key (id, stream, offset));
+create table if not exists batches (
+    number integer primary key autoincrement, entry text, uid integer, label text, ended real default 0);
+create index if not exists batches_by_label on batches (label);
+create index if not exists batches_by_user on batches (uid, ended);
+create index if not exists batches_by_end on batches (ended);
+create table if not exists batch_reasons (job text primary key, number integer, reason text);
+create index if not exists reasons_by_number on batch_reasons (number);
 """
 _VIEW = "number, command, state, runs, job, status, node, started, took_s, note"
+_NOT_RETIRED = "select key, id, settings from entries where start is not null order by key"
 _KEY = "(select key from entries where id = ?)"
 _TASK = f"key = {_KEY} and number = ?"
 
@@ -76,6 +84,19 @@ class Settings(msgspec.Struct, frozen=True):
     earlier_fails: int = 0  # failed tasks that a retry has left alone; they do not count for `max_fails`
     failing: str = ""  # what the user should know about nodes
     killed: str = ""  # and about processes that a task has left behind
+    after: tuple[JobId, ...] = ()  # it still waits for these to succeed
+    after_any: tuple[JobId, ...] = ()  # and for these to end
+    failed_before: str = ""  # the name of the awaited job whose failure has cancelled it
+    number: int = 0  # of a batch job; the fields below are for those, too
+    label: str = ""
+    is_array: bool = False  # the command of each task is its index
+    rerun: bool = True  # after the loss of a node
+    limit_s: float = 0.0
+
+    @property
+    def awaited(self) -> tuple[JobId, ...]:
+        """The jobs that must end before this one starts."""
+        return self.after + self.after_any
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -84,6 +105,7 @@ class Start(msgspec.Struct, frozen=True):
     spec: RunSpec
     gid: int
     caller: Confinement
+    variables: tuple[str, ...] = ()  # as in `SubmitBatch`
 
 
 class Summary(msgspec.Struct):
@@ -128,6 +150,7 @@ class QueueStore:
         self.path = state / FILE
         self.thread = ThreadPoolExecutor(1, "queue")
         self._db: sqlite3.Connection | None = None
+        self.exists = False  # whether there is a file, even if it cannot be read
 
     @property
     def is_open(self) -> bool:
@@ -138,6 +161,7 @@ class QueueStore:
         """Return the connection.  For NFS it avoids SQLite's locks and shared memory; the state directory is locked."""
         if self._db is None:
             os.close(os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600))
+            self.exists = True
             db = sqlite3.connect(f"{self.path.absolute().as_uri()}?vfs=unix-none", uri=True, check_same_thread=False)
             db.execute("pragma locking_mode = exclusive")
             if (version := db.execute("pragma user_version").fetchone()[0]) > stored.FORMAT:
@@ -148,7 +172,7 @@ class QueueStore:
                 db.execute(f"pragma user_version = {stored.FORMAT}")
             db.executescript(f"pragma synchronous = full; pragma journal_size_limit = {8 << 20}")
             with contextlib.suppress(sqlite3.OperationalError):  # on a full disk, an older file must still open
-                db.executescript(f"begin; {_RESULT_TABLES} commit")
+                db.executescript(f"begin; {_LATER_TABLES} commit")
             db.rollback()
             self._db = db
         return self._db
@@ -163,9 +187,9 @@ class QueueStore:
     def load(self, db: sqlite3.Connection) -> list[tuple[Settings, Summary]]:
         """Return all queue entries.  Those without settings were never fully submitted, and are deleted."""
         found = []
-        for key, entry, settings in db.execute("select key, id, settings from entries order by key").fetchall():
+        for key, entry, settings in db.execute(_NOT_RETIRED).fetchall():
             if settings is None:
-                _delete(db, entry)
+                delete_entry(db, entry)
                 continue
             counts = dict(db.execute("select state, count(*) from tasks where key = ? group by state", (key,)))
             sizes = f"total(length(command) + {ROW_BYTES}) from tasks", "total(length(data)) from output"
@@ -191,14 +215,14 @@ class QueueStore:
         self, db: sqlite3.Connection, settings: Settings, states: Sequence[TaskState] = (), become: str = ""
     ) -> None:
         """Write an entry's settings, and set all its tasks in `states` to `become`."""
-        db.execute("update entries set settings = ? where id = ?", (pack(settings), settings.id))
+        _write(db, settings)
         change = f"update tasks set state = ?, runs = 0, failures = 0 where key = {_KEY} and state = ?"
         db.executemany(change, ((become, settings.id, state) for state in states))
 
     @transaction
     def delete(self, db: sqlite3.Connection, entry: JobId) -> None:
         """Delete an entry with its tasks and their output."""
-        _delete(db, entry)
+        delete_entry(db, entry)
 
     @transaction
     def turn(
@@ -206,7 +230,7 @@ class QueueStore:
     ) -> TaskState:
         """Like `save`, for one task.  Return its former state; if that is not among `states`, nothing is written."""
         if (state := _task(db, settings.id, number).state) in states:
-            db.execute("update entries set settings = ? where id = ?", (pack(settings), settings.id))
+            _write(db, settings)
             change = f"update tasks set state = ?, runs = 0, failures = 0 where {_TASK}"
             db.execute(change, (become, settings.id, number))
         return state
@@ -306,6 +330,13 @@ def _task(db: sqlite3.Connection, entry: JobId, number: int) -> TaskView:
     return TaskView(*db.execute(f"select {_VIEW} from tasks where {_TASK}", (entry, number)).fetchone())
 
 
-def _delete(db: sqlite3.Connection, entry: JobId) -> None:
+def _write(db: sqlite3.Connection, settings: Settings) -> None:
+    db.execute("update entries set settings = ? where id = ?", (pack(settings), settings.id))
+    if settings.number:
+        db.execute("update batches set ended = ? where number = ?", (settings.ended, settings.number))
+
+
+def delete_entry(db: sqlite3.Connection, entry: JobId) -> None:
+    """Delete an entry with its tasks and their output, within a transaction."""
     for table in ("output", "tasks", "entries"):
         db.execute(f"delete from {table} where key = {_KEY}", (entry,))

@@ -23,6 +23,8 @@ class TaskChoice:
 
     def programs(self, settings: Settings, task: TaskView, nodes: Collection[str]) -> tuple[str, ...]:
         """Return the programs without which a node must refuse the task."""
+        if settings.number:  # its tasks are no lines of a shell
+            return ()
         named = (settings.shell_command[0], *programs_of(task.command)) if settings.is_list else settings.command[:1]
         return self.failing.required(named, nodes)
 

@@ -1,4 +1,4 @@
-"""Gives a job's first process what it would have inherited from its caller: signals, priorities, descriptors above 2.
+"""Gives a job's first process what it would have inherited from its caller: signals, priorities and descriptors.
 
 All of it runs in the fork that becomes the job.
 """
@@ -59,7 +59,7 @@ def take_descriptors(descriptors: list[dict[str, Any]], channels: Channels, keep
     for low, high in zip(kept, kept[1:], strict=False):  # noqa: RUF007
         syscalls.close_range(low + 1, high)
     placed = {0, 1, 2}
-    for one in descriptors:
+    for one in (one for one in descriptors if one["number"] > 2):
         number = one["number"]
         try:
             if one["kind"] == "path":
@@ -74,6 +74,35 @@ def take_descriptors(descriptors: list[dict[str, Any]], channels: Channels, keep
         except OSError as error:
             subject = f"{one['path']!r} on {os.uname().nodename}: " if one["path"] else ""
             os.write(2, os.fsencode(f"omview: descriptor {number} is not passed: {subject}{error.strerror}\n"))
+
+
+def take_files(descriptors: list[dict[str, Any]], step: list[str]) -> None:
+    """Write the job's script, and open its output files.  Raises OSError, for which `step` names the file."""
+    for one in descriptors:
+        if one["kind"] in ("script", "output"):
+            step[:] = [one["kind"], one["path"]]
+            (_write_script if one["kind"] == "script" else _open_output)(one)
+
+
+def _write_script(one: dict[str, Any]) -> None:
+    with open(one["path"], "xb") as file:
+        os.fchmod(file.fileno(), 0o700)
+        file.write(one["data"])
+
+
+def _open_output(one: dict[str, Any]) -> None:
+    """Open a file as a shell's redirection does.  Both streams append, so they may share it under any names."""
+    path = one["path"]
+    if directory := os.path.dirname(path):
+        os.makedirs(directory, exist_ok=True)
+    flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOCTTY | (0 if one["append"] else os.O_TRUNC)
+    fd = os.open(path, flags | os.O_NONBLOCK, 0o666)  # the shim must not wait for the reader of a named pipe
+    os.set_blocking(fd, True)
+    if one["number"] == 2 and os.path.sameopenfile(fd, 1):
+        os.dup2(1, 2)
+    else:
+        os.dup2(fd, one["number"])
+    os.close(fd)
 
 
 def _open(one: dict[str, Any]) -> None:

@@ -1,0 +1,83 @@
+"""Ends the jobs whose time is used up, and kills those that ignore the queue's SIGTERM.
+
+The job's home keeps the clock, in the job's metadata, and writes it only when it starts or stops.  So the time during
+which no engine runs at home counts as it began: as run, unless the job was suspended or frozen then.
+"""
+
+from __future__ import annotations
+
+import signal
+import time
+
+from omcore.handoff import inputs
+from omcore.jobs.home.exit_messages import OUT_OF_TIME
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.registry import Jobs
+from omcore.jobs.store import Clock, Ending, Why
+from omcore.protocol.frames import ALONE, ONLY_OTHERS
+from omcore.protocol.requests import Notice
+from omcore.types import replace
+from omcore.types.queue import GRACE_S, Whom
+
+
+def tick(jobs: Jobs) -> None:
+    """Advance the clocks, and send the signals that are due; called once a second."""
+    for home in [home for home in jobs.homes.values() if home.meta.clock or home.meta.ending]:
+        if home.meta.ending:
+            _finish(jobs, home, home.meta.ending)
+        if home.meta.clock:
+            _count(jobs, home, home.meta.clock)
+
+
+def terminate(jobs: Jobs, home: HomeJob, why: Why) -> None:
+    """Send SIGTERM to all processes of a job, and SIGKILL after `GRACE_S`."""
+    if home.meta.ending is None:
+        kill_later(home, why)
+        jobs.signal_all(home, signal.SIGTERM, cancels=False)
+
+
+def kill_later(home: HomeJob, why: Why) -> None:
+    """Record why a job is to end, and that it gets SIGKILL after `GRACE_S`."""
+    kill_at = home.meta.ending.kill_at if home.meta.ending else time.time() + GRACE_S
+    home.write_down(replace(home.meta, ending=Ending(why, kill_at)))
+
+
+def send(jobs: Jobs, home: HomeJob, signum: int, whom: Whom) -> bool:
+    """Send a signal that does not count as a cancel.  Return False if too many are pending."""
+    if whom == "all" or signum == signal.SIGKILL:
+        return jobs.signal_all(home, signum, cancels=False)
+    return home.signal(signum | (ALONE if whom == "first" else ONLY_OTHERS))
+
+
+def is_running(home: HomeJob) -> bool:
+    """Return whether a job gets on, as far as its home knows."""
+    stands = home.streams.stopped or home.streams.paused or home.saving or home.is_frozen
+    return not (home.end or home.launching or stands or home.doubt or home.hearing.silent_s is not None)
+
+
+def _count(jobs: Jobs, home: HomeJob, clock: Clock) -> None:
+    if home.end is None and not home.streams.heard:  # a new engine does not know yet whether it is stopped
+        return
+    now, limit = time.time(), clock.limit
+    ran_s, runs = clock.ran_s_at(home.meta.ended or now), is_running(home)
+    if runs != bool(clock.since):
+        home.write_down(replace(home.meta, clock=(clock := replace(clock, ran_s=ran_s, since=now * runs))))
+    if not runs or home.meta.ending:
+        return
+    if limit.warning and not clock.warned and ran_s >= limit.seconds - limit.before_s:
+        home.write_down(replace(home.meta, clock=replace(clock, warned=True)))
+        send(jobs, home, limit.warning, limit.whom)
+    elif ran_s >= limit.seconds:
+        home.terminal.tell(Notice(f"{home.meta.name}: {OUT_OF_TIME}", routine=True))
+        jobs.context.cluster.event("set", home.meta.name, OUT_OF_TIME)
+        terminate(jobs, home, "time")
+
+
+def _finish(jobs: Jobs, home: HomeJob, ending: Ending) -> None:
+    if home.end is not None or time.time() < ending.kill_at:
+        return
+    if not ending.killed:
+        home.write_down(replace(home.meta, ending=replace(ending, killed=True)))
+        jobs.signal_all(home, signal.SIGKILL, cancels=False)
+    if ending.why == "cancel" and home.hearing.silent_s is not None:
+        home.feed(inputs.Decision("drop"))

@@ -1,0 +1,143 @@
+"""The tables of the queue's database that give lists a number and a label.
+
+An old batch job is *retired*: it keeps its rows, loses its environment and output, and is no longer loaded.
+"""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from collections.abc import Sequence
+
+from omcore.protocol.codec import pack, unpack
+from omcore.protocol.requests import AskBatches
+from omcore.scheduling.queue.store import QueueStore, Settings, Start, delete_entry, transaction
+from omcore.types import JobId, TaskState, replace
+from omcore.types.batches import BatchRow, Reason
+
+PAGE_ROWS = 500
+_TASKS = """
+select tasks.number, command, state, coalesce(reason, ''), status, node, tasks.job, runs, started, took_s
+from tasks left join batch_reasons on batch_reasons.job = tasks.job and state = 'failed'
+where key = ? and tasks.number > ?"""
+
+
+@transaction
+def create(_: QueueStore, db: sqlite3.Connection, settings: Settings, start: Start, tasks: Sequence[str]) -> Settings:
+    """Store a new batch job.  Return its settings with its number, which also ends its name."""
+    row = settings.id, settings.actor.uid, settings.label
+    number = db.execute("insert into batches (entry, uid, label) values (?, ?, ?)", row).lastrowid
+    settings = replace(settings, number=number, name=f"{settings.name}-{number}")
+    entry = settings.id, pack(settings), pack(start)
+    key = db.execute("insert into entries (id, settings, start) values (?, ?, ?)", entry).lastrowid
+    rows = ((key, *task) for task in enumerate(tasks, 1))
+    db.executemany("insert into tasks (key, number, command) values (?, ?, ?)", rows)
+    return settings
+
+
+@transaction
+def entries_of(_: QueueStore, db: sqlite3.Connection, uid: int, numbers: Sequence[int]) -> dict[int, JobId]:
+    """Return the ids of those of a user's numbers that are known."""
+    query = "select number, entry from batches where number = ? and uid = ?"
+    return dict(row for number in numbers for row in db.execute(query, (number, uid)))
+
+
+@transaction
+def tasks_of(
+    _: QueueStore, db: sqlite3.Connection, entry: JobId, index: int | None
+) -> list[tuple[int, TaskState, JobId]]:
+    """Return number, state and job of the task with this index, or with None of all."""
+    query = "select number, state, job from tasks join entries using (key) where id = ?1"
+    query += " and (?2 is null or command = ?2)"
+    return db.execute(query, (entry, None if index is None else str(index))).fetchall()
+
+
+@transaction
+def note_reason(_: QueueStore, db: sqlite3.Connection, number: int, job: JobId, reason: Reason) -> None:
+    """Store why a run of a batch job has failed."""
+    db.execute("insert or replace into batch_reasons values (?, ?, ?)", (job, number, reason))
+
+
+@transaction
+def matching(_: QueueStore, db: sqlite3.Connection, uid: int, asked: AskBatches) -> list[int]:
+    """Return the numbers of a user's batch jobs that meet the conditions, in order."""
+    # With given numbers or labels, the unary plus keeps SQLite from going through all of the user's jobs.
+    conditions = ["+uid = :uid" if asked.numbers or asked.labels else "uid = :uid"]
+    conditions += ["number in (select value from json_each(:numbers))"] * bool(asked.numbers)
+    conditions += ["label in (select value from json_each(:labels))"] * bool(asked.labels)
+    conditions += ["ended = 0" if asked.unended else "(ended = 0 or ended > :since)"]
+    values = {"uid": uid, "numbers": json.dumps(asked.numbers), "labels": json.dumps(asked.labels)}
+    query = f"select number from batches where {' and '.join(conditions)}"
+    return sorted(number for (number,) in db.execute(query, {**values, "since": asked.since}))
+
+
+@transaction
+def rows(_: QueueStore, db: sqlite3.Connection, numbers: Sequence[int], after: int, unended: bool) -> list[BatchRow]:
+    """Return up to `PAGE_ROWS` tasks of these batch jobs.  Of the first job, only those beyond the task `after`."""
+    found: list[BatchRow] = []
+    of_entry = "select key, settings from batches join entries on id = entry where number = ?"
+    of_tasks = _TASKS + " and +state in ('waiting', 'running')" * unended + " order by tasks.number limit ?"
+    for number in numbers:
+        for key, data in db.execute(of_entry, (number,)).fetchall():
+            settings = unpack(data, Settings)
+            found += (_row(settings, *task) for task in db.execute(of_tasks, (key, after, PAGE_ROWS - len(found))))
+        if len(found) == PAGE_ROWS:
+            break
+        after = 0
+    return found
+
+
+def _row(
+    settings: Settings,
+    task: int,
+    command: str,
+    state: TaskState,
+    reason: Reason,
+    status: int | None,
+    node: str,
+    job: JobId,
+    runs: int,
+    started: float,
+    took_s: float,
+) -> BatchRow:
+    if (state == "waiting" and settings.awaited) or (state == "cancelled" and settings.failed_before):
+        reason = "dependency"
+    has_run = state != "waiting" and started > 0
+    has_ended = state not in ("waiting", "running")
+    return BatchRow(
+        number=settings.number,
+        index=int(command) if settings.is_array else -1,
+        label=settings.label,
+        state=state,
+        reason=reason,
+        status=status if has_ended else None,
+        node=node if has_run else "",
+        entry=settings.id,
+        task=task,
+        job=job,
+        runs=runs,
+        submitted=settings.submitted,
+        started=started * has_run,
+        ended=(started + took_s if has_run else settings.ended or settings.submitted) * has_ended,
+        ran_s=took_s * has_run * has_ended,
+        limit_s=settings.limit_s,
+        cores=settings.request.cores,
+        mem_bytes=settings.request.mem_bytes,
+    )
+
+
+@transaction
+def retire(_: QueueStore, db: sqlite3.Connection, entry: JobId) -> None:
+    """Keep of an ended batch job only what `rows` needs."""
+    db.execute("update entries set start = null where id = ?", (entry,))
+    db.execute("delete from output where key = (select key from entries where id = ?)", (entry,))
+
+
+@transaction
+def expire(_: QueueStore, db: sqlite3.Connection, before: float) -> None:
+    """Delete the retired batch jobs that ended before this time."""
+    query = "select number, entry from batches join entries on id = entry where ended between 1 and ? and start is null"
+    for number, entry in db.execute(query, (before,)).fetchall():
+        delete_entry(db, entry)
+        db.execute("delete from batches where number = ?", (number,))
+        db.execute("delete from batch_reasons where number = ?", (number,))
