@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Set
 from typing import TypeVar
 
 from omcore.client.waiting import watch
 from omcore.errors import ProtocolError
 from omcore.protocol import requests
 from omcore.types import (
+    KNOWS_BATCHES,
     KNOWS_STEERING,
     NO_CHOICE,
     PACE,
@@ -48,13 +49,15 @@ from omcore.types import (
     replace,
 )
 from omcore.types.batches import BatchRow
-from omcore.types.queue import MOST_RESULT_WORDS, MOST_TASKS
+from omcore.types.queue import MOST_ASKED, MOST_RESULT_WORDS, MOST_TASKS
 
 T = TypeVar("T")
 
 
 class Client:
     """The requests that an engine accepts.  Every call may raise `OmError` with a message and a hint."""
+
+    knows = 0  # the engine's `NodeInfo.knows`, or 0 if that is below `KNOWS_BATCHES`
 
     # -- monitoring
 
@@ -210,13 +213,28 @@ class Client:
 
     def watch(self, *jobs: JobId) -> AsyncIterator[dict[JobId, JobView]]:
         """Follow these jobs or lists until all have ended, or are lost for good."""
+        return watch(self.view_with, jobs)
 
-        async def look(wanted: set[JobId]) -> ClusterView:
-            view = await self.snapshot()
-            missing = wanted - {job.id for job in view.jobs}
-            return await self.with_results(view, *missing) if missing else view
+    async def about(self, *words: str) -> ClusterView | None:
+        """Return a view of only those jobs of this node that have these names or whole ids; None from an older engine.
 
-        return watch(look, jobs)
+        Its cost does not grow with the number of other jobs.  It has no moves and no events.
+        """
+        if self.knows < KNOWS_BATCHES:
+            return None
+        pages = [words[at : at + MOST_ASKED] for at in range(0, len(words) or 1, MOST_ASKED)]
+        views = [await self._one(requests.AskAbout(page), ClusterView) for page in pages]
+        return replace(views[-1], jobs=tuple({job.id: job for view in views for job in view.jobs}.values()))
+
+    async def view_with(self, jobs: Set[JobId]) -> ClusterView:
+        """Return a view that has these jobs, if anybody knows them.  It may lack all others."""
+        ours = await self.about(*jobs)
+        if ours is not None and not jobs - {job.id for job in ours.jobs}:
+            return ours
+        view = await self.snapshot()
+        view = replace(view, jobs=tuple({job.id: job for job in (*(ours.jobs if ours else ()), *view.jobs)}.values()))
+        missing = jobs - {job.id for job in view.jobs}
+        return await self.with_results(view, *missing) if missing else view
 
     async def wait(self, job: JobId) -> JobView:
         """Wait until a job or list has ended, and return its final state."""
@@ -265,7 +283,17 @@ class Client:
             async for page in self._items(requests.AskResults(words[at : at + MOST_RESULT_WORDS]), requests.Results):
                 found |= {job.id: job for job in page.found}
         older = map(found.__getitem__, found.keys() - {job.id for job in view.jobs})
-        return replace(view, jobs=(*sorted(older, key=lambda job: job.ended_at), *view.jobs))
+        view = replace(view, jobs=(*sorted(older, key=lambda job: job.ended_at), *view.jobs))
+        return view if words else await self.with_waiting(view)
+
+    async def with_waiting(self, view: ClusterView) -> ClusterView:
+        """Add to a view the waiting jobs of this node that it counts as `unlisted`."""
+        if not view.unlisted:
+            return view
+        found = {job.id: job for job in view.jobs}
+        async for page in self._items(requests.AskWaiting(), requests.Results):
+            found.update((job.id, job) for job in page.found)
+        return replace(view, jobs=tuple(found.values()), unlisted=0)
 
     # -- batch jobs
 

@@ -6,12 +6,14 @@ import asyncio
 import contextlib
 import os
 import socket
+import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from omcore import __version__
 from omcore.client.socket import SocketClient, error_of
 from omcore.common import paths
+from omcore.common.engine_socket import AGAIN_S, IN_JOB, PATIENCE_S, inside_job, is_expected
 from omcore.common.text import clean
 from omcore.errors import EngineUnreachable, NotTrusted, OmError, RemoteProtocolError
 from omcore.protocol import requests
@@ -22,6 +24,7 @@ from omcore.types import replace
 RESTART = "To replace it while its jobs keep running: omview serve --restart"
 GREETING_S = 60.0
 """A slow machine with more busy programs than cores can take that long."""
+_EXPECTED, _HUNG_UP = "expected", "hung up"  # values of `OmError.code`
 
 
 class Elsewhere:
@@ -38,11 +41,28 @@ async def connect(path: Path | None = None, *, here: bool = False) -> SocketClie
 
     `here`: ignore `Elsewhere` and use this machine's engine.
 
+    Without `path`, this waits up to a minute for an engine that is restarting.  In a job, it is that of the job's home.
+
     Raises `EngineUnreachable` when none answers and `NotTrusted` when the socket belongs to somebody else.
     """
     if path is None and Elsewhere.host and not here:
         return await _connect_over(Elsewhere.host)
-    reader, writer = await dial(path, here=here)
+    if path is not None or (Elsewhere.door is not None and not here):
+        return await _greet(*await dial(path, here=here))
+    deadline, hung_up = time.monotonic() + PATIENCE_S, False
+    while True:
+        try:
+            return await _greet(*await dial(here=here))
+        except EngineUnreachable as error:
+            # An engine that is stopping hangs up once; the tunnel of a job does so for as long as its home is away.
+            again = error.code == _EXPECTED or (error.code == _HUNG_UP and (inside_job() or not hung_up))
+            hung_up |= error.code == _HUNG_UP
+            if not again or time.monotonic() > deadline:
+                raise _without_home() if inside_job() else error from None
+        await asyncio.sleep(AGAIN_S * (4 if hung_up else 1))
+
+
+async def _greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> SocketClient:
     writer.write(frame(0, requests.Hello()))
     try:
         async with asyncio.timeout(GREETING_S):
@@ -55,14 +75,15 @@ async def connect(path: Path | None = None, *, here: bool = False) -> SocketClie
         raise EngineUnreachable(text, "Is this machine overloaded, or the engine stopped? Try again.") from error
     except (asyncio.IncompleteReadError, ConnectionError) as error:
         writer.close()
-        raise EngineUnreachable("The engine hung up.", "See its log: omview doctor") from error
+        raise EngineUnreachable("The engine hung up.", "See its log: omview doctor", code=_HUNG_UP) from error
     except OmError:
         writer.close()
         raise
     client = SocketClient(reader, writer, looking=Elsewhere.looking)
+    client.knows = answer.knows if isinstance(answer, requests.Hello) else 0
     if isinstance(answer, requests.Hello) and answer.version != __version__:
         which = f"omview {clean(answer.version, 64)}" if answer.version else "an older omview"
-        ours = peer_uid(writer.get_extra_info("socket")) == os.getuid()
+        ours = inside_job() or peer_uid(writer.get_extra_info("socket")) == os.getuid()
         client.other_version = f"The engine of {which} still runs. {RESTART}{'' if ours else ' (as root)'}"
     return client
 
@@ -74,20 +95,31 @@ async def dial(path: Path | None = None, *, here: bool = False) -> tuple[asyncio
     """
     if path is None and Elsewhere.door is not None and not here:
         return await asyncio.open_unix_connection(sock=await Elsewhere.door(), limit=MAX_CONTROL_BYTES)
-    for place in (path,) if path else (paths.find_paths().socket, paths.system_socket()):
+    in_job = path is None and inside_job()
+    for place in (path,) if path else (IN_JOB,) if in_job else (paths.find_paths().socket, paths.system_socket()):
         try:
             reader, writer = await asyncio.open_unix_connection(str(place), limit=MAX_CONTROL_BYTES)
         except OSError as error:
+            if path is None and is_expected(str(place)):
+                text = "The engine is starting, and does not answer yet."
+                raise EngineUnreachable(text, "Try again, or see its log: omview doctor", code=_EXPECTED) from error
             why = error
         else:
             break
     else:
         raise EngineUnreachable("No engine runs here.", "Start one: omview serve --daemon (or just: omview)") from why
+    if in_job:  # only the engine and the job can write to the pod's /run
+        return reader, writer
     uid = peer_uid(writer.get_extra_info("socket"))
     if uid not in (os.getuid(), 0):
         writer.close()
         raise NotTrusted(f"{place} is served by uid {uid}, not by you.", f"Remove it: rm {place}")
     return reader, writer
+
+
+def _without_home() -> EngineUnreachable:
+    text = "The engine of this job's home does not answer, or the node that runs the job has none."
+    return EngineUnreachable(text, "Outside of the job, see: omview nodes")
 
 
 async def _connect_over(host: str) -> SocketClient:
@@ -117,7 +149,9 @@ async def _connect_over(host: str) -> SocketClient:
             raise EngineUnreachable(f"{host} answered something that omview does not understand.", hint) from None
         unless_greeted.pop_all()
     Elsewhere.asked = True
-    return SocketClient(reader, writer, session, Elsewhere.looking)
+    client = SocketClient(reader, writer, session, Elsewhere.looking)
+    client.knows = answer.knows
+    return client
 
 
 def _named(error: OmError, host: str) -> OmError:

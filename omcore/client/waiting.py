@@ -35,11 +35,6 @@ async def watch(
         pause_s = min(LONGEST_S, 1.5 * pause_s)
 
 
-def has_succeeded(job: JobView) -> bool:
-    """Return True if a job has ended with status 0, and within its time limit."""
-    return job.status == 0 and not job.timed_out
-
-
 def has_ended(job: JobView) -> bool:
     """Return True if a job has ended, or is lost and cannot be restored from a checkpoint."""
     restorable = job.checkpoints is not None and job.checkpoints.age_s is not None

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from omcore.client import SocketClient, connect
 from omcore.common import paths, startup
-from omcore.common.engine_socket import inside_job
+from omcore.common.engine_socket import expect, inside_job
 from omcore.common.file_server import deferred
 from omcore.common.patience import patience
 from omcore.config import Config, load_config
@@ -66,8 +66,10 @@ def places_of(system: bool) -> paths.Paths:
 def settings(name: str = "", listen: tuple[str, ...] = (), system: bool = False) -> tuple[paths.Paths, Config]:
     """Return paths and configuration, with command-line overrides, and create the private directories."""
     places = places_of(system)
-    if inside_job() and os.path.exists(places.state) and not os.access(places.state, os.W_OK):
-        raise ConfigError("A job cannot reach the engine.", "Run this command outside of the job.")
+    if inside_job():
+        raise ConfigError(
+            "A job cannot run an engine; it uses that of its home.", "Run this command outside of the job."
+        )
     if not system and places.socket == paths.system_socket() and _answers(places.socket):
         # Root's own engine would take its directory away from the users.
         text = "The engine for all users already answers here, where root's own would."
@@ -189,6 +191,7 @@ def serve(name: str = "", listen: tuple[str, ...] = (), daemon: bool = False, sy
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     places, config = settings(name, listen, system)
+    expect(places.runtime)
     log_to(None if sys.stderr.isatty() else places.engine_log, config.log_level)
     asyncio.run(_serve(places, config, "system" if system else "user"))
     return ""
@@ -282,6 +285,8 @@ async def connect_or_start(*, here: bool = False) -> SocketClient:
     try:
         return await connect(here=here)
     except EngineUnreachable:
+        if inside_job():
+            raise
         return await _start_background()
 
 

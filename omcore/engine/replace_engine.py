@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from omcore.client import connect
-from omcore.common import paths
+from omcore.common import engine_socket, paths
 from omcore.config import load_config
 from omcore.engine import launch, supervisor
 from omcore.errors import EngineUnreachable, OmError, ProtocolError, Refused
@@ -59,7 +59,10 @@ def running(system: bool) -> Running | None:
 
 def call_off_restart(system: bool) -> bool:
     """Keep a crashed engine from being started again; return whether it would have been."""
-    return supervisor.release(launch.places_of(system).runtime)
+    runtime = launch.places_of(system).runtime
+    with contextlib.suppress(OSError):
+        (runtime / engine_socket.EXPECTED).unlink()  # its supervisor still holds that during its pause
+    return supervisor.release(runtime)
 
 
 async def stop(engine: Running) -> None:
@@ -83,6 +86,7 @@ def restart(name: str, listen: tuple[str, ...], system: bool) -> None:
     if old is not None:
         system = old.system
         load_config(launch.places_of(system).config)  # a mistake there must not leave the machine without an engine
+        engine_socket.expect(old.socket.parent)
         if old.service:
             if name or listen:
                 raise Refused("The service takes no --name or --listen.", "Set them in its config.toml.")

@@ -12,6 +12,8 @@ import socket
 import sys
 import time
 
+from omcore.common.engine_socket import expect
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pathlib import Path
@@ -85,6 +87,7 @@ def main() -> None:
     ending = {number for number in _ENDING if signal.getsignal(number) is not signal.SIG_IGN}  # nohup
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, {signal.SIGCHLD, *ending})
+    expect(runtime)
     while True:
         began = time.monotonic()
         code = _run(words, token, ending)

@@ -15,6 +15,7 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta, valid_job_id
 from omcore.protocol.codec import pack, unpack
 from omcore.types import Account, Actor, Files, JobId, NodeId, RunSpec, replace
+from omcore.users.confinement import FREE, Confinement
 from omcore.users.rules import ROOT, owns
 
 CGROUPS = "cgroups"
@@ -63,6 +64,16 @@ def _kept_cgroups(jobs: Jobs, job: JobId) -> tuple[str, ...]:
         return unpack((jobs.homes_store.root / job / CGROUPS).read_bytes(), tuple[str, ...])
     except (FileNotFoundError, RemoteProtocolError):  # a power cut may leave it empty
         return ()
+
+
+def confinement_in(jobs: Jobs, home: HomeJob) -> Confinement:
+    """Return what a system engine passes on to the jobs that this job starts: the limits of its own caller."""
+    whole = jobs.ancestry(home)[-1]
+    if whole.meta.uid == ROOT:
+        return FREE
+    if not whole.meta.limits:
+        return Confinement("is in a job whose limits are not known", blind=True)
+    return Confinement(blind=True, cgroups=_kept_cgroups(jobs, whole.id), limits=whole.meta.limits)
 
 
 def check_owner(jobs: Jobs, job: JobId, actor: Actor) -> None:

@@ -181,9 +181,9 @@ class Jobs(JobContext):
         self._suffix = max(self._suffix, suffix)
         return name
 
-    def _listed(self, queued: bool = True) -> Iterator[HomeJob | Queued]:
+    def _listed(self) -> Iterator[HomeJob | Queued]:
         """Yield the jobs to list.  Ended tasks and those in a series appear only in the counts of their list."""
-        yield from (entry for entry in (self.queued.listed() if queued else ()) if entry.id not in self.homes)
+        yield from (entry for entry in self.queued.listed() if entry.id not in self.homes)
         yield from filter(self._is_listed, self.homes.values())
 
     def _is_listed(self, job: HomeJob) -> bool:
@@ -200,11 +200,11 @@ class Jobs(JobContext):
                 found[job.id] = job
         return [job.view() for job in found.values()]
 
-    def home_views(self, queued: bool = True) -> tuple[JobView, ...]:
-        """Return the jobs whose home is here; with `queued` also the lists, and the jobs that have not started."""
+    def home_views(self) -> tuple[JobView, ...]:
+        """Return the jobs whose home is here."""
         here = self.context.info.number
         unread = [view for job, view in self._unreadable.items() if job not in self.homes and self.is_stored(job)]
-        views = (job.view() for job in self._listed(queued))
+        views = (job.view() for job in self._listed())
         return (*views, *(replace(view, home=here, node=here) for view in unread))
 
     def views_for_peers(self) -> tuple[JobView, ...]:

@@ -209,6 +209,7 @@ class JobStarter:
             request=spec.queue,
             entry=entry,
             detached=spec.detach,
+            limits=spec.limits if account else (),
             clock=Clock(spec.time, since=time.time()) if spec.time else None,
             output=clean(spec.output.out, 300) if spec.output else "",
             input=InputMark(closed=spec.detach and not spec.tty) if spec.checkpoints and 0 not in spec.tty else None,

@@ -118,6 +118,7 @@ class Meta(msgspec.Struct, frozen=True):
     clock: Clock | None = None
     ending: Ending | None = None
     output: str = ""  # the file that it was given for its output
+    limits: tuple[tuple[int, int, int], ...] = ()  # as in `RunSpec`; only of a user's job in a system engine
 
     @property
     def timed_out(self) -> bool:

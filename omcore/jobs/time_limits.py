@@ -15,7 +15,6 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Clock, Ending, Why
 from omcore.protocol.frames import ALONE, ONLY_OTHERS
-from omcore.protocol.requests import Notice
 from omcore.types import replace
 from omcore.types.queue import GRACE_S, Whom
 
@@ -68,7 +67,6 @@ def _count(jobs: Jobs, home: HomeJob, clock: Clock) -> None:
         home.write_down(replace(home.meta, clock=replace(clock, warned=True)))
         send(jobs, home, limit.warning, limit.whom)
     elif ran_s >= limit.seconds:
-        home.terminal.tell(Notice(f"{home.meta.name}: {OUT_OF_TIME}", routine=True))
         jobs.context.cluster.event("set", home.meta.name, OUT_OF_TIME)
         terminate(jobs, home, "time")
 

@@ -48,7 +48,7 @@ class Follow:
         context = self._context
         if request.once:
             await self._poll(programs=False)
-            yield _shown(self._view(), caller.sight)
+            yield shown(self._view(), caller.sight)
             return
         polled = asyncio.create_task(self._poll(programs=False))  # most who ask want one view only
         try:
@@ -57,7 +57,7 @@ class Follow:
                 changed = context.news
                 started = context.now()
                 view = self._view()
-                yield _shown(view, caller.sight)
+                yield shown(view, caller.sight)
                 moving = any(move.total_s is None for move in view.moves)
                 await asyncio.sleep(STEP_S)
                 left = VIEW_S - (context.now() - started)
@@ -87,7 +87,7 @@ class Follow:
         )
 
 
-def _shown(view: ClusterView, sight: Sight) -> ClusterView:
+def shown(view: ClusterView, sight: Sight) -> ClusterView:
     """Return the part of the cluster view that a user may see."""
     if sight.whole:
         return view

@@ -89,9 +89,9 @@ class Overview:
         alive = set(self._context.others()) - self._context.lost()
         for node in [node for node in self._remote_jobs if node not in self._context.cluster.infos]:
             del self._remote_jobs[node], self._told_at[node]
-        await asyncio.gather(*(self._poll(node) for node in alive))
+        await asyncio.gather(*(self.poll_one(node) for node in alive))
 
-    async def _poll(self, node: NodeId) -> None:
+    async def poll_one(self, node: NodeId) -> None:
         """Fetch a node's jobs with a request sent no earlier than now.  Concurrent callers share requests."""
         wanted_at = self._context.now()
         # The answer serves all users, so a throttled user must wait before others depend on the request.
@@ -117,7 +117,7 @@ class Overview:
     async def ask(self, node: NodeId) -> None:
         """Ask one node for its jobs now, and show them."""
         if not self._asking[node].locked():
-            await self._poll(node)
+            await self.poll_one(node)
             self._context.changed()
 
     def moves(self, now: float) -> tuple[MoveView, ...]:
@@ -199,6 +199,24 @@ class Overview:
             events=self._context.cluster.events(now),
             serial=self._serial,
             warnings=(*self._context.warnings, *self._put_aside()),
+            unlisted=self._jobs.queued.count_unlisted(),
+        )
+
+    def view_of(self, jobs: Iterable[JobView]) -> ClusterView:
+        """Return a view of the nodes and of these jobs of this home, with their metrics."""
+        context, here = self._context, {one.job: one for one in self._preflight.figures(inspect=False)}
+
+        def measured(job: JobView) -> JobView:
+            if job.state in NOWHERE or job.suspended or job.queue:
+                return job
+            if job.node == context.info.number:
+                return merge_figures(job, here.get(job.id))
+            told = self._remote_jobs.get(context.cluster.numbers.get(job.node, context.me))
+            return merge_figures(job, next((one for one in told.held if one.job == job.id), None) if told else None)
+
+        nodes, seen = self.nodes(), tuple(map(measured, jobs))
+        return ClusterView(
+            context.me, context.info.number, "cluster" * (len(nodes) > 1), context.kind, nodes, seen, (), ()
         )
 
     def _put_aside(self) -> tuple[str, ...]:

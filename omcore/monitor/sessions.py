@@ -149,7 +149,8 @@ class Sessions:
 
     def seat(self, pid: int, job: JobId) -> None:
         """Note that `omview run` or a deputy is attached to a job: its session shows that job."""
-        self._attached_jobs[pid] = job
+        if pid:  # 0: it runs in a job
+            self._attached_jobs[pid] = job
 
     def stand_ins(self) -> dict[int, JobId]:
         """Return the processes of this machine that are attached to a job, or its deputy."""

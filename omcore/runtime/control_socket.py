@@ -14,7 +14,7 @@ import struct
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from omcore import __version__
 from omcore.errors import BUG, REPORT_BUG, ConfigError, OmError, Refused, RemoteProtocolError
@@ -24,6 +24,7 @@ from omcore.protocol.requests import CONTROL, Cancel, Done, Failed, Hello
 from omcore.runtime.cpu_shares import CpuShares
 from omcore.runtime.tasks import origin
 from omcore.runtime.user_shares import OPEN_REQUESTS, Share, decoded_bytes
+from omcore.types import KNOWS_BATCHES
 from omcore.users.accounts import person_of
 from omcore.users.confinement import FREE, Confinement, confinement_of
 
@@ -36,6 +37,8 @@ USER_CONNECTIONS = 64
 """Connection limit per user of a system engine; each attached job needs one."""
 ASSURED_CONNECTIONS = 8
 """Connections that a user gets even beyond `MAX_CONNECTIONS`, until the total is three times that limit."""
+SPARED_BY_JOBS = 16
+"""Connections of a user that their jobs cannot take, so that the user can still cancel those."""
 TERMINALS = (requests.Run, requests.Attach, requests.AskLogs, requests.ServeDescriptors, requests.SubmitList)
 TYPED = (requests.Consumed, requests.Input, requests.Resize, requests.SendSignal, requests.CloseOutput, requests.Piece)
 """The only messages that may follow a request, which must be one of `TERMINALS`."""
@@ -92,6 +95,15 @@ async def read_frame(reader: asyncio.StreamReader, begun: bytes = b"") -> tuple[
     return request, CONTROL.decode(await reader.readexactly(length))
 
 
+class JobCaller(NamedTuple):
+    """Who is behind a connection from inside a job.  The kernel cannot tell, since the job may run anywhere."""
+
+    uid: int
+    gid: int
+    confinement: Confinement = FREE
+    refusal: OmError | None = None  # it is the answer to the greeting
+
+
 class Channel:
     """One request of a front end: `receive` returns what it sends later, `send` answers it."""
 
@@ -100,6 +112,7 @@ class Channel:
         self.uid = connection.uid
         self.gid = connection.gid
         self.pid = connection.pid  # not for authentication
+        self.in_job = connection.job is not None
         self.share = connection.share
         self.confinement = connection.confinement
         self.task: asyncio.Task[None] | None = None
@@ -221,18 +234,20 @@ class ControlServer:
         for writer in tuple(self._writers):
             writer.close()
 
-    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def serve(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, job: JobCaller | None = None
+    ) -> None:
         """Answer one front end, over whatever connection, until it hangs up."""
-        uid = peer_uid(writer.get_extra_info("socket"))
+        uid = job.uid if job else peer_uid(writer.get_extra_info("socket"))
         share = self._share_of(uid)
-        if not self._welcome(share):
+        if not self._welcome(share, SPARED_BY_JOBS if job else 0):
             self._hung_up(uid, "no further connection is allowed")
             writer.close()
             return
         self._writers.add(writer)
         share.writers.add(writer)
         try:
-            talk = _Connection(reader, writer, uid, share).talk(self._handler)
+            talk = _Connection(reader, writer, uid, share, job).talk(self._handler)
             await self._cpu.run(share.user if share.limited else None, talk)
         except (asyncio.IncompleteReadError, ConnectionError, TimeoutError):
             pass
@@ -255,26 +270,29 @@ class ControlServer:
         user = person_of(uid) if limited else uid
         return self._shares.setdefault(user, Share(user, limited))
 
-    def _welcome(self, share: Share) -> bool:
+    def _welcome(self, share: Share, spared: int) -> bool:
         """Return whether a user may open another connection.  Root and the engine's owner ignore the total limit."""
         own = len(share.writers)
         if not share.limited:
-            return own < MAX_CONNECTIONS
+            return own + spared < MAX_CONNECTIONS
         room = len(self._writers) < MAX_CONNECTIONS * (3 if own < ASSURED_CONNECTIONS else 1)
-        return self._everybody and room and own < USER_CONNECTIONS
+        return self._everybody and room and own + spared < USER_CONNECTIONS
 
 
 class _Connection:
     """One front end, with its open requests."""
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, uid: int, share: Share) -> None:
+    def __init__(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, uid: int, share: Share, job: JobCaller | None
+    ) -> None:
         self._reader = reader
         self.writer = writer
         self.uid = uid
-        self.gid = peer_gid(writer.get_extra_info("socket"))
-        self.pid = peer_pid(writer.get_extra_info("socket"))
+        self.job = job
+        self.gid = job.gid if job else peer_gid(writer.get_extra_info("socket"))
+        self.pid = 0 if job else peer_pid(writer.get_extra_info("socket"))
         self.share = share
-        self.confinement: Confinement = FREE
+        self.confinement: Confinement = job.confinement if job else FREE
         self._channels: dict[int, Channel] = {}
 
     async def talk(self, handler: Handler) -> None:
@@ -298,10 +316,14 @@ class _Connection:
             self.writer.write(frame(0, Failed("ProtocolError", "This engine speaks another version of omview.")))
             await self.writer.drain()
             return False
-        if self.share.limited and not self.writer.is_closing():
+        if self.job and (error := self.job.refusal):
+            self.writer.write(frame(0, Failed(type(error).__name__, error.text, error.hint)))
+            await self.writer.drain()
+            return False
+        if self.share.limited and not (self.job or self.writer.is_closing()):
             sock = self.writer.get_extra_info("socket")
             self.confinement = confinement_of(sock, self.pid, self.uid)
-        self.writer.write(frame(0, Hello(version=__version__)))
+        self.writer.write(frame(0, Hello(version=__version__, knows=KNOWS_BATCHES)))
         return not self.writer.is_closing()
 
     async def _read(self) -> tuple[int, Any, int]:

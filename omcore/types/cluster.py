@@ -28,3 +28,4 @@ class ClusterView(msgspec.Struct, frozen=True):
     warnings: tuple[str, ...] = ()  # e.g. "no CRIU here: omview doctor --fix"
     best_move: ProposedMove | None = None  # the one that helps most now
     alerts: tuple[AlertView, ...] = ()  # current matches of this engine's alert rules
+    unlisted: int = 0  # waiting jobs of this node that are not among `jobs`; see `Client.with_waiting`

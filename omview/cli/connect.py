@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TypeVar
 
 from omcore import client as engine
 from omcore.client import Client
+from omcore.client.waiting import has_ended
 from omcore.errors import EngineUnreachable
 from omcore.types import ClusterView
 from omview.cli.find import is_known, names_live_job
@@ -28,9 +30,27 @@ def with_client(act: Callable[[Client], Awaitable[T]]) -> T:
     return asyncio.run(session())
 
 
+def patiently(ask: Callable[[Client], Awaitable[T]]) -> T:
+    """As `with_client`, for a question that changes and prints nothing.  It is repeated if the engine restarts."""
+
+    async def session() -> T:
+        async with await engine.connect() as client:
+            with contextlib.suppress(EngineUnreachable):
+                return await ask(client)
+        async with await engine.connect() as client:
+            return await ask(client)
+
+    return asyncio.run(session())
+
+
 async def first_view(client: Client) -> ClusterView:
     """Return the cluster as it is now."""
     return await first(client.snapshots())
+
+
+async def listed_view(client: Client) -> ClusterView:
+    """Return the cluster as it is now, with all waiting jobs of this node."""
+    return await client.with_waiting(await first_view(client))
 
 
 async def whole_view(client: Client) -> ClusterView:
@@ -44,8 +64,20 @@ async def view_with(client: Client, *words: str) -> ClusterView:
     if all(names_live_job(view, word) for word in words):
         return view
     view = await client.snapshot()
-    unknown = [word for word in words if not is_known(view, word)]
+    unknown = [word for word in words if not is_known(view, word) or view.unlisted]
     return await client.with_results(view, *unknown) if unknown else view
+
+
+async def view_of(client: Client, *words: str, by_name: bool = True) -> ClusterView:
+    """As `view_with`, but the view may have no other jobs, and no moves or events.
+
+    With `by_name`, a name means the unended job of this node even if another node has one of that name.
+    """
+    if (view := await client.about(*words)) is not None:
+        names = {job.name for job in view.jobs if by_name and not has_ended(job)}
+        if set(words) <= names | {job.id for job in view.jobs}:
+            return view
+    return await view_with(client, *words)
 
 
 async def first(stream: AsyncIterator[T]) -> T:

@@ -77,6 +77,12 @@ def find_task(view: ClusterView, word: str) -> tuple[JobView, int | None]:
     return _task(view, word) or (find_job(view, word), None)
 
 
+def find_tasks(view: ClusterView, words: Iterable[str]) -> list[tuple[JobView, int | None]]:
+    """As `find_task` for each word, without a search for those that are whole ids."""
+    by_id: dict[str, JobView] = {job.id: job for job in view.jobs}
+    return [(by_id[word], None) if word in by_id else find_task(view, word) for word in words]
+
+
 def _task(view: ClusterView, word: str) -> tuple[JobView, int] | None:
     name, _, number = word.rpartition(".")
     if not (number.isdecimal() and len(number) < 8) or any(job.name == word for job in view.jobs):

@@ -12,9 +12,9 @@ from omcore.errors import EngineUnreachable, OmError
 from omcore.language.job_settings import CHECKPOINT
 from omcore.language.signals import parse_signal, signal_name
 from omcore.types import ClusterView, JobView
-from omview.cli.connect import view_with, with_client
+from omview.cli.connect import patiently, view_of, view_with, with_client
 from omview.cli.errors import complain
-from omview.cli.find import SHORT_ID, find_job, find_task, require_steering
+from omview.cli.find import SHORT_ID, find_job, find_tasks, require_steering
 from omview.cli.listing import job_fields
 from omview.cli.output import as_json, print_json
 from omview.cli.sizes import seconds
@@ -90,8 +90,8 @@ def kill(number: int, everything: bool, job: tuple[str, ...]) -> int:
         words = job or tuple(await unfinished(client, "kill"))
         if not words:
             click.echo("You have no jobs.")
-        view, code = await view_with(client, *words), 0
-        for found, task in [find_task(view, word) for word in words]:  # all first, so that a typo changes nothing
+        view, code = await view_of(client, *words, by_name=False), 0
+        for found, task in find_tasks(view, words):  # all first, so that a typo changes nothing
             try:
                 code |= await _signal(client, view, found, task, number)
             except EngineUnreachable:
@@ -150,12 +150,12 @@ def settings(job: str, words: tuple[str, ...], checkpoint: float, as_json: bool)
     if as_json:
         if words:
             raise click.UsageError(f"--json only shows settings. Change them first, then: omview job {job} --json")
-        view = with_client(lambda client: view_with(client, job))
+        view = patiently(lambda client: view_of(client, job))
         print_json(job_fields(view, find_job(view, job)))
         return
 
     async def session(client: Client) -> str:
-        found = find_job(await view_with(client, job), job)
+        found = find_job(await view_of(client, job, by_name=not words), job)
         if words:
             return await client.set_job(found.id, words)
         ports = (*(f"port {port.word}" for port in found.ports), *(f"home-port {port}" for port in found.home_ports))
@@ -163,7 +163,7 @@ def settings(job: str, words: tuple[str, ...], checkpoint: float, as_json: bool)
         said = ", ".join((*found.wishes.words, *ports, *of_list)) or "nothing is set, so it may run on any node"
         return f"{found.name or found.id[:SHORT_ID]}: {said}" + (", locked" if found.locked else "")
 
-    click.echo(clean(with_client(session), 1000))
+    click.echo(clean((with_client if words else patiently)(session), 1000))
 
 
 def _lock(words: tuple[str, ...], locked: bool) -> None:

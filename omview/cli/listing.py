@@ -32,7 +32,7 @@ from omcore.types import (
     TaskState,
 )
 from omcore.types.queue import STALLED, UNUSABLE
-from omview.cli.connect import close_stream, first_view, whole_view, with_client
+from omview.cli.connect import close_stream, first_view, listed_view, patiently, whole_view, with_client
 from omview.cli.doubts import doubt_fields, list_stopped, say_doubts, stall_line
 from omview.cli.find import SHORT_ID, find_node, node_name
 from omview.cli.output import Cell, Column, as_json, print_json, print_table
@@ -93,7 +93,7 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
     A filter such as 'movable cpu>50 home=ash' keeps those that match; if none does, it shows the ended ones that do.
     """
     test = parse(" ".join(words), PROCESSES)
-    view = with_client(whole_view if everything else first_view)
+    view = patiently(whole_view if everything else listed_view)
     families = Families(view)
     failed = [] if as_json else recent_failures(view.jobs, time.time())
     chosen = [job for job in view.jobs if everything or job.state is not JobState.ENDED or job in failed]
@@ -288,6 +288,7 @@ def job_fields(view: ClusterView, job: JobView) -> Json:
         "status": job.status,
         "end": job.end or None,
         "cancelled": job.cancelled,
+        "timed_out": job.timed_out,
         "request": msgspec.to_builtins(job.request),
         "task_of": job.task_of or None,
         "tasks": _list_fields(job.queue) if job.queue and job.queue.is_list else None,

@@ -19,7 +19,7 @@ from omcore.protocol import requests
 from omcore.types import JobId, JobState, JobView
 from omcore.types.queue import MOST_TASKS
 from omview.cli import failures
-from omview.cli.connect import view_with
+from omview.cli.connect import view_of
 from omview.cli.find import find_job, find_task, node_name
 from omview.terminal.delivery import DIFFERS, Deliveries
 
@@ -55,7 +55,7 @@ async def _criu_log(word: str) -> None:
 
 async def _failed_logs(word: str, last: int | None) -> None:
     async with await connect() as client:
-        found, number = find_task(await view_with(client, word), word)
+        found, number = find_task(await view_of(client, word), word)
         if number is not None or not (found.queue and found.queue.is_list):
             raise UsageError(f"--failed needs a list of tasks, and {word} is none.", f"Type: omview logs {word}")
         gap = ""
@@ -72,7 +72,7 @@ async def _failed_logs(word: str, last: int | None) -> None:
 
 async def _logs(word: str, follow: bool, last: int | None) -> None:
     async with await connect() as client:
-        found, number = find_task(view := await view_with(client, word), word)
+        found, number = find_task(view := await view_of(client, word), word)
         if found.queue is None and found.home != view.number and found.state is JobState.ENDED:
             home = node_name(view, found.home)
             raise UsageError(f"The output of {found.name} is at its home, {home}.", f"Run this on {home}.")
@@ -117,6 +117,8 @@ async def _print_job(client: SocketClient, job: JobView, follow: bool, last: int
 
 def _why_empty(job: JobView) -> str:
     """Explain why this job's log may be empty although the program has printed something; "" if it cannot be."""
+    if job.output:
+        return f"The output of {job.name} goes to {clean(job.output, 300)}."
     buffered = BUFFERED if job.stdio == "pipes" and _is_cut_short(job.status) else ""
     if job.adopted_pid:
         return f"omview has seen no output of {job.name} since it was adopted. {REDIRECTED} {buffered}".rstrip()

@@ -20,14 +20,14 @@ from omcore.language.ports import parse_ports
 from omcore.protocol import requests
 from omcore.types import FILES, SHARE_MEMORY, CheckpointPolicy, ClusterView, Files, Restart, RunSpec, replace
 from omcore.types.checkpoints import MOST_KEPT
-from omcore.types.queue import MOST_CORES, MOST_RETRIES, MOST_TASKS, Resources
+from omcore.types.queue import MOST_CORES, MOST_RETRIES, MOST_TASKS, Resources, TimeLimit
 from omview import net_consent
 from omview.cli.find import find_job
 from omview.cli.list_file import filled_in, read_commands, warnings_for
 from omview.cli.run_each import MOST_AT_ONCE, Rules, run_each
-from omview.cli.run_queue import connect_to_queue, submit, without_pipes
+from omview.cli.run_queue import connect_to_queue, output_files, prepare, submit, without_pipes
 from omview.cli.short_help import ShortHelp
-from omview.cli.sizes import seconds, size
+from omview.cli.sizes import long_seconds, seconds, size
 from omview.terminal import courier, descriptors
 from omview.terminal.attach import Attachment
 from omview.terminal.caller import Caller, fill_standard_fds, held_back_by, make_spec, window_size
@@ -54,6 +54,9 @@ class _Run(ShortHelp):
 @click.option("--queue", "-q", is_flag=True, help="Wait until a node has room for it, and reserve that.")
 @click.option("--cores", type=click.IntRange(1, MOST_CORES), metavar="N", help="With -q: cores it needs; 1 by default.")
 @click.option("--gpus", type=click.IntRange(0, MOST_CORES), metavar="N", help="With -q: whole GPUs that it needs.")
+@click.option("--after", multiple=True, metavar="JOB", help="Start when this job or list has succeeded; implies -q.")
+@click.option("--time", "time_s", callback=long_seconds, metavar="TIME", help="End it when it has run this long (2h).")
+@click.option("--output", metavar="FILE", help="Write its output and errors to FILE; %a is the task's number.")
 @click.option("--each", metavar="FILE", help="Run each line of FILE (-: standard input), or COMMAND for each line.")
 @click.option(
     "-j", "at_once", type=click.IntRange(1, MOST_AT_ONCE), metavar="N", help="With --each: run N commands at a time."
@@ -177,6 +180,9 @@ def run(
     queue: bool,
     cores: int | None,
     gpus: int | None,
+    after: tuple[str, ...],
+    time_s: float,
+    output: str | None,
     retries: int,
     max_fails: int | None,
     each: str | None,
@@ -199,7 +205,12 @@ def run(
 
     With -d and --each, the list survives a logout or a reboot, and each line waits for room as with -q. See `omview
     help queue`.
+
+    --time does not count the time during which the job waits, or is stopped, frozen or suspended. At the limit the job
+    gets SIGTERM, and SIGKILL 30 s later. With --after, it is cancelled if JOB fails. --time and --output apply to each
+    task of a list.
     """
+    queue = queue or bool(after)
     request = Resources(cores or 1, mem, gpus or 0) if queue or (detach and each is not None) else None
     if request is None and (cores or gpus):
         raise click.UsageError("--cores and --gpus are reserved by the queue: add -q.")
@@ -213,7 +224,11 @@ def run(
     if net == "home" and (command or each) and not policy:
         _ask_consent()
 
+    files_out = output_files(output, is_list=each is not None)
+    awaited = asyncio.run(prepare(after)) if after or time_s or files_out else ()
+
     def with_all(spec: RunSpec) -> RunSpec:
+        spec = replace(spec, output=files_out, time=TimeLimit(time_s) if time_s else None, after=awaited)
         spec = replace(spec, net=net or "host", net_chosen=bool(net), ports=ports, home_ports=home_ports)
         spec = replace(spec, processor=processor or "", queue=request)
         if share_memory:
@@ -226,6 +241,8 @@ def run(
             raise click.UsageError("--each cannot be used with --port.")
         if name and not detach:
             raise click.UsageError("Only a list that the engine keeps has a --name: add -d.")
+        if after and not detach:
+            raise click.UsageError("Only a list that the engine keeps can wait for a job: add -d.")
         if failed and detach:
             raise click.UsageError(
                 "--failed cannot be used with -d; omview retry runs the failed lines of such a list."
@@ -251,7 +268,7 @@ def run(
         raise click.UsageError(f"--{'retries' if retries else 'max-fails'} requires --each.")
     if not command:
         raise click.UsageError("Missing argument 'COMMAND...'.")
-    spec = with_all(make_spec(command, name=name, on=on, detach=detach, tty=not no_tty))
+    spec = with_all(make_spec(command, name=name, on=on, detach=detach, tty=not (no_tty or output)))
     passing = descriptors.plan(spec, fds)
     spec = _with_descriptors(spec, without_pipes(passing) if queue and detach else passing)
     if queue and detach and not shutil.which(command[0]):

@@ -11,8 +11,10 @@ import click
 from omcore.client import SocketClient
 from omcore.engine.launch import connect_or_start
 from omcore.errors import UsageError
-from omcore.types import KNOWS_QUEUE, KNOWS_STEERING, RunSpec, replace
-from omview.cli.connect import first_view
+from omcore.language.placeholders import letters_in
+from omcore.types import KNOWS_BATCHES, KNOWS_QUEUE, KNOWS_STEERING, JobId, OutputFiles, RunSpec, replace
+from omview.cli.connect import first_view, view_of
+from omview.cli.find import find_job, node_name
 from omview.cli.run_each import Rules
 from omview.terminal.descriptors import Passing
 
@@ -27,7 +29,34 @@ async def connect_to_queue() -> SocketClient:
 
 
 async def _knows(client: SocketClient, level: int) -> bool:
-    return not any(one.me and one.info.knows < level for one in (await first_view(client)).nodes)
+    return client.knows >= level or not any(
+        one.me and one.info.knows < level for one in (await first_view(client)).nodes
+    )
+
+
+def output_files(name: str | None, is_list: bool) -> OutputFiles | None:
+    """Return the files for --output.  Raises UsageError if the tasks of a list would overwrite each other's."""
+    if name == "":
+        raise click.UsageError("--output needs the name of a file.")
+    if name and is_list and "a" not in letters_in(name) and name != os.devnull:
+        raise UsageError("All tasks would overwrite the same file.", "Put %a, the task's number, into --output.")
+    return OutputFiles(name) if name else None
+
+
+async def prepare(after: Sequence[str]) -> tuple[JobId, ...]:
+    """Return the ids of the jobs for --after.  Raises UsageError if the engine would ignore it, --time and --output."""
+    async with await connect_or_start() as client:
+        if client.knows < KNOWS_BATCHES:
+            text = "The engine that runs here is too old for --after, --time and --output."
+            raise UsageError(text, "omview serve --restart")
+        view = await view_of(client, *after)
+    jobs = [find_job(view, word) for word in after]
+    if other := next((job for job in jobs if job.home != view.number), None):
+        home = node_name(view, other.home)
+        raise UsageError(
+            f"Only a job of {home} can wait for {other.name}, which has its home there.", f"Run this on {home}."
+        )
+    return tuple(job.id for job in jobs)
 
 
 def without_pipes(passing: Passing) -> Passing:

@@ -8,17 +8,26 @@ import click
 
 from omcore.language import units
 
-MOST_DAYS = 7
+MOST_DAYS, MOST_DAYS_OF_A_JOB = 7, 3650
 
 
 def seconds(ctx: click.Context, param: click.Parameter, value: str | None) -> float:
     """Parse a duration such as 90, 90s, 5m or 2h into seconds; None gives 0."""
+    return _seconds(ctx, param, value, MOST_DAYS)
+
+
+def long_seconds(ctx: click.Context, param: click.Parameter, value: str | None) -> float:
+    """As `seconds`, for the time that a job may run."""
+    return _seconds(ctx, param, value, MOST_DAYS_OF_A_JOB)
+
+
+def _seconds(ctx: click.Context, param: click.Parameter, value: str | None, most_days: int) -> float:
     if value is None:
         return 0.0
     length = units.parse(value, units.SECONDS) or 0.0
-    if not 1 <= length <= MOST_DAYS * units.SECONDS["d"]:
+    if not 1 <= length <= most_days * units.SECONDS["d"]:
         raise click.BadParameter(
-            f"{value[:40]!a} is not a time from 1 s to {MOST_DAYS} d; examples: 90s, 5m, 2h", ctx, param
+            f"{value[:40]!a} is not a time from 1 s to {most_days} d; examples: 90s, 5m, 2h", ctx, param
         )
     return length
 

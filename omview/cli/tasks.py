@@ -10,7 +10,7 @@ from omcore.language.signals import ending
 from omcore.types import JobView, TaskView
 from omview import format as fmt
 from omview.cli import failures
-from omview.cli.connect import view_with, with_client
+from omview.cli.connect import patiently, view_of
 from omview.cli.find import find_job
 from omview.cli.output import Cell, Column, as_json, print_json, print_table
 from omview.json_text import Json
@@ -29,10 +29,10 @@ def tasks(job: str, failed: bool, as_json: bool) -> None:
     """
 
     async def read(client: Client) -> tuple[JobView, list[TaskView]]:
-        found = find_job(await view_with(client, job), job)
+        found = find_job(await view_of(client, job), job)
         return found, [task async for task in client.tasks(found.id, "failed" if failed else None)]
 
-    found, rows = with_client(read)
+    found, rows = patiently(read)
     if as_json:
         print_json([task_fields(task) for task in rows])
     elif rows:

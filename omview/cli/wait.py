@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import time
-from collections.abc import Container, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable
 
 import click
 
+from omcore import client as engine
 from omcore.client import Client, Elsewhere
-from omcore.client.waiting import has_ended
+from omcore.client.waiting import has_ended, watch
+from omcore.common.engine_socket import inside_job
 from omcore.common.text import clean
 from omcore.errors import EngineUnreachable, UsageError
 from omcore.host.linux.user_name import user_name
+from omcore.language.job_variables import JOB
 from omcore.language.signals import ending
-from omcore.types import JobId, JobState, JobView
+from omcore.types import ClusterView, JobId, JobState, JobView
 from omcore.types.queue import STALLED
 from omcore.types.saved import FOR_ROOM
 from omview.cli import progress
-from omview.cli.connect import view_with, whole_view, with_client
+from omview.cli.connect import patiently, view_of, whole_view
 from omview.cli.find import find_job
 
 LOST = 255
@@ -34,16 +38,16 @@ def wait(job: tuple[str, ...]) -> int:
 
     Without JOB, wait for all your jobs and lists that have not ended yet.
 
-    The status of a list is 1 unless all its tasks are done. A signal gives 128 plus its number, and a lost job 255.
-    Interrupting this command leaves the jobs running.
+    The status of a list is 1 unless all its tasks are done. A signal gives 128 plus its number, the time limit 124,
+    and a lost job 255. Interrupting this command leaves the jobs running.
     """
     found: dict[JobId, JobView] = {}
     try:
         if job:
-            view = with_client(lambda client: view_with(client, *job))
+            view = patiently(lambda client: view_of(client, *job))
             found = {one.id: one for one in (find_job(view, word) for word in job)}
             _follow(found)
-        while not job and (more := with_client(unfinished)):  # other homes list only so many at a time
+        while not job and (more := patiently(unfinished)):  # other homes list only so many at a time
             found |= more
             _follow(found)
     finally:
@@ -52,20 +56,21 @@ def wait(job: tuple[str, ...]) -> int:
         if text := _remark(one, among_others=len(found) > 1 or not job):
             click.echo(clean(f"omview: {one.name}: {text}", 1000), err=True)
     if not job:
-        _name_earlier_failures(with_client(whole_view).jobs, found)
+        _name_earlier_failures(patiently(whole_view).jobs, found)
     status = next((one.status for one in found.values() if one.status != 0), 0)
     return LOST if status is None else status if status >= 0 else 128 - status
 
 
 async def unfinished(client: Client, command: str = "wait") -> dict[JobId, JobView]:
-    """Return the user's jobs and lists that have not ended."""
+    """Return the user's jobs and lists that have not ended, except the one in which this command runs."""
     if Elsewhere.host:
         raise UsageError(
             "With --host, omview does not know which jobs are yours.", f"Name them: omview {command} JOB..."
         )
     user = user_name(os.getuid())
-    own = (job for job in (await client.snapshot()).jobs if job.user == user and not (job.task_of or job.part_of))
-    return {job.id: job for job in own if not has_ended(job)}
+    view, ours = await client.with_waiting(await client.snapshot()), inside_job() and os.environ.get(JOB)
+    own = (job for job in view.jobs if job.user == user and not (job.task_of or job.part_of))
+    return {job.id: job for job in own if not has_ended(job) and job.id != ours}
 
 
 def _name_earlier_failures(jobs: Iterable[JobView], awaited: Container[JobId]) -> None:
@@ -82,26 +87,46 @@ def _follow(found: dict[JobId, JobView]) -> None:
     heard = time.monotonic()
     told: dict[JobId, str] = {}
 
-    async def watch(client: Client) -> None:
+    async def show() -> None:
         nonlocal heard
-        async for now in client.watch(*(job for job, view in found.items() if not has_ended(view))):
-            heard = time.monotonic()
-            found.update(now)
-            for job in now.values():
-                text, subject = "" if has_ended(job) else _obstacle(job), job.state_word + (job.note_about or "")
-                if not text:
-                    told.pop(job.id, None)
-                elif told.get(job.id) != subject:
-                    told[job.id] = subject
-                    progress.show()
-                    click.echo(clean(f"omview: {job.name}: {text}", 1000), err=True)
-            progress.show(_line(found.values()))
+        async with _looking() as look:
+            async for now in watch(look, [job for job, view in found.items() if not has_ended(view)]):
+                heard = time.monotonic()
+                found.update(now)
+                _tell_obstacles(now.values(), told)
+                progress.show(_line(found.values()))
 
     while time.monotonic() - heard < PATIENCE_S:
         with contextlib.suppress(EngineUnreachable):
-            return with_client(watch)
+            return asyncio.run(show())
         time.sleep(0.5)
-    return with_client(watch)
+    return asyncio.run(show())
+
+
+@contextlib.asynccontextmanager
+async def _looking() -> AsyncIterator[Callable[[set[JobId]], Awaitable[ClusterView]]]:
+    """Yield what looks at jobs.  Inside a job it connects for each look, since an open connection prevents a move."""
+
+    async def briefly(jobs: set[JobId]) -> ClusterView:
+        async with await engine.connect() as client:
+            return await client.view_with(jobs)
+
+    if inside_job():
+        yield briefly
+    else:
+        async with await engine.connect() as client:
+            yield client.view_with
+
+
+def _tell_obstacles(jobs: Iterable[JobView], told: dict[JobId, str]) -> None:
+    for job in jobs:
+        text, subject = "" if has_ended(job) else _obstacle(job), job.state_word + (job.note_about or "")
+        if not text:
+            told.pop(job.id, None)
+        elif told.get(job.id) != subject:
+            told[job.id] = subject
+            progress.show()
+            click.echo(clean(f"omview: {job.name}: {text}", 1000), err=True)
 
 
 def _line(jobs: Iterable[JobView]) -> str:

@@ -9,6 +9,7 @@ import os
 import stat
 
 from omcore.capture.temp_files.state import State, open_quietly
+from omcore.common.engine_socket import IN_JOB
 from omcore.host.linux import procfs
 
 TYPE_CHECKING = False
@@ -33,7 +34,7 @@ PAGED = "/run/omview/memory"
 IMAGES_PREFIX = ".omview-images-"
 """Begins the directory in which a save is being written, which may be in one of the job's."""
 _ALL_PLACES = (*PLACES, RUN)
-_EXCLUDED = ("/run/criu.kdat", "/run/omview", DEPUTIES_SOCKET, CALLS)
+_EXCLUDED = ("/run/criu.kdat", "/run/omview", DEPUTIES_SOCKET, CALLS, IN_JOB)
 _LOGIN_PREFIXES = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omview-", ".omview-undo")
 """Prefixes of keys and local sockets, which must not move to another machine unless the job uses them."""
 _IN_MAPS = [os.fsencode(f" {place}/") for place in PLACES]

@@ -32,6 +32,8 @@ class FrontEnds:
         caller = Caller(actor, channel, self._permissions.sight(actor, channel.confinement.blind))
         user = channel.share.user if channel.share.limited else None
         with self._context.audit.request(actor, request):
+            if channel.in_job:
+                _allow_in_job(request)
             self._allow(actor, request, channel.confinement.sandbox)
             async with stalls.answering(self._context, request):
                 await self._context.cpu.run(user, self._answers.to_front_end(caller, request))
@@ -51,3 +53,11 @@ class FrontEnds:
             request, requests.Run | requests.SubmitList | requests.SubmitBatch | requests.Adopt | requests.AdoptAt
         ):
             self._permissions.check_runs(actor)
+
+
+def _allow_in_job(request: Any) -> None:
+    """Raise `Refused` unless a job may send this.  Keys stay hidden from it, and its PIDs and paths are not ours."""
+    about_jobs = requests.who_may(type(request)) in (requests.Who.ANYBODY, requests.Who.OWNER)
+    if not about_jobs or isinstance(request, requests.Save):
+        text = "A job can start, watch and control jobs, but cannot act on nodes, keys, saved files or other processes."
+        raise Refused(text, "Run this command outside of the job.")

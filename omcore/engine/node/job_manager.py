@@ -115,6 +115,7 @@ class JobManager:
         self._context = context
         self._reachability = reachability
         self._closed = False
+        self.on_runs: Callable[[JobId], None] | None = None  # called when a job has begun to run here
         jobs = self.jobs = Jobs(context, permissions, host, images, criu, self)
         self.homes, self.copies, self.records = jobs.homes, jobs.copies, jobs.records
         self.job_settings = JobSettings(jobs)
@@ -448,6 +449,8 @@ class JobManager:
         if job in self.copies:
             self.preflight.measure(job, self._context.now())
             self.part_runner.listeners.follow(job)
+            if self.on_runs:
+                self.on_runs(job)
 
     def may_hear(self, job: JobId, message: handoff.Message) -> bool:
         return self.parking.may_hear(self.copies[job], message)

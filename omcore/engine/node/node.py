@@ -50,6 +50,7 @@ from omcore.engine.node.deputy_server import DeputyServer
 from omcore.engine.node.gossip_loop import GossipLoop
 from omcore.engine.node.gossip_settings import gossip_config
 from omcore.engine.node.job_manager import JobManager
+from omcore.engine.node.job_sockets import JobSockets
 from omcore.engine.node.packets import Packets
 from omcore.forwarding import fuse, holdings
 from omcore.gossip.gossip import Gossip
@@ -81,6 +82,7 @@ from omcore.monitor.journal import Journal
 from omcore.monitor.local import LocalView
 from omcore.monitor.metrics import MetricsServer
 from omcore.monitor.move_counts import MoveCounts
+from omcore.monitor.named_jobs import NamedJobs
 from omcore.monitor.news import News
 from omcore.monitor.one_process import OneProcess
 from omcore.monitor.output import JobOutputs
@@ -301,6 +303,7 @@ class Node:
             self.rebalance,
             self.overview,
             Follow(context, self.overview, self.alerts, self.news, self.journal, self.rebalance.best),
+            NamedJobs(jobs.jobs, self.overview, jobs.queue.results.view_of),
             self.news,
             JobOutputs(jobs.jobs, self.overview),
             LocalView(jobs.jobs, self.overview, self.sessions.stand_ins),
@@ -388,6 +391,9 @@ class Node:
             self.places.socket, front_ends.handle, self.permissions.system, self.context.audit.hung_up, self.context.cpu
         )
         await self.control.start()
+        self.job_sockets = JobSockets(self.jobs.jobs, self.control)
+        self.jobs.on_runs = self.job_sockets.follow
+        self.job_sockets.tick(self.now())
         self.deputies = DeputyServer(self.jobs.jobs, self.jobs.deputies, self.jobs.parting.watch, self.attach)
         await self.deputies.start()
         self.gossip_loop.perform(self.gossip.arrive(self.now()))  # before any answer: a node that answers is not lost
@@ -483,6 +489,8 @@ class Node:
         await file_server.answers(math.inf)  # closing writes files; keep gossiping until that is possible
         self._watching.close()
         self.jobs.queue.stop()
+        self.jobs.on_runs = None
+        self.job_sockets.close()
         await self.control.close()
         await self.deputies.close()
         await self.context.tasks.end()
@@ -612,6 +620,8 @@ class Node:
                     self.context.spawn(self.lists.begin(sender, self.now()))
             case messages.Processes():
                 self.lists.page(sender, message)
+            case messages.DeputyBytes(front_end=True):
+                self.job_sockets.received(sender, message)
             case messages.DeputyBytes(to_home=True):
                 self.deputies.tunnelled(sender, message)
             case messages.DeputyBytes():
@@ -645,6 +655,7 @@ class Node:
             lambda: self._note_loads(now),
             lambda: self._record(now),
             lambda: self.deputies.tunnels.tick(now),
+            lambda: self.job_sockets.tick(now),
             lambda: self.peers.tick(now),
             lambda: self.greeting.tick(now),
             self.roster_news.tick,

@@ -11,7 +11,7 @@ from omcore.types import SAVED_STATUS, SUSPENDED
 
 SAVED_IN = "saved in "
 CANCELLED = "it was cancelled"
-OUT_OF_TIME = "it has reached its time limit"
+OUT_OF_TIME, OUT_OF_TIME_STATUS = "it has reached its time limit", 124  # as with timeout(1)
 CANCEL_S = 300.0
 """A job that fails this soon after `omview kill` counts as cancelled, whatever status its handler has chosen."""
 

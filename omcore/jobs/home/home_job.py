@@ -23,7 +23,15 @@ from omcore.handoff.records import Duty, End, Epoch, How, Journal
 from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
 from omcore.jobs.home.doubts import AWAITED, doubt_view, waits_view
-from omcore.jobs.home.exit_messages import CANCELLED, ending, farewell, left_behind, was_cancelled
+from omcore.jobs.home.exit_messages import (
+    CANCELLED,
+    OUT_OF_TIME,
+    OUT_OF_TIME_STATUS,
+    ending,
+    farewell,
+    left_behind,
+    was_cancelled,
+)
 from omcore.jobs.home.interfaces import Checkpoints
 from omcore.jobs.home.job_view import job_view
 from omcore.jobs.home.lost_runner import RunnerWatch
@@ -149,7 +157,7 @@ class HomeJob:
         """Exit code or minus the signal; None while it runs, when it is lost, or when another node is its home."""
         if self.end is None or self.suspended or self.end.how in (How.LOST, How.SUPERSEDED):
             return None
-        return self.end.status
+        return OUT_OF_TIME_STATUS if self.meta.timed_out and not self.end.cause else self.end.status
 
     @property
     def hopeful(self) -> bool:
@@ -189,10 +197,11 @@ class HomeJob:
         return self.moving and not self.saving
 
     def with_remark(self, text: str) -> str:
-        """Append the remarks about the job's leftovers and checkpoints to a text."""
+        """Append the remarks about the job's time limit, leftovers and checkpoints to a text."""
         killed = "" if self.meta.part_of else left_behind(self.end)  # a part's job is told instead
         unprotected = "" if self.end else self.streams.unprotected
-        return "; ".join(filter(None, (text, killed, unprotected, self.checkpoints.remark if self.checkpoints else "")))
+        late, of_checkpoints = OUT_OF_TIME * self.meta.timed_out, self.checkpoints.remark if self.checkpoints else ""
+        return "; ".join(filter(None, (text, late, killed, unprotected, of_checkpoints)))
 
     def runner_is(self, runner: NodeId, epoch: Epoch) -> None:
         """Record the job's current runner and epoch."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from omcore.jobs.home.exit_messages import CANCELLED, OUT_OF_TIME, kind_of_end, was_cancelled
+from omcore.jobs.home.exit_messages import CANCELLED, kind_of_end, was_cancelled
 from omcore.jobs.home.input_marks import input_note
 from omcore.jobs.home.interfaces import JobAtHome
 from omcore.types import DoubtView, JobState, JobView, Movable
@@ -17,7 +17,6 @@ def job_view(home: JobAtHome, state: JobState, doubt: DoubtView | None) -> JobVi
     tty = "pty" if meta.tty == (0, 1, 2) else "mixed" if meta.tty else "pipes"
     movable = Movable.LOCKED if meta.locked else Movable.MOVING if state is JobState.MOVING else Movable.UNKNOWN
     cancelled = was_cancelled(meta, home.end)
-    note = OUT_OF_TIME * meta.timed_out or home.note or CANCELLED * cancelled or home.waits_for
     return JobView(
         id=meta.id,
         name=meta.name,
@@ -33,7 +32,10 @@ def job_view(home: JobAtHome, state: JobState, doubt: DoubtView | None) -> JobVi
         stdio=tty,
         attached=home.terminal.attached,
         status=home.status,
-        note=home.with_remark(_end_note(home) or "; ".join(filter(None, (note, input_note(home))))),
+        note=home.with_remark(
+            _end_note(home)
+            or "; ".join(filter(None, (home.note or CANCELLED * cancelled or home.waits_for, input_note(home))))
+        ),
         checkpoints=home.checkpoints.view() if home.checkpoints else None,
         movable=Movable.NO if home.end else movable,
         doubt=doubt,

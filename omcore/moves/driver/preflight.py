@@ -113,10 +113,10 @@ class Preflight:
             movable, why_not = Movable.NO, _only_background(copy.pod.awaited)
         self._jobs.usage.measure(job, copy.root_pid(), copy.stopped, movable, why_not, now)
 
-    def figures(self) -> tuple[Figures, ...]:
-        """Return the metrics of the jobs here for a viewer, and refresh their preflight results."""
+    def figures(self, inspect: bool = True) -> tuple[Figures, ...]:
+        """Return the metrics of the jobs here for a viewer, and with `inspect` refresh their preflight results."""
         usage = self._jobs.usage
-        self._look_again(usage.jobs(), EXAMINE_AGAIN_S)
+        self._look_again(usage.jobs() if inspect else (), EXAMINE_AGAIN_S)
         paused = {job for job, copy in self._jobs.copies.items() if copy.pods and copy.paused}
         return tuple(replace(one, frozen=True) if one.job in paused else one for one in usage.all())
 

@@ -43,8 +43,8 @@ class DeputyListeners:
         self.shut(job)
         account = self._jobs.records.owner(job)
         if pod.knows_workers:
-            self.calls.listen(job, _listen(pod.root_pid, account, CALLS))
-        listener = _listen(pod.root_pid, account, DEPUTIES_SOCKET)
+            self.calls.listen(job, listen_in(pod.root_pid, account, CALLS))
+        listener = listen_in(pod.root_pid, account, DEPUTIES_SOCKET)
         self._listeners[job] = pod, listener
         self._await_caller(job, listener, account.uid if account else None)
 
@@ -120,7 +120,7 @@ class DeputyListeners:
         self.calls.close()
 
 
-def _listen(pid: int, account: Account | None, name: str) -> socket.socket:
+def listen_in(pid: int, account: Account | None, name: str) -> socket.socket:
     """Create a listener in this process's pod, as the job's owner, since root is unmapped there.  Raises OSError."""
     with contextlib.ExitStack() as stack:
         place = os.open(f"/proc/{pid}/root{os.path.dirname(name)}", os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)

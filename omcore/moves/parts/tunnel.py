@@ -21,6 +21,8 @@ PAUSE_S = 0.002
 """The pause between pieces, across all tunnels, that keeps them below a node's rate limit."""
 MOST_WAITING = 2 << 20
 """Bytes that may wait for a socket.  The windows of a job's streams allow less than half of it."""
+WINDOW = MOST_WAITING // 4
+"""Bytes that may be on their way to or from a front end, whose answers have no window of their own."""
 
 
 class Tunnel:
@@ -37,6 +39,9 @@ class Tunnel:
         self._sent = self._received = 0
         self._sent_at = self._heard_at = self._loop.time()
         self._waiting = bytearray()
+        self._unconfirmed = self._confirmed = 0  # of the bytes that were sent
+        self._taken = self._told_taken = 0  # of those that were received
+        self._is_held = False  # until the other end confirms more
         sock.setblocking(False)
         self._listen()
 
@@ -46,7 +51,8 @@ class Tunnel:
         return self._received > 0
 
     def _listen(self) -> None:
-        if self._sock.fileno() >= 0:
+        self._is_held = self._ends.front_ends and self._unconfirmed >= WINDOW
+        if self._sock.fileno() >= 0 and not self._is_held:
             self._loop.add_reader(self._sock, self._read)
 
     def _read(self) -> None:
@@ -64,7 +70,10 @@ class Tunnel:
         self._loop.call_at(self._ends.next_turn(self.user), self._listen)
 
     def _send(self, data: bytes = b"", last: bool = False) -> None:
-        self._ends.post(self.peer, DeputyBytes(self.job, self.line, self._ends.to_home, self._sent, data, last))
+        ends = self._ends
+        piece = DeputyBytes(self.job, self.line, ends.to_home, self._sent, data, last, ends.front_ends, self._taken)
+        ends.post(self.peer, piece)
+        self._unconfirmed, self._told_taken = self._unconfirmed + len(data), self._taken
         self._sent, self._sent_at = self._sent + 1, self._loop.time()
 
     def received(self, piece: DeputyBytes) -> None:
@@ -73,13 +82,19 @@ class Tunnel:
             self.close(tell=not piece.last)
             return
         self._received, self._heard_at = self._received + 1, self._loop.time()
+        self._unconfirmed, self._confirmed = self._unconfirmed - (piece.taken - self._confirmed), piece.taken
+        if self._is_held:
+            self._listen()
         self._waiting += piece.data
         self._write()
 
     def _write(self) -> None:
         try:
             while self._waiting:
-                del self._waiting[: self._sock.send(self._waiting)]
+                del self._waiting[: (count := self._sock.send(self._waiting))]
+                self._taken += count
+                if self._ends.front_ends and self._taken - self._told_taken >= WINDOW // 2:
+                    self._send()
         except BlockingIOError:
             self._loop.add_writer(self._sock, self._write)
         except OSError:
@@ -107,7 +122,9 @@ class Tunnel:
 class Tunnels:
     """This node's ends of the tunnels between deputies and their jobs' homes; `to_home`: the runner's ends."""
 
-    def __init__(self, context: Context, to_home: bool) -> None:
+    def __init__(self, context: Context, to_home: bool, front_ends: bool = False) -> None:
+        """With `front_ends`, the connections are those of commands that run in a job."""
+        self.front_ends = front_ends
         self._context = context
         self.post: Callable[[NodeId, object], None] = context.post
         self.to_home = to_home
@@ -134,7 +151,7 @@ class Tunnels:
         if (end := self.open.get((sender, piece.line))) is not None:
             end.received(piece)
         elif not piece.last:
-            self.post(sender, DeputyBytes(piece.job, piece.line, self.to_home, 0, last=True))
+            self.post(sender, DeputyBytes(piece.job, piece.line, self.to_home, 0, last=True, front_end=self.front_ends))
 
     def tick(self, now: float) -> None:
         """Send keepalives and close dead tunnels; called once a second."""

@@ -75,6 +75,8 @@ class DeputyBytes(msgspec.Struct, frozen=True):
     number: int
     data: bytes = b""
     last: bool = False
+    front_end: bool = False  # the connection is not a deputy's, but that of a command in the job
+    taken: int = 0  # how many bytes of the other direction have been passed on
 
 
 class JoinCalls(msgspec.Struct, frozen=True):

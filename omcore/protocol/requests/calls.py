@@ -12,6 +12,7 @@ class Hello(msgspec.Struct, frozen=True):
 
     proto: int = PROTO
     version: str = ""  # of omview, in the engine's answer; the first engines did not tell
+    knows: int = 0  # as in `NodeInfo`, in the engine's answer; told from `KNOWS_BATCHES` on
 
 
 class Text(msgspec.Struct, frozen=True):

@@ -26,7 +26,7 @@ where key = ? and tasks.number > ?"""
 def create(_: QueueStore, db: sqlite3.Connection, settings: Settings, start: Start, tasks: Sequence[str]) -> Settings:
     """Store a new batch job.  Return its settings with its number, which also ends its name."""
     row = settings.id, settings.actor.uid, settings.label
-    number = db.execute("insert into batches (entry, uid, label) values (?, ?, ?)", row).lastrowid
+    number = db.execute("insert into batches (entry, uid, label) values (?, ?, ?)", row).lastrowid or 0
     settings = replace(settings, number=number, name=f"{settings.name}-{number}")
     entry = settings.id, pack(settings), pack(start)
     key = db.execute("insert into entries (id, settings, start) values (?, ?, ?)", entry).lastrowid

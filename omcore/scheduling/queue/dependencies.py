@@ -10,7 +10,7 @@ import signal
 from collections import defaultdict
 from collections.abc import Iterable
 
-from omcore.client.waiting import has_ended, has_succeeded
+from omcore.client.waiting import has_ended
 from omcore.errors import Refused, UsageError
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
@@ -86,7 +86,7 @@ class Dependencies:
         view = await self._view(job)
         if view is not None and not has_ended(view):
             return
-        succeeded, name = view is not None and has_succeeded(view), view.name if view else job[:8]
+        succeeded, name = view is not None and view.status == 0, view.name if view else job[:8]
         for entry in tuple(self._awaiting.get(job, ())):
             if succeeded or job not in entry.settings.after:
                 await entry.change(lambda old: _without(old, job))

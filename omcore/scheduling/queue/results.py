@@ -38,8 +38,10 @@ class Results:
         self._writing = asyncio.Lock()  # so that the output of only one job is in memory
 
     def handlers(self) -> Handlers:
-        front_ends = {requests.AskResults: self._ask, requests.AskWaiting: self._unlisted}
-        return Handlers(nodes={messages.FindResults: self._answer}, front_ends=front_ends)
+        return Handlers(
+            nodes={messages.FindResults: self._answer},
+            front_ends={requests.AskResults: self._ask, requests.AskWaiting: self._unlisted},
+        )
 
     def take(self, home: HomeJob) -> None:
         """Store the result of an ended job, and only then forget the job."""

@@ -12,6 +12,7 @@ import time
 
 from omcore.capture import processes
 from omcore.capture.temp_files.files import RUN
+from omcore.common.engine_socket import IN_JOB
 from omcore.protocol.frames import MAX_TASK_OUTPUT, SERIES_S
 from omcore.shim.lifecycle.job import Job
 
@@ -37,6 +38,7 @@ class Series:
 
     def open(self, run: dict[str, Any]) -> None:
         """Begin a series, before its first task starts."""
+        os.close(os.open(IN_JOB, os.O_CREAT, 0o600))  # the engine's socket replaces it, and is no leftover of a task
         self.run, self._found = run, self._contents()
         self._ends_at = time.monotonic() + SERIES_S
 

@@ -93,7 +93,7 @@ async def test_a_warning_comes_before_the_limit_and_a_requeued_job_keeps_its_num
     await until(lambda: "warned" in lines(work / "log"))
     await ash.client.steer_batch(SteerBatch(1, "requeue"))
     (row,) = await batch_until(ash, "failed")
-    assert (row.reason, row.runs, row.limit_s, row.status) == ("time", 2, 3, -signal.SIGTERM)
+    assert (row.reason, row.runs, row.limit_s, row.status) == ("time", 2, 3, 124)
     assert lines(work / "log") == ["run", "0", "warned", "run", "1", "warned"]
 
 

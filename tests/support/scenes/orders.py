@@ -385,6 +385,13 @@ async def correct_tasks(world):
     return requests.CorrectTasks(job, {2: "true"}), lambda: entry.size_bytes > before
 
 
+async def steer_batch(world):
+    made = await queuekit.batch(world.ash, world.place, "sleep 600", indexes=(1, 2), at_once=1)
+    entry = world.ash.node.jobs.queue.entries[made.job]
+    await until(lambda: entry.running)
+    return requests.SteerBatch(made.number, "cancel", 2), lambda: entry.counts["cancelled"] == 1
+
+
 SCENES = {
     requests.Migrate: (plain, streamed, with_locks, streamed_with_locks, gather),
     requests.MovePart: (part, streamed_part),
@@ -408,4 +415,5 @@ SCENES = {
     requests.RetryTask: (retry_task,),
     requests.CancelTask: (cancel_task,),
     requests.CorrectTasks: (correct_tasks,),
+    requests.SteerBatch: (steer_batch,),
 }
