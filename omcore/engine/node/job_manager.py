@@ -33,6 +33,7 @@ from omcore.handoff.takeover import receivers
 from omcore.host.criu import Criu
 from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.job_trees import FEW_JOBS
+from omcore.jobs import time_limits
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.job_settings import JobSettings
@@ -114,6 +115,7 @@ class JobManager:
         self._context = context
         self._reachability = reachability
         self._closed = False
+        self.on_runs: Callable[[JobId], None] | None = None  # called when a job has begun to run here
         jobs = self.jobs = Jobs(context, permissions, host, images, criu, self)
         self.homes, self.copies, self.records = jobs.homes, jobs.copies, jobs.records
         self.job_settings = JobSettings(jobs)
@@ -268,6 +270,7 @@ class JobManager:
             lambda: self.recovery.tick(now),
             lambda: self.memory_guard.tick(now),
             lambda: self.queue.tick(now),
+            lambda: time_limits.tick(self.jobs),
             lambda: self.reservations.tick(now),
             lambda: self.evictions.tick(now),
             self._ends.tick,
@@ -391,6 +394,7 @@ class JobManager:
             self.queue,
             self.queue.displaced,
             self.queue.results,
+            self.queue.batches,
         )
 
     # -- what jobs report, see `JobEvents`
@@ -445,6 +449,8 @@ class JobManager:
         if job in self.copies:
             self.preflight.measure(job, self._context.now())
             self.part_runner.listeners.follow(job)
+            if self.on_runs:
+                self.on_runs(job)
 
     def may_hear(self, job: JobId, message: handoff.Message) -> bool:
         return self.parking.may_hear(self.copies[job], message)

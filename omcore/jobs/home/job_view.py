@@ -53,6 +53,8 @@ def job_view(home: JobAtHome, state: JobState, doubt: DoubtView | None) -> JobVi
         ended_at=meta.ended,
         adopted_pid=0 if meta.part_of else meta.deputy,
         cancelled=cancelled,
+        timed_out=meta.timed_out,
+        output=meta.output,
     )
 
 
