@@ -6,6 +6,7 @@ import os
 import sys
 
 from omcore.common import startup
+from omview import own_slurm
 
 
 def main() -> None:
@@ -18,9 +19,13 @@ def main() -> None:
         os._exit(0)
     startup.own_libraries_first()
     startup.any_locale()
+    if (name := sys.argv[0].rpartition("/")[2]) in own_slurm.COMMANDS:  # workflow tools poll these
+        from omview.cli.slurm.entry import run_as
+
+        sys.exit(run_as(name, sys.argv[1:]))
     from omview.cli.errors import run_reporting_errors
 
-    if (name := sys.argv[0].rpartition("/")[2]) != "omview":
+    if name != "omview":
         from omview.cli.classic.names import COMMANDS, run_old
 
         if name in COMMANDS:

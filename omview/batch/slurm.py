@@ -9,6 +9,7 @@ import re
 import subprocess
 
 from omcore.errors import UsageError
+from omview.own_slurm import in_own_job
 
 ANSWER_S = 20.0
 
@@ -43,6 +44,9 @@ class Allocation:
         if "SLURM_JOB_ID" not in env:
             hint = "sbatch --requeue --wrap 'omview batch -- COMMAND'"
             raise UsageError("omview batch runs inside a Slurm job.", hint)
+        if in_own_job():
+            text = "omview batch needs a real Slurm, but this job comes from omview's own sbatch."
+            raise UsageError(text, "Leave out `omview batch --`: the job can already be moved and suspended.")
         # One task of an array has the array's own number, which would name all of them.
         task = env.get("SLURM_ARRAY_TASK_ID")
         self.job = f"{env.get('SLURM_ARRAY_JOB_ID')}_{task}" if task else env["SLURM_JOB_ID"]

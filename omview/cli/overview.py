@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 GROUPS = {
-    "Run jobs": "run attach logs kill job wait tasks retry",
+    "Run jobs": "run attach logs kill job wait tasks retry slurm",
     "Watch": "jobs ps nodes sessions alerts metrics",
     "Move jobs": "migrate can-move lock unlock matrix",
     "Balance": "node rebalance best why decisions",

@@ -111,6 +111,9 @@ VERBS = {
     "classic": LazyCommand(
         "omview.cli.classic.links", "classic", "The commands of openMosix: mosrun, mosctl, ...", Reach.THERE, acts=True
     ),
+    "slurm": LazyCommand(
+        "omview.cli.slurm.links", "slurm", "Provide sbatch, squeue, ... for workflow tools", Reach.THERE, acts=True
+    ),
     "lab": LazyCommand("omview.cli.lab", "lab", "Run a test cluster on this machine", Reach.HERE),
     "proc": LazyCommand(
         "omview.cli.classic.proc", "proc", "Mount the files of openMosix' /proc/hpc", Reach.HERE, acts=True

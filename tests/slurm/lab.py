@@ -33,6 +33,8 @@ SlurmUser=root
 AuthInfo=cred_expire=10
 MailProg=/bin/true
 MpiDefault=none
+JobCompType=jobcomp/filetxt
+JobCompLoc=/srv/completed
 StateSaveLocation=/run/slurmctld
 SlurmdSpoolDir=/run/slurmd
 SlurmctldLogFile=/srv/slurmctld.log

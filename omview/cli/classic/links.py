@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import os
-import shutil
-import sys
 from pathlib import Path
 
 import click
 
-from omcore.errors import OmError, Refused
+from omcore.errors import Refused
+from omview.cli import links
 from omview.cli.classic.names import COMMANDS, run_old
 
 _directory = click.argument("directory", metavar="[DIR]", required=False, type=click.Path(path_type=Path))
@@ -40,52 +38,21 @@ def install(directory: Path | None, without: tuple[str, ...]) -> None:
     If another program in DIR or on your PATH has one of the names, nothing is done.
     """
     program = _program()
-    folder = (directory or program.parent).absolute()
+    folder = str((directory or program.parent).absolute())
     names = [name for name in COMMANDS if name not in without]
-    if taken := {name: other for name in names if (other := _other(name, folder))}:
+    if taken := {name: other for name in names if (other := links.in_the_way(name, folder))}:
         words = [*([str(directory)] if directory else []), *(f"--without {name}" for name in (*without, *taken))]
         text = f"A link would hide or replace {', '.join(taken.values())}; nothing was installed."
         raise Refused(text, f"omview classic install {' '.join(words)}")
-    try:
-        folder.mkdir(parents=True, exist_ok=True)
-        for name in names:
-            (folder / name).unlink(missing_ok=True)
-            (folder / name).symlink_to(program)
-    except OSError as error:
-        text = f"No links can be made in {folder}: {error.strerror}."
-        raise OmError(text, "omview classic install ~/.local/bin") from error
-    click.echo(f"{len(names)} commands are in {folder}: {' '.join(names)}")
-    if folder.resolve() not in [Path(place).resolve() for place in os.get_exec_path()]:
-        click.echo(f'Your shell finds them after: export PATH="{folder}:$PATH"')
+    click.echo(links.install(names, folder, str(program), "omview classic install ~/.local/bin"))
 
 
 @classic.command()
 @_directory
 def remove(directory: Path | None) -> None:
     """Remove the links from DIR, or from omview's directory. Other programs are not touched."""
-    folder = directory or _program().parent
-    links = [folder / name for name in COMMANDS if _is_ours(folder / name)]
-    try:
-        for link in links:
-            link.unlink()
-    except OSError as error:
-        raise OmError(f"{error.filename} cannot be removed: {error.strerror}.", "Try it with sudo.") from error
-    click.echo(f"{len(links)} links were removed from {folder}.")
+    click.echo(links.remove(COMMANDS, str(directory or _program().parent)))
 
 
 def _program() -> Path:
-    """Return the path by which omview was invoked. Symlinks are not resolved, because updates change their targets."""
-    for path in (Path(sys.argv[0]), Path(sys.executable).with_name("omview"), Path(shutil.which("omview") or "")):
-        if path.name == "omview" and path.is_file() and not path.is_relative_to("/run"):  # jobs do not see /run
-            return path.absolute()
-    raise OmError("There is no program called omview to link to.", "Without links: python -m omview classic mosctl ...")
-
-
-def _is_ours(path: Path) -> bool:
-    return os.path.islink(path) and path.readlink().name == "omview"
-
-
-def _other(name: str, folder: Path) -> str:
-    """Return the path of another program with this name; "" if there is none."""
-    found = [str(folder / name), *(shutil.which(name, path=place) or "" for place in os.get_exec_path())]
-    return next((path for path in found if os.path.lexists(path) and not _is_ours(Path(path))), "")
+    return Path(links.own_program("Without links: python -m omview classic mosctl ..."))

@@ -1,0 +1,42 @@
+"""Checks a batch script, and finds the options in its #SBATCH lines.  Pure."""
+
+from __future__ import annotations
+
+import os
+
+from omcore.errors import UsageError
+
+LONGEST = 128 << 10
+_MARK = b"#SBATCH"
+
+
+def check(script: bytes) -> None:
+    """Refuse a script that could not run."""
+    if not script.strip():
+        raise UsageError("Batch script is empty!")
+    if not script.startswith(b"#!"):
+        raise UsageError("This does not look like a batch script.", "Begin it with a line such as: #!/bin/sh")
+    if len(script) > LONGEST:
+        raise UsageError(f"The batch script is larger than {LONGEST >> 10} KiB.", "Let a short script call it.")
+    if b"\r\n" in script:
+        raise UsageError("Batch script contains DOS line breaks.", "Remove them: sed -i 's/\\r$//' SCRIPT")
+
+
+def option_words(script: bytes) -> list[str]:
+    """Return the words of the #SBATCH lines that come before the first command."""
+    words = []
+    for number, line in enumerate(script.split(b"\n"), 1):
+        if line.startswith(_MARK):
+            words += _words(os.fsdecode(line.removeprefix(_MARK)), number)
+        elif line.strip() and not line.lstrip().startswith(b"#"):
+            break
+    return words
+
+
+def _words(text: str, line: int) -> list[str]:
+    import shlex
+
+    try:
+        return shlex.split(text, comments=True)
+    except ValueError as error:
+        raise UsageError(f"Line {line} of the script has an unfinished quote or escape.") from error

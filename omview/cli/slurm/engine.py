@@ -1,0 +1,136 @@
+"""Sends one request to the engine's control socket and returns its answers, without the cost of `omcore.client`.
+
+Requests and answers are dictionaries with the fields of their classes in `omcore.protocol.requests`.
+"""
+
+from __future__ import annotations
+
+import _socket  # `socket` would load `enum` and `selectors`
+import os
+import time
+from struct import Struct
+
+from omcore import errors
+from omcore.common import engine_socket
+from omcore.errors import EngineUnreachable, NotTrusted, OmError, UsageError
+from omview.cli.slurm.packing import packed, unpacked
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+KINDS = {"Hello": 1, "Done": 31, "Failed": 32, "SubmitBatch": 202, "AskBatches": 204, "SteerBatch": 206}
+LONGEST_REQUEST = 4 * 1024 * 1024
+ANSWER_S = 120.0
+_HEAD, _CREDENTIALS = Struct(">II"), Struct("3i")
+_WORTH_MSGSPEC = 300_000  # bytes of answers from which importing it is faster than decoding them here
+_MOST_HANG_UPS = 5  # an engine that does not know a request hangs up every time
+
+
+class NoEngine(EngineUnreachable):
+    """No engine runs here, and none is about to."""
+
+
+def ask(kind: str, request: dict[str, object], may_repeat: bool = True) -> list[dict[str, Any]]:
+    """Return the answers to a request; wait for an engine that restarts.
+
+    `may_repeat`: it does no harm if the request is carried out twice.
+    """
+    frame = _frame(1, kind, request)
+    deadline, hang_ups = time.monotonic() + engine_socket.PATIENCE_S, 0
+    while True:
+        if (sock := _greeted()) is not None:
+            try:
+                sock.sendall(frame)
+                return _decoded(_answers(sock))
+            except OSError as error:
+                hang_ups += 1
+                if not may_repeat or hang_ups == _MOST_HANG_UPS or isinstance(error, TimeoutError):
+                    text = "The engine has not answered; it may have carried out the request."
+                    hint = "Look with squeue. If the engine is older than omview: omview serve --restart"
+                    raise EngineUnreachable(text, hint) from error
+            finally:
+                sock.close()
+        elif not any(map(engine_socket.is_expected, engine_socket.sockets())):
+            raise NoEngine("No engine runs here.", "Start one: omview serve --daemon")
+        elif time.monotonic() > deadline:
+            text = f"The engine did not answer within {engine_socket.PATIENCE_S:.0f} s."
+            raise EngineUnreachable(text, "Try again. On the machine where you submit: omview doctor")
+        time.sleep(engine_socket.AGAIN_S)
+
+
+def start() -> None:
+    """Start an engine in the background, as `omview run` does."""
+    import asyncio
+
+    from omcore.engine.launch import connect_or_start
+
+    async def connect() -> None:
+        await (await connect_or_start()).close()
+
+    asyncio.run(connect())
+
+
+def _greeted() -> _socket.socket | None:
+    """Return a connection on which an engine has answered the greeting; None if none has."""
+    for path in engine_socket.sockets():
+        sock = _socket.socket(_socket.AF_UNIX, _socket.SOCK_STREAM)
+        try:
+            sock.connect(path)
+            sock.settimeout(ANSWER_S)  # with a timeout, `connect` would fail while the engine's backlog is full
+            _check_user(sock, path)
+            sock.sendall(_frame(0, "Hello", {}))
+            _read(sock)
+        except OSError:
+            sock.close()
+        else:
+            return sock
+    return None
+
+
+def _check_user(sock: _socket.socket, path: str) -> None:
+    _, uid, _ = _CREDENTIALS.unpack(sock.getsockopt(_socket.SOL_SOCKET, _socket.SO_PEERCRED, _CREDENTIALS.size))
+    if uid not in (os.getuid(), 0) and path != engine_socket.IN_JOB:
+        raise NotTrusted(f"{path} is served by uid {uid}, not by you.", f"Remove it: rm {path}")
+
+
+def _frame(number: int, kind: str, request: dict[str, object]) -> bytes:
+    body = bytes([KINDS[kind]]) + packed(request)
+    if len(body) > LONGEST_REQUEST:
+        raise UsageError("The request is larger than 4 MiB.", "Name fewer jobs or indexes at a time.")
+    return _HEAD.pack(len(body), number) + body
+
+
+def _answers(sock: _socket.socket) -> list[bytes]:
+    found = []
+    while (body := _read(sock))[0] != KINDS["Done"]:
+        found.append(body[1:])
+    return found
+
+
+def _decoded(answers: list[bytes]) -> list[dict[str, Any]]:
+    if sum(map(len, answers)) < _WORTH_MSGSPEC:
+        return list(map(unpacked, answers))
+    from msgspec.msgpack import decode
+
+    return [decode(answer) for answer in answers]
+
+
+def _read(sock: _socket.socket) -> bytes:
+    """Return the next frame's kind and content; raise the error if it is `Failed`."""
+    length, _ = _HEAD.unpack(_exactly(sock, _HEAD.size))
+    body = _exactly(sock, length)
+    if body[0] == KINDS["Failed"]:
+        failed = unpacked(body[1:])
+        kind = getattr(errors, failed["kind"], OmError)
+        raise kind(failed["text"], failed.get("hint", ""))
+    return body
+
+
+def _exactly(sock: _socket.socket, size: int) -> bytes:
+    data = b""
+    while len(data) < size:
+        if not (more := sock.recv(size - len(data))):
+            raise ConnectionResetError
+        data += more
+    return data

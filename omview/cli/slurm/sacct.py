@@ -1,0 +1,124 @@
+"""`sacct`: lists jobs, also those that have ended."""
+
+from __future__ import annotations
+
+import time
+
+from omview.cli.slurm import jobs, values
+from omview.cli.slurm.jobs import Job
+from omview.cli.slurm.layout import duration, moment, show, size
+from omview.cli.slurm.options import Given, Options, unsupported
+from omview.own_slurm import CLUSTER
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+USAGE = "sacct [OPTIONS]"
+OPTIONS = Options(
+    "j,jobs= name= s,state= u,user= S,starttime= E,endtime= o,format= b,brief n,noheader p,parsable P,parsable2 "
+    "X,allocations M,clusters="
+)
+USUAL = ["JobID", "JobName", "Partition", "Account", "AllocCPUS", "State", "ExitCode"]
+BRIEF = ["JobID", "State", "ExitCode"]
+_UNITS_S = {"seconds": 1, "minutes": 60, "hours": 3600, "days": 86400, "weeks": 604800}
+
+
+def _fields(user: str) -> dict[str, tuple[int, Callable[[Job], str]]]:
+    """Return the width of each field, negative if it is aligned to the left, and how to write it."""
+    return {
+        "JobID": (-12, lambda job: job.id),
+        "JobIDRaw": (-12, lambda job: job.id),
+        "JobName": (10, lambda job: job.name),
+        "Partition": (10, lambda _: CLUSTER),
+        "Cluster": (10, lambda _: CLUSTER),
+        "Account": (10, lambda _: ""),
+        "User": (9, lambda _: user),
+        "AllocCPUS": (10, lambda job: str(job.cores if job.started else 0)),
+        "NCPUS": (10, lambda job: str(job.cores)),
+        "NNodes": (8, lambda _: "1"),
+        "NodeList": (15, lambda job: job.node or "None assigned"),
+        "ReqMem": (10, lambda job: size(job.mem_bytes)),
+        "State": (10, lambda job: job.state),
+        "Reason": (22, lambda job: job.reason),
+        "ExitCode": (8, lambda job: f"{max(0, job.status)}:{max(0, -job.status)}"),
+        "Elapsed": (10, lambda job: duration(job.ran_s, padded=True)),
+        "ElapsedRaw": (10, lambda job: str(job.ran_s)),
+        "Timelimit": (10, lambda job: duration(job.limit_s, padded=True) if job.limit_s else "UNLIMITED"),
+        "Submit": (19, lambda job: moment(job.submitted, "Unknown")),
+        "Start": (19, lambda job: moment(job.started, "Unknown")),
+        "End": (19, lambda job: moment(job.ended, "Unknown")),
+    }
+
+
+def main(words: list[str]) -> int:
+    """Print the jobs that the options select.  Like Slurm, ignore other words: Snakemake passes "| tail -1"."""
+    given = OPTIONS.parse(words)
+    jobs.check_users(given)
+    fields = _fields(jobs.user())
+    columns = [_column(word, fields) for word in given.items("format") or (BRIEF if "brief" in given else USUAL)]
+    cells = [fields[name][1] for name, _ in columns]
+    table = [[cell(job) for cell in cells] for job in _selected(given)]
+    heading = [] if "noheader" in given else [[name for name, _ in columns]]
+    if style := given.last_of("parsable", "parsable2"):
+        show("|".join(row) + "|" * (style == "parsable") for row in heading + table)
+        return 0
+    widths = [width for _, width in columns]
+    for names in heading:
+        cut = [name[: abs(width)] for name, width in zip(names, widths, strict=True)]
+        show([_line(cut, widths), _line(["-" * abs(width) for width in widths], widths)])
+    show(_line(row, widths) for row in table)
+    return 0
+
+
+def _column(word: str, fields: dict[str, tuple[int, Callable[[Job], str]]]) -> tuple[str, int]:
+    """Return the name and width of a field such as state%20."""
+    typed, sign, width = word.partition("%")
+    name = next((name for name in fields if name.lower() == typed.lower()), "")
+    if not name or (sign and not (values.is_number(width.removeprefix("-")) and 0 < abs(int(width)) < 10_000)):
+        raise unsupported(f"the field {word}")
+    return name, int(width) if sign else fields[name][0]
+
+
+def _line(cells: list[str], widths: list[int]) -> str:
+    line = ""
+    for cell, width in zip(cells, widths, strict=True):
+        cut = cell if len(cell) <= abs(width) else f"{cell[: abs(width) - 1]}+"
+        line += f"{cut.rjust(width) if width > 0 else cut.ljust(-width)} "
+    return line
+
+
+def _selected(given: Given) -> list[Job]:
+    asked = given.items("jobs")
+    ids = values.job_ids([one for one in asked if "." not in one])  # steps are not recorded
+    now = time.time()
+    since = moment_of("starttime", given.get("starttime", "today"), now) if "starttime" in given or not asked else 0.0
+    until = given.get("endtime", "now")
+    last = float("inf") if until == "now" else moment_of("endtime", until, now)  # the home's clock may be ahead
+    states = jobs.states(given.items("state") or ["all"])
+    found = jobs.find(ids, given.items("name"), since=since) if ids or not asked else []
+    return [job for job in found if job.state in states and job.submitted <= last]
+
+
+def moment_of(option: str, text: str, now: float) -> float:
+    """Read today, now, now-2days or 2027-01-31[T14:00[:30]], and return the seconds since 1970."""
+    if text in ("today", "midnight"):
+        return time.mktime((*time.localtime(now)[:3], 0, 0, 0, 0, 0, -1))
+    if text == "now":
+        return now
+    if text.startswith("now-"):
+        unit = text[4:].lstrip("0123456789")
+        amount = text[4 : len(text) - len(unit)]
+        unit_s = _UNITS_S.get(f"{unit.removesuffix('s')}s" if unit else "seconds")
+        if unit_s and values.is_number(amount):
+            return now - int(amount) * unit_s
+    date, _, clock = text.partition("T")
+    parts = date.split("-") + (clock.split(":") if clock else [])
+    if (
+        date.count("-") != 2
+        or len(parts) not in (3, 5, 6)
+        or not all(one.isdecimal() and len(one) < 5 for one in parts)
+    ):
+        raise values.invalid(option, text, "2027-01-31T14:00, today or now-2days")
+    year, month, day, hour, minute, second = [*map(int, parts), 0, 0, 0][:6]
+    return time.mktime((year, month, day, hour, minute, second, 0, 0, -1))

@@ -1,0 +1,98 @@
+"""`sbatch`: hands a script to the queue, and prints its number."""
+
+from __future__ import annotations
+
+import os
+import resource
+import sys
+import time
+
+from omcore.errors import UsageError
+from omview.cli.slurm import batch_script, engine, inherited, jobs, needs, submission
+from omview.cli.slurm.options import Given, Options, unsupported
+
+USAGE = "sbatch [OPTIONS] [SCRIPT [ARGUMENT...]]"
+WITHOUT_EFFECT = "p,partition= A,account= q,qos= M,clusters= comment= wckey= mail-type= mail-user= get-user-env?"
+OPTIONS = Options(
+    "J,job-name= o,output= e,error= open-mode= D,chdir= export= t,time= signal= a,array= d,dependency= requeue "
+    f"no-requeue wrap= parsable W,wait Q,quiet exclusive {needs.OPTIONS} {WITHOUT_EFFECT}",
+    ends_at_word=True,
+)
+_LIMITS = range(16)
+_POLL_S = 1.0
+
+
+def main(words: list[str]) -> int:
+    """Submit the job; with --wait, return its exit code."""
+    given = OPTIONS.parse(words)
+    name, script = _script(given)
+    batch_script.check(script)
+    if "wrap" not in given:
+        given = _with_script_options(given, script)
+    wanted = needs.Needs(given)
+    if "exclusive" in given:
+        from omview.cli.slurm.sinfo import largest_node
+
+        wanted.cores = max(wanted.cores, largest_node(given.get("nodelist"), given.get("exclude")))
+    number = _submit(submission.request(given, given.get("job-name") or name, script, wanted, _caller()))
+    if "quiet" not in given:
+        print(number if "parsable" in given else f"Submitted batch job {number}", flush=True)
+    return _wait(number) if "wait" in given else 0
+
+
+def _script(given: Given) -> tuple[str, bytes]:
+    """Return the job's usual name, and its script."""
+    if "wrap" in given:
+        if given.rest:
+            raise UsageError("Script arguments not permitted with --wrap option", "Put quotes around the command.")
+        return "wrap", os.fsencode(f"#!/bin/sh\n{given.get('wrap')}\n")
+    if not given.rest:
+        return "sbatch", sys.stdin.buffer.read(batch_script.LONGEST + 1) if sys.stdin else b""
+    path = given.rest[0]
+    try:
+        with open(path, "rb") as file:
+            return os.path.basename(path), file.read(batch_script.LONGEST + 1)
+    except OSError as error:
+        raise UsageError(f"Unable to open file {path}: {error.strerror}") from error
+
+
+def _with_script_options(given: Given, script: bytes) -> Given:
+    """Put the options of the #SBATCH lines first, so that the command line overrides them."""
+    written = OPTIONS.parse(batch_script.option_words(script))
+    if written.rest or "wrap" in written:
+        raise unsupported(f"`{written.rest[0] if written.rest else '--wrap'}` in an #SBATCH line")
+    return Given(written.pairs + given.pairs, given.rest)
+
+
+def _caller() -> submission.Caller:
+    try:
+        cwd = os.getcwd()
+    except FileNotFoundError as error:
+        raise UsageError("The current directory no longer exists.", "cd to another one first.") from error
+    os.umask(umask := os.umask(0))
+    return submission.Caller(
+        user=jobs.user(),
+        host=os.uname().nodename,
+        cwd=cwd,
+        env=inherited.environment(),
+        umask=umask,
+        limits=[(what, *resource.getrlimit(what)) for what in _LIMITS],
+    )
+
+
+def _submit(request: dict[str, object]) -> int:
+    try:
+        answers = engine.ask("SubmitBatch", request, may_repeat=False)
+    except engine.NoEngine:
+        engine.start()
+        answers = engine.ask("SubmitBatch", request, may_repeat=False)
+    return int(answers[0]["number"])
+
+
+def _wait(number: int) -> int:
+    """Return the highest exit code of the job's tasks, and at least 1 unless all have succeeded."""
+    pause_s = _POLL_S / 8
+    while jobs.find({number: None}, [], unended=True):
+        time.sleep(pause_s)
+        pause_s = min(2 * pause_s, _POLL_S)
+    return max((max(job.status, int(job.state != "COMPLETED")) for job in jobs.find({number: None}, [])), default=1)

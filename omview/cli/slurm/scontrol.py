@@ -1,0 +1,48 @@
+"""`scontrol`: requeues a job, and answers the questions that tools ask about a cluster."""
+
+from __future__ import annotations
+
+import os
+
+from omcore.errors import UsageError
+from omview.cli.slurm import engine, values
+from omview.cli.slurm.options import Options, listed, unsupported
+from omview.cli.slurm.squeue import ENDED_S
+from omview.own_slurm import CLUSTER
+
+USAGE = "scontrol requeue JOB[_INDEX]... | show config | show hostnames [LIST]"
+OPTIONS = Options("Q,quiet")
+CONFIG = {
+    "ClusterName": CLUSTER,
+    "KillWait": "30 sec",
+    "MaxArraySize": values.MOST_INDEX + 1,
+    "MinJobAge": f"{ENDED_S} sec",
+}
+
+
+def main(words: list[str]) -> int:
+    """Carry out one of the three commands."""
+    match OPTIONS.parse(words).rest:
+        case ["requeue", *ids] if ids:
+            _requeue(values.job_ids(listed(ids)))
+        case ["show", "config"]:
+            print(*(f"{name:23} = {value}" for name, value in CONFIG.items()), sep="\n")
+        case ["show", "hostname" | "hostnames", *lists] if len(lists) < 2:
+            _show_hosts(lists[0] if lists else os.environ.get("SLURM_JOB_NODELIST", ""))
+        case other:
+            raise unsupported(f"`{' '.join(['scontrol', *other[:2]])}`")
+    return 0
+
+
+def _requeue(ids: dict[int, set[int] | None]) -> None:
+    for number, indexes in ids.items():
+        for index in [None] if indexes is None else sorted(indexes):
+            engine.ask("SteerBatch", {"number": number, "index": index, "action": "requeue"}, may_repeat=False)
+
+
+def _show_hosts(text: str) -> None:
+    from omcore.language.hostlist import expand
+
+    if not text:
+        raise UsageError("host list is empty", "scontrol show hostnames 'node[1-3]'")
+    print(*expand(text), sep="\n")
