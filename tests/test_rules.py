@@ -39,7 +39,7 @@ FRONT_END_MAY = tuple(
     f"omcore.{name}."
     for name in """__version__ client config errors language requests setup types protocol simulator
     common.audit common.paths common.remedies common.ssh common.startup common.stored common.text
-    engine.agentless engine.allocation_engine engine.launch engine.replace_engine
+    common.engine_socket engine.agentless engine.allocation_engine engine.launch engine.replace_engine
     common.exit_status host.linux host.processor users scheduling.failing_nodes adoption.yama""".split()
 )
 BANNED_MODULES = {"pickle", "marshal", "shelve", "dill", "cloudpickle"}
