@@ -2,6 +2,7 @@
 
 import contextlib
 import re
+import shlex
 import subprocess
 
 import pytest
@@ -10,6 +11,7 @@ from omview.cli.help_pages import pages
 from tests.support.adoptkit import may_adopt
 from tests.support.lab.cluster import OMVIEW
 from tests.support.lab.making import lab_of_three
+from tests.support.slurmkit import path_without_slurm
 from tests.support.transcript import BASHRC, Terminal, steps
 
 pytestmark = [pytest.mark.criu, pytest.mark.lab, pytest.mark.slow]
@@ -49,7 +51,8 @@ def tidy(lab):
 @pytest.mark.parametrize("page", PAGES)
 def test_a_page_works_as_typed(lab, page):
     (work := lab.shared / f"guide-{page}").mkdir()
-    (work / ".bashrc").write_text(BASHRC)
+    path = path_without_slurm(lab.shared, lab.on("node1", "printenv", "PATH").stdout.strip())
+    (work / ".bashrc").write_text(f"{BASHRC}PATH={shlex.quote(path)}\n")
     with contextlib.ExitStack() as stack:
         stack.callback(tidy, lab)
         terminal = open_terminal(stack, lab, work)

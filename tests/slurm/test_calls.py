@@ -27,7 +27,7 @@ def sh(installed):
 def test_snakemake(sh):
     assert sh("sinfo -o %P") == "PARTITION\nomview*"
     assert re.search(r"^MinJobAge += \d+ sec$", sh("scontrol show config"), re.M)
-    assert not sh('sacct -nu "$USER" -o Account%256 "|" tail -1').strip()
+    assert not sh('sacct -nu "$USER" -o Account%256').strip()
     sbatch = "sbatch --parsable --job-name run-1 --output logs/%j.log --export=ALL --comment rule_a -p omview -t 20"
     sbatch += f" --mem 100 --ntasks=1 --cpus-per-task=1 -D {sh.dir} --wrap="
     good = sh(f"mkdir logs; {sbatch}'srun -n1 --cpu-bind=q --cpus-per-task=1 --nodes=1 printenv SLURM_JOB_ID'")

@@ -52,8 +52,10 @@ def _fields(user: str) -> dict[str, tuple[int, Callable[[Job], str]]]:
 
 
 def main(words: list[str]) -> int:
-    """Print the jobs that the options select.  Like Slurm, ignore other words: Snakemake passes "| tail -1"."""
+    """Print the jobs that the options select."""
     given = OPTIONS.parse(words)
+    if given.rest:
+        raise unsupported(f"the argument {given.rest[0]}")
     jobs.check_users(given)
     fields = _fields(jobs.user())
     columns = [_column(word, fields) for word in given.items("format") or (BRIEF if "brief" in given else USUAL)]

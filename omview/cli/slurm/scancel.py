@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from omcore.errors import UsageError
+from omcore.errors import Refused, UsageError
 from omview.cli.slurm import engine, jobs, values
 from omview.cli.slurm.options import Given, Options, listed
 
@@ -19,26 +19,48 @@ def main(words: list[str]) -> int:
     names = [value for option, value in given.pairs if option in ("name", "jobname") and value]
     if not (ids or names or given.items("user") or given.items("state") or "me" in given):
         raise UsageError("No job identification provided", "scancel JOB, or for all your jobs: scancel --me")
-    orders = _orders(given)
+    signum = values.signal_number(given.get("signal")) if "signal" in given else 0
     states = jobs.states(given.items("state") or ["all"])
     found = [job for job in jobs.find(ids, names, unended=True) if job.state in states]
-    if "signal" in given and ids and not found and "quiet" not in given:
-        raise UsageError(f"Kill job error on job id {given.rest[0]}: Invalid job id specified")
-    # The latest first: otherwise a job that depends on an earlier one, or waits for its room, would start.
+    # Waiting jobs first, or they would start in the room that the others leave.
     found.sort(key=lambda job: (job.state != "PENDING", -job.number))
+    if signum not in (0, _KILL):
+        found = [job for job in found if job.state == "RUNNING"]
     by_task = "state" in given
-    targets = {(job.number, job.index if by_task or ids.get(job.number) else None): None for job in found}
-    for number, index in targets:
-        for order in orders:
-            engine.ask("SteerBatch", {"number": number, "index": index, **order}, order["action"] == "cancel")
+    targets = list({(job.number, job.index if by_task or ids.get(job.number) else None): None for job in found})
+    if signum in (0, _KILL):
+        _cancel(targets, at_once=signum == _KILL)
+    elif not _signal(targets, signum, _whom(given)) and ids and "quiet" not in given:
+        text = f"Kill job error on job id {given.rest[0]}: it does not run."
+        raise UsageError(text, "squeue shows whether it runs.")
     return 0
 
 
-def _orders(given: Given) -> list[dict[str, object]]:
-    if "signal" not in given:
-        return [{"action": "cancel"}]
-    number = values.signal_number(given.get("signal"))
-    if number == _KILL:
-        return [{"action": "cancel"}, {"action": "signal", "signum": number, "whom": "all"}]
-    whom = "all" if "full" in given else "first" if "batch" in given else "others"
-    return [{"action": "signal", "signum": number, "whom": whom}]
+def _cancel(targets: list[tuple[int, int | None]], at_once: bool) -> None:
+    for number, index in targets:
+        engine.ask("SteerBatch", {"number": number, "index": index, "action": "cancel"})
+    if at_once:
+        _signal(targets, _KILL, "all")
+
+
+def _signal(targets: list[tuple[int, int | None]], signum: int, whom: str) -> bool:
+    """Return whether any of the jobs has taken the signal."""
+    taken = False
+    for number, index in targets:
+        request: dict[str, object] = {
+            "number": number,
+            "index": index,
+            "action": "signal",
+            "signum": signum,
+            "whom": whom,
+        }
+        try:
+            engine.ask("SteerBatch", request, may_repeat=False)
+        except (Refused, UsageError):  # it does not run any more
+            continue
+        taken = True
+    return taken
+
+
+def _whom(given: Given) -> str:
+    return "all" if "full" in given else "first" if "batch" in given else "others"
