@@ -98,9 +98,9 @@ bench-spread: venv apt criu
 bench-checkpoint: venv apt criu
 	@$(BIN)/python -m tools.bench checkpoint $(PARTS)
 
-# What the queue costs, beside GNU parallel and task-spooler: PARTS="waiting mixed owner trivial long"
+# What the queue costs, beside GNU parallel, task-spooler and Slurm: PARTS="single waiting mixed owner trivial long"
 bench-queue: venv apt criu
-	@bash tools/setup/apt.sh parallel tsp=task-spooler
+	@bash tools/setup/apt.sh parallel tsp=task-spooler $(SLURM)
 	@$(BIN)/python -m tools.bench queue $(PARTS)
 
 # What one user can do to another, and what jobs leave in an engine (root): PARTS="abuse short sleeping"

@@ -184,7 +184,8 @@ def test_batchtools_moves_a_job_and_sees_a_failure_and_a_cancel(sh):
 library(batchtools)
 registry <- makeRegistry("registry", conf.file = NA)
 registry$cluster.functions <- makeClusterFunctionsSlurm("slurm-simple")
-batchMap(function(n) { said <- system(paste("./work", n), intern = TRUE); stopifnot(length(said) > 0); said }, c(1, 13, 99))
+work <- function(n) { said <- system(paste("./work", n), intern = TRUE); stopifnot(length(said) > 0); said }
+batchMap(work, c(1, 13, 99))
 submitJobs(resources = list(walltime = 1200, ncpus = 1, memory = 300))
 while (!file.exists("began.99")) Sys.sleep(0.2)
 stopifnot(nrow(findRunning(3)) == 1, killJobs(3)$killed, !waitForJobs(1:2, sleep = 1))
@@ -208,7 +209,7 @@ def test_a_jupyter_kernel_moves_between_two_cells_and_can_be_interrupted(sh):
 import os, subprocess
 from jupyter_client.manager import start_new_kernel
 
-manager, client = start_new_kernel(startup_timeout=200, kernel_name="omview")
+manager, client = start_new_kernel(startup_timeout=90, kernel_name="omview")
 def cell(code, seen=lambda text: None):
     texts = []
     def note(message):

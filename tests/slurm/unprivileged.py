@@ -14,6 +14,6 @@ if __name__ == "__main__":
     with tempfile.TemporaryDirectory(prefix="omview-user-", dir="/var/cache") as home:
         os.chown(home, 61235, 61235)
         variables = [f"HOME={home}", "USER=ana", "LOGNAME=ana", f"PYTEST_DEBUG_TEMPROOT={home}"]
-        done = as_nobody(["env", *variables, *pytest], Path.cwd(), timeout=3600)
+        done = as_nobody(["env", *variables, *pytest], Path.cwd(), timeout=3600, tun=True)
     print(done.stdout, done.stderr, sep="", end="")
     sys.exit(done.returncode)

@@ -16,9 +16,8 @@ from omcore.users.helper import Helper
 from tests.support import covering
 from tests.support.pods.kit import Home
 
-_OPEN_FUSE = (
-    "mount -t tmpfs fuse /mnt && mknod -m 666 /mnt/fuse c 10 229 && mount --bind /mnt/fuse /dev/fuse && umount /mnt"
-)
+_OPEN = "mount -t tmpfs open /mnt && mknod -m 666 /mnt/node c 10 {} && mount --bind /mnt/node {} && umount /mnt"
+_OPEN_FUSE, _OPEN_TUN = _OPEN.format(229, "/dev/fuse"), _OPEN.format(200, "/dev/net/tun")
 
 
 def criu_for_all(place: Path) -> Criu | None:
@@ -52,17 +51,21 @@ class HomeOfUser(Home):
         return path
 
 
-def as_nobody(command: list[str], where: Path, timeout: float, fuse: bool = False) -> subprocess.CompletedProcess[str]:
+def as_nobody(
+    command: list[str], where: Path, timeout: float, fuse: bool = False, tun: bool = False
+) -> subprocess.CompletedProcess[str]:
     """Run a command of ours in `where`, as a user without any privilege who can read the clone, its Python and CRIU.
 
     `fuse`: they find a /dev/fuse that is open to all, as on most machines; the machine's own is not changed.
+    `tun`: the same for /dev/net/tun.
     """
     closed = {
         next((above for above in reversed(place.parents) if not above.stat().st_mode & stat.S_IXOTH), None)
         for place in covering.needed()
     }
     become = "setpriv --reuid=61235 --regid=61235 --clear-groups --bounding-set=-all --inh-caps=-all --no-new-privs"
-    steps = [*([_OPEN_FUSE] if fuse else []), *(covering.cover(above) for above in closed if above)]
+    devices = [_OPEN_FUSE] * fuse + [_OPEN_TUN] * tun
+    steps = [*devices, *(covering.cover(above) for above in closed if above)]
     script = " && ".join([*steps, f'exec {become} "$@"'])
     home = {"HOME": "/dev/shm", "PYTHONDONTWRITEBYTECODE": "1", "OMVIEW_CRIU": str(find_paths().criu)}
     home["PYTEST_ADDOPTS"] = ""  # they may name a report of the outer run

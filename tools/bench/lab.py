@@ -12,6 +12,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+import psutil
+
 from omcore.setup import lab
 from tools.bench.judge import Number
 
@@ -137,6 +139,18 @@ def wait_for(done: Callable[[], bool], seconds: float = 30.0) -> None:
         if time.monotonic() > end:
             raise SystemExit("waited too long")
         time.sleep(0.1)
+
+
+def cpu_each_ms(work: Callable[[], object], count: int) -> float:
+    """The CPU time of the whole machine during `work`, for each of `count` things."""
+    before = _cpu_s()
+    work()
+    return (_cpu_s() - before) / count * 1e3
+
+
+def _cpu_s() -> float:
+    times = psutil.cpu_times()
+    return float(times.user + times.nice + times.system + times.irq + times.softirq)
 
 
 def compile_all(root: Path = ROOT) -> None:

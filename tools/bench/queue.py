@@ -1,4 +1,4 @@
-"""What the queue costs and gains, beside GNU parallel and task-spooler.  `python -m tools.bench queue [PART...]`.
+"""What the queue costs and gains, beside its rivals.  `python -m tools.bench queue [PART...]`.
 
 CPU time is that of the whole machine, so nothing else may run.
 """
@@ -11,29 +11,18 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Callable
 
 import psutil
 
 from tools.bench.judge import Number
-from tools.bench.lab import OMVIEW, PYTHON, Hosts, Part, chosen, hosts, wait_for
+from tools.bench.lab import OMVIEW, PYTHON, Hosts, Part, chosen, cpu_each_ms, hosts, wait_for
+from tools.bench.slurm import single
 
 LAB, MIB = "bench-queue", 1 << 20
 TASKS, MANY, WAITING = 2000, 20_000, 100_000
 MIXED, MIXED_S = (20, 100, 250), 15
 SPIN = "while :; do :; done"
 SHELLS = ("sh", "bash", "zsh")
-
-
-def _cpu_s() -> float:
-    times = psutil.cpu_times()
-    return float(times.user + times.nice + times.system + times.irq + times.softirq)
-
-
-def _each_ms(work: Callable[[], object], count: int) -> float:
-    before = _cpu_s()
-    work()
-    return (_cpu_s() - before) / count * 1e3
 
 
 def _submit(made: Hosts, name: str, line: str, count: int, *options: str) -> None:
@@ -48,12 +37,12 @@ def _ours(count: int) -> float:
         made.on("node1", OMVIEW, "wait", "list")
 
     with hosts(LAB, 3) as made:
-        return _each_ms(work, count)
+        return cpu_each_ms(work, count)
 
 
 def _theirs(script: str) -> float:
     environment = {**os.environ, "TS_SOCKET": f"/tmp/{LAB}-{os.getpid()}", "TS_SLOTS": "6"}
-    return _each_ms(
+    return cpu_each_ms(
         lambda: subprocess.run(["sh", "-c", script], env=environment, capture_output=True, check=True), TASKS
     )
 
@@ -135,6 +124,7 @@ def owner() -> list[Number]:
 
 
 PARTS: dict[str, Part] = {
+    "single": single,
     "waiting": waiting,
     "mixed": mixed,
     "owner": owner,
