@@ -1,4 +1,4 @@
-"""What the queue costs and gains, beside GNU parallel and task-spooler.  `python -m tools.bench queue [PART...]`.
+"""What the queue costs and gains, beside its rivals.  `python -m tools.bench queue [PART...]`.
 
 A task's CPU time is that of all processes that take part.  omview and GNU parallel both run it with bash.
 """
@@ -19,6 +19,7 @@ import psutil
 from tools.bench.cpu_clock import CpuClock
 from tools.bench.judge import Number
 from tools.bench.lab import OMVIEW, PYTHON, Hosts, Part, chosen, hosts, wait_for
+from tools.bench.slurm import single
 
 LAB, MIB = "bench-queue", 1 << 20
 TASKS, MANY, WAITING = 2000, 20_000, 100_000
@@ -129,6 +130,7 @@ def owner() -> list[Number]:
 
 
 PARTS: dict[str, Part] = {
+    "single": single,
     "waiting": waiting,
     "mixed": mixed,
     "owner": owner,
