@@ -98,7 +98,7 @@ class Options:
         return name, _value(name, left) if self._takes[name] == "=" and not equals else value
 
     def _short(self, letters: str, left: list[str]) -> list[tuple[str, str]]:
-        pairs = []
+        pairs: list[tuple[str, str]] = []
         for at, letter in enumerate(letters):
             if letter not in self._letters:
                 raise unsupported(f"the option -{letter}")

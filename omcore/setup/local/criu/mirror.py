@@ -103,8 +103,8 @@ def _by_python(url: str, most_bytes: int) -> bytes:
 
 
 def _by_apt(url: str, most_bytes: int) -> bytes:
-    options = ("Acquire::Retries=1", "APT::Sandbox::User=root")
-    options += (f"Acquire::http::Timeout={SILENCE_S}", f"Acquire::https::Timeout={SILENCE_S}")
+    options = ["Acquire::Retries=1", "APT::Sandbox::User=root"]
+    options += [f"Acquire::http::Timeout={SILENCE_S}", f"Acquire::https::Timeout={SILENCE_S}"]
     with tempfile.TemporaryDirectory() as place:
         words = [str(APT_HELPER), *(f"-o{option}" for option in options), "download-file", url, f"{place}/file"]
         try:
