@@ -5,15 +5,31 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from itertools import count, islice
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from typing import Literal, NamedTuple, Protocol, TypeVar
 
-from omcore.types import JobId
-
-if TYPE_CHECKING:
-    from omcore.scheduling.queue.queued import Queued
+from omcore.types import JobId, TaskState
 
 MOST_LISTED, MOST_LISTED_OF_ALL = 1000, 2500
 """How many entries of which nothing runs are in a view of the cluster: of one user, and of all together."""
+
+
+class _Entry(Protocol):
+    counts: Counter[TaskState]
+
+    @property
+    def id(self) -> JobId: ...
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def uid(self) -> int: ...
+
+    @property
+    def ended(self) -> bool: ...
+
+
+E = TypeVar("E", bound=_Entry)
 
 
 class _Noted(NamedTuple):
@@ -22,21 +38,21 @@ class _Noted(NamedTuple):
     tasks: int  # that wait
 
 
-class Entries(Mapping[JobId, "Queued"]):
+class Entries(Mapping[JobId, E]):
     """The entries by id.  Call `update` after each change of an entry's counts."""
 
     def __init__(self) -> None:
-        self._all: dict[JobId, Queued] = {}
+        self._all: dict[JobId, E] = {}
         self._noted: dict[JobId, _Noted] = {}
         self._turns = count()
-        self._named: defaultdict[str, dict[JobId, Queued]] = defaultdict(dict)
-        self._waiting: defaultdict[int, dict[JobId, Queued]] = defaultdict(dict)  # by uid
-        self._running: dict[JobId, Queued] = {}
-        self.ended: dict[JobId, Queued] = {}
+        self._named: defaultdict[str, dict[JobId, E]] = defaultdict(dict)
+        self._waiting: defaultdict[int, dict[JobId, E]] = defaultdict(dict)  # by uid
+        self._running: dict[JobId, E] = {}
+        self.ended: dict[JobId, E] = {}
         self.unended = Counter[int]()  # by uid
         self.waiting_tasks = 0
 
-    def __getitem__(self, job: JobId) -> Queued:
+    def __getitem__(self, job: JobId) -> E:
         return self._all[job]
 
     def __iter__(self) -> Iterator[JobId]:
@@ -45,14 +61,14 @@ class Entries(Mapping[JobId, "Queued"]):
     def __len__(self) -> int:
         return len(self._all)
 
-    def add(self, entry: Queued) -> None:
+    def add(self, entry: E) -> None:
         """Add a new entry."""
-        self._all[entry.settings.id] = self._named[entry.name][entry.settings.id] = entry
+        self._all[entry.id] = self._named[entry.name][entry.id] = entry
         self._note(entry, next(self._turns))
 
-    def update(self, entry: Queued) -> None:
+    def update(self, entry: E) -> None:
         """Take note of an entry's counts, unless it has been removed."""
-        if self._all.get(entry.settings.id) is entry:
+        if self._all.get(entry.id) is entry:
             self._note(entry, self._forget(entry, keep_place=True))
 
     def remove(self, job: JobId) -> None:
@@ -63,38 +79,38 @@ class Entries(Mapping[JobId, "Queued"]):
             if not self._named[entry.name]:
                 del self._named[entry.name]
 
-    def _note(self, entry: Queued, turn: int) -> None:
-        noted = self._noted[entry.settings.id] = _Noted(turn, _phase(entry), entry.counts["waiting"])
-        self._group(entry, noted.phase)[entry.settings.id] = entry
+    def _note(self, entry: E, turn: int) -> None:
+        noted = self._noted[entry.id] = _Noted(turn, _phase(entry), entry.counts["waiting"])
+        self._group(entry, noted.phase)[entry.id] = entry
         self.unended[entry.uid] += noted.phase != "ended"
         self.waiting_tasks += noted.tasks
 
-    def _forget(self, entry: Queued, keep_place: bool) -> int:
-        noted = self._noted.pop(entry.settings.id)
+    def _forget(self, entry: E, keep_place: bool) -> int:
+        noted = self._noted.pop(entry.id)
         if not (keep_place and noted.phase == _phase(entry)):
-            del self._group(entry, noted.phase)[entry.settings.id]
+            del self._group(entry, noted.phase)[entry.id]
         self.unended[entry.uid] -= noted.phase != "ended"
         self.waiting_tasks -= noted.tasks
         return noted.turn
 
-    def _group(self, entry: Queued, phase: str) -> dict[JobId, Queued]:
+    def _group(self, entry: E, phase: str) -> dict[JobId, E]:
         return self._waiting[entry.uid] if phase == "waiting" else self._running if phase == "running" else self.ended
 
-    def named(self, name: str) -> list[Queued]:
+    def named(self, name: str) -> list[E]:
         """Return the entries with this name, ended ones too."""
         return list(self._named.get(name, {}).values())
 
     def _share(self) -> int:
         return min(MOST_LISTED, MOST_LISTED_OF_ALL // max(1, sum(map(bool, self._waiting.values()))))
 
-    def listed(self) -> list[Queued]:
+    def listed(self) -> list[E]:
         """Return the entries for a view of the cluster, in the order of their submission."""
         share = self._share()
         waiting = (entry for own in self._waiting.values() for entry in islice(own.values(), share))
         found = (*self._running.values(), *self.ended.values(), *waiting)
-        return sorted(found, key=lambda entry: self._noted[entry.settings.id].turn)
+        return sorted(found, key=lambda entry: self._noted[entry.id].turn)
 
-    def unlisted(self) -> list[Queued]:
+    def unlisted(self) -> list[E]:
         """Return the entries that `listed` leaves out."""
         share = self._share()
         return [entry for own in self._waiting.values() for entry in islice(own.values(), share, None)]
@@ -105,5 +121,5 @@ class Entries(Mapping[JobId, "Queued"]):
         return sum(max(0, len(own) - share) for own in self._waiting.values())
 
 
-def _phase(entry: Queued) -> Literal["waiting", "running", "ended"]:
+def _phase(entry: _Entry) -> Literal["waiting", "running", "ended"]:
     return "ended" if entry.ended else "running" if entry.counts["running"] else "waiting"

@@ -6,7 +6,7 @@ from omcore.errors import Refused, RemoteProtocolError
 from omcore.runtime.node_views import node_views
 from omcore.scheduling.queue.dispatch import Demand, capacity
 from omcore.scheduling.queue.entries import Entries
-from omcore.scheduling.queue.queued import Shared
+from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.store import ROW_BYTES
 from omcore.types import KNOWS_QUEUE
 from omcore.types.queue import LONGEST_COMMAND, MOST_TASKS
@@ -33,7 +33,7 @@ def check_possible(shared: Shared, demand: Demand) -> None:
         raise Refused(text, "Ask for less with --cores, --mem and --gpus.")
 
 
-def check_count(entries: Entries, uid: int) -> None:
+def check_count(entries: Entries[Queued], uid: int) -> None:
     """Raise `Refused` if this user may not add another entry to the queue."""
     own = entries.unended[uid]
     if own >= MOST_OF_A_USER or (own and entries.unended.total() >= MOST_ENTRIES):

@@ -52,7 +52,7 @@ class Queue:
         self, jobs: Jobs, settings: JobSettings, starter: JobStarter, suspensions: Suspensions, migrator: Migrator
     ) -> None:
         self._jobs, self._context = jobs, jobs.context
-        jobs.queued = self.entries = Entries()
+        jobs.queued = self.entries = Entries[Queued]()
         self.dispatcher = Dispatcher(jobs, settings)
         self.displaced = Displaced(jobs, self.dispatcher, suspensions, migrator)
         self._store = store = QueueStore(self._context.paths.state)

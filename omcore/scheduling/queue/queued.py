@@ -40,7 +40,7 @@ class Shared(NamedTuple):
     room_bytes: Callable[[int], float]  # returns the unused storage quota of a uid
     remove: Callable[[JobId], None]
     series: dict[JobId, series.Series]
-    entries: Entries
+    entries: Entries[Queued]
     changed: Callable[[Queued], None]  # to be called when an entry's settings or its ready jobs have changed
 
 

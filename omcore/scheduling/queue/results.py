@@ -18,6 +18,7 @@ from omcore.protocol.frames import STREAMS
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.scheduling.queue import batch_store, large_output, result_store
 from omcore.scheduling.queue.entries import Entries
+from omcore.scheduling.queue.queued import Queued
 from omcore.scheduling.queue.store import Chunk, QueueStore
 from omcore.types import KNOWS_STEERING, JobId, JobView, NodeId
 from omcore.users.rules import owns
@@ -32,7 +33,7 @@ PAGE_ENTRIES = 200
 class Results:
     """The results of this home's single jobs that were queued or detached."""
 
-    def __init__(self, jobs: Jobs, store: QueueStore, entries: Entries) -> None:
+    def __init__(self, jobs: Jobs, store: QueueStore, entries: Entries[Queued]) -> None:
         self._jobs, self._context, self._store, self._entries = jobs, jobs.context, store, entries
         self._taken: set[JobId] = set()
         self._writing = asyncio.Lock()  # so that the output of only one job is in memory
