@@ -51,7 +51,7 @@ test-rest: venv apt criu ## What CI runs after make test: all other tests that a
 
 test-all: venv apt criu ## Every test, also those marked `long`
 	@$(MAKE) -j2 check compile-tests
-	@bash tools/setup/apt.sh g++ parallel zsh tcsh fish screen bzip2 /usr/bin/time=time $(SLURM) chromium mkfs.btrfs=btrfs-progs slapd nscd nslcd=libnss-ldapd Rscript=r-base-core node=nodejs python3-sklearn python3-tqdm python3-torch python3-mpi4py
+	@bash tools/setup/apt.sh g++ parallel zsh tcsh fish dbus-daemon screen bzip2 /usr/bin/time=time $(SLURM) chromium mkfs.btrfs=btrfs-progs slapd nscd nslcd=libnss-ldapd Rscript=r-base-core node=nodejs python3-sklearn python3-tqdm python3-torch python3-mpi4py
 	@$(PYTEST)
 
 # Once and beside the checks; otherwise each worker would compile all tests. The run itself reports errors.
@@ -209,6 +209,7 @@ chaos: venv apt criu
 	@$(BIN)/python -m tools.checks.chaos --runs $(or $(SEEDS),500) --labs $(or $(LABS),3)
 	@$(BIN)/python -m tests.chaos.power
 	@$(BIN)/python -m tests.chaos.lists
+	@$(BIN)/python -m tests.chaos.silence
 
 # Make screenshots/*.svg from the real app in a lab: SHOTS="node drain"
 screenshots: venv apt criu

@@ -19,6 +19,7 @@ from msgspec import Meta
 
 from omcore.common.text import NotText, decode
 from omcore.errors import ConfigError
+from omcore.types.leases import LEAST_WAIT_S, MOST_WAIT_S
 
 DEFAULT_PORT = 4632  # unassigned at IANA (4622-4645 are); the next 13 are tried when it is taken
 ENGINE_PORTS = 14
@@ -169,6 +170,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The cards that `run --gpus` hands out here; `auto` means all of NVIDIA's."""
     lend_idle_s: Annotated[float, Meta(ge=10, le=86400)] = 300.0
     """With `lend idle`: how long after the last key at a terminal this node takes guests again."""
+    restart_after_s: Annotated[float, Meta(ge=LEAST_WAIT_S, le=MOST_WAIT_S)] = 300.0
+    """This node's tasks, and its jobs with `--restart always`, start again when their node is silent for so long."""
 
 
 ALLOWED = {
@@ -186,6 +189,7 @@ ALLOWED = {
     "suspend_for_memory": "true or false",
     "queue_gpus": '"auto", or a list of numbers as nvidia-smi shows them, e.g. [0, 2]',
     "lend_idle_s": "seconds from 10 to 86400",
+    "restart_after_s": f"seconds from {LEAST_WAIT_S} to {MOST_WAIT_S}",
     "adopt": '"manual" or "auto"',
     "adopt_users": 'a list of user names, e.g. ["ana", "ben"]; none named: all ordinary users',
     "adopt_programs": 'a list of names of programs, e.g. ["blender"]; none named: all',

@@ -5,7 +5,7 @@ from __future__ import annotations
 from omcore.handoff import home_end
 from omcore.handoff.home_core import HomeCore
 from omcore.handoff.home_state import HomeState, Sync
-from omcore.handoff.inputs import Attested, Decision
+from omcore.handoff.inputs import Attested, Decision, Revoked
 from omcore.handoff.machine import Timer
 from omcore.handoff.messages import (
     Abort,
@@ -24,6 +24,7 @@ from omcore.handoff.messages import (
 from omcore.handoff.outputs import Doubt
 from omcore.handoff.records import End, Epoch, How, Move, Phase
 from omcore.types import NodeId, replace
+from omcore.types.leases import SILENCE
 
 STATES = (HomeState.DOUBT1, HomeState.DOUBT2)
 
@@ -210,6 +211,12 @@ def attested(h: HomeCore, event: Attested) -> None:
         h.attested = True
         said = NoCopy(job=h.job, epoch=h.move.epoch, session=h.move.session, answers="attested")
         h.of_move(event.node, said)
+
+
+def revoked(h: HomeCore, event: Revoked) -> None:
+    """IDLE: close the job as lost.  Unlike a user's confirmation, this is not withdrawn if the runner returns."""
+    if h.syncing is None and h.journal is not None and h.state is HomeState.IDLE and event.node == h.book.owner:
+        home_end.close(h, End(How.LOST, text=event.text, cause=SILENCE))
 
 
 # ---- what the source is told

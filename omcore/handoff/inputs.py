@@ -83,6 +83,13 @@ class Attested(msgspec.Struct, frozen=True):
     node: NodeId
 
 
+class Revoked(msgspec.Struct, frozen=True):
+    """The lease under which the job ran on `node` is revoked: that copy is frozen for good, or gone."""
+
+    node: NodeId
+    text: str
+
+
 # ---- participant
 
 
@@ -308,6 +315,7 @@ Input = (
     | CheckRunner
     | Decision
     | Attested
+    | Revoked
     | EngineRestarted
     | PodPrepared
     | GrantNoted

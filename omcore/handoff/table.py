@@ -107,6 +107,7 @@ from omcore.handoff.inputs import (
     RestoreDone,
     RestoreFailed,
     ResumeDone,
+    Revoked,
     RoundsDone,
     SealedStepFailed,
     ShipDone,
@@ -354,6 +355,7 @@ HOME_INPUTS: dict[type, Callable[[HomeCore, Any], None]] = {
     CheckRunner: home_end.check_runner,
     Decision: home_doubt.decided,
     Attested: home_doubt.attested,
+    Revoked: home_doubt.revoked,
 }
 
 SYNCED: dict[Sync, Callable[[HomeCore, bool], None]] = {

@@ -18,6 +18,7 @@ from omcore.protocol.codec import CHUNK, UPDATE
 from omcore.protocol.frames import ALONE
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import Actor, JobId, RunSpec
+from omcore.types.leases import SILENCE
 
 LOG_S = 3.0
 REPLAY = 8192
@@ -207,8 +208,9 @@ class Attach:
                         _heard(job, seat, heard.result())
                 finally:
                     heard.cancel()
-            saved = job.end is not None and job.end.cause == "saved"
-            await line.send(requests.JobEnded(job.status, job.with_remark(job.farewell), saved))
+            cause, text = job.end.cause if job.end else "", job.with_remark(job.farewell)
+            silenced = cause == SILENCE and not (job.checkpoints and job.checkpoints.needed)
+            await line.send(requests.JobEnded(job.status, text, saved=cause == "saved", silenced=silenced))
         finally:
             ended.cancel()
             self._sessions.unseat(pid)

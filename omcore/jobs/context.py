@@ -28,7 +28,7 @@ from omcore.jobs.grants import Grants
 from omcore.jobs.image_cleanup import ImageCleanup
 from omcore.jobs.known_settings import KnownSettings
 from omcore.jobs.move_terms import MoveTerms
-from omcore.jobs.store import HomeStore, PodFiles, RecordStore, incarnation, volatile_directory
+from omcore.jobs.store import HomeStore, Meta, PodFiles, RecordStore, incarnation, volatile_directory
 from omcore.jobs.usage import UsageMeter
 from omcore.pods.control.pod import Scratch
 from omcore.pods.control.spawn import PodForkServer
@@ -59,7 +59,23 @@ class JobEvents(Protocol):
         """Release what was kept for a job that has ended."""
         ...
 
+    def with_lease(self, meta: Meta, runner: NodeId) -> Meta:
+        """Return the metadata of a job that is to start on `runner`, with its lease if it gets one."""
+        ...
+
+    def give_lease(self, job: JobId, runner: NodeId) -> None:
+        """Store the lease, if any, of a job that is to move to `runner` or to restart there; raises `PodError`."""
+        ...
+
     # of a copy on this node
+
+    async def cover(self, job: JobId, home: NodeId, directory: Path) -> None:
+        """Put the new pod in this directory under its job's lease, if it has one; raises OSError."""
+        ...
+
+    def is_frozen(self, job: JobId) -> bool:
+        """Return whether the job is frozen because its lease has expired."""
+        ...
 
     def arriving(self, home: NodeId, prepare: Prepare, terms: MoveTerms) -> Account | None:
         """Admit a job that moves here, and return its account (None: the engine's).  Raises `Refused`."""
@@ -114,6 +130,10 @@ class JobEvents(Protocol):
         ...
 
     # of a guest whose home is gone
+
+    async def end_lease(self, job: JobId, confirmed: bool) -> None:
+        """Make sure that the job's home cannot restart it; raises `Refused`.  `confirmed`: a user says it is gone."""
+        ...
 
     def unfinished_claim(self, record: Record) -> Journal | None:
         """Return the journal of a takeover that a previous engine began."""

@@ -10,6 +10,7 @@ from omcore.common.text import clean
 from omcore.runtime.peer_text import plain_name
 from omcore.types import CheckpointPolicy, Files, JobId, Resources, replace
 from omcore.types.input_mark import InputMark
+from omcore.types.leases import Lease
 
 NAME_CHARS = 64
 COMMAND_CHARS = 512
@@ -38,6 +39,8 @@ class About(msgspec.Struct, frozen=True):
     input: InputMark | None = None  # in an image only: see `omcore.jobs.home.input_marks`
     detached: bool = False  # it was started without a terminal that waits for its output
     task_of: JobId = JobId("")  # the list of which it is a task
+    restarts: bool = False  # also when its node is silent
+    lease: Lease | None = None  # on the node that gets this description
 
 
 def checked_about(about: About) -> About:

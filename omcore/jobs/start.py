@@ -63,6 +63,7 @@ from omcore.types import (
 )
 from omcore.types.batches import LONGEST_SCRIPT
 from omcore.types.input_mark import InputMark
+from omcore.types.leases import ALWAYS
 from omcore.users.confinement import FREE, Confinement, within
 
 LAUNCH_S, RESERVE_S, REPORT_S = 20.0, 5.0, 3.0
@@ -210,11 +211,13 @@ class JobStarter:
             request=spec.queue,
             entry=entry,
             detached=spec.detach,
+            restarts=spec.restart == ALWAYS,
             limits=spec.limits if account else (),
             clock=Clock(spec.time, since=time.time()) if spec.time else None,
             output=clean(spec.output.out, 300) if spec.output else "",
             input=InputMark(closed=spec.detach and not spec.tty) if spec.checkpoints and 0 not in spec.tty else None,
         )
+        meta = self._jobs.events.with_lease(meta, runner)
         share = self._context.cpu.of(actor.uid)
         try:
             with share.timed(LIFE_COST) if share else contextlib.nullcontext():
@@ -257,7 +260,7 @@ class JobStarter:
                 await self._start_here(home.id, spec, runner, token, account)
             else:
                 places = await asyncio.to_thread(scratch.places)
-                launch = Launch(home.id, token, spec, actor, pack(home.about()), places)
+                launch = Launch(home.id, token, spec, actor, pack(home.about(to=runner)), places)
                 await self._launch_at(home, runner, launch)
         except PeerUnreachable as error:
             # The job may be running.  Its runner is asked later, and confirms or denies it.

@@ -36,6 +36,7 @@ from omcore.pods.control.spawn import is_alive
 from omcore.protocol.codec import pack, unpack
 from omcore.types import Account, CheckpointPolicy, Files, HomeDoor, JobId, JobWishes, Resources, TimeLimit
 from omcore.types.input_mark import InputMark
+from omcore.types.leases import Lease
 
 META = "job.json"
 FILES = "files"
@@ -119,6 +120,9 @@ class Meta(msgspec.Struct, frozen=True):
     ending: Ending | None = None
     output: str = ""  # the file that it was given for its output
     limits: tuple[tuple[int, int, int], ...] = ()  # as in `RunSpec`; only of a user's job in a system engine
+    restarts: bool = False  # also when its node is silent
+    leases: tuple[Lease, ...] = ()  # all terms under which a copy may run, oldest first
+    late_writes: str = ""  # the warning about an old copy
 
     @property
     def timed_out(self) -> bool:

@@ -24,7 +24,7 @@ from omcore.protocol.requests import CONTROL, Cancel, Done, Failed, Hello
 from omcore.runtime.cpu_shares import CpuShares
 from omcore.runtime.tasks import origin
 from omcore.runtime.user_shares import OPEN_REQUESTS, Share, decoded_bytes
-from omcore.types import KNOWS_BATCHES
+from omcore.types import KNOWS_LEASES
 from omcore.users.accounts import person_of
 from omcore.users.confinement import FREE, Confinement, confinement_of
 
@@ -323,7 +323,7 @@ class _Connection:
         if self.share.limited and not (self.job or self.writer.is_closing()):
             sock = self.writer.get_extra_info("socket")
             self.confinement = confinement_of(sock, self.pid, self.uid)
-        self.writer.write(frame(0, Hello(version=__version__, knows=KNOWS_BATCHES)))
+        self.writer.write(frame(0, Hello(version=__version__, knows=KNOWS_LEASES)))
         return not self.writer.is_closing()
 
     async def _read(self) -> tuple[int, Any, int]:

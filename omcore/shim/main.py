@@ -124,7 +124,8 @@ class Loop:
     def _tend_running_job(self) -> list[int | None]:
         """Do what is due for the running job; return the milliseconds until each activity is due again."""
         pod, job = self._pod, self._job
-        due = [self._attempt(pod.reaper.tend_family)]
+        due = [self._attempt(pod.freezer.obey_lease)] if pod.freezer.lease.guarded else []
+        due.append(self._attempt(pod.reaper.tend_family))
         if job.phase == "running" and (relay := job.relay):
             due.append(self._attempt(lambda: self._demand.look(relay)))
             due.append(self._attempt(lambda: self._keys_demand.look(relay)))

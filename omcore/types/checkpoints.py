@@ -26,6 +26,7 @@ class Protection(msgspec.Struct, frozen=True):
     policy: CheckpointPolicy
     age_s: float | None = None  # of the newest checkpoint; None: there is none
     failed: bool = False  # the last attempt at one; the job's note says why
+    always: bool = False  # it also restarts when its node is silent
 
 
 class CheckpointView(msgspec.Struct, frozen=True):

@@ -35,6 +35,8 @@ KNOWS_BATCHES = 9
 """The `NodeInfo.knows` level from which an engine has batch jobs, output files and time limits, and serves its jobs."""
 KNOWS_FILE_ORDER = 9
 """The `NodeInfo.knows` level from which a worker's messages keep their order with its network files."""
+KNOWS_LEASES = 10
+"""The `NodeInfo.knows` level from which an engine runs jobs under a lease, and is a witness for those of others."""
 
 VIEW_ONLY = "view only"
 """How `NodeView.why_not` begins for a machine without an engine, which is looked at by plain ssh."""

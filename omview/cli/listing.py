@@ -303,7 +303,8 @@ def _list_fields(queue: QueueView) -> Json:
 
 def _checkpoint_fields(one: Protection) -> Json:
     policy, age_s = one.policy, None if one.age_s is None else round(one.age_s, 3)
-    return {"every_s": policy.every_s, "restart": policy.restart, "keep": policy.keep, "age_s": age_s}
+    restart = "always" if one.always else policy.restart
+    return {"every_s": policy.every_s, "restart": restart, "keep": policy.keep, "age_s": age_s}
 
 
 def _checkpoint_cell(one: Protection | None) -> Cell:

@@ -18,14 +18,15 @@ from omcore.engine.launch import connect_or_start
 from omcore.errors import CommandNotFound, EngineUnreachable, ProtocolError, UsageError
 from omcore.language.ports import parse_ports
 from omcore.protocol import requests
-from omcore.types import FILES, SHARE_MEMORY, CheckpointPolicy, ClusterView, Files, Restart, RunSpec, replace
+from omcore.types import FILES, SHARE_MEMORY, CheckpointPolicy, ClusterView, Files, RunSpec, replace
 from omcore.types.checkpoints import MOST_KEPT
+from omcore.types.leases import ALWAYS
 from omcore.types.queue import MOST_CORES, MOST_RETRIES, MOST_TASKS, Resources, TimeLimit
 from omview import net_consent
 from omview.cli.find import find_job
 from omview.cli.list_file import filled_in, read_commands, warnings_for
 from omview.cli.run_each import MOST_AT_ONCE, Rules, run_each
-from omview.cli.run_queue import connect_to_queue, output_files, prepare, submit, without_pipes
+from omview.cli.run_queue import connect_to_queue, output_files, prepare, submit, why_no_restart, without_pipes
 from omview.cli.short_help import ShortHelp
 from omview.cli.sizes import long_seconds, seconds, size
 from omview.terminal import courier, descriptors
@@ -145,9 +146,9 @@ class _Run(ShortHelp):
 )
 @click.option(
     "--restart",
-    type=click.Choice(["auto", "ask"]),
-    help="With --checkpoint: restore automatically once the old copy is known to be gone (auto, the default), or "
-    "wait for omview restore (ask).",
+    type=click.Choice(["always", "auto", "ask"]),
+    help="With --checkpoint or --each: start again once the old copy is known to be gone (auto, the default for a "
+    "job), also when its node stays silent (always, the default for a list), or wait for omview restore (ask).",
 )
 @click.option(
     "--keep", type=click.IntRange(1, MOST_KEPT), metavar="N", help="With --checkpoint: keep the last N (default: 2)."
@@ -167,7 +168,7 @@ def run(
     processor: str | None,
     lazy: bool,
     checkpoint: float,
-    restart: Restart | None,
+    restart: str | None,
     keep: int | None,
     only: str | None,
     never: str | None,
@@ -220,7 +221,9 @@ def run(
     settings = tuple(str(word) for name, value in given.items() if value is not None for word in (name, value))
     parse_ports(ports)
     net = net or ("home" if ports or home_ports else "")
-    policy = _policy(checkpoint, restart, keep)
+    policy = _policy(checkpoint, restart, keep, is_list=each is not None)
+    if restart == ALWAYS or (not restart and each is not None and detach):
+        _say(asyncio.run(why_no_restart(asked=bool(restart))))
     if net == "home" and (command or each) and not policy:
         _ask_consent()
 
@@ -231,6 +234,7 @@ def run(
         spec = replace(spec, output=files_out, time=TimeLimit(time_s) if time_s else None, after=awaited)
         spec = replace(spec, net=net or "host", net_chosen=bool(net), ports=ports, home_ports=home_ports)
         spec = replace(spec, processor=processor or "", queue=request)
+        spec = replace(spec, restart=restart or (ALWAYS if each is not None else ""))
         if share_memory:
             others = (one for one in spec.env if not one.startswith(f"{SHARE_MEMORY}="))
             spec = replace(spec, env=(*others, f"{SHARE_MEMORY}=1"))
@@ -313,7 +317,7 @@ def _say(text: str) -> None:
             click.echo(f"omview: {clean(text, 1000)}", err=True)
 
 
-def _policy(every_s: float, restart: Restart | None, keep: int | None) -> CheckpointPolicy | None:
+def _policy(every_s: float, restart: str | None, keep: int | None, is_list: bool) -> CheckpointPolicy | None:
     """Return the checkpoint policy after checking that the engine supports it; an older one would ignore it."""
 
     async def probe() -> None:
@@ -324,11 +328,11 @@ def _policy(every_s: float, restart: Restart | None, keep: int | None) -> Checkp
                 raise UsageError("The running engine is too old for checkpoints.", "omview serve --restart") from error
 
     if not every_s:
-        if restart or keep:
+        if keep or restart == "ask" or (restart and not is_list):
             raise click.UsageError("--restart and --keep require --checkpoint.")
         return None
     asyncio.run(probe())
-    return CheckpointPolicy(every_s, restart or "auto", keep or 2)
+    return CheckpointPolicy(every_s, "ask" if restart == "ask" else "auto", keep or 2)
 
 
 def _ask_consent() -> None:

@@ -27,6 +27,7 @@ from omcore.language import task_lines
 from omcore.language.signals import ending
 from omcore.protocol import requests
 from omcore.types import ClusterView, NodeState, RunSpec
+from omcore.types.leases import MOST_INTERRUPTIONS
 from omcore.users.own_files import write_file
 from omview import format as fmt
 from omview.cli import progress
@@ -49,6 +50,14 @@ class Rules(NamedTuple):
     retries: int = 0
     max_fails: int = 0
     shell: tuple[str, ...] = task_lines.POSIX_SHELL
+
+
+class _NodeSilent(OmError):
+    """A command was given up, because its node has been silent for too long."""
+
+    def __init__(self, text: str, node: str) -> None:
+        super().__init__(text)
+        self.node = node
 
 
 class Tally(msgspec.Struct):
@@ -219,7 +228,7 @@ class Each:
     ) -> tuple[str, str]:
         """Run one line once, on a node that has its programs if there is one."""
         plain = task_lines.spec_of(self._spec, self._rules.shell, number, line)
-        refusals = 0
+        refusals = interruptions = 0
         while refusals < len(self._nodes) and not self.stopping:
             spec, cores = self._nodes.place(plain, line, failed_on)
             if 0 < cores <= len(self._streams) and not (self._rules.at_once or failed_on):
@@ -230,6 +239,10 @@ class Each:
                 continue
             try:
                 return await self._one(client, spec, line, courier)
+            except _NodeSilent as silent:
+                if (interruptions := interruptions + 1) == MOST_INTERRUPTIONS:
+                    return silent.text, silent.node
+                self._say(f"{clean(line, 200)}: {silent.text}. It runs again.")
             except OmError as error:
                 no_node_left = isinstance(error, Refused) and cores and not error.node
                 if not (error.missing or no_node_left):
@@ -267,6 +280,8 @@ class Each:
                         self._say(item.text)
                     case requests.JobEnded():
                         lines.flush()
+                        if item.silenced:
+                            raise _NodeSilent(item.text, node)
                         if (status := item.status) is not None and item.text:
                             self._say(f"{clean(line, 200)}: {item.text}")
                         differs = "a restart changed output that was printed" if lines.differs else ""

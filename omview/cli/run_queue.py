@@ -12,7 +12,7 @@ from omcore.client import SocketClient
 from omcore.engine.launch import connect_or_start
 from omcore.errors import UsageError
 from omcore.language.placeholders import letters_in
-from omcore.types import KNOWS_BATCHES, KNOWS_QUEUE, KNOWS_STEERING, JobId, OutputFiles, RunSpec, replace
+from omcore.types import KNOWS_BATCHES, KNOWS_LEASES, KNOWS_QUEUE, KNOWS_STEERING, JobId, OutputFiles, RunSpec, replace
 from omview.cli.connect import first_view, view_of
 from omview.cli.find import find_job, node_name
 from omview.cli.run_each import Rules
@@ -57,6 +57,20 @@ async def prepare(after: Sequence[str]) -> tuple[JobId, ...]:
             f"Only a job of {home} can wait for {other.name}, which has its home there.", f"Run this on {home}."
         )
     return tuple(job.id for job in jobs)
+
+
+async def why_no_restart(asked: bool) -> str:
+    """Return a warning if work would wait for a silent node.  `asked`: raise UsageError if the engine is too old."""
+    async with await connect_or_start() as client:
+        if client.knows < KNOWS_LEASES:
+            if asked:
+                raise UsageError("The engine that runs here is too old for --restart always.", "omview serve --restart")
+            return ""
+        others = [node for node in (await first_view(client)).nodes if not node.me]
+    if len(others) != 1:
+        return ""
+    name = others[0].name
+    return f"with only two nodes, work on {name} waits if that goes silent. If it is off: omview resolve all off {name}"
 
 
 def without_pipes(passing: Passing) -> Passing:

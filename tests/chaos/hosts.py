@@ -286,8 +286,9 @@ class Host:
 class ChaosLab:
     """Three hosts whose engines ask us at every fault point; one in a process, whose environment names its door."""
 
-    def __init__(self, cached: bool = False) -> None:
+    def __init__(self, cached: bool = False, hosts: int = 3, settings: tuple[str, ...] = ()) -> None:
         """With `cached`, the hosts see `shared`/cached as on NFS."""
+        self._count, self._settings = hosts, settings
         self.name = f"chaos-{uuid.uuid4().hex[:8]}"
         self.shared = Path(tempfile.mkdtemp(prefix=".omview-chaos-", dir=Path.home()))
         self._cached = str(self.shared / "cached") if cached else ""
@@ -306,7 +307,8 @@ class ChaosLab:
         os.environ[faults.VARIABLE] = str(door)
         try:
             self.lazy = self._pipes.enter_context(wide_pipes()) == ""
-            status = await asyncio.to_thread(lab.up, self.name, 3, None, None, MEMORY, cached=self._cached, varied=True)
+            options = {"memory_bytes": MEMORY, "settings": self._settings, "cached": self._cached, "varied": True}
+            status = await asyncio.to_thread(lab.up, self.name, self._count, **options)
             for one in status.hosts:
                 host = self.hosts[one.name] = Host(one, status.holder, status.rootless, self.name)
                 await host.start()

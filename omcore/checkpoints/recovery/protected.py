@@ -95,9 +95,9 @@ class Protected:
         book = self.home.machine.book
         return Authority(book.job, book.generation, book.token)
 
-    def about(self) -> bytes:
-        """Return the job's serialized description, which a keeper needs to restart it."""
-        about = self.home.about(self.home.terminal.typed if self.home.meta.input else None)
+    def about(self, to: NodeId | None = None) -> bytes:
+        """Return the job's serialized description for its keepers, or for the node `to` that is to restart it."""
+        about = self.home.about(self.home.terminal.typed if self.home.meta.input else None, to)
         return pack(replace(about, uid=self.home.meta.uid))
 
     def mark_at(self, offset: int) -> InputMark | None:
@@ -147,7 +147,8 @@ class Protected:
 
     def view(self) -> Protection:
         newest = None if self.over else next(iter(self.ledger.counted), None)
-        return Protection(self.policy, max(0.0, time.time() - newest.at) if newest else None, bool(self.trouble))
+        age_s = max(0.0, time.time() - newest.at) if newest else None
+        return Protection(self.policy, age_s, failed=bool(self.trouble), always=self.home.meta.restarts)
 
     @property
     def remark(self) -> str:

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import random
 from collections.abc import Iterable
 from typing import NamedTuple
 
 from omcore.checkpoints.recovery import verdict
 from omcore.checkpoints.recovery.calls import ASK_S, ask_long, refusing_os_errors
+from omcore.checkpoints.recovery.files import open_files
 from omcore.checkpoints.recovery.keeper import LOOK_S, Keeper
-from omcore.checkpoints.recovery.owners import check_whose, trusted
+from omcore.checkpoints.recovery.owners import check_whose, owner_of, trusted
 from omcore.checkpoints.recovery.protected import Protected
+from omcore.checkpoints.recovery.restart_checks import list_of
 from omcore.checkpoints.recovery.restoring import report_changed
 from omcore.common import faults, file_server
 from omcore.common.text import clean
@@ -31,6 +34,7 @@ from omcore.protocol.requests import Restore
 from omcore.runtime.context import Context
 from omcore.types import NodeId, RestorePlan, replace
 from omcore.types.input_mark import InputMark
+from omcore.types.leases import SILENCE
 
 DISK_S = 10.0
 LEAP = 2
@@ -68,6 +72,12 @@ def risk_of(context: Context, silent: Iterable[NodeId]) -> str:
     return f"Check that {listed} {'are' if names[1:] else 'is'} off: {TWICE}." if names else ""
 
 
+def _is_ruled_out(job: Protected, node: NodeId) -> bool:
+    """Return whether a lease proves that the job does not run on a silent node, or it was given up there before."""
+    end = job.home.end
+    return end is not None and end.cause == SILENCE and (node == job.home.runner or node in job.ledger.suspects)
+
+
 class Restarter:
     """Restarts the jobs whose home is here."""
 
@@ -94,6 +104,22 @@ class Restarter:
         finally:
             job.restarting = False
 
+    async def why_not_elsewhere(self, job: Protected) -> str:
+        """Return why an automatic restart would have to wait for the job's runner, as far as is known; or ""."""
+        home, context = job.home, self._context
+        survey = await self._keeper.survey(home.id, job.ledger.keepers - {home.runner})
+        kept = verdict.keepers(survey).get(job.ledger.counted[0].serial, {}) if job.ledger.counted else {}
+        if all(one.prospect == "refused" for one in kept.values()):
+            return "no other node could resume it from its checkpoint"
+        with contextlib.suppress(OmError, OSError):
+            manifest = self._keeper.entry(job.by, next(iter(kept.values())).serial).manifest
+            volumes = open_files.Volumes(manifest.working, list_of(manifest).nodes)
+            owner = owner_of(self._jobs, context.me, manifest)
+            path = await owner.do(open_files.elsewhere, volumes)
+            if path and manifest.disk != context.me:
+                return "it works on a disk of that node"
+        return ""
+
     async def _restart(self, job: Protected, request: Restore, unasked: bool) -> RestorePlan:
         context, home, name = self._context, job.home, job.home.meta.name
         book = home.machine.book
@@ -101,7 +127,8 @@ class Restarter:
         counted = {one.serial: one for one in job.ledger.counted}
         choice = choose({key: who for key, who in verdict.keepers(survey).items() if key in counted}, request.number)
         idle_s = max(1.0, context.now() - home.streams.heard - ASK_RUNNER_S) if home.streams.heard else 0.0
-        cost, risk = choice.cost(idle_s), risk_of(context, silent)
+        doubtful = tuple(node for node in silent if not _is_ruled_out(job, node))
+        cost, risk = choice.cost(idle_s), risk_of(context, doubtful)
         source = context.me if context.me in choice.keepers else next(iter(choice.keepers))
         manifest = await context.ask(source, messages.SendCheckpoint(job.by, choice.serial), Manifest, ASK_S)
         check_whose(self._jobs, manifest, home.meta.uid)
@@ -110,8 +137,8 @@ class Restarter:
         if request.dry:
             await self._foresee(job, request, choice, manifest, survey)
             return RestorePlan(f"{name} will resume from {cost}.", risk)
-        if silent and not request.sure:
-            names = ", ".join(map(context.cluster.name, silent[:6]))
+        if doubtful and not request.sure:
+            names = ", ".join(map(context.cluster.name, doubtful[:6]))
             text = f"{names} must answer first: the job may have resumed there."
             raise PeerUnreachable(text, f"If you are sure that it has not: omview restore {name}")
         if no_input and unasked:
@@ -128,7 +155,7 @@ class Restarter:
         files = await self._go(job, node, session)
         job.write(replace(job.ledger, counted=tuple(one for one in job.ledger.counted if one.serial <= choice.serial)))
         there = context.cluster.name(node)
-        context.audit.note("restored", job=home.id, node=there, checkpoint=choice.serial[1], proven=not silent)
+        context.audit.note("restored", job=home.id, node=there, checkpoint=choice.serial[1], proven=not doubtful)
         text = " ".join(filter(None, (f"{name} has resumed on {there} from {cost}.", files, input_sentence(home))))
         job.say("back", text)
         return RestorePlan(text, risk)
@@ -197,11 +224,12 @@ class Restarter:
         self, job: Protected, nodes: list[NodeId], keep: messages.KeepCheckpoint, request: Restore, unasked: bool
     ) -> tuple[NodeId, str]:
         """Return the first node that is ready to run the job, and its session; else raise the first refusal."""
-        order = messages.PrepareRestart(
-            job.by, keep.manifest.serial, job.about(), request.as_is, unasked, request.put_back, job.lost_s
-        )
         refusals = []
         for node in nodes:
+            self._jobs.events.give_lease(job.home.id, node)
+            order = messages.PrepareRestart(
+                job.by, keep.manifest.serial, job.about(node), request.as_is, unasked, request.put_back, job.lost_s
+            )
             job.write(replace(job.ledger, keepers=job.ledger.keepers | {node}))
             try:
                 await ask_long(self._context, node, keep, messages.Nothing)

@@ -123,6 +123,13 @@ class Supervisor:
             if job.lost:
                 job.fail("it has not been restored yet", error)
 
+    async def why_no_restart(self, home: HomeJob) -> str:
+        """Return why a job would not start again elsewhere if it were lost now, or ""."""
+        job = self.of(home)
+        if job is None or not job.ledger.counted:
+            return "" if home.meta.batch or home.meta.task_of else "it has no checkpoint yet"
+        return await self.restarter.why_not_elsewhere(job)
+
     def _note_ends(self) -> None:
         """Persist exits that the home has not acknowledged; after a reboot this node would only report "no copy"."""
         for job, copy in self._jobs.copies.items():

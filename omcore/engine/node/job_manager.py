@@ -44,6 +44,10 @@ from omcore.jobs.reservations import Reservations
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.start import JobStarter
 from omcore.jobs.store import JOURNAL, JournalFile, Meta, PodFiles, valid_job_id
+from omcore.leases.holder import Holder
+from omcore.leases.home import HomeLeases
+from omcore.leases.old_copies import OldCopies
+from omcore.leases.witness import Witness
 from omcore.moves.adopting.adopt import Adoptions
 from omcore.moves.driver.at_home import AtHome
 from omcore.moves.driver.file_transfer import FileTransfer
@@ -149,6 +153,10 @@ class JobManager:
         self.suspensions = Suspensions(jobs, saver, restorer, self.migrator, place)
         self.memory_guard = MemoryGuard(jobs, self.suspensions)
         self.queue = Queue(jobs, self.job_settings, self.starting, self.suspensions, self.migrator)
+        self.leases = HomeLeases(jobs, self.recovery.why_no_restart)
+        self.witness = Witness(context)
+        self._old_copies = OldCopies(jobs, self.recovery.keeper.discard, self.queue.warn)
+        self.holder = Holder(jobs, self._old_copies.kill)
         self.at_home = AtHome(
             jobs,
             self.job_settings,
@@ -167,6 +175,7 @@ class JobManager:
         """Find the jobs that kept running without an engine, and finish or roll back their pending operations."""
         await self.deputies.recover()
         await self.recovery.start()
+        await asyncio.to_thread(self.witness.load)
         await asyncio.to_thread(workspace.sweep, self._context.paths.state)
         undelivered = await asyncio.to_thread(self._ends.recover)
         records = await asyncio.to_thread(lambda: [leaver.recovered(self.records, one) for one in self.records.load()])
@@ -180,6 +189,7 @@ class JobManager:
             self.copies[record.job] = LocalCopy(self.jobs, record.job, recovered=False)
             if record.end and record.job in undelivered:
                 self.copies[record.job].streams.begin_stored(undelivered[record.job])
+        self.holder.recover(records)
         if records and not self.jobs.permissions.system:
             self.reverse_connections.listen()
         # CRIU may be busy in a pod for minutes.  That job does not answer until then, but everything else runs.
@@ -220,6 +230,7 @@ class JobManager:
     async def close(self) -> None:
         """Close all job components; shims and jobs keep running."""
         self._closed = True
+        self.holder.sleep.close()
         await self.queue.close()
         await self._ends.close()
         await self.adopting.settle()
@@ -260,6 +271,8 @@ class JobManager:
             except Exception:  # one job's failure must not affect the others
                 log.exception("tick failed job=%s", job.id[:8])
         tick_each(
+            lambda: self.holder.tick(now),
+            lambda: self.leases.tick(now),
             self.deputies.tick,
             self.parting.watch.tick,
             lambda: self.part_runner.tick(now),
@@ -395,6 +408,10 @@ class JobManager:
             self.queue.displaced,
             self.queue.results,
             self.queue.batches,
+            self.leases,
+            self.witness,
+            self.holder,
+            self._old_copies,
         )
 
     # -- what jobs report, see `JobEvents`
@@ -410,6 +427,21 @@ class JobManager:
         self.home_files.ended(job)
         if job in self.homes:
             self.networks.ended(self.homes[job])
+
+    def with_lease(self, meta: Meta, runner: NodeId) -> Meta:
+        return self.leases.with_lease(meta, runner)
+
+    def give_lease(self, job: JobId, runner: NodeId) -> None:
+        self.leases.give(self.homes[job], runner)
+
+    async def cover(self, job: JobId, home: NodeId, directory: Path) -> None:
+        await self.holder.cover(job, home, directory)
+
+    def is_frozen(self, job: JobId) -> bool:
+        return self.holder.is_frozen(job)
+
+    async def end_lease(self, job: JobId, confirmed: bool) -> None:
+        await self.holder.release(job, confirmed)
 
     def arriving(self, home: NodeId, prepare: handoff.Prepare, terms: MoveTerms) -> Account | None:
         return self.reservations.admit_move(home, prepare, terms)

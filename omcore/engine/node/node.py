@@ -114,7 +114,7 @@ from omcore.scheduling.driver.placement import Placement
 from omcore.scheduling.driver.rebalance import Rebalancing
 from omcore.scheduling.queue.lending import Lending
 from omcore.types import (
-    KNOWS_KEYBOARD,
+    KNOWS_LEASES,
     Drop,
     LoadSample,
     NodeId,
@@ -500,6 +500,7 @@ class Node:
         await file_server.answers(math.inf)  # closing writes files; keep gossiping until that is possible
         self._watching.close()
         self.jobs.queue.stop()
+        await self.jobs.witness.step_down()
         self.jobs.on_runs = None
         self.job_sockets.close()
         await self.control.close()
@@ -782,7 +783,7 @@ def own_info(
         settings=settings,
         ports=open_ports(config, addresses),
         firewall=firewall_here(),
-        knows=KNOWS_KEYBOARD,
+        knows=KNOWS_LEASES,
         queue_gpus=len(cuda_devices(config.queue_gpus)),
         live_tmp=not system and platform.machine() == holdings.MACHINE and fuse.may_mount(),
         processor=str(this_kind() or ""),

@@ -49,6 +49,7 @@ from omcore.protocol.messages import NotOwner, Owner, PieceOut, Progressed, Stre
 from omcore.runtime.tasks import logging_errors, origin
 from omcore.types import DoubtView, JobId, JobState, JobView, NodeId, Step, replace
 from omcore.types.input_mark import InputMark
+from omcore.types.leases import Lease
 from omcore.types.queue import STALLED
 from omcore.types.saved import FOR_ROOM
 
@@ -85,6 +86,7 @@ class HomeJob:
             if not meta.ended:  # the engine died between the two writes; do not treat the job as long ended
                 self.write_down(replace(meta, ended=time.time()))
         self.in_queue = bool(meta.entry)  # the queue has not written its result yet
+        self.restart_note = ""  # what happens if its runner stays silent
         self.knows_why_it_stays = False  # its terminal was told why its processes do not spread
         self.saving = False  # to a file
         self.note = journal.end.text if journal.end else ""
@@ -201,7 +203,7 @@ class HomeJob:
         killed = "" if self.meta.part_of else left_behind(self.end)  # a part's job is told instead
         unprotected = "" if self.end else self.streams.unprotected
         late, of_checkpoints = OUT_OF_TIME * self.meta.timed_out, self.checkpoints.remark if self.checkpoints else ""
-        return "; ".join(filter(None, (text, late, killed, unprotected, of_checkpoints)))
+        return "; ".join(filter(None, (text, late, killed, unprotected, self.meta.late_writes, of_checkpoints)))
 
     def runner_is(self, runner: NodeId, epoch: Epoch) -> None:
         """Record the job's current runner and epoch."""
@@ -209,6 +211,7 @@ class HomeJob:
         self.runner = runner
         self.epoch = epoch
         if moved:
+            self.restart_note = ""
             self.write_down(replace(self.meta, moves=self.meta.moves + 1))
         self.context.changed()
 
@@ -278,11 +281,16 @@ class HomeJob:
             return 1.0
         return self.context.patience(journal.owner, journal.move.dest if journal.move else None)
 
-    def about(self, input_bytes: int | None = None) -> About:
-        """Return the description of the job for its runner, or for an image that holds `input_bytes` of its input."""
+    def leases_on(self, node: NodeId | None) -> tuple[Lease, ...]:
+        """Return the terms under which the job may run on a node, oldest first."""
+        return tuple(one for one in self.meta.leases if one.runner == node)
+
+    def about(self, input_bytes: int | None = None, to: NodeId | None = None) -> About:
+        """Describe the job for the node `to`, which is to run it, or for an image with `input_bytes` of its input."""
         meta = self.meta
         about = About(meta.name, meta.command, meta.user, meta.cwd, meta.tty, meta.files, checkpoints=meta.checkpoints)
         about = replace(about, request=meta.request, task_of=meta.task_of, detached=meta.detached)
+        about = replace(about, restarts=meta.restarts, lease=self.leases_on(to)[-1] if self.leases_on(to) else None)
         if input_bytes is not None and 0 not in meta.tty:
             about = replace(about, input=self.terminal.mark_at(input_bytes))
         age_s = max(0.0, time.time() - meta.started)
@@ -399,7 +407,7 @@ class HomeJob:
         self.end = journal.end
         self.runner = journal.owner
         self.epoch = journal.epoch
-        self.note = ""
+        self.note = self.restart_note = ""
         self.ended.clear()
         self.streams.heard = 0.0
         self.hearing = RunnerWatch(self, self.streams)

@@ -57,6 +57,7 @@ class JobAtHome(Protocol):
     launching: bool
     note: str
     files_note: str
+    restart_note: str
     waits_for: str
 
     @property

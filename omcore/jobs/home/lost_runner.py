@@ -7,7 +7,7 @@ from omcore.jobs.home.interfaces import JobAtHome
 from omcore.jobs.home.streams import HomeStreams
 from omcore.jobs.waiting import until
 from omcore.protocol import requests
-from omcore.types import DoubtView, NodeState
+from omcore.types import DoubtView, NodeState, replace
 
 TAKES_S = 2.0
 """A node that has not acknowledged a signal in this time may be down, even if it is not yet marked lost."""
@@ -56,7 +56,8 @@ class RunnerWatch:
         silent_s, cluster = self.silent_s, self._context.cluster
         if silent_s is None:
             return None
-        return unheard_view(cluster.name(self._home.runner), cluster.number(self._home.runner), silent_s)
+        view = unheard_view(cluster.name(self._home.runner), cluster.number(self._home.runner), silent_s)
+        return replace(view, text="; ".join(filter(None, (view.text, self._home.restart_note))))
 
     @property
     def notice(self) -> str:

@@ -74,6 +74,8 @@ class CopyPods(dict[Epoch, Pod]):
         finally:
             if epoch not in self:  # killed meanwhile, and perhaps reaped before its cgroups were made
                 self._options.remove_cgroups(epoch)
+        if home is not None:
+            await self._jobs.events.cover(self._job, home, pod.directory)
         await self._options.probe(pod, spec.kdat)
         if address := self._jobs.records.network(self._job).address:
             await self._jobs.addresses.attach(pod.directory, pod.shim_pid, address)

@@ -244,6 +244,10 @@ class LocalCopy:
             log.warning("pod does not answer job=%s error=%s", self.id[:8], error.text)
             self._context.spawn(self._reconnect(record))
             return
+        if self.beginning:  # it was discarded meanwhile
+            if pod is not None:
+                await pod.retire()
+            return
         heir = self._jobs.events.unfinished_claim(record)
         facts = inputs.Facts(heir=heir)
         if pod is not None:

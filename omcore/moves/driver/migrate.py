@@ -269,8 +269,9 @@ class Migrator:
                 terms = replace(terms, ahead=None if most_s else times.rounds(ahead))  # before a shutdown, haste counts
                 progress.forecast_s, progress.forecast_total_s = times.seconds(ahead if terms.ahead else PLAIN)
                 self._context.changed()
+                self._jobs.events.give_lease(home.id, dest)
                 terms = replace(
-                    terms, parcel=parcel.digest, home=parcel.home_token, about=home.about(), scratch=taken.how
+                    terms, parcel=parcel.digest, home=parcel.home_token, about=home.about(to=dest), scratch=taken.how
                 )
                 terms = replace(terms, ships=policy == "ship")
                 if examined.short_of_memory or answer.short_of_memory:

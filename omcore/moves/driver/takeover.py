@@ -69,6 +69,11 @@ class Takeovers:
         stalled = ended or copy.ending.waits
         if not stalled and copy.pod is not None and copy.pod.output_waits:
             stalled, text = True, f"its home {home} is not responding; it waits on {me} until its output is taken"
+        if not ended and self._jobs.events.is_frozen(copy.id):
+            stalled, text = (
+                True,
+                f"its home {home} is not responding; it is frozen on {me} for want of a witness",
+            )
         meaning = f"{me} becomes its home permanently: what it prints from now on is kept there, its terminal is there"
         doubt = DoubtView(
             text,
@@ -107,7 +112,7 @@ class Takeovers:
 
     # -- the user's decisions
 
-    async def take_over(self, job: JobId, anyway: bool) -> str:
+    async def take_over(self, job: JobId, anyway: bool, unasked: bool = False) -> str:
         """Make this node the home of a guest; return a message.  Raises `UsageError` or `Refused`."""
         copy = self._jobs.copies.get(job)
         record = copy.record if copy else None
@@ -126,6 +131,7 @@ class Takeovers:
         if not anyway and not self._silent(record.authority):
             text = f"{home} is responding, and is still the home of {name}."
             raise Refused(text, "Taking over is for a home that is permanently gone.")
+        await self._jobs.events.end_lease(job, confirmed=not unasked)
         answer = self._asked.setdefault(job, asyncio.get_running_loop().create_future())
         copy.feed(TakeOver())
         try:
@@ -172,7 +178,7 @@ class Takeovers:
         about = self._jobs.records.about(copy.id)
         known = self._jobs.homes_store.meta(copy.id)
         if known is not None:
-            return replace(known, ended=0.0, began=copy.streams.acked, moves=max(known.moves, about.moves))
+            return replace(known, ended=0.0, began=copy.streams.acked, moves=max(known.moves, about.moves), leases=())
         meta = meta_of(copy.id, about, self._jobs.records.network(copy.id), self._settings)
         if account := self._jobs.records.owner(copy.id):
             meta = replace(meta, uid=account.uid, gid=account.gid)
@@ -241,6 +247,7 @@ def meta_of(job: JobId, about: About, network: NetworkOptions, settings: JobSett
         checkpoints=about.checkpoints,
         request=about.request,
         detached=about.detached,
+        restarts=about.restarts and about.checkpoints is not None,
     )
 
 

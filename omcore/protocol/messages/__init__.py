@@ -11,12 +11,14 @@ from enum import Enum
 
 import msgspec
 
+from omcore.decisions.leases import Promises
 from omcore.handoff import messages as handoff
 from omcore.protocol.codec import MAX_PEER_BYTES, Codec
 from omcore.protocol.messages import (
     calls,
     checkpoints,
     jobs,
+    leases,
     members,
     moves,
     nodes,
@@ -29,6 +31,7 @@ from omcore.protocol.messages import (
 from omcore.protocol.messages.calls import *
 from omcore.protocol.messages.checkpoints import *
 from omcore.protocol.messages.jobs import *
+from omcore.protocol.messages.leases import *
 from omcore.protocol.messages.members import *
 from omcore.protocol.messages.moves import *
 from omcore.protocol.messages.nodes import *
@@ -153,6 +156,14 @@ TABLE = (
     Row(155, queue.TaskDone, WORK, JOB),  # likewise
     Row(156, queue.NextTask, WORK, JOB, begins=True),  # accepted from the job's home only
     Row(157, queue.FindResults, ALL, TALK),
+    # leases: a runner and a home speak only for themselves
+    Row(170, leases.RenewLeases, WORK, JOB),
+    Row(171, leases.LeasesRenewed, WORK, JOB),
+    Row(172, leases.RenewAtWitness, WORK, JOB),
+    Row(173, leases.RevokeLeases, WORK, TALK),
+    Row(174, Promises, WORK, JOB),
+    Row(175, leases.LeasesReleased, WORK, JOB),
+    Row(176, leases.OldCopyKilled, WORK, TALK),
     # moves
     Row(9, moves.Examine, WORK, TALK),
     Row(10, moves.Examined, WORK, TALK),

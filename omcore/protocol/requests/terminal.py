@@ -142,6 +142,7 @@ class JobEnded(msgspec.Struct, frozen=True):
     status: int | None
     text: str = ""
     saved: bool | None = None  # in a file, which `text` names
+    silenced: bool = False  # its node has been silent for so long that it may be started again
 
     def __post_init__(self) -> None:
         """Supply what an older engine has not sent."""

@@ -138,7 +138,7 @@ class Evacuation:
     async def _take_over(self, one: LeavingJob) -> None:
         """Become the home of a job whose home is lost; otherwise nobody could move it and it would end here."""
         try:
-            await self._takeovers.take_over(one.job, anyway=True)
+            await self._takeovers.take_over(one.job, anyway=True, unasked=True)
         except OmError as error:
             one.why, one.hint = error.text.rstrip("."), error.hint
             return

@@ -38,10 +38,10 @@ from omcore.types import (
     replace,
 )
 from omcore.types.batches import Reason
+from omcore.types.leases import ALWAYS, MOST_INTERRUPTIONS, SILENCE
 
 T = TypeVar("T")
 
-MOST_INTERRUPTIONS = 5  # limited, because the task itself may be what crashes the nodes
 DISK_S = 2.0
 
 
@@ -91,9 +91,8 @@ class StoredQueueEntry(Queued):
         settings = self.settings
         stopped = self.failed_too_often and self.counts["cancelled"]
         limit = f"it was stopped by --max-fails {settings.max_fails}" if stopped else ""
-        return "; ".join(
-            filter(None, (limit, self._choice.failing.remark() or settings.failing, settings.killed, note))
-        )
+        failing = self._choice.failing.remark() or settings.failing
+        return "; ".join(filter(None, (limit, failing, settings.killed, settings.late_writes, note)))
 
     def _left_s(self) -> float | None:
         if self.settings.held or not (self._timed and self.counts["running"]):
@@ -183,6 +182,8 @@ class StoredQueueEntry(Queued):
             finally:
                 self._starting -= 1
         settings, spec = self.settings, replace(how.spec, name=self.name, task=0)
+        if settings.is_list and not (spec.checkpoints and spec.checkpoints.restart == "ask"):
+            spec = replace(spec, restart=spec.restart or ALWAYS)
         values = {"r": task.runs - 1}
         if settings.number:
             values |= {"j": settings.number, "a": int(task.command) if settings.is_array else 0}
@@ -345,7 +346,8 @@ class StoredQueueEntry(Queued):
             again &= self.settings.rerun
             await self._note_reason(home, outcome)
         if again and outcome == "interrupted":
-            task = replace(task, note=f"an earlier run on {task.node} was interrupted by a reboot or another failure")
+            why = "the silence of that node" if home.end.cause == SILENCE else "a reboot or another failure"
+            task = replace(task, note=f"an earlier run on {task.node} was interrupted by {why}")
         elif earlier:
             task = replace(task, note="; ".join(filter(None, (earlier, task.note))))
         self._note_time(task)

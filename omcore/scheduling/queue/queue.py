@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import AsyncIterator
 
 from omcore.checkpoints.saved.suspension import Suspensions
+from omcore.common.text import clean
 from omcore.errors import Refused, RemoteProtocolError, UsageError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.job_settings import JobSettings
@@ -112,6 +113,16 @@ class Queue:
     async def obey(self, job: JobId, order: object) -> object:
         """Carry out a request about a queue entry."""
         return await orders.obey(self._shared, self.entries[job], order)
+
+    async def warn(self, job: JobId, text: str) -> None:
+        """Add a warning about late writes to the row of a list or job; raises `Refused`."""
+        if job in self.entries:
+            both = clean("; ".join(filter(None, (self.entries[job].settings.late_writes, text))), 400)
+            await self.entries[job].change(lambda old: replace(old, late_writes=both))
+        elif home := self._jobs.homes.get(job):
+            home.write_down(replace(home.meta, late_writes=clean(text, 400)))
+            home.terminal.tell(requests.Notice(text))
+        self._context.changed()
 
     def task_done(self, sender: NodeId, result: TaskDone) -> None:
         """Pass a task's result to its series.  If that is over, let the job end, which brings the result again."""

@@ -19,17 +19,18 @@ def with_stalls(view: JobView, tasks: Iterable[HomeJob], disk: str) -> JobView:
     if file_server.expired():  # not even the end of a task can be recorded
         disk = f"it waits because {file_server.EXPIRED}. {file_server.RENEW}"
     silent: dict[int, str] = {}
-    count, output = 0, ""
+    count, output, then = 0, "", ""
     for task in (task for task in tasks if task.end is None):
         doubt = task.doubt_view()
         if doubt is not None and doubt.waits and doubt.choices:
             count, silent[doubt.missing] = count + 1, task.context.cluster.name(doubt.missing)
+            then = min(filter(None, (then, task.restart_note)), default="")
         elif task.disk_note:
             count, output = count + 1, task.disk_note
     if not (count or disk):
         return view
     count = min(count, view.queue.running - view.queue.suspended)
-    reasons = (disk or output, _silence(sorted(silent.values())))
+    reasons = (disk or output, _silence(sorted(silent.values()), then))
     return replace(
         view,
         stalled=bool(disk) or count == view.queue.running - view.queue.suspended,
@@ -39,9 +40,10 @@ def with_stalls(view: JobView, tasks: Iterable[HomeJob], disk: str) -> JobView:
     )
 
 
-def _silence(nodes: list[str]) -> str:
+def _silence(nodes: list[str], then: str) -> str:
     if not nodes:
         return ""
     names = ", ".join(nodes[:NAMED]) + ", …" * (len(nodes) > NAMED)
     verb = "are" if nodes[1:] else "is"
-    return f"it waits for {names}, which {verb} not responding. If {nodes[0]} is off: omview resolve all off {nodes[0]}"
+    waits = f"it waits for {names}, which {verb} not responding" + (f"; a task there{then[2:]}" if then else "")
+    return f"{waits}. If {nodes[0]} is off: omview resolve all off {nodes[0]}"

@@ -92,6 +92,7 @@ class Settings(msgspec.Struct, frozen=True):
     is_array: bool = False  # the command of each task is its index
     rerun: bool = True  # after the loss of a node
     limit_s: float = 0.0
+    late_writes: str = ""  # the warning about the old copy of a task
 
     @property
     def awaited(self) -> tuple[JobId, ...]:

@@ -15,6 +15,7 @@ from omcore.capture.tracing import holding, stops
 from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.capture.transaction import Transaction
 from omcore.host.linux.ptrace import SeizeError
+from omcore.shim.lease import LOOK_S, Lease
 from omcore.shim.lifecycle.hold import Hold
 from omcore.shim.lifecycle.job import Job
 from omcore.shim.lifecycle.stopping import HeldJob
@@ -42,6 +43,8 @@ class Freezer:
         self._stopped: Literal["no", "perhaps", "yes"] = "no"  # by us or by CRIU
         self._half = ""  # the fault point in the middle of resuming
         self._hold = Hold()
+        self._stopped_by_user = False  # at the last look before a plain stop for the lease
+        self.lease = Lease(lock, stands=lambda: self._stopped == "yes" or job.phase not in ("running", "dumping"))
 
     # -- stopping
 
@@ -159,6 +162,32 @@ class Freezer:
         except ValueError as error:
             raise Refused.for_now(str(error)) from error
 
+    def obey_lease(self) -> int:
+        """Freeze the running job for as long as its lease has expired; return the milliseconds until the next look."""
+        if not self.lease.expired:
+            if self.lease.stopped_plainly:
+                self.lease.continue_plainly(stays_stopped=self._stopped_by_user)
+            else:
+                self._stopped_by_user = bool(self._job.stopped)
+        elif not self.lease.stopped_plainly:
+            try:
+                self.while_stopped(lambda: None)  # resuming waits for the lease
+            except (Refused, OSError, SeizeError):
+                self.lease.stop_plainly()
+        return int(LOOK_S * 1000)
+
+    def _wait_for_lease(self) -> None:
+        """Keep a stopped job stopped until it may run.  Whatever resumes a job comes through here."""
+        self.lease.begin()
+        if self._stopped == "no" or not self.lease.expired:
+            return
+        try:
+            if self._stopped == "yes":
+                self.hold()
+        finally:
+            self.lease.wait()
+            self._hold.leave()
+
     # -- a copy that waits for the engine's decision
 
     def set_aside(self, dump: Transaction, lazy: bool) -> None:
@@ -220,7 +249,8 @@ class Freezer:
         self._wake()
 
     def _waking(self) -> list[Repair]:
-        return [(_WAITS, self._wake), ("the stop of its processes", self._wake_plainly)]
+        waits = ("the stop of its processes", self._wait_for_lease)
+        return [waits, (_WAITS, self._wake), ("the stop of its processes", self._wake_plainly)]
 
     def _wake(self) -> None:
         """Continue the stopped processes without a trace, and under the tracer if they need it."""

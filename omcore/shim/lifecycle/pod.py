@@ -141,6 +141,7 @@ class Pod:
         self._run(call, run | {"programs": call.get("programs", ())})
 
     def _run(self, call: Call, run: dict[str, Any]) -> None:
+        self.freezer.lease.wait()
         self.files.before_start(run)
         relay = Relay(run["tty"])
         if relay.pty:

@@ -1,0 +1,247 @@
+"""Renews the leases of the guests on this node, and passes their deadlines to their pods."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+from omcore.decisions import leases as rules
+from omcore.decisions.leases import Promises
+from omcore.errors import OmError, Refused
+from omcore.handoff.records import CopyState, Record
+from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.leases.sleep import SleepWatch
+from omcore.pods.control.spawn import LOCK
+from omcore.protocol.messages import (
+    MOST_CLAIMS,
+    Claim,
+    LeasesReleased,
+    LeasesRenewed,
+    RenewAtWitness,
+    RenewLeases,
+)
+from omcore.runtime.handlers import Handlers
+from omcore.shim import lease as deadlines
+from omcore.types import JobId, NodeId, replace
+from omcore.types.leases import Lease
+
+ASK_S = 3.0
+FREEZE_S = deadlines.GRACE_S + 2 * deadlines.LOOK_S
+"""By then every pod has stopped a job whose lease has expired."""
+
+
+class Held:
+    """The lease of one guest.  `found` is its record while its pod has not answered a new engine."""
+
+    def __init__(self, job: JobId, home: NodeId, lease: Lease, directory: Path, found: Record | None = None) -> None:
+        self.job, self.home, self.lease, self.directory, self.found = job, home, lease, directory, found
+        self.deadline_ns = deadlines.EXPIRED
+        self.spent = 0
+
+    @property
+    def expired(self) -> bool:
+        """Whether the job is frozen, or about to be."""
+        return self.deadline_ns <= deadlines.now_ns()
+
+    def set(self, deadline_ns: int) -> None:
+        """Give the job's pod another deadline."""
+        self.deadline_ns = deadline_ns
+        with contextlib.suppress(FileNotFoundError), open(self.directory / LOCK, "r+b") as lock:  # its pod may be gone
+            deadlines.write_deadline(lock.fileno(), deadline_ns)
+
+    def until(self, lease: Lease, asked_ns: int) -> int:
+        """Return the deadline that a grant of these terms gives."""
+        return asked_ns + int(rules.holds_s(lease) * 1e9) if lease.witness else deadlines.FOREVER
+
+
+class Holder:
+    """The leases of this node's guests.  `on_obsolete` gets a frozen copy that its home has replaced or given up."""
+
+    def __init__(self, jobs: Jobs, on_obsolete: Callable[[LocalCopy, NodeId], None]) -> None:
+        self._jobs, self._context, self._on_obsolete = jobs, jobs.context, on_obsolete
+        self._held: dict[JobId, Held] = {}
+        self._due: dict[tuple[NodeId, NodeId], float] = defaultdict(float)  # by home and grantor
+        self._unanswered: set[NodeId] = set()
+        self.sleep = SleepWatch(self._freeze_all)
+
+    def handlers(self) -> Handlers:
+        return Handlers(nodes={LeasesReleased: self._released})
+
+    def is_frozen(self, job: JobId) -> bool:
+        """Return whether a guest is frozen for want of a lease."""
+        return job in self._held and self._held[job].expired
+
+    # -- the beginning and the end of a lease
+
+    def recover(self, records: Iterable[Record]) -> None:
+        """Take up the leases that the previous engine held."""
+        for record in records:
+            lease = self._jobs.records.about(record.job).lease
+            if lease is not None and record.authority != self._context.me and record.state is not CopyState.GONE:
+                directory = self._jobs.records.directory(record.job, record.pod)
+                held = self._held[record.job] = Held(record.job, record.authority, lease, directory, record)
+                with contextlib.suppress(OSError), open(directory / LOCK, "rb") as lock:
+                    held.deadline_ns = max(deadlines.read_deadline(lock.fileno()), deadlines.EXPIRED)
+
+    async def cover(self, job: JobId, home: NodeId, directory: Path) -> None:
+        """Put a new pod under its job's lease, if it has one; raises OSError.  The pod waits for the first grant."""
+        lease = None if home == self._context.me else self._jobs.records.about(job).lease
+        if lease is None:
+            self._held.pop(job, None)
+            return
+        held = self._held.get(job)
+        if held is None or held.lease != lease:
+            held = self._held[job] = Held(job, home, lease, directory)
+        held.directory = directory
+        held.set(held.deadline_ns if lease.witness else deadlines.FOREVER)
+        if held.expired:
+            await self._ask_home(home, [held])
+
+    async def release(self, job: JobId, confirmed: bool) -> None:
+        """Free a guest from its lease, for a takeover.  Raises `Refused` if its home may restart it, or has.
+
+        `confirmed`: a user has said that the home is gone, which is enough if the witness does not answer.
+        """
+        if (held := self._held.get(job)) is None:
+            return
+        lease, name = held.lease, self._context.cluster.name
+        if lease.witness:
+            question = RenewAtWitness(held.home, lease.number, release=True)
+            try:
+                said = (await self._context.ask(lease.witness, question, Promises, ASK_S)).for_runner(lease.number)
+            except OmError:
+                said = "free" if confirmed else "granted"
+            if said != "free" or held.lease != lease:
+                text = f"{name(held.home)} may restart it elsewhere, and {name(lease.witness)} does not rule that out."
+                raise Refused(text, "See whether it runs already: omview jobs")
+        self._held.pop(job, None)
+        self._jobs.records.write_about(job, replace(self._jobs.records.about(job), lease=None))
+        held.set(deadlines.FOREVER)
+
+    # -- renewals
+
+    def tick(self, now: float) -> None:
+        """Ask the grantors whose turn it is; called once a second."""
+        self._held = {job: held for job, held in self._held.items() if self._is_here(job)}
+        groups: dict[tuple[NodeId, NodeId], list[Held]] = defaultdict(list)
+        for held in self._held.values():
+            for grantor in filter(None, (held.home, held.lease.witness)):
+                groups[held.home, grantor].append(held)
+        for key, group in groups.items():
+            if now >= self._due[key]:
+                self._due[key] = float("inf")
+                self._context.spawn(self._renew(*key, group))
+        if groups:
+            self.sleep.begin()
+
+    def _is_here(self, job: JobId) -> bool:
+        copy = self._jobs.copies.get(job)
+        return copy is not None and (copy.record is None or copy.record.state is not CopyState.GONE or bool(copy.pods))
+
+    async def _renew(self, home: NodeId, grantor: NodeId, group: list[Held]) -> None:
+        try:
+            if grantor in self._unanswered and not await self._answers(home, grantor):
+                return
+            if grantor != home:
+                await self._ask_witness(home, grantor, group)
+                return
+            rest = iter(group)
+            while some := list(itertools.islice(rest, MOST_CLAIMS)):
+                await self._ask_home(home, some)
+        finally:
+            pause_s = 0.0 if any(held.expired for held in group) else min(rules.renew_s(held.lease) for held in group)
+            self._due[home, grantor] = self._context.now() + pause_s - 0.5  # ticks are a second apart
+
+    async def _answers(self, home: NodeId, grantor: NodeId) -> bool:
+        """Ask for nothing.  A grantor whose answers are lost must not grant, or it would never revoke."""
+        with contextlib.suppress(OmError):
+            if grantor == home:
+                await self._context.ask(home, RenewLeases(), LeasesRenewed, ASK_S)
+            else:
+                await self._context.ask(grantor, RenewAtWitness(home), Promises, ASK_S)
+            self._unanswered.discard(grantor)
+        return grantor not in self._unanswered
+
+    async def _ask_home(self, home: NodeId, group: list[Held]) -> None:
+        asked = [(held, held.lease) for held in group]
+        claims = tuple(Claim(held.job, held.lease.number, held.spent) for held in group)
+        asked_ns = deadlines.now_ns()
+        try:
+            answer = await self._context.ask(home, RenewLeases(claims), LeasesRenewed, ASK_S)
+        except OmError:
+            self._unanswered.add(home)
+            return
+        for held in self._unchanged(asked):
+            if held.job in answer.obsolete:
+                self._obsolete(held)
+            elif (lease := answer.granted.get(held.job)) == held.lease:
+                self._extend(held, held.until(held.lease, asked_ns), asked_ns)
+            elif lease is not None and lease.number > held.lease.number:
+                self._switch(held, lease, asked_ns)
+
+    async def _ask_witness(self, home: NodeId, witness: NodeId, group: list[Held]) -> None:
+        asked = [(held, held.lease) for held in group if held.lease.witness == witness]
+        question = RenewAtWitness(home, max((lease.number for _, lease in asked), default=0))
+        asked_ns = deadlines.now_ns()
+        try:
+            promises = await self._context.ask(witness, question, Promises, ASK_S)
+        except OmError:
+            self._unanswered.add(witness)
+            return
+        for held in self._unchanged(asked):
+            if self._heed(held, promises):
+                self._extend(held, held.until(held.lease, asked_ns), asked_ns)
+
+    async def _released(self, witness: NodeId, told: LeasesReleased) -> None:
+        for held in self._held.values():
+            if (held.home, held.lease.witness) == (told.home, witness):
+                self._heed(held, Promises(told.revoked, told.released))
+
+    def _heed(self, held: Held, promises: Promises) -> bool:
+        """Act on a witness's revocation or release; return whether it has done neither."""
+        said = promises.for_runner(held.lease.number)
+        if said != "granted":
+            held.spent = max(promises.revoked, promises.released)
+        if said == "free":
+            held.set(deadlines.FOREVER)
+        return said == "granted"
+
+    def _unchanged(self, asked: list[tuple[Held, Lease]]) -> list[Held]:
+        return [held for held, lease in asked if self._held.get(held.job) is held and held.lease == lease]
+
+    def _extend(self, held: Held, deadline_ns: int, asked_ns: int) -> None:
+        if deadline_ns > held.deadline_ns and self.sleep.lets_run(asked_ns):
+            held.set(deadline_ns)
+
+    def _switch(self, held: Held, lease: Lease, asked_ns: int) -> None:
+        """Take new terms.  The deadline comes first: the home takes the next question for proof that it is set."""
+        about = self._jobs.records.about(held.job)
+        if about.lease == held.lease and self.sleep.lets_run(asked_ns):  # else another copy of the job is arriving
+            held.set(held.until(lease, asked_ns))
+            with contextlib.suppress(OSError):  # the home offers them again
+                self._jobs.records.write_about(held.job, replace(about, lease=lease))
+                held.lease, held.spent = lease, 0
+                self._due[held.home, held.home] = 0.0
+
+    def _obsolete(self, held: Held) -> None:
+        """Have a frozen copy killed.  One that runs or moves is left to the move protocol, which knows more."""
+        copy = self._jobs.copies.get(held.job)
+        record = copy and (copy.record or held.found)
+        if copy and record and held.expired and record.state is CopyState.RUNNING and record.move is None:
+            del self._held[held.job]
+            self._on_obsolete(copy, held.home)
+            held.set(deadlines.OBSOLETE)  # a frozen pod does not answer a new engine, which thus cannot kill it
+
+    async def _freeze_all(self) -> None:
+        """Let all leases expire before the machine sleeps: a job would wake before its shim."""
+        now_ns = deadlines.now_ns()
+        running = [held for held in self._held.values() if now_ns < held.deadline_ns < deadlines.FOREVER]
+        for held in running:
+            held.set(now_ns)
+        if running:
+            await asyncio.sleep(FREEZE_S)

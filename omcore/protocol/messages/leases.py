@@ -1,0 +1,66 @@
+"""Between a runner, a job's home and its witness: see `omcore.leases`."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from omcore.types import JobId, NodeId
+from omcore.types.leases import Lease, Number, Wait
+
+MOST_CLAIMS = 256
+MOST_FILES, PATH_CHARS = 3, 100
+
+
+class Claim(msgspec.Struct, frozen=True):
+    """A job and the number of the lease under which it runs."""
+
+    job: JobId
+    number: Number
+    spent: Number = 0  # its witness has revoked or released the numbers up to this one
+
+
+class RenewLeases(msgspec.Struct, frozen=True):
+    """From a runner to a home.  Answered by `LeasesRenewed`; without claims it only asks whether answers arrive."""
+
+    claims: Annotated[tuple[Claim, ...], msgspec.Meta(max_length=MOST_CLAIMS)] = ()
+
+
+class LeasesRenewed(msgspec.Struct, frozen=True):
+    """The newest terms of the jobs that may run on, and the jobs whose copy at the runner is obsolete."""
+
+    granted: dict[JobId, Lease]
+    obsolete: tuple[JobId, ...]
+
+
+class RenewAtWitness(msgspec.Struct, frozen=True):
+    """From a runner: grant, or release, a home's leases up to `number`.  Answered by `Promises`; 0 asks for nothing."""
+
+    home: NodeId
+    number: Number = 0
+    release: bool = False
+
+
+class RevokeLeases(msgspec.Struct, frozen=True):
+    """From a home to a witness: revoke the leases up to `number` of a silent runner.  Answered by `Promises`."""
+
+    runner: NodeId
+    number: Number
+    wait_s: Wait
+
+
+class LeasesReleased(msgspec.Struct, frozen=True):
+    """From a witness that stops, to a runner: its `Promises` about a home's leases.  Answered by `Nothing`."""
+
+    home: NodeId
+    revoked: Number
+    released: Number
+
+
+class OldCopyKilled(msgspec.Struct, frozen=True):
+    """From a runner that has returned: its obsolete copy had these network files open.  Answered by `Nothing`."""
+
+    job: JobId  # or the list of which it was a task
+    name: Annotated[str, msgspec.Meta(max_length=100)]
+    files: Annotated[tuple[str, ...], msgspec.Meta(max_length=MOST_FILES + 1)]

@@ -1,0 +1,29 @@
+"""The terms under which work that restarts automatically may run away from its home; see `omcore.leases`."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from omcore.types.ids import NodeId
+
+ALWAYS = "always"
+"""The value of `RunSpec.restart` for work that starts again when its node has been silent for long enough."""
+SILENCE = "silence"
+"""The `cause` of the end of a job whose lease was revoked."""
+LEAST_WAIT_S, MOST_WAIT_S = 20, 7 * 86400
+MOST_INTERRUPTIONS = 5
+"""A task runs at most this often for lost nodes, because the task itself may be what crashes them."""
+
+Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
+Wait = Annotated[float, msgspec.Meta(ge=LEAST_WAIT_S, le=MOST_WAIT_S)]
+
+
+class Lease(msgspec.Struct, frozen=True):
+    """The terms for one job on one node.  A home gives them out only once they are on its disk."""
+
+    runner: NodeId
+    number: Number  # later terms have a higher one
+    wait_s: Wait  # of silence, before a grantor may revoke it
+    witness: NodeId = NodeId("")  # "": it never expires, and cannot be revoked

@@ -1,0 +1,271 @@
+"""Real engines and jobs under a lease, with links that lose every message."""
+
+import asyncio
+import contextlib
+import signal
+import sys
+
+import pytest
+
+from omcore.errors import Refused
+from omcore.host.linux import procfs
+from omcore.leases import witness
+from omcore.types import CheckpointPolicy, replace
+from tests.support.engines.kit import pair, spec, until
+from tests.support.queuekit import GATE, lines, row, submit, tasks, wait
+
+pytestmark = pytest.mark.criu
+
+NOTICES = """
+import os, signal, time
+signal.signal(signal.SIGCONT, lambda *_: open("noticed", "w").close())
+with open("log", "ab", 0) as log:
+    while not os.path.exists("go"):
+        log.write(b"x\\n")
+        time.sleep(0.02)
+"""
+COUNTS = f"{sys.executable} -S -c '{NOTICES}'"
+
+
+@contextlib.contextmanager
+def cut(one, *others):
+    """Lose all messages between an engine and these others."""
+    with pytest.MonkeyPatch.context() as patch:
+        for sender, deaf in ((one, others), *((other, (one,)) for other in others)):
+            transport, lost = sender.node.transport, {engine.node.me for engine in deaf}
+            patch.setattr(
+                transport, "send", lambda to, data, send=transport.send, lost=lost: to in lost or send(to, data)
+            )
+        yield
+
+
+def hasten(*grantors):
+    """Let the grantors count the silence so far as long enough."""
+    for engine in grantors:
+        jobs = engine.node.jobs
+        for runner in tuple(jobs.leases._granted_at):
+            jobs.leases._granted_at[runner] -= 20
+        for promises in jobs.witness._pairs.values():
+            promises.granted_at -= 20
+
+
+def task_at(home):
+    return next(one for one in home.node.jobs.homes.values() if one.end is None)
+
+
+async def counting(ash, birch, work, **more):
+    job = await submit(ash, work, [f"exec {COUNTS}"], wishes=("only", "birch"), **more)
+    await counts(work)
+    await until(lambda: any(copy.root_pid() for copy in birch.node.jobs.copies.values()))
+    return job, next(copy.root_pid() for copy in birch.node.jobs.copies.values())
+
+
+async def counts(work):
+    before = len(lines(work / "log"))
+    await until(lambda: len(lines(work / "log")) > before + 3)
+
+
+async def witnessed(cedar):
+    await until(lambda: any(one.highest for one in cedar.node.jobs.witness._pairs.values()))
+
+
+async def stays_running(pid):
+    """Watch a process for longer than a lease holds."""
+    with pytest.raises(AssertionError, match="did not come true"):
+        await until(lambda: procfs.state(pid) in "tT", 4)
+
+
+async def test_a_task_freezes_without_its_grantors_and_resumes_unnoticed(three, work):
+    ash, birch, cedar = three
+    job, pid = await counting(ash, birch, work)
+    with cut(birch, ash, cedar):
+        await until(lambda: procfs.state(pid) == "t")
+        view = await birch.until(lambda view: any("it is frozen on birch" in one.note for one in view.jobs))
+        assert {one.state_word for one in view.jobs} == {"stalled"}
+        await until(lambda: "a task there restarts elsewhere after 20 s of silence" in row(ash, job).note)
+    await counts(work)
+    (work / "go").touch()
+    assert (await wait(ash, job)).status == 0
+    assert ([task.runs for task in await tasks(ash, job)], (work / "noticed").exists()) == ([1], False)
+
+
+@pytest.mark.parametrize("update", [False, pytest.param(True, marks=pytest.mark.long)])
+async def test_a_revoked_task_runs_elsewhere_and_its_old_copy_never_resumes(three, work, update):
+    ash, birch, cedar = three
+    job, pid = await counting(ash, birch, work)
+    await witnessed(cedar)
+    await ash.client.set_job(job, ("only", "any"))
+    with cut(birch, ash, cedar):
+        await until(lambda: procfs.state(pid) == "t")
+        hasten(ash, cedar)
+        await counts(work)
+        (work / "go").touch()
+        assert (await wait(ash, job)).status == 0
+    (work / "go").unlink()
+    before = lines(work / "log")
+    if update:
+        await birch.revive()
+    await until(lambda: procfs.state(pid) in "XZ" and not birch.node.jobs.copies)
+    assert lines(work / "log") == before
+    note = "an earlier run on birch was interrupted by the silence of that node"
+    assert [(task.runs, task.note) for task in await tasks(ash, job)] == [(2, note)]
+
+
+@pytest.mark.long
+async def test_a_runner_that_its_witness_hears_is_left_alone(three, work):
+    ash, birch, cedar = three
+    job, pid = await counting(ash, birch, work)
+    await witnessed(cedar)
+    with cut(birch, ash):
+        await stays_running(pid)
+        hasten(ash)
+        await until(lambda: "its witness cedar has heard from that node" in task_at(ash).restart_note)
+    (work / "go").touch()
+    assert (await wait(ash, job)).status == 0
+    assert [task.runs for task in await tasks(ash, job)] == [1]
+
+
+@pytest.mark.long
+async def test_a_home_and_a_witness_that_are_shut_down_freeze_nothing(three, work):
+    ash, birch, cedar = three
+    job, pid = await counting(ash, birch, work)
+    await witnessed(cedar)
+    first = task_at(ash).meta.leases
+    await ash.close()
+    await stays_running(pid)
+    await cedar.close()
+    await stays_running(pid)
+    await asyncio.gather(ash.reopen(), cedar.reopen())
+    await until(lambda: [(one.witness, one in first) for one in task_at(ash).meta.leases] == [(cedar.node.me, False)])
+    with cut(birch, ash, cedar):
+        await until(lambda: procfs.state(pid) == "t")
+
+
+@pytest.mark.long
+async def test_with_two_nodes_work_waits_until_a_third_joins(ash, birch, cedar, work, monkeypatch):
+    monkeypatch.setattr("omcore.decisions.leases.holds_s", lambda lease: 2.0)
+    ash.node.context.config = replace(ash.config, restart_after_s=20.0)
+    await pair(ash, birch)
+    job, pid = await counting(ash, birch, work)
+    with cut(birch, ash):
+        await stays_running(pid)
+        hasten(ash)
+        await until(lambda: "because no third node is its witness" in row(ash, job).note)
+    await cedar.client.join(await ash.client.invite())
+    await until(lambda: [one.witness for one in task_at(ash).meta.leases] == [cedar.node.me])
+    with cut(birch, ash, cedar):
+        await until(lambda: procfs.state(pid) == "t")
+
+
+@pytest.mark.parametrize("more", [{"restart": "auto"}, {"checkpoints": CheckpointPolicy(600, "ask")}], ids=str)
+async def test_a_list_may_do_without_a_lease(three, work, more):
+    ash, birch, _ = three
+    await submit(ash, work, [f"echo x >log; {GATE}"], on="birch", **more)
+    await until(lambda: lines(work / "log"))
+    assert (task_at(ash).meta.leases, birch.node.jobs.holder._held) == ((), {})
+
+
+async def test_a_shim_that_hangs_does_not_keep_its_job_running(three, work):
+    ash, birch, cedar = three
+    job, pid = await counting(ash, birch, work)
+    shim = next(copy.pod.shim_pid for copy in birch.node.jobs.copies.values())
+    holds = "import ctypes; p = ctypes.CDLL(None).ptrace; print(p(0x4206, {0}, 0, 0) or p(0x4207, {0}, 0, 0)); input()"
+    pipes = {"stdin": asyncio.subprocess.PIPE, "stdout": asyncio.subprocess.PIPE}
+    tracer = await asyncio.create_subprocess_exec(sys.executable, "-u", "-c", holds.format(shim), **pipes)
+    try:
+        if await tracer.stdout.readline() != b"0\n":
+            pytest.skip("this user may not trace a shim")
+        await stays_running(pid)  # renewals need no main loop
+        with cut(birch, ash, cedar):
+            await until(lambda: procfs.state(pid) == "T")
+    finally:
+        await tracer.communicate(b"\n")
+    await counts(work)
+    (work / "go").touch()
+    assert (await wait(ash, job)).status == 0
+
+
+async def always(ash, work, on="birch"):
+    run = replace(spec(sys.executable, "-S", "-c", NOTICES, on=on, detach=True), cwd=str(work))
+    job = (await ash.client.start(replace(run, checkpoints=CheckpointPolicy(600), restart="always"))).job
+    await counts(work)
+    return job
+
+
+@pytest.mark.long
+async def test_a_lease_follows_a_move_and_needs_a_checkpoint(three, work, monkeypatch):
+    ash, birch, cedar = three
+    monkeypatch.setattr("omcore.checkpoints.recovery.protected.FIRST_S", 600.0)
+    job = await always(ash, work, on="")
+    assert task_at(ash).meta.leases == ()
+    monkeypatch.setattr(ash.node.jobs.recovery, "moved", lambda home: None)
+    await ash.client.migrate(job, "cedar")
+    pid = cedar.node.jobs.copies[job].root_pid()
+    with cut(cedar, ash, birch):
+        await until(lambda: cedar.node.jobs.holder.is_frozen(job))
+        await until(lambda: row(ash, job).doubt)
+        hasten(ash, birch)
+        await until(lambda: "because it has no checkpoint yet" in row(ash, job).doubt.text)
+        before = lines(work / "log")
+        with pytest.raises(AssertionError, match="did not come true"):
+            await until(lambda: procfs.state(pid) in "XZ" or lines(work / "log") != before, 1)
+    await counts(work)
+    await ash.client.migrate(job, "home")
+    assert not (work / "noticed").exists()
+
+
+@pytest.mark.long
+async def test_a_takeover_needs_a_release_or_a_person(three, work):
+    ash, birch, cedar = three
+    job = await always(ash, work)
+    await ash.close()
+    takeovers = birch.node.jobs.takeovers
+    with cut(birch, cedar):
+        with pytest.raises(Refused, match="ash may restart it elsewhere, and cedar does not rule that out"):
+            await takeovers.take_over(job, anyway=True, unasked=True)
+        await until(lambda: birch.node.jobs.holder.is_frozen(job))
+    await takeovers.take_over(job, anyway=True, unasked=True)
+    assert cedar.node.jobs.witness._pairs[ash.node.me, birch.node.me].stored.released
+    await counts(work)
+    assert not birch.node.jobs.holder._held
+    birch.node.jobs.homes[job].signal(signal.SIGKILL)
+
+
+@pytest.mark.long
+async def test_a_witness_keeps_its_promises_or_is_none(three, work):
+    ash, birch, cedar = three
+    job, pid = await counting(ash, birch, work)
+    await witnessed(cedar)
+    key = ash.node.me, birch.node.me
+    with cut(birch, ash, cedar):
+        await until(lambda: procfs.state(pid) == "t")
+        hasten(ash, cedar)
+        await until(lambda: row(ash, job).queue.waiting)
+    revoked = cedar.node.jobs.witness._pairs[key].stored.revoked
+    await cedar.reboot()
+    assert cedar.node.jobs.witness._pairs[key].stored.revoked == revoked > 0
+    await cedar.close()
+    (cedar.places.state / witness.FILE).write_text("{")
+    await cedar.reopen()
+    with pytest.raises(Refused, match="cannot read its leases.json"):
+        cedar.node.jobs.witness._of(*key)
+
+
+async def test_late_writes_are_named_beside_the_list(three, work, monkeypatch):
+    ash, birch, cedar = three
+    monkeypatch.setattr("omcore.leases.old_copies.NetworkMounts", lambda: _Network(work))
+    job, pid = await counting(ash, birch, work)
+    await witnessed(cedar)
+    with cut(birch, ash, cedar):
+        await until(lambda: procfs.state(pid) == "t")
+        hasten(ash, cedar)
+        await until(lambda: row(ash, job).queue.waiting)
+    await until(lambda: f"the old copy of sweep.1 on birch may have written late: {work}/log" in row(ash, job).note)
+
+
+class _Network:
+    def __init__(self, place):
+        self._place = str(place)
+
+    def kind_at(self, path):
+        return "nfs" * path.startswith(self._place)
