@@ -150,7 +150,17 @@ def filters_calls(thread: int) -> bool:
 def seccomp_mode(thread: int, status: dict[str, str]) -> str:
     """Return the line `Seccomp` of a thread's status, as it would be without omview's own filter."""
     ours = status.get("Seccomp_filters") == "1" and os.path.exists(f"/proc/{thread}/root{TRAP_NOTE}")
-    return "0" if ours else status.get("Seccomp", "0")
+    mode = "0" if ours else status.get("Seccomp", "0")
+    return "0" if mode != "0" and _is_ending(thread) else mode
+
+
+def _is_ending(thread: int) -> bool:
+    """Return whether a thread has given up its root directory.  It may still show a filter, but makes no more calls."""
+    try:
+        os.readlink(f"/proc/{thread}/root")
+    except OSError as error:
+        return isinstance(error, FileNotFoundError | ProcessLookupError)
+    return False
 
 
 def difference(left: dict[str, list[str]], came: dict[str, list[str]], groups: str | None) -> str:

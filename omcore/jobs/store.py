@@ -60,7 +60,7 @@ Why = Literal["time", "cancel", "requeue"]
 
 
 class Clock(msgspec.Struct, frozen=True):
-    """How long a job with a time limit has run; see `time_limits.py`."""
+    """How long a job with a time limit has run; see `omcore.scheduling.queue.time_limits`."""
 
     limit: TimeLimit
     ran_s: float = 0.0  # before `since`

@@ -11,6 +11,7 @@ import time
 
 from omcore.capture import failures
 from omcore.capture.processes import SIGCONT, SIGSTOP
+from omcore.common.writing import write_all
 from omcore.host.linux.kernel import thread_starter
 
 TYPE_CHECKING = False
@@ -32,7 +33,7 @@ def now_ns() -> int:
 
 def write_deadline(lock: int, deadline_ns: int) -> None:
     """Put a deadline into a pod's open lock file; raises OSError."""
-    os.pwrite(lock, deadline_ns.to_bytes(_BYTES, "little"), _OFFSET)
+    write_all(lock, deadline_ns.to_bytes(_BYTES, "little"), _OFFSET)
 
 
 def read_deadline(lock: int) -> int:

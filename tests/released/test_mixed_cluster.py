@@ -148,3 +148,30 @@ def test_lists_keep_their_output_and_name_a_silent_node_across_versions(mixed: C
     whole = "".join(f"{number}\n" for number in range(1, 400001))
     assert mixed.on("node2", *other, "logs", "ours.1").stdout == whole
     assert mixed.omview("node2", "serve", "--restart").returncode == 0
+
+
+@pytest.mark.long
+def test_an_older_node_is_no_witness_until_it_is_updated(mixed: Cluster) -> None:
+    other = install(mixed, LATEST)
+    mixed.omview("node2", "serve", "--stop")
+    assert mixed.on("node2", *other, "serve", "--daemon").returncode == 0
+    mixed.on("node1", "sh", "-c", 'echo "restart_after_s = 20" >>$XDG_CONFIG_HOME/omview/config.toml')
+    assert mixed.omview("node1", "serve", "--restart").returncode == 0
+    gate, listed = mixed.shared / "silent-go", mixed.shared / "silent.txt"
+    listed.write_text(f"until test -e {gate}; do sleep 0.2; done\n")
+    for name, on in (("old", "node2"), ("new", "node3")):
+        assert mixed.omview("node1", "run", "-d", "--name", name, "--only", on, "--each", str(listed)).returncode == 0
+        mixed.until(f"{name}.1", state="running")
+        mixed.omview("node1", "job", name, "only", "any")
+    mixed.omview("node3", "serve", "--stop")
+    assert "no third node is its witness" in mixed.until("new", state="stalled")["note"]
+    assert mixed.omview("node3", "serve", "--daemon").returncode == 0
+    assert mixed.omview("node2", "serve", "--restart").returncode == 0
+    deadline = time.monotonic() + SECONDS
+    while '"witness": ""' in mixed.on("node1", "sh", "-c", "cat $XDG_STATE_HOME/omview/*/jobs/*/job.json").stdout:
+        assert time.monotonic() < deadline
+    mixed.omview("node3", "serve", "--stop")
+    gate.touch()
+    assert [mixed.omview("node1", "wait", name).returncode for name in ("old", "new")] == [0, 0]
+    assert "the silence of that node" in mixed.omview("node1", "tasks", "new", "--json").stdout
+    assert "silence" not in mixed.omview("node1", "tasks", "old", "--json").stdout

@@ -12,7 +12,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.slurm.lab import CAN_RUN, slurm_site
-from tests.support.slurmkit import path_without_slurm
 from tools.bench.judge import Number
 from tools.bench.lab import OMVIEW, PYTHON, compile_all, cpu_each_ms, hosts
 
@@ -44,6 +43,8 @@ def _each_ms(shell: Callable[[str], str]) -> float:
 
 def single() -> list[Number]:
     """Jobs that do nothing, each from a call of `sbatch`; then polls while a hundred wait."""
+    from tests.support.slurmkit import path_without_slurm  # the last release, which also runs this, lacks it
+
     compile_all()
     name = f"bench-slurm-{os.getpid()}"
     with tempfile.TemporaryDirectory(prefix=".omview-bench-", dir=Path.home()) as place, hosts(name, 3, 2.0) as lab:

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+from collections.abc import Iterator
 
 from tools.machines.installed import FOLDER
 from tools.machines.qemu import Machine
-from tools.machines.scenes import STEADY, Cluster, goes_on, log_out, restarts, until
+from tools.machines.scenes import OMVIEW, STEADY, Cluster, goes_on, log_out, restarts, until
 
-TASKS = 4
+TASKS, SILENT_S = 4, 40
+SLEEP_HOOK = "/usr/lib/systemd/system-sleep/beats"
 
 
 def lists(first: Machine, second: Machine) -> None:
@@ -75,6 +78,65 @@ def silent(first: Machine, second: Machine) -> None:
         ana.say("serve --daemon", second)
 
 
+def leases(first: Machine, second: Machine) -> None:
+    """with a witness, the task of m2 runs again on m1 after a cut cable, a sleep and a power cut; never two at once"""
+    ana = Cluster(first, second)
+    places = "XDG_STATE_HOME=~/third XDG_RUNTIME_DIR=~/third XDG_CONFIG_HOME=~/third"
+    third = f"mkdir -p -m 700 ~/third; {places} OMVIEW_NAME=third {OMVIEW}"
+    first.run(f"mkdir -p .config/omview; echo 'restart_after_s = {SILENT_S}' >.config/omview/config.toml")
+    ana.say("serve --restart")
+    first.run(f"{third} join {ana.say('invite').split()[-1]}")
+    try:
+        with _restarted(ana, "cable"):
+            second.run("ip route add blackhole 10.99.0.1", "root")
+            try:
+                _runs_on_first(first)
+                second.run("cp beats last")
+            finally:
+                second.run("ip route del blackhole 10.99.0.1", "root")
+        assert not second.tries("cmp beats last")[0], "the old copy ran beside the new one"
+        hook = "#!/bin/sh\n[ $1 = post ] || cp /home/ana/beats /home/ana/last\n"
+        second.run(f"install -D /dev/stdin {SLEEP_HOOK}", "root", text=hook)
+        with _restarted(ana, "sleep"):
+            second.run("systemd-run --on-active=1 systemctl suspend", "root")
+            try:
+                _runs_on_first(first)
+            finally:
+                second.wake()
+        assert not second.tries("cmp beats last")[0], "the old copy woke with its machine"
+        with _restarted(ana, "power"):
+            second.cut()
+            try:
+                _runs_on_first(first)
+            finally:
+                second.start()
+                second.wait()
+                ana.say("serve --daemon", second)
+    finally:
+        first.run(f"{third} leave --yes; {third} serve --stop; rm -r third .config/omview/config.toml")
+        ana.say("serve --restart")
+
+
+@contextlib.contextmanager
+def _restarted(ana: Cluster, name: str) -> Iterator[None]:
+    """Run a task on the second machine for the block, which must get it restarted on the first."""
+    until("all are up", lambda: [node["state"] for node in json.loads(ana.say("nodes --json"))] == ["up"] * 3, 120)
+    for machine in (ana.first, ana.second):
+        machine.run("rm -f beats last; echo 'echo >>beats; while [ $(uname -n) = m2 ]; do echo >>beats; done' >task")
+    ana.say(f"run -d --name {name} --only m2 --each task")
+    until("the task runs", lambda: not ana.second.tries("test -s beats")[0], 120)
+    ana.say(f"job {name} only m1,m2")
+    until("sleep is delayed", lambda: "omview" in ana.second.run("systemd-inhibit --list"), 120)
+    yield
+    ana.say(f"wait {name}")
+    assert "silence" in (note := json.loads(ana.say(f"tasks {name} --json"))[0]["note"]), note
+    until("the old copy is gone", lambda: ana.second.tries("pgrep -x omview-pod")[0], 120)
+
+
+def _runs_on_first(first: Machine) -> None:
+    until("the task runs again", lambda: not first.tries("test -s beats")[0], 10 * SILENT_S)
+
+
 def desktop(first: Machine, second: Machine) -> None:
     """another user's graphical session counts as use of the machine until logind calls it idle"""
 
@@ -97,4 +159,4 @@ def desktop(first: Machine, second: Machine) -> None:
         first.run("systemctl stop desk", "root")
 
 
-SCENES = (lists, silent, desktop)
+SCENES = (lists, silent, leases, desktop)

@@ -33,7 +33,6 @@ from omcore.handoff.takeover import receivers
 from omcore.host.criu import Criu
 from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.job_trees import FEW_JOBS
-from omcore.jobs import time_limits
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.job_settings import JobSettings
@@ -82,6 +81,7 @@ from omcore.protocol.messages import (
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Part
 from omcore.runtime.tasks import tick_each
+from omcore.scheduling.queue import time_limits
 from omcore.scheduling.queue.eviction import Evictions
 from omcore.scheduling.queue.queue import Queue
 from omcore.types import Account, HomeDoor, JobId, JobWishes, NodeId

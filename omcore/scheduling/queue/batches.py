@@ -8,11 +8,10 @@ import time
 from collections.abc import AsyncIterator, Sequence
 
 from omcore.errors import Refused, UsageError
-from omcore.jobs import time_limits
 from omcore.jobs.home.home_job import HomeJob
 from omcore.protocol import requests
 from omcore.runtime.handlers import Caller, Handlers
-from omcore.scheduling.queue import batch_store
+from omcore.scheduling.queue import batch_store, time_limits
 from omcore.scheduling.queue.batch_store import PAGE_ROWS
 from omcore.scheduling.queue.entry import StoredQueueEntry
 from omcore.scheduling.queue.queued import Shared

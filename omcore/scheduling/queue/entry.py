@@ -12,7 +12,6 @@ from typing import Any, TypeVar
 from omcore.common.text import clean
 from omcore.errors import CommandNotExecutable, CommandNotFound, OmError, Refused
 from omcore.handoff import inputs
-from omcore.jobs import time_limits
 from omcore.jobs.home.exit_messages import OUT_OF_TIME, left_behind
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.start import Granted
@@ -21,7 +20,7 @@ from omcore.language.failures import TAIL_BYTES
 from omcore.language.job_variables import TASK, with_values
 from omcore.language.placeholders import filled
 from omcore.protocol.messages import NextTask, TaskDone
-from omcore.scheduling.queue import batch_store, large_output, series
+from omcore.scheduling.queue import batch_store, large_output, series, time_limits
 from omcore.scheduling.queue.outcome import Outcome, outcome_of
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.stalls import with_stalls
@@ -76,7 +75,8 @@ class StoredQueueEntry(Queued):
             suspended = sum(bool(home.suspended) for home in self.running.values())
             queue = replace(view.queue, left_s=self._left_s(), suspended=suspended)
             row = replace(view, note=self._with_remarks(note), queue=queue)
-            disk = self._trouble or (self.disk_error and self.ready and f"it waits for the disk: {self.disk_error}")
+            would_start = self.ready or self._starting
+            disk = self._trouble or (self.disk_error and would_start and f"it waits for the disk: {self.disk_error}")
             return with_stalls(row, self.running.values(), disk or "")
         if self.settings.is_list:
             status = int(view.queue.done < view.queue.total)

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.criu
 
 @pytest.fixture
 def _short_grace(monkeypatch):
-    monkeypatch.setattr("omcore.jobs.time_limits.GRACE_S", 0.5)
+    monkeypatch.setattr("omcore.scheduling.queue.time_limits.GRACE_S", 0.5)
 
 
 async def test_numbers_count_on_after_a_restart_and_labels_may_repeat(ash, work):

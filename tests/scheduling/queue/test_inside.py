@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from omcore.client import connect
+from omcore.common.credentials import FileUser
 from omcore.common.engine_socket import IN_JOB
 from omcore.errors import MigrationError, NotMovable, Refused, UsageError
 from omcore.protocol.requests import AskBatches, Resume, SteerBatch, SubmitBatch, Suspend
@@ -96,7 +97,14 @@ async def test_a_task_knows_its_list_and_its_jobs_are_no_tasks(ash, work):
 async def inside(at, job):
     """Connect as a program in this job does; the tests' Python may be closed to its user."""
     await until(lambda: job in at.node.job_sockets._listeners)
-    return await connect(Path(f"/proc/{at.node.jobs.copies[job].root_pid()}/root{IN_JOB}"))
+    place = os.open(f"/proc/{at.node.jobs.copies[job].root_pid()}/root/run", os.O_PATH)
+    try:
+        path = Path(f"/proc/self/fd/{place}/{os.path.basename(IN_JOB)}")
+        with FileUser((found := os.stat(path)).st_uid, found.st_gid):  # this root may not override the mode
+            os.chmod(path, 0o666)
+        return await connect(path)
+    finally:
+        os.close(place)
 
 
 async def under_system_engines():
@@ -118,11 +126,20 @@ async def under_system_engines():
                 await client.steer_batch(SteerBatch(of_bob.number, "cancel"))
         with pytest.raises(Refused, match="cedar"):
             await inside(cedar, (await ana.start(replace(nap, on="cedar"))).job)
-        of_root = await inside(ash, (await ash.client.start(nap)).job)
-        with pytest.raises(Refused, match="cannot act on nodes"):
-            await of_root.invite()
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="a system engine is root's")
 def test_a_job_has_the_rights_and_limits_of_its_owner_and_only_a_trusted_node_speaks_for_it():
     in_own_world(__name__, "under_system_engines", limited=True)
+
+
+async def as_root():
+    async with system_cluster(ash={}) as (ash,):
+        of_root = await inside(ash, (await ash.client.start(job_spec("sleep 600", detach=True))).job)
+        with pytest.raises(Refused, match="cannot act on nodes"):
+            await of_root.invite()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="a system engine is root's")
+def test_not_even_a_job_of_root_acts_on_nodes():
+    in_own_world(__name__, "as_root")

@@ -52,7 +52,7 @@ async def test_a_job_does_not_start_without_its_file(ash, work):
 
 
 async def test_the_limit_sends_sigterm_and_then_sigkill_also_across_a_restart(ash, work, monkeypatch):
-    monkeypatch.setattr("omcore.jobs.time_limits.GRACE_S", 2.0)
+    monkeypatch.setattr("omcore.scheduling.queue.time_limits.GRACE_S", 2.0)
     script = f'trap "echo term >>log" TERM; {GATE}'
     job = await queue(ash, "deaf", "sh", "-c", script, cwd=str(work), time=TimeLimit(1))
     await until(lambda: lines(work / "log"))
