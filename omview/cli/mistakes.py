@@ -29,9 +29,10 @@ _MEANT = {
 _MEANT_OPTIONS = {"--node": "--on", "--to": "--on", "--host": "--on", "--background": "--detach", "-a": "--all"}
 _OTHER_WAYS = {
     "run --array": "seq 40 | omview run -d --each - -- COMMAND {}",
-    "run --after --dependency": "omview wait JOB && omview run -- COMMAND",
-    "run --time --timeout -t": "omview run -- timeout 2h COMMAND",
-    "run -o --output -e --error": "omview logs JOB prints it. For a file: omview run -- sh -c 'COMMAND >FILE 2>&1'",
+    "run --dependency": "did you mean --after?",
+    "run --timeout -t": "did you mean --time?",
+    "run -o": "did you mean --output?",
+    "run -e --error": "--output FILE takes both the output and the errors",
     "ps -e -A -f": "omview ps lists all processes",
 }
 """Hints for the options of other tools, by the command and those options."""

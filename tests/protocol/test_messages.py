@@ -34,6 +34,8 @@ from omcore.types import (
     Series,
 )
 from omcore.types.input_mark import InputMark
+from omcore.types.leases import Lease
+from omcore.types.queue import TimeLimit
 
 CODECS = {"peer": PEER, "control": CONTROL}
 KINDS = [(name, kind) for name, codec in CODECS.items() for kind in codec.kinds.values()]
@@ -51,7 +53,9 @@ def bounded(kind: Any) -> st.SearchStrategy[Any]:
         case inspect.DictType():
             return st.dictionaries(bounded(kind.key_type), bounded(kind.value_type), max_size=2)
         case inspect.IntType() | inspect.FloatType():
-            return st.integers(int(kind.ge or 0), int(kind.le or 0))
+            return st.integers(int(kind.ge or 0), int(kind.le or kind.ge or 0))
+        case inspect.LiteralType():
+            return st.sampled_from(kind.values)
         case inspect.BytesType():
             return st.binary(min_size=kind.min_length or 0, max_size=kind.max_length)
         case inspect.StrType():
@@ -73,7 +77,22 @@ def no_nan() -> None:
     st.register_type_strategy(float, st.floats(allow_nan=False, allow_infinity=False))
     st.register_type_strategy(int, st.integers(-(2**63), 2**63 - 1))
     st.register_type_strategy(str, st.text(st.characters(codec="utf-8"), max_size=20))
-    for kind in (CopiedAhead, messages.MemoryUse, InputMark, requests.Input, messages.FindResults, requests.AskResults):
+    for kind in (
+        CopiedAhead,
+        InputMark,
+        Lease,
+        TimeLimit,
+        messages.FindResults,
+        messages.LeasesReleased,
+        messages.MemoryUse,
+        messages.RenewAtWitness,
+        messages.RevokeLeases,
+        requests.AskBatches,
+        requests.AskResults,
+        requests.Input,
+        requests.SteerBatch,
+        requests.SubmitBatch,
+    ):
         st.register_type_strategy(kind, bounded(inspect.type_info(kind)))
     for kind in (
         Resources,

@@ -16,8 +16,7 @@ ALL_HAVE = {
         E2BIG EACCES EADDRINUSE EADDRNOTAVAIL EAFNOSUPPORT EAGAIN EBADF EBUSY ECONNREFUSED EDEADLK EDQUOT EEXIST
         EHOSTUNREACH EINTR EINVAL EIO EISCONN EMFILE ENAMETOOLONG ENETUNREACH ENFILE ENOBUFS ENODATA ENODEV ENOENT
         ENOEXEC ENOMEM ENOPROTOOPT ENOSPC ENOSYS ENOTEMPTY ENOTTY ENXIO EOPNOTSUPP EPERM EPIPE EPROTOTYPE ESRCH ESTALE
-        ELOOP ESPIPE
-        ETIMEDOUT EXDEV
+        EKEYEXPIRED EKEYREJECTED EKEYREVOKED ELOOP ENOKEY ESPIPE ETIMEDOUT EXDEV
     """,
     "fcntl": """
         F_DUPFD F_DUPFD_CLOEXEC F_GETFL F_GETLEASE F_GETOWN F_GETPIPE_SZ F_RDLCK FD_CLOEXEC F_SETFD
@@ -33,7 +32,7 @@ ALL_HAVE = {
         O_TMPFILE O_TRUNC O_WRONLY POSIX_SPAWN_DUP2 PRIO_PROCESS P_PID R_OK SCHED_RESET_ON_FORK SEEK_CUR SEEK_DATA
         SEEK_END SEEK_HOLE SEEK_SET SPLICE_F_NONBLOCK ST_RDONLY WCONTINUED WCOREDUMP WEXITED WEXITSTATUS WIFCONTINUED
         WIFEXITED WIFSIGNALED WIFSTOPPED WNOHANG WNOWAIT WSTOPPED WSTOPSIG WTERMSIG WUNTRACED W_OK X_OK _exit access
-        chdir chmod chown close closerange
+        chdir chmod chown close closerange F_TEST F_TLOCK PathLike lockf
         confstr cpu_count defpath devnull dup dup2 environ execv execve execvp execvpe fchdir
         fchmod fchown fdatasync fdopen fork fsdecode fsencode fspath fstat fstatvfs fsync ftruncate get_blocking
         get_exec_path get_inheritable get_terminal_size getcwd getegid geteuid getgid getgrouplist getgroups getpgid
@@ -75,7 +74,7 @@ ALL_HAVE = {
     """,
     "time": """
         CLOCK_BOOTTIME CLOCK_MONOTONIC clock_gettime clock_gettime_ns localtime monotonic monotonic_ns process_time
-        sleep strftime strptime thread_time time time_ns
+        mktime sleep strftime strptime thread_time time time_ns
     """,
 }
 """Add a name only if conda-forge's Python 3.11 has it, and glibc 2.19 and Linux 3.16 have what it stands for.

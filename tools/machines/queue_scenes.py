@@ -85,7 +85,7 @@ def leases(first: Machine, second: Machine) -> None:
     third = f"mkdir -p -m 700 ~/third; {places} OMVIEW_NAME=third {OMVIEW}"
     first.run(f"mkdir -p .config/omview; echo 'restart_after_s = {SILENT_S}' >.config/omview/config.toml")
     ana.say("serve --restart")
-    first.run(f"{third} join {ana.say('invite').split()[-1]}")
+    first.run(f"{third} join -", text=ana.say("invite").split()[-1])
     try:
         with _restarted(ana, "cable"):
             second.run("ip route add blackhole 10.99.0.1", "root")

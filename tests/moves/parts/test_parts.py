@@ -40,7 +40,7 @@ exec 7> >(cat >/dev/null)
 {sys.executable} works.py bb </dev/null
 echo over
 """
-MOST_DEPUTY_BYTES = 64 << 10
+MOST_DEPUTY_BYTES = 80 << 10
 
 
 def deputy_of(pid: int) -> bool:

@@ -281,6 +281,12 @@ class FakeClient(Client):
     async def close(self) -> None:
         self.closed = True
 
+    async def __aenter__(self) -> FakeClient:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
 
 class Said:
     """What one command line printed, and its exit code."""

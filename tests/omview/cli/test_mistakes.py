@@ -14,9 +14,10 @@ from tests.omview.cli.fake import WORKER
 MISTAKES = [
     ("status", 2, "omview jobs"),
     ("run --array 1-9 x", 2, "--each - -- COMMAND {}"),
-    ("run --after sim x", 2, "omview wait JOB &&"),
-    ("run --time 2h x", 2, "timeout 2h"),
-    ("run -o log x", 2, ">FILE"),
+    ("run --dependency sim x", 2, "did you mean --after?"),
+    ("run -t 2h x", 2, "did you mean --time?"),
+    ("run -o log x", 2, "did you mean --output?"),
+    ("run -e log x", 2, "--output FILE takes both"),
     ("logs sweep 17", 2, "omview logs sweep.17"),
     ("ls", 2, "omview jobs"),
     ("queue", 2, "omview jobs"),

@@ -23,6 +23,7 @@ from omview.cli.slurm.packing import packed, unpacked
 from omview.own_slurm import COMMANDS
 
 OMVIEW = str(Path(sys.executable).with_name("omview"))
+WITHOUT_SERVICE = pytest.mark.skipif(os.path.exists("/run/omview/engine.sock"), reason="this machine's service answers")
 
 
 def submitted(line, env=None, script=b"#!/bin/sh\n"):
@@ -181,7 +182,7 @@ def real(tmp_path_factory):
         ("scancel --name= --user=", "No job identification"),
         ("scontrol hold 3", "`scontrol hold 3`"),
         ("srun true", "only in a job of sbatch"),
-        ("squeue", "No engine runs here"),
+        pytest.param("squeue", "No engine runs here", marks=WITHOUT_SERVICE),
     ],
 )
 def test_what_is_not_supported_is_refused_by_name(ours, line, named):
