@@ -173,12 +173,12 @@ def test_a_job_on_a_dead_node_is_requeued_or_fails(shared):
     for lab in lab_of_three(shared):
         sh = slurmkit.Desk(lab, slurmkit.install(lab))
         script = f"--wrap 'echo $SLURM_RESTART_COUNT $SLURMD_NODENAME; {GATE}'"
-        sh("omview node node2 block")
+        sh("omview node node2 block on")
         again = sh(f"sbatch --parsable -x node1 -o again --open-mode append {script}")
         never = sh(f"sbatch --parsable -x node1 -o never --no-requeue {script}")
         sh.until(lambda sh=sh: sh.read("again") and sh.read("never"))
         sh.power_off("node3")
-        sh("omview node node2 noblock; touch go")
+        sh("omview node node2 block off; touch go")
         sh.becomes(f"{again},{never}", "COMPLETED", "NODE_FAIL", seconds=280)
         assert (sh.read("again"), sh.read("never")) == ("0 node3\n1 node2\n", "0 node3\n")
         assert sh(f"sacct -j {never} -n -X -o nodelist%-256").strip() == "node3"
