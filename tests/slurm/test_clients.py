@@ -151,7 +151,7 @@ failing, endless, counter = executor.submit(simulate, 13), executor.submit(simul
 while not os.path.exists("began.99"):
     time.sleep(0.2)
 endless.cancel()
-while not all([job.done(force_check=True) for job in (failing, endless, counter)]):
+while endless.get_info()["State"] == "RUNNING" or not all([job.done(force_check=True) for job in (failing, counter)]):
     time.sleep(1)
 print(executor.cluster, "exit status 13" in str(failing.exception()), endless.state, counter.result())
 """,
@@ -207,9 +207,13 @@ def test_a_jupyter_kernel_moves_between_two_cells_and_can_be_interrupted(sh):
         "client.py",
         """
 import os, subprocess
-from jupyter_client.manager import start_new_kernel
+from jupyter_client.manager import KernelManager
 
-manager, client = start_new_kernel(startup_timeout=90, kernel_name="omview")
+manager = KernelManager(kernel_name="omview", connection_file=os.path.abspath("kernel-1.json"))  # as a server does
+manager.start_kernel()
+client = manager.client()
+client.start_channels()
+client.wait_for_ready(90)
 def cell(code, seen=lambda text: None):
     texts = []
     def note(message):
