@@ -1,11 +1,15 @@
 """The engine of omview: gossip, migration, jobs; knows nothing of the terminal app."""
 
 try:
-    from omcore._version import __version__
+    from omcore._version import BUILD as _BUILD
 except ImportError:  # a source tree that was never built
-    __version__ = "0+unknown"
+    _BUILD = "unknown"
 
-__all__ = ["__version__"]
+__version__ = "0.2.0"
+FULL_VERSION = f"{__version__}+{_BUILD}"
+"""What engines and front ends tell each other: it differs between two builds whose code differs."""
+
+__all__ = ["FULL_VERSION", "__version__"]
 
 __import__("omcore.common.missing_calls", fromlist=["add"]).add()
 __import__("omcore.common.bundled", fromlist=["add_libraries"]).add_libraries()

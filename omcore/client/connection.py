@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from omcore import __version__
+from omcore import FULL_VERSION
 from omcore.client.socket import SocketClient, error_of
 from omcore.common import paths
 from omcore.common.engine_socket import AGAIN_S, IN_JOB, PATIENCE_S, inside_job, is_expected
@@ -81,7 +81,7 @@ async def _greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> 
         raise
     client = SocketClient(reader, writer, looking=Elsewhere.looking)
     client.knows = answer.knows if isinstance(answer, requests.Hello) else 0
-    if isinstance(answer, requests.Hello) and answer.version != __version__:
+    if isinstance(answer, requests.Hello) and answer.version != FULL_VERSION:
         which = f"omview {clean(answer.version, 64)}" if answer.version else "an older omview"
         ours = inside_job() or peer_uid(writer.get_extra_info("socket")) == os.getuid()
         client.other_version = f"The engine of {which} still runs. {RESTART}{'' if ours else ' (as root)'}"

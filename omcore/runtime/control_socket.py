@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from omcore import __version__
+from omcore import FULL_VERSION
 from omcore.errors import BUG, REPORT_BUG, ConfigError, OmError, Refused, RemoteProtocolError
 from omcore.protocol import requests
 from omcore.protocol.codec import CHUNK, MAX_CONTROL_BYTES, understands
@@ -323,7 +323,7 @@ class _Connection:
         if self.share.limited and not (self.job or self.writer.is_closing()):
             sock = self.writer.get_extra_info("socket")
             self.confinement = confinement_of(sock, self.pid, self.uid)
-        self.writer.write(frame(0, Hello(version=__version__, knows=KNOWS_LEASES)))
+        self.writer.write(frame(0, Hello(version=FULL_VERSION, knows=KNOWS_LEASES)))
         return not self.writer.is_closing()
 
     async def _read(self) -> tuple[int, Any, int]:

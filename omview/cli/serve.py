@@ -6,7 +6,7 @@ import asyncio
 
 import click
 
-from omcore import __version__
+from omcore import FULL_VERSION
 from omcore.config import parse_config
 from omcore.engine import launch, replace_engine
 from omcore.errors import EngineUnreachable
@@ -47,7 +47,7 @@ def serve(name: str, listen: tuple[str, ...], daemon: bool, system: bool, stop: 
         check_name(name)
     if restart:
         replace_engine.restart(name, listen, system)
-        click.echo(f"The engine of omview {__version__} runs now.")
+        click.echo(f"The engine of omview {FULL_VERSION} runs now.")
         return
     other_version = launch.serve(name=name, listen=listen, daemon=daemon, system=system)
     if daemon:

@@ -7,6 +7,7 @@ import sys
 
 import click
 
+from omcore import FULL_VERSION
 from omcore.protocol.codec import PROTO
 from omview.cli.output import as_json, print_json
 
@@ -28,6 +29,7 @@ def version(as_json: bool) -> None:
             found[package] = installed(package)
         except PackageNotFoundError:
             found[package] = "missing"
+    found["build"] = FULL_VERSION
     found["imprint"] = imprint()
     found["protocol"] = PROTO
     found["python"] = platform.python_version()

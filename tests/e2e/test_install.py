@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from omcore import __version__
 from omcore.common.paths import find_paths
 from omcore.files.home_mount import sftp_server
 
@@ -114,7 +115,7 @@ def test_installed_it_works_and_removed_it_is_gone(shell: Shell, way: str) -> No
     install, uninstall = WAYS[way]
     shell(install)
     print(shell("id -u; omview version"))
-    assert re.fullmatch(r"omview [\d.]+(dev\d+\+g\w+)?\n", shell("omview --version"))
+    assert shell("omview --version") == f"omview {__version__}\n"
     assert shell("omview --version").split()[1] == json.loads(shell("omview version --json"))["omview"]
     assert "4632 to 4664" in shell("omview help firewall")
     shell("omview completion --install; grep -q MIGRATE .local/share/man/man1/omview.1")

@@ -26,7 +26,7 @@ def omview(remote: Remote, *words: str, **env: str) -> str:
 
 @pytest.mark.long
 @pytest.mark.slow
-@pytest.mark.parametrize("change", ["omcore.__version__ = '0.0.9'", "omcore.protocol.codec.PROTO = 4"])
+@pytest.mark.parametrize("change", ["omcore.FULL_VERSION = '0.2.0+other'", "omcore.protocol.codec.PROTO = 4"])
 def test_an_old_engine_is_named_and_replaced_and_its_job_goes_on(remote_engine: Remote, change: str) -> None:
     omview(remote_engine, "run", "-d", "--", "sleep", "100")
     (before,) = json.loads(omview(remote_engine, "jobs", "--json"))

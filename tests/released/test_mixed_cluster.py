@@ -9,6 +9,7 @@ import time
 
 import pytest
 
+from omcore import __version__
 from omcore.forwarding import fuse
 from tests.released.install import install
 from tests.released.unpack import FIRST, LATEST, SECOND, THIRD
@@ -47,7 +48,7 @@ def moves(mixed: Cluster, job: str, to: str, home: str = "node1") -> None:
         pytest.param(SECOND, f"0.1.0+{SECOND}", marks=pytest.mark.long),
         pytest.param(THIRD, f"0.1.0+{THIRD}", marks=pytest.mark.long),
         (LATEST, f"0.1.0+{LATEST}"),
-        pytest.param("HEAD", "9.0", marks=pytest.mark.long),
+        pytest.param("HEAD", f"{__version__}+next", marks=pytest.mark.long),
     ],
     ids=[FIRST, SECOND, THIRD, LATEST, "ahead"],
 )

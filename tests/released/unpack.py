@@ -27,7 +27,7 @@ def unpack(commit: str, place: Path, *more: str) -> tuple[str, ...] | None:
     if commit in (SECOND, THIRD, LATEST):
         (packages / "omcore/_version.py").write_text(f'__version__ = version = "0.1.0+{commit}"')
     if commit == "HEAD":
-        (packages / "omcore/_version.py").write_text('__version__ = version = "9.0"')
+        (packages / "omcore/_version.py").write_text('BUILD = "next"')
         with open(packages / "omcore/protocol/codec.py", "a") as file:
             file.write("PROTO += 1")
     return str(place / "bin/python"), "-P", "-m", "omview"

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from omcore import __version__
+from omcore import FULL_VERSION
 from omcore.cluster.discovery.finder import Finder
 from omcore.cluster.membership.greeting import Greeting
 from omcore.cluster.membership.keyholder import ClusterSigner
@@ -121,7 +121,7 @@ class Joining:
     async def _ask_inviter(self, token: Token) -> str:
         """Join the cluster through the node that issued the token; return the address at which it answered."""
         context, addresses = self._context, self._listening.addresses
-        return await join(context.state, token, context.info.name, __version__, addresses, time.time())
+        return await join(context.state, token, context.info.name, FULL_VERSION, addresses, time.time())
 
     async def _admitted(self, node: NodeId, addresses: tuple[str, ...]) -> None:
         await self._news.heed()

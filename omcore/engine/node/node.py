@@ -18,7 +18,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from omcore import __version__
+from omcore import FULL_VERSION
 from omcore.cluster.discovery.finder import Finder
 from omcore.cluster.discovery.map_file import find_map
 from omcore.cluster.membership.address_lookup import AddressLookup
@@ -774,7 +774,7 @@ def own_info(
         number=entry.number if entry else 1,
         name=usable_name(config.name or socket.gethostname().split(".")[0] or "node"),
         addresses=addresses[:MAX_ADDRESSES],
-        version=__version__,
+        version=FULL_VERSION,
         proto=PROTO,
         criu=criu.version if criu else (),
         kernel=platform.release(),
