@@ -38,7 +38,7 @@ pytestmark = [
 PROJECT = Path(__file__).parents[2]
 UID, HOME = 61238, "/home/newcomer"
 ACCOUNT = f"newcomer:*:{UID}:{UID}::{HOME}:/bin/bash\n"
-PROGRAMS = "base-files bash dash coreutils grep hostname mount pipx openssh-client openssh-server".split()
+PROGRAMS = "base-files bash dash coreutils grep hostname libstdc++6 mount pipx openssh-client openssh-server".split()
 HOSTS = ("desk", "ash", "birch")
 
 
@@ -66,6 +66,8 @@ def system():
             f"mkdir -p srv .old .{HOME}; touch etc/machine-id etc/resolv.conf etc/hosts; rm -rf usr/share/keyrings",
             root,
         )
+        # The package's own script would do this, and pip does not start without the file.
+        sh("cat usr/share/ca-certificates/*/*.crt >etc/ssl/certs/ca-certificates.crt; chmod -R a+rX etc/ssl", root)
         if not (wheel := os.environ.get("OMVIEW_TEST_WHEEL")):
             subprocess.run([sys.executable, "-m", "build", "--wheel", "-o", root / "tmp", PROJECT], check=True)
             wheel = offline_wheel(next(root.glob("tmp/*.whl")))
@@ -116,7 +118,7 @@ def start(top, system, host, port, stack):
         top / f"{host}.sshd",
         f"ListenAddress 127.0.0.1:{port}\nHostKey /run/host\nPidFile none\nStrictModes no\nUsePAM no\n"
         f"SetEnv PATH={HOME}/.local/bin:/usr/bin:/bin XDG_RUNTIME_DIR=/run/user/{UID} LANG=C.UTF-8"
-        " PIP_CONFIG_FILE=/dev/null PIP_NO_INDEX=1\n",
+        " PIP_CONFIG_FILE=/dev/null PIP_NO_INDEX=1 PIP_FIND_LINKS=/usr/share/python-wheels\n",
     )
     if host == "birch":
         root, home, enter = "", "desk", [f"exec {SSHD}"]
@@ -175,7 +177,7 @@ def test_without_the_criu_of_the_wheel_the_doctor_asks_for_a_mirror_and_uses_it(
     for name in ("resolv.conf", "hosts"):
         shutil.copy(f"/etc/{name}", system / "etc")
     try:
-        said = typed(desk, f"OMVIEW_DEBIAN_MIRROR={find_mirror()} omview doctor --fix")
+        said = typed(desk, f"TERM=xterm OMVIEW_DEBIAN_MIRROR={find_mirror()} omview doctor --fix")
     finally:
         sh(": >etc/resolv.conf; : >etc/hosts", system)
     assert "a program was saved and restored" in said

@@ -170,7 +170,7 @@ def test_polls_wait_for_an_engine_that_restarts(sh):
 
 @long
 def test_a_job_on_a_dead_node_is_requeued_or_fails(shared):
-    for lab in lab_of_three(shared):
+    for lab in lab_of_three(shared, settings=("restart_after_s = 20",)):
         sh = slurmkit.Desk(lab, slurmkit.install(lab))
         script = f"--wrap 'echo $SLURM_RESTART_COUNT $SLURMD_NODENAME; {GATE}'"
         sh("omview node node2 block on")

@@ -75,7 +75,7 @@ def silent(first: Machine, second: Machine) -> None:
     finally:
         second.start()
         second.wait()
-        ana.say("serve --daemon", second)
+        second.run("~/.local/bin/omview serve --daemon")
 
 
 def leases(first: Machine, second: Machine) -> None:
@@ -111,7 +111,7 @@ def leases(first: Machine, second: Machine) -> None:
             finally:
                 second.start()
                 second.wait()
-                ana.say("serve --daemon", second)
+                second.run("~/.local/bin/omview serve --daemon")
     finally:
         first.run(f"{third} leave --yes; {third} serve --stop; rm -r third .config/omview/config.toml")
         ana.say("serve --restart")

@@ -55,7 +55,7 @@ class Passt:
 
     def _start(self, order: Open) -> socket.socket:
         ours, theirs = socket.socketpair()
-        with contextlib.suppress(OSError, KeyError):  # root's passt is nobody by the time it makes its socket
+        with contextlib.suppress(OSError, LookupError):  # root's passt is nobody by the time it makes its socket
             shutil.chown(self._directory, "nobody")
         with theirs:
             for end in (ours, theirs):

@@ -26,7 +26,7 @@ def shared_directory() -> Iterator[Path]:
     shutil.rmtree(directory)
 
 
-def lab_of_three(shared: Path, cached: str = "") -> Iterator[Cluster]:
+def lab_of_three(shared: Path, cached: str = "", settings: tuple[str, ...] = ()) -> Iterator[Cluster]:
     """For tests that need one of their own.  `cached` takes the place of `Cluster.mounted`."""
     if find_criu() is None:
         pytest.skip("no CRIU: make criu")
@@ -36,7 +36,7 @@ def lab_of_three(shared: Path, cached: str = "") -> Iterator[Cluster]:
         (mounted := shared / f"mounted-{name}").mkdir()
         (mounted / "ticker.py").write_text(TICKER)
     try:
-        lab.up(name, 3, cpu=2.0, cached=str(mounted or cached), varied=True)
+        lab.up(name, 3, cpu=2.0, cached=str(mounted or cached), varied=True, settings=settings)
     except LabError as error:
         if "user namespaces" in error.text or "iproute2" in error.hint or "/dev/fuse" in error.text:
             pytest.skip(f"{error.text}: {error.hint}")
