@@ -120,7 +120,8 @@ async def _looking() -> AsyncIterator[Callable[[set[JobId]], Awaitable[ClusterVi
 
 def _tell_obstacles(jobs: Iterable[JobView], told: dict[JobId, str]) -> None:
     for job in jobs:
-        text, subject = "" if has_ended(job) else _obstacle(job), job.state_word + (job.note_about or "")
+        text = "" if has_ended(job) else _obstacle(job)
+        subject = STALLED if job.note_about == STALLED else job.state_word + (job.note_about or "")
         if not text:
             told.pop(job.id, None)
         elif told.get(job.id) != subject:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from omcore.types import JobState, JobView, QueueView
+from omcore.types.queue import STALLED
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import job_label
@@ -43,7 +44,7 @@ def _counts(job: JobView, queue: QueueView, look: DrawContext) -> list[Ink]:
     ended = job.state is JobState.ENDED and job.ended_at
     when = f"ended {fmt.age(max(0.0, look.now - job.ended_at))} ago" if ended else time_left(queue)
     others: Sequence[tuple[int, str]] = (
-        (queue.running - queue.suspended, "running"),
+        (queue.running - queue.suspended - queue.stalled, "running"),
         (queue.suspended, "suspended"),
         (queue.waiting, "held" if queue.held else "waiting"),
         (queue.cancelled, "cancelled"),
@@ -51,6 +52,8 @@ def _counts(job: JobView, queue: QueueView, look: DrawContext) -> list[Ink]:
     parts: list[Ink] = [[(f"{queue.done}/{queue.total}", "text b"), (" done", "muted")]]
     if queue.failed:
         parts.append([(f"× {queue.failed} failed", "bad b")])
+    if queue.stalled:
+        parts.append([(f"! {queue.stalled} {STALLED}", "busy b")])
     if when:
         parts.append([(when, "text")])
     return parts + [[(str(count), "text"), (f" {word}", "muted")] for count, word in others if count]

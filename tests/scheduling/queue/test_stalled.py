@@ -12,6 +12,7 @@ from omview.cli import resolve
 from omview.cli.decisions import _note
 from omview.cli.doubts import say_doubts
 from omview.cli.wait import _obstacle
+from omview.widgets.glance.list_lines import _counts
 from tests.support.engines.kit import pair, spec, until
 from tests.support.queuekit import GATE, lines, output, row, submit, tasks, wait
 
@@ -32,6 +33,8 @@ async def test_a_list_names_its_silent_node_and_one_command_frees_all(ash, birch
     for text in (listed, _note(shown), _obstacle(shown)):
         assert "stalled" in text
         assert "omview resolve all off birch" in text
+    on_screen_1 = ["".join(text for text, _ in part) for part in _counts(shown, shown.queue, look=None)]
+    assert on_screen_1 == ["0/2 done", "! 2 stalled"]
     view = await ash.client.snapshot()
     await resolve._all_off(ash.client, view, next(node for node in view.nodes if node.name == "birch"), yes=True)
     await until(lambda: row(ash, job).queue.waiting == 2)
