@@ -20,6 +20,7 @@ from omcore.host.private_criu import MINIMUM, dotted, prefix_command, version
 from omcore.protocol.frames import IMAGES_FD, JOB_FDS, PAGES_FD, STATUS_FD, TTY_FD
 
 SAME_VERSION = "Install the same version on both nodes."
+SAME_SIZE = "If another program writes it, wait until that has ended. Else have the same file on both nodes."
 SAME_FILES = "Have the same files on both nodes: same system, shared home."
 COMMON = (
     "--no-default-config",
@@ -275,7 +276,7 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
     ),
     (
         _BAD_SIZE,
-        _words("the file /{0} is different there: {1} bytes, not {2}", SAME_VERSION),
+        _words("the file /{0} is different there: {1} bytes, not {2}", SAME_SIZE),
     ),
     (
         _BAD_BUILD,
