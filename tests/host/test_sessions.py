@@ -101,11 +101,12 @@ async def test_without_a_terminal_there_is_a_session_too_and_nobody_idles_in_it(
         assert (one.tty, one.idle_s, one.count) == ("", None, 1)
 
 
-HEAVY = f"{sys.executable} -Sc 'import time; data = b\"x\" * (40 << 20); time.sleep(1004.7)'"
+MARK = f"1004.{os.getpid()}7"  # tests that run side by side see each other's sessions
+HEAVY = f"{sys.executable} -Sc 'import time; data = b\"x\" * (40 << 20); time.sleep({MARK})'"
 
 
 def heavy(answer: SessionsSeen, detached: bool) -> list[SessionView]:
-    found = (one for one in answer.sessions if "1004.7" in one.front and one.rss_bytes > 40 << 20)
+    found = (one for one in answer.sessions if MARK in one.front and one.rss_bytes > 40 << 20)
     return [one for one in found if one.detached is detached and one.movable is not None]
 
 
@@ -127,12 +128,13 @@ async def test_a_session_includes_its_tmux_or_screen_which_keeps_a_row_when_deta
             answer = await seen(ash, lambda answer: heavy(answer, False))
             (one,) = heavy(answer, False)
             assert (one.inside, heavy(answer, True)) == (kind, [])
-            assert "1004.7" in to_move(one).command
+            assert MARK in to_move(one).command
             assert to_move(one).outlives
         answer = await seen(ash, lambda answer: heavy(answer, True))
         assert not [event for event in answer.events if event.origin == "detached"]
     finally:
         await asyncio.to_thread(subprocess.run, f"{program} {end}".split(), check=False)
+    await seen(ash, lambda answer: not any(MARK in one.front for one in answer.sessions))
 
 
 async def test_work_that_a_login_has_left_in_the_background_has_a_row(ash: Engine, there: Sshd) -> None:
@@ -200,11 +202,11 @@ async def test_a_line_appears_in_its_terminal_and_a_disconnect_ends_it(ash: Engi
 
 async def test_a_process_that_only_calls_itself_so_is_no_session(ash: Engine) -> None:
     liar = await asyncio.create_subprocess_exec(
-        "bash", "-c", "exec -a 'sshd: root@pts/77' sleep 1004.7", stdin=subprocess.DEVNULL
+        "bash", "-c", f"exec -a 'sshd: root@pts/77' sleep {MARK}", stdin=subprocess.DEVNULL
     )
     try:
         answer = await seen(ash, lambda answer: True)
-        assert not any("1004.7" in one.front for one in answer.sessions)
+        assert not any(MARK in one.front for one in answer.sessions)
         assert not any(one.holder.pid == liar.pid for one in answer.sessions)
     finally:
         liar.kill()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import sys
 
 import pytest
@@ -10,6 +12,7 @@ from omcore.errors import CheckpointFailed
 from omcore.host.linux import io_uring, procfs
 from omcore.preflight.preflight import check_needs, examine, judge, needs_of
 from omcore.types import replace
+from tests.support.engines.kit import until
 from tests.support.pods.kit import CRIU, home
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(not CRIU or not io_uring.layout(), reason="no CRIU or no io_uring")]
@@ -54,7 +57,11 @@ async def test_a_busy_event_loop_goes_on_after_moves_and_undone_dumps() -> None:
             await job.hop()
             assert rings(job.pod.root_pid) == before
             await job.sink.more("out", 3)
+        # Reading a busy epoll can make the kernel start a worker for the ring, which is an obstacle before Linux 7.0.
+        os.kill(job.pod.root_pid, signal.SIGSTOP)
+        await until(lambda: procfs.state(job.pod.root_pid) == "T")
         needs = needs_of(examine(job.pod.root_pid))
+        os.kill(job.pod.root_pid, signal.SIGCONT)
         assert needs.rings
         assert "io_uring_kernel" not in {check.code for check in check_needs(needs)}
         assert "io_uring_kernel" in {check.code for check in check_needs(replace(needs, rings=(1, 2)))}

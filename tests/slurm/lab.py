@@ -131,10 +131,21 @@ def slurm_site(name, strict=CAN_BE_STRICT):
         )
         site = Site(Hosts(name, lab.up(name, len(NODES), engine_command=("sh", "-ec", script))), disk)
         stack.callback(lab.down, name)
+        _renew_namespace_ids()
         wait_for(lambda: all((disk / node / "up").exists() for node in NODES), 120)
         site.root(f"install -d -o ana -g ana {HOME}")
         wait_for(lambda: site.root("sinfo -h -p main -o '%t %D' || :").strip() == "idle 3", 120)
         yield site
+
+
+def _renew_namespace_ids():
+    """Make each new namespace count as younger than the hosts', or Slurm cannot mount that of a job.
+
+    Linux 6.18 compares their IDs for that, but hands them to each processor in batches of 4,096.
+    """
+    burn = "import ctypes; [ctypes.CDLL(None).unshare(0x04000000) for _ in range(4200)]"
+    for cpu in os.sched_getaffinity(0):
+        subprocess.run(["taskset", "-c", str(cpu), sys.executable, "-c", burn], check=True)
 
 
 def _furnish(disk, strict):

@@ -59,7 +59,9 @@ class Work:
         try:
             wait_for(true, 150)
         except SystemExit:
-            pytest.fail(f"{self.state()}\n{self.read('*.omview/log')}\n{self.read('out')[-2000:]}")
+            pytest.fail(
+                f"{self.state('State,Reason:40')} {self.site.root('tail -n 12 /srv/*.log')}\n{self.read('*.omview/log')}\n{self.read('out')[-2000:]}"
+            )
 
     def logged(self, words, times=1):
         self.until(lambda: self.read("*.omview/log").count(words) >= times)
@@ -100,7 +102,8 @@ class Work:
 
 
 def leftovers(site):
-    look = "ps -o args= -u ana; find /dev/shm /var/tmp -user ana || echo omview-batch-: being removed"
+    """Without the undo logs, which stay with the last save of a job that has failed, as all do here."""
+    look = "ps -o args= -u ana; find /dev/shm /var/tmp -name '.omview-undo-*' -prune -o -user ana -print || echo omview-batch-: being removed"
     return "".join(site.root(f"set +e; {look}", node) for node in NODES)
 
 
@@ -109,7 +112,11 @@ def test_a_requeued_job_resumes_on_another_node_and_leaves_nothing_behind(site):
     work.requeue_elsewhere()
     work.ends_as_undisturbed("before\n")
     assert work.read("after") == "7\n"
-    assert {path.name for path in work.path.glob("*.omview/*.omview*")} == {"failed.omview", "failed.omview.resumed"}
+    assert {path.name for path in work.path.glob("*.omview/[!.]*.omview*")} == {
+        "failed.omview",
+        "failed.omview.resumed",
+    }
+    assert len(list(work.path.glob("*.omview/.omview-undo-*"))) == 1  # `resume --again` needs it
     assert leftovers(site) == ""
     assert not site.path(f"{HOME}/.local").exists()
 
