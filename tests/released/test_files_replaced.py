@@ -141,10 +141,18 @@ def test_old_and_new_jobs_move_before_and_after_the_restart(installed):
     parted = [f"{age}-{name}" for age in ("old", "new") for name in families]
     for name in ("old-job", "new-job"):
         installed.move(name, "node2", "node1")
+    # That engine's fork server is older than the update, and cannot load today's code for workers.
+    refused = [name for name in parted if "pool" in name and installed.commit == LATEST and not installed.owner]
     for name in parted:
-        installed.move_part(name)
+        if name in refused:
+            assert "unharmed" in installed.omview(f"migrate {name}/{installed.jobs[name].pid} node2", fails=True)
+            installed.jobs[name].runs_on("node1")
+        else:
+            installed.move_part(name)
 
     installed.restart()
+    for name in refused:
+        installed.move_part(name)
     for name in ("old-job", "old-unmoved", "new-job"):
         installed.move(name, "node2", "node1")
     for name in parted:

@@ -92,11 +92,11 @@ async def test_without_a_registry_it_is_installed_from_here_and_once(
         assert {node.name for node in (await client.snapshot()).nodes} == {"ash", "cedar"}
     assert umask(engine_of(there)) == umask(Path("/proc/self"))
     (release,) = there.releases
-    before = (release / away.MARK).stat().st_mtime_ns
+    before = (release / "bin/omview").stat().st_mtime_ns
     crossed = len(there.crossed())
     assert await admit(program=None) == DONE
     assert there.releases == [release]
-    assert (release / away.MARK).stat().st_mtime_ns == before
+    assert (release / "bin/omview").stat().st_mtime_ns == before
     assert len(there.crossed()) - crossed < 100_000  # no wheel went again
     assert "installing" not in capsys.readouterr().err
 
@@ -110,7 +110,7 @@ async def test_with_a_registry_there_only_omview_crosses(
         (there.place / "links" / wheel.name).write_bytes(wheel.data)
     assert await admit(program=None) == DONE
     assert "from the registry there" in capsys.readouterr().err
-    assert len(there.crossed()) < 3_000_000
+    assert len(there.crossed()) < 1.5 * len(wheels.own_wheel().data)
     assert version(there)["imprint"] == wheels.imprint()
 
 

@@ -64,7 +64,7 @@ def test_one_user_waits_for_what_another_has_reserved(site):
         interrupted = f"cd; echo true | timeout -s INT 4 omview run -q --on node1 {command} || :"
         assert "waits for 1 core" in site.type("bob", interrupted)
     assert [job["name"] for job in site.json("bob", "omview jobs user=bob")] == ["next"]
-    assert site.type("ana", "omview kill full >/dev/null; omview wait full || echo $?") == "143\n"
+    assert site.type("ana", "omview kill full >/dev/null; omview wait full 2>/dev/null || echo $?") == "143\n"
     assert site.type("bob", "omview wait next || echo $?") == "5\n"
 
 
