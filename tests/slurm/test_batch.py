@@ -59,9 +59,8 @@ class Work:
         try:
             wait_for(true, 150)
         except SystemExit:
-            pytest.fail(
-                f"{self.state('State,Reason:40')} {self.site.root('tail -n 12 /srv/*.log')}\n{self.read('*.omview/log')}\n{self.read('out')[-2000:]}"
-            )
+            logs = self.site.root("tail -n 12 /srv/*.log") + self.read("*.omview/log")
+            pytest.fail(f"{self.state('State,Reason:40')}\n{logs}\n{self.read('out')[-2000:]}")
 
     def logged(self, words, times=1):
         self.until(lambda: self.read("*.omview/log").count(words) >= times)
@@ -103,7 +102,8 @@ class Work:
 
 def leftovers(site):
     """Without the undo logs, which stay with the last save of a job that has failed, as all do here."""
-    look = "ps -o args= -u ana; find /dev/shm /var/tmp -name '.omview-undo-*' -prune -o -user ana -print || echo omview-batch-: being removed"
+    files = "find /dev/shm /var/tmp -name '.omview-undo-*' -prune -o -user ana -print"
+    look = f"ps -o args= -u ana; {files} || echo omview-batch-: being removed"
     return "".join(site.root(f"set +e; {look}", node) for node in NODES)
 
 
