@@ -115,6 +115,7 @@ async def test_single_keys_reach_a_program_that_never_waits_for_them(root, ash, 
     await adopted(ash, pid, "home")
     (root / "go").touch()
     await shell.see(r"raw\.")
+    await until(shell.is_raw)  # the mode and the output reach the deputy by separate ways
     shell.type("\x03")
     await shell.see(r"key b'\\x03'\s+same")
 

@@ -8,6 +8,7 @@ import os
 import re
 import signal
 import sys
+import termios
 from pathlib import Path
 
 import pytest
@@ -60,6 +61,10 @@ class Shell(Screen):
     async def see(self, pattern: str, seconds: float = 30.0) -> str:
         """Wait until the pattern appears."""
         return await asyncio.to_thread(self.wait, pattern, seconds)
+
+    def is_raw(self) -> bool:
+        """Whether the terminal makes no signals of keys."""
+        return not termios.tcgetattr(self._fd)[3] & termios.ISIG
 
     async def run(self, line: str, ready: str = r"ready (\d+)") -> int:
         """Type a command and wait until it says that it is ready, and its PID."""
