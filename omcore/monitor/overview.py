@@ -216,7 +216,14 @@ class Overview:
 
         nodes, seen = self.nodes(), tuple(map(measured, jobs))
         return ClusterView(
-            context.me, context.info.number, "cluster" * (len(nodes) > 1), context.kind, nodes, seen, (), ()
+            me=context.me,
+            number=context.info.number,
+            cluster="cluster" * (len(nodes) > 1),
+            engine=context.kind,
+            nodes=nodes,
+            jobs=seen,
+            moves=(),
+            events=(),
         )
 
     def _put_aside(self) -> tuple[str, ...]:

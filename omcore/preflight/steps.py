@@ -98,13 +98,13 @@ def judged(findings: Findings, question: Look) -> Seen:
         movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
     lock_or_fifo = bool(findings.locks) or "fd fifo" in findings.holds
     return Seen(
-        movable,
-        (*room, *checks),
-        needs,
-        findings.rss_bytes,
-        len(findings.tasks),
-        streamed,
-        lock_or_fifo,
+        movable=movable,
+        checks=(*room, *checks),
+        needs=needs,
+        rss_bytes=findings.rss_bytes,
+        tasks=len(findings.tasks),
+        streamed_bytes=streamed,
+        lock_or_fifo=lock_or_fifo,
         counts=Counts(findings.threads, findings.mappings, findings.descriptors, len(findings.sockets)),
     )
 

@@ -1,4 +1,4 @@
-"""Two homes run lists while engines are killed, hosts lose power or stand still, and links break; part of `make chaos`.
+"""Two homes run lists while engines are killed, hosts lose power or are frozen, and links break; part of `make chaos`.
 
 `python -m tests.chaos.lists SEED...`.  Tasks are so short that a fault meets some of them at each step.  A task may run
 again only if its host has lost power, and never once its home has shown it as done.

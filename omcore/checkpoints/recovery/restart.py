@@ -228,7 +228,13 @@ class Restarter:
         for node in nodes:
             self._jobs.events.give_lease(job.home.id, node)
             order = messages.PrepareRestart(
-                job.by, keep.manifest.serial, job.about(node), request.as_is, unasked, request.put_back, job.lost_s
+                by=job.by,
+                serial=keep.manifest.serial,
+                about=job.about(node),
+                as_is=request.as_is,
+                unasked=unasked,
+                put_back=request.put_back,
+                lost_s=job.lost_s,
             )
             job.write(replace(job.ledger, keepers=job.ledger.keepers | {node}))
             try:

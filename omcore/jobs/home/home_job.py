@@ -189,7 +189,7 @@ class HomeJob:
 
     @property
     def is_frozen(self) -> bool:
-        """Whether the job stands still for a move."""
+        """Whether the job is frozen for a move."""
         progress = self._current()
         return self._silent is not None or (progress is not None and progress.step in _FROZEN)
 

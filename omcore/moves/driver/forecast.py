@@ -129,7 +129,15 @@ def forecast(
     crowd = crowding(sample, 0.0, moves)
     if source:
         crowd = max(crowd, crowding(source.sample, tasks, moves))
-    frozen, total = expected(examined.rss_bytes, examined.tasks, files_bytes, crowd, lazy, ahead, extra_s(examined))
+    frozen, total = expected(
+        rss_bytes=examined.rss_bytes,
+        tasks=examined.tasks,
+        files_bytes=files_bytes,
+        crowd=crowd,
+        lazy=lazy,
+        ahead=ahead,
+        extra=extra_s(examined),
+    )
     made = Forecast(
         node=node.number,
         ok=not reason and not here,

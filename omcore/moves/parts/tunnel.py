@@ -71,7 +71,16 @@ class Tunnel:
 
     def _send(self, data: bytes = b"", last: bool = False) -> None:
         ends = self._ends
-        piece = DeputyBytes(self.job, self.line, ends.to_home, self._sent, data, last, ends.front_ends, self._taken)
+        piece = DeputyBytes(
+            job=self.job,
+            line=self.line,
+            to_home=ends.to_home,
+            number=self._sent,
+            data=data,
+            last=last,
+            front_end=ends.front_ends,
+            taken=self._taken,
+        )
         ends.post(self.peer, piece)
         self._unconfirmed, self._told_taken = self._unconfirmed + len(data), self._taken
         self._sent, self._sent_at = self._sent + 1, self._loop.time()

@@ -210,7 +210,16 @@ class Queue:
         limits.check_possible(self._shared, Demand(actor, spec.queue, wishes, on))
         limits.check_count(self.entries, actor.uid)
         shown = shown_command(spec.command, SHOWN_CHARS)
-        settings = Settings(new_job_id(), starter.name(spec), shown, actor, spec.queue, wishes, time.time(), on)
+        settings = Settings(
+            id=new_job_id(),
+            name=starter.name(spec),
+            command=shown,
+            actor=actor,
+            request=spec.queue,
+            wishes=wishes,
+            submitted=time.time(),
+            on=on,
+        )
         return replace(settings, after=tuple(dict.fromkeys(spec.after)))
 
     async def _keep(self, caller: Caller, spec: RunSpec, settings: Settings) -> None:
