@@ -255,7 +255,9 @@ async def test_a_shell_in_a_shell_keeps_its_jobs(root: Path, ash: Engine, birch:
 
 @pytest.mark.long
 async def test_a_terminal_that_closes_hangs_up(root: Path, ash: Engine, shell: Shell) -> None:
-    pid = await shell.run(asking(root))
+    # A program that reads could see the end of its input before bash has passed the signal on, also without omview.
+    (root / "waits.py").write_text("import os, signal; print('ready', os.getpid()); signal.pause()")
+    pid = await shell.run(f"{sys.executable} waits.py")
     await adopted(ash, pid, "home")
     (home,) = ash.node.jobs.homes.values()
     await seen(ash, lambda: home.terminal.attached)
