@@ -49,9 +49,14 @@ class Pair:
         self.apart = apart
         self._outcomes: dict[str, Outcome] = {}
 
-    def can(self, kind: Kind) -> bool:
-        """Whether this pair has what the kind needs."""
-        return self.apart or kind.name not in NEEDS_TWO_NETWORKS
+    def lacks(self, kind: Kind) -> str:
+        """Return why this pair cannot try the kind; "" if it can."""
+        if kind.name in NEEDS_TWO_NETWORKS and not self.apart:
+            return "it needs two networks, which only root can make"
+        multipath = Path("/proc/sys/net/mptcp/enabled")
+        if kind.name == "tcp-multipath" and not (multipath.exists() and int(multipath.read_text())):
+            return "this kernel has no multipath TCP, or it is switched off"
+        return ""
 
     def run(self, kind: Kind, files: Files = "check") -> Outcome:
         """Carry out one kind, and wait for what becomes of it."""

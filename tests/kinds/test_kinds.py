@@ -63,15 +63,13 @@ def carry_out(pairs: Pairs, who: Who, name: str) -> None:
     weak = root_is_weak()
     if promised(kind, who, weak) == IMPOSSIBLE:
         pytest.skip("that user cannot make such a program")
-    if name.startswith("tcp-multipath") and not os.path.exists("/proc/sys/net/mptcp"):
-        pytest.skip("this kernel has no multipath TCP")
     if name == "terminal-dash-nested" and not rseq.can_be_saved():
         pytest.skip("it clears its environment, so this kernel refuses it for rseq first")
     both = pairs.get_ready(who)
     if isinstance(both, str):
         pytest.skip(both)
-    if not both.can(kind):
-        pytest.skip("it needs two networks, which only root can make")
+    if lack := both.lacks(kind):
+        pytest.skip(lack)
     outcome = both.run(kind)
     if kind.name == "io-uring" and "AssertionError" in outcome.err:
         pytest.skip("this kernel forbids io_uring")

@@ -170,7 +170,7 @@ def try_kinds(who: Who, kinds: Sequence[Kind], weak: bool, found: Results) -> li
     wrong = []
     with pair(who) as both:
         for kind in kinds:
-            if promised(kind, who, weak) == IMPOSSIBLE or not both.can(kind):
+            if promised(kind, who, weak) == IMPOSSIBLE or both.lacks(kind):
                 continue
             outcome = both.run(kind)
             found.kinds.setdefault(kind.name, {})[who] = results.seen(kind, outcome)
