@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import pwd
 import re
 import shutil
 import signal
@@ -230,6 +231,8 @@ async def play_plainly(row: Row, work: Path) -> dict[str, str]:
     """Run a row without omview."""
     if missing := [program for program in row.needs if not shutil.which(program)]:
         pytest.skip(f"needs {missing[0]}")
+    if "screen" in row.needs and os.getuid() not in (one.pw_uid for one in pwd.getpwall()):
+        pytest.skip("screen does not start for a user without a name")
     plain = await play(row, work / "plain")
     text = "".join(f"{name}: {content}\n" for name, content in sorted(plain.items()))
     assert re.search(row.shows, text, re.DOTALL), f"the row itself is wrong:\n{text}"
