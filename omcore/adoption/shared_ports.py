@@ -7,50 +7,36 @@ The only effect is that other programs of the same user could bind the address t
 
 from __future__ import annotations
 
-import os
-import socket
+import _socket
 from collections.abc import Iterable, Iterator
 
-from omcore.host.linux import syscalls
+from omcore.capture import processes
+from omcore.host.linux import procfs
 
 Shared = tuple[tuple[int, int], ...]
 """PID and descriptor of each socket."""
-_INET = (socket.AF_INET, socket.AF_INET6)
-_BOUND = (socket.SOCK_STREAM, socket.SOCK_DGRAM)
+_INET = (_socket.AF_INET, _socket.AF_INET6)
+_BOUND = (_socket.SOCK_STREAM, _socket.SOCK_DGRAM)
 
 
 def share(pids: Iterable[int]) -> Shared:
     """Set SO_REUSEPORT on the sockets of these frozen processes; return those that were changed."""
     changed = []
     for pid, fd, sock in _sockets(pids):
-        if not sock.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT):
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        if not sock.getsockopt(_socket.SOL_SOCKET, _socket.SO_REUSEPORT):
+            sock.setsockopt(_socket.SOL_SOCKET, _socket.SO_REUSEPORT, 1)
             changed.append((pid, fd))
     return tuple(changed)
 
 
 def keep(shared: Shared) -> None:
     """Clear SO_REUSEPORT on these sockets again after a rollback."""
-    for pid, fd, sock in _sockets({pid for pid, _ in shared}):
-        if (pid, fd) in shared:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 0)
+    for _, _, sock in processes.borrow_sockets(shared):
+        sock.setsockopt(_socket.SOL_SOCKET, _socket.SO_REUSEPORT, 0)
 
 
-def _sockets(pids: Iterable[int]) -> Iterator[tuple[int, int, socket.socket]]:
+def _sockets(pids: Iterable[int]) -> Iterator[tuple[int, int, _socket.socket]]:
     """Yield a duplicate of each TCP and UDP socket, valid until the next iteration."""
-    for pid in pids:
-        try:
-            process = os.pidfd_open(pid)
-        except ProcessLookupError:
-            continue
-        try:
-            for name in os.listdir(f"/proc/{pid}/fd"):
-                if not os.readlink(f"/proc/{pid}/fd/{name}").startswith("socket:"):
-                    continue
-                with socket.socket(fileno=syscalls.pidfd_getfd(process, int(name))) as sock:
-                    if sock.family in _INET and sock.type in _BOUND:
-                        yield pid, int(name), sock
-        except FileNotFoundError:
-            continue  # it was killed
-        finally:
-            os.close(process)
+    for pid, fd, sock in processes.borrow_sockets(procfs.sockets(pids)):
+        if sock.family in _INET and sock.type in _BOUND:
+            yield pid, fd, sock
