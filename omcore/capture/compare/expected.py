@@ -82,7 +82,7 @@ class Expected:
 
 def _stream(one: Difference, around: Surroundings) -> bool:
     kept = one.fact in ("existence", "close-on-exec flag")
-    can_block = not one.old.get("file", "").startswith("/") or one.old["file"].startswith("/dev/")  # unlike a file
+    can_block = one.old.get("type") != "-"  # unlike a regular file
     kept |= one.fact == "flags" and can_block and bool((int(one.before, 8) ^ int(one.after, 8)) & os.O_NONBLOCK)
     return one.kind == DESCRIPTOR and one.new.get("identity") in around.streams and not kept
 
