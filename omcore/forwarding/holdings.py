@@ -173,12 +173,14 @@ def _of_descriptors(pid: int, away: bool) -> Iterator[str]:
             continue
         try:
             flags = int(procfs.fdinfo(pid, fd)["flags"], 8)
-            mode = os.stat(f"/proc/{pid}/fd/{fd}").st_mode
+            about = os.stat(f"/proc/{pid}/fd/{fd}")
         except FileNotFoundError:
             continue  # closed meanwhile
+        # A deleted file is copied, unless it has another name, under which the job still sees what is written.
+        out_of_reach = link.endswith(procfs.DELETED) and (away or about.st_nlink > 0)
         if flags & (os.O_PATH | os.O_ASYNC):
             yield f"has opened {link} with O_PATH or O_ASYNC"
-        elif is_in_view(link) and (not stat.S_ISREG(mode) or (away and link.endswith(procfs.DELETED))):
+        elif is_in_view(link) and (not stat.S_ISREG(about.st_mode) or out_of_reach):
             yield f"has {link} open"
 
 
