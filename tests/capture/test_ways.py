@@ -40,6 +40,7 @@ SHORT = {
     ("orphans_of_its_children", "part"),
     ("deleted_working_directory", "saved"),
     ("opened_links", "saved"),
+    ("peek_offsets", "saved"),
     ("epoll", "streamed"),
 }
 """These run with the short tests, and may not be refused: refusing everything would pass all the others."""

@@ -31,6 +31,7 @@ from tests.support.scenes.parent import PARENT
 
 NAMES = ("plain", "streamed", "part", "adoption", "saved")
 FAULT = "the test has made this move fail"
+_PORT_IS_TAKEN = ("Address already in use", "socket back: Cannot assign requested address")
 
 
 def scenes_of(module: ModuleType) -> list[str]:
@@ -121,7 +122,7 @@ class Job:
         except (Refused, NotMovable) as refusal:
             self.way.refusals.append(refusal.text)
         except MigrationError as error:
-            if not (kill_first and "Address already in use" in error.text):
+            if not (kill_first and any(words in error.text for words in _PORT_IS_TAKEN)):
                 raise
             self.way.refusals.append("The two engines share a network, in which the original has its ports.")
         else:

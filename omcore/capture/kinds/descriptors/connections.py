@@ -28,6 +28,7 @@ class KeptConnections(Kind):
         if self._job.tcp == "keep":
             self._before = tcp.connections(tree.tasks)
             self._deaf.begin(self._before)
+            tcp.peek_from_start(self._before)
 
     def fix_images(self, tree: Tree) -> None:
         """Check that nothing has arrived meanwhile, and correct the saved windows."""
