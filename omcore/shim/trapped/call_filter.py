@@ -69,7 +69,7 @@ def fits(pid: int) -> bool:
     """Return whether a process can be given the filter, and has none that ours could be mistaken for."""
     own = procfs.status(pid)
     allowed = own["NoNewPrivs"] == "1" or bool(int(own["CapEff"], 16) >> _CAP_SYS_ADMIN & 1)
-    return allowed and all(procfs.status(thread).get("Seccomp_filters") == "0" for thread in procfs.threads(pid))
+    return allowed and all(procfs.status(thread).get("Seccomp") == "0" for thread in procfs.threads(pid))
 
 
 def install(agent: Agent, code: bytes, listens: bool = False) -> int:
