@@ -19,6 +19,7 @@ from omcore.capture import failures
 from omcore.capture.criu_images import log_of
 from omcore.capture.kinds.descriptors import datagrams
 from omcore.capture.kinds.memory import nameless
+from omcore.capture.kinds.time import alarms
 from omcore.capture.tracing import interrupted_calls
 from omcore.errors import BUG, RESTART_SYSTEM_ENGINE, CheckpointFailed, Refused
 from omcore.host.criu import Criu, explain, last_errors
@@ -171,7 +172,7 @@ class Saved(msgspec.Struct, frozen=True):
 
 
 def save(question: Save) -> Saved:
-    """Have CRIU write the image of a frozen tree, which stays frozen; raises CheckpointFailed."""
+    """Have CRIU write the image of a frozen tree, which stays frozen; raises CheckpointFailed or Refused."""
     images, place, rootless = Path(question.images), Path(question.place), bool(question.probes)
     argv = image.dump_argv(question.criu, question.standing, images, place)
     if rootless:
@@ -197,6 +198,8 @@ def save(question: Save) -> Saved:
     try:
         size = image.finish(images, question.standing, rootless, question.waits, question.history)
         return Saved(size, shared_ports.share(question.standing.pids))
+    except alarms.JustRanOut as error:
+        raise Refused(f"{question.standing.name} cannot be adopted now: {error}.", "Try again.") from error
     except (OSError, ValueError) as error:
         raise CheckpointFailed(f"Its image cannot be finished: {error}.") from error
     except Exception as error:

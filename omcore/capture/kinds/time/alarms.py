@@ -26,6 +26,7 @@ _INTERVAL_LEFT = 3, 4  # seconds and microseconds, in itimer_entry
 _POSIX, _ID, _SIGNAL, _POSIX_LEFT = 4, 1, 3, (9, 10)  # the field of the posix_timer_entry, and those in it
 _REAL, _CLOCK = 1, 2  # the field of ITIMER_REAL; that of the clock in posix_timer_entry
 _INTERVAL_TIMES, _POSIX_TIMES = (1, 2, *_INTERVAL_LEFT), (7, 8, *_POSIX_LEFT)  # the period comes first
+_FIRST_QUEUED = 32  # real-time signals of one number queue up, so a saved one does not stand for a later one
 ALARM = 2**32
 """Our name for the timer of alarm() and ITIMER_REAL.  That of a POSIX timer is its ID."""
 _INFO, _BY_TIMER = struct.Struct("i4xi4xi"), -2  # signal, code and timer of a siginfo; SI_TIMER
@@ -120,7 +121,7 @@ class _Process:
         if timer[_SIGNAL] not in self._pending or timer[_ID] in senders(self._saved):
             return False
         if self._frozen:
-            if timer[_SIGNAL] in self._unsaved:
+            if timer[_SIGNAL] in self._unsaved or int(timer[_SIGNAL]) >= _FIRST_QUEUED:
                 raise JustRanOut("one of its timers has just expired")
             return False
         if self._fired is None:
