@@ -190,7 +190,7 @@ class JobContext:
         self.remembered: dict[int | str, int] = {}  # records of moved jobs: by uid at home, by a guest's user name
         self.admission = Admission()
         self.probing: dict[Path | None, asyncio.Lock] = defaultdict(asyncio.Lock)  # users can stop their CRIU
-        self.probed: set[Path] = set()  # caches of CRIU's kernel probe that are filled
+        self.probed: set[Path] = set()  # caches of CRIU's kernel probe that a pod was told to fill
         self.going_down = False  # the machine is shutting down
         self._criu = criu
         self._machine: asyncio.Task[Machine] | None = None

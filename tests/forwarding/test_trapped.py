@@ -43,6 +43,17 @@ async def test_it_is_as_on_one_machine(work, ash, birch, scene):
 
 
 @pytest.mark.long
+async def test_a_worker_moves_to_a_node_whose_probe_of_the_kernel_was_cut_off(work, ash, birch):
+    await meet(ash, birch)
+    birch.node.jobs.jobs.probed.add(cache := birch.places.runtime / "criu.kdat")
+    cache.unlink(missing_ok=True)
+    async with job(ash, work, "places.py", "relatives") as made:
+        await made.send(*await made.workers(), "birch")
+        (made.place / "go").touch()
+        assert await made.end() == await plainly(work, "relatives")
+
+
+@pytest.mark.long
 @pytest.mark.parametrize(
     "scene",
     [

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 from pathlib import Path
 
 from omcore.errors import PodError
@@ -82,11 +83,14 @@ class PodOptions:
         return directory / "criu.kdat"
 
     async def probe(self, pod: Pod, kdat: Path | None) -> None:
-        """Have the engine's first pod run CRIU's kernel probe, so that it is not part of any freeze."""
+        """Have a new pod run CRIU's kernel probe, unless that is cached.
+
+        Otherwise the probe would be part of a freeze, and would fail in the live /tmp of a worker.
+        """
         async with self._jobs.probing[kdat]:
-            if kdat is None or kdat in self._jobs.probed:
+            if kdat is None or (kdat in self._jobs.probed and os.access(kdat, os.F_OK)):
                 return
-            with contextlib.suppress(PodError):  # then the first dump does it
+            with contextlib.suppress(PodError):  # it was killed, and the next pod tries again
                 await pod.probe()
             self._jobs.probed.add(kdat)
 
