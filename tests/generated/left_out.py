@@ -57,6 +57,9 @@ def documented(name, expected, got, steps):
         return "a worker's pipes are regular files, in docs/reference/behaviour/workers.md"
     if ("start", "adopted") in steps and name == "family" and (expected[2], got) == ("first", [*expected[:2], "other"]):
         return "the session of an adopted process, in docs/reference/what-may-differ.md"
+    leaves = ("start", "adopted") in steps or any(step[0] == "part" for step in steps)
+    if leaves and any(words in str(got) for words in ("a continuation is not reported", "a report while it runs")):
+        return "a child that is continued in the last milliseconds before the freeze"
     if "ECONNRESET" in str(expected) or (name in ("ready", "events") and _without_reset(expected) == got):
         return "an unread reset of a unix connection"
     if (expected, got) == (["EINTR"], [1]) and any(step[1:2] == ("stop",) for step in steps):

@@ -304,7 +304,7 @@ ROWS = (
         "The call goes on waiting.",
     ),
     unseen(
-        "in a part, a child that is stopped and continued again in the last milliseconds before the freeze",
+        "in a part or an adoption, a child that is continued in the last milliseconds before the freeze",
         "`wait()` may miss that it was continued, or report that twice.",
     ),
     unseen(

@@ -42,14 +42,19 @@ class StopReports(Kind):
     def collect(self, tree: Tree) -> None:
         """Record a tree's pending wait() reports and stop signals, before it is stopped."""
         self.continued = _continued([task.pid for task in tree.tasks if task.ppid > 1 and task.state not in "TZX"])
+        self._told = {}
         self.collect_again(tree)
 
     def collect_again(self, tree: Tree) -> None:
-        """Record all but the reports of continued children, for which we cannot ask while CRIU traces them."""
-        found, pids = tree.tasks, set(tree.pids)
+        """Record all but the reports of continued children, for which we cannot ask while CRIU traces them.
+
+        A child that was stopped at the last look gets a report.  A second one does less harm than a missing one.
+        """
+        found, pids = tree.tasks, set(tree.living)
         children = [task for task in found if task.ppid in pids and not task.ended]
+        maybe = {*self.continued, *self._told}
+        self.continued = [task.pid for task in found if task.pid in maybe and task.state not in "TZX"]
         self._told = {task.pid: processes.pending(task.ppid, SIGCHLD) for task in children if task.state == "T"}
-        self.continued = [task.pid for task in found if task.pid in self.continued and task.state not in "TZX"]
         self.news = stops.ChildNews(found)
         self.pending = [[pid, number] for pid in tree.living for number in processes.waiting(pid, _FROM_TERMINAL)]
 
