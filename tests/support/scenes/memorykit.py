@@ -9,6 +9,7 @@ import os
 import resource
 import shutil
 import signal
+import subprocess
 import sys
 import tempfile
 from contextlib import asynccontextmanager
@@ -245,7 +246,7 @@ serve()
 """
 
 SEGMENTS = """
-number = call("shmget", 0x4321, 4 * P, 0o1600)
+number = call("shmget", KEY, 4 * P, 0o1600)
 cut, reader = call("shmat", number, 0, 0), call("shmat", number, 0, 0o10000)
 for page in range(4):
     put(cut + page * P, page + 1)
@@ -254,7 +255,7 @@ if os.getuid():  # root's CRIU saves segments itself, and cannot restore one who
     checks["read only"] = lambda: call("mprotect", reader + P, P, RW) == -errno.EACCES
 call("mprotect", cut + 2 * P, P, R), call("madvise", cut + P, P, 16)
 def whole():
-    again = call("shmat", call("shmget", 0x4321, 0, 0), 0, 0)
+    again = call("shmat", call("shmget", KEY, 0, 0), 0, 0)
     put(cut + 3 * P, turn)
     found = [byte(again + page * P) for page in range(4)], byte(reader + 3 * P)
     return not call("shmdt", again) and found == ([1, 2, 3, turn], turn)
@@ -442,7 +443,11 @@ async def updated(place):
 
 
 async def segments():
-    await survives(SEGMENTS)
+    key = 0x43000000 | os.getpid()
+    try:
+        await survives(f"KEY = {key}{SEGMENTS}")
+    finally:  # a program that is to be adopted makes it on the machine itself
+        await asyncio.to_thread(subprocess.run, ["ipcrm", "-M", str(key)], capture_output=True)
 
 
 @in_pods_only
