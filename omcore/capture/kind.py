@@ -44,7 +44,6 @@ class Tree:
     def __init__(self, root: int, rootless: bool, frozen: bool, tasks: Sequence[Task] = (), **known: Any) -> None:
         self.root, self.rootless, self.frozen = root, rootless, frozen
         self.tasks = list(tasks)
-        self.pids = [task.pid for task in tasks]
         self.living = [task.pid for task in tasks if not task.ended]
         vars(self).update(known)
 

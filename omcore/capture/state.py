@@ -39,7 +39,7 @@ from omcore.capture.kinds.memory import library_numbers
 from omcore.capture.kinds.memory.state import Memory
 from omcore.capture.kinds.network import loopback, socket_names, socket_options, tcp
 from omcore.capture.kinds.proc_view import start_times
-from omcore.capture.kinds.process import labels, limits, settings
+from omcore.capture.kinds.process import exit_statuses, labels, limits, settings
 from omcore.capture.kinds.signals import early_signals, ignored_traps, stop_reports, waking
 from omcore.capture.kinds.time import alarms, signal_timers
 from omcore.capture.tracing import interrupted_calls, stops
@@ -87,7 +87,7 @@ class CarriedState:
         self._owed = Pids(
             "owed", lambda tree: waking.owed(tree.tasks), lambda tree: waking.owed_in_images(tree.images, tree.living)
         )
-        self._trapless = Pids("trapless", lambda tree: ignored_traps.find(tree.pids))
+        self._trapless = Pids("trapless", lambda tree: ignored_traps.find(tree.living))
         self._calls = interrupted_calls.InterruptedCalls()
         self._settings = settings.ThreadSettings()
         self._kinds = self._list_kinds(whole)
@@ -108,17 +108,17 @@ class CarriedState:
             Step(Kind.before_restore, lambda tree: start_times.prepare(tree.images, tree.saved.get("starts"))),
             Step(Kind.before_restore, lambda tree: clocks.go_on(tree.images) if tree.rootless else None),
             *(_kinds_of_a_whole_job(whole) if whole else ()),  # early: leaving repair mode resets SO_REUSEADDR
-            Step(Kind.give, lambda tree: memory.give(tree.images, tree.saved, tree.pids)),
-            Step(Kind.fix_images, lambda tree: memory.correct_names(tree.images, tree.pids)),
+            Step(Kind.give, lambda tree: memory.give(tree.images, tree.saved, tree.living)),
+            Step(Kind.fix_images, lambda tree: memory.correct_names(tree.images, tree.living)),
             Step(Kind.before_restore, lambda tree: memory.before_restore(tree.images, tree.saved)),
-            Step(Kind.save, lambda tree: proc_files.correct_names(tree.images, tree.pids)),
+            Step(Kind.save, lambda tree: proc_files.correct_names(tree.images, tree.living)),
             Step(Kind.save, _save_identities),
             early_signals.SignalMasks(),
             ValueKind("limits", lambda tree: limits.look(tree.living), limits.give, limits.SAVED),
-            ValueKind("listings", lambda tree: listings.look(tree.pids), listings.go_on, listings.SAVED),
+            ValueKind("listings", lambda tree: listings.look(tree.living), listings.go_on, listings.SAVED),
             socket_names.SocketNames(),
             nfs_links.NfsLinks(),  # after the socket names, which may refuse a restore
-            UndoneValueKind("reuse", lambda tree: reuse.look(tree.pids), reuse.give, reuse.SAVED),
+            UndoneValueKind("reuse", lambda tree: reuse.look(tree.living), reuse.give, reuse.SAVED),
             timers.Timers(),
             signal_timers.SignalTimers(),
             self._asleep,
@@ -132,18 +132,19 @@ class CarriedState:
             Step(Kind.fix_images, lambda tree: unix_connections.fix_images(tree.images)),
             self._settings,
             Step(Kind.fix_images, lambda tree: labels.drop(tree.images, labels.own())),
-            ValueKind("attributes", lambda tree: deleted_files.look(tree.pids), deleted_files.give),
+            ValueKind("attributes", lambda tree: deleted_files.look(tree.living), deleted_files.give),
             ValueKind("leases", lambda tree: leases.take_out(tree.images), leases.break_again, leases.SAVED),
             named_pipes.PipeEnds(),
-            ValueKind("unread_pipes", lambda tree: unread_pipes.look(tree.pids), unread_pipes.give),
-            ValueKind("datagrams", lambda tree: datagrams.look(tree.pids), datagrams.give),
+            ValueKind("unread_pipes", lambda tree: unread_pipes.look(tree.living), unread_pipes.give),
+            ValueKind("datagrams", lambda tree: datagrams.look(tree.living), datagrams.give),
             # After the datagrams, which UDP_SEGMENT would cut.  Undone, as a peek at unread bytes advances SO_PEEK_OFF.
-            UndoneValueKind("socket_options", lambda tree: socket_options.look(tree.pids), socket_options.give),
+            UndoneValueKind("socket_options", lambda tree: socket_options.look(tree.living), socket_options.give),
             ValueKind("epolls", _epoll_sets, epoll_sets.give, epoll_sets.SAVED),
             start_times.StartTimes(),
+            Step(Kind.save, exit_statuses.correct),
             Step(Kind.save, save_memory),
             # Last: these may refuse, and the kinds above repair what CRIU did to the original.
-            Step(Kind.save, lambda tree: eventfds.refuse_semaphores(tree.pids)),
+            Step(Kind.save, lambda tree: eventfds.refuse_semaphores(tree.living)),
             proc_reads.ProcReads(),
         ]
 
@@ -330,7 +331,7 @@ def _kinds_of_a_whole_job(job: WholeJob) -> list[Kind]:
         connections.KeptConnections(job),
         rings.Rings(),
         inner_terminals.InnerTerminals(),
-        Step(Kind.fix_images, lambda tree: terminal_files.correct(tree.images, tree.pids, job.terminal)),
+        Step(Kind.fix_images, lambda tree: terminal_files.correct(tree.images, tree.living, job.terminal)),
         Step(Kind.fix_images, lambda tree: criu_images.free_terminal(tree.images)),
     ]
 
@@ -349,7 +350,7 @@ def _save_identities(tree: Tree) -> None:
 
 
 def _epoll_sets(tree: Tree) -> list[epoll_sets.Row]:
-    return epoll_sets.look(tree.pids, tree.images, lambda: _beside(tree.root))
+    return epoll_sets.look(tree.living, tree.images, lambda: _beside(tree.root))
 
 
 def _finished_connections(found: list[processes.Task], state: dict[str, Any]) -> dict[str, Any]:

@@ -55,15 +55,17 @@ def obstacles(pids: list[int], away: bool, paged: Container[str] = ()) -> Iterat
     `away`: the tree is a worker already.  Its deleted files are then held by the deputy; otherwise they are copied.
     `paged`: the paths of the shared memory that `memory/` will serve across nodes.
     """
+    pids = [task.pid for task in procfs.stats(pids) if not task.ended]
     if away:
         yield from of_borrowed_places(pids)
     for pid in pids:
         try:
             yield from ((pid, text) for text in (*_of_mappings(pid, away, paged), *_of_descriptors(pid, away)))
-            if is_in_view(cwd := os.readlink(f"/proc/{pid}/cwd")) and cwd.endswith(procfs.DELETED):
-                yield pid, f"works in {cwd}"
         except (FileNotFoundError, ProcessLookupError):
             continue  # it has ended
+    for pid, cwd in working_directories(pids).items():
+        if cwd.endswith(procfs.DELETED):
+            yield pid, f"works in {cwd}"
 
 
 def working_directories(pids: Iterable[int]) -> dict[int, str]:
@@ -73,7 +75,7 @@ def working_directories(pids: Iterable[int]) -> dict[int, str]:
         try:
             if is_in_view(path := os.readlink(f"/proc/{pid}/cwd")):
                 found[pid] = path
-        except (FileNotFoundError, ProcessLookupError):
+        except (FileNotFoundError, ProcessLookupError, PermissionError):  # the last: an undumpable one that has ended
             continue
     return found
 

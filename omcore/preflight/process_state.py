@@ -9,12 +9,12 @@ import resource
 from collections.abc import Iterator, Mapping
 
 from omcore.capture import elf, processes
+from omcore.capture.kinds.process import exit_statuses
 from omcore.host.linux import kcmp, procfs
 from omcore.host.linux.kernel import rseq
 
 _SIGTRAP = 1 << 4
 _EXIT_CODE = 52  # the field of proc_pid_stat(5)
-_LAST_SIGNAL, _HIGHEST_STATUS = 64, 127
 _FREE_DESCRIPTORS, _FREE_ADDRESS_BYTES = 4, 128 << 10  # what the code of CRIU 4.2 needs inside a process
 _EXITING = 0x4 | 0x400  # PF_EXITING and PF_SIGNALED of include/linux/sched.h
 _CLOCK_FD = 3  # the low bits of a negative clock that is a device; the other negative ones count CPU time
@@ -117,12 +117,7 @@ def _timers(pid: int) -> Iterator[str]:
 def inexact_end(zombie: int) -> str:
     """Describe how a process ended, if CRIU would make it end in another way; else "".  Raises OSError."""
     found = procfs.stat(zombie)
-    status = found.field(_EXIT_CODE) if found.state == "Z" else 0
-    if os.WCOREDUMP(status):
-        return f"a core dump (signal {os.WTERMSIG(status)})"
-    if os.WIFSIGNALED(status):
-        return f"signal {_LAST_SIGNAL}" if os.WTERMSIG(status) == _LAST_SIGNAL else ""
-    return f"exit status {os.WEXITSTATUS(status)}" if os.WEXITSTATUS(status) > _HIGHEST_STATUS else ""
+    return exit_statuses.inexact(found.field(_EXIT_CODE)) if found.state == "Z" else ""
 
 
 def ends(thread: int) -> bool:

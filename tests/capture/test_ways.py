@@ -34,6 +34,7 @@ POSSIBLE = {
 }
 SHORT = {
     ("handlers_of_timers", "part"),
+    ("killed_children", "adoption"),
     ("handler_for_children", "adoption"),
     ("handlers_while_it_computes", "plain"),
     ("alarm_comes_once", "adoption"),
@@ -72,7 +73,7 @@ async def test_it_is_exact_or_refused(scene, way, ash, birch):
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="as an ordinary user all the other tests are this")
 @pytest.mark.parametrize(
-    "chosen", ["adoption and handler", *(pytest.param(way, marks=pytest.mark.long) for way in ways.NAMES)]
+    "chosen", ["adoption and (handler or killed)", *(pytest.param(way, marks=pytest.mark.long) for way in ways.NAMES)]
 )
 def test_an_ordinary_user_has_the_same(chosen):
     words = ["-q", "-p", "no:cacheprovider", "-m", "", "-k", f"exact_or_refused and {chosen}"]

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from omcore.capture.compare.descriptors import Facts
 
 PROCESS, THREAD, DESCRIPTOR, MAPPING = "process", "thread", "descriptor", "mapping"
-STACK_POINTER = "stack pointer"
+STACK_POINTER, HIDDEN = "stack pointer", "hidden"
 _PATHS = ("file", "program", "working directory")
 _BOOKKEEPING = ("ac", "nr", "sd", "uw", "um", "ui", "dw", "me", "mm", "gu", "ar", "de", "bt")
 _OF_PROGRAMS = ("mw", "ms", "sh", "gd", "lo", "lf", "sr", "rr", "dc", "dd", "wf", "hg", "nh", "mg", "sl", "dp", "ht")
@@ -234,6 +234,10 @@ def _own_limits() -> list[str]:
     return procfs.read("self", "limits").decode().splitlines()
 
 
+def _hidden_status(one: Difference, _: Surroundings) -> bool:
+    return one.fact == "exit status" and HIDDEN in (one.before, one.after) and "" not in (one.before, one.after)
+
+
 def _listing(one: Difference, _: Surroundings) -> bool:
     return one.fact == "position" and one.old.get("type") == "d" and "0" not in (one.before, one.after)
 
@@ -332,6 +336,11 @@ TABLE = (
         "The session and process group of a part or an adopted process",
         "Their leaders stay behind, so it gets a group of its own.",
         _session,
+    ),
+    Expected(
+        "The exit status that `/proc` shows for a child that a signal has killed and that was not waited for",
+        "Recent kernels show an ordinary user 0 there after a move. `wait()` gives the right status.",
+        _hidden_status,
     ),
     Expected(
         "The position in a directory that was read to its end",

@@ -7,7 +7,8 @@ import zlib
 
 from omcore.capture import criu_images, processes, vdso
 from omcore.capture.compare import descriptors
-from omcore.capture.compare.expected import STACK_POINTER
+from omcore.capture.compare.expected import HIDDEN, STACK_POINTER
+from omcore.capture.kinds.process import exit_statuses
 from omcore.host.linux import procfs
 from omcore.protocol.frames import pack, unpack
 
@@ -112,6 +113,7 @@ def _describe(process: Process, task: procfs.Stat, pids: set[int]) -> None:
         "exit status": str(task.field(_EXIT_CODE)) if task.ended else "",
     }
     if task.ended:
+        process.facts |= {"exit status": HIDDEN} if exit_statuses.is_hidden(task.pid) else {}
         return
     process.facts |= _of_process(task)
     blocked_by_all = -1

@@ -645,6 +645,26 @@ async def strict_mode() -> None:
     await same_every_way(STRICT_MODE, (b"!", 9))
 
 
+KILLED_CHILDREN = """
+import ctypes, os
+def child(dumpable, number):
+    if not (pid := os.fork()):
+        ctypes.CDLL(None).prctl(4, dumpable, 0, 0, 0)
+        os.kill(os.getpid(), number) if number else os._exit(7)
+    os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+    return pid
+def scene():
+    children = [child(1, 15), child(1, 9), child(0, 10), child(0, 0)]
+    yield
+    yield [os.waitpid(pid, 0)[1] for pid in children]
+"""
+
+
+async def killed_children() -> None:
+    """/proc may hide the status of an undumpable child, and CRIU restores each killed one as undumpable."""
+    await same_every_way(KILLED_CHILDREN, [15, 9, 10, 7 << 8])
+
+
 ABANDONED = """
 import os, socket, tempfile
 def scene():

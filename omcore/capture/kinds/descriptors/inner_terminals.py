@@ -40,11 +40,11 @@ class InnerTerminals(Kind):
     def prepare_images(self, tree: Tree) -> None:
         """Empty the terminals."""
         if not tree.running:
-            _empty(tree.pids, self._unread)
+            _empty(tree.living, self._unread)
 
     def collect_again(self, tree: Tree) -> None:
         """Refuse a job that had no terminal when it was left running."""
-        if masters(tree.pids):
+        if masters(tree.living):
             raise Changed("it has just made a terminal")
 
     def save(self, tree: Tree) -> None:

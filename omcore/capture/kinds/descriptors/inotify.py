@@ -25,8 +25,8 @@ _MAGIC = (0x55105940).to_bytes(4, "little") + (0x57004059).to_bytes(4, "little")
 
 def prepare_images(tree: Tree) -> None:
     """Give an ordinary user's CRIU the paths of the files that a tree watches."""
-    if tree.rootless and (wanted := watched(tree.pids)):
-        write(tree.images, names(wanted, tree.pids))
+    if tree.rootless and (wanted := watched(tree.living)):
+        write(tree.images, names(wanted, tree.living))
 
 
 def instances(pids: Iterable[int]) -> Iterator[tuple[int, int]]:

@@ -37,7 +37,7 @@ class PipeEnds(Kind):
 
     def save(self, tree: Tree) -> None:
         """Save the blocking mode and pipe size of each pipe end that has no peer."""
-        tree.saved.update(readers=look(tree.images, tree.pids), writers=without_reader(tree.pids))
+        tree.saved.update(readers=look(tree.images, tree.living), writers=without_reader(tree.living))
 
     def load(self, tree: Tree) -> None:
         """Load the saved read ends and write ends from relay.img."""

@@ -26,7 +26,7 @@ def correct_names(images: int, pids: list[int]) -> None:
         try:
             links.add(os.readlink(f"/proc/{pid}/cwd"))
         except (FileNotFoundError, ProcessLookupError):
-            continue  # a zombie
+            continue  # it was killed
     if not any(link.startswith("/proc/") and link[6:].isdigit() for link in links):
         return
     true = {os.fsencode(link.removesuffix(" (deleted)")) for link in links}

@@ -50,7 +50,7 @@ class Rings(Kind):
 
     def take_out(self, tree: Tree) -> None:
         """Remove the job's rings, unless a cgroup holds it so that it can make no calls.  Raises Refused."""
-        found = [] if tree.frozen else used(tree.pids)
+        found = [] if tree.frozen else used(tree.living)
         inodes = {os.stat(f"/proc/{pid}/fd/{number}").st_ino: (pid, number) for pid, number in found}
         try:
             if len(inodes) < len(found):

@@ -38,7 +38,7 @@ class Timers(Kind):
 
     def collect(self, tree: Tree) -> None:
         """Find the timerfd descriptors of the tree."""
-        self._fds = find(tree.pids)
+        self._fds = find(tree.living)
 
     def save(self, tree: Tree) -> None:
         """Save when each timer expires."""

@@ -46,7 +46,7 @@ class SocketNames(Kind):
 
     def save(self, tree: Tree) -> None:
         """Save the path and identity of each socket file."""
-        tree.saved["socket_names"] = self._names = look(tree.images, tree.pids)
+        tree.saved["socket_names"] = self._names = look(tree.images, tree.living)
         tree.saved["socket_times"] = change_times(self._names)
 
     def before_restore(self, tree: Tree) -> None:

@@ -39,7 +39,7 @@ class StartTimes(Kind):
 
     def save(self, tree: Tree) -> None:
         """Add the start times of the processes to relay.img, if the job is known to read them or asks for that."""
-        tree.saved["starts"] = look(tree.root, tree.pids)
+        tree.saved["starts"] = look(tree.root, [task.pid for task in tree.tasks])
 
     def load(self, tree: Tree) -> None:
         """Load the start times of the processes from relay.img."""

@@ -1,0 +1,69 @@
+"""Keeps the exit status of a child that has ended and was not waited for.
+
+CRIU reads it from /proc/PID/stat.  Recent kernels show an ordinary user 0 there if the child was undumpable, as is each
+child that CRIU has restored as killed by a signal.  Its parent is then asked.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+
+from omcore.capture import criu_images
+from omcore.capture.kind import Tree
+from omcore.capture.kinds.memory.calls import Inside
+from omcore.host.linux import procfs, ptrace
+
+_TASK, _STATUS = 3, 2  # the field tc of core_entry in CRIU's images/core.proto, and exit_code in it
+_SIGINFO = struct.Struct("8xi12xi100x")  # si_code and si_status
+_CORE_DUMPED = 0x80
+_HIGHEST_STATUS, _LAST_SIGNAL = 127, 64
+
+
+def is_hidden(zombie: int) -> bool:
+    """Return whether /proc hides how a process has ended.  The kernel guards its links by the same rule."""
+    try:
+        os.readlink(f"/proc/{zombie}/exe")
+    except OSError as error:
+        return isinstance(error, PermissionError)
+    return False
+
+
+def inexact(status: int) -> str:
+    """Describe a wait status that CRIU would restore as another one; else ""."""
+    if os.WCOREDUMP(status):
+        return f"a core dump (signal {os.WTERMSIG(status)})"
+    if os.WIFSIGNALED(status):
+        return f"signal {_LAST_SIGNAL}" if os.WTERMSIG(status) == _LAST_SIGNAL else ""
+    return f"exit status {os.WEXITSTATUS(status)}" if os.WEXITSTATUS(status) > _HIGHEST_STATUS else ""
+
+
+def correct(tree: Tree) -> None:
+    """Write the hidden statuses into the images; raises OSError or ValueError."""
+    for task in tree.tasks:
+        if task.ended and task.ppid in tree.living and is_hidden(task.pid):
+            if tree.frozen:
+                raise ValueError(f"Linux hides how its child {task.pid} has ended")
+            if how := inexact(status := _ask_parent(task)):
+                raise ValueError(f"its child {task.pid} has ended with {how}, and was not waited for")
+            _write(tree.images, task.pid, status)
+
+
+def _ask_parent(child: procfs.Stat) -> int:
+    try:
+        with Inside(child.ppid) as agent:
+            info = agent.argument(bytes(_SIGINFO.size))
+            agent.call("waitid", os.P_PID, child.pid, info, os.WEXITED | os.WNOHANG | os.WNOWAIT | ptrace.WALL, 0)
+            code, number = _SIGINFO.unpack(agent.read(info, _SIGINFO.size))
+    except ptrace.SeizeError as error:
+        raise ValueError(f"the parent of an ended child cannot be asked: {error}") from error
+    return int(number << 8 if code == os.CLD_EXITED else number | _CORE_DUMPED * (code == os.CLD_DUMPED))
+
+
+def _write(images: int, pid: int, status: int) -> None:
+    def in_core(field: int, value: int | bytes) -> int | bytes:
+        if field != _TASK:
+            return value
+        return criu_images.message((one, status if one == _STATUS else old) for one, old in criu_images.fields(value))
+
+    criu_images.rewrite(images, f"core-{pid}.img", in_core)
