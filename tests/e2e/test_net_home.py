@@ -148,11 +148,13 @@ def test_a_home_with_routes_of_one_family_serves_both(scene: Scene, family: str)
     scene.beside("node1", *TRAFFIC, "serve", "7000")
     scene.sh("node1", f"ip {family} route add default dev eth0", undo=f"ip {family} route del default")
     if family == "-6":
-        scene.sh("node1", "ip route del 10.77.0.0/24", undo="ip route add 10.77.0.0/24 dev eth0")
+        scene.sh("node1", "ip route del 10.77.0.0/24", undo="ip route replace 10.77.0.0/24 dev eth0")
     script = f"{WHO} 127.0.0.1 7000; echo up; read go; {WHO} fd77::1 7000"
     job = scene.job("both", "--home-port", "7000", "sh", "-c", script, ready="127.0.0.1")
     scene.sh("node1", "ip address add fd77::1/64 dev eth0 nodad", undo="ip address del fd77::1/64 dev eth0")
     assert ended_well(job).split() == ["up", "fd77::1"]
+    scene.sh("node1", "ip route replace 10.77.0.0/24 dev eth0")
+    eventually(lambda: scene.cluster.omview("node1", "nodes", "--json").stdout.count('"up"') == 3)
 
 
 @pytest.mark.long
