@@ -196,12 +196,12 @@ class Dumper:
                 carried.collect(found, waits)
             else:
                 freezer.stop(dump, waits)
-                found = job.tasks()
+                found = job.tasks_to_save()
                 own_ipc = self._check_processes(found)
             if stat_files.edited():
-                dump.on_rollback("the names of its parts", lambda: deputy_looks.show_all(job.root, job.tasks()))
+                dump.on_rollback("the names of its parts", lambda: deputy_looks.show_all(job.root, job.tasks_to_save()))
                 stat_files.stop_editing(stat_files.edited())
-                found = job.tasks()
+                found = job.tasks_to_save()
             self._dump = _Dump(call, found, running, own_ipc)
             images = self._files.open_images(call) if call["images"] else self._take_quick()
             try:
@@ -240,7 +240,7 @@ class Dumper:
         if leased := not running and bool(leased_by(pids)):
             _check_leases(pids)
         if call["tcp"] == "keep" or (not running and not call["lazy"] and rings.used(pids)):
-            carried.take_out(job.tasks())
+            carried.take_out(job.tasks_to_save())
         # To look for a build-id CRIU opens each file again, which breaks a write lease.  Preflight has compared those.
         # Nor can it read a file of a worker's server.
         unopened = ["--file-validation=filesize"] if leased or job.forwarder.pid else []
@@ -320,7 +320,7 @@ class Dumper:
 
     def _look_again(self, images: int, found: list[processes.Task]) -> None:
         """Check and correct what was read of a job that ran until CRIU stopped it; raises Refused or Changed."""
-        self._freezer.carried.collect_again(images, self._job.tasks())
+        self._freezer.carried.collect_again(images, self._job.tasks_to_save())
         self._freezer.note_root_stop()
         if len(found) > 1 or leased_by([self._job.root]):
             raise Changed("it has just started a process or taken a lease")
@@ -330,7 +330,7 @@ class Dumper:
     def _complete_images(self, work: CriuRun, relay: Relay) -> int:
         """Correct CRIU's images of the stopped job and add relay.img; returns the size of all images."""
         job, freezer, call = self._job, self._freezer, self._dump.call
-        found = job.tasks()
+        found = job.tasks_to_save()
         if self._dump.running:
             self._look_again(work.images, found)
         faults.point("source.drain.before")
@@ -372,7 +372,7 @@ class Dumper:
 
     def release_locks(self, call: Call) -> None:
         """Make the dumped job release its file locks."""
-        locks = self._dump.locks or ReleasedLocks([task.pid for task in self._job.tasks() if not task.ended])
+        locks = self._dump.locks or ReleasedLocks([task.pid for task in self._job.tasks_to_save() if not task.ended])
         self._dump.locks = locks
         try:
             self._freezer.leave_stopped()

@@ -74,6 +74,10 @@ class Job:
         other = self.pages.pid or -1
         return [task for task in processes.tasks() if other not in (task.pid, task.ppid)]
 
+    def tasks_to_save(self) -> list[processes.Task]:
+        """Return `tasks` without the shim's own children that have ended, such as one that has sent a part."""
+        return [task for task in self.tasks() if task.pid == self.root or not (task.ended and task.ppid == 1)]
+
     def needs_no_deputy(self) -> bool:
         """Return whether all of a part is stopped, and it holds no socket data or memory that its job may wait for."""
         if self.forwarder.relays or self.forwarder.pages:
