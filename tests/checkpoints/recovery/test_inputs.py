@@ -162,8 +162,8 @@ async def test_a_shared_directory_that_was_deleted_comes_back_on_another_node(as
     (work / "neighbours.note").write_text("1")
     await birch.reboot()
     await job.lost()
-    assert "these have changed since: neighbours.note." in (await job.restore(on="ash")).text
-    assert (work / "part/out").read_text() == "one"
+    assert "Put back: part, out." in (await job.restore(on="ash")).text
+    assert ((work / "part/out").read_text(), (work / "neighbours.note").read_text()) == ("one", "1")
 
 
 async def test_a_restart_that_fails_leaves_the_files_as_they_were_and_is_listed(ash, work, monkeypatch):

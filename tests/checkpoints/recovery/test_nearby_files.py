@@ -210,3 +210,12 @@ async def test_the_listing_knows_what_keeps_a_socket_from_its_name(ash, work):
     name.parent.mkdir()
     await job.restore()
     assert await job.do("s.sendto(b'a', s.getsockname()), s.recv(1)") == "(1, b'a')"
+
+
+@pytest.mark.criu
+@pytest.mark.long
+async def test_a_restart_names_a_new_file_that_it_leaves(ash, work):
+    job = await without_a_log(ash, work, "n = 1")
+    (work / "neighbours.note").write_text("1")
+    await power_failure(job)
+    assert "these have changed since: neighbours.note." in (await job.restore(as_is=True)).text
