@@ -7,26 +7,15 @@ from collections.abc import Iterator, Mapping
 from itertools import count, islice
 from typing import Literal, NamedTuple, Protocol, TypeVar
 
+from omcore.jobs.registry import Queued
 from omcore.types import JobId, TaskState
 
 MOST_LISTED, MOST_LISTED_OF_ALL = 1000, 2500
 """How many entries of which nothing runs are in a view of the cluster: of one user, and of all together."""
 
 
-class _Entry(Protocol):
+class _Entry(Queued, Protocol):
     counts: Counter[TaskState]
-
-    @property
-    def id(self) -> JobId: ...
-
-    @property
-    def name(self) -> str: ...
-
-    @property
-    def uid(self) -> int: ...
-
-    @property
-    def ended(self) -> bool: ...
 
 
 E = TypeVar("E", bound=_Entry)
