@@ -96,7 +96,9 @@ def foreign():
 
 
 def is_set(name):
-    return Path(f"/proc/sys/fs/protected_{name}").read_text() != "0\n"
+    """Linux 5.10 shows this only to root.  The machines of `make test-kernels` set it, as Debian does."""
+    path = Path(f"/proc/sys/fs/protected_{name}")
+    return not os.access(path, os.R_OK) or path.read_text() != "0\n"
 
 
 @pytest.mark.parametrize(

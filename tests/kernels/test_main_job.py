@@ -8,7 +8,6 @@ import sys
 import tempfile
 import time
 import uuid
-from operator import itemgetter
 from pathlib import Path
 
 import pytest
@@ -188,14 +187,14 @@ def test_a_job_saved_under_another_kernel_resumes_or_an_older_kernel_refuses_it(
 
 @pytest.mark.long
 def test_a_job_restarts_from_its_checkpoint_after_a_power_failure(two):
-    job, place = holder(two, "--checkpoint", "1h", "--name", "kept"), itemgetter("node", "pid")
+    job = holder(two, "--checkpoint", "1h", "--name", "kept")
     typed(two, "migrate", job, "node2")
     assert answer(two, job) == "1 exact node2"
     typed(two, "checkpoint", job)
-    before = place(two.jobs()["kept"])
+    before = wait_for(lambda: two.jobs()["kept"]["pid"], SECONDS)
     subprocess.run([*OMVIEW, "lab", "off", "--name", two.name, "node2"], check=True)
     subprocess.run(two.words("node2", "omview", "serve", "--daemon"), check=True)
-    wait_for(lambda: place(two.until("kept", state="running")) != before, SECONDS)
+    wait_for(lambda: two.until("kept", state="running")["pid"] not in (0, before), SECONDS)  # 0: not reported yet
     assert answer(two, job).startswith("2 exact")
 
 
