@@ -191,7 +191,8 @@ def test_a_job_restarts_from_its_checkpoint_after_a_power_failure(two):
     typed(two, "migrate", job, "node2")
     assert answer(two, job) == "1 exact node2"
     typed(two, "checkpoint", job)
-    before = wait_for(lambda: two.jobs()["kept"]["pid"], SECONDS)
+    wait_for(lambda: two.jobs()["kept"]["pid"], SECONDS)
+    before = two.jobs()["kept"]["pid"]
     subprocess.run([*OMVIEW, "lab", "off", "--name", two.name, "node2"], check=True)
     subprocess.run(two.words("node2", "omview", "serve", "--daemon"), check=True)
     wait_for(lambda: two.until("kept", state="running")["pid"] not in (0, before), SECONDS)  # 0: not reported yet
