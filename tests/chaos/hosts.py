@@ -239,10 +239,14 @@ class Host:
         return False
 
     def _expose(self, members: Path) -> None:
-        """Where memory runs out the kernel shall take an engine, a shim, criu or a job, not the host itself."""
+        """Where memory runs out the kernel shall take an engine, a shim, criu or a job.
+
+        It shall spare the host itself, and `omview run` or `attach`, by whose status a run is judged.
+        """
         for pid in map(int, members.read_text().split()):
-            if pid not in (self.init, self._agent_pid()):
-                with contextlib.suppress(OSError):
+            with contextlib.suppress(OSError):
+                words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+                if pid not in (self.init, self._agent_pid()) and not {b"run", b"attach"}.intersection(words):
                     Path(f"/proc/{pid}/oom_score_adj").write_text("500")
 
     def groups(self, pattern: str) -> list[Path]:
