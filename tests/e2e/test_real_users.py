@@ -14,7 +14,7 @@ import pytest
 from omcore.forwarding import fuse
 from tests.support.lab.all_users import SHARED, shared_lab
 from tests.support.lab.cluster import OMVIEW
-from tests.support.userkit import _OPEN_FUSE
+from tests.support.userkit import OPEN_FUSE
 from tools.bench.lab import wait_for
 
 pytestmark = [
@@ -96,7 +96,7 @@ def test_so_has_a_saved_job(lab):
 @pytest.mark.skipif(not fuse.may_mount(), reason="no /dev/fuse")
 def test_so_has_a_worker(lab):
     for node in OPENS:
-        lab.type("root", _OPEN_FUSE, node)
+        lab.type("root", OPEN_FUSE, node)
     script = (
         f"import multiprocessing as m; m.Pool(1).apply(exec, [{'import sys; sys.stdin = open(0)' + ANSWERS!r}, {{}}])"
     )

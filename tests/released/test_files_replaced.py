@@ -17,7 +17,7 @@ from omcore.forwarding import fuse
 from omcore.preflight.steps import Look
 from tests.released.unpack import LATEST, ROOT, THIRD, unpack
 from tests.support.lab.all_users import shared_lab
-from tests.support.userkit import _OPEN_FUSE
+from tests.support.userkit import OPEN_FUSE
 from tools.bench.lab import wait_for
 
 pytestmark = [
@@ -131,7 +131,7 @@ def test_old_and_new_jobs_move_before_and_after_the_restart(installed):
     if fuse.may_mount():
         families["pool"] = WITH_WORKER
         for node in NODES:
-            installed.lab.type("root", _OPEN_FUSE, node)
+            installed.lab.type("root", OPEN_FUSE, node)
     for name, program in {"job": PROGRAM, "unmoved": PROGRAM, **families}.items():
         installed.run(f"old-{name}", program)
 

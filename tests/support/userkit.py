@@ -17,7 +17,7 @@ from tests.support import covering
 from tests.support.pods.kit import Home
 
 _OPEN = "mount -t tmpfs open /mnt && mknod -m 666 /mnt/node c 10 {} && mount --bind /mnt/node {} && umount /mnt"
-_OPEN_FUSE, _OPEN_TUN = _OPEN.format(229, "/dev/fuse"), _OPEN.format(200, "/dev/net/tun")
+OPEN_FUSE, _OPEN_TUN = _OPEN.format(229, "/dev/fuse"), _OPEN.format(200, "/dev/net/tun")
 
 
 def criu_for_all(place: Path) -> Criu | None:
@@ -64,7 +64,7 @@ def as_nobody(
         for place in covering.needed()
     }
     become = "setpriv --reuid=61235 --regid=61235 --clear-groups --bounding-set=-all --inh-caps=-all --no-new-privs"
-    devices = [_OPEN_FUSE] * fuse + [_OPEN_TUN] * tun
+    devices = [OPEN_FUSE] * fuse + [_OPEN_TUN] * tun
     steps = [*devices, *(covering.cover(above) for above in closed if above)]
     script = " && ".join([*steps, f'exec {become} "$@"'])
     home = {"HOME": "/dev/shm", "PYTHONDONTWRITEBYTECODE": "1", "OMVIEW_CRIU": str(find_paths().criu)}
