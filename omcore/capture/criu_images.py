@@ -174,10 +174,25 @@ def rewrite_credentials(images: int, core: str, change: Callable[[Fields], Field
     rewrite(images, core, in_core)
 
 
+def task_core(images: int, pid: int) -> bytes:
+    """Return the task_core_entry of a saved process; raises OSError, ValueError or KeyError."""
+    return bytes(dict(messages(images, f"core-{pid}.img")[0])[_TASK])
+
+
+def rewrite_task_core(images: int, pid: int, change: Callable[[int, int | bytes], int | bytes]) -> None:
+    """Change the fields of the task_core_entry of a saved process."""
+
+    def in_core(field: int, value: int | bytes) -> int | bytes:
+        if field != _TASK:
+            return value
+        return message((one, change(one, data)) for one, data in fields(value))
+
+    rewrite(images, f"core-{pid}.img", in_core)
+
+
 def is_subreaper(images: int, pid: int) -> bool:
     """Return whether a saved process takes in the orphans of its descendants; raises OSError, ValueError, KeyError."""
-    task = dict(messages(images, f"core-{pid}.img")[0])[_TASK]
-    return bool(dict(fields(task)).get(_SUBREAPER))
+    return bool(dict(fields(task_core(images, pid))).get(_SUBREAPER))
 
 
 def unix_socket(file: bytes) -> dict[int, int | bytes]:

@@ -9,8 +9,8 @@ import struct
 from omcore.capture.tracing import in_child
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.kernel import eventfd
+from omcore.host.linux.syscalls import PEEK_OFFSET
 
-_PEEK_OFFSET = _socket.SOL_SOCKET, 42
 _PEEK = _socket.MSG_PEEK | _socket.MSG_DONTWAIT | _socket.MSG_CMSG_CLOEXEC
 _AT_ONCE, _CONTROL_BYTES = 1 << 16, 2048
 _DESCRIPTORS = (_socket.SCM_RIGHTS, 4)  # and SCM_PIDFD
@@ -27,14 +27,14 @@ class Unread:
         self.senders: list[str] = []  # the addresses of datagrams, where they have one
         self.descriptors: list[list[tuple[str, str]]] = []  # the fdinfo of each
         sock = _socket.socket(fileno=fd)
-        offset = sock.getsockopt(*_PEEK_OFFSET)
+        offset = sock.getsockopt(*PEEK_OFFSET)
         try:
-            sock.setsockopt(*_PEEK_OFFSET, 0)
+            sock.setsockopt(*PEEK_OFFSET, 0)
             self._peek(sock, size)
         except BlockingIOError:
             return
         finally:
-            sock.setsockopt(*_PEEK_OFFSET, offset)
+            sock.setsockopt(*PEEK_OFFSET, offset)
             sock.detach()
 
     def _peek(self, sock: _socket.socket, size: int) -> None:

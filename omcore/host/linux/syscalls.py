@@ -46,6 +46,7 @@ _MNT_DETACH, _NOFOLLOW = 2, 8
 _SOCK_CLOEXEC = 0o2000000
 _SOCK_CLOEXEC_NONBLOCK = 0o2000000 | 0o4000
 _SOL_SOCKET, _SO_PEERCRED = 1, 17
+PEEK_OFFSET = _SOL_SOCKET, 42  # level and number of SO_PEEK_OFF
 _SCM_RIGHTS, _MSG_CMSG_CLOEXEC = 1, 0x40000000
 MESSAGE = struct.Struct("PIPNPNi")  # struct msghdr: name, its length, iovec, how many, control, its length, flags
 _AF_INET, _SOCK_DGRAM_CLOEXEC = 2, 2 | 0o2000000

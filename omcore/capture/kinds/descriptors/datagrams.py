@@ -18,6 +18,7 @@ from omcore.capture.kinds.network.tcp import plain
 from omcore.host.linux import procfs
 from omcore.host.linux.net.tcp_queues import is_loopback
 from omcore.host.linux.polling import events
+from omcore.host.linux.syscalls import PEEK_OFFSET
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
 
     from omcore.capture.kinds.network.tcp import Address
 
-_PEEK_OFFSET = _socket.SOL_SOCKET, 42
 _WILDCARDS = ("0.0.0.0", "::")
 _LONGEST = 1 << 16
 _DEVICE_NAME = 16  # IFNAMSIZ
@@ -59,7 +59,7 @@ def waiting_ports(pids: list[int]) -> list[int]:
     """Return the ports of a tree whose next unread datagram came over loopback.  The tree may be running."""
     ports = []
     for _, _, sock in processes.borrow_sockets(procfs.sockets(pids)):
-        if _is_udp(sock) and _may_peek(sock) and sock.getsockopt(*_PEEK_OFFSET) < 0:  # else a peek would advance it
+        if _is_udp(sock) and _may_peek(sock) and sock.getsockopt(*PEEK_OFFSET) < 0:  # else a peek would advance it
             try:
                 sender = sock.recvfrom(1, _socket.MSG_PEEK | _socket.MSG_DONTWAIT)[1]
             except BlockingIOError:
@@ -82,8 +82,8 @@ def _may_peek(sock: _socket.socket) -> bool:
 
 def _peek(sock: _socket.socket, room: int) -> list[tuple[Address, bytes]]:
     found = []
-    offset = sock.getsockopt(*_PEEK_OFFSET)
-    sock.setsockopt(*_PEEK_OFFSET, 0)
+    offset = sock.getsockopt(*PEEK_OFFSET)
+    sock.setsockopt(*PEEK_OFFSET, 0)
     try:
         while room > 0:
             data, _, flags, sender = sock.recvmsg(_LONGEST, 0, _socket.MSG_PEEK | _socket.MSG_DONTWAIT)
@@ -94,7 +94,7 @@ def _peek(sock: _socket.socket, room: int) -> list[tuple[Address, bytes]]:
     except BlockingIOError:
         return found
     finally:
-        sock.setsockopt(*_PEEK_OFFSET, offset)
+        sock.setsockopt(*PEEK_OFFSET, offset)
     return found
 
 

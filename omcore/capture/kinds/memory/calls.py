@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import os
+import struct
 
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import Agent
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.ptrace import SeizeError
+
+_SIGINFO = struct.Struct("8xi12xi100x")  # si_code and si_status
 
 
 class Inside:
@@ -70,3 +73,18 @@ class Helpers:
                 return None
             self._entered.append(inside)
         return self._agents.get(pid)
+
+
+def pending_report(child: procfs.Stat, kind: int) -> tuple[int, int]:
+    """Return si_code and si_status of the wait() report that a child's stopped parent has yet to collect; else zeros.
+
+    `kind` is WEXITED or WSTOPPED.  The report stays.  Raises OSError or ValueError.
+    """
+    try:
+        with Inside(child.ppid) as agent:
+            info = agent.argument(bytes(_SIGINFO.size))
+            agent.call("waitid", os.P_PID, child.pid, info, kind | os.WNOHANG | os.WNOWAIT | ptrace.WALL, 0)
+            code, status = _SIGINFO.unpack(agent.read(info, _SIGINFO.size))
+    except SeizeError as error:
+        raise ValueError(f"the parent of its child {child.pid} cannot be asked: {error}") from error
+    return code, status

@@ -20,6 +20,7 @@ from omcore.capture.kinds.network import tcp
 from omcore.host.linux import syscalls
 from omcore.host.linux.net.tcp_queues import MOST_UNREAD, RESETTER, closed_by_move, is_loopback, unacknowledged, unread
 from omcore.host.linux.polling import events
+from omcore.host.linux.syscalls import PEEK_OFFSET
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -34,7 +35,6 @@ _MINTTL, _MINHOPCOUNT = (_socket.IPPROTO_IP, 21), (_socket.IPPROTO_IPV6, 73)
 NEVER_MET = 255
 """A minimum TTL that no ordinary packet meets."""
 _LINGER, _REUSEPORT = (_socket.SOL_SOCKET, _socket.SO_LINGER), (_socket.SOL_SOCKET, _socket.SO_REUSEPORT)
-_PEEK_OFFSET = _socket.SOL_SOCKET, 42
 _ONLY_SIX = _socket.IPPROTO_IPV6, _socket.IPV6_V6ONLY
 _BIND_NO_PORT, _PORT_RANGE = (_socket.IPPROTO_IP, 24), (_socket.IPPROTO_IP, 51)
 _SETTLES_S = 1.0
@@ -144,8 +144,8 @@ def _peek(sock: _socket.socket, borrowed: Borrowed) -> bytes:
     if _events(sock, select.POLLPRI):
         raise ValueError("a TCP connection inside it has urgent data")
     size = unread(sock.fileno())
-    if size and syscalls.answers_option(sock.fileno(), *_PEEK_OFFSET, bytes(4)):  # for TCP since Linux 6.9
-        borrowed.change(sock, _PEEK_OFFSET, -1)
+    if size and syscalls.answers_option(sock.fileno(), *PEEK_OFFSET, bytes(4)):  # for TCP since Linux 6.9
+        borrowed.change(sock, PEEK_OFFSET, -1)
     data = sock.recv(MOST_UNREAD, _socket.MSG_PEEK | _socket.MSG_DONTWAIT) if size else b""
     if len(data) != size:
         raise InFlux(_FULL)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     Address = tuple[str, int]
 
-_SOL_SOCKET, _SO_REUSEADDR, _SO_PEERNAME, _SO_PEEK_OFF = 1, 2, 28, 42
+_SOL_SOCKET, _SO_REUSEADDR, _SO_PEERNAME = 1, 2, 28
 ESTABLISHED, CLOSED = 1, 7
 _IPPROTO_TCP, _TCP_INFO, _TCP_REPAIR = 6, 11, 19
 _CONNECTED = (1, 2, 4, 5, 8, 9, 11)  # TCP_ESTABLISHED and the states of a connection that one side has closed
@@ -91,8 +91,8 @@ def _ends(fd: int) -> tuple[Address, Address] | None:
 def peek_from_start(found: list[Connection]) -> None:
     """Switch SO_PEEK_OFF off, or CRIU would miss unread bytes.  `socket_options` sets it again."""
     for _, borrowed in borrow_each((one.pid, one.fd) for one in found):
-        if syscalls.answers_option(borrowed, _SOL_SOCKET, _SO_PEEK_OFF, bytes(4)):  # for TCP since Linux 6.9
-            syscalls.set_option(borrowed, _SOL_SOCKET, _SO_PEEK_OFF, -1)
+        if syscalls.answers_option(borrowed, *syscalls.PEEK_OFFSET, bytes(4)):  # for TCP since Linux 6.9
+            syscalls.set_option(borrowed, *syscalls.PEEK_OFFSET, -1)
 
 
 def mend(tasks: Iterable[Task], before: list[Connection]) -> None:

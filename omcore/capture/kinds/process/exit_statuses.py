@@ -7,15 +7,13 @@ child that CRIU has restored as killed by a signal.  Its parent is then asked.
 from __future__ import annotations
 
 import os
-import struct
 
 from omcore.capture import criu_images
 from omcore.capture.kind import Tree
-from omcore.capture.kinds.memory.calls import Inside
-from omcore.host.linux import procfs, ptrace
+from omcore.capture.kinds.memory import calls
+from omcore.host.linux import procfs
 
-_TASK, _STATUS = 3, 2  # the field tc of core_entry in CRIU's images/core.proto, and exit_code in it
-_SIGINFO = struct.Struct("8xi12xi100x")  # si_code and si_status
+_STATUS = 2  # exit_code of task_core_entry, in CRIU's images/core.proto
 _CORE_DUMPED = 0x80
 _HIGHEST_STATUS, _LAST_SIGNAL = 127, 64
 
@@ -50,20 +48,9 @@ def correct(tree: Tree) -> None:
 
 
 def _ask_parent(child: procfs.Stat) -> int:
-    try:
-        with Inside(child.ppid) as agent:
-            info = agent.argument(bytes(_SIGINFO.size))
-            agent.call("waitid", os.P_PID, child.pid, info, os.WEXITED | os.WNOHANG | os.WNOWAIT | ptrace.WALL, 0)
-            code, number = _SIGINFO.unpack(agent.read(info, _SIGINFO.size))
-    except ptrace.SeizeError as error:
-        raise ValueError(f"the parent of an ended child cannot be asked: {error}") from error
-    return int(number << 8 if code == os.CLD_EXITED else number | _CORE_DUMPED * (code == os.CLD_DUMPED))
+    code, number = calls.pending_report(child, os.WEXITED)
+    return number << 8 if code == os.CLD_EXITED else number | _CORE_DUMPED * (code == os.CLD_DUMPED)
 
 
 def _write(images: int, pid: int, status: int) -> None:
-    def in_core(field: int, value: int | bytes) -> int | bytes:
-        if field != _TASK:
-            return value
-        return criu_images.message((one, status if one == _STATUS else old) for one, old in criu_images.fields(value))
-
-    criu_images.rewrite(images, f"core-{pid}.img", in_core)
+    criu_images.rewrite_task_core(images, pid, lambda field, old: status if field == _STATUS else old)

@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import _thread
 import os
-import struct
 import time
 
 from omcore.capture import criu_images, processes
 from omcore.capture.kind import Kind, Tree
-from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.kinds.memory import calls
 from omcore.capture.processes import SIGCHLD, SIGSTOP
 from omcore.capture.tracing import holding, stops
 from omcore.host.linux import kernel, procfs, ptrace
@@ -25,8 +24,7 @@ from omcore.host.linux.thread_hold import ThreadHold
 _FROM_TERMINAL = (20, 21, 22)  # SIGTSTP, SIGTTIN, SIGTTOU
 _EXIT_CODE = 52  # field of /proc/PID/stat: the stop signal, until the parent has collected it
 _SHOWN_SINCE = (5, 17)
-_TASK, _TASK_STOPPED = 3, 3  # the field tc of core_entry in CRIU's images/core.proto; a value of its first field
-_SIGINFO = struct.Struct("24xi100x")  # si_status
+_TASK_STOPPED = 3  # a value of the first field of task_core_entry, in CRIU's images/core.proto
 
 
 class StopReports(Kind):
@@ -129,8 +127,8 @@ def as_saved(images: int, found: list[processes.Task]) -> list[processes.Task]:
     """Give these tasks the state that they had when CRIU stopped them, "T" or else "S", and return them."""
     names = os.listdir(images)  # a daemon that has just left the tree has no image
     for task in (task for task in found if not task.ended and f"core-{task.pid}.img" in names):
-        core = dict(criu_images.messages(images, f"core-{task.pid}.img")[0])
-        task.state = "T" if criu_images.varint(bytes(core[_TASK]), 1)[0] == _TASK_STOPPED else "S"
+        state, _ = criu_images.varint(criu_images.task_core(images, task.pid), 1)
+        task.state = "T" if state == _TASK_STOPPED else "S"
     return found
 
 
@@ -140,13 +138,7 @@ def _report(child: procfs.Stat, frozen: bool) -> int:
         return child.field(_EXIT_CODE)
     if frozen:
         raise ValueError("before Linux 5.17 a job with a stopped child cannot move lazily")
-    try:
-        with Inside(child.ppid) as agent:
-            info = agent.argument(bytes(_SIGINFO.size))
-            agent.call("waitid", os.P_PID, child.pid, info, os.WSTOPPED | os.WNOHANG | os.WNOWAIT | ptrace.WALL, 0)
-            return int(_SIGINFO.unpack(agent.read(info, _SIGINFO.size))[0])
-    except SeizeError as error:
-        raise ValueError(f"the parent of a stopped child cannot be asked: {error}") from error
+    return calls.pending_report(child, os.WSTOPPED)[1]
 
 
 def _continued(pids: list[int]) -> list[int]:

@@ -20,7 +20,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-_TASK, _TIMERS = 3, 7  # of core_entry, and of the task_core_entry in it, in CRIU's images/core.proto
+_TIMERS = 7  # of task_core_entry, in CRIU's images/core.proto
 _SIGNALS = {1: 14, 2: 26, 3: 27}  # of each interval timer, by its field in task_timers_entry (images/timer.proto)
 _INTERVAL_LEFT = 3, 4  # seconds and microseconds, in itimer_entry
 _POSIX, _ID, _SIGNAL, _POSIX_LEFT = 4, 1, 3, (9, 10)  # the field of the posix_timer_entry, and those in it
@@ -52,7 +52,7 @@ class Saved:
 
 def saved_timers(images: int, pid: int) -> list[Saved]:
     """Return ITIMER_REAL and the POSIX timers in the image of a process; raises OSError, ValueError or KeyError."""
-    task = dict(criu_images.messages(images, f"core-{pid}.img")[0])[_TASK]
+    task = criu_images.task_core(images, pid)
     timers = criu_images.fields(dict(criu_images.fields(task)).get(_TIMERS, b""))
     return [Saved(field, entry) for field, entry in timers if field in (_REAL, _POSIX)]
 
@@ -77,12 +77,7 @@ def _rewrite(images: int, pid: int, change: Callable[[int, int | bytes], int | b
             return value
         return criu_images.message((one, change(one, timer)) for one, timer in criu_images.fields(value))
 
-    def in_core(field: int, value: int | bytes) -> int | bytes:
-        if field != _TASK:
-            return value
-        return criu_images.message((one, in_task(one, part)) for one, part in criu_images.fields(value))
-
-    criu_images.rewrite(images, f"core-{pid}.img", in_core)
+    criu_images.rewrite_task_core(images, pid, in_task)
 
 
 def keep(images: int, pids: Iterable[int], frozen: bool) -> None:
