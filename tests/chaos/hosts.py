@@ -269,6 +269,10 @@ class Host:
                 file.seek(newest * SLOT_BYTES + 24)
                 file.write(b"\xff" * 64)
 
+    def logs(self) -> list[Path]:
+        """Where its engines write."""
+        return [self.root / LOG.lstrip("/"), *self.root.glob(OTHER_LOG.lstrip("/"))]
+
     def journal(self, job: str) -> Journal | None:
         """What its disk says of a job."""
         for path in self.root.glob(f"{ROOT.lstrip('/')}/state/omview/*/jobs/{job}/journal"):

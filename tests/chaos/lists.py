@@ -7,6 +7,7 @@ again only if its host has lost power, and never once its home has shown it as d
 import asyncio
 import random
 import sys
+import traceback
 from collections import defaultdict
 
 from omcore.errors import OmError
@@ -102,8 +103,11 @@ async def main(seeds):
         for seed in seeds:
             try:
                 print(f"lists {seed}: {await play(lab, seed)}", flush=True)
-            except (AssertionError, OmError, TimeoutError) as error:
-                print(f"FAILED lists {seed}: {error!r}")
+            except (AssertionError, OmError, TimeoutError):
+                print(f"FAILED lists {seed}: {traceback.format_exc()}")
+                for host in lab.hosts.values():
+                    log = "".join(path.read_text(errors="replace") for path in host.logs())
+                    print(f"{host.name}, engine {host.engine() or 'gone'}:", *log.splitlines()[-40:], sep="\n    ")
                 for job in (await lab.hosts["node1"].ask(lambda client: client.snapshot())).jobs:
                     print("   ", job.name, job.home, job.node, job.state_word, job.note)
                 return 1

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 from omcore.client import SocketClient
 from omcore.errors import EngineUnreachable, OmError
 from omcore.types import JobId, JobState, JobView, NodeState, NodeView
-from tests.chaos.hosts import IN_MEMORY, LOG, OTHER_LOG, ROOT, ChaosLab, Host, kill
+from tests.chaos.hosts import IN_MEMORY, ROOT, ChaosLab, Host, kill
 from tests.chaos.plan import HALVES, Fault, Plan
 
 COUNTED = signal.SIGRTMIN + 5
@@ -738,7 +738,7 @@ class Run:
             except (RuntimeError, OSError) as error:
                 self.problem(f"{host.name} cannot be healed: {error}")
                 continue
-            logs = [host.root / LOG.lstrip("/"), *host.root.glob(OTHER_LOG.lstrip("/"))]
+            logs = host.logs()
             log = "".join(path.read_text(errors="replace") for path in logs)
             if "Traceback" in log:
                 where = log.index("Traceback")
