@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import mmap
 import multiprocessing
 import os
@@ -186,6 +187,26 @@ def restarted() -> None:
         time.sleep(0.5)
 
 
+def holder() -> None:
+    """Its child has one deleted file open and another mapped, and checks both when it finds the file "end"."""
+    if child := os.fork():
+        sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+    opened = os.open("opened", os.O_RDWR | os.O_CREAT, 0o600)
+    os.write(opened, b"kept")
+    Path("library").write_bytes(next(Path("/usr/lib").glob("*/libz.so.1")).read_bytes())
+    library = ctypes.CDLL("./library")
+    os.unlink("opened")
+    os.unlink("library")
+    print("ready", os.getpid(), flush=True)
+    while "end" not in os.listdir():
+        time.sleep(0.5)
+    os.pwrite(opened, b"!", 4)
+    os.fsync(opened)
+    assert os.pread(opened, 9, 0) == b"kept!"
+    assert library.adler32(1, b"a", 1) == 0x620062
+    os.rename("end", "right")
+
+
 def appends() -> None:
     """Adds a line to its log when it finds the file "write", and checks the log when it finds "end"."""
     log = os.open("log", os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
@@ -199,6 +220,6 @@ def appends() -> None:
 
 
 if __name__ == "__main__":
-    programs: tuple[Callable[..., None], ...] = (whole, parent, talks, restarted, appends)
+    programs: tuple[Callable[..., None], ...] = (whole, parent, talks, restarted, holder, appends)
     {one.__name__: one for one in programs}[sys.argv[1]](*sys.argv[2:])
     print("right")

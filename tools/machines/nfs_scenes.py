@@ -147,6 +147,33 @@ def writers(first: Machine, second: Machine) -> None:
         bea.hear("right")
 
 
+def unlinked(first: Machine, second: Machine) -> None:
+    """NFS 3: files that were deleted while in use outlast the move of a job or a part, and an adoption"""
+    for way in ("job", "part", "adoption"):
+        bea = Work(first, second, "3")
+        command = f"python3 -S {FOLDER}/{JOBS.name} holder"
+        if way == "adoption":
+            moving = first.run(f"cd {bea.place}; setsid {command} </dev/null &>/dev/null & echo $!", "bea").strip()
+        else:
+            bea.say(f"run --detach --name {bea.name} -- env OMVIEW_TMP=live {command}")
+            child = bea.hear("ready").split()[-1]
+            moving = f"{bea.name}/{child}" if way == "part" else bea.name
+        _moves_with_deleted_files(bea, moving)
+
+
+def _moves_with_deleted_files(bea: Work, moving: str) -> None:
+    def both_are_kept() -> bool:
+        return [name[:4] for name in bea.names()] == [".nfs"] * 2
+
+    until("both are deleted", both_are_kept)
+    old = set(bea.names())
+    bea.say(f"migrate {moving} m2")
+    until("m1 has removed its names of them", lambda: old.isdisjoint(bea.names()))
+    assert both_are_kept(), bea.names()
+    bea.second.run(f"touch {bea.place}/end", "bea")
+    until("it has ended and left nothing", lambda: bea.names() == ["right"])
+
+
 def deleted(first: Machine, second: Machine) -> None:
     """a job resumes from its checkpoint with a file that was deleted on NFS, and has been closed since"""
     bea = Work(first, second, "4.2")
@@ -225,4 +252,4 @@ def outlast_stall(user: Cluster, name: str) -> None:
     user.say("kill stalled")
 
 
-SCENES = (nfs, names, results, messages, writers, automount, stall, deleted, server)
+SCENES = (nfs, names, results, messages, writers, automount, stall, unlinked, deleted, server)

@@ -1,11 +1,13 @@
 """A dump does not need the names link_remap.N, which the dump of another job may hold at the same moment."""
 
 import asyncio
+import os
 import tempfile
 from pathlib import Path
 
 import pytest
 
+from omcore.capture.kinds.memory import nameless
 from tests.support.pods.kit import CRIU, PYTHON, home
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
@@ -43,3 +45,12 @@ async def test_a_semaphore_moves_beside_the_links_of_another_dump(held):
             assert await job.sink.status() == 0
         assert await asyncio.to_thread(named.read_bytes) == b"new"
         assert set(named.parent.glob("link_remap.*")) == theirs
+
+
+@pytest.mark.parametrize("passing", [".nfs000000000002021600000001", "link_remap.7"])
+def test_a_name_that_goes_with_the_original_is_not_another_name(tmp_path, passing):
+    with open(tmp_path / passing, "w") as file:
+        about = os.fstat(file.fileno())
+        assert nameless.name_of(about, str(tmp_path), [os.getpid()]) == ""
+        os.link(file.name, tmp_path / "lasting")
+        assert nameless.name_of(about, str(tmp_path), [os.getpid()]) == str(tmp_path / "lasting")

@@ -129,11 +129,25 @@ class Lookups:
         return b" ".join([*line.split()[:4], b"%d" % inode, name])
 
     def _link(self, call: Call) -> None:
-        """Fake CRIU's linkat() of a deleted file that has another name; `names.py` puts that name into the images."""
-        opened = f"/proc/{call.pid}/fd/{call.arguments[0] & 0xFFFFFFFF}"
-        if name := nameless.name_of(os.stat(opened), os.path.dirname(os.readlink(opened)), self._tree):
+        """Fake CRIU's linkat() of a deleted file that has another name; `names.py` puts that name into the images.
+
+        A file that NFS keeps needs the link.  Before Linux 6.10 only root can make one in CRIU's way.
+        """
+        lost = os.readlink(opened := _descriptor(call, 0))
+        if name := nameless.name_of(os.stat(opened), os.path.dirname(lost), self._tree):
             self.links[_text(call, 3).removeprefix(".")] = name
             call.answer(0)
+        elif nameless.is_kept_by_nfs(lost):
+            _link_by_path(opened, _descriptor(call, 2), _text(call, 3))
+            call.answer(0)
+
+
+def _link_by_path(opened: str, directory: str, name: str) -> None:
+    below = os.open(directory, os.O_PATH | os.O_CLOEXEC)
+    try:
+        os.link(opened, name, dst_dir_fd=below, follow_symlinks=True)
+    finally:
+        os.close(below)
 
 
 def _hide_own_filter(call: Call) -> None:
@@ -167,8 +181,12 @@ def _borrow(pid: int, fd: int) -> int:
     return os.open(nameless.link_of(pid, fd), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
 
 
+def _descriptor(call: Call, argument: int) -> str:
+    return f"/proc/{call.pid}/fd/{call.arguments[argument] & 0xFFFFFFFF}"
+
+
 def _directory(call: Call) -> str:
-    return os.readlink(f"/proc/{call.pid}/fd/{call.arguments[0] & 0xFFFFFFFF}")
+    return os.readlink(_descriptor(call, 0))
 
 
 def _text(call: Call, argument: int) -> str:

@@ -14,7 +14,7 @@ from omcore.host.linux import procfs
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     Key = tuple[str, int, bool]  # device, inode, and whether that is the number of a System V segment
 
@@ -22,7 +22,8 @@ MEMFD, SYSTEM_V, _NAMED_ANONYMOUS = "/memfd:", "/SYSV", "[anon_shmem:"
 _OF_THE_KERNEL = ("/[aio]", "/secretmem", "/dmabuf:")
 _HUGE = "/anon_hugepage"
 _NO_OTHER_NAME = (MEMFD, SYSTEM_V, "/dev/zero", _HUGE, _NAMED_ANONYMOUS)
-_NOT_TO_STAY = ("link_remap.", ".nfs")  # names that CRIU and NFS give to deleted files
+_NFS = ".nfs"
+_NOT_TO_STAY = ("link_remap.", _NFS)  # names that CRIU and NFS give to deleted files
 _MOST_SEARCHED = 2000  # the job is frozen meanwhile
 
 
@@ -56,16 +57,25 @@ def is_nameless(mapping: procfs.Mapping) -> bool:
     return mapping.deleted and mapping.path.startswith("/") and not mapping.path.startswith(_OF_THE_KERNEL)
 
 
+def is_kept_by_nfs(path: str) -> bool:
+    """Return whether this is the name under which NFS keeps a deleted file, until this node has closed it."""
+    return os.path.basename(path).startswith(_NFS)
+
+
+def _will_stay(path: str) -> bool:
+    return not path.endswith(procfs.DELETED) and not os.path.basename(path).startswith(_NOT_TO_STAY)
+
+
 def any_in(pids: list[int]) -> bool:
-    """Return whether any of these processes maps a nameless file, or has an unlinked file open that has other links."""
+    """Return whether any of these processes maps a nameless file, or uses a deleted file that still has a link."""
     for pid in pids:
         try:
             data = procfs.read(pid, "maps")
         except (FileNotFoundError, ProcessLookupError):
             continue
-        if procfs.DELETED.encode() in data or _NAMED_ANONYMOUS.encode() in data:
+        if any(mark.encode() in data for mark in (procfs.DELETED, _NAMED_ANONYMOUS, f"/{_NFS}")):
             return True
-    return any(about.st_nlink for _, _, _, about in _open_files(pids, only_deleted=True))
+    return any(about.st_nlink for _, _, _, about in _open_files(pids, lambda link: not _will_stay(link)))
 
 
 def any_linked_in(pids: list[int]) -> bool:
@@ -83,7 +93,7 @@ def any_linked_in(pids: list[int]) -> bool:
                         return True
                 except OSError:
                     continue  # unmapped meanwhile
-    return any(about.st_nlink for _, _, _, about in _open_files(pids, only_deleted=True))
+    return any(about.st_nlink for _, _, _, about in _open_files(pids, lambda link: link.endswith(procfs.DELETED)))
 
 
 def find(mappings: dict[int, list[procfs.Mapping]]) -> dict[Key, NamelessFile]:
@@ -96,10 +106,10 @@ def find(mappings: dict[int, list[procfs.Mapping]]) -> dict[Key, NamelessFile]:
         return found
     for its in mappings.values():
         for mapping in its:
-            if (file := found.get(key(mapping))) and not is_nameless(mapping):
+            if (file := found.get(key(mapping))) and not is_nameless(mapping) and _will_stay(mapping.path):
                 file.name = mapping.path
     opened: dict[int, list[tuple[int, int, str, os.stat_result]]] = {}
-    for row in _open_files(mappings, only_deleted=False):
+    for row in _open_files(mappings):
         opened.setdefault(row[3].st_ino, []).append(row)
     for file in found.values():
         lost = {mapping.path for _, mapping in file.mappings}
@@ -107,7 +117,7 @@ def find(mappings: dict[int, list[procfs.Mapping]]) -> dict[Key, NamelessFile]:
             # Btrfs and overlayfs show one device in stat() and another in /proc/PID/maps.
             if link in lost or device_of(about) == file.device:
                 file.handle = pid, fd
-                file.name = file.name if link.endswith(procfs.DELETED) else link
+                file.name = link if _will_stay(link) else file.name
         if not (file.name or file.never_named) and (file.handle or any(one.shared for _, one in file.mappings)):
             file.name = _name_in(file.inode, {os.path.dirname(path) for path in lost})
     return found
@@ -117,10 +127,10 @@ def name_of(about: os.stat_result, directory: str, pids: list[int]) -> str:
     """Find another name for a file unlinked from `directory`: there, in use by `pids`, or nearby; "" if none."""
     if name := _name_in(about.st_ino, [directory]):
         return name
-    used = [link for _, _, link, one in _open_files(pids, only_deleted=False) if os.path.samestat(one, about)]
+    used = [link for _, _, link, one in _open_files(pids) if os.path.samestat(one, about)]
     wanted = device_of(about), about.st_ino
     used += [one.path for pid in pids for one in procfs.maps(pid) if (one.device, one.inode) == wanted]
-    name = next((path for path in used if not path.endswith(procfs.DELETED)), "")
+    name = next(filter(_will_stay, used), "")
     return name or _name_in(about.st_ino, _around(directory, about.st_dev))
 
 
@@ -167,11 +177,13 @@ def device_of(about: os.stat_result) -> str:
     return f"{os.major(about.st_dev):02x}:{os.minor(about.st_dev):02x}"
 
 
-def _open_files(pids: Iterable[int], only_deleted: bool) -> Iterable[tuple[int, int, str, os.stat_result]]:
-    """Yield the PID, descriptor, link and status of the regular files that are open or executed."""
+def _open_files(
+    pids: Iterable[int], wanted: Callable[[str], bool] = bool
+) -> Iterable[tuple[int, int, str, os.stat_result]]:
+    """Yield PID, descriptor, link and status of the regular files that are open or executed, if the link is wanted."""
     pids = list(pids)
     for pid, fd, link in [*((pid, -1, _program(pid)) for pid in pids), *procfs.descriptors(pids)]:
-        if link.endswith(procfs.DELETED) or (link.startswith("/") and not only_deleted):
+        if link.startswith("/") and wanted(link):
             try:
                 about = os.stat(link_of(pid, fd))
             except OSError:

@@ -55,7 +55,7 @@ def correct(images: int, pids: list[int], links: dict[str, str], rootless: bool)
 
 def _instead_of(link: str, lost: str, pids: list[int]) -> str:
     """Return another name for a file that CRIU has really linked, and remove CRIU's link; "" if none is found."""
-    if os.path.basename(lost).startswith(".nfs"):
+    if nameless.is_kept_by_nfs(lost):
         return ""
     name = nameless.name_of(os.stat(link), os.path.dirname(link), pids)
     if name:
