@@ -92,7 +92,7 @@ def nfs(first: Machine, second: Machine) -> None:
     first.run(f"{starts} && systemctl --user is-enabled omview", "bea")
     bea.say("service install", second)
     second.run(f"{PROGRAM} join -", "bea", bea.say("invite").split()[-1])
-    until("both hear each other", lambda: bea.say("nodes --json").count('"up"') == 2)
+    _until_both_are_up(bea)
     keys = "find .local/state/omview -name node.key"
     assert len(first.run(keys, "bea").split()) == 2
     assert not (said := bea.say(f"run -- sh -c '{keys} 2>/dev/null; true'")), said
@@ -200,6 +200,11 @@ def _restore_on_first(bea: Work, awaited: str) -> None:
         second.wait()
         second.run(MOUNT, "root")
         bea.say("service install", second)
+        _until_both_are_up(bea)
+
+
+def _until_both_are_up(bea: Cluster) -> None:
+    until("both hear each other", lambda: bea.say("nodes --json").count('"up"') == 2)
 
 
 def automount(first: Machine, second: Machine) -> None:

@@ -12,7 +12,13 @@ from tools.machines.installed import FOLDER, PROGRAM, SUPPLIES
 from tools.machines.qemu import Machine
 from tools.machines.scenes import STEADY, Cluster, goes_on, in_order, restarts, spread, until
 
-SETTINGS = 'homes = ["*"]\nadopt = "auto"\nadopt_programs = ["awk"]\nguest_tasks = 50\nguest_memory = 536870912\n'
+SETTINGS = """homes = ["*"]
+adopt = "auto"
+adopt_programs = ["awk"]
+may_host = [2]
+guest_tasks = 50
+guest_memory = 536870912
+"""
 MINUTES = float(os.environ.get("MINUTES") or 60)
 
 
