@@ -10,20 +10,19 @@ from __future__ import annotations
 import os
 
 from omcore.capture import criu_images
+from omcore.capture.kinds.descriptors import nfs_links
 
 _PLACE = "rehearsal"
 _LEFT_OUT = ("filelocks.img", "fifo-data.img")
 _ONLY_READ = ("pages-", "ghost-file-")  # the others may be rewritten, while the originals are being sent
 _HEADER = 8  # two magic numbers
-_REMAP_TYPE, _LINKED = 3, 0  # of remap_file_path_entry in CRIU's images/remap-file-path.proto
 _LOCK_KIND, _LEASE = 1, 8  # of file_lock_entry in images/file-lock.proto
 
 
 def lay_out(images: int) -> int:
     """Make the rehearsal's images in a directory below the real ones, and open it; raises OSError or ValueError."""
     names = [name for name in os.listdir(images) if name.endswith(".img")]
-    remaps = criu_images.messages(images, "remap-fpath.img") if "remap-fpath.img" in names else []
-    if any(dict(remap).get(_REMAP_TYPE, _LINKED) == _LINKED for remap in remaps):
+    if nfs_links.has_other_links(images):
         raise ValueError("a restore would remove the link that CRIU has made for a deleted file")
     locks = criu_images.messages(images, "filelocks.img") if "filelocks.img" in names else []
     if criu_images.read_relay(images).get("leases") or any(dict(lock).get(_LOCK_KIND) == _LEASE for lock in locks):
@@ -36,6 +35,7 @@ def lay_out(images: int) -> int:
                 os.link(name, name, src_dir_fd=images, dst_dir_fd=place, follow_symlinks=False)
             else:
                 criu_images.write(place, name, criu_images.read(images, name)[: _HEADER if name in _LEFT_OUT else None])
+        nfs_links.rename_in_images(place)  # a restore uses its links up, and the real one needs them
     except (OSError, ValueError):
         remove(place)
         os.close(place)

@@ -88,10 +88,10 @@ class Restorer:
                 restore.on_rollback("its streams", self._job.forget)
                 restore.on_rollback("the memory that was copied ahead", self.store.close)
                 restore.on_rollback("the transfer of its pages", self._job.pages.over)
+                if call.get("rehearsal"):
+                    real, images = images, _for_rehearsal(images)
+                    os.close(real)
                 try:
-                    if call.get("rehearsal"):
-                        real, images = images, rehearsal.lay_out(images)
-                        os.close(real)
                     saved = self._prepare(restore, images)
                 except (ValueError, LookupError, TypeError) as error:
                     raise Refused(f"the relay state is damaged: {error}") from error
@@ -374,3 +374,10 @@ def _fingerprint_if_readable(images: int) -> fingerprint.Fingerprint | None:
         return fingerprint.read(images)
     except (OSError, ValueError):
         return None
+
+
+def _for_rehearsal(images: int) -> int:
+    try:
+        return rehearsal.lay_out(images)
+    except (ValueError, LookupError) as error:
+        raise Refused(f"a trial restore is not possible, because {error}") from error

@@ -39,9 +39,15 @@ class NfsLinks(Kind):
 
 def make_unique(images: int) -> list[bytes]:
     """Give a dump's NFS links unique names and return them; jobs in one directory would otherwise collide."""
-    new = {link: link + b"." + os.urandom(6).hex().encode() for link in _links(images)}
+    new = rename_in_images(images)
     for link, name in new.items():
         os.rename(link, name)
+    return list(new.values())
+
+
+def rename_in_images(images: int) -> dict[bytes, bytes]:
+    """Have the images name links that do not exist yet, and return the new name of each old one."""
+    new = {link: link + b"." + os.urandom(6).hex().encode() for link in _links(images)}
 
     def renamed(field: int, entry: int | bytes) -> int | bytes:
         if field != _AS_REGULAR:
@@ -53,7 +59,7 @@ def make_unique(images: int) -> list[bytes]:
 
     if new:
         criu_images.rewrite(images, _FILES, renamed)
-    return list(new.values())
+    return new
 
 
 def remove(links: list[bytes]) -> None:
@@ -73,8 +79,17 @@ def prepare(images: int) -> list[bytes]:
     return list(gone)
 
 
+def has_other_links(images: int) -> bool:
+    """Return whether CRIU has also linked a file that NFS does not keep; `prepare` cannot make that link again."""
+    return len(_all_links(images)) > len(_links(images))
+
+
 def _links(images: int) -> dict[bytes, bytes]:
-    """Map each of CRIU's links to the .nfs name of its file; raises OSError, ValueError or KeyError."""
+    return {link: file for link, file in _all_links(images).items() if os.path.basename(file).startswith(b".nfs")}
+
+
+def _all_links(images: int) -> dict[bytes, bytes]:
+    """Map each of CRIU's links to the name by which its file was opened; raises OSError, ValueError or KeyError."""
     try:
         remaps = [one for one in map(dict, criu_images.messages(images, _REMAPS)) if one.get(_KIND, _LINKED) == _LINKED]
     except FileNotFoundError:
@@ -82,5 +97,4 @@ def _links(images: int) -> dict[bytes, bytes]:
     files = map(dict, criu_images.messages(images, _FILES) if remaps else [])
     regular = (dict(criu_images.fields(file[_AS_REGULAR])) for file in files if _AS_REGULAR in file)
     names = {file[_ID]: bytes(file[_NAME]) for file in regular}
-    links = {names[remap[_REMAP]]: names[remap[_ORIGINAL]] for remap in remaps}
-    return {link: file for link, file in links.items() if os.path.basename(file).startswith(b".nfs")}
+    return {names[remap[_REMAP]]: names[remap[_ORIGINAL]] for remap in remaps}

@@ -30,7 +30,7 @@ _HOWS: tuple[How, ...] = ("been deleted", "been renamed", "grown", "been written
 _SLACK_NS = 10**9  # the times of files come from a coarse clock
 _SERVER_AHEAD_NS = 900 * 10**9  # a file server stamps files by its own clock
 _PASSING = re.compile(
-    r"/__pycache__(/|$)|/\.omview-(images-|undo)|/(link_remap\.\d+(\.[0-9a-f]{12})?|\.nfs[0-9a-f]{24})$"
+    r"/__pycache__(/|$)|/\.omview-(images-|undo)|/(link_remap\.\d+(\.[0-9a-f]{12})*|\.nfs[0-9a-f]{24})$"
 )
 """Python's cache, omview's own files, and the names that CRIU and NFS give to a deleted file while it is open."""
 
