@@ -352,13 +352,13 @@ def checkpoint(first: Machine, second: Machine) -> None:
 
 def closed_files(first: Machine, second: Machine) -> None:
     """m2 loses its power; its job resumes unasked, and the files that it had closed are as after a plain run"""
-    ana = Cluster(first, second)
+    ana, there = Cluster(first, second), Cluster(first, second, "~/.local/bin/omview")
     second.run("mkdir -p closing/plain closing/cut; touch closing/plain/hurry")
     second.run(f"cd closing/plain && sh -ec {shlex.quote(CLOSING)}")
     script = shlex.quote(f"cd closing/cut; {CLOSING}")
-    ana.say(f"run --detach --no-tty --checkpoint 1h --name closing -- sh -ec {script}", second)
+    there.say(f"run --detach --no-tty --checkpoint 1h --name closing -- sh -ec {script}", second)
     until("it has begun", lambda: not second.tries("test -s closing/cut/table")[0])
-    ana.say("checkpoint closing", second)
+    there.say("checkpoint closing", second)
     rows = int(second.run("wc -l <closing/cut/table"))
     until("it works on", lambda: int(second.run("wc -l <closing/cut/table")) > rows + 12)
     second.cut()
