@@ -355,6 +355,10 @@ ROWS = (
     unseen(
         "a lock on a file in `/tmp`, while the job is away", "It is on the job's copy, and holds nobody back at home."
     ),
+    unseen(
+        "in an adoption, closed files below `/run`, such as those in `XDG_RUNTIME_DIR`",
+        "It does not find them any more: each job has its own `/run`.",
+    ),
     unseen("changes to watched files while the job is frozen", "There is no inotify event."),
     unseen(
         "the times of a memory file, the nanoseconds in those of a deleted file, and the mode of a pipe",

@@ -79,7 +79,7 @@ def default_engine() -> tuple[str, ...]:
 def host_environment(base: Mapping[str, str], name: str) -> dict[str, str]:
     """Return the environment of a lab host: `base`, with the host's own XDG directories.
 
-    HOME, and with it XDG_DATA_HOME (where CRIU is stored), stay: hosts share the machine's file system.
+    HOME stays, and with it CRIU and the programs' caches.  An adopted program would lose a cache below /run.
     """
     env = dict(base)
     for variable in ("TMPDIR", "OMVIEW_NAME", "PYTHONDONTWRITEBYTECODE"):
@@ -88,7 +88,6 @@ def host_environment(base: Mapping[str, str], name: str) -> dict[str, str]:
         ("XDG_STATE_HOME", "state"),
         ("XDG_RUNTIME_DIR", "run"),
         ("XDG_CONFIG_HOME", "config"),
-        ("XDG_CACHE_HOME", "cache"),
     ):
         env[variable] = f"{HOST_ROOT}/{folder}"
     env["HOSTNAME"] = name

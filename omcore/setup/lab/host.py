@@ -79,7 +79,7 @@ def _set_up(plan: Plan, number: int) -> None:
     )
     env = host_environment(plan.environ, name)
     before = os.umask(0o077)
-    for folder in ("", "state", "run", "config", "cache"):
+    for folder in ("", "state", "run", "config"):
         os.mkdir(os.path.join(HOST_ROOT, folder))
     os.mkdir(COMMANDS)
     os.symlink(os.path.join(os.path.dirname(sys.executable), "omview"), f"{COMMANDS}/omview")
