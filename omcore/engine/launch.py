@@ -238,7 +238,7 @@ async def _start_background(
             break
         with contextlib.suppress(EngineUnreachable):
             return await connect(places.socket)
-        if child.poll() is not None and not _locked(places.state):
+        if child.poll() is not None and not is_locked(places.state):
             if not again:
                 break
             # It may have collided with another engine: either that answers now, or it has exited and ours can start.
@@ -262,13 +262,13 @@ async def wait_until_ended(system: bool = False) -> None:
     """Wait until a stopping engine has released its lock, so that another one can start."""
     places = places_of(system)
     deadline = time.monotonic() + STOP_S
-    while _locked(places.state):
+    while is_locked(places.state):
         if time.monotonic() > deadline:
             raise OmError("The engine has not ended yet.", f"Its log: {places.engine_log}")
         await asyncio.sleep(0.02)
 
 
-def _locked(state: Path) -> bool:
+def is_locked(state: Path) -> bool:
     """Return whether an engine holds this state directory."""
     try:
         with open(state / "lock", "rb") as lock:

@@ -7,6 +7,7 @@ import contextlib
 import os
 import signal
 import socket
+import time
 from pathlib import Path
 from typing import NamedTuple
 
@@ -57,6 +58,14 @@ def running(system: bool) -> Running | None:
     return None
 
 
+def running_or_starting(system: bool) -> Running | None:
+    """Find the engine as `running` does, but wait for one that is starting, as after it has left its cluster."""
+    state, deadline = launch.places_of(system).state, time.monotonic() + launch.START_S
+    while (found := running(system)) is None and launch.is_locked(state) and time.monotonic() < deadline:
+        time.sleep(engine_socket.AGAIN_S)
+    return found
+
+
 def call_off_restart(system: bool) -> bool:
     """Keep a crashed engine from being started again; return whether it would have been."""
     runtime = launch.places_of(system).runtime
@@ -82,7 +91,7 @@ async def stop(engine: Running) -> None:
 
 def restart(name: str, listen: tuple[str, ...], system: bool) -> None:
     """Replace the engine by one of this version, with the same options unless others are given.  Raises OmError."""
-    old = running(system)
+    old = running_or_starting(system)
     if old is not None:
         system = old.system
         load_config(launch.places_of(system).config)  # a mistake there must not leave the machine without an engine

@@ -29,7 +29,7 @@ def serve(name: str, listen: tuple[str, ...], daemon: bool, system: bool, stop: 
     if stop and restart:
         raise click.UsageError("--stop and --restart cannot be used together.")
     if stop:
-        if (old := replace_engine.running(system)) is None:
+        if (old := replace_engine.running_or_starting(system)) is None:
             if replace_engine.call_off_restart(system):
                 click.echo("The engine has crashed, and will not be started again.")
                 return

@@ -24,6 +24,28 @@ def omview(remote: Remote, *words: str, **env: str) -> str:
     return (done.stdout + done.stderr).decode("latin-1")
 
 
+SLOW_START = """
+import time
+from omcore.engine.node.node import Node
+from omview.__main__ import main
+renew = Node._renew
+Node._renew = lambda node: (print(flush=True), time.sleep(3), renew(node))
+main()
+"""
+
+
+@pytest.mark.long
+def test_an_engine_that_is_just_starting_is_stopped(remote: Remote) -> None:
+    words = [sys.executable, "-c", SLOW_START, "serve"]
+    with subprocess.Popen(words, env=remote.env, stdout=subprocess.PIPE) as engine:
+        try:
+            assert engine.stdout.readline()
+            assert omview(remote, "serve", "--stop") == "The engine has ended.\n"
+            assert engine.wait() == 0
+        finally:
+            engine.kill()
+
+
 @pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("change", ["omcore.FULL_VERSION = '0.2.0+other'", "omcore.protocol.codec.PROTO = 4"])
