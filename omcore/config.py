@@ -228,6 +228,7 @@ ALLOWED = {
     "keep_log_bytes": f"a whole number of bytes from 4096 to {1024 * MIB}",
 }
 ALLOWED["gossip"] = "a table with some of the keys " + ", ".join(GossipSettings.__struct_fields__)
+_WITH_NUMBERS = ("homes", "root_peers", "may_host", "users")
 MOST_BYTES = MIB  # of config.toml
 ENVIRONMENT = {"OMVIEW_NAME": "name", "OMVIEW_LOG_LEVEL": "log_level"}
 
@@ -261,7 +262,7 @@ def load_config(path: Path, environ: Mapping[str, str] | None = None) -> Config:
 def parse_config(raw: Mapping[str, object], source: str) -> Config:
     """Validate a table of settings; error messages name `source` as its origin.  Raises ConfigError."""
     try:
-        config = msgspec.convert(dict(raw), Config)
+        config = msgspec.convert({key: _numbers_as_words(key, value) for key, value in raw.items()}, Config)
     except msgspec.ValidationError as error:
         raise _explain(str(error), raw, source) from error
     if 0 < config.move_rate < 64 * 1024:
@@ -292,6 +293,13 @@ def parse_config(raw: Mapping[str, object], source: str) -> Config:
             f"gossip.stale_s takes {ALLOWED['gossip.stale_s']}",
         )
     return config
+
+
+def _numbers_as_words(key: str, value: object) -> object:
+    """Accept the numbers of nodes and users without quotes."""
+    if key in _WITH_NUMBERS and isinstance(value, list):
+        return [str(item) if type(item) is int and 0 <= item < 2**32 else item for item in value]
+    return value
 
 
 def move_ports(config: Config) -> range:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -123,3 +124,18 @@ def test_peers_need_host_and_port() -> None:
     for bad in ("ash", "ash:0", "ash:99999", "-oProxy=x:1 2", "[fd00::5]", "a:b:1"):
         with pytest.raises(ConfigError):
             parse_config({"peers": [bad]}, "file")
+
+
+def test_numbers_of_nodes_and_users_need_no_quotes(tmp_path: Path) -> None:
+    config = load_config(write(tmp_path, 'homes = [2, "3"]\nroot_peers = [4]\nmay_host = [5]\nusers = [998]'), {})
+    assert (config.homes, config.root_peers, config.may_host, config.users) == (("2", "3"), ("4",), ("5",), ("998",))
+    with pytest.raises(ConfigError, match="homes"):
+        load_config(write(tmp_path, "homes = [true]"), {})
+
+
+def test_the_examples_of_the_manual_are_accepted(tmp_path: Path) -> None:
+    pages = Path(__file__).parents[3].glob("docs/**/*.md")
+    examples = [text for page in pages for text in re.findall(r"```toml\n(.*?)```", page.read_text(), re.DOTALL)]
+    assert examples
+    for text in examples:
+        assert load_config(write(tmp_path, text), {}) != Config()
