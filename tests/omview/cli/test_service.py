@@ -234,6 +234,14 @@ def test_what_systemd_complains_of_is_one_sentence(
     assert "systemctl --user restart omview.service failed: Job for omview.service failed." in capsys.readouterr().err
 
 
+def test_a_mistake_in_the_settings_is_named_before_the_service_is_touched(systemd, capsys):
+    (settings := systemd.parent / "config/omview").mkdir(parents=True)
+    (settings / "config.toml").write_text('port = "many"')
+    assert run_cli(["service", "install", "--user"]) == 1
+    assert "config.toml: port = " in capsys.readouterr().err
+    assert not systemd.exists()
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root installs the engine for all users")
 def test_root_installs_the_engine_of_all_users_from_where_only_root_writes(
     systemd: Path, monkeypatch: pytest.MonkeyPatch
