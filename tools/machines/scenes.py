@@ -352,19 +352,19 @@ def checkpoint(first: Machine, second: Machine) -> None:
 
 def closed_files(first: Machine, second: Machine) -> None:
     """m2 loses its power; its job resumes unasked, and the files that it had closed are as after a plain run"""
-    ana, there = Cluster(first, second), Cluster(first, second, "~/.local/bin/omview")
+    ana, there = Cluster(first, second), "~/.local/bin/omview"
     second.run("mkdir -p closing/plain closing/cut; touch closing/plain/hurry")
     second.run(f"cd closing/plain && sh -ec {shlex.quote(CLOSING)}")
     script = shlex.quote(f"cd closing/cut; {CLOSING}")
-    there.say(f"run --detach --no-tty --checkpoint 1h --name closing -- sh -ec {script}", second)
+    second.run(f"{there} run --detach --no-tty --checkpoint 1h --name closing -- sh -ec {script}")
     until("it has begun", lambda: not second.tries("test -s closing/cut/table")[0])
-    there.say("checkpoint closing", second)
+    second.run(f"{there} checkpoint closing")
     rows = int(second.run("wc -l <closing/cut/table"))
     until("it works on", lambda: int(second.run("wc -l <closing/cut/table")) > rows + 12)
     second.cut()
     second.start()
     second.wait()
-    second.run("touch closing/cut/hurry; ~/.local/bin/omview serve --daemon")
+    second.run(f"touch closing/cut/hurry; {there} serve --daemon")
     until("it has ended", lambda: ana.job("closing").get("state") == "ended", 2 * PATIENCE_S)
     assert ana.job("closing")["status"] == 0, ana.say("logs closing")
     second.run("diff -r closing/plain closing/cut")
