@@ -24,23 +24,32 @@ def omview(remote: Remote, *words: str, **env: str) -> str:
     return (done.stdout + done.stderr).decode("latin-1")
 
 
-SLOW_START = """
-import time
+HELD_START = """
+import os
 from omcore.engine.node.node import Node
 from omview.__main__ import main
 renew = Node._renew
-Node._renew = lambda node: (print(flush=True), time.sleep(3), renew(node))
+Node._renew = lambda node: (print(flush=True), os.read(0, 1), renew(node))
+main()
+"""
+STOP_THAT_LETS_IT_ON = """
+import os
+from omcore.engine import replace_engine
+from omview.__main__ import main
+running = replace_engine.running
+replace_engine.running = lambda system: (running(system), os.write(2, b"."))[0]
 main()
 """
 
 
 @pytest.mark.long
 def test_an_engine_that_is_just_starting_is_stopped(remote: Remote) -> None:
-    words = [sys.executable, "-c", SLOW_START, "serve"]
-    with subprocess.Popen(words, env=remote.env, stdout=subprocess.PIPE) as engine:
+    words = [sys.executable, "-c", HELD_START, "serve"]
+    stop = [sys.executable, "-c", STOP_THAT_LETS_IT_ON, "serve", "--stop"]
+    with subprocess.Popen(words, env=remote.env, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as engine:
         try:
             assert engine.stdout.readline()
-            assert omview(remote, "serve", "--stop") == "The engine has ended.\n"
+            assert subprocess.check_output(stop, env=remote.env, stderr=engine.stdin) == b"The engine has ended.\n"
             assert engine.wait() == 0
         finally:
             engine.kill()
