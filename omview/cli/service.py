@@ -20,15 +20,15 @@ def service() -> None:
 @click.option("--print", "only_print", is_flag=True, help="Print the unit and do nothing.")
 def install(system: bool | None, only_print: bool) -> None:
     """Install the unit, and start it now and at every boot. Run this again after an update."""
-    from omcore.common import paths
     from omcore.config import load_config
+    from omcore.engine.launch import places_of
     from omcore.setup.local.systemd import Service
 
     found = Service(_which(system))
     if only_print:
         click.echo(found.text(), nl=False)
         return
-    load_config((paths.system_paths() if found.system else paths.find_paths()).config)  # systemd would hide its error
+    load_config(places_of(found.system).config)  # systemd would hide its error
     for line in found.install():
         click.echo(line)
 

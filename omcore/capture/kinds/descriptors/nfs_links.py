@@ -10,6 +10,7 @@ import os
 
 from omcore.capture import criu_images
 from omcore.capture.kind import Kind, Tree
+from omcore.capture.kinds.memory.nameless import is_kept_by_nfs
 
 _FILES, _REMAPS = "files.img", "remap-fpath.img"
 _ORIGINAL, _REMAP, _KIND, _LINKED = 1, 2, 3, 0  # in CRIU's images/remap-file-path.proto
@@ -85,7 +86,7 @@ def has_other_links(images: int) -> bool:
 
 
 def _links(images: int) -> dict[bytes, bytes]:
-    return {link: file for link, file in _all_links(images).items() if os.path.basename(file).startswith(b".nfs")}
+    return {link: file for link, file in _all_links(images).items() if is_kept_by_nfs(os.fsdecode(file))}
 
 
 def _all_links(images: int) -> dict[bytes, bytes]:
