@@ -1,10 +1,12 @@
 """Programs that judge their own results, in a terminal and under automatic balancing.  Nothing is moved manually."""
 
 import json
+import math
 import os
 import re
 import shutil
 import time
+import timeit
 from pathlib import Path
 
 import pytest
@@ -43,6 +45,12 @@ def cluster(shared):
         yield made
 
 
+def scale():
+    """How often the workloads repeat their work, so that they outlast the balancer's first move on a fast machine too."""
+    seconds = min(timeit.repeat("total = 0\nfor i in range(1_500_000): total += i & 7", number=1, repeat=3))
+    return math.ceil(0.2 / seconds)
+
+
 def parts_that_left(cluster, job):
     decisions = json.loads(cluster.omview("node1", "decisions", "--json").stdout)
     return [one for one in decisions if one["name"].startswith(f"{job}/") and one["outcome"] == "done"]
@@ -67,7 +75,8 @@ def run(cluster, folder, name):
     job = Path(name).stem
     place = shutil.copytree(PROGRAMS / folder, (cluster.mounted if name in ON_NETWORK else cluster.shared) / job)
     command = COMMANDS.get(name) or f"exec {RUNNERS[Path(name).suffix]} {name}"
-    screen = Screen(cluster.words("node1", "omview", "run", "--name", job, "--", "sh", "-c", command), cwd=place)
+    words = "omview", "run", "--name", job, "--", "env", f"SCALE={scale()}", "sh", "-c", command
+    screen = Screen(cluster.words("node1", *words), cwd=place)
     try:
         cluster.until(job, state="running")
         if name not in TOO_FEW:

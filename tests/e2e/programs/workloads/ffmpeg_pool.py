@@ -2,10 +2,12 @@ import hashlib
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
+from common import SCALE
+
 
 def convert(n):
     subprocess.run(
-        f"ffmpeg -y -f lavfi -i testsrc2=d=10:s=640x360 -threads 1 -c:v libx264 out{n}.mp4".split(),
+        f"ffmpeg -y -f lavfi -i testsrc2=d={10 * SCALE}:s=640x360 -threads 1 -c:v libx264 out{n}.mp4".split(),
         capture_output=True,
         check=True,
     )
