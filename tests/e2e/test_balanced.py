@@ -46,7 +46,7 @@ def cluster(shared):
 
 
 def scale():
-    """How often the workloads repeat their work, so that they outlast the balancer's first move on a fast machine too."""
+    """The factor for the workloads' sizes, so that they outlast the balancer's first move on a fast machine too."""
     seconds = min(timeit.repeat("total = 0\nfor i in range(1_500_000): total += i & 7", number=1, repeat=3))
     return math.ceil(0.2 / seconds)
 
