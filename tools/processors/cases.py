@@ -41,7 +41,7 @@ _RETURNS = partial(travels, returns=True)
 _KEEPS_AVX512 = partial(stays, reason="uses AVX-512")
 _KEEPS_V3 = partial(stays, reason="wrong results without a fault")
 
-_OVERWRITTEN = Without("widening", r"ended (.*overwritten|with \((135|139),)")  # a crash, if it hits a pointer
+_OVERWRITTEN = Without("widening", r"ended (.*overwritten|.*with \((135|139),)")  # a crash, if it hits a pointer
 _HALVED = Without("conversion", "ymm3 = 1 2 0 0")
 _SIGILL = Without("catching", "ended .*own handler")
 _UNMASKED = Without("masking", "did not move .* uses AVX-512|node and moves")
@@ -92,6 +92,8 @@ CASES = (
     Case("go-common", "xex", _COMMON, "./sums", needs=_MASKS),
     # By itself Java avoids AVX-512 on early Skylakes.  With the option it uses as much as CPUID shows.
     Case("java-common", "xhx", _COMMON, "java -Xmx64m -XX:UseAVX=3 -XX:-PrintWarnings Sums", _UNMASKED, _MASKS),
+    # The nodes have a Python that reads its own /proc/PID/stat in each fork.
+    Case("start-times", "xhx", travels, "env OMVIEW_START_TIMES=1 ./victim lazy", needs=""),
     Case("ud2", "xh", travels, "./victim ud2", needs=""),
     Case("fma4", "xh", _RETURNS, "./victim fma4", needs="adx -sse4a"),
     Case("keys", "xh", partial(stays, reason="protection key"), "./victim keys", needs="ospke"),

@@ -37,6 +37,7 @@ _EDITED = ("stat", "status", "statm", "comm", "cmdline")
 _REFRESH_S = 0.1
 _SPARE_FDS = 512
 _F_SETOWN_EX, _F_OWNER_TID = 15, bytes(4)
+_plain_fork = os.fork
 
 # SIGIO goes to the thread itself.  The pod of a part reads signals for its parent, and could take one for the process.
 _server: list[int] = []  # its thread ID, once it runs
@@ -61,6 +62,26 @@ def start() -> None:
         os.rmdir(_REAL)
         raise OSError(11, f"the pod cannot start a thread: {error}") from error
     started.acquire()
+    os.fork = _fork_without_own_lease
+
+
+def _fork_without_own_lease() -> int:
+    """Take the place of os.fork(), wherever the pod calls it.
+
+    From Python 3.12 on that opens /proc/self/stat while no other thread can run, so nobody would release the lease.
+    """
+    with _lock:
+        if (own := _leased.get((os.getpid(), "stat"))) is not None:
+            _lease(own, fcntl.F_UNLCK)
+            _wake_server()  # it makes a new leased file, as soon as it gets the lock
+        if (pid := _plain_fork()) == 0:
+            os.fork = _plain_fork
+        return pid
+
+
+def _wake_server() -> None:
+    if _server:
+        syscalls.signal_thread(os.getpid(), _server[0], _signal.SIGIO)
 
 
 def cover(starts: dict[int, int]) -> None:
@@ -167,8 +188,7 @@ def take_over_open_files() -> None:
                 _given[file] = ours[target], "stat"
         elif target in kernels and (info := procfs.fdinfo(holder, fd))["pos"] == "0":
             _replace(holder, fd, int(info["flags"], 8), kernels[target])
-    if _server:
-        syscalls.signal_thread(os.getpid(), _server[0], _signal.SIGIO)
+    _wake_server()
 
 
 def _replace(holder: int, fd: int, flags: int, pid: int) -> None:
