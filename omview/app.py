@@ -7,6 +7,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import time
 import weakref
@@ -163,6 +164,8 @@ class OmView(App[int]):
 
     def on_load(self) -> None:
         """Start the feed, so that the first snapshot arrives while the first screen is built."""
+        # From Python 3.12 on Textual starts tasks eagerly, so widgets would start before the app has a screen.
+        asyncio.get_running_loop().set_task_factory(None)
         if self._first is not None:
             self.book = self._first.look.book
             self.feed.pass_on(self._first.look.view)
