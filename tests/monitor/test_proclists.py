@@ -301,6 +301,7 @@ async def test_a_node_cannot_fill_our_memory(monkeypatch: pytest.MonkeyPatch) ->
 async def test_two_faces_share_one_scan() -> None:
     pair = Pair()
     faces = [Face(pair.lists[1], (1,)) for _ in range(3)]
+    await asyncio.sleep(0)  # they follow now; a scan that nobody follows is forgotten
     await pair.lists[1].scan(pair.now, 10.0)
     for face in faces:
         await face.settle()

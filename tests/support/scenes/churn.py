@@ -19,6 +19,7 @@ from typing import Any
 PAGE, PAGES = 4096, 256
 SIZE = PAGE * PAGES
 PRIVATE, SHARED, FIXED = 0x22, 0x21, 0x10
+MADV_FREE = 8  # conda's Python lacks the name
 libc = ctypes.CDLL(None, use_errno=True)
 libc.syscall.restype = ctypes.c_long
 NUMBERS = {"pread": 17, "mmap": 9, "mprotect": 10, "munmap": 11, "mremap": 25, "madvise": 28}
@@ -68,7 +69,7 @@ class Region:
 
     def free_and_reuse(self, page: int) -> None:
         self.check([page])
-        call("madvise", self.at + page * PAGE, PAGE, mmap.MADV_FREE)
+        call("madvise", self.at + page * PAGE, PAGE, MADV_FREE)
         ctypes.memset(self.at + page * PAGE, 0, PAGE)
         self.tags[page] = 0
 
