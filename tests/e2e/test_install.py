@@ -134,6 +134,17 @@ def test_installed_it_works_and_removed_it_is_gone(shell: Shell, way: str) -> No
         assert shell(f"head -n 1 < <({on} omview logs --follow pool 2>&1)") == "ready\n"
         shell(f"{on} omview migrate pool node2")
         assert shell(f"{on} omview logs --follow pool") == "ready\n2 2 2\n"
+        # Newer Pythons fork and start tasks in other ways.
+        shell(f"{on} omview run -d --name old -- env OMVIEW_START_TIMES=1 sleep 999")
+        shell(f"{on} sh -ec 'omview migrate old node2; omview migrate old home; omview kill old'")
+        tmux = "tmux -S ~/run/tmux"
+        shell(f"{tmux} new-session -d '{on} omview'")
+        try:
+            for shown, key in (("node2", "?"), ("keys and symbols", "Escape")):
+                shell(f"timeout 60 sh -c 'until {tmux} capture-pane -p | grep -q \"{shown}\"; do sleep 0.1; done'")
+                shell(f"{tmux} send-keys '{key}'")
+        finally:
+            shell(f"{tmux} kill-server || true")
         # Every other descriptor is closed for a job that inherits one.
         assert shell(f"{on} sh -c 'timeout 60 omview run -- sh -c \"echo three >&3\" 3>&1'") == "three\n"
         if shutil.which("sshfs") and sftp_server() and os.access("/dev/fuse", os.W_OK):
