@@ -41,7 +41,7 @@ _RETURNS = partial(travels, returns=True)
 _KEEPS_AVX512 = partial(stays, reason="uses AVX-512")
 _KEEPS_V3 = partial(stays, reason="wrong results without a fault")
 
-_OVERWRITTEN = Without("widening", r"ended (.*overwritten|.*with \((135|139),)")  # a crash, if it hits a pointer
+_OVERWRITTEN = Without("widening", r"ended (.*overwritten|(early )?with \((135|139),)")  # a pointer was hit
 _HALVED = Without("conversion", "ymm3 = 1 2 0 0")
 _SIGILL = Without("catching", "ended .*own handler")
 _UNMASKED = Without("masking", "did not move .* uses AVX-512|node and moves")
