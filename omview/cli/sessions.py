@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import signal
 import sys
 
 import click
@@ -17,6 +16,7 @@ from omview import format as fmt
 from omview.cli.connect import first_view, with_client
 from omview.cli.find import find_node, node_name
 from omview.cli.output import Cell, Column, as_json, print_json, print_line, print_table
+from omview.disconnecting import end_session
 from omview.json_text import Json
 from omview.model.sessions import IDLE_S, Path, in_front, paths, sums
 
@@ -108,7 +108,7 @@ def disconnect(where: str, yes: bool) -> None:
         click.echo(f"           and {one.count - len(one.procs)} more")
     if not yes and not click.confirm("Disconnect?"):
         raise Refused("Nothing was done.")
-    with_client(lambda client: client.signal_process(one.holder, signal.SIGTERM))
+    with_client(lambda client: end_session(client, one, where.partition(":")[0]))
     click.echo(f"Disconnected {one.user} from {where}.")
 
 

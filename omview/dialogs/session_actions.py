@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import signal
-
 from omcore.types import ProcKey, ProcView, SessionView
 from omview.context import AppContext, ProcessesToShow, confirm
 from omview.dialogs import job_actions
+from omview.disconnecting import end_session
 from omview.model.cluster import live_job, node_name
 from omview.model.sessions import to_move
 
@@ -40,8 +39,8 @@ def ask_disconnect(om: AppContext, session: SessionView) -> None:
 
 
 async def _end(om: AppContext, session: SessionView) -> None:
-    await om.feed.client.signal_process(session.holder, signal.SIGTERM)
-    where = node_name(om.view, session.key.node) if om.view is not None else ""
+    where = node_name(om.view, session.key.node) if om.view is not None else "its node"
+    await end_session(om.feed.client, session, where)
     om.sentence("disconnect", f"Disconnected {session.user} from {where}.")
 
 

@@ -16,10 +16,13 @@ from pathlib import Path
 import pytest
 
 from omcore.common.paths import SHARED_MEMORY
-from omcore.errors import UsageError
+from omcore.errors import OmError, UsageError
+from omcore.host.linux.proc import stat
 from omcore.host.sensors.sessions import parse_connection
 from omcore.protocol.requests import SessionsSeen
 from omcore.types import Connection, SessionView, replace
+from omview import disconnecting
+from omview.disconnecting import end_session
 from omview.model.sessions import paths, to_move
 from tests.support import sshkit
 from tests.support.addkit import OMVIEW
@@ -44,10 +47,10 @@ def there(root: Path) -> Iterator[Sshd]:
 
 
 @asynccontextmanager
-async def logged_in(*words: str) -> AsyncIterator[asyncio.subprocess.Process]:
+async def logged_in(*words: str, stdout=subprocess.DEVNULL) -> AsyncIterator[asyncio.subprocess.Process]:
     """An ssh that is there for as long as the context lasts, unless it ends by itself."""
     client = await asyncio.create_subprocess_exec(
-        *words, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+        *words, stdin=subprocess.PIPE, stdout=stdout, stderr=subprocess.DEVNULL
     )
     try:
         yield client
@@ -177,10 +180,7 @@ async def test_what_runs_as_a_job_is_called_by_its_own_name_and_not_by_what_stan
 
 async def test_a_line_appears_in_its_terminal_and_a_disconnect_ends_it(ash: Engine, birch: Engine, there: Sshd) -> None:
     await pair(ash, birch)
-    client = await asyncio.create_subprocess_exec(
-        *there.words("sleep", "1005.7"), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
-    )
-    try:
+    async with logged_in(*there.words("sleep", "1005.7"), stdout=subprocess.PIPE) as client:
         answer = await seen(birch, lambda answer: [one for one in running(answer, "sleep 1005.7") if one.key.node == 1])
         one = next(one for one in running(answer, "sleep 1005.7") if one.key.node == 1)
         assert await birch.client.tell(one.key, "the node goes down at \x1b[2Jsix")  # by the other node
@@ -191,13 +191,41 @@ async def test_a_line_appears_in_its_terminal_and_a_disconnect_ends_it(ash: Engi
         assert b"\x1b" not in line
         with pytest.raises(UsageError, match="has ended"):
             await ash.client.tell(replace(one.key, start=one.key.start + 1), "x")
-        await birch.client.signal_process(one.holder, 15)
+        await end_session(birch.client, one, "ash")
         async with asyncio.timeout(20):
             assert await client.wait() != 0
-    finally:
-        if client.returncode is None:
-            client.kill()
-            await client.wait()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only the sshd of a login by root catches SIGTERM")
+@pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")
+async def test_a_disconnect_ends_an_sshd_that_overlooks_the_first_signal(ash: Engine, there: Sshd) -> None:
+    async with logged_in(*there.words("sleep", "1006.7"), stdout=subprocess.PIPE) as client, asyncio.timeout(50):
+        (one,) = running(await seen(ash, lambda answer: running(answer, "sleep 1006.7")), "sleep 1006.7")
+        # Holds sshd between sending the line and waiting again, as a busy machine does now and then.
+        delay = ("-o", os.devnull, "-e", "inject=write:delay_exit=1500000:when=1", "-p", str(one.holder.pid))
+        tracer = await asyncio.create_subprocess_exec("strace", *delay, stderr=subprocess.PIPE)
+        assert b"attached" in await tracer.stderr.readline()
+        await ash.client.tell(one.key, "six")
+        await client.stdout.readuntil(b"six")
+        await end_session(ash.client, one, "ash")
+        assert await client.wait() != 0
+        await tracer.wait()
+
+
+async def test_a_disconnect_that_has_no_effect_says_so(ash: Engine, there: Sshd, monkeypatch) -> None:
+    monkeypatch.setattr(disconnecting, "WAIT_S", 0.3)
+    async with logged_in(*there.words("exec -a cat1007 cat", terminal=False)) as client, asyncio.timeout(50):
+        (one,) = running(await seen(ash, lambda answer: running(answer, "cat1007")), "cat1007")
+        os.kill(one.holder.pid, signal.SIGSTOP)
+        try:
+            await seen(ash, lambda answer: stat(one.holder.pid).state == "T")
+            with pytest.raises(OmError, match="on ash has not ended") as failure:
+                await end_session(ash.client, one, "ash")
+            assert client.returncode is None
+        finally:
+            os.kill(one.holder.pid, signal.SIGKILL)
+        assert failure.value.hint == f"On ash: kill -KILL {one.holder.pid}"
+        assert await client.wait() != 0
 
 
 async def test_a_process_that_only_calls_itself_so_is_no_session(ash: Engine) -> None:

@@ -692,6 +692,7 @@ class DemoClient(Client):
 
     async def signal_process(self, key: ProcKey, signum: int) -> None:
         self.calls.append(("signal_process", key, signum))
+        self.people = replace(self.people, sessions=tuple(one for one in self.people.sessions if one.holder != key))
 
     async def close(self) -> None:
         self.calls.append(("close",))

@@ -965,6 +965,7 @@ async def test_a_session_ends_only_after_a_yes() -> None:
     client = demo.DemoClient()
     async with running(client, "5", size=(80, 24)) as (app, pilot):
         await shows(app, pilot, "laptop → atlas")
+        first = client.people.sessions[0]
         await pilot.press("X")
         await shows(app, pilot, "lose their terminal")
         assert "ffmpeg" in text(app)
@@ -975,7 +976,8 @@ async def test_a_session_ends_only_after_a_yes() -> None:
         await shows(app, pilot, "lose their terminal")
         await pilot.press("y")
         call = await asked(client, pilot, "signal_process")
-        assert call[1:] == (client.people.sessions[0].holder, 15)
+        assert call[1:] == (first.holder, 15)
+        await shows(app, pilot, f"Disconnected {first.user} from")
 
 
 async def test_decisions_say_why_and_what_was_seen() -> None:

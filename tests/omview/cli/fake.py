@@ -277,6 +277,7 @@ class FakeClient(Client):
 
     async def signal_process(self, key: ProcKey, signum: int) -> None:
         self.told.append(("signal_process", key, signum))
+        self.people = replace(self.people, sessions=tuple(one for one in self.people.sessions if one.holder != key))
 
     async def close(self) -> None:
         self.closed = True
