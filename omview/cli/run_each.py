@@ -229,7 +229,10 @@ class Each:
         """Run one line once, on a node that has its programs if there is one."""
         plain = task_lines.spec_of(self._spec, self._rules.shell, number, line)
         refusals = interruptions = 0
-        while refusals < len(self._nodes) and not self.stopping:
+        while self._nodes.has_choice and refusals <= len(self._nodes) and not self.stopping:
+            if self._nodes.newcomers:
+                self._nodes.add_newcomers(await first_view(client))
+                continue
             spec, cores = self._nodes.place(plain, line, failed_on)
             if 0 < cores <= len(self._streams) and not (self._rules.at_once or failed_on):
                 self._one_ended.clear()
@@ -247,7 +250,9 @@ class Each:
                 no_node_left = isinstance(error, Refused) and cores and not error.node
                 if not (error.missing or no_node_left):
                     raise
-                refusals += 1 if self._nodes.refused(error) else len(self._nodes)
+                if not self._nodes.refused(error):
+                    break
+                refusals += 1
         return ("it was not started", "") if self.stopping else await self._one(client, plain, line, courier)
 
     async def _one(self, client: SocketClient, spec: RunSpec, line: str, courier: Courier) -> tuple[str, str]:

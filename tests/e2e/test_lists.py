@@ -89,18 +89,28 @@ def test_posix_lines_give_what_they_give_in_sh(typed, place, shell, own):
     assert said.stdout == f"{wanted}x1 x2\n", said.stderr
 
 
-@pytest.mark.parametrize("how", ["omview wait $(omview run -d --each list)", "omview run --each list"])
+WAYS = ["omview wait $(omview run -d --each list)", "omview run --each list"]
+
+
+def with_late_nodes(how):
+    """node2 and node3 take lines only once the first has begun.  The file `hold` exists until then."""
+    later = "until [ -e began ]; do sleep 0.05; done; omview node node2,node3 block off >&2; rm hold"
+    return f"touch hold; omview node node2,node3 block on >&2; {how} & {later}; wait $!"
+
+
+@pytest.mark.parametrize("how", [*WAYS, *map(with_late_nodes, WAYS)], ids=["queued", "attached", "q-late", "a-late"])
 def test_nodes_that_lack_the_program_use_up_no_lines(typed, place, how):
     (place / "list").write_text("".join(f"echo {n} >>began; mysim {n} | cat >>ended\n" for n in range(12)))
     own = f"/tmp/{place.name}"
-    said = typed(f"mkdir {own}; echo 'sleep 1; echo $1' >{own}/mysim; chmod +x {own}/mysim; PATH={own}:$PATH; {how}")
+    mysim = "while [ -e hold ]; do sleep 0.05; done; sleep 1; echo $1"
+    said = typed(f"mkdir {own}; echo '{mysim}' >{own}/mysim; chmod +x {own}/mysim; PATH={own}:$PATH; {how}")
     assert (said.returncode, "mysim was not found on node2 and node3" in said.stderr) == (0, True), said.stderr
     for log in ("began", "ended"):
         assert sorted(map(int, (place / log).read_text().split())) == list(range(12))
 
 
 @long
-@pytest.mark.parametrize("how", ["omview wait $(omview run -d --each list)", "omview run --each list"])
+@pytest.mark.parametrize("how", [*WAYS, with_late_nodes(WAYS[1])], ids=["queued", "attached", "late"])
 def test_a_node_that_fails_gets_few_lines_and_none_runs_twice(typed, place, how):
     (place / "list").write_text("echo $OMVIEW_TASK >>began; [ $(uname -n) != node3 ] && sleep 2 && echo >>ended\n" * 30)
     assert "tasks failed on node3, but succeeded on node1 and node2" in typed(how).stderr
