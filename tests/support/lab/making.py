@@ -43,6 +43,7 @@ def lab_of_three(shared: Path, cached: str = "", settings: tuple[str, ...] = ())
         raise
     made = Cluster(name, shared, mounted)
     try:
+        made.until_all_are_up()
         yield made
     finally:
         made.close()
