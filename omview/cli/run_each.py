@@ -88,7 +88,8 @@ class Tally(msgspec.Struct):
     def summary(self, where: str) -> str:
         """Return the final counts as one line. `where` is the file that holds the failed commands."""
         took = fmt.age(time.monotonic() - self.began)
-        words = f"{self.total} commands in {took}: {self.done} done, {len(self.bad) - self.not_begun} failed"
+        commands = fmt.count(self.total, "command")
+        words = f"{commands} in {took}: {self.done} done, {len(self.bad) - self.not_begun} failed"
         words += f", {self.not_begun} not started" if self.not_begun else ""
         return words + (f", they are in {clean(where, 1000)}" if where else "")
 
