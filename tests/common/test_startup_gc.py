@@ -12,9 +12,9 @@ from omcore.common import startup
 
 @pytest.fixture(autouse=True)
 def as_before() -> Iterator[None]:
+    """Nothing is unfrozen afterwards: that would include all that conftest.py has frozen, and slow the worker."""
     before = gc.get_threshold()
     yield
-    gc.unfreeze()
     gc.set_threshold(*before)
     gc.enable()
 
@@ -28,6 +28,7 @@ def test_it_is_left_alone_while_a_program_loads() -> None:
 
 
 def test_who_only_calls_a_verb_keeps_his_own_ways() -> None:
-    before = gc.get_threshold(), gc.get_freeze_count()
+    threshold, young = gc.get_threshold(), []
     startup.loaded()
-    assert (gc.get_threshold(), gc.get_freeze_count()) == before
+    assert gc.get_threshold() == threshold
+    assert any(one is young for one in gc.get_objects())  # which leaves out what is frozen
