@@ -173,8 +173,7 @@ def test_a_job_on_a_dead_node_is_requeued_or_fails(shared):
     for lab in lab_of_three(shared, settings=("restart_after_s = 20",)):
         sh = slurmkit.Desk(lab, slurmkit.install(lab))
         script = f"--wrap 'echo $SLURM_RESTART_COUNT $SLURMD_NODENAME; {GATE}'"
-        sh.until(lambda sh=sh: sh("omview nodes --json").count('"up"') == 3)  # node2 is to be the witness
-        sh("omview node node2 block on")
+        sh("omview node node2 block on")  # node2 is to be the witness
         again = sh(f"sbatch --parsable -x node1 -o again --open-mode append {script}")
         never = sh(f"sbatch --parsable -x node1 -o never --no-requeue {script}")
         sh.until(lambda sh=sh: sh.read("again") and sh.read("never"))
