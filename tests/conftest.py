@@ -47,6 +47,13 @@ def pytest_collection_finish() -> None:
     gc.set_threshold(10_000)
 
 
+@pytest.hookimpl(trylast=True)  # after the session's fixtures have ended
+def pytest_sessionfinish() -> None:
+    """A worker that takes five seconds to exit is interrupted, and pytest's five last collections can take that."""
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item):
     """In a lab, `python3` is this interpreter.  The user's own may be a script that starts one, as pyenv's is."""
