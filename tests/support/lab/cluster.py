@@ -118,13 +118,6 @@ class Cluster:
             time.sleep(0.05)  # the CPU is for what is awaited
         raise AssertionError(f"{job} never had {fields}: {self.jobs(node).get(job)}")
 
-    def until_all_are_up(self) -> None:
-        """Wait until node1 has heard the load of each host; in a new lab that takes a round of gossip."""
-        deadline = time.monotonic() + SECONDS
-        while {node["state"] for node in json.loads(self.omview("node1", "nodes", "--json").stdout)} != {"up"}:
-            assert time.monotonic() < deadline, self.omview("node1", "nodes").stdout
-            time.sleep(0.05)
-
     def engine(self, node: str) -> list[str]:
         """PIDs of the engine of a host, as seen there."""
         script = (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import tempfile
 import uuid
@@ -16,6 +17,7 @@ from omcore.forwarding import fuse
 from omcore.host.criu import find_criu
 from omcore.setup import lab
 from tests.support.lab.cluster import TICKER, Cluster
+from tests.support.lab.netkit import eventually
 
 
 def shared_directory() -> Iterator[Path]:
@@ -24,6 +26,10 @@ def shared_directory() -> Iterator[Path]:
     (directory / "ticker.py").write_text(TICKER)
     yield directory
     shutil.rmtree(directory)
+
+
+def _states(cluster: Cluster) -> set[str]:
+    return {node["state"] for node in json.loads(cluster.omview("node1", "nodes", "--json").stdout)}
 
 
 def lab_of_three(shared: Path, cached: str = "", settings: tuple[str, ...] = ()) -> Iterator[Cluster]:
@@ -43,7 +49,7 @@ def lab_of_three(shared: Path, cached: str = "", settings: tuple[str, ...] = ())
         raise
     made = Cluster(name, shared, mounted)
     try:
-        made.until_all_are_up()
+        eventually(lambda: _states(made) == {"up"})  # in a new lab that takes a round of gossip
         yield made
     finally:
         made.close()
