@@ -51,8 +51,6 @@ def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: 
         own[deputy_files.ENTRY] = {"files": seekable}
     if root.pid in carried.asleep:
         own["stopped"] = int(signal.SIGTSTP)
-    if tree.get("relay", {}).get("channels"):
-        own["version"] = 4  # an older pod would leave them out
     carried.fix_images(images, found, settings.usual())
     return carried.save(images, found, clocks.Clock(clocks.offset(), root.pid), own)
 

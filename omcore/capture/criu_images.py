@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 RELAY = "relay.img"
+RELAY_VERSION = 8
 _TTY = "tty-info.img"
 MAX_RELAY = 32 << 20
 _HEADER = 8  # two magic numbers
@@ -34,7 +35,7 @@ def read_relay(images: int) -> dict[str, Any]:
     """Read relay.img, the job's streams and other state that CRIU does not save; raises OSError or ValueError."""
     data = read(images, RELAY)
     state = unpack(data)
-    if not isinstance(state, dict) or state.get("version") not in (1, 2, 3, 4, 5, 6, 7, 8):
+    if not isinstance(state, dict) or state.get("version") not in range(1, RELAY_VERSION + 1):
         raise ValueError("relay.img is of another version")
     return state
 

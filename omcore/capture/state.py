@@ -238,7 +238,6 @@ class CarriedState:
         self.look_at_original(found)
         self._original.write(images, found)
         state: dict[str, Any] = {
-            "version": 1,
             "root": self.root,
             "outsider": True,
             "stopped": 0,
@@ -250,10 +249,7 @@ class CarriedState:
         self._run(Kind.save, tasks=found, images=images, clock=clock, saved=state)
         state |= own
         state |= _finished_connections(found, state)
-        if state.get("rings"):
-            state["version"] = max(2, state["version"])  # an older pod would leave them out
-        if state["unreadable"] or any(data for *_, data in state["unread_pipes"]):
-            state["version"] = max(4, state["version"])  # an older pod would leave these pages and pipes empty
+        state["version"] = criu_images.RELAY_VERSION
         criu_images.write_relay(images, state)
         return criu_images.sum_of_images(images)
 

@@ -56,9 +56,8 @@ def redirect(
 
 
 def add_state(images: int, state: dict[str, Any]) -> None:
-    """Store the FUSE server's initial state in relay.img, under a format version that older pods refuse."""
-    version = 8 if state["trapped"] else 7 if state["memory"] else 6
-    criu_images.write_relay(images, criu_images.read_relay(images) | {"version": version, "worker": state})
+    """Store the FUSE server's initial state in relay.img."""
+    criu_images.write_relay(images, criu_images.read_relay(images) | {"worker": state})
 
 
 def _regular(number: int | bytes, path: str, flags: int | bytes, position: int | bytes) -> ImageEntry:
