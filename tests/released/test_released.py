@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 
 HERE = Path(__file__).parent
 STATES = sorted(path.name for path in HERE.glob("state-*.tar.xz"))
-PROMISED = {line for path in HERE.glob("surface-*.txt") for line in path.read_text("utf-8").splitlines()}
+PROMISED = set((HERE / f"surface-{LATEST}.txt").read_text("utf-8").splitlines())
 PRINTED = {line for line in PROMISED if line.startswith("printed ")}
 OF_FAILURES = {f"printed omview migrate surface node2: .{field}" for field in ("error", "hint")}  # ours succeeds
 as_root = pytest.mark.skipif(os.geteuid() != 0 or find_criu() is None, reason="it takes root and CRIU")

@@ -7,7 +7,7 @@ import sysconfig
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-FIRST, SECOND, THIRD, LATEST = "5f3bac1", "9fb4ecb", "e597673c", "1b011be7"  # the releases
+RELEASES = FIRST, SECOND, THIRD, FOURTH, LATEST = "5f3bac1", "9fb4ecb", "e597673c", "1b011be7", "3f277366"
 
 
 def unpack(commit: str, place: Path, *more: str) -> tuple[str, ...] | None:
@@ -24,8 +24,10 @@ def unpack(commit: str, place: Path, *more: str) -> tuple[str, ...] | None:
     (packages,) = place.glob("lib/*/site-packages")
     (packages / "libraries.pth").write_text(sysconfig.get_path("purelib"))
     subprocess.run(["tar", "-xC", packages], input=packed.stdout, check=True)
-    if commit in (SECOND, THIRD, LATEST):
+    if commit in (SECOND, THIRD, FOURTH):
         (packages / "omcore/_version.py").write_text(f'__version__ = version = "0.1.0+{commit}"')
+    if commit == LATEST:
+        (packages / "omcore/_version.py").write_text(f'BUILD = "{commit}"')
     if commit == "HEAD":
         (packages / "omcore/_version.py").write_text('BUILD = "next"')
         with open(packages / "omcore/protocol/codec.py", "a") as file:
