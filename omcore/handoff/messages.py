@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore import older_wording
 from omcore.handoff.records import End, Epoch
 from omcore.types import JobId, NodeId
 
@@ -79,10 +78,6 @@ class Voided(Envelope, frozen=True, kw_only=True):
     hint: str = ""
     code: str = ""  # as in `MigrationError`
 
-    def __post_init__(self) -> None:
-        """Supply what an older node has not sent."""
-        _supply_code(self)
-
 
 class Abort(Envelope, frozen=True, kw_only=True):
     """home -> source: the move is rolled back; resume.  `dest` is for the source's tombstone."""
@@ -101,15 +96,6 @@ class Undone(Envelope, frozen=True, kw_only=True):
     hint: str = ""
     relay: bytes = b""
     code: str = ""  # as in `MigrationError`
-
-    def __post_init__(self) -> None:
-        """Supply what an older node has not sent."""
-        _supply_code(self)
-
-
-def _supply_code(message: Voided | Undone) -> None:
-    if message.hint and not message.code:
-        msgspec.structs.force_setattr(message, "code", older_wording.error_code(message.reason, message.hint))
 
 
 class Reclaim(Envelope, frozen=True, kw_only=True):

@@ -14,7 +14,7 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
 from omcore.protocol import messages, requests
-from omcore.protocol.codec import CHUNK, UPDATE
+from omcore.protocol.codec import CHUNK
 from omcore.protocol.frames import ALONE
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import Actor, JobId, RunSpec
@@ -113,8 +113,6 @@ class Attach:
             await line.send(
                 requests.Notice(await asyncio.to_thread(start_notice, request.spec.cwd, node), routine=True)
             )
-        if request.spec.descriptors and job.streams.descriptors.unknown_to_runner:
-            await line.send(requests.Notice(f"{node} is too old to give a job descriptors above 2. {UPDATE}"))
         if not request.spec.detach:
             await self.sit(job, line, (0, 0, 0), 0, feeds=True)
 

@@ -15,7 +15,6 @@ from omcore.common import file_server
 from omcore.common.text import clean
 from omcore.errors import (
     HOME_DISK,
-    MAY_HAVE_STARTED,
     NotTrusted,
     OmError,
     PeerUnreachable,
@@ -50,8 +49,6 @@ from omcore.protocol.codec import MAX_PEER_BYTES, pack, unpack
 from omcore.protocol.messages import Launch, Launched, Reserve, Reserved, Unreserve
 from omcore.runtime.handlers import Handlers
 from omcore.types import (
-    KNOWS_BATCHES,
-    KNOWS_QUEUE,
     Account,
     Actor,
     JobId,
@@ -161,24 +158,20 @@ class JobStarter:
                 spec = replace(spec, name=self.name(spec))
                 return await self._run(spec, actor, checked._replace(network=network), granted)
         except OmError:
-            if spec.queue and self._reserves(granted.node):
+            if spec.queue and granted.node in self._context.cluster.infos:
                 self._context.post(granted.node, Unreserve(granted.job))
             raise
 
     async def _choose(self, spec: RunSpec, actor: Actor, wishes: JobWishes) -> Granted:
         """Choose the node for a job that is not queued, and reserve its memory; raises `OmError` if none accepts it."""
         job, left = new_job_id(), wishes
-        while self._reserves(node := self._place(spec.on, spec.mem_bytes, left)) and spec.queue:
+        while (node := self._place(spec.on, spec.mem_bytes, left)) in self._context.cluster.infos and spec.queue:
             with contextlib.suppress(PeerUnreachable):
                 question = Reserve(job, spec.queue, actor, wishes.priority)
                 if (await self._context.ask(node, question, Reserved, RESERVE_S)).granted:
                     break
             left = replace(left, never=f"{left.never},{self._context.cluster.number(node)}".lstrip(","))
         return Granted(job, node, wishes)
-
-    def _reserves(self, node: NodeId) -> bool:
-        info = self._context.cluster.infos.get(node)
-        return info is not None and info.knows >= KNOWS_QUEUE
 
     async def _run(self, spec: RunSpec, actor: Actor, checked: Checked, granted: Granted) -> HomeJob:
         (network, wishes, account), (job, runner, _, entry, _), user = checked, granted, self.owner(actor)
@@ -236,11 +229,9 @@ class JobStarter:
         return home
 
     def _for_runner(self, spec: RunSpec, granted: Granted) -> RunSpec:
-        """Fill in the job's id and the names of its files.  Raises `Refused` if its node would ignore them."""
+        """Fill in the job's id and the names of its files."""
         cluster, whole = self._context.cluster, granted.entry or granted.job
         name = cluster.name(granted.node)
-        if (spec.output or spec.script) and cluster.infos[granted.node].knows < KNOWS_BATCHES:
-            raise Refused(f"The omview on {name} is too old for output files.", f"Update omview on {name}.")
         env = job_variables.with_id(spec.env, whole, is_task=spec.batch or whole != granted.job)
         if files := spec.output:
             task = job_variables.value_of(env, job_variables.TASK) or 0
@@ -365,15 +356,13 @@ class JobStarter:
             )
         asked = self._context.now()
         try:
-            answer = await self._context.ask(runner, launch, Launched, LAUNCH_S)
+            await self._context.ask(runner, launch, Launched, LAUNCH_S)
         except OmError as error:
             if _proves_no_start(error):
                 raise
             left_s = min(REPORT_S, asked + LAUNCH_S - self._context.now())
             if not await until(self._context, lambda: _has_run(home), left_s):
                 raise PeerUnreachable(error.text) from error
-        else:
-            home.streams.descriptors.unknown_to_runner = not answer.descriptors
 
     async def _launch(self, sender: NodeId, launch: Launch) -> Launched:
         """Start a job here at the request of its home.  Raises `OmError`."""
@@ -407,7 +396,7 @@ def _proves_no_start(error: OmError) -> bool:
 
     A repeated request can reach the runner's next engine, which may refuse it without a look at its jobs.
     """
-    if isinstance(error, PeerUnreachable | RemoteProtocolError) or error.code == MAY_HAVE_STARTED:
+    if isinstance(error, PeerUnreachable | RemoteProtocolError):
         return False
     return not (error.repeated and isinstance(error, NotTrusted))
 

@@ -7,7 +7,6 @@ from typing import Literal
 
 import msgspec
 
-from omcore import older_wording
 from omcore.types.checkpoints import CheckpointPolicy, Protection
 from omcore.types.ids import Files, JobId, NodeId
 from omcore.types.queue import STALLED, OutputFiles, QueueView, Resources, TimeLimit
@@ -155,7 +154,7 @@ class JobView(msgspec.Struct, frozen=True):
     end: str = ""
     # "files" in /tmp, missing "input", what a suspended job is "waiting" for, killed "leftovers", why it or
     # some of its tasks are "stalled", or ""
-    note_about: str | None = None
+    note_about: str | None = ""
     ended_at: float = 0.0  # seconds since 1970; 0: not ended, or an older home
     staying: tuple[Staying, ...] = ()
     adopted_pid: int = 0  # the PID that it had on its home when it was adopted
@@ -163,13 +162,6 @@ class JobView(msgspec.Struct, frozen=True):
     stalled: bool = False  # it waits for a silent node, its home or a disk; the note says which
     timed_out: bool = False  # it was told to end because its time was used up
     output: str = ""  # the file that it was given for its output
-
-    def __post_init__(self) -> None:
-        """Supply what an older node has not sent."""
-        if self.note_about is None:
-            msgspec.structs.force_setattr(self, "note_about", older_wording.subject_of_note(self.note))
-            if self.state is JobState.ENDED and not self.end and older_wording.is_dropped(self.note):
-                msgspec.structs.force_setattr(self, "end", "dropped")
 
     @property
     def state_word(self) -> str:

@@ -7,7 +7,6 @@ from typing import Annotated
 
 import msgspec
 
-from omcore import older_wording
 from omcore.errors import NEEDS_CRIU, TRANSIENT
 from omcore.types.ids import Files, JobId
 from omcore.types.processes import ProcView
@@ -145,12 +144,7 @@ class Forecast(msgspec.Struct, frozen=True):
     files_bytes: int = 0  # of files that would be taken along
     ahead_bytes: int = 0  # of memory that would be copied while it runs
     ahead_why_not: str = ""  # why a large job's memory cannot be copied ahead
-    best: bool | None = None  # the job would gain speed there, and on no other node more
-
-    def __post_init__(self) -> None:
-        """Supply what an older node has not sent."""
-        if self.best is None:
-            msgspec.structs.force_setattr(self, "best", older_wording.is_best(self.verdict))
+    best: bool = False  # the job would gain speed there, and on no other node more
 
 
 class Verdict(StrEnum):
@@ -177,12 +171,7 @@ class Check(msgspec.Struct, frozen=True):
     text: str
     hint: str = ""
     loss: bool = False  # it can move, but this does not come along
-    transient: bool | None = None  # it may be gone in a moment; an older node does not say
-
-    def __post_init__(self) -> None:
-        """Supply what an older node has not sent."""
-        if self.transient is None:
-            msgspec.structs.force_setattr(self, "transient", older_wording.is_transient(self.hint))
+    transient: bool = False  # it may be gone in a moment
 
     @property
     def error_code(self) -> str:
@@ -197,12 +186,12 @@ class Check(msgspec.Struct, frozen=True):
     @staticmethod
     def warning(code: str, text: str, hint: str = "", loss: bool = False) -> Check:
         """Return a check that the user should read, but that allows the move."""
-        return Check(False, False, code, text, hint, loss, transient=False)
+        return Check(False, False, code, text, hint, loss)
 
     @staticmethod
     def passed(code: str, text: str, hint: str = "") -> Check:
         """Return a check that found no obstacle."""
-        return Check(True, False, code, text, hint, transient=False)
+        return Check(True, False, code, text, hint)
 
 
 def verdict(checks: tuple[Check, ...]) -> Verdict:

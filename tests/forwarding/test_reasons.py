@@ -4,12 +4,10 @@ import shutil
 
 import pytest
 
-from omcore.capture.nfs.network_mounts import NetworkMounts
-from omcore.preflight.obstacles import UNTRAPPED
 from omcore.preflight.surroundings import Surroundings
 from omcore.scheduling.driver import busy_processes, child_checks
 from omcore.scheduling.driver.plain_reasons import explain
-from omcore.types import KNOWS_FILE_ORDER, Check, replace
+from omcore.types import Check
 from tests.forwarding.kit import python
 from tests.support.debians_python import DEBIANS, needs
 from tests.support.engines.balancing import balanced
@@ -89,19 +87,6 @@ async def test_a_port_of_the_start_is_soon_forgotten(root, ash, birch, monkeypat
         (made.place / "close").touch()
         known = ash.node.balancer._processes
         await until(lambda: [one.why_stays for one in known._known.values()] == ["", ""])
-        assert await made.end() == (0, [])
-
-
-async def test_on_nfs_no_worker_is_balanced_while_a_node_is_older(root, ash, birch, monkeypatch):
-    await meet(ash, birch)
-    async with job(ash, root, *python(TWO_WORKERS.format(main="print('worker', pool._pool[0].pid)"))) as made:
-        plan = await ash.node.jobs.parting.plan(made.id, *await made.workers())
-        monkeypatch.setattr(NetworkMounts, "__bool__", lambda _: True)
-        for knows, said in ((KNOWS_FILE_ORDER, ""), (KNOWS_FILE_ORDER - 1, "birch has an older omview")):
-            infos = ash.node.context.cluster.infos
-            infos[birch.node.me] = replace(infos[birch.node.me], knows=knows, serial=1 << 40)
-            look = await ash.node.jobs.part_runner.look(made.id, plan.pid)
-            assert [one.text.partition(",")[0] for one in look.checks if one.code == UNTRAPPED] == [said] * bool(said)
         assert await made.end() == (0, [])
 
 

@@ -17,9 +17,7 @@ from omcore.checkpoints.recovery.keeper import DAMAGED
 from omcore.checkpoints.recovery.restart_checks import IF_LOST
 from omcore.client.socket import error_of
 from omcore.errors import IN_A_MOMENT, NEEDS_CRIU, TRANSIENT, OmError, Refused
-from omcore.handoff.home_end import GIVEN_UP
-from omcore.handoff.messages import Undone, Voided
-from omcore.handoff.records import NEVER, End, How
+from omcore.handoff.records import End, How
 from omcore.jobs.home.exit_messages import end_of_saved, end_of_suspended
 from omcore.jobs.home.home_job import HomeJob
 from omcore.monitor.history import FILE, HistoryFile
@@ -30,7 +28,7 @@ from omcore.protocol.requests import Failed, JobEnded
 from omcore.runtime.rpc import Calls
 from omcore.scheduling.driver.job_fates import farewell
 from omcore.scheduling.queue.outcome import outcome_of
-from omcore.types import SAVED_STATUS, Check, EventView, Forecast, JobState, JobView, PastEvent, replace
+from omcore.types import SAVED_STATUS, Check, EventView, PastEvent, replace
 from omcore.users.visibility import Sight
 
 RELEASED = "Try again in a moment."
@@ -77,16 +75,12 @@ async def test_an_error_keeps_its_code_on_its_way(hint, code):
 async def test_an_older_engines_error_gets_its_code_from_the_sentence(text, hint, code):
     assert (await raised_across_nodes(Refused(text, hint), "code")).code == code
     assert error_of(received(Failed("Refused", text, hint), "code")).code == code
-    for kind, more in ((Voided, {"images": False}), (Undone, {})):
-        said = {"job": "0" * 32, "epoch": NEVER, "reason": text, "hint": hint, "code": "", **more}
-        assert unpack(pack(said), kind).code == code
 
 
 @pytest.mark.parametrize(("hint", "transient"), [(OTHER, True), (RELEASED, False)])
 def test_a_check_says_whether_it_is_transient(hint, transient):
     check = Check.refusal("busy", "it is busy", hint, transient)
     assert received(check).transient is transient
-    assert received(check, "transient").transient is (hint == RELEASED)
 
 
 @pytest.mark.parametrize(
@@ -166,16 +160,9 @@ def test_other_users_see_no_private_alert(tmp_path):
     assert Sight("ana", names=True).events(told) == (told[1],)
 
 
-JOB = JobView("0" * 32, "a", (), "ana", 1, 1, 0, JobState.ENDED, note_about="")
-FORECAST = Forecast(1, True, 0, 0, 0, 0, 1, "")
-
-
 @pytest.mark.parametrize(
     ("value", "words", "field", "meant"),
     [
-        (replace(JOB, note="its files in /tmp are lost"), "note", "note_about", "files"),
-        (replace(JOB, note="it waits for 2 cores"), "note", "note_about", "waiting"),
-        (replace(FORECAST, verdict="best: gains 9% speed"), "verdict", "best", True),
         (JobEnded(SAVED_STATUS, ENDS["saved"].text), "text", "saved", True),
         (Kept((0, 1), 0, 0, 0, IF_LOST + "a has changed"), "why_not", "prospect", "warning"),
         (Kept((0, 1), 0, 0, 0, DAMAGED.why_not), "why_not", "prospect", "damaged"),
@@ -187,11 +174,6 @@ FORECAST = Forecast(1, True, 0, 0, 0, 0, 1, "")
 def test_a_sentence_counts_only_without_its_field(value, words, field, meant):
     assert getattr(received(value, field), field) == meant
     assert getattr(received(replace(value, **{words: OTHER, field: meant})), field) == meant
-
-
-def test_an_older_home_says_only_in_its_note_that_a_job_was_given_up():
-    assert received(replace(JOB, note=GIVEN_UP), "end", "note_about").end == "dropped"
-    assert received(replace(JOB, note=GIVEN_UP, end="exited")).end == "exited"
 
 
 def test_older_nodes_still_understand_the_hint():

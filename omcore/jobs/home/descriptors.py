@@ -21,7 +21,6 @@ class DescriptorRelay:
         self._adopted = adopted
         self._to_runner = to_runner
         self._waiting: asyncio.Queue[bytes] | None = None
-        self.unknown_to_runner = False  # its engine is too old, and has started the job without them
         self.has_deputy = False  # which is waited for as long as it lives: it may be stopped
         self._to_deputy: Callable[[bytes], None] | None = None
         self._pid = 0
@@ -60,11 +59,6 @@ class DescriptorRelay:
     def tell_nice(self, nice: int) -> None:
         """Give the job's root the nice value of its deputy.  This may get lost, so the caller repeats it."""
         self._to_runner(pieces.pack(pieces.NICE, nice + 20))
-
-    def runner_is_older(self) -> None:
-        """Tell the deputy that nobody reports on the job's terminal, so that it forwards all keys from now on."""
-        if self._to_deputy is not None:
-            self._to_deputy(pieces.pack(pieces.KEYS, 0, pieces.END))
 
     async def serve(self, line: Channel, ended: asyncio.Event) -> None:
         """Connect this front end with the job until the job has ended."""

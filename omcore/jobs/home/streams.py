@@ -30,7 +30,7 @@ from omcore.protocol.messages import (
     Welcome,
 )
 from omcore.protocol.messages.terminal import Family
-from omcore.types import KNOWS_KEYBOARD, JobId, NodeId, replace
+from omcore.types import JobId, NodeId, replace
 
 SYNC_S = 0.2
 """Minimum interval between syncs of a log that nobody reads.  Unsynced output is not acknowledged."""
@@ -63,7 +63,6 @@ class HomeStreams:
         self.stopped = 0  # signal by which its user stopped it
         self.paused = False  # frozen, because its node is not lent now
         self.started = False  # the runner has confirmed that the job runs
-        self.older_runner = False  # the runner's engine does not support parts
         self.family = Family()  # of a part
         self.unprotected = ""  # which of its changes to files a restart could not undo
         self.on_family: set[Callable[[], None]] = set()
@@ -140,9 +139,6 @@ class HomeStreams:
         if self._home.checkpoints:
             self._home.checkpoints.took_input(message.taken, message.hello)
         self.terminal.took_signals(message.sig_taken)
-        self.older_runner = message.wanted is None
-        if (info := self._context.cluster.infos.get(sender)) and info.knows < KNOWS_KEYBOARD:
-            self.descriptors.runner_is_older()
         if (unprotected := clean(message.unprotected, 400)) != self.unprotected:
             self.unprotected = unprotected
             self._context.changed()

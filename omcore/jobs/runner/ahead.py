@@ -53,14 +53,12 @@ class CopyAhead:
         """Whether rounds are under way, so that the job runs although its move has begun."""
         return self._rounds is not None
 
-    def _why_not(self, pod: Pod, rss_bytes: int, streamed: bool) -> str:
+    def _why_not(self, rss_bytes: int, streamed: bool) -> str:
         here = self._context.info.name
         if not self._context.config.copy_ahead:
             return f"copy_ahead is off on {here}"
         if not _kernel_can():
             return f"{here} cannot watch writes, which takes userfaultfd of Linux 6.7 on x86-64"
-        if not pod.copies_ahead:
-            return "an older omview started it"
         return "" if streamed or has_room(self._jobs, rss_bytes) else f"{here} is short of memory"
 
     async def use(self, rss_bytes: int, sample: bool, streamed: bool = False) -> MemoryUse | None:
@@ -68,7 +66,7 @@ class CopyAhead:
         pod = self._copy.pod
         if pod is None or rss_bytes < LEAST_BYTES:
             return None
-        if why := self._why_not(pod, rss_bytes, streamed):
+        if why := self._why_not(rss_bytes, streamed):
             return MemoryUse(why_not=why)
         with contextlib.suppress(OmError, TimeoutError):  # it is frozen, or ends
             async with asyncio.timeout(_ANSWER_S * self._context.patience()), self._sampling:

@@ -154,7 +154,6 @@ def forecast(
         files_bytes=files_bytes,
         ahead_bytes=ahead.spared_bytes,
         ahead_why_not=ahead.why_not,
-        best=False,
     )
     return Target(made, gain)
 

@@ -238,7 +238,7 @@ class Migrator:
         job, lazy, park = home.id, terms.lazy, terms.park
         self._check_request(home, dest, by)
         check_leaves(self._jobs, home, dest, lazy)
-        check_options(self._jobs, home, dest, terms)
+        check_options(self._jobs, home, terms)
         most_s = min(max_freeze_s, MOST_FREEZE_S) or None
         self._tickets += 1
         source, started = home.runner, self._context.now()

@@ -28,7 +28,6 @@ from omcore.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
 from omcore.protocol.requests import Migrate
 from omcore.runtime.context import Context
 from omcore.types import (
-    KNOWS_STREAMING,
     Check,
     Files,
     NodeId,
@@ -74,10 +73,8 @@ class NodeChecks:
         """Run preflight on both nodes, then ship any missing files while the job still runs."""
         name, unasked = self._context.cluster.name(dest), progress.by in BY_ITSELF
         before: Needs | None = None
-        info = self._context.cluster.infos.get(dest)
-        may_stream = not terms.park and info is not None and info.knows >= KNOWS_STREAMING
         for _ in range(LOOKS):
-            examined = await self.examine(home, terms.tcp, terms.lazy, may_stream=may_stream)
+            examined = await self.examine(home, terms.tcp, terms.lazy, may_stream=not terms.park)
             examined, before = without_transient_files(examined, before)
             fatal = first_obstacle(examined.checks, request.allow_unknown, unasked)
             if fatal is not None:

@@ -1,4 +1,4 @@
-"""Refuses options of a move that do not go together, or that a node cannot honour."""
+"""Refuses options of a move that do not go together."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from omcore.errors import Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.registry import Jobs
-from omcore.types import KNOWS_PROOF, NodeId
 
 HAS_GPUS = "it has reserved GPUs of its node", "Wait until it has ended."
 
@@ -16,7 +15,7 @@ def is_lazy(home: HomeJob, asked: bool | None) -> bool:
     return (home.meta.ties.lazy if asked is None else asked) and not home.meta.checkpoints
 
 
-def check_options(jobs: Jobs, home: HomeJob, dest: NodeId, terms: MoveTerms) -> None:
+def check_options(jobs: Jobs, home: HomeJob, terms: MoveTerms) -> None:
     """Raise `Refused` if a move's options cannot be honoured, naming the one to leave out."""
     if home.meta.request and home.meta.request.gpus:
         raise Refused(f"{home.meta.name} cannot move: {HAS_GPUS[0]}.", HAS_GPUS[1])
@@ -27,8 +26,3 @@ def check_options(jobs: Jobs, home: HomeJob, dest: NodeId, terms: MoveTerms) -> 
         raise Refused(f"{home.meta.name} has checkpoints in place of parked images.", "Leave --park-images out.")
     if terms.pace.verify and terms.lazy:
         raise Refused("A lazy move commits before its memory has arrived.", "Add --plain, or leave out --verify.")
-    cluster = jobs.context.cluster
-    for node in {home.runner, dest} - {jobs.context.me} if terms.pace.verify else ():
-        if node in cluster.infos and cluster.infos[node].knows < KNOWS_PROOF:
-            name = cluster.name(node)
-            raise Refused(f"The omview on {name} is too old to verify a move.", f"Update omview on {name}.")

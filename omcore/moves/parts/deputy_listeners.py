@@ -42,8 +42,7 @@ class DeputyListeners:
             return
         self.shut(job)
         account = self._jobs.records.owner(job)
-        if pod.knows_workers:
-            self.calls.listen(job, listen_in(pod.root_pid, account, CALLS))
+        self.calls.listen(job, listen_in(pod.root_pid, account, CALLS))
         listener = listen_in(pod.root_pid, account, DEPUTIES_SOCKET)
         self._listeners[job] = pod, listener
         self._await_caller(job, listener, account.uid if account else None)

@@ -59,16 +59,13 @@ class Parts:
         return replace(whole, losses=tuple(text for text, _ in losses), loss_codes=tuple(code for _, code in losses))
 
     def _whole(self, job: JobId, pid: int) -> HomeJob:
-        """Return the job that `pid` is to leave; raises OmError for a bad PID, an ended job or an outdated runner."""
+        """Return the job that `pid` is to leave; raises OmError for a bad PID or an ended job."""
         whole = self._jobs.home_of(job)
         name = whole.meta.name
         if not 0 < pid < 1 << 31:
             raise UsageError(f"{name} has no process {pid}.", "omview ps")
         if whole.end is not None:
             raise NotMovable(f"{name} has ended.")
-        if whole.streams.older_runner:
-            there = self._context.cluster.name(whole.runner)
-            raise Refused(f"{name} runs on {there}, whose omview is too old for parts.", f"omview migrate {name} home")
         return whole
 
     def _obstacle(self, whole: HomeJob) -> Check | None:

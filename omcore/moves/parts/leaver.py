@@ -70,7 +70,6 @@ class Leaver:
         self._jobs = jobs
         self._job = order.part
         self._allow_unknown = order.allow_unknown
-        self._new_home = order.workers  # an older home drops a signal that is for one process
         self._question = question
         self._inspection = inspection
         self._line = line
@@ -137,7 +136,7 @@ class Leaver:
         """Return the deputy's program and its arguments."""
         surroundings = self._inspection.standing
         digits = "".join(map(str, surroundings.tty_fds)), "".join(map(str, surroundings.pipe_fds))
-        witness = "+witness" if self._new_home and surroundings.has_children else ""
+        witness = "+witness" if surroundings.has_children else ""
         words = [self._job, *digits, ("shared" if shares_input(surroundings) else "own") + witness]
         return Path(__file__).with_name(f"deputy-{os.uname().machine}").read_bytes(), words
 

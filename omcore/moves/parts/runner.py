@@ -10,7 +10,6 @@ from weakref import WeakValueDictionary
 
 from omcore.adoption.part_rules import STOPPED
 from omcore.adoption.steps import Inspection, stand
-from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.common.text import clean
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.forwarding import fuse
@@ -29,7 +28,7 @@ from omcore.moves.parts.leaver import Leaver, Objection
 from omcore.pods.control.part import Departure, inner_pid
 from omcore.pods.control.pod import Pod
 from omcore.preflight.needs import NO_FUSE
-from omcore.preflight.obstacles import UNTRAPPED, first_obstacle
+from omcore.preflight.obstacles import first_obstacle
 from omcore.preflight.steps import Look
 from omcore.protocol.codec import pack
 from omcore.protocol.frames import STOPPED_ALONE
@@ -44,7 +43,7 @@ from omcore.protocol.messages import (
     PartExamined,
 )
 from omcore.runtime.handlers import Handlers
-from omcore.types import KNOWS_FILE_ORDER, KNOWS_TRAPS, Check, JobId, NodeId, replace
+from omcore.types import Check, JobId, NodeId, replace
 
 PLACES_S = 15.0
 UNMOVED_S = 600.0
@@ -77,7 +76,7 @@ class PartRunner:
 
     async def look(self, job: JobId, pid: int) -> Inspection:
         """Examine a local job's process as a candidate for the balancer; raises UsageError if it has ended."""
-        question = await self._question(job, pid, workers=True)
+        question = await self._question(job, pid)
         return await self._inspect(job, replace(question, live_tmp="any", samples=True))
 
     async def _inspect(self, job: JobId, question: Look) -> Inspection:
@@ -110,35 +109,27 @@ class PartRunner:
             checks.append(Check.refusal("fuse_missing", text, NO_FUSE))
         if inspection.standing.worker and history and history.hidden(history.last):
             checks.append(Check.refusal("traced_job", *TRACED_WORKER))
-        if inspection.standing.trapped and (older := self._older_than(KNOWS_FILE_ORDER)) and NetworkMounts():
-            text = f"{older[0]} has an older omview, where it and its job would see each other's network files late"
-            checks.append(Check.warning(UNTRAPPED, text, "Update omview on all nodes."))
         return replace(inspection, checks=tuple(checks))
 
-    def _older_than(self, level: int) -> list[str]:
-        """Return the names of the nodes that could get a part, and are below this level of `NodeInfo.knows`."""
-        infos, is_lost = self._context.cluster.infos, self._context.is_lost
-        return [info.name for node, info in infos.items() if info.criu and info.knows < level and not is_lost(node)]
-
-    async def _question(self, job: JobId, pid: int, workers: bool) -> Look:
-        """Build the request to inspect a process.  `workers` says whether its job's home supports workers."""
+    async def _question(self, job: JobId, pid: int) -> Look:
+        """Build the request to inspect a process."""
         pod = self._jobs.running_pod(job)
-        workers = workers and pod is not None and pod.knows_workers and os.uname().machine == MACHINE
+        workers = pod is not None and os.uname().machine == MACHINE
         history = pod.history if pod else ""
-        question = replace(await self._preflight.question(pid), part=True, history=history, workers=workers)
-        paging = workers and pod is not None and pod.knows_paging
-        traps = workers and pod is not None and pod.knows_traps and not self._older_than(KNOWS_TRAPS)
         return replace(
-            question,
+            await self._preflight.question(pid),
+            part=True,
+            history=history,
+            workers=workers,
             may_stream=pod is not None and pod.can_stream,
-            paging=paging,
-            traps=traps,
+            paging=workers,
+            traps=workers,
             no_live_tmp=self._why_no_worker(workers, history),
         )
 
-    def _why_no_worker(self, known: bool, history: str) -> str:
-        if not known:
-            return "a live /tmp needs x86-64, and a job that this version of omview has started"
+    def _why_no_worker(self, possible: bool, history: str) -> str:
+        if not possible:
+            return "a live /tmp needs x86-64"
         if not fuse.may_mount():
             return f"a live /tmp needs /dev/fuse on {self._context.info.name}"
         return "its job is traced" if (met := history_of(history)) and met.hidden(met.last) else ""
@@ -152,7 +143,7 @@ class PartRunner:
 
     async def _examine(self, sender: NodeId, question: ExaminePart) -> PartExamined:
         pid = await asyncio.to_thread(_find, self._pod(question.job, sender).root_pid, question.pid)
-        look = await self._question(question.job, pid, question.workers)
+        look = await self._question(question.job, pid)
         inspection = await self._inspect(question.job, replace(look, live_tmp="childless" if question.live_tmp else ""))
         seen = inspection.seen
         assert seen is not None
@@ -187,7 +178,7 @@ class PartRunner:
         objection = self._objections.get(order.part)
         if order.unasked and objection is None:
             raise Refused("The balancer is not waiting for this move.")
-        question = await self._question(order.job, pid, order.workers)
+        question = await self._question(order.job, pid)
         if objection is not None:  # the balancer takes no part that would get a copy of /tmp
             question = replace(question, live_tmp="any")
         elif order.live_tmp:  # a parent gets a copy, so that its children can leave it in turn
