@@ -1,4 +1,4 @@
-"""Where a deputy writes what its job prints: the terminal, pipes and files.  Standard library only."""
+"""Where a deputy writes what its job prints: the terminal, pipes and files."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Converts CRIU's image of an adopted process into one that a pod can restore.
 
 Such an image needs the changes of `capture/outsider.py`, and may have privileges that no user's job can have.
-Blocking, and for the standard library only.
+Blocking.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Saves and restores a process tree, with the state that CRIU loses.  It uses the standard library only."""
+"""Saves and restores a process tree, with the state that CRIU loses."""

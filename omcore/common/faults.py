@@ -5,8 +5,7 @@ the tests may kill it or another process, cut a link or fill a disk.  Then they 
 "go" or the errno to raise at this point.
 
 Fault points are off without that variable, and always in an installed engine: only a source tree that has
-`tests/chaos` beside `omcore` can enable them.  The shim and the worker load this file, too: standard library only,
-and no extra imports while they are off.
+`tests/chaos` beside `omcore` can enable them.  The shim and the worker load this file, too.
 """
 
 from __future__ import annotations

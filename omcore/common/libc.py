@@ -1,6 +1,6 @@
 """The C library, loaded once.
 
-All callers share its functions, so their types are declared here and nowhere else.  Standard library only.
+All callers share its functions, so their types are declared here and nowhere else.
 """
 
 import ctypes

@@ -1,4 +1,4 @@
-"""Complete writes to files, and writes to kernel settings.  Standard library only."""
+"""Complete writes to files, and writes to kernel settings."""
 
 import os
 

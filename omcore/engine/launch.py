@@ -25,7 +25,7 @@ from omcore.common.patience import patience
 from omcore.config import Config, load_config
 from omcore.engine import supervisor
 from omcore.errors import ConfigError, EngineUnreachable, OmError
-from omcore.host.forking.client import STANDALONE
+from omcore.host.forking.client import standalone
 from omcore.host.linux import procfs, systemd
 from omcore.setup.local.linger import ALL_ENDS, linger
 from omcore.types import replace
@@ -201,7 +201,7 @@ def _spawn(
     places: paths.Paths, name: str, listen: tuple[str, ...], system: bool, before: tuple[str, ...]
 ) -> tuple[subprocess.Popen[bytes], int]:
     """Start `omview serve` under a supervisor in a new session; return that, and the offset at which the log begins."""
-    words = [*before, sys.executable, "-I", "-S", str(STANDALONE), "engine.supervisor"]
+    words = [*before, *standalone("engine.supervisor")]
     words += [
         str(places.runtime),
         str(places.socket),

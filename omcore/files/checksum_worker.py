@@ -1,6 +1,6 @@
 """Checksums a job's files in a separate process that runs as the job's owner; started by `checksums.py`.
 
-It runs through `standalone.py`, with the standard library only. One JSON line in: {"root", "paths", "account",
+It runs through `standalone.py`. One JSON line in: {"root", "paths", "account",
 "max_bytes"}; one out: {"files": [[path, size, mode, digest]...]} or {"failed": [path, text]}.
 
 `root` is /proc/PID/root: a job in a pod sees mounts that nobody else sees. No component of a path may be a symbolic

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import json
-import sys
 from collections.abc import Collection
 
 from omcore.common.text import clean
 from omcore.errors import Refused
 from omcore.files.parcel import MAX_BYTES, MAX_FILES
-from omcore.host.forking.client import STANDALONE
+from omcore.host.forking.client import standalone
 from omcore.types import Account, ShippedFile
 
-_WORKER = (sys.executable, "-I", "-S", str(STANDALONE), "files.checksum_worker")
+_WORKER = standalone("files.checksum_worker")
 _SUM_S = 60.0
 
 

@@ -16,17 +16,16 @@ import secrets
 import shutil
 import socket
 import subprocess
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 
 from omcore.common import remedies
 from omcore.errors import PodError, Refused
 from omcore.host.criu import Criu
-from omcore.host.forking.client import STANDALONE
+from omcore.host.forking.client import standalone
 from omcore.types import Check, HomeDoor
 
-WORKER = (sys.executable, "-I", str(STANDALONE), "files.home_worker")
+WORKER = standalone("files.home_worker")
 LEASE = "door-"
 """The name prefix of lease files, which are stored beside the journal."""
 CALLS = "calls.sock"

@@ -1,4 +1,4 @@
-"""Opens a file that is to be sent to another node, without following links.  Standard library only."""
+"""Opens a file that is to be sent to another node, without following links."""
 
 import contextlib
 import os

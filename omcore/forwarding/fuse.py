@@ -1,6 +1,6 @@
 """The FUSE kernel protocol: mounting, opcodes, and the request layouts that several modules share.
 
-libfuse would not do: a pod loads only the standard library, and its server must answer requests in any order.
+libfuse would not do: a node need not have it, and the server must answer requests in any order.
 """
 
 from __future__ import annotations

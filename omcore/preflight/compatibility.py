@@ -22,7 +22,7 @@ from pathlib import Path
 
 from omcore.common.text import clean
 from omcore.host.criu import Criu, last_errors
-from omcore.host.forking.client import STANDALONE
+from omcore.host.forking.client import standalone
 from omcore.host.linux import kernel
 from omcore.host.linux.kernel import rseq
 from omcore.host.private_criu import MINIMUM, dotted
@@ -228,7 +228,7 @@ def _in_user_namespace() -> tuple[str, ...]:
     all users may be installed where the user for whom it asks cannot read it.
     """
     if os.access(sys.executable, os.X_OK) and os.access(__file__, os.R_OK):
-        return (sys.executable, "-I", "-S", str(STANDALONE), "users.namespace")
+        return standalone("users.namespace")
     return ("unshare", "--user", "--map-root-user")
 
 

@@ -1,1 +1,1 @@
-"""The first process of a pod: holds the job's streams, runs CRIU, outlives the engine.  Standard library only."""
+"""The first process of a pod: holds the job's streams, runs CRIU, outlives the engine."""

@@ -13,6 +13,8 @@ import select
 import struct
 import time
 
+import msgspec  # noqa: F401  # before any fork: a pod may not see omview's files, or its user not read them
+
 from omcore.capture import failures
 from omcore.capture.failures import Refused
 from omcore.host.linux import procfs, syscalls

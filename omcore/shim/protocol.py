@@ -1,7 +1,6 @@
 """The calls that an engine makes to a pod's shim, and the phases of a pod.
 
-A running job keeps its shim through an update, and a field that an older engine may leave out is `NotRequired`.  The
-shim imports this file only for the type checker, because `typing` would add to the memory of every pod.
+A running job keeps its shim through an update, and a field that an older engine may leave out is `NotRequired`.
 """
 
 from __future__ import annotations

@@ -92,7 +92,7 @@ class ForkServer:
     def __init__(self, keep_s: float = KEEP_S) -> None:
         self.waiting: dict[bytes, Worker] = {}  # receivers that await a connection, by transfer ID
         self._keep_s = keep_s
-        self._client = ForkClient("transfer.fork_server", site_packages=True)
+        self._client = ForkClient("transfer.fork_server")
         self._busy = 0
         self._idle: list[WorkerConnection] = []
         self._ending: asyncio.TimerHandle | None = None

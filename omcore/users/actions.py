@@ -1,6 +1,6 @@
 """System calls made with one user's rights, by a process that is or becomes that user.
 
-Standard library only, because the helper's children run this (see `helper_main.py`).  All return errno, 0 for success.
+The helper's children run this (see `helper_main.py`).  All return errno, 0 for success.
 A process is named by PID and start time and held by a pidfd, so that a reused PID is never hit.
 """
 

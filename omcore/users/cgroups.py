@@ -1,4 +1,4 @@
-"""Keeps a user's job under the limits of the control groups from which it was started.  Standard library only.
+"""Keeps a user's job under the limits of the control groups from which it was started.
 
 In version 1 the job joins its caller's groups.  In version 2 a group is also what systemd ends with a login, so the job
 goes only as deep as the limits do: usually to `user-N.slice`, beside the user's sessions.

@@ -27,7 +27,7 @@ class Helper:
 
     def __init__(self, whole: bool = False) -> None:
         """The process starts on first use.  With `whole`, it also loads the engine code that `run_as.py` needs."""
-        self._client = ForkClient("users.whole_helper" if whole else "users.helper", site_packages=whole)
+        self._client = ForkClient("users.whole_helper" if whole else "users.helper")
 
     def begin(
         self, account: Account | None, action: str, descriptors: Sequence[int] = (), **words: Any

@@ -1,4 +1,4 @@
-"""The helper of root's engine for all users: a fork server with a child for each action.  Standard library only.
+"""The helper of root's engine for all users: a fork server with a child for each action.
 
 The child permanently takes on the groups, gid and uid of one user, and only then acts.  So the kernel decides whether
 the action is allowed.  Only to kill a pod, which no user asks for, it takes just the effective uid.

@@ -1,4 +1,4 @@
-"""Enters a user namespace in which only the calling user exists.  Standard library only."""
+"""Enters a user namespace in which only the calling user exists."""
 
 import os
 import sys

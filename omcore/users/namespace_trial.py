@@ -1,4 +1,4 @@
-"""Tries to make the namespaces of an ordinary user's pod.  Standard library only.
+"""Tries to make the namespaces of an ordinary user's pod.
 
 It runs as a new process of omview's Python, because security policies go by a program's path.
 """

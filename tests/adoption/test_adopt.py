@@ -455,7 +455,7 @@ async def test_where_nobody_puts_a_deputy_there_it_goes_on(
     root: Path, ash: Engine, shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pid = await shell.run(asking(root))
-    monkeypatch.setattr("omcore.moves.adopting.cgroup_hold.STANDALONE", Path(os.devnull))  # ends at once
+    monkeypatch.setattr("omcore.moves.adopting.cgroup_hold.standalone", lambda _: ("true",))  # ends at once
     with pytest.raises(CheckpointFailed, match="No deputy can be put in its place"):
         await ash.client.adopt(pid, "home")
     await goes_on(ash, pid, shell)

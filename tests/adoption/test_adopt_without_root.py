@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import NotMovable, OmError, Refused, UsageError
+from omcore.host.forking.client import OPTIONS
 from omcore.host.linux import procfs
 from omcore.host.linux.kernel import yama
 from omcore.moves.adopting import adopt
@@ -168,7 +169,7 @@ async def test_no_fault_of_the_holder_harms_the_program(root, ash, shell, monkey
     )
     await until(output.read_text)
     with monkeypatch.context() as patch:
-        patch.setattr("omcore.moves.adopting.ptrace_hold.HOLDER", ("-I", "-S", FAULTY_SHIM, str(root)))
+        patch.setattr("omcore.moves.adopting.ptrace_hold.HOLDER", (*OPTIONS, FAULTY_SHIM, str(root)))
         patch.setattr(PtraceHold, "save", refuse)
         await attempt("list")
         steps, met = (root / "steps").read_text().splitlines(), 0

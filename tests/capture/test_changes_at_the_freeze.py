@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from omcore.errors import CheckpointFailed
-from omcore.host.forking.client import STANDALONE
+from omcore.host.forking.client import OPTIONS, STANDALONE
 from omcore.host.linux import procfs
 from omcore.protocol.frames import ALONE
 from omcore.types import replace
@@ -108,7 +108,7 @@ async def test_a_change_while_criu_starts(monkeypatch, change, question, answer)
             *CRIU.command,
         )
         monkeypatch.setattr("tests.support.pods.kit.CRIU", replace(CRIU, command=waiting))
-        monkeypatch.setattr("omcore.pods.control.spawn.SHIM", ("-I", "-S", "-c", ALWAYS_COMPUTES, "shim.main"))
+        monkeypatch.setattr("omcore.pods.control.spawn.SHIM", (*OPTIONS, "-c", ALWAYS_COMPUTES, "shim.main"))
         job = await here.start([PYTHON, "-S", "-c", LATE, change, question])
         await job.sink.until(job.sink.out)
         root, images = job.pod.root_pid, here.images()

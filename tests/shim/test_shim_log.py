@@ -5,7 +5,7 @@ import logging
 import pytest
 
 from omcore.errors import PodError
-from omcore.host.forking.client import STANDALONE
+from omcore.host.forking.client import OPTIONS, STANDALONE
 from omcore.setup.local.doctor_trial import why_no_move
 from tests.support.pods.kit import CRIU, home
 
@@ -19,7 +19,7 @@ runpy.run_path({str(STANDALONE)!r}, run_name="__main__")
 
 
 def start_shims_with(monkeypatch, program):
-    monkeypatch.setattr("omcore.pods.control.spawn.SHIM", ("-I", "-S", "-c", program, "shim.main"))
+    monkeypatch.setattr("omcore.pods.control.spawn.SHIM", (*OPTIONS, "-c", program, "shim.main"))
 
 
 async def test_a_shim_that_dies_in_a_call_is_quoted(monkeypatch, caplog):

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 
 from omcore.common import apparmor, remedies
-from omcore.host.forking.client import STANDALONE
+from omcore.host.forking.client import standalone
 from omcore.host.linux import inherited_filter, procfs
 from omcore.users.namespace_trial import REFUSED
 
@@ -56,7 +56,7 @@ class PodRights:
             log.info("python copied for its AppArmor profile path=%s", copy)
         self._tried = now
         with contextlib.suppress(OSError, subprocess.TimeoutExpired):
-            trial = (sys.executable, "-I", "-S", str(STANDALONE), "users.namespace_trial")
+            trial = standalone("users.namespace_trial")
             done = subprocess.run(trial, capture_output=True, timeout=_TRY_S, check=False)
             self.forbidden = done.returncode == REFUSED
 

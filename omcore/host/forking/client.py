@@ -2,25 +2,42 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import subprocess
 import sys
 import threading
 from pathlib import Path
 
+from omcore import FULL_VERSION
 from omcore.common import faults
 
 STANDALONE = Path(__file__).parents[2] / "standalone.py"
 
 
+def _libraries() -> list[str]:
+    """Return where this Python finds what is not its own: a virtual environment, `pip --user`, the offline wheel."""
+    standard = os.path.dirname(threading.__file__)
+    own = (standard, f"{standard}/lib-dynload")
+    return [place for place in sys.path if os.path.isabs(place) and place not in own and os.path.isdir(place)]
+
+
+OPTIONS = ("-I", "-S", "-X", f"omview={FULL_VERSION}", "-X", f"libraries={os.pathsep.join(_libraries())}")
+"""For the Python that runs `standalone.py`.  It obeys no variable and no `.pth` file, yet has our libraries."""
+
+
+def standalone(program: str) -> tuple[str, ...]:
+    """Return the command line that starts a program of `standalone.py`."""
+    return sys.executable, *OPTIONS, str(STANDALONE), program
+
+
 class ForkClient:
     """Owns one fork server, which starts on first use and again after it has exited.  Thread-safe."""
 
-    def __init__(self, program: str, *, site_packages: bool = False, inherit: bool = False) -> None:
+    def __init__(self, program: str, *, inherit: bool = False) -> None:
         """`program` is a name in `standalone.py`.  With `inherit`, it gets the engine's environment and directory."""
         self.process: subprocess.Popen[bytes] | None = None
         self._program = program
-        self._options = ["-I"] if site_packages else ["-I", "-S"]
         self._inherit = inherit
         self._socket: socket.socket | None = None
         self._lock = threading.RLock()
@@ -35,7 +52,7 @@ class ForkClient:
         with self._lock, ours, theirs:
             self.hang_up()
             self.process = subprocess.Popen(
-                [sys.executable, *self._options, str(STANDALONE), self._program],
+                standalone(self._program),
                 stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
                 env=None if self._inherit else faults.environment(),

@@ -1,4 +1,4 @@
-"""The main loop of a fork server.  Pods inherit whatever this module imports, so it imports little."""
+"""The main loop of a fork server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds the directories of a process's control groups, in version 1, version 2 or both.  Standard library only.
+"""Finds the directories of a process's control groups, in version 1, version 2 or both.
 
 /proc/PID/cgroup gives the path of the group within each hierarchy, and the mount table says where the hierarchies are.
 The controller name "" stands for version 2, as it does in that file.

@@ -1,6 +1,6 @@
 """The one parser of /proc: stat, status, fdinfo, maps, smaps, mountinfo and locks.
 
-It needs the standard library only, so the shim can use it.  `parse_*` take the bytes of a file.  The readers of one
+`parse_*` take the bytes of a file.  The readers of one
 file take a PID, a thread ID or "self", and raise OSError if the process has ended or may not be read.  The functions
 that list things leave out what has ended.  Names are decoded like file names, so no byte is lost.
 """

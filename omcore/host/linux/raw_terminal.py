@@ -1,7 +1,4 @@
-"""Puts the caller's terminal into raw mode while keystrokes are forwarded to a job.
-
-Standard library only, and little of that: the deputy of an adopted process imports this file, too.
-"""
+"""Puts the caller's terminal into raw mode while keystrokes are forwarded to a job."""
 
 from __future__ import annotations
 

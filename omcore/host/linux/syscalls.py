@@ -1,7 +1,6 @@
 """ctypes wrappers for the Linux calls that the shim needs and Python 3.11 lacks.
 
-The shim runs with `python -I -S` and must stay small: no `socket`, no `signal`, no `typing`
-(0.5-1 MiB and several milliseconds each).  All functions raise OSError with the kernel's errno.
+All functions raise OSError with the kernel's errno.
 """
 
 from __future__ import annotations

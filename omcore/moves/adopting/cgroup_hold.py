@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import subprocess
-import sys
 from pathlib import Path
 
 from omcore.adoption import image, shared_ports
@@ -16,7 +15,7 @@ from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.errors import CheckpointFailed
 from omcore.handoff.records import FIRST
 from omcore.host.criu import Criu
-from omcore.host.forking.client import STANDALONE
+from omcore.host.forking.client import standalone
 from omcore.host.linux import freezer
 from omcore.jobs.registry import Jobs
 from omcore.moves.adopting.hold import REPLACE_S, Look
@@ -46,7 +45,7 @@ class CgroupHold:
         return replace(adopted, place=str(self._place), back=self._back)
 
     async def start(self) -> None:
-        words = (sys.executable, "-I", "-S", str(STANDALONE), "adoption.replace_program")
+        words = standalone("adoption.replace_program")
         self.tracer = await asyncio.create_subprocess_exec(
             *words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
         )

@@ -16,7 +16,7 @@ from omcore.capture import processes
 from omcore.errors import TRANSIENT, CheckpointFailed, OmError, PodError
 from omcore.handoff.records import FIRST
 from omcore.host.criu import Criu
-from omcore.host.forking.client import STANDALONE
+from omcore.host.forking.client import OPTIONS, STANDALONE
 from omcore.host.linux import procfs
 from omcore.jobs.registry import Jobs
 from omcore.moves.adopting.hold import REPLACE_S, Look
@@ -26,7 +26,7 @@ from omcore.shim.protocol import DeputyProgram, ReplaceProgramCall, SaveProgramC
 from omcore.types import JobId
 from omcore.users.run_as import DUMP_S
 
-HOLDER = ("-I", "-S", str(STANDALONE), "adoption.holder")
+HOLDER = (*OPTIONS, str(STANDALONE), "adoption.holder")
 _TRIES = 5
 
 

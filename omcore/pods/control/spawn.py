@@ -22,7 +22,7 @@ from omcore.errors import OmError, PodError
 from omcore.files.home_mount import prefix_of, root_of
 from omcore.files.placement import Places
 from omcore.host.criu import Criu
-from omcore.host.forking.client import STANDALONE, ForkClient
+from omcore.host.forking.client import OPTIONS, STANDALONE, ForkClient
 from omcore.host.forking.loop import KEEP_S
 from omcore.host.linux import procfs, run_links
 from omcore.protocol import frames
@@ -32,7 +32,7 @@ from omcore.users.helper import Helper
 
 SOCKET, PAGES, LOCK, LOG = "shim.sock", "pages.sock", "pod.lock", "shim.log"
 CREATE_S = 60.0  # a pod takes 40 ms, on an emulated machine seconds; a failure is reported at once
-SHIM = ("-I", "-S", str(STANDALONE), "shim.main")
+SHIM = (*OPTIONS, str(STANDALONE), "shim.main")
 _MADE = b"ok"
 _END_BYTES = 4096
 

@@ -7,7 +7,6 @@ import contextlib
 import os
 import socket
 import subprocess
-import sys
 from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
@@ -16,7 +15,7 @@ import msgspec
 
 from omcore import older_wording
 from omcore.errors import PodError, Refused
-from omcore.host.forking.client import STANDALONE
+from omcore.host.forking.client import standalone
 from omcore.pods.control.spawn import short_name
 from omcore.pods.home_network.orders import MOST_BYTES, Order, Reply
 from omcore.types import Account
@@ -89,7 +88,7 @@ class Relays:
             listener.bind(path)
             listener.listen(socket.SOMAXCONN)
             subprocess.run(
-                [sys.executable, "-I", str(STANDALONE), "homenet.relay", msgspec.json.encode(account).decode()],
+                [*standalone("homenet.relay"), msgspec.json.encode(account).decode()],
                 stdin=listener.fileno(),
                 stdout=log,
                 stderr=log,

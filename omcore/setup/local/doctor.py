@@ -34,7 +34,7 @@ from omcore.errors import OmError
 from omcore.files.home_mount import prefix_of
 from omcore.forwarding import fuse
 from omcore.host.criu import check, find_criu
-from omcore.host.forking.client import STANDALONE
+from omcore.host.forking.client import standalone
 from omcore.host.linux import cgroups, inherited_filter, kernel, quota
 from omcore.host.linux.kernel import rseq
 from omcore.host.linux.user_name import user_name
@@ -159,7 +159,7 @@ def fuse_lines() -> Lines:
 
 def pod_lines(proc: Path = PROC) -> Lines:
     """Check that a pod can be made without root: namespaces for users, processes and mounts, and a /proc of its own."""
-    done = _try([sys.executable, "-I", "-S", str(STANDALONE), "users.namespace_trial"])
+    done = _try([*standalone("users.namespace_trial")])
     if done is not None and done.returncode == 0:
         yield _ok("rootless pods", "user, pid and mount namespaces can be made")
         return

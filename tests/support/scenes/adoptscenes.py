@@ -122,7 +122,7 @@ async def root_adopts_for_its_owner() -> None:
         pid = await shell.run("/usr/bin/python3 serving.py")
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(
-                "omcore.moves.adopting.cgroup_hold.STANDALONE", Path(os.devnull)
+                "omcore.moves.adopting.cgroup_hold.standalone", lambda _: ("true",)
             )  # nobody puts a deputy there
             await refused(ash.client.adopt(pid, "home"), "No deputy can be put in its place")
         shell.type("zero\n")

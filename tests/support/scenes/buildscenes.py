@@ -5,7 +5,7 @@ import functools
 import sys
 from unittest.mock import patch
 
-from omcore.host.forking.client import STANDALONE
+from omcore.host.forking.client import OPTIONS, STANDALONE
 from tests.support.pods.kit import home
 from tests.support.python_builds import removal
 
@@ -31,7 +31,7 @@ async def pool():
         start.write_text(f"{removal()}import runpy\nrunpy.run_path({str(STANDALONE)!r}, run_name='__main__')\n")
         with (
             patch("omcore.host.forking.client.STANDALONE", start),
-            patch("omcore.pods.control.spawn.SHIM", ("-I", "-S", str(start), "shim.main")),
+            patch("omcore.pods.control.spawn.SHIM", (*OPTIONS, str(start), "shim.main")),
         ):
             job = await here.start([sys.executable, "-c", POOL])
             for lines in (1, 2):  # the second pod comes from the fork server

@@ -10,6 +10,7 @@ from itertools import dropwhile
 from pathlib import Path
 
 from omcore.errors import BUG, OmError
+from omcore.host.forking.client import OPTIONS
 from omcore.host.linux import procfs
 from omcore.pods.control.part import Departure, Streams
 from omcore.pods.control.pod import Pod
@@ -92,7 +93,7 @@ class Faults:
     def __init__(self, here, monkeypatch):
         self._place = here.path
         program = str(Path(__file__).with_name("faulty_shim.py"))
-        monkeypatch.setattr("omcore.pods.control.spawn.SHIM", ("-I", "-S", program, str(here.path)))
+        monkeypatch.setattr("omcore.pods.control.spawn.SHIM", (*OPTIONS, program, str(here.path)))
         monkeypatch.setattr(here.fork_server, "make", lambda *_: b"")
 
     def order(self, text):

@@ -1,4 +1,4 @@
-"""A shim that raises an exception which no handler names: `python -I -S faulty_shim.py DIRECTORY`.
+"""A shim that raises an exception which no handler names: `python OPTIONS faulty_shim.py DIRECTORY`.
 
 With further arguments it is the holder of an adoption.
 
@@ -12,6 +12,7 @@ A step is what one kind of state does at one point, or any other call that the c
 """
 
 import os
+import runpy
 import sys
 
 PLACE = sys.argv[1]
@@ -116,11 +117,7 @@ def take_order():
 
 
 def main():
-    package = sys.modules["omcore"] = type(sys)("omcore")
-    package.__path__ = [OMCORE]
-    from omcore.common import missing_calls
-
-    missing_calls.add()
+    runpy.run_path(f"{OMCORE}/standalone.py")["load_package"]()
     if sys.argv[2:]:
         from omcore.adoption import holder
 

@@ -13,6 +13,7 @@ import pytest
 import omcore
 from omcore.errors import OmError
 from omcore.forwarding import fuse
+from omcore.host.forking.client import OPTIONS
 from omcore.protocol import requests
 from omcore.types import BY_SHARING, SHARE_MEMORY, Step, replace
 from tests.support.engines.kit import attached, spec, until
@@ -108,7 +109,7 @@ def build_in(root, monkeypatch, name, right, wrong):
     assert right in (text := (source / name).read_text())
     (source / name).write_text(text.replace(right, wrong))
     monkeypatch.setattr("omcore.host.forking.client.STANDALONE", source / "standalone.py")
-    monkeypatch.setattr("omcore.pods.control.spawn.SHIM", ("-I", "-S", str(source / "standalone.py"), "shim.main"))
+    monkeypatch.setattr("omcore.pods.control.spawn.SHIM", (*OPTIONS, str(source / "standalone.py"), "shim.main"))
 
 
 def plainly(scenes):

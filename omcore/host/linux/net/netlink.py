@@ -1,4 +1,4 @@
-"""Requests to the kernel over netlink, for code that has only the standard library."""
+"""Requests to the kernel over netlink."""
 
 from __future__ import annotations
 
