@@ -39,11 +39,11 @@ class MoveTerms(msgspec.Struct, frozen=True):
     park: bool = False  # home's disk has its images before its copy at the source is killed
     user: str = ""  # the job's owner, according to home's user database
     about: About = msgspec.field(default_factory=About)
-    scratch: Scratch | None = None  # of its temporary files; None if an engine is too old to move them
+    scratch: Scratch | None = None  # of its temporary files; None until both nodes have been asked
     ahead: AheadTerms | None = None  # None: a plain or lazy move
     may_crowd: bool = False  # it may arrive although all cores are reserved
     unasked: bool = False  # no person has asked for it, so it must lose nothing
-    allow_unknown: bool | None = None  # None: an older home, which does not say
+    allow_unknown: bool = False  # it may hold what preflight does not know
     ships: bool = False  # `--files ship`: what the job writes must be the same file on both nodes
     streamed_bytes: int = 0  # of its memory that no image holds, in a streamed move: see `preflight/room.py`
 

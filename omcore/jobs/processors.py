@@ -27,7 +27,7 @@ def mode_for(context: Context, spec: RunSpec, node: NodeId) -> str:
     if spec.processor not in ("", *MODES):
         raise UsageError(f"--processor takes one of: {', '.join(MODES)}.")
     if spec.processor == "common" and info and info.arch == "x86_64" and not info.processor:
-        raise Refused(f"The omview on {name} does not know --processor.", f"Update omview on {name}.")
+        raise Refused(f"{name} cannot read the features of its processor.", "Start it with --processor own.")
     return spec.processor or context.config.processor
 
 
@@ -35,7 +35,7 @@ def prepared(context: Context, spec: RunSpec) -> tuple[RunSpec, str]:
     """Return a new job's spec with its processor environment, and its processor history."""
     if (here := kind_of(context.info.processor)) is None:
         return spec, ""
-    mode = spec.processor if spec.processor in MODES else "own"  # an older home could not bring it back
+    mode = spec.processor if spec.processor in MODES else "own"  # another node has written it
     env, history = environment.prepare(
         spec.env, mode, here, filter(None, map(kind_of, kinds(context))), cpuid.can_fault()
     )

@@ -369,7 +369,7 @@ class JobStarter:
         name = self._context.info.name
         if not valid_job_id(launch.job):
             raise UsageError("That is not the id of a job.")
-        if launch.job in self._jobs.copies:  # after any other error, an older home would forget the job
+        if launch.job in self._jobs.copies:  # after any other error, its home would forget the job
             raise PeerUnreachable(f"The first answer of {name} was lost.")
         if sender != self._context.me:
             refuse_guest(self._jobs, launch.job, launch.actor.name if launch.actor else "")
@@ -388,7 +388,7 @@ class JobStarter:
                 raise PodError(f"The job cannot be recorded on {name}: {error.strerror}.") from error
             undo.pop_all()
         pid = await self._start_here(launch.job, launch.spec, sender, launch.token, account)
-        return Launched(pid, descriptors=True)
+        return Launched(pid)
 
 
 def _proves_no_start(error: OmError) -> bool:

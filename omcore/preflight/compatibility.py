@@ -4,8 +4,8 @@ machine = this_machine(criu)          # blocking, once in an engine's life
 checks = compare(source, dest)        # pure
 problem = criu_says(criu, cpuinfo)    # blocking, the first time for each kind of CPU
 
-`processors.py` compares x86-64 processors.  The flags and CRIU decide on other architectures, and wherever a node, a
-pod or a checkpoint comes from an older omview.
+`processors.py` compares x86-64 processors.  The flags and CRIU decide on other architectures, on a node that cannot
+read its processor's features, and for a checkpoint that has no processor history.
 """
 
 from __future__ import annotations
@@ -130,8 +130,8 @@ def _kernels(source: Machine, dest: Machine) -> Iterator[Check]:
 
 def _cpus(source: Machine, dest: Machine, history: History | None) -> Iterator[Check]:
     if history and history.lacking(history.last):
-        text = "The job has run on different processors, and the omview here is too old for that"
-        yield Check.refusal("cpu", text, "Update omview here.")
+        text = "The job has run on different processors, and this node cannot read the features of its own"
+        yield Check.refusal("cpu", text, "Choose another node.")
     missing = sorted(set(source.features) - set(dest.features))
     if missing and dest.features:
         names = clean(", ".join(missing[:_SHOWN]), 100)

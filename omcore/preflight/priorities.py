@@ -22,7 +22,7 @@ Asked = tuple[str, str, str]
 NeededLimit = tuple[int, int, str]
 """A resource, the lowest hard limit that the job can live with, and the process that needs it ("blender 31290")."""
 
-_TIME = "time"  # only older engines send it; now the source names that loss
+_TIME = "time"  # only in stored images; in a move the source names that loss
 _MOST = 16
 _CAP_IPC_LOCK, _CAP_SYS_NICE, _CAP_SYS_RESOURCE = 14, 23, 24
 _RLIMIT_NICE, _RLIMIT_RTPRIO = 13, 14  # Python has no names for them
@@ -72,7 +72,7 @@ def missing(asked: Iterable[Asked]) -> Iterator[Check]:
         try:
             text = _lacks(name, value)
         except (ValueError, OverflowError):
-            continue  # a value in a format that only a newer omview knows
+            continue  # another node or a file has given a malformed value
         if text:
             yield Check.warning("asked", f"{clean(who, 40)} {text}", loss=True)
 

@@ -30,7 +30,7 @@ _ANY = "The balancer needs: omview run --processor any"
 class ProcessorUse(msgspec.Struct, frozen=True):
     """The facts that restrict which processors a job can run on."""
 
-    history: str = ""  # of `omcore.host.processor.history`; "": its pod is of an older omview
+    history: str = ""  # of `omcore.host.processor.history`; "": its processor was not known
     avx512: str = ""  # a process that uses it now
     untraceable: str = ""  # a process, and the reason
 

@@ -145,20 +145,20 @@ class JobView(msgspec.Struct, frozen=True):
     ports: tuple[JobPort, ...] = ()
     home_ports: tuple[int, ...] = ()  # services of home's 127.0.0.1 that it may use
     checkpoints: Protection | None = None  # None: it was started without
-    suspended: str = ""  # a `SuspendReason`.  Its state is then STOPPED, which older engines know
+    suspended: str = ""  # a `SuspendReason`.  Its state is then STOPPED
     request: Resources | None = None  # what is reserved for it, or for each task of a list
     queue: QueueView | None = None  # of a list, or a job that has not started: no process, and STARTING until its end
     task_of: JobId = JobId("")  # it is a task of that list
     frozen: bool = False  # because its node is not lent now
-    # "exited" | "killed" | "saved" | "dropped" | "lost" | "superseded"; "": not ended, a `queue` entry, an older home
+    # "exited" | "killed" | "saved" | "dropped" | "lost" | "superseded"; "": not ended, or a `queue` entry
     end: str = ""
     # "files" in /tmp, missing "input", what a suspended job is "waiting" for, killed "leftovers", why it or
     # some of its tasks are "stalled", or ""
     note_about: str | None = ""
-    ended_at: float = 0.0  # seconds since 1970; 0: not ended, or an older home
+    ended_at: float = 0.0  # seconds since 1970; 0: not ended
     staying: tuple[Staying, ...] = ()
     adopted_pid: int = 0  # the PID that it had on its home when it was adopted
-    cancelled: bool = False  # `omview kill` has ended it; False also from an older home
+    cancelled: bool = False  # `omview kill` has ended it
     stalled: bool = False  # it waits for a silent node, its home or a disk; the note says which
     timed_out: bool = False  # it was told to end because its time was used up
     output: str = ""  # the file that it was given for its output

@@ -122,7 +122,7 @@ class MoveResult(msgspec.Struct, frozen=True):
     ahead: CopiedAhead | None = None
     verified: bool = False  # all of its memory was compared with the original's
     losses: tuple[str, ...] = ()  # what `can-move` would have named
-    loss_codes: tuple[str, ...] = ()  # the `Check.code` of each; an older engine sends none
+    loss_codes: tuple[str, ...] = ()  # the `Check.code` of each
     code: str = ""  # the `OmError.code` that goes with `error`
 
 

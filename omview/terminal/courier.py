@@ -128,16 +128,13 @@ class Courier:
         for one in descriptors:
             if one.kind in ("in", "out"):
                 self.ends[one.number] = Source(one.number, one.tokens) if one.kind == "in" else Sink(one.number)
-        self._others = len(descriptors) - len(self.ends)
         self.say = say
         self._connect = connect
         self._many = many
 
     def begin(self, client: SocketClient, job: requests.Attached) -> DescriptorSession | None:
         """Serve the descriptors of a job over this connection, and over new ones if the engine is restarted."""
-        if not job.descriptors and (self.ends or self._others):
-            self.say(TOO_OLD)
-        return DescriptorSession(self, client, self._connect, job.job) if job.descriptors and self.ends else None
+        return DescriptorSession(self, client, self._connect, job.job) if self.ends else None
 
     def release(self, fd: int) -> None:
         """Close our copy of a descriptor that the job has closed, so that the process at its other end notices."""
@@ -263,7 +260,7 @@ class DescriptorSession:
 def serve_in_background(descriptors: tuple[Descriptor, ...], connect: Connect, job: requests.Attached) -> None:
     """Leave a process behind that serves the descriptors of a detached job until that ends."""
     served = {one.number for one in descriptors if one.kind in ("in", "out")}
-    if not served or not job.descriptors or os.fork():
+    if not served or os.fork():
         return
 
     async def serve() -> None:

@@ -20,8 +20,8 @@ _PIECE = 1 << 20
 
 
 def input_of(saved: SavedView) -> InputMark:
-    """Return where the input of a saved job continues.  An older engine tells only the offset."""
-    return saved.input or InputMark(saved.skip_input_bytes, None)
+    """Return where the input of a saved job continues.  One that has ended, or is a terminal, skips nothing."""
+    return saved.input or InputMark(0, None)
 
 
 def left_in_file() -> int | None:

@@ -26,7 +26,7 @@ async def test_a_port_of_the_one_that_asks_is_dialled_and_no_other(ash: Engine, 
     assert await birch.node.reachability.dial(NodeId("0" * 64), address) is None
 
 
-async def test_a_closed_port_is_told_and_silence_or_an_older_engine_is_no_proof(ash: Engine, birch: Engine) -> None:
+async def test_a_closed_port_is_told_and_silence_or_no_attempt_is_no_proof(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     caller = birch.node.me
     assert await ash.node.reachability.why_no_stream(caller) == ()
@@ -43,7 +43,7 @@ async def test_a_closed_port_is_told_and_silence_or_an_older_engine_is_no_proof(
     assert (check.ok, check.fatal, check.code) == (False, True, "port_closed")
     assert check.text.startswith("birch does not get through to ash at TCP port ")
     assert check.hint
-    answers.append(None)  # an engine that does not know the question
+    answers.append(None)  # it could not make the attempt
     assert await ash.node.reachability.why_no_stream(caller) == ()
     assert [way.text for way in await ash.client.ways()] == ["birch did not report a result"]
 

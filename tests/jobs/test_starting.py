@@ -102,15 +102,12 @@ async def test_a_job_that_never_started_is_lost_not_there_for_ever(
     await ash.until(lambda view: bool(view.jobs) and view.jobs[0].state is JobState.LOST)
 
 
-@pytest.mark.parametrize("second_answer", ["its own", "an older engine's", "unsure of its roster"])
+@pytest.mark.parametrize("second_answer", ["its own", "unsure of its roster"])
 @pytest.mark.parametrize("then", [GATE, ":"])
 async def test_a_task_runs_once_if_the_answer_dies_with_the_runners_engine(ash, birch, work, second_answer, then):
     await pair(ash, birch)
     lost, received = [], ash.node.calls.received
-    errors = {
-        "an older engine's": ("UsageError", "That job cannot be started twice."),
-        "unsure of its roster": ("NotTrusted", "birch was started a moment ago."),
-    }
+    errors = {"unsure of its roster": ("NotTrusted", "birch was started a moment ago.")}
 
     def network(sender, message):
         if isinstance(message, messages.Answer):

@@ -91,7 +91,7 @@ async def test_a_move_without_a_way_back_is_announced_and_the_doctor_opens_the_w
 
 async def test_the_balancer_makes_no_such_move(ash, birch, unlike):
     job = await attached(ash.client.run(spec(*BUSY, detach=True)))
-    with pytest.raises(Refused, match="no way back"):  # as the balancer of an older node may ask
+    with pytest.raises(Refused, match="no way back"):
         await ash.node.jobs.migrator.migrate(requests.Migrate(job, "birch"), "balancer")
     await balanced(ash, 3.0)
     await balanced(birch, 0.0)

@@ -52,7 +52,7 @@ def test_an_older_kernel_and_another_system_are_worth_a_note() -> None:
 
 def test_memory_in_other_pages_and_clocks_that_would_jump_refuse_a_move() -> None:
     small, large = replace(BIRCH, page_bytes=4096), replace(BIRCH, page_bytes=16384)
-    assert codes(small, small) == codes(BIRCH, small) == codes(small, BIRCH) == []  # an older engine does not tell
+    assert codes(small, small) == codes(BIRCH, small) == codes(small, BIRCH) == []  # an old image does not tell
     for source, dest in ((small, large), (large, small)):
         (check,) = compare(source, dest)
         assert (check.code, check.fatal) == ("page_size", True)

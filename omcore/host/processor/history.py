@@ -81,7 +81,7 @@ def new_history(processor: str, mode: str = "auto") -> str:
 
 
 def history_of(text: str) -> History | None:
-    """Parse a processor history from a pod or another node; return None if it is invalid or from an older omview."""
+    """Parse a processor history from a pod or another node; return None if it is empty or invalid."""
     try:
         return History.parse(text)
     except ValueError:

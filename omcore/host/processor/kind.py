@@ -57,7 +57,7 @@ class Kind:
 
 
 def kind_of(text: str) -> Kind | None:
-    """Parse a node's processor description; return None for another architecture, an older omview, or invalid text."""
+    """Parse a node's processor description; return None if it is empty, as on another architecture, or invalid."""
     try:
         return Kind.parse(text)
     except ValueError:

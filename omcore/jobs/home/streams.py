@@ -142,7 +142,7 @@ class HomeStreams:
         if (unprotected := clean(message.unprotected, 400)) != self.unprotected:
             self.unprotected = unprotected
             self._context.changed()
-        self.terminal.want(*message.wanted or (0, 0))
+        self.terminal.want(*message.wanted)
         self.terminal.closed(message.closed)
         self._home.files_are(clean(message.note, 600), clean(message.notice, 900))
         if message.family and message.family != self.family:

@@ -84,14 +84,12 @@ class SecondLook:
     def __init__(self, jobs: JobContext, job: JobId) -> None:
         self._jobs, self._job = jobs, job
         self._passed: Outline | None = None
-        self._had_unknown = False  # stands in for `allow_unknown` in the move of an older home
 
     def note(self, before: Outline | None, checks: Iterable[Check]) -> None:
         """Record the result of preflight, with the job's outline from just before it."""
-        against = [check for check in checks if check.fatal or check.loss]
+        against = any(check.fatal or check.loss for check in checks)
         # Not with a loss either: this may be another user's question, whose answer the move never sees.
         self._passed = None if against else before
-        self._had_unknown = any(check.fatal for check in against) and not first_obstacle(against, allow_unknown=True)
 
     async def check(self, root: int, unasked: bool = False) -> None:
         """Raise `CheckpointFailed` if a job that is being saved has acquired an obstacle, or a loss if `unasked`."""
@@ -102,9 +100,8 @@ class SecondLook:
         """Judge a job that is moving; raises `CheckpointFailed`.  `tcp`: what the dump did with its connections."""
         if (seen := await self._look(root, CLOSED if tcp == "close" else "keep")) is None:
             return Frozen()
-        allowed = self._had_unknown if terms.allow_unknown is None else terms.allow_unknown
         resets = [check for check in seen.checks if tcp == "keep" and check.code == _OF_KEPT_CONNECTIONS]
-        return Frozen(losses_of([*lasting(seen.checks), *resets], allowed, terms.unasked), seen.needs)
+        return Frozen(losses_of([*lasting(seen.checks), *resets], terms.allow_unknown, terms.unasked), seen.needs)
 
     async def _look(self, root: int, tcp: str) -> Seen | None:
         if self._passed is not None and await asyncio.to_thread(outline, root) == self._passed:

@@ -45,7 +45,7 @@ def outlook(examined: Examined, answer: NeedsChecked, dest: str, learned: Learne
     if use.why_not:
         return Outlook(why_not=clean(use.why_not, 200))
     if not answer.ahead:
-        return Outlook(why_not=f"{dest} has an older omview" if answer.ahead is None else f"{dest} is short of memory")
+        return Outlook(why_not="" if answer.ahead is None else f"{dest} is short of memory")
     whole = min(use.private_bytes, examined.rss_bytes)
     speed = min(rate for rate in (BYTES_PER_S / math.exp(learned.total.size), limit, examined.rate) if rate > 0)
     foreseen = rounds.foresee(whole, use.hot_bytes, use.bytes_per_s, speed)

@@ -8,6 +8,7 @@ import logging
 from collections.abc import Iterator
 
 from omcore.errors import REPORT_BUG, NotMovable, OmError, Refused
+from omcore.files import scratch
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.progress import BY_ITSELF, NEED_CORES, MoveProgress
 from omcore.jobs.job_settings import JobSettings
@@ -106,9 +107,9 @@ class Migrator:
         before: Needs | None = None
         for _ in range(LOOKS):
             examined, before = without_transient_files(in_a_drain(examined) if drains else examined, before)
-            parcels, parted = Parcels(self._context, home, examined), self._checks.parted(home)
+            parcels = Parcels(self._context, home, examined)
             targets = await asyncio.gather(
-                *(self._target(examined, terms, view, source, home, parted, choice.files, parcels) for view in views)
+                *(self._target(examined, terms, view, source, home, choice.files, parcels) for view in views)
             )
             if not any(check.code in PASSING for target in targets for check in target.forecast.checks):
                 break
@@ -137,7 +138,7 @@ class Migrator:
         views = node_views(self._context)
         source = next((view for view in views if view.id == (whole.runner if whole else self._context.me)), None)
         examined, _ = without_transient_files(examined, None)
-        targets = (self._target(examined, MoveTerms(), view, source, whole, parted=whole is not None) for view in views)
+        targets = (self._target(examined, MoveTerms(), view, source, whole) for view in views)
         return plan_targets(await asyncio.gather(*targets))
 
     def _policy(self, home: HomeJob, view: NodeView, files: Files | None) -> Files:
@@ -154,7 +155,6 @@ class Migrator:
         view: NodeView,
         source: NodeView | None,
         home: HomeJob | None,
-        parted: bool,
         wanted: Files | None = None,
         parcels: Parcels | None = None,
     ) -> Target:
@@ -181,10 +181,8 @@ class Migrator:
             # Ask even a stale node, but with a shorter timeout, because the user is waiting.
             patience = ASK_S if view.state is NodeState.UP else ASK_STALE_S
             try:
-                route = Route(
-                    source.id if source else None, view.id, view.name, files, await self._checks.places(examined)
-                )
-                answer, checks = await self._checks.check_destination(examined, terms, route, parted, patience)
+                route = Route(source.id if source else None, view.id, files, await asyncio.to_thread(scratch.places))
+                answer, checks = await self._checks.check_destination(examined, terms, route, patience)
                 ahead = outlook(examined, answer, view.name, learned)
                 if not (answer.apart or examined.apart):
                     examined = replace(examined, scratch_bytes=0, scratch_files=0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from omcore.capture.temp_files.files import PLACES
@@ -17,22 +18,16 @@ from omcore.jobs.network_options import NetworkOptions
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.file_parcels import NO_PARCEL, Parcel, Parcels
 from omcore.moves.driver.home_files import HomeFiles
-from omcore.moves.driver.left_behind import left_behind
 from omcore.moves.driver.reachability import Reachability
 from omcore.pods.control.pod import Scratch
 from omcore.preflight.compatibility import way_back
-from omcore.preflight.needs import Needs, still
+from omcore.preflight.needs import Needs, copied_databases, still
 from omcore.preflight.obstacles import first_obstacle
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
 from omcore.protocol.requests import Migrate
 from omcore.runtime.context import Context
-from omcore.types import (
-    Check,
-    Files,
-    NodeId,
-    replace,
-)
+from omcore.types import Check, Files, NodeId, replace
 
 ASK_S = 10.0
 LOOKS = 3  # checks of files that appear, vanish or grow, before a move is refused
@@ -43,7 +38,7 @@ _TMPDIR = "Start it with TMPDIR on a disk that both nodes share."
 class Taken(NamedTuple):
     """How a job's files in scratch directories such as /tmp are moved, with their size and number."""
 
-    how: Scratch | None = None
+    how: Scratch
     size: int = 0
     files: int = 0
 
@@ -53,7 +48,6 @@ class Route(NamedTuple):
 
     source: NodeId | None
     dest: NodeId
-    dest_name: str
     files: Files
     places: dict[str, str]  # scratch directories for the destination to compare with its own
 
@@ -79,11 +73,11 @@ class NodeChecks:
             fatal = first_obstacle(examined.checks, request.allow_unknown, unasked)
             if fatal is not None:
                 raise NotMovable(f"{home.meta.name} cannot move: {fatal.text}.", fatal.hint, code=fatal.error_code)
-            places = await self.places(examined)
+            places = await asyncio.to_thread(scratch.places)
             if home.meta.part_of:  # its files stay its own until they return to its job, wherever that is by then
-                places |= dict.fromkeys(examined.apart or (), "")
-            route = Route(home.runner, dest, name, files, places)
-            answer, checks = await self.check_destination(examined, terms, route, self.parted(home), ASK_S)
+                places |= dict.fromkeys(examined.apart, "")
+            route = Route(home.runner, dest, files, places)
+            answer, checks = await self.check_destination(examined, terms, route, ASK_S)
             fatal = first_obstacle(checks, unasked=unasked)
             if fatal is None or fatal.code not in PASSING:
                 break  # else the file may have been renamed or deleted between the checks
@@ -116,7 +110,7 @@ class NodeChecks:
         return examined
 
     async def check_destination(
-        self, examined: Examined, terms: MoveTerms, route: Route, parted: bool, within_s: float
+        self, examined: Examined, terms: MoveTerms, route: Route, within_s: float
     ) -> tuple[NeedsChecked, tuple[Check, ...]]:
         """Ask a destination whether it can run the job.  Return its answer, and its checks together with home's."""
         network, files = terms.ties, route.files
@@ -135,11 +129,7 @@ class NodeChecks:
             self._check_home_reachable(route.dest, files, network, route.source if terms.park else None),
         )
         answer = replace(answer, checks=(*answer.checks, *no_way_back(self._context, route.source, route.dest)))
-        return answer, (
-            *closed,
-            *answer.checks,
-            *left_behind(examined, answer, route.dest_name, parted, network, files),
-        )
+        return answer, (*closed, *answer.checks, *_left_behind(examined, answer, files))
 
     async def _check_home_reachable(
         self, dest: NodeId, files: Files, network: NetworkOptions, parks: NodeId | None
@@ -150,24 +140,11 @@ class NodeChecks:
             closed += await self._reachability.why_no_stream(parks)
         return closed
 
-    def parted(self, home: HomeJob) -> bool:
-        """Test if a job is a part, or has some."""
-        return bool(home.meta.part_of or self._jobs.parts_of(home.id))
-
-    async def places(self, examined: Examined) -> dict[str, str]:
-        """Return this node's scratch directories for a destination to compare; none if the source cannot move them."""
-        return {} if examined.apart is None else await asyncio.to_thread(scratch.places)
-
     async def _taken(
         self, home: HomeJob, terms: MoveTerms, examined: Examined, answer: NeedsChecked, name: str
     ) -> Taken:
         """Return how the job's scratch files move, and their size; raises `Refused` if they cannot."""
-        if examined.apart is None or answer.apart is None:
-            if not examined.apart:
-                return Taken()
-            text = f"{name} has an older omview, which takes no files in {examined.apart[0]} along"
-            raise Refused(f"{home.meta.name} cannot move there: {text}.", f"Update omview on {name}.")
-        how = Scratch(answer.apart, int(self._jobs.ancestry(home)[-1].meta.started * 1e9))
+        how = Scratch(answer.apart or (), int(self._jobs.ancestry(home)[-1].meta.started * 1e9))
         if not (answer.apart or examined.apart):
             return Taken(how)
         found = await self.examine(home, terms.tcp, terms.lazy, how.since)
@@ -176,6 +153,15 @@ class NodeChecks:
             text = f"{mib(size)} of its files in {' or '.join(PLACES)} would go along"
             raise Refused(f"{home.meta.name} cannot move to {name}: {text}, and there is no room.", _TMPDIR)
         return Taken(how, size, found.scratch_files)
+
+
+def _left_behind(examined: Examined, answer: NeedsChecked, files: Files) -> Iterator[Check]:
+    """Yield checks for what the job cannot take along.  Only its home has the results of both nodes."""
+    needs = unpack(examined.needs, Needs)
+    if needs.worker and files == "home":
+        text = f"{needs.name} has its calls forwarded to its job, and cannot have its home's files as well"
+        yield Check.refusal("home_files", text, "Move it with --files check, or --files ship.")
+    yield from copied_databases(needs, (*examined.apart, *(answer.apart or ())), files == "home")
 
 
 def no_way_back(context: Context, source: NodeId | None, dest: NodeId) -> tuple[Check, ...]:
@@ -188,5 +174,5 @@ def no_way_back(context: Context, source: NodeId | None, dest: NodeId) -> tuple[
 
 def without_transient_files(examined: Examined, before: Needs | None) -> tuple[Examined, Needs]:
     """Return a preflight result without short-lived and scratch files, and the `before` for the next call."""
-    now = scratch.elsewhere(unpack(examined.needs, Needs), examined.apart or ())
+    now = scratch.elsewhere(unpack(examined.needs, Needs), examined.apart)
     return replace(examined, needs=pack(still(before, now))), now

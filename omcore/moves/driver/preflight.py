@@ -346,16 +346,7 @@ class Preflight:
         ahead = has_room(self._jobs, size, copies=1)
         if question.streamed_bytes:  # up to half of the pages may come again in the freeze
             ahead |= to_arrive(size, question.streamed_bytes) + size // 2 + SPARE_BYTES <= room
-        return NeedsChecked(
-            checks,
-            room,
-            lacking.paths,
-            apart,
-            home_net=True,
-            ahead=ahead,
-            workers=True,
-            short_of_memory=self._is_short(size),
-        )
+        return NeedsChecked(checks, room, lacking.paths, apart, ahead=ahead, short_of_memory=self._is_short(size))
 
     def _check_needs(
         self, needs: Needs, machine: Machine, asked: CheckNeeds, account: Account | None

@@ -1,7 +1,7 @@
 """Tests whether other nodes can reach this node's ports, by asking them to connect.
 
-A port is opened briefly, as for an incoming job.  A node that does not know the request makes no attempt; the result is
-then unknown and does not block a move.
+A port is opened briefly, as for an incoming job.  If the other node cannot make the attempt, the result is unknown and
+does not block a move.
 """
 
 from __future__ import annotations

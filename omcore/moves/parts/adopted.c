@@ -88,7 +88,7 @@ static void hear_piece(long size) {
     size -= (long)sizeof head;
     if (size < 0 || size > MOST_DATA) hang_up();
     if (!get(&head, sizeof head) || !get(piece, size)) return;
-    if (head.number == KEYS) keys_piece(head.offset, head.flag, piece, size);
+    if (head.number == KEYS) keys_piece(head.offset, piece, size);
     else if (head.number == FILE_CALL) call_piece(head.offset, size);
     else pipe_piece(head.number, head.offset, head.flag, piece, size);
 }

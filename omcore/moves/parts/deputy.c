@@ -289,7 +289,7 @@ static void push(void) {
 
 static long to_read(void) {
     long room = FRAME - kept_size;
-    if (!ever || at_end || input < 0 || all_keys > is_raw || (shared && wanted_at != kept_at + (uint64_t)kept_size)) return 0;
+    if (!ever || at_end || input < 0 || (shared && wanted_at != kept_at + (uint64_t)kept_size)) return 0;
     return shared && wanted < room && !(typed_in && wanted) ? wanted : room; /* a terminal gives one line */
 }
 
@@ -300,7 +300,7 @@ static void read_input(void) {
         read_at = now() + MOST_PAUSE_MS;
         return;
     } /* in the background */
-    if (typed_in && n == 0 && !all_keys) kept[kept_size + n++] = END_KEY;
+    if (typed_in && n == 0) kept[kept_size + n++] = END_KEY;
     if (n <= 0) at_end = 1;
     else kept_size += n;
     push();
@@ -395,7 +395,6 @@ static void stop(int signal) {
     int with_group = adopted && !told_to_stop && signal != SIGSTOP; /* the job has read ^Z as a key */
     told_to_stop = 0;
     if (adopted && out[2].size) print(2);
-    if (is_raw) restore_line_mode();
     if (signal == SIGSTOP) signal = SIGTSTP;
     usual(signal, 0);
     call(SYS_kill, with_group ? 0 : call(SYS_getpid, 0, 0, 0, 0, 0), signal, 0, 0, 0);
@@ -420,7 +419,7 @@ static void signalled(void) {
     told_to_stop = n == SIGTSTP || (told_to_stop && n != SIGCONT);
     goes_on |= n == SIGCONT;
     passing.number++;
-    passing.signal = alone && n != SIGCONT ? n | ALONE : n; /* an older engine or pod has stopped all of the part */
+    passing.signal = alone && n != SIGCONT ? n | ALONE : n; /* our own SIGCONT in stop() is for all of the part */
     say(SIGNALLED, &passing, 9, 0, 0);
 }
 
@@ -484,7 +483,7 @@ static void finish(long size) {
             if (out[i].later && wait > 0) call(SYS_ppoll, 0, 0, (long)rest, 0, 0);
             else if (out[i].file || call(SYS_ppoll, (long)&p, 1, 0, 0, 0) == 1) print(i);
         }
-    if (is_raw || none || length) restore_line_mode();
+    if (none || length) restore_line_mode();
     if (adopted && length && length <= frame + size - words) tell_user(words, length);
     end(!none ? status : adopted ? 255 : -SIGKILL); /* none: it was lost with its node */
 }

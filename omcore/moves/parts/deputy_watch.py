@@ -98,8 +98,7 @@ class DeputyWatch:
         for part, state in zip(parts, told.states, strict=False):
             if part.terminal.awaited:
                 self._follow(part, state, signal.SIGSTOP | (ALONE if part.meta.deputy in told.alone else 0))
-                if told.wakes:
-                    self._mirror(part, state)
+                self._mirror(part, state)
 
     def _mirror(self, part: HomeJob, state: str) -> None:
         """Have a running deputy stop if its part has."""

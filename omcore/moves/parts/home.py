@@ -97,7 +97,7 @@ class Parts:
     async def plan(self, job: JobId, pid: int) -> MovePlan:
         """Return what would happen if a process left its job; touches nothing."""
         whole = self._whole(job, pid)
-        question = ExaminePart(job, pid, workers=True, live_tmp=self._live_everywhere(whole))
+        question = ExaminePart(job, pid, live_tmp=self._live_everywhere(whole))
         told = await self._context.ask(whole.runner, question, PartExamined, ASK_S)
         targets = await self._migrator.forecast_process(told.examined, whole)
         checks = (*filter(None, [self._obstacle(whole)]), *told.examined.checks)
@@ -128,7 +128,7 @@ class Parts:
             raise UsageError("That part cannot be started twice.")
         part, token = self._create_part(whole, name, request.files)
         live, unasked = self._live_everywhere(part), by != "you"
-        order = BeginPart(job, pid, name, token, request.allow_unknown, workers=True, live_tmp=live, unasked=unasked)
+        order = BeginPart(job, pid, name, token, request.allow_unknown, live_tmp=live, unasked=unasked)
         return await self._part(whole, part, order, to, by)
 
     def _create_part(self, whole: HomeJob, job: JobId, files: Files | None) -> tuple[HomeJob, bytes]:

@@ -2,7 +2,7 @@
 
 The terminal stays as it would be without a move: it edits lines, echoes and sends signals.  So the deputy repeats there
 what the job changes in its own terminal's mode, and reads only what the job waits for.  What is typed ahead stays for
-the shell.  A node with an older omview reports neither, and from then on gets all keys unprocessed.  */
+the shell.  */
 
 enum { MOST_TYPED = 4096, FOREGROUND_MS = 200, READS = 2 };
 
@@ -15,7 +15,7 @@ static struct termios repeated; /* the job's mode, as far as the terminal has go
 static uint8_t typed[4 + MOST_TYPED]; /* a serial, and what the job has not confirmed */
 static uint64_t typed_at;
 static long terminal = -1, typed_size;
-static uint8_t knows_mode, owns_mode, was_stopped, all_keys, is_raw;
+static uint8_t knows_mode, owns_mode, was_stopped;
 
 static int in_foreground(void) { /* also if it has hung up, so that the job reads its end */
     int group;
@@ -47,21 +47,9 @@ static void repeat_mode(void) { /* only the changes: a pager behind the program 
     repeated = to;
 }
 
-static void enter_raw(void) {
-    struct termios mode;
-    is_raw = 1;
-    if (!get_mode(&mode)) return;
-    mode.c_iflag &= ~(tcflag_t)(ICRNL | IXON);
-    mode.c_lflag &= ~(tcflag_t)(ICANON | ECHO | ISIG | IEXTEN);
-    mode.c_cc[VMIN] = 1;
-    mode.c_cc[VTIME] = 0;
-    set_mode(&mode);
-}
-
 static void restore_line_mode(void) { /* for the shell, where the job cannot do that */
     struct termios mode;
-    is_raw = 0;
-    if (terminal < 0 || !(owns_mode || all_keys) || !in_foreground() || !get_mode(&mode)) return;
+    if (terminal < 0 || !owns_mode || !in_foreground() || !get_mode(&mode)) return;
     if (mode.c_lflag & ICANON) return;
     mode.c_iflag |= ICRNL | IXON;
     mode.c_oflag |= OPOST | ONLCR;
@@ -70,7 +58,6 @@ static void restore_line_mode(void) { /* for the shell, where the job cannot do 
 }
 
 static void terminal_regained(void) { /* after a stop, in which the shell has set its own mode */
-    is_raw = 0;
     was_stopped = owns_mode;
 }
 
@@ -80,16 +67,14 @@ static void send_typed(void) {
 }
 
 static int wants_keys(void) { /* a program that takes single keys may ask for them without ever waiting */
-    return knows_mode && !all_keys && !typed_size &&
-           (job_keys.waits || (owns_mode && !(job_keys.mode.c_lflag & ICANON)));
+    return knows_mode && !typed_size && (job_keys.waits || (owns_mode && !(job_keys.mode.c_lflag & ICANON)));
 }
 
 static int tend_terminal(void) { /* false if that must wait for the foreground, of which no signal tells */
     struct termios mode = job_keys.mode;
-    int changed = !all_keys && knows_mode && (was_stopped || differ(&repeated, &mode, sizeof mode));
-    if (!changed && !wants_keys() && all_keys == is_raw) return 1;
+    int changed = knows_mode && (was_stopped || differ(&repeated, &mode, sizeof mode));
+    if (!changed && !wants_keys()) return 1;
     if (!in_foreground()) return 0;
-    if (all_keys && !is_raw) enter_raw();
     if (was_stopped && (~mode.c_lflag & (ICANON | ECHO))) get_mode(&repeated);
     was_stopped = 0;
     if (changed) repeat_mode();
@@ -119,12 +104,8 @@ static void stop_for_input(void) { /* as a read in the background stops its proc
     call(SYS_rt_sigprocmask, SIG_BLOCK, (long)&bit, 0, 8, 0);
 }
 
-static void keys_piece(uint64_t offset, uint8_t flag, const uint8_t *data, long size) {
-    if (flag == END && terminal >= 0 && has_terminal_input) {
-        all_keys = typed_in = 1;
-        input = terminal;
-    }
-    if (flag == END || size != sizeof job_keys || terminal < 0) return;
+static void keys_piece(uint64_t offset, const uint8_t *data, long size) {
+    if (size != sizeof job_keys || terminal < 0) return;
     int is_new = differ(&job_keys, data, 4);
     memcpy(&job_keys, data, sizeof job_keys);
     struct termios first = job_keys.first, mode = job_keys.mode;

@@ -67,9 +67,9 @@ class Examined(msgspec.Struct, frozen=True):
     tasks: int = 1  # its processes
     rate: int = 0  # bytes a second that its node sends at most; 0: any
     cpu_s: float = 0.0  # CPU time that it has used so far, on all nodes
-    apart: tuple[str, ...] | None = None  # places for scratch files that it has for itself; None: an engine without
+    apart: tuple[str, ...] = ()  # places for scratch files that it has for itself
     scratch_bytes: int = 0  # of its files in such places
-    memory: MemoryUse | None = None  # None: a small job, or an engine that copies nothing ahead
+    memory: MemoryUse | None = None  # None: a small job, or a lazy move
     scratch_files: int = 0
     streamed_bytes: int = 0  # 0: the move cannot be streamed
     short_of_memory: bool = False  # for whole images
@@ -99,10 +99,10 @@ class NeedsChecked(msgspec.Struct, frozen=True):
     checks: tuple[Check, ...]
     room_bytes: int
     lacking: tuple[str, ...] = ()  # paths of files that must come along
-    apart: tuple[str, ...] | None = None  # the places that are not home's; None: an engine that takes none along
-    home_net: bool = False  # this engine supports `--net home`
-    ahead: bool | None = None  # it has room for memory that is copied ahead; None: an engine that takes none
-    workers: bool = False  # this engine supports workers
+    apart: tuple[str, ...] | None = None  # the places that are not home's; None: the job's owner is refused
+    home_net: bool = True  # only 0.2.0 reads it
+    ahead: bool | None = None  # it has room for memory that is copied ahead; None: as for `apart`
+    workers: bool = True  # only 0.2.0 reads it
     short_of_memory: bool = False  # for whole images
 
 

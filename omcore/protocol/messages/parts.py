@@ -18,7 +18,7 @@ class ExaminePart(msgspec.Struct, frozen=True):
 
     job: JobId
     pid: int
-    workers: bool = False  # the home's engine supports workers
+    workers: bool = True  # only 0.2.0 reads it
     live_tmp: bool = False  # it could see its job's /tmp live on every node
 
 
@@ -38,7 +38,7 @@ class BeginPart(msgspec.Struct, frozen=True):
     part: JobId
     token: bytes
     allow_unknown: bool = False  # it may hold what preflight does not know
-    workers: bool = False  # the home's engine supports workers
+    workers: bool = True  # only 0.2.0 reads it
     live_tmp: bool = False  # it could see its job's /tmp live on every node
     unasked: bool = False  # the balancer takes it
 
@@ -63,7 +63,7 @@ class DeputyStates(msgspec.Struct, frozen=True):
 
     states: str
     alone: tuple[int, ...] = ()  # the PIDs of the deputies that were stopped without their process group
-    wakes: bool = False  # the runner and the pod support `AskDeputies.wake`
+    wakes: bool = True  # only 0.2.0 reads it
 
 
 class DeputyBytes(msgspec.Struct, frozen=True):

@@ -6,15 +6,12 @@ import signal
 import sys
 import time
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from omcore.errors import CheckpointFailed, MigrationError
 from omcore.host.linux import written_pages
-from omcore.moves.driver.preflight import Preflight
 from omcore.pods.control.pod import Pod
-from omcore.protocol.messages import NeedsChecked
 from omcore.protocol.requests import Migrate
 from omcore.types import Pace, replace
 from tests.support.engines.copy_ahead import CHURN, MIB, REMAPS, Job, mostly_ahead, there_and_back
@@ -152,17 +149,9 @@ async def test_a_source_that_is_killed_in_the_freeze_goes_on_from_its_own_images
 
 
 @pytest.mark.long
-async def test_plain_for_an_older_engine_and_on_request(job: Job, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_move_is_plain_on_request(job: Job) -> None:
     for to, pace in (("birch", Pace(ahead=False)), ("home", Pace(freeze_s=600.0))):
         assert (await job.client.migrate(job.id, to, pace=pace)).ahead is None
-    check = Preflight.check
-
-    async def older(*arguments: Any) -> NeedsChecked:
-        return replace(await check(*arguments), ahead=None)
-
-    monkeypatch.setattr(Preflight, "check", older)
-    assert (await job.client.plan(job.id)).targets[0].ahead_why_not == "birch has an older omview"
-    assert (await job.client.migrate(job.id, "birch")).ahead is None
     await job.do("check")
 
 

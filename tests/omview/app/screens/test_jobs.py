@@ -64,10 +64,6 @@ def test_each_kind_of_end_is_named(end, state, words):
     assert jobs.explanation(job).startswith(words)
 
 
-def test_a_job_that_an_older_home_dropped_has_not_failed():
-    assert jobs.state_of(replace(NAMED["tests"], status=255, note=GIVEN_UP, note_about=None)) == "cancelled"
-
-
 async def test_a_superscript_digit_chooses_no_signal():
     async with running(demo.DemoClient(VIEW), "8", "K", "²") as (app, pilot):
         await shows(app, pilot, "Yes, send SIGTERM")
