@@ -1,4 +1,4 @@
-"""The steps of an adoption that run as the process's owner: inspect it, save it, and test the deputy program.
+"""The steps of an adoption that run as the process's owner: inspect it, and save it.
 
 A system engine runs them in a child of its helper, so the kernel decides what may be read and root makes no image. The
 user also owns the cgroup, which their CRIU must freeze and thaw.  Other engines run them directly.  Blocking.
@@ -21,7 +21,7 @@ from omcore.capture.kinds.descriptors import datagrams
 from omcore.capture.kinds.memory import nameless
 from omcore.capture.kinds.time import alarms
 from omcore.capture.tracing import interrupted_calls
-from omcore.errors import BUG, RESTART_SYSTEM_ENGINE, CheckpointFailed, Refused
+from omcore.errors import BUG, CheckpointFailed, Refused
 from omcore.host.criu import Criu, explain, last_errors
 from omcore.host.linux import freezer
 from omcore.preflight import live_tmp, relayed_sockets, workers
@@ -62,8 +62,6 @@ class Save(msgspec.Struct, frozen=True):
 
 def stand(question: Look) -> Inspection:
     """Inspect a process that is to be adopted or to leave its job as a part; takes a few milliseconds."""
-    if question.unasked:  # that engine traps no calls, and relies on checks of a script that are not made here
-        raise Refused(RESTART_SYSTEM_ENGINE)
     surroundings = look_at(question.pid, question.spaces, question.part)
     if question.pid == 1 or surroundings.kernel or not surroundings.alive:
         return Inspection(surroundings)
@@ -218,11 +216,3 @@ def _why_not_saved(images: Path) -> CheckpointFailed:
         os.close(directory)
     sentence, hint = explain(told)
     return CheckpointFailed(f"It cannot be saved: {sentence}.", hint, "\n".join(last_errors(told)[-8:]))
-
-
-def runs(command: tuple[str, ...]) -> bool:
-    """Return whether a command starts and exits with status 0.  An engine before 0.2 tests `deputy.py` by that."""
-    try:
-        return subprocess.run(command, capture_output=True, timeout=10, cwd="/", check=False).returncode == 0
-    except (OSError, subprocess.TimeoutExpired):
-        return False

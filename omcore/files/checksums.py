@@ -6,6 +6,7 @@ import asyncio
 import json
 from collections.abc import Collection
 
+from omcore.common import build
 from omcore.common.text import clean
 from omcore.errors import Refused
 from omcore.files.parcel import MAX_BYTES, MAX_FILES
@@ -21,6 +22,7 @@ async def sum_files(root: str, paths: Collection[str], account: Account | None =
 
     `account`: read as this user; None: as ourselves, who are the job's owner.
     """
+    build.check_files()
     if len(paths) > MAX_FILES:
         raise Refused(f"{len(paths)} files would have to be sent; at most {MAX_FILES} can be.", "Install them there.")
     identity = [account.uid, account.gid, list(account.groups)] if account else None

@@ -19,7 +19,7 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from omcore.common import remedies
+from omcore.common import build, remedies
 from omcore.errors import PodError, Refused
 from omcore.host.criu import Criu
 from omcore.host.forking.client import standalone
@@ -65,6 +65,7 @@ def hidden(own: tuple[str, ...]) -> list[str]:
 
 async def start_file_server(lease: Path, host: str, ports: Sequence[int], hide: list[str]) -> HomeDoor:
     """Serve home's files on the first free one of these ports, for as long as `lease` exists; raises `Refused`."""
+    build.check_files()
     sftp = sftp_server()
     if not sftp:
         raise Refused("There is no sftp-server at home.", "Install openssh-sftp-server there.")

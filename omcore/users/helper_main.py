@@ -18,11 +18,14 @@ import socket
 import struct
 import sys
 
+from omcore.common import build
 from omcore.common.credentials import EffectiveUser, become
+from omcore.errors import TRANSIENT, NotMovable, Refused
 from omcore.host.forking.loop import serve
 from omcore.host.linux import procfs, syscalls
 from omcore.protocol import frames
 from omcore.shim import main as shim
+from omcore.shim.lifecycle.restore import load_worker_code
 from omcore.users import actions, cgroups
 
 TYPE_CHECKING = False
@@ -34,17 +37,28 @@ _LENGTH = struct.Struct(">I")
 _MOST_BYTES = 4 << 20
 _MOST_DESCRIPTORS = 8
 _MOST_GROUPS = 340  # lines of a map that the kernel takes
+_FINISHING = {"directory", "signal", "kill", "renice", "read", "who"}
+_FINISHING |= {f"files.scratch:{step}" for step in ("settle", "keep", "spool", "unspool")}
+"""What an engine of another build may still ask for: see `standalone.py`."""
 
 
 def main() -> NoReturn:
     """Fork a child for each action until the engine closes descriptor 0."""
-    serve(_work)
+    load_worker_code()  # later the files may be of another build
+    if build.has_other_engine():
+        for action in ACTIONS.keys() - _FINISHING:
+            del ACTIONS[action]
+    refusal = build.restart_text(os.getppid())
+    serve(lambda descriptor: _work(descriptor, refusal))
 
 
-def _work(descriptor: int) -> int:
+def _work(descriptor: int, refusal: str) -> int:
     engine = socket.socket(fileno=descriptor)
     try:
         task, descriptors = _hear(engine)
+        if task["deed"] not in ACTIONS:
+            engine.sendall(_refusal_of(task["deed"], refusal))
+            return 1
         answer = ACTIONS[task["deed"]](task, [*descriptors, engine.fileno()] if task["deed"] == "pod" else descriptors)
         if answer:
             engine.sendall(frames.pack(answer))
@@ -54,6 +68,13 @@ def _work(descriptor: int) -> int:
     finally:
         engine.detach()  # only the exit closes it: by then, all that the action held is being released too
     return 0
+
+
+def _refusal_of(action: str, text: str) -> bytes:
+    if action == "pod":
+        return text.encode()
+    kind = NotMovable if action == "preflight.steps:look" else Refused  # an engine's routine look expects no other
+    return frames.pack({"error": kind.__name__, "text": [text, ""], "code": TRANSIENT})
 
 
 def _hear(engine: socket.socket) -> tuple[dict[str, Any], list[int]]:

@@ -55,7 +55,6 @@ STEPS = {
     "preflight.steps:compare": Terms(),
     "preflight.file_numbers.changed_numbers:check": _FREE,
     "adoption.steps:stand": _FREE,
-    "adoption.steps:runs": _FREE,
     "adoption.steps:save": Terms(DUMP_S + 20.0, charged=False, capable=True),
     "adoption.shared_ports:keep": Terms(charged=False, capable=True),
     "files.arrivals:fit": Terms(),
@@ -117,7 +116,7 @@ class UserRunner:
         if "error" in said:
             kind = getattr(errors, said["error"], OmError)
             known = isinstance(kind, type) and issubclass(kind, OmError)
-            raise (kind if known else OmError)(*said["text"], code=said.get("code", ""))
+            raise (kind if known else OmError)(*said["text"], code=said["code"])
         answer: A = unpack(said["answer"], _types(step)[1])
         return answer
 
@@ -134,16 +133,7 @@ def handlers() -> dict[str, Callable[[dict[str, Any], list[int]], dict[str, Any]
         except OSError as error:
             return {"errno": pack((error.errno or 0, error.strerror or "", str(error.filename or "")))}
 
-    named = {_name(step): partial(handle, step, _types(step)[0]) for step in map(_load, STEPS)}
-    # An engine that was started before an update knows these two packages as folders of `moves`.
-    moved = {f"moves.{name}": named[name] for name in named if name.startswith(("preflight.", "files."))}
-    # It has other questions and answers for the files of checkpoints, and would put those back wrongly.
-    changed = [name.replace(".files.", ".") for name in named if name.startswith("checkpoints.recovery.files.")]
-    return named | moved | dict.fromkeys(changed, _ask_for_restart)
-
-
-def _ask_for_restart(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
-    return {"error": Refused.__name__, "text": [errors.RESTART_SYSTEM_ENGINE, ""]}
+    return {_name(step): partial(handle, step, _types(step)[0]) for step in map(_load, STEPS)}
 
 
 def _enter(terms: Terms, task: dict[str, Any]) -> None:

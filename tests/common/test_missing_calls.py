@@ -29,12 +29,7 @@ HARMLESS = {
 }
 STARTS = {
     "package": "import omcore",
-    "standalone": """
-import runpy, sys, types
-main = runpy.run_path("omcore/standalone.py")["main"]
-sys.modules["omcore.shim.main"] = types.SimpleNamespace(main=lambda: None)
-main("shim.main")
-""",
+    "standalone": "import runpy; runpy.run_path('omcore/standalone.py')['load_package']()",
 }
 CALLS = """
 import os, signal

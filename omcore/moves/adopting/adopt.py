@@ -28,7 +28,7 @@ from omcore.adoption.hints import NEXT_TIME, for_running_program
 from omcore.adoption.rules import LOCKED, Adopter, guard, notes
 from omcore.adoption.steps import Inspection, stand
 from omcore.adoption.yama import permission
-from omcore.common import faults
+from omcore.common import build, faults
 from omcore.common.text import clean
 from omcore.errors import NEEDS_CRIU, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.files import scratch
@@ -208,6 +208,7 @@ class Adoptions:
         `unasked`: the job ID under which the balancer has reserved room, if it initiated the adoption.
         If only the subsequent move fails, the process remains a job at home.
         """
+        build.check_files()
         dest = self._context.me if to == "home" else self._context.cluster.find(to)
         if pid in self._in_progress:
             raise Refused(f"Process {pid} is being adopted already.", "Wait a moment: omview jobs")

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from omcore.common import build
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, PodError
 from omcore.host.criu import TO_PAGE_SERVER, Criu, dump_argv, explain, last_errors
 from omcore.host.linux import procfs
@@ -94,6 +95,8 @@ class Departure:
         cls, pod: Pod, pid: int, patience: float = 1.0, worker: bool = False, memory: bool = False
     ) -> Departure:
         """Have the shim fork the process that saves the part whose root has this host PID.  Raises PodError."""
+        if build.is_replaced():  # the part would get a deputy and wrappers of another build
+            raise build.restart_error(PodError)
         if pod.fetching:
             raise PodError("its job's memory is still arriving here", IN_A_MOMENT, code=TRANSIENT)
         inner = inner_pid(pid)

@@ -16,7 +16,7 @@ from typing import IO, Any
 
 import msgspec
 
-from omcore.common import remedies
+from omcore.common import build, remedies
 from omcore.common.text import clean
 from omcore.errors import OmError, PodError
 from omcore.files.home_mount import prefix_of, root_of
@@ -242,6 +242,8 @@ def _is_forbidden(text: str) -> bool:
 
 
 def _pod_error(text: str, directory: Path) -> PodError:
+    if build.is_replaced():
+        return build.restart_error(PodError)
     if "unshare" in text and os.geteuid() == 0:  # as the service of all users is root, with four capabilities
         return PodError(
             "this engine holds too few rights to run programs of root",
