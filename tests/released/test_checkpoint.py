@@ -9,7 +9,7 @@ import time
 import pytest
 
 from tests.released.install import install
-from tests.released.unpack import LATEST, SECOND, THIRD
+from tests.released.unpack import LATEST, RELEASES, SECOND
 from tests.support.lab.cluster import OMVIEW, SECONDS
 from tests.support.tiers import long_except
 
@@ -28,7 +28,7 @@ print(given.read())
 """
 
 
-@pytest.mark.parametrize("commit", long_except((SECOND, THIRD, LATEST), LATEST))
+@pytest.mark.parametrize("commit", long_except(RELEASES[1:], LATEST))  # the first release had none
 def test_a_checkpoint_of_a_release_is_restored(mixed, commit):
     released, work = install(mixed, commit), mixed.shared / f"checkpointed-{commit}"
     work.mkdir()
@@ -62,7 +62,7 @@ def test_a_checkpoint_of_a_release_is_restored(mixed, commit):
     assert "node1" in json.loads(mixed.omview("node1", "checkpoints", "--json").stdout)[0]["goes_on"]
 
     (work / "input").write_text("news")
-    # The older release kept nothing to compare a file's content with.
+    # That release kept nothing to compare a file's content with.
     doubt, options = ("may have changed", ["--as-is"]) if commit == SECOND else ("has other content", [])
     assert f"input {doubt}" in mixed.omview("node1", "restore", "--yes", "sim").stderr
     (work / "input").write_text("data")

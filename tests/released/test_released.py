@@ -21,7 +21,6 @@ HERE = Path(__file__).parent
 STATES = sorted(path.name for path in HERE.glob("state-*.tar.xz"))
 PROMISED = set((HERE / f"surface-{LATEST}.txt").read_text("utf-8").splitlines())
 PRINTED = {line for line in PROMISED if line.startswith("printed ")}
-OF_FAILURES = {f"printed omview migrate surface node2: .{field}" for field in ("error", "hint")}  # ours succeeds
 as_root = pytest.mark.skipif(os.geteuid() != 0 or find_criu() is None, reason="it takes root and CRIU")
 
 
@@ -37,7 +36,7 @@ def test_every_json_field_is_still_printed_and_is_in_the_manual() -> None:
     # An empty list shows no fields, and those of an audit line depend on what happened.
     objects = {line.rpartition(".")[0] for line in printed if "omview audit" not in line}
     assert len(objects) > 25
-    assert sorted(line for line in PRINTED - OF_FAILURES - printed if line.rpartition(".")[0] in objects) == []
+    assert sorted(line for line in PRINTED - printed if line.rpartition(".")[0] in objects) == []
     described = set(
         re.findall(r"\w+", " ".join((surface.ROOT / "docs/reference/json.md").read_text("utf-8").split("`")[1::2]))
     )

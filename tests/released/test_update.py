@@ -6,8 +6,9 @@ import json
 
 import pytest
 
+from omcore import FULL_VERSION
 from tests.released.install import install
-from tests.released.unpack import LATEST, THIRD
+from tests.released.unpack import LATEST, RELEASES
 from tests.support.lab.cluster import SECONDS
 from tests.support.lab.making import lab_of_three
 from tests.support.tiers import long_except
@@ -29,20 +30,29 @@ sys.exit(7)
 """
 WAITS = "echo {0} >>ran; echo {0} begins; until [ -e list.go ]; do sleep 0.1; done; echo {0} ends"
 TASKS = ("echo 1 >>ran; echo 1 fails; exit 4", *map(WAITS.format, (2, 3, 4, 5)))
-OLD_NODES = ("node1", "node2")
+MENDED = ("echo one", "echo two; test -e mended")
+NODES = ("node1", "node2", "node3")
 
 
-def tasks(lab):
-    return [
-        (task["state"], task["status"]) for task in json.loads(lab.omview("node1", "tasks", "sweep", "--json").stdout)
-    ]
+def tasks(lab, name):
+    return [(task["state"], task["status"]) for task in json.loads(lab.omview("node1", "tasks", name, "--json").stdout)]
+
+
+def states(nodes):
+    return [node["state"] for node in json.loads(nodes)]
+
+
+def is_updated(lab, node):
+    """Whether a node has heard that all nodes run one build."""
+    nodes = json.loads(lab.omview(node, "nodes", "--json").stdout)
+    return {(one["state"], one["version"]) for one in nodes} == {("up", FULL_VERSION)}
 
 
 def written(lab, name):
     return path.read_text() if (path := lab.shared / name).exists() else ""
 
 
-@pytest.fixture(scope="module", params=long_except((THIRD, LATEST), LATEST))
+@pytest.fixture(scope="module", params=long_except(RELEASES[2:], LATEST))  # the first two had none of this
 def commit(request):
     return request.param
 
@@ -55,7 +65,7 @@ def lab(shared, commit):
 
 @pytest.fixture(scope="module")
 def updated(lab, commit):
-    """A lab that was updated with a saved file, a suspended job, and a list with ended, running and waiting tasks."""
+    """A lab that was updated with a saved file, a suspended job and an ended list; from 0.2.0 on, a running list too."""
     released = install(lab, commit)
 
     def old(*words, node="node1"):
@@ -63,20 +73,28 @@ def updated(lab, commit):
         assert said.returncode == 0, said.stderr
         return said.stdout
 
-    for node in OLD_NODES:
+    for node in NODES:
         lab.omview(node, "serve", "--stop")
+    for node in NODES:
         old("serve", "--daemon", node=node)
+    wait_for(lambda: states(old("nodes", "--json")) == ["up"] * 3, SECONDS)
     for name in ("saved", "suspended"):
         old("run", "-d", "--name", name, "--", "python3", "-c", PROGRAM, name)
     wait_for(lambda: written(lab, "saved.log") and written(lab, "suspended.log"), SECONDS)
     old("save", "saved", "saved.job")
     old("suspend", "suspended")
-    (lab.shared / "list").write_text("\n".join(TASKS))
-    old("run", "-d", "--name", "sweep", "--each", "list", "-j", "2", "--only", "node2")
-    wait_for(lambda: len(written(lab, "ran").split()) == 3, SECONDS)
-    for node in OLD_NODES:
+    (lab.shared / "short").write_text("\n".join(MENDED))
+    old("run", "-d", "--name", "ended", "--each", "short")
+    wait_for(lambda: states(old("tasks", "ended", "--json")) == ["done", "failed"], SECONDS)
+    if commit == LATEST:
+        (lab.shared / "list").write_text("\n".join(TASKS))
+        old("run", "-d", "--name", "sweep", "--each", "list", "-j", "2", "--only", "node2")
+        wait_for(lambda: len(written(lab, "ran").split()) == 3, SECONDS)
+    for node in NODES:
         assert f"{commit} still runs" in lab.omview(node, "nodes").stderr
         assert (said := lab.omview(node, "serve", "--restart")).returncode == 0, said.stderr
+    for node in NODES:
+        wait_for(lambda node=node: is_updated(lab, node), SECONDS)
     return lab
 
 
@@ -98,11 +116,21 @@ def test_a_suspended_job_resumes(updated):
     assert updated.omview("node1", "logs", "suspended").stdout == written(updated, "suspended.log") == whole
 
 
-def test_a_list_continues_and_runs_each_task_once(updated):
-    assert tasks(updated) == [("failed", 4), *[("running", None)] * 2, *[("waiting", None)] * 2]
+def test_an_ended_list_keeps_its_results_and_can_be_retried(updated):
+    assert tasks(updated, "ended") == [("done", 0), ("failed", 1)]
+    (updated.shared / "mended").touch()
+    assert (said := updated.omview("node1", "retry", "ended")).returncode == 0, said.stderr
+    assert updated.omview("node1", "wait", "ended").returncode == 0
+    assert updated.omview("node1", "logs", "ended").stdout == "one\ntwo\n"
+
+
+def test_a_list_continues_and_runs_each_task_once(updated, commit):
+    if commit != LATEST:
+        pytest.skip("running jobs outlive an update only from 0.2.0 on")
+    assert tasks(updated, "sweep") == [("failed", 4), *[("running", None)] * 2, *[("waiting", None)] * 2]
     (updated.shared / "list.go").touch()
     updated.omview("node1", "wait", "sweep")
-    assert tasks(updated) == [("failed", 4), *[("done", 0)] * 4]
+    assert tasks(updated, "sweep") == [("failed", 4), *[("done", 0)] * 4]
     assert sorted(written(updated, "ran").split()) == list("12345")
     expected = "1 fails\n" + "".join(f"{number} begins\n{number} ends\n" for number in (2, 3, 4, 5))
     assert updated.omview("node1", "logs", "sweep").stdout == expected
