@@ -44,8 +44,7 @@ def states(nodes):
 
 def is_updated(lab, node):
     """Whether a node has heard that all nodes run one build."""
-    nodes = json.loads(lab.omview(node, "nodes", "--json").stdout)
-    return {(one["state"], one["version"]) for one in nodes} == {("up", FULL_VERSION)}
+    return states(lab.omview(node, "nodes", f"version={FULL_VERSION}", "--json").stdout) == ["up"] * 3
 
 
 def written(lab, name):
