@@ -6,6 +6,7 @@ import os
 import stat
 import struct
 
+from omcore.migrations import relay
 from omcore.protocol.frames import pack, unpack
 
 TYPE_CHECKING = False
@@ -32,12 +33,12 @@ def write_relay(images: int, state: dict[str, Any]) -> None:
 
 
 def read_relay(images: int) -> dict[str, Any]:
-    """Read relay.img, the job's streams and other state that CRIU does not save; raises OSError or ValueError."""
+    """Read relay.img of any release, and return its entries in today's form; raises OSError or ValueError."""
     data = read(images, RELAY)
     state = unpack(data)
     if not isinstance(state, dict) or state.get("version") not in range(1, RELAY_VERSION + 1):
         raise ValueError("relay.img is of another version")
-    return state
+    return relay.upgrade(state)
 
 
 def rows(value: Any, length: int) -> list[list[int]]:

@@ -48,8 +48,8 @@ class Tree:
         vars(self).update(known)
 
     def rows(self, key: str, length: int) -> list[list[int]]:
-        """Return an entry of relay.img as rows of `length` numbers, or [] if it is absent; raises ValueError."""
-        return criu_images.rows(self.saved.get(key, []), length)
+        """Return an entry of relay.img as rows of `length` numbers; raises ValueError."""
+        return criu_images.rows(self.saved[key], length)
 
 
 class Kind:
@@ -97,7 +97,7 @@ class Kind:
         """Prepare the images and the destination for CRIU."""
 
     def load(self, tree: Tree) -> None:
-        """Read and check entries of `tree.saved`; an older engine writes fewer."""
+        """Read and check entries of `tree.saved`."""
 
     def give(self, tree: Tree) -> None:
         """Give the state to the restored, stopped copy."""
@@ -119,7 +119,7 @@ class Step(Kind):
 class ValueKind(Kind):
     """A kind that is one entry of relay.img: `look` reads it from the original, and `give` applies it to the copy.
 
-    With a `length` the entry must be rows of this many numbers; otherwise `give` checks it.  An absent entry is [].
+    With a `length` the entry must be rows of this many numbers; otherwise `give` checks it.
     """
 
     def __init__(self, key: str, look: Callable[[Tree], Any], give: Callable[[Any], None], length: int = 0) -> None:
@@ -137,7 +137,7 @@ class ValueKind(Kind):
 
     def load(self, tree: Tree) -> None:
         """Load this state's value from relay.img."""
-        self._value = tree.rows(self._key, self._length) if self._length else tree.saved.get(self._key, [])
+        self._value = tree.rows(self._key, self._length) if self._length else tree.saved[self._key]
 
     def give(self, tree: Tree) -> None:
         """Apply the loaded value to the restored, stopped copy."""

@@ -105,7 +105,7 @@ class CarriedState:
             Step(Kind.before_restore, _prepare_named_pipes),
             Step(Kind.before_restore, _prepare_deleted_files),
             Step(Kind.before_restore, lambda tree: unnamed_files.prepare(tree.images, tree.hold)),
-            Step(Kind.before_restore, lambda tree: start_times.prepare(tree.images, tree.saved.get("starts"))),
+            Step(Kind.before_restore, lambda tree: start_times.prepare(tree.images, tree.saved["starts"])),
             Step(Kind.before_restore, lambda tree: clocks.go_on(tree.images) if tree.rootless else None),
             *(_kinds_of_a_whole_job(whole) if whole else ()),  # early: leaving repair mode resets SO_REUSEADDR
             Step(Kind.give, lambda tree: memory.give(tree.images, tree.saved, tree.living)),
@@ -279,7 +279,7 @@ class CarriedState:
         )
 
     def load(self, images: int, saved: dict[str, Any], clock: Clock) -> None:
-        """Load the carried state from relay.img; an older engine writes fewer entries."""
+        """Load the carried state from relay.img."""
         self._run(Kind.load, images=images, saved=saved, clock=clock)
 
     def give(self, images: int, saved: dict[str, Any], found: list[processes.Task], missing: settings.Missing) -> None:

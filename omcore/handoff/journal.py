@@ -9,6 +9,8 @@ from __future__ import annotations
 import struct
 import zlib
 
+from omcore.migrations.journal import upgrade
+
 SLOT_BYTES = 4096  # one block: a disk writes it whole or the checksum fails
 FILE_BYTES = 2 * SLOT_BYTES
 PAYLOAD_LIMIT = 2048
@@ -43,7 +45,7 @@ def is_newer(data: bytes) -> bool:
 
 
 def decode_file(data: bytes) -> tuple[int, int, bytes] | None:
-    """Return (slot, sequence, payload) of a journal's newest valid slot, or None if neither is valid."""
+    """Return (slot, sequence, payload) of a journal's newest valid slot, in today's form; None if neither is valid."""
     if is_newer(data):
         return None
     found: tuple[int, int, bytes] | None = None
@@ -51,7 +53,7 @@ def decode_file(data: bytes) -> tuple[int, int, bytes] | None:
         one = decode_slot(data[slot * SLOT_BYTES : (slot + 1) * SLOT_BYTES])
         if one and (found is None or one[0] > found[1]):
             found = (slot, *one)
-    return found
+    return (found[0], found[1], upgrade(found[2])) if found else None
 
 
 class Slots:

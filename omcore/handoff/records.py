@@ -11,8 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from omcore import older_wording
-from omcore.types import SAVED_STATUS, JobId, NodeId, replace
+from omcore.types import JobId, NodeId, replace
 
 TEXT_LIMIT = 400  # characters of a reason or hint: they travel in messages of 4 KiB
 TOMBSTONES = 8  # kept per record; older questions are answered by home's leftovers
@@ -80,18 +79,10 @@ class End(msgspec.Struct, frozen=True):
     text: str = ""
     attested: bool = False
     task: int = 0  # the last task that has started, if the job was a series of them and has never moved
-    cause: str | None = None  # "saved", "suspended", "shutdown" or "silence" (its node's), "memory", or ""
+    cause: str = ""  # "saved", "suspended", "shutdown" or "silence" (its node's), "memory", or ""
     suspended: str = ""  # a `SuspendReason`
     of_files: bool = False  # `text` says what became of its temporary files
     killed: str = ""  # the names of the processes that it has left behind
-
-    def __post_init__(self) -> None:
-        """Supply what an older node has not sent or stored."""
-        if self.cause is None:
-            cause, suspended = older_wording.cause_of_end(self.text, self.status == SAVED_STATUS)
-            msgspec.structs.force_setattr(self, "cause", cause)
-            msgspec.structs.force_setattr(self, "suspended", suspended)
-            msgspec.structs.force_setattr(self, "of_files", older_wording.subject_of_note(self.text) == "files")
 
     def cut(self) -> End:
         """Return this report of a job's end with oversized fields truncated."""
@@ -99,7 +90,7 @@ class End(msgspec.Struct, frozen=True):
             self,
             totals=self.totals[:4],
             text=short(self.text),
-            cause=(self.cause or "")[:32],
+            cause=self.cause[:32],
             suspended=self.suspended[:64],
         )
 

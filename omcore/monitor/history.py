@@ -17,6 +17,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.errors import RemoteProtocolError
+from omcore.migrations.events import is_private
 from omcore.monitor.database import Database
 from omcore.protocol.codec import pack, unpack
 from omcore.types import JobId, PastEvent, PastProgram, PastSeries, PastView, replace
@@ -40,7 +41,6 @@ create table if not exists event (at real not null, kind text not null, subject 
 create index if not exists event_at on event (at);
 create table if not exists alert (at real not null, text text not null, private integer, primary key (at, text));
 """
-# `alert` is not a column of `event`, because an older release reads all of those.
 _EVENTS = "select at, kind, subject, text, private from event left join alert using (at, text)"
 
 
@@ -197,7 +197,7 @@ class Recorder:
 
 def _event_of(row: tuple[float, str, str, str, int | None]) -> PastEvent:
     at, kind, subject, text, private = row
-    return PastEvent(at, kind, subject, text, private=None if private is None else bool(private))
+    return PastEvent(at, kind, subject, text, private=is_private(kind, text, private))
 
 
 def _minute_of(some: list[Figures]) -> Figures:

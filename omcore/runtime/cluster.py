@@ -17,6 +17,7 @@ from omcore.host.linux.net.firewall import FIREWALLS, PORTS, firewall_here, open
 from omcore.host.processor.kind import kind_of
 from omcore.language.node_names import usable_name
 from omcore.language.node_settings import checked as settings_within
+from omcore.migrations import known_nodes
 from omcore.protocol.codec import FIRST_KINDS, PROTO, from_json, to_json, understands
 from omcore.protocol.messages import PEER, Hello
 from omcore.types import EventView, NodeId, NodeInfo, Series, replace
@@ -36,10 +37,7 @@ def load_known(state: Path) -> tuple[NodeInfo, ...]:
         stored = from_json((state / KNOWN_FILE).read_bytes(), tuple[NodeInfo, ...])
     except (OSError, RemoteProtocolError):
         return ()
-    # Earlier versions stored any name.  "node N" stands for a member that has not introduced itself.
-    return tuple(
-        one if one.name == f"node {one.number}" else replace(one, name=usable_name(one.name)) for one in stored
-    )
+    return tuple(map(known_nodes.upgrade, stored))
 
 
 def save_known(state: Path, infos: Iterable[NodeInfo]) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore import older_wording
 from omcore.types.ids import JobId
 from omcore.types.moves import MoveView
 
@@ -21,9 +20,9 @@ class EventView(msgspec.Struct, frozen=True):
     private: bool | None = None  # it may name any user's jobs or processes
 
     def __post_init__(self) -> None:
-        """Supply what an older node has not sent or stored."""
+        """Keep an alert private if an older events.sqlite does not say whether it is."""
         if self.private is None:
-            msgspec.structs.force_setattr(self, "private", older_wording.is_private(self.kind, self.text))
+            msgspec.structs.force_setattr(self, "private", self.kind == "alert")
 
 
 class Series(msgspec.Struct, frozen=True):
@@ -42,12 +41,7 @@ class PastEvent(msgspec.Struct, frozen=True):
     subject: str
     text: str
     node: int = 0  # as in `EventView`
-    private: bool | None = None  # as in `EventView`
-
-    def __post_init__(self) -> None:
-        """Supply what an older node has not sent or stored."""
-        if self.private is None:
-            msgspec.structs.force_setattr(self, "private", older_wording.is_private(self.kind, self.text))
+    private: bool | None = False  # as in `EventView`
 
 
 class PastSeries(msgspec.Struct, frozen=True):

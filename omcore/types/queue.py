@@ -6,7 +6,6 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from omcore import older_wording
 from omcore.types.ids import JobId
 
 MOST_TASKS = 1_000_000
@@ -143,10 +142,5 @@ class TaskView(msgspec.Struct, frozen=True):
     started: float = 0.0  # seconds since 1970
     took_s: float = 0.0
     note: str = ""
-    note_about: str | None = None  # as in `JobView`
+    note_about: str = ""  # as in `JobView`
     error: str = ""  # the last line of stderr, if it has failed
-
-    def __post_init__(self) -> None:
-        """Supply what an older node has not sent or stored."""
-        if self.note_about is None:
-            msgspec.structs.force_setattr(self, "note_about", older_wording.subject_of_note(self.note))

@@ -162,8 +162,8 @@ def test_a_deleted_file_on_nfs_has_another_name_on_each_node(inode, same, tmp_pa
     assert said == "" if same else "the file of descriptor" in said
 
 
-def test_images_of_an_older_omview_have_nothing_to_compare(images):
-    assert Comparison(fingerprint.read(images), [], 0).result(procfs.stats([os.getpid()])) == ""
+def test_a_file_without_a_fingerprint_has_nothing_to_compare():
+    assert Comparison(None, [], 0).result(procfs.stats([os.getpid()])) == ""
 
 
 @pytest.mark.parametrize("data", [b"", b"x\x9c\xcb\x03\x00\x00o\x00o", b"not zlib"])

@@ -13,8 +13,6 @@ import msgspec
 import pytest
 
 from omcore import older_wording
-from omcore.checkpoints.recovery.keeper import DAMAGED
-from omcore.checkpoints.recovery.restart_checks import IF_LOST
 from omcore.client.socket import error_of
 from omcore.errors import IN_A_MOMENT, NEEDS_CRIU, TRANSIENT, OmError, Refused
 from omcore.handoff.records import End, How
@@ -23,12 +21,12 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.monitor.history import FILE, HistoryFile
 from omcore.pods.control.reply_errors import checkpoint_error
 from omcore.protocol.codec import pack, unpack
-from omcore.protocol.messages import Answer, Kept, Nothing
+from omcore.protocol.messages import Answer, Nothing
 from omcore.protocol.requests import Failed, JobEnded
 from omcore.runtime.rpc import Calls
 from omcore.scheduling.driver.job_fates import farewell
 from omcore.scheduling.queue.outcome import outcome_of
-from omcore.types import SAVED_STATUS, Check, EventView, PastEvent, replace
+from omcore.types import SAVED_STATUS, Check, PastEvent, replace
 from omcore.users.visibility import Sight
 
 RELEASED = "Try again in a moment."
@@ -125,12 +123,6 @@ async def test_a_task_is_run_again_by_the_cause_of_its_end(cause, outcome):
     end = replace(ENDS[cause], status=3) if cause == "shutdown" else ENDS[cause]
     assert await outcome_of(received(replace(end, text=OTHER))) == outcome
     assert await outcome_of(received(replace(end, cause=""))) == "failed"
-    assert await outcome_of(received(end, "cause", "suspended", "of_files")) == outcome
-
-
-@pytest.mark.parametrize("cause", ENDS)
-def test_an_end_is_whole_after_an_older_node_has_stored_it(cause):
-    assert received(ENDS[cause], "cause", "suspended", "of_files") == ENDS[cause]
 
 
 def test_a_job_is_suspended_whatever_its_journal_calls_it():
@@ -154,21 +146,12 @@ def test_other_users_see_no_private_alert(tmp_path):
     for events in (history.latest(9), history.read(60, 60, 1).events):
         assert [one.subject for one in Sight("ana", names=True).events(map(received, events))] == ["birch", "ash"]
     history.close()
-    told = [
-        received(EventView(1, 0, "alert", "", text), "private") for text in ("jobs cpu>1 -> mark", "load>1 -> mark")
-    ]
-    assert Sight("ana", names=True).events(told) == (told[1],)
 
 
 @pytest.mark.parametrize(
     ("value", "words", "field", "meant"),
     [
         (JobEnded(SAVED_STATUS, ENDS["saved"].text), "text", "saved", True),
-        (Kept((0, 1), 0, 0, 0, IF_LOST + "a has changed"), "why_not", "prospect", "warning"),
-        (Kept((0, 1), 0, 0, 0, DAMAGED.why_not), "why_not", "prospect", "damaged"),
-        (Kept((0, 1), 0, 0, 0, "a differs. Then: omview restore a --as-is"), "why_not", "prospect", "remediable"),
-        (Kept((0, 1), 0, 0, 0, "too little memory"), "why_not", "prospect", "refused"),
-        (Kept((0, 1), 0, 0, 0, ""), "why_not", "prospect", "good"),
     ],
 )
 def test_a_sentence_counts_only_without_its_field(value, words, field, meant):

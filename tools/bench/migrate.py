@@ -124,6 +124,7 @@ def _unpack_reference(name: str, room: Path) -> tuple[str, ...]:
         (check,) = room.glob("lib/*/site-packages/omcore/capture/compare/check.py")
         with check.open("a") as file:
             file.write("del Original.look\nOriginal.look = lambda *_: None\nOriginal.seen = True\n")
+            file.write("fingerprint.read = lambda _: None\n")
     subprocess.run([PYTHON, "-m", "compileall", "-q", room], check=True)
     return command
 

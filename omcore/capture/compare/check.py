@@ -88,7 +88,7 @@ class Comparison:
         return mapped
 
     def result(self, found: list[procfs.Stat]) -> str:
-        """Describe the copy's unexpected differences; "" if there are none, or if an older omview wrote the images."""
+        """Describe the copy's unexpected differences; "" if there are none, or if an older file has no fingerprint."""
         if self._original is None:
             return ""
         copy = fingerprint.take(found, self._mapped, of_copy=True)

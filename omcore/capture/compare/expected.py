@@ -194,8 +194,8 @@ def _signal_of_the_pause(one: Difference, _: Surroundings) -> bool:
 def entered_handler(one: Difference, _: Surroundings) -> bool:
     """Return whether a thread of the copy has entered a handler just before it stopped, which blocks further signals.
 
-    If the original has done so instead, it has taken a signal that the copy never gets.  That passes only for the
-    fingerprint of an older omview, which has no stack pointers.
+    If the original has done so instead, it has taken a signal that the copy never gets.  That passes only if its
+    stack pointer is unknown, as in the fingerprints of an older file.
     """
     if not (one.fact.startswith("blocked signal ") or one.fact == STACK_POINTER):
         return False

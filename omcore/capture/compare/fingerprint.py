@@ -164,10 +164,12 @@ def write(images: int, taken: Fingerprint) -> None:
 
 
 def read(images: int) -> Fingerprint | None:
-    """Return the original's fingerprint; None if an older omview wrote the images.  Raises OSError or ValueError."""
+    """Return the original's fingerprint; None for an older file that has none.  Raises OSError or ValueError."""
     try:
         packed = criu_images.read(images, FILE)
     except FileNotFoundError:
+        if criu_images.read_relay(images)["has_fingerprint"]:
+            raise ValueError(f"{FILE} is missing, so the copy cannot be compared with the original") from None
         return None
     taken = Fingerprint()
     try:

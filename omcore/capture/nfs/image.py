@@ -1,4 +1,4 @@
-"""Lists, in a job's images, the network paths that its next node must revalidate.  Older pods ignore the list."""
+"""Lists, in a job's images, the network paths that its next node must revalidate."""
 
 from __future__ import annotations
 

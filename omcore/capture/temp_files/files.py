@@ -95,7 +95,7 @@ class TempFile:
             setattr(entry, name, value)
         entry.atime, entry.checksum, entry.attributes = entry.mtime, "", {}
         if stat.S_IFMT(entry.mode) not in _KINDS:
-            entry.mode = 0  # an older engine lists devices
+            entry.mode = 0  # a device is never made, and an older file may list one
         check(entry.path)
         check(entry.link or entry.path)
         return entry

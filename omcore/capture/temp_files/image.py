@@ -1,8 +1,8 @@
 """Scratch files in an image: a file of their own beside CRIU's, `scratch.img`.
 
-It has the content of the files, then a packed list of their names, then the length of that list.  In the list, older
-engines write and read only "entries" and "known".  "exact" and "history" add checksums and the rest of the metadata.
-"earlier" has the states in which a resumed job may have left its files on other nodes.
+It has the content of the files, then a packed list of their names, then the length of that list.  In the list, "exact"
+adds checksums and the rest of the metadata to "entries".  "history" is a `History`, and "earlier" has the states in
+which a resumed job may have left its files on other nodes.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from omcore.capture import processes
 from omcore.capture.temp_files.files import TempFile, check, reach
 from omcore.capture.temp_files.state import Checksum, State, attributes_of, checksum, extents_of, open_quietly, pieces
 from omcore.common.writing import write_all
+from omcore.migrations import scratch
 from omcore.protocol import frames
 
 TYPE_CHECKING = False
@@ -118,7 +119,6 @@ def write_list(fd: int, entries: list[TempFile], history: History, earlier: Hist
         {
             "version": 1,
             "entries": [entry.pack() for entry in entries],
-            "known": {path: [one.version if one else [] for one in seen] for path, seen in history.items()},
             "exact": [[entry.atime, entry.checksum, entry.attributes] for entry in entries],
             "history": _pack(history),
             "earlier": _pack(earlier or {}),
@@ -145,7 +145,7 @@ def _read_list(fd: int) -> dict[str, Any]:
     said: dict[str, Any] = frames.unpack(os.pread(fd, length, size - _LENGTH.size - length))
     if said["version"] != 1:
         raise ValueError(f"{FILE} is of another version")
-    return said
+    return scratch.upgrade(said, lambda values: _state_in_image(fd, values))
 
 
 def read(fd: int) -> tuple[list[TempFile], History]:
@@ -156,9 +156,9 @@ def read(fd: int) -> tuple[list[TempFile], History]:
 def read_with_earlier(fd: int) -> tuple[list[TempFile], History, History]:
     """Like `read`, and also return the states that the files had in the images from which the job was resumed."""
     said = _read_list(fd)
-    earlier = _unpack(said.get("earlier", {}))
+    earlier = _unpack(said["earlier"])
     entries = [TempFile.unpack(values) for values in said["entries"]]
-    history = _exact(said, entries) if "exact" in said else _older(fd, said, entries)
+    history = _exact(said, entries)
     entries = [entry for entry in entries if entry.mode]
     for path, seen in (*history.items(), *earlier.items()):
         check(path)
@@ -174,16 +174,10 @@ def _exact(said: dict[str, Any], entries: list[TempFile]) -> History:
     return _unpack(said["history"])
 
 
-def _older(fd: int, said: dict[str, Any], entries: list[TempFile]) -> History:
-    """Compute the checksums and file history that a scratch.img from an older engine lacks, as far as possible."""
-    known = dict(said["known"])
-    history: History = {path: [State(*one) if one else None for one in seen] for path, seen in known.items()}
-    for entry in entries:
-        entry.checksum = checksum(entry.size, _stretches(fd, entry))
-        now = entry.state()
-        if entry.path in history and not entry.used:  # one in use may have been written through a mapping
-            history[entry.path] = [now if one and one.version == now.version else one for one in history[entry.path]]
-    return history
+def _state_in_image(image: int, values: list[Any]) -> list[Any]:
+    entry = TempFile.unpack(values)
+    entry.checksum = checksum(entry.size, _stretches(image, entry))
+    return entry.state().pack()
 
 
 def _stretches(image: int, entry: TempFile) -> Iterator[Iterator[tuple[int, bytes]]]:

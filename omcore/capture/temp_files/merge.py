@@ -111,7 +111,7 @@ class Merge:
     def _trusts(self, path: str, uid: int) -> bool:
         """Return whether a directory's owner is the one seen when the merge began, or the one that the job gave it."""
         if (name := self._placed.get(path)) is None:
-            return path not in self._names  # an older engine does not list all directories above a file
+            return path not in self._names  # an older image does not list all directories above a file
         judged = name.info is not None and stat.S_ISDIR(name.info.st_mode) and name.path == name.entry.path
         return uid == name.job.uid or (judged and name.info is not None and uid == name.info.st_uid)
 

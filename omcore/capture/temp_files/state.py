@@ -24,7 +24,7 @@ _TYPES: tuple[type | tuple[type, ...], ...] = (int, int, int, int, int, int, (st
 
 
 class State:
-    """A file's content and metadata.  Past states from an older engine have `content` None and `mode` `UNKNOWN`.
+    """A file's content and metadata.  Past states in an older image have `content` None and `mode` `UNKNOWN`.
 
     `content`: the checksum of a file, the target of a link, otherwise "".  `uid`, `gid`: `UNKNOWN` if not ours to set.
     """
@@ -48,11 +48,6 @@ class State:
         elif gid not in (os.getegid(), _NO_GROUP) and gid in os.getgroups():
             state.gid = gid
         return state
-
-    @property
-    def version(self) -> list[int]:
-        """The kind, size and time, which are all that an older engine compares."""
-        return [self.kind, self.size, self.mtime]
 
     @property
     def permissions(self) -> tuple[int, dict[str, bytes]]:

@@ -98,17 +98,11 @@ class InterruptedCalls(Kind):
 
     def save(self, tree: Tree) -> None:
         """Save the call and the deadline of each interrupted thread."""
-        rows = self.waits.save(self._threads)
-        # An older pod would turn a sleep with a deadline into a poll(), which writes no remainder.
-        apart = {thread: ends for thread, ends, number, *arguments in rows if _updates_timeout(number, arguments)}
-        tree.saved["waits"] = [[thread, 0 if thread in apart else ends, *call] for thread, ends, *call in rows]
-        tree.saved["sleeps"] = [[thread, ends] for thread, ends in apart.items()]
+        tree.saved["waits"] = self.waits.save(self._threads)
 
     def load(self, tree: Tree) -> None:
         """Load the interrupted system calls and their deadlines from relay.img."""
-        apart = {thread: ends for thread, ends in tree.rows("sleeps", 2)}
-        rows = [[thread, apart.get(thread, ends), *call] for thread, ends, *call in tree.rows("waits", SAVED)]
-        self.waits = Waits.load(rows, tree.clock)
+        self.waits = Waits.load(tree.rows("waits", SAVED), tree.clock)
 
 
 def before_freeze(pids: Iterable[int]) -> Seen:
@@ -397,14 +391,6 @@ def _span(thread: int, address: int) -> int:
     except (struct.error, OverflowError) as error:
         raise OSError(f"thread {thread} has no time at {address:#x}") from error
     return min(int(seconds * _SECOND + rest), _ENDLESS)  # it must fit into the relay state
-
-
-def _updates_timeout(number: int, arguments: list[int]) -> bool:
-    """Return whether a sleep has its remaining time written over its requested time."""
-    first, second, third, fourth = arguments
-    if number == X86_64["nanosleep"]:
-        return first == second
-    return number == X86_64["clock_nanosleep"] and third == fourth
 
 
 def fails_after_stop(number: int, arguments: list[int]) -> bool:

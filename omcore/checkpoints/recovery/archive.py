@@ -26,6 +26,8 @@ from omcore.errors import NotTrusted, Refused, RemoteProtocolError
 from omcore.host.linux import syscalls
 from omcore.keys import vault
 from omcore.keys.vault import CHUNK
+from omcore.migrations import relay
+from omcore.protocol import frames
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import Base, Manifest
 from omcore.transfer import compression
@@ -146,8 +148,16 @@ def read(unpacking: Unpacking, archive: int, base: int = -1) -> str:
             changes.assemble(plan, both(manifest.base), images, manifest.image_bytes)
     except (NotTrusted, RemoteProtocolError):
         return suspect
+    _upgrade(images / RELAY)
     (images / RELAY).chmod(0o640)  # an engine for all users reads it by root's group
     return ""
+
+
+def _upgrade(path: Path) -> None:
+    with contextlib.suppress(ValueError):  # the restore refuses a damaged one
+        old = frames.unpack(path.read_bytes())
+        if isinstance(old, dict) and (new := relay.of_checkpoint(old)) != old:
+            path.write_bytes(frames.pack(new))
 
 
 def is_whole(fd: int, job: str, of: Manifest | Base) -> bool:

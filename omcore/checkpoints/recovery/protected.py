@@ -31,7 +31,7 @@ LEDGER = "checkpoints"
 FIRST_S = 10.0
 """The delay before the first checkpoint; short, so that problems appear while the user is still watching."""
 QUIET_S = 30.0
-"""The pause before retrying a node that is up but did not reply; older engines cut off frequent callers."""
+"""The pause before retrying a node that is up but did not reply, so that each checkpoint need not wait for it."""
 
 
 class Counted(msgspec.Struct, frozen=True):

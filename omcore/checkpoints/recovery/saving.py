@@ -96,7 +96,7 @@ class Saver:
             async with self._images(self._running(job, home)[1], owner, examined.rss_bytes) as images:
                 manifest, at = await self._save(home, order, examined, images, owner, since_ns)
                 about_of(manifest)
-                manifest = replace(manifest, base=self._base(manifest, place) if order.changes else None)
+                manifest = replace(manifest, base=self._base(manifest, place))
                 packing = archive.Packing(manifest, await self._keeper.room(owner))
                 archives = open_archives(place, manifest, new=True)
                 manifest = await owner.do(archive.write, packing, os.dup(images.fd), *archives)

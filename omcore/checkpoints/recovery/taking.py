@@ -76,7 +76,7 @@ class Taker:
         with refusing_os_errors(context):
             await self._enlist(job, runner)
             job.write(replace(job.ledger, last=job.ledger.last + 1, keepers=job.ledger.keepers | {context.me}))
-            take = TakeCheckpoint(by, job.ledger.last, job.about(), compression.known(), changes=True)
+            take = TakeCheckpoint(by, job.ledger.last, job.about(), compression.known())
             manifest = await ask_long(context, runner, take, Manifest)
             if (manifest.job, manifest.serial, manifest.about) != (by.job, (by.generation, take.number), take.about):
                 raise Refused(f"{context.cluster.name(runner)} answers with another checkpoint.")
@@ -112,14 +112,14 @@ class Taker:
         return warning
 
     async def _enlist(self, job: Protected, node: NodeId) -> None:
-        """Record a node as a keeper before sending it data; raises `PeerUnreachable` if it is silent or too old."""
+        """Record a node as a keeper before sending it data; raises `PeerUnreachable` if it is silent."""
         now = self._context.now()
         if now < self._mute.get(node, 0.0) or not await self._keeper.survey(job.home.id, [node]):
             if stalled():
                 raise Stalled
             if now >= self._mute.get(node, 0.0) and node not in job.ledger.keepers:
                 self._mute[node] = now + QUIET_S
-            text = f"{self._context.cluster.name(node)} does not answer, or its omview is too old for checkpoints."
+            text = f"{self._context.cluster.name(node)} does not answer."
             raise PeerUnreachable(text, "See: omview nodes")
         job.write(replace(job.ledger, keepers=job.ledger.keepers | {node}))
 

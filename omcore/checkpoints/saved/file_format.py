@@ -31,7 +31,7 @@ from omcore.protocol.codec import pack, unpack
 from omcore.types import JobId, SavedView, replace
 
 VERSION = 2
-"""The file format version for a job with parts; other jobs are written as version 1."""
+"""The file format version.  Version 1, which releases up to 0.2.0 wrote for a job without parts, is read alike."""
 MAGIC = b"OMVSAVED"
 _END = struct.Struct(">I32sI8s")
 _MOST_LABEL_BYTES = 16 << 20
@@ -137,9 +137,7 @@ def write(label: Label, images: Path, libraries: Mapping[str, int]) -> tuple[Lab
         label = replace(label, images=tuple(members), libraries=tuple(append(*one) for one in libraries.items()))
     packed = pack(label)
     with open(images / first, "ab") as end:
-        end.write(
-            packed + _END.pack(len(packed), hashlib.sha256(packed).digest(), VERSION if label.parts else 1, MAGIC)
-        )
+        end.write(packed + _END.pack(len(packed), hashlib.sha256(packed).digest(), VERSION, MAGIC))
     sync_path(images / first)
     return label, images / first
 

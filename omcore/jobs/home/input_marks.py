@@ -20,7 +20,7 @@ def mark_of_image(about: About, offset: int, ended: bool = False) -> InputMark |
         return InputMark(offset, None, offset, closed=True)
     if about.input and about.input.offset == offset:
         return about.input
-    known = about.input or InputMark()  # older releases stored none, and a new home has only an earlier one
+    known = about.input or InputMark()  # an older file has none, and a new home has only an earlier one
     return InputMark(offset, None if offset else 0, known.size, known.closed)
 
 

@@ -6,7 +6,6 @@ from typing import Annotated, ClassVar
 
 import msgspec
 
-from omcore import older_wording
 from omcore.types import Actor, JobId, NodeId
 
 _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 60)]
@@ -62,7 +61,7 @@ class Manifest(msgspec.Struct, frozen=True):
     acked: tuple[_Count, _Count, _Count]  # its output from here on is in the image
     base: Base | None = None  # None: the archive is whole
     files: bytes = b""  # see `omcore.checkpoints.recovery.files.saved_files.summary`
-    queued: _Count = 0  # input beyond `taken` that is in the image too; an older runner does not tell
+    queued: _Count = 0  # input beyond `taken` that is in the image too; 0 also in an older checkpoint
 
     @property
     def whole(self) -> Base:
@@ -82,12 +81,7 @@ class Kept(msgspec.Struct, frozen=True):
     freeze_s: _Seconds
     why_not: str  # why the job could not be restored there
     # "good"; "warning": `why_not` does not prevent it; "remediable": it names a way out; "damaged"; "refused"
-    prospect: str | None = None
-
-    def __post_init__(self) -> None:
-        """Supply what an older node has not sent."""
-        if self.prospect is None:
-            msgspec.structs.force_setattr(self, "prospect", older_wording.prospect(self.why_not))
+    prospect: str
 
 
 class Standing(msgspec.Struct, frozen=True):
@@ -134,7 +128,7 @@ class TakeCheckpoint(msgspec.Struct, frozen=True):
     number: _Count
     about: bytes
     zstd: bool  # home can unpack that
-    changes: bool = False  # home knows archives with a base
+    changes: bool = True  # unused: every home knows archives with a base
 
 
 class KeepCheckpoint(msgspec.Struct, frozen=True):
@@ -187,7 +181,7 @@ class RestartNow(msgspec.Struct, frozen=True):
     by: Authority
     session: str
     before: tuple[NodeId, ...]  # its former homes
-    unproven: bool  # only the user has confirmed that the old copy is gone; older runners read it
+    unproven: bool  # unused: only the user has confirmed that the old copy is gone
 
 
 class CheckpointOrder(msgspec.Struct, frozen=True):

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
 import os
 import sqlite3
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Concatenate, ParamSpec, TypeVar
@@ -18,6 +17,7 @@ from omcore.common import file_server, stored
 from omcore.errors import HOME_DISK, OmError, Refused
 from omcore.language.failures import TAIL_BYTES, last_error
 from omcore.language.task_lines import POSIX_SHELL
+from omcore.migrations.queue import upgrade
 from omcore.protocol.codec import CHUNK, pack, unpack
 from omcore.types import Actor, JobId, JobWishes, Resources, RunSpec, TaskState, TaskView, replace
 from omcore.types.queue import UNUSABLE
@@ -39,23 +39,6 @@ create index if not exists by_state on tasks (key, state, number);
 create table if not exists output (
     key integer, number integer, stream integer, offset integer, data blob, primary key (key, number, stream, offset));
 """
-_LATER_TABLES = """
-create table if not exists results (
-    id text primary key, name text, uid integer, failed integer, ended real, size integer, view blob);
-create index if not exists by_name on results (name);
-create index if not exists by_end on results (ended);
-create index if not exists by_user on results (uid, failed, ended, size, id);
-create table if not exists result_output (
-    id text, stream integer, offset integer, data blob, primary key (id, stream, offset));
-create table if not exists batches (
-    number integer primary key autoincrement, entry text, uid integer, label text, ended real default 0);
-create index if not exists batches_by_label on batches (label);
-create index if not exists batches_by_user on batches (uid, ended);
-create index if not exists batches_by_end on batches (ended);
-create table if not exists batch_reasons (job text primary key, number integer, reason text);
-create index if not exists reasons_by_number on batch_reasons (number);
-"""
-_VIEW = "number, command, state, runs, job, status, node, started, took_s, note"
 _NOT_RETIRED = "select key, id, settings from entries where start is not null order by key"
 _KEY = "(select key from entries where id = ?)"
 _TASK = f"key = {_KEY} and number = ?"
@@ -154,6 +137,7 @@ class QueueStore:
         self.path = state / FILE
         self.thread = ThreadPoolExecutor(1, "queue")
         self._db: sqlite3.Connection | None = None
+        self._is_upgraded = False
         self.exists = False  # whether there is a file, even if it cannot be read
 
     @property
@@ -175,10 +159,8 @@ class QueueStore:
                 db.executescript(f"pragma auto_vacuum = full; pragma journal_mode = wal; {_TABLES}")
                 db.execute(f"pragma user_version = {stored.FORMAT}")
             db.executescript(f"pragma synchronous = full; pragma journal_size_limit = {8 << 20}")
-            with contextlib.suppress(sqlite3.OperationalError):  # on a full disk, an older file must still open
-                db.executescript(f"begin; {_LATER_TABLES} commit")
-            db.rollback()
             self._db = db
+        self._is_upgraded = self._is_upgraded or upgrade(self._db)  # on a full disk, an older file must still open
         return self._db
 
     def close(self) -> None:
@@ -198,8 +180,8 @@ class QueueStore:
             counts = dict(db.execute("select state, count(*) from tasks where key = ? group by state", (key,)))
             sizes = f"total(length(command) + {ROW_BYTES}) from tasks", "total(length(data)) from output"
             size = sum(int(db.execute(f"select {one} where key = ?", (key,)).fetchone()[0]) for one in sizes)
-            running = db.execute(f"select {_VIEW} from tasks where key = ? and state = 'running'", (key,))
-            summary = Summary(counts, size, [TaskView(*row) for row in running], _task(db, entry, 1))
+            running = list(_tasks(db, "key = ? and state = 'running'", key))
+            summary = Summary(counts, size, running, _task(db, entry, 1))
             found.append((unpack(settings, Settings), summary))
         return found
 
@@ -278,10 +260,10 @@ class QueueStore:
         self, db: sqlite3.Connection, entry: JobId, after: int, state: TaskState | None, most: int = -1
     ) -> list[TaskView]:
         """Return the tasks after number `after`, as many as fit in one message."""
-        query = f"select {_VIEW} from tasks where key = {_KEY} and number > ? {'and state = ?' if state else ''}"
+        where = f"key = {_KEY} and number > ? {'and state = ?' if state else ''}"
         found, room = [], PAGE_BYTES
-        for row in db.execute(f"{query} order by number limit ?", (entry, after, *filter(None, [state]), most)):
-            found.append(task := _with_error(db, entry, TaskView(*row)))
+        for one in _tasks(db, f"{where} order by number limit ?", entry, after, *filter(None, [state]), most):
+            found.append(task := _with_error(db, entry, one))
             if (room := room - ROW_BYTES - len((task.command + task.note + task.error).encode())) < 0:
                 break
         return found
@@ -318,20 +300,30 @@ def _begin(db: sqlite3.Connection, entry: JobId, number: int, job: JobId, node: 
     number = number or db.execute(first, (entry,)).fetchone()[0]
     fields = "state = 'running', runs = runs + 1, job = ?, node = ?, started = ?, status = null"
     fields += ", note = case when runs > failures then note else '' end"  # it tells of an interrupted run
+    fields += ", note_about = ''"
     db.execute(f"update tasks set {fields} where {_TASK}", (job, node, now, entry, number))
     return _task(db, entry, number)
 
 
 def _finish(db: sqlite3.Connection, entry: JobId, task: TaskView, failed: bool, output: Sequence[Chunk]) -> None:
-    fields = "state = ?, runs = ?, job = ?, status = ?, node = ?, took_s = ?, note = ?, failures = failures + ?"
-    values = task.state, task.runs, task.job, task.status, task.node, task.took_s, task.note, failed
+    fields = "state = ?, runs = ?, job = ?, status = ?, node = ?, took_s = ?, note = ?, note_about = ?"
+    fields += ", failures = failures + ?"
+    values = task.state, task.runs, task.job, task.status, task.node, task.took_s, task.note, task.note_about, failed
     db.execute(f"update tasks set {fields} where {_TASK}", (*values, entry, task.number))
     db.execute(f"delete from output where {_TASK}", (entry, task.number))
     db.executemany(f"insert into output values ({_KEY}, ?, ?, ?, ?)", ((entry, task.number, *one) for one in output))
 
 
 def _task(db: sqlite3.Connection, entry: JobId, number: int) -> TaskView:
-    return TaskView(*db.execute(f"select {_VIEW} from tasks where {_TASK}", (entry, number)).fetchone())
+    (task,) = _tasks(db, _TASK, entry, number)
+    return task
+
+
+def _tasks(db: sqlite3.Connection, where: str, *values: str | int) -> Iterator[TaskView]:
+    """Read tasks by the columns that the file has, which are fewer while a full disk prevents its upgrade."""
+    rows = db.execute(f"select * from tasks where {where}", values)
+    names = [column[0] for column in rows.description]
+    return (msgspec.convert(dict(zip(names, row, strict=True)), TaskView) for row in rows)
 
 
 def _write(db: sqlite3.Connection, settings: Settings) -> None:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from omcore.shim.protocol import RecordCall
 
 ENTRY = "undo_log"
-"""The entry of relay.img.  An older pod ignores it, and a restart then finds that a segment is missing."""
+"""The entry of relay.img."""
 
 
 class Recording:

@@ -27,8 +27,8 @@ class Arrival:
     """
 
     def __init__(self, saved: dict[str, Any], dest: Kind) -> None:
-        # Images of an older omview come only from processors that this one can stand in for.
-        self._history = History.parse(saved["processor"]) if saved.get("processor") else History(dest)
+        # Images that name no processor come only from one that this one can stand in for.
+        self._history = History.parse(saved["processor"]) if saved["processor"] else History(dest)
         self._source, self._dest, self._saved = self._history.last, dest, saved
 
     def check_images(self, images: int) -> None:
@@ -36,7 +36,7 @@ class Arrival:
         rules.check(self._history, self._dest, self._saved.get("lazy") is True)
         if self._source.layout != self._dest.layout:
             registers.check_images(images, self._source, self._dest)
-            if PKRU not in self._dest.layout and any(map(attributes.has_keys, self._saved.get("memory", {}).values())):
+            if PKRU not in self._dest.layout and any(map(attributes.has_keys, self._saved["memory"].values())):
                 raise Unfit("it uses memory protection keys, which the other processor lacks")
 
     def fit(self, images: int, found: list[procfs.Stat], verify: bool) -> History:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from omcore.shim.stdio import Relay
 
 ENTRY = "deputy_files"
-"""The entry of relay.img.  An older pod ignores it, and the job's seeks then fail."""
+"""The entry of relay.img."""
 _NAMES = {X86_64[name]: name for name, (kind, _) in table.TRAPPED.items() if kind == table.ON_OUTPUT}
 _CALL = struct.Struct("<IIQqq")  # its number, the descriptor, the output that comes before it, two arguments
 _RESULT = struct.Struct("<q")

@@ -47,7 +47,7 @@ def test_what_was_written_is_read(tmp_path: Path) -> None:
     entry = TempFile("/tmp/a\udcff b", tmp_path.stat(), used=True)
     (found,), known = read(written(tmp_path / "image", entry, "/dev/shm/x"))
     assert found.pack() == entry.pack()
-    assert [one.version for one in known["/dev/shm/x"]] == [[1, 2, 3]]
+    assert [[one.kind, one.size, one.mtime] for one in known["/dev/shm/x"]] == [[1, 2, 3]]
 
 
 @pytest.mark.parametrize("data", [b"", b"12345678", b"\xff" * 8, b"i1;" + (3).to_bytes(8, "little"), b"\0" * 100])
@@ -63,7 +63,7 @@ def test_what_was_written_through_a_mapping_comes_home(tmp_path: Path) -> None:
         path.write_text("new")
         entry = TempFile(str(path), path.stat(), used=True)
         add(entry, image.fileno(), {})
-        write_list(image.fileno(), [entry], {entry.path: [State(*entry.state().version)]})
+        write_list(image.fileno(), [entry], {entry.path: [State(*entry.state().pack()[:3])]})
         path.write_text("old")
         os.utime(path, ns=(entry.mtime, entry.mtime))
         assert bring(os.open(tmp_path, os.O_RDONLY)) == []

@@ -93,8 +93,8 @@ async def verified():
             await other.restore(images, 20, verify=True)
             await job.pod.retire()
             await job.go_on(other)
-        error = await refused(job, lambda images: (images / fingerprint.FILE).unlink(), verify=True)
-        assert "without --verify" in error.hint
+        error = await refused(job, lambda images: (images / fingerprint.FILE).unlink())
+        assert "cannot be compared with the original" in error.text
         assert await says(job, 3) == WHOLE
 
 

@@ -57,7 +57,7 @@ class KeptConnections(Kind):
     def before_restore(self, tree: Tree) -> None:
         """Teach the new network its round trips, and hold resets back while CRIU restores."""
         if self._job.tap:
-            round_trips.teach(tree.saved.get("peers", []))
+            round_trips.teach(tree.saved["peers"])
         if (resets := both_ends.hold_back_resets(tree.rows("busy_ports", 2))) >= 0:
             tree.until_restored.on_rollback("the filter for resets", lambda: os.close(resets))
 
@@ -84,8 +84,5 @@ class InnerConnections(Kind):
 
     def give(self, tree: Tree) -> None:
         """Connect the restored sockets again."""
-        saved = tree.saved
-        if saved.get("tcp") == "inner" and "loopback" not in saved:
-            raise ValueError("it was started by an older omview, which cannot save the connections inside it")
-        if saved.get("tcp") in ("inner", "close"):
-            loopback.restore(tree.tasks, saved.get("loopback", []))
+        if tree.saved["tcp"] in ("inner", "close"):
+            loopback.restore(tree.tasks, tree.saved["loopback"])

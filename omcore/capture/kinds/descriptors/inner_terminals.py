@@ -53,7 +53,7 @@ class InnerTerminals(Kind):
 
     def load(self, tree: Tree) -> None:
         """Load the unread bytes; raises ValueError or TypeError."""
-        saved = tree.saved.get("terminals", [])
+        saved = tree.saved["terminals"]
         if any([type(one) for one in row] != [int, int, bytes, bytes] for row in saved):
             raise ValueError("terminals: a malformed row")
         self._unread = [tuple(row) for row in saved]

@@ -78,7 +78,7 @@ class Rings(Kind):
         """Load the rings from relay.img."""
         self._lacking = [
             Ring(io_uring.State.load(*state), criu_images.rows([descriptor], 3)[0], criu_images.rows(places, 4))
-            for *state, descriptor, places in tree.saved.get("rings", [])
+            for *state, descriptor, places in tree.saved["rings"]
         ]
 
     def give(self, tree: Tree) -> None:

@@ -63,8 +63,8 @@ class Exits:
 
     def disarm_images(self, images: int, saved: dict[str, Any]) -> None:
         """Edit the images so that the restored copy's exit writes no shared memory; raises OSError or ValueError."""
-        self._lists = criu_images.rows(saved.get("robust_lists", []), robust_lists.SAVED)
-        self._words = criu_images.rows(saved.get("exit_words", []), 2)
+        self._lists = criu_images.rows(saved["robust_lists"] or [], robust_lists.SAVED)
+        self._words = criu_images.rows(saved["exit_words"], 2)
         if any(row[0] < 2 or row[0] not in saved["pids"] for row in self._lists + self._words):
             raise ValueError("it names a thread that is not the job's")
         self._emptied = saved.get("lazy") is True  # its pages come from the disarmed original
@@ -75,8 +75,8 @@ class Exits:
             _clear(images, thread, _WORDS)
             self._calls.append((thread, "set_tid_address", (word,)))
 
-    def disarm_older(self, pids: list[int]) -> None:
-        """Empty the robust mutex lists of a restored copy whose images, from an older pod, do not name them."""
+    def disarm_unlisted(self, pids: list[int]) -> None:
+        """Empty the robust mutex lists of a restored copy whose images, from an older file, do not name them."""
         self._lists = robust_lists.in_use(thread for pid in pids for thread in procfs.threads(pid))
         self.disarm_original(frozen=True)
 

@@ -37,7 +37,7 @@ def look(mapped: dict[int, list[procfs.Mapping]]) -> list[list[int]]:
 
 def give(rows: list[list[int]], mapped: dict[int, list[procfs.Mapping]]) -> None:
     """Correct the loader's numbers in the restored processes whose files have other ones now; raises OSError."""
-    before = {row[0]: row[1] for row in rows}  # empty in the image of an older omview
+    before = {row[0]: row[1] for row in rows}  # empty for an older file
     for pid, mappings in mapped.items():
         if _sum(mappings) != before.get(pid):
             _correct(pid, mappings)

@@ -97,13 +97,13 @@ class Memory:
         """Restore the memory state that CRIU missed; raises OSError, ValueError, KeyError or TypeError."""
         try:
             record_locks.take_again(images, pids)
-            system_v.restore(images, saved.get("system_v") or ([], []), pids)
+            system_v.restore(images, saved["system_v"], pids)
         except SeizeError as error:
             raise ValueError(f"its locks or System V segments cannot be restored: {error}") from error
-        unreadable.restore(images, saved.get("unreadable", []), pids)
-        for pid, own in dict(saved.get("memory", {})).items():
+        unreadable.restore(images, saved["unreadable"], pids)
+        for pid, own in dict(saved["memory"]).items():
             if int(pid) not in pids:
                 raise ValueError("it names a process that is not the job's")
             attributes.give(int(pid), own)
-        if "robust_lists" not in saved and not saved.get("lazy"):
-            self.exits.disarm_older(pids)
+        if saved["robust_lists"] is None:
+            self.exits.disarm_unlisted(pids)

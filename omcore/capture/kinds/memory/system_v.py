@@ -131,7 +131,7 @@ def _shmid(images: int, pid: int, start: int) -> int:
     """Return CRIU's ID for the memory that a process has mapped at this address."""
     vma = {one[START]: one for one in mapping_images.read(images, pid)}[start]
     if not vma[STATUS] & _OF_MEMFD:
-        return vma[BACKING]  # an older pod has saved it as anonymous memory
+        return vma[BACKING]  # an older file has it as anonymous memory
     file = {one[_FILE_ID]: one for one in map(dict, criu_images.messages(images, "files.img"))}[vma[BACKING]]
     inodes = {one[_INODE_ID]: one for one in map(dict, criu_images.messages(images, "memfd.img"))}
     return int(inodes[dict(criu_images.fields(file[_MEMFD]))[_ITS_INODE]][_INODE_SHMID])

@@ -26,9 +26,9 @@ def fix_images(images: int, saved: dict[str, Any]) -> None:
     """Exempt the mappings that this node would refuse; raises OSError or ValueError."""
     sizes = procfs.parse_table(procfs.read_file("/proc/meminfo"))
     most = sum(int(sizes[name].split()[0]) for name in ("MemTotal", "SwapTotal")) << 10
-    if "widest" in saved:
+    if saved["widest"] is not None:
         pids = [pid for pid, size in criu_images.rows(saved["widest"], 2) if size >= most]
-    else:  # from an older pod
+    else:  # an older file does not say
         pids = mapping_images.pids(images)
     for pid in pids:
         mappings = mapping_images.read(images, pid)

@@ -103,8 +103,7 @@ def save(tasks: list[Task], borrowed: Borrowed) -> list[list[Any]]:
         borrowed.change(sock, _LINGER, 1, 0)  # else TIME_WAIT keeps its ports from a job that soon comes back
     pairs = []
     for near, far in (pair for pair in rows if pair[0] < pair[1]):
-        both = [shut[near, far], shut[far, near]]
-        pairs.append([rows[near, far], rows[far, near], *([both] if any(both) else [])])  # an older pod refuses a third
+        pairs.append([rows[near, far], rows[far, near], [shut[near, far], shut[far, near]]])
     return pairs
 
 
@@ -188,7 +187,7 @@ def restore(tasks: list[Task], pairs: list[list[Any]]) -> None:
             if not rest:
                 _finish(borrowed, *first)
                 continue
-            second, shut = rest[0], rest[1] if rest[1:] else (0, 0)
+            second, shut = rest
             near, far = _connected(borrowed, first[:-1], second[:-1])
             _send(near, second[-1])
             _send(far, first[-1])

@@ -51,9 +51,9 @@ class SocketNames(Kind):
 
     def before_restore(self, tree: Tree) -> None:
         """Set aside the files that CRIU would delete."""
-        self._names = load(tree.saved.get("socket_names", {}))
+        self._names = load(tree.saved["socket_names"])
         if not tree.last_copy:
-            check_numbers(self._names, load(tree.saved.get("socket_times", {})))
+            check_numbers(self._names, load(tree.saved["socket_times"]))
         files = in_the_way(tree.images, self._names)
         in_use = used_by_others(self._names) | files
         self._names, self._forbidden = self._names | in_use, [] if tree.last_copy else list(in_use)

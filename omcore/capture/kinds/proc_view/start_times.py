@@ -43,7 +43,7 @@ class StartTimes(Kind):
 
     def load(self, tree: Tree) -> None:
         """Load the start times of the processes from relay.img."""
-        self._saved = tree.saved.get("starts")
+        self._saved = tree.saved["starts"]
 
     def give(self, tree: Tree) -> None:
         """Show old start times in each /proc/PID/stat opened from now on; raises ValueError, KeyError, TypeError."""

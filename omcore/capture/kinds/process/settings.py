@@ -56,7 +56,7 @@ class ThreadSettings(Kind):
 
     def load(self, tree: Tree) -> None:
         """Load each thread's affinity, priorities and similar settings from relay.img."""
-        self.wanted = load(tree.saved.get("settings", {}))
+        self.wanted = load(tree.saved["settings"])
 
 
 def of_tree(pids: Iterable[int], usual: Settings) -> dict[int, Settings]:

@@ -36,7 +36,7 @@ class SignalMasks(Kind):
         """Edit the images so that threads which may get a signal early are restored with their signals blocked."""
         self._masks = []
         for pid, thread, noted in tree.rows("masks", SAVED):
-            # An older omview may have noted the mask of a handler.  An earlier restore has edited the image.
+            # An older file may have noted the mask of a handler.  An earlier restore has edited the image.
             saved = _saved_mask(tree.images, pid, thread)
             self._masks.append([pid, thread, noted if saved & _HELD == _HELD else saved])
         block(tree.images, self._masks)

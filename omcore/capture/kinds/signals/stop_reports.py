@@ -67,13 +67,12 @@ class StopReports(Kind):
 
     def load(self, tree: Tree) -> None:
         """Load the wait() reports from relay.img; raises ValueError."""
-        if not isinstance(saved := tree.saved.get("reports", {}), dict):
-            raise ValueError("the stop reports are damaged")
-        self._stopped = criu_images.rows(saved.get("stopped", []), 3)
+        saved = tree.saved["reports"]
+        self._stopped = criu_images.rows(saved["stopped"], 3)
         self.continued, self.news.heard, self.news.unread = (
-            [pid for (pid,) in criu_images.rows(saved.get(name, []), 1)] for name in ("continued", "heard", "unread")
+            [pid for (pid,) in criu_images.rows(saved[name], 1)] for name in ("continued", "heard", "unread")
         )
-        self.pending = criu_images.rows(saved.get("pending", []), 2)
+        self.pending = criu_images.rows(saved["pending"], 2)
         if any(not 1 < pid < 1 << 31 or number not in _FROM_TERMINAL for pid, number in self.pending):
             raise ValueError("the stop reports are damaged")
 

@@ -8,8 +8,8 @@ A timer whose signal was pending is set to the past moment of that signal: it fi
 overruns.  Linux tells that moment only to whoever takes the signal.  The original therefore takes all signals of that
 number, and gets them back in the same order and in the same way as the copy.
 
-The images stay complete for an older pod.  Timers of CPU time, and those of a process in a frozen cgroup, which cannot
-make calls, are left to CRIU and `alarms.py`.
+Timers of CPU time, and those of a process in a frozen cgroup, which cannot make calls, are left to CRIU and
+`alarms.py`.
 """
 
 from __future__ import annotations
@@ -159,7 +159,7 @@ class SignalTimers(Kind):
         if not (saved := tree.saved.get("alarms")):
             return
         self._found, self._calendar = [_from_row(row) for row in saved["rows"]], int(saved["calendar"])
-        self._dated = criu_images.rows(saved.get("dated", []), 2)
+        self._dated = criu_images.rows(saved["dated"], 2)
         for pid, timers in groupby((one for one in self._found if isinstance(one, Timer)), key=lambda one: one.pid):
             alarms.disarm(tree.images, pid, {timer.name for timer in timers})
         for thread, number in criu_images.rows(saved["taken"], 2):

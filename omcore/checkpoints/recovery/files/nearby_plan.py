@@ -110,7 +110,7 @@ class NearbyFiles:
         """Return whether a path is the job's own in /tmp or the like."""
         if not place_of(path):
             return False
-        if (own := self._saved.temporary) is None:  # an older image lists only what it took for the job's
+        if (own := self._saved.temporary) is None:  # an older file lists only what it took for the job's
             return self._before[path].copied or is_directory(self._before[path])
         return not own.isdisjoint((path, *above(path)))
 

@@ -103,24 +103,22 @@ class SavedFiles(msgspec.Struct, frozen=True):
     files: tuple[Saved, ...]  # that it writes
     directories: dict[str, int]  # modes of those in which the job works, if a reboot may delete them
     mounts: frozenset[str] = frozenset()  # on which it works or writes
-    inputs: tuple[Saved, ...] | None = None  # that it only reads; None: an older omview did not record them
+    inputs: tuple[Saved, ...] | None = None  # that it only reads; None: not listed, in an older file
     nodes: dict[str, Node] = {}  # what it holds, and the directories above all that is listed here
     closed: tuple[Saved, ...] = ()  # in directories that it has made
     logs: tuple[Saved, ...] = ()  # closed ones nearby that have changed since it began: see `nearby.py`
     searched: tuple[str, ...] = ()  # the directories that count as nearby
-    sizes: dict[
-        str, int | None
-    ] = {}  # of the files there; an older omview wrote None for some, and -1 for missing ones
+    sizes: dict[str, int | None] = {}  # of the files there; in an older file also None, unknown, and -1, missing
     programs: tuple[str, ...] = ()  # its executables, for `tmp/names.py`
     sockets: tuple[str, ...] = ()  # paths to which the restore binds
     names: dict[str, Stamp | None] = {}  # in and below `searched`; None: there was no time to look at it
     all_names: bool = False  # no bound has cut that list short
-    siblings: tuple[Saved, ...] = ()  # like `logs`; only an older omview lists any
+    siblings: tuple[Saved, ...] = ()  # like `logs`; only an older file has any
     began_ns: int = 1 << 62  # the job's start
     locks: tuple[Lock, ...] = ()
     compared: dict[str, Numbers] = {}  # see `omcore.preflight.file_numbers.compared_numbers`
     undo_log: UndoLog | None = None
-    temporary: frozenset[str] | None = None  # what it has made in its node's /tmp and the like; None: an older omview
+    temporary: frozenset[str] | None = None  # what it has made in its node's /tmp and the like; None: an older file
 
     @property
     def opened(self) -> tuple[Saved, ...]:

@@ -1,0 +1,41 @@
+"""queue.db, which e597673c introduced with the tables of entries, tasks and their output.
+
+1b011be7 added the results of ended jobs, and 0.2.0 the batch jobs.  Up to 0.2.0, only the text of a task's note said
+what it is about.  A new file is made in the first form too, so that every file takes the same steps.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+
+_LATER_TABLES = """
+create table if not exists results (
+    id text primary key, name text, uid integer, failed integer, ended real, size integer, view blob);
+create index if not exists by_name on results (name);
+create index if not exists by_end on results (ended);
+create index if not exists by_user on results (uid, failed, ended, size, id);
+create table if not exists result_output (
+    id text, stream integer, offset integer, data blob, primary key (id, stream, offset));
+create table if not exists batches (
+    number integer primary key autoincrement, entry text, uid integer, label text, ended real default 0);
+create index if not exists batches_by_label on batches (label);
+create index if not exists batches_by_user on batches (uid, ended);
+create index if not exists batches_by_end on batches (ended);
+create table if not exists batch_reasons (job text primary key, number integer, reason text);
+create index if not exists reasons_by_number on batch_reasons (number);
+"""
+_SUBJECTS = """
+alter table tasks add column note_about text default '';
+update tasks set note_about = 'files' where instr(note, 'its files in /tmp');
+"""
+
+
+def upgrade(db: sqlite3.Connection) -> bool:
+    """Add what the file lacks, all or nothing.  Return False if it cannot be written now; it can still be read."""
+    has_subjects = any(name == "note_about" for _, name, *_ in db.execute("pragma table_info(tasks)").fetchall())
+    try:
+        db.executescript(f"begin; {_LATER_TABLES} {'' if has_subjects else _SUBJECTS} commit")
+    except sqlite3.OperationalError:
+        db.rollback()
+        return False
+    return True
