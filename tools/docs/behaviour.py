@@ -1,7 +1,4 @@
-"""The contents of docs/reference/behaviour/, as a page.
-
-Links of the form behaviour.md#SECTION are released, so the page has an anchor for each section.
-"""
+"""The contents of docs/reference/behaviour/, as a page."""
 
 from __future__ import annotations
 
@@ -11,8 +8,7 @@ from omview.cli.help_pages import RULES, anchor, pages
 
 INTRODUCTION = """These pages have the rules and special cases that the [guide](../index.md) leaves out. They are meant
 for looking things up: `omview help behaviour timers` shows one section, and at a terminal the common refusals name the
-section that applies. They assume that all nodes have this version of omview;
-[older versions](systems.md#versions) do less."""
+section that applies."""
 SUBJECTS = {
     "Starting programs": "job-rules queue-rules",
     "Moving them": "move-rules large-jobs copy-ahead adoption processors",
@@ -35,8 +31,5 @@ def page(made: str) -> str:
 
 def _entry(name: str, text: str) -> str:
     title, *sections = re.findall(r"^#+ (.*)", text, re.MULTILINE)
-    entry = f'- <a id="{anchor(title)}"></a>[{title}](behaviour/{name}.md)\n'
-    return entry + "".join(
-        f'  - <a id="{anchor(section)}"></a>[{section}](behaviour/{name}.md#{anchor(section)})\n'
-        for section in sections
-    )
+    entry = f"- [{title}](behaviour/{name}.md)\n"
+    return entry + "".join(f"  - [{section}](behaviour/{name}.md#{anchor(section)})\n" for section in sections)

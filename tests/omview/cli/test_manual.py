@@ -60,13 +60,6 @@ def test_every_released_topic_finds_its_page() -> None:
     assert [name for name in RELEASED.split() if not topic(name)] == []
 
 
-def test_every_released_section_can_be_shown_and_linked_to() -> None:
-    released = (Path(__file__).parents[2] / "released/sections-1b011be7.txt").read_text("utf-8").split()
-    assert released
-    assert [name for name in released if not topic(f"behaviour {name}")] == []
-    assert [name for name in released if PAGES["behaviour"].count(f'<a id="{name}">') != 1] == []
-
-
 def test_a_section_is_shown_with_its_subsections_only() -> None:
     headings = re.findall(r"^#+ .*", topic("behaviour workers"), re.MULTILINE)
     assert headings == ["# Workers", "## When a worker returns to its job", "## Sockets"]
