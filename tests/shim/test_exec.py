@@ -1,0 +1,46 @@
+"""How the shim starts a job's first process, and what it says if that fails."""
+
+import errno
+import os
+
+import pytest
+
+from omcore.shim import exec
+from omcore.shim.launch.launcher import Launcher
+from tests.shim.kit import exit_code
+from tests.shim.pod_kit import hardening, run_spec
+
+pytestmark = pytest.mark.usefixtures("space")
+
+
+def test_a_job_gets_its_directory_and_streams(relay, tmp_path):
+    pid, *problem = exec.start_job(exec.prepared(run_spec("pwd", cwd=str(tmp_path))), relay, hardening())
+    assert problem == [0, "", ""]
+    assert exit_code(pid) == 0
+    assert os.read(relay.streams["out"].fd, 4096).decode() == f"{tmp_path.resolve()}\n"
+
+
+@pytest.mark.parametrize(
+    ("more", "problem"),
+    [
+        ({"cwd": "/no/where"}, (errno.ENOENT, "cwd", "/no/where")),
+        ({"programs": ["no-such-program"]}, (errno.ENOENT, "exec", "no-such-program")),
+        ({"programs": ["/dev/null"]}, (errno.EACCES, "exec", "/dev/null")),
+    ],
+)
+def test_a_failed_start_names_its_step_and_leaves_no_process(space, relay, more, problem):
+    assert exec.start_job(exec.prepared(run_spec("true", **more)), relay, hardening()) == (0, *problem)
+    assert space.pids() == []
+
+
+def test_only_tasks_of_a_list_are_started_by_the_launcher(relay):
+    run, launcher = exec.prepared(run_spec("sh", "-c", "exit 7")), Launcher(hardening())
+    assert exec.launch_task(run, relay, launcher) == 0
+    pid = exec.launch_task(run | {"batch": True}, relay, launcher)
+    assert pid
+    assert exit_code(pid) == 7
+
+
+def test_a_missing_criu_is_an_error_and_not_a_process(image_dir):
+    with pytest.raises(FileNotFoundError):
+        exec.start_criu(["/no/criu"], image_dir, None)
