@@ -75,7 +75,7 @@ class Space:
         program = f"import os\n{code}\nos.write(1, b'!')\n{then}"
         process = self.start(sys.executable, "-I", "-S", "-c", program, **options)
         assert process.stdout.read(1) == b"!"
-        reaches(process.pid, "RS" if then.startswith("while") else "S")
+        reaches(process.pid, "S")
         return process
 
     def named(self, name, code=""):

@@ -1,0 +1,90 @@
+"""Which calls a pod takes in which state."""
+
+import errno
+import os
+
+import pytest
+
+from omcore.capture.temp_files.files import DEPUTY
+from omcore.protocol import frames
+from omcore.shim.lifecycle import series
+from tests.shim.kit import hold, stop
+from tests.shim.pod_kit import run_spec
+
+
+@pytest.mark.parametrize("op", ["dump", "resume", "undo", "pause", "dance"])
+def test_a_call_is_refused_outside_its_phase(rig, op):
+    assert rig.refusal(op) == f"cannot {op}: the pod is empty"
+
+
+def test_a_failed_start_leaves_the_pod_empty(rig):
+    reply = rig.call("start", run=run_spec("no-such-program"))
+    assert (reply["ok"], reply["errno"], reply["step"]) == (False, errno.ENOENT, "exec")
+    assert rig.job.phase == "empty"
+
+
+def test_a_job_that_is_no_series_takes_no_further_task(rig):
+    assert rig.call("start", run=run_spec("sh", "-c", "exit 3"))["ok"]
+    rig.reap_until(lambda: rig.job.phase == "ended")
+    assert rig.job.status == 3
+    assert rig.pod.series.advance() is None
+    assert rig.refusal("next", after=0, task=1, command=["true"]) == "it takes no further task"
+
+
+@pytest.fixture
+def first_task(rig, clock, monkeypatch):
+    """Runs the first task of a series to its end."""
+    clock.give_to(series)
+    monkeypatch.setattr(rig.pod.series, "_private", [])  # other programs use the test's disk too
+    assert rig.pod.series.advance() is None
+    assert rig.call("start", run=run_spec("echo", "one", task=1, batch=True))["ok"]
+    rig.reap_until(lambda: rig.job.phase == "ended")
+    rig.job.relay.drain()
+
+
+@pytest.mark.usefixtures("first_task")
+def test_a_task_that_leaves_nothing_is_reported_once_and_followed(rig):
+    assert rig.pod.series.advance() == {"task": 1, "out": b"one\n", "err": b""}
+    assert rig.pod.series.advance() is None
+    assert rig.call("next", after=1, task=2, command=["true"])["ok"]
+
+
+@pytest.mark.usefixtures("first_task")
+def test_a_task_that_leaves_something_ends_the_series(rig):
+    rig.space.system_v = (1, 0, 0)
+    assert rig.pod.series.advance() is None
+    assert rig.refusal("next", after=1, task=2, command=["true"]) == "it takes no further task"
+
+
+def test_a_job_is_not_paused_while_others_wait_for_it(rig):
+    rig.run()
+    rig.job.pages.fetching = True
+    assert rig.refusal("pause", seconds=60) == "others wait for it"
+    rig.job.pages.fetching = False
+    assert rig.call("pause", seconds=60)["state"]["paused"]
+
+
+@pytest.mark.parametrize(("op", "ends_it"), [("memory", False), ("dump", True)])
+def test_only_a_call_that_needs_the_job_ends_its_pause(rig, op, ends_it):
+    rig.pod.pause.request(60)
+    assert rig.pod.pause.defer(frames.K_CALL, frames.pack({"op": op, "id": 1})) == ends_it
+    assert (rig.pod.pause.left_ms() == 0) == ends_it
+
+
+def test_the_states_of_deputies(rig):
+    rig.run()
+    running, stopped = (rig.space.named(os.path.basename(DEPUTY)).pid for _ in range(2))
+    stop(stopped)
+    states = rig.call("deputies", pids=[running, stopped, rig.job.root])["states"]
+    assert states == f"S{frames.STOPPED_LIKE_PART}X"
+
+
+def test_a_part_that_its_sender_holds_is_not_taken_for_gone(rig):
+    root = hold(rig.run().pid)
+    rig.pod.parts.senders = frozenset({1})
+    assert rig.call("deputies", pids=[root])["states"] == "t"
+
+
+def test_only_a_worker_has_calls_to_forward(rig):
+    rig.run()
+    assert rig.refusal("calls") == "it is not a worker"

@@ -1,0 +1,114 @@
+"""A restored copy is checked before it may run.  A stopped `cat` stands for what CRIU has restored."""
+
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from omcore.capture import processes
+from omcore.capture.state import CarriedState
+from omcore.host.linux import ptrace
+from omcore.shim.lifecycle import restore
+from tests.shim.kit import echoes, is_traced, raising, stop
+
+
+class Copy:
+    def __init__(self, rig, images):
+        self.rig, self.pid = rig, rig.run().pid
+        stop(self.pid)
+        rig.job.phase = "restoring"
+        papers = processes.credentials(processes.tasks())
+        self.saved = {"version": 1, "root": self.pid, "pids": [self.pid], "stopped": 0, "papers": papers}
+        self.differences = ""
+        self._images = images
+
+    def finish(self, status=0, **fields):
+        """Let CRIU end with this status, and return the answer to the call."""
+        pod, call = self.rig.pod, {"op": "restore", "id": 1, "timeout": 20, "fetch": [], **fields}
+        criu = self.rig.space.start("sh", "-c", f"exit {status}").pid
+        pod.restorer._call = call
+        work = pod.criu.begin(call, criu, os.open(".", os.O_RDONLY, dir_fd=self._images))
+        work.saved, work.original = self.saved, "its fingerprint"
+        work.undo.on_rollback("its streams", pod.job.forget)
+        return self.rig.criu_ends()
+
+
+@pytest.fixture
+def copy(rig, image_dir, monkeypatch):
+    copy = Copy(rig, image_dir)
+    comparison = SimpleNamespace(
+        note_relayed=list, result=lambda _: copy.differences, mappings={}, momentary=False, has_all_memory=True
+    )
+    monkeypatch.setattr(restore, "Comparison", lambda *_, **__: comparison)
+    monkeypatch.setattr(restore.rehearsal, "remove", lambda _: None)
+    for step in ("load", "give"):
+        monkeypatch.setattr(CarriedState, step, lambda *_: None)
+    return copy
+
+
+def test_a_sound_copy_waits_to_be_resumed(rig, copy):
+    assert copy.finish()["ok"]
+    assert rig.job.phase == "restored"
+
+
+def test_a_trial_leaves_the_pod_empty(rig, copy):
+    assert copy.finish(rehearsal=True)["ok"]
+    assert rig.job.phase == "empty"
+
+
+def other_owner(copy):
+    copy.saved["papers"][f"{copy.pid}/{copy.pid}"][0] = "7 7 7 7"
+
+
+def daemon(copy):
+    copy.rig.space.cat()
+    copy.saved["papers"] = processes.credentials(processes.tasks())
+
+
+def traced_worker(copy):
+    copy.rig.job.forwarder.pid, copy.rig.job.tracer.catches = -2, True
+
+
+def failed_cleanup(copy):
+    copy.rig.pod.restorer._until_restored.on_rollback("its network", raising(OSError("down")))
+
+
+@pytest.mark.parametrize(
+    ("change", "fields", "reason"),
+    [
+        (id, {"status": 1}, "criu could not restore the job"),
+        (other_owner, {}, "tampered with: Uid of its task"),
+        (lambda copy: setattr(copy.rig.hardening, "userns", True), {}, "tampered with: it gives rights to cat"),
+        (
+            lambda copy: copy.saved.update(connections=[[copy.pid, 0, 1]]),
+            {},
+            "1 of its TCP connections did not survive",
+        ),
+        (daemon, {}, "its daemon cat came back outside of the job's tree"),
+        (failed_cleanup, {}, "its network may not be as before"),
+        (id, {"fetch": ["criu"]}, "the transfer of its memory stalled"),
+        (traced_worker, {}, "such a worker cannot be traced"),
+        (lambda copy: copy.saved.update(version=5), {}, "cannot tell which processor it has"),
+        (lambda copy: setattr(copy, "differences", "its umask differs"), {}, "its umask differs"),
+    ],
+)
+def test_a_copy_that_cannot_be_the_job_is_refused(rig, copy, change, fields, reason):
+    change(copy)
+    reply = copy.finish(**fields)
+    assert not reply["ok"]
+    assert reason in reply["text"]
+    assert rig.job.phase == "empty"
+
+
+def test_the_last_copy_is_kept_although_it_differs(copy):
+    copy.differences = "its umask differs"
+    (told,) = copy.finish(last_copy=True)["told"]
+    assert told.endswith("check its results: its umask differs")
+
+
+def test_a_process_that_criu_has_made_is_released(rig):
+    born, work = rig.space.cat(), SimpleNamespace(pid=-2, born=set(), saved={"root": -3})
+    ptrace.hold(born.pid)
+    rig.pod.restorer.handle_stop(work, born.pid, ptrace.stop_of(born.pid))
+    assert not is_traced(born.pid)
+    assert echoes(born)
