@@ -131,7 +131,7 @@ class Child:
         return [procfs.stat(self.pid)]
 
     def say(self, line):
-        self.go_on()
+        os.kill(self.pid, signal.SIGCONT)
         self._process.stdin.write(line.encode() + b"\n")
         return self._process.stdout.readline().decode()
 
@@ -143,10 +143,6 @@ class Child:
         os.kill(self.asleep().pid, signal.SIGSTOP)
         until(lambda: procfs.state(self.pid) == "T" and b"running" not in procfs.read(self.pid, "syscall"))
         return self
-
-    def go_on(self):
-        if procfs.state(self.pid) == "T":
-            os.kill(self.pid, signal.SIGCONT)
 
     def kill(self):
         """Leave a zombie."""

@@ -1,0 +1,129 @@
+"""A timer that expires during the dump is not lost, and one that the copy sets itself is not restored twice."""
+
+import errno
+import signal
+import time
+
+import pytest
+
+from omcore.capture import clocks, processes
+from omcore.capture.kinds.time import alarms, signal_timers
+from omcore.capture.kinds.time.signal_timers import SignalTimers
+from omcore.capture.tracing import stops
+from omcore.capture.tracing.agent import CallFailed
+from tests.support.capturekit import encoded, siginfo, tree, until
+
+REAL, POSIX, BY_TIMER = 1, 4, -2
+QUEUED = 40  # a real-time signal
+
+
+def interval(left_s=0, left_us=0):
+    return REAL, {1: 0, 2: 0, 3: left_s, 4: left_us}
+
+
+def posix(name=0, number=signal.SIGUSR1, left_s=0, left_ns=0, clock=time.CLOCK_MONOTONIC):
+    return POSIX, {1: name, 2: clock, 3: number, 7: 0, 8: 0, 9: left_s, 10: left_ns}
+
+
+def core(*timers, pending=()):
+    return {1: 1, 3: {1: 1, 7: list(timers), 10: [(1, {1: info}) for info in pending]}}
+
+
+def with_timer(children, number, when="0, 1", clock=time.CLOCK_MONOTONIC, flags=0):
+    """A process that blocks a signal, which its timer 0 sends at this second and nanosecond."""
+    return children.python(
+        f"signal.pthread_sigmask(signal.SIG_BLOCK, [{number}]); libc = ctypes.CDLL('librt.so.1')\n"
+        f"timer, event = ctypes.c_void_p(), (ctypes.c_int * 16)(0, 0, {number})\n"
+        f"libc.timer_create({clock}, event, ctypes.byref(timer))\n"
+        f"assert libc.timer_settime(timer, {flags}, (ctypes.c_long * 4)(0, 0, {when}), None) == 0"
+    )
+
+
+def expired(children, number):
+    child = with_timer(children, number)
+    until(lambda: processes.pending(child.pid, number))
+    return child.stop().pid
+
+
+def kept(images, pid, before, frozen=False):
+    images.put(f"core-{pid}.img", before)
+    alarms.keep(images.fd, [pid], frozen)
+    return images.get(f"core-{pid}.img")
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (core(interval()), core(interval(left_us=1))),
+        (core(interval(left_s=3)), None),
+        (core(interval(), pending=[siginfo(signal.SIGALRM)]), None),
+    ],
+    ids=["missed", "still running", "saved"],
+)
+def test_an_alarm_is_rearmed_only_if_the_dump_has_missed_its_signal(images, children, before, after):
+    assert kept(images, expired(children, signal.SIGALRM), before) == encoded(after or before)
+
+
+def test_of_two_timers_with_one_signal_only_the_sender_is_rearmed(images, children):
+    pid = expired(children, signal.SIGUSR1)
+    assert kept(images, pid, core(posix(0), posix(1))) == encoded(core(posix(0, left_ns=1), posix(1)))
+    saved = core(posix(0), pending=[siginfo(signal.SIGUSR1, BY_TIMER, timer=0)])
+    assert kept(images, pid, saved) == encoded(saved)
+
+
+@pytest.mark.parametrize(("number", "pending"), [(signal.SIGUSR1, []), (QUEUED, [siginfo(QUEUED)])])
+def test_a_frozen_process_whose_timer_may_have_been_missed_is_refused(images, children, number, pending):
+    with pytest.raises(alarms.JustRanOut):
+        kept(images, expired(children, number), core(posix(number=number), pending=pending), frozen=True)
+
+
+def test_a_saved_signal_stands_for_a_later_one_of_a_frozen_process(images, children):
+    saved = core(posix(), pending=[siginfo(signal.SIGUSR1)])
+    assert kept(images, expired(children, signal.SIGUSR1), saved, frozen=True) == encoded(saved)
+
+
+def restored(images, **carried):
+    saved = {"alarms": {"rows": [], "taken": [], "dated": [], "calendar": 0} | carried} if carried else {}
+    SignalTimers().before_restore(tree(images=images.fd, saved=saved))
+
+
+def test_carried_timers_and_their_signals_are_taken_out_of_the_image(images):
+    other = siginfo(signal.SIGTERM)
+    images.put("core-2.img", before := core(posix(0, left_s=5), posix(1, left_s=5), pending=[siginfo(QUEUED), other]))
+    restored(images)
+    assert images.get("core-2.img") == encoded(before)
+    restored(images, rows=[[2, 0, 1, 10**9, 0], [2, 0, siginfo(QUEUED)]], taken=[[2, QUEUED]])
+    assert images.get("core-2.img") == encoded(core(posix(0), posix(1, left_s=5), pending=[other]))
+    assert stops.saved_signals(images.fd, 2) == [signal.SIGTERM]
+
+
+@pytest.mark.parametrize("row", [[2, 0, b"short"], [2, 0, 1, 10**9, -1], [2, 0, 1, "soon", 0]])
+def test_a_damaged_timer_is_refused(images, row):
+    with pytest.raises(ValueError, match="damaged timer"):
+        restored(images, rows=[row])
+
+
+@pytest.mark.parametrize(("nanosecond", "dated"), [(0, True), (500_000_000, False)])
+def test_a_timer_that_expires_on_a_full_second_was_set_to_a_date(images, children, nanosecond, dated):
+    when = f"{int(time.time()) + 3600}, {nanosecond}"
+    child = with_timer(children, signal.SIGUSR1, when, time.CLOCK_REALTIME, flags=1).stop()
+    images.put(f"core-{child.pid}.img", core(posix(left_s=3600, clock=time.CLOCK_REALTIME)))
+    SignalTimers().save(job := tree(child, images=images.fd, saved={}, clock=clocks.Clock(clocks.offset(), child.pid)))
+    assert job.saved["alarms"]["dated"] == [[child.pid, 0]] * dated
+
+
+def test_only_an_empty_queue_means_that_no_signal_waits():
+    class Failing:
+        def __init__(self, number):
+            self.error = CallFailed(2, number)
+
+        def argument(self, data):
+            return 0
+
+        def call(self, *_):
+            raise self.error
+
+    clock = clocks.Clock(0, 0)
+    assert signal_timers._take(Failing(errno.EAGAIN), QUEUED, clock) is None
+    with pytest.raises(CallFailed):
+        signal_timers._take(Failing(errno.EPERM), QUEUED, clock)

@@ -1,0 +1,143 @@
+"""A merge that meets another user's files, a failing disk, or a writer."""
+
+import errno
+import os
+import shutil
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from omcore.capture.temp_files import image
+from omcore.capture.temp_files.files import TempFile
+from omcore.capture.temp_files.merge import Merge
+from omcore.capture.temp_files.safe_files import Maker, Spot
+
+
+class Return:
+    """A job's files (`away`) that come back to a directory in /tmp (`home`)."""
+
+    def __init__(self, top, out):
+        self.home, self.away, self._out = top / "home", top / "away", out
+        self.home.mkdir()
+        self.away.mkdir()
+        self._history = {}
+
+    def _entries(self, top):
+        entries, names = [TempFile(str(path), path.lstat()) for path in sorted(top.rglob("*"))], {}
+        for entry in entries:
+            assert image.add(entry, self._out, names)
+            entry.path, entry.link = (path.replace(str(top), str(self.home)) for path in (entry.path, entry.link))
+        return entries
+
+    def leave(self, **files):
+        for name, text in files.items():
+            (self.home / name).write_text(text)
+            shutil.copy2(self.home / name, self.away)
+        self._history = {entry.path: [entry.state()] for entry in self._entries(self.home)}
+
+    def merge(self, used=False):
+        entries = self._entries(self.away)
+        for entry in entries:
+            entry.used = used
+        (merge := Merge(self._out, entries, self._history)).run()
+        return {os.path.basename(entry.path): problem.why for entry, problem in merge.failed}
+
+    def files(self):
+        return {path.name: path.read_text() for path in self.home.iterdir()}
+
+
+@pytest.fixture
+def back(keep):
+    with tempfile.TemporaryDirectory(dir="/tmp") as top:
+        yield Return(Path(top), keep(os.memfd_create("image")))
+
+
+@pytest.fixture
+def rewritten(back):
+    back.leave(file="old")
+    (back.away / "file").write_text("the job's")
+    return back
+
+
+def fail_to_rename(monkeypatch, number):
+    def rename(self, old, new):
+        raise OSError(number, os.strerror(number))
+
+    monkeypatch.setattr(Spot, "rename", rename)
+
+
+def test_a_file_that_may_not_be_replaced_gets_the_jobs_beside_it(rewritten, monkeypatch):
+    fail_to_rename(monkeypatch, errno.EPERM)
+    assert (rewritten.merge(), rewritten.files()) == ({}, {"file": "old", "file.job": "the job's"})
+
+
+def test_a_file_that_the_job_has_open_cannot_take_another_name(rewritten, monkeypatch):
+    fail_to_rename(monkeypatch, errno.EPERM)
+    assert (rewritten.merge(used=True), rewritten.files()) == ({"file": "another user has that name"}, {"file": "old"})
+
+
+def test_a_failing_disk_is_not_taken_for_another_user(rewritten, monkeypatch):
+    fail_to_rename(monkeypatch, errno.EIO)
+    assert (rewritten.merge(), rewritten.files()) == ({"file": os.strerror(errno.EIO)}, {"file": "old"})
+
+
+def test_what_is_written_during_the_merge_is_kept(rewritten, monkeypatch):
+    make = Maker.make
+
+    def meanwhile(*arguments):
+        (rewritten.home / "file").write_text("just written")
+        return make(*arguments)
+
+    monkeypatch.setattr(Maker, "make", meanwhile)
+    assert (rewritten.merge(), rewritten.files()) == ({}, {"file": "the job's", "file.home": "just written"})
+
+
+def test_the_files_of_a_directory_that_cannot_be_made_fail_for_its_reason(back, monkeypatch):
+    def full(*_, **__):
+        raise OSError(errno.ENOSPC, "full")
+
+    (back.away / "directory").mkdir()
+    (back.away / "directory/file").touch()
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "mkdir", full)
+        assert back.merge() == {"directory": "full", "file": "full"}
+
+
+@pytest.fixture
+def as_stranger(monkeypatch):
+    """All files seem to be another user's."""
+    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+
+
+@pytest.mark.usefixtures("as_stranger")
+def test_another_users_file_with_the_same_content_is_left_as_it_is(back):
+    for top, mode in ((back.home, 0o644), (back.away, 0o600)):
+        (top / "file").write_text("same")
+        (top / "file").chmod(mode)
+    assert (back.merge(), (back.home / "file").stat().st_mode & 0o777) == ({}, 0o644)
+
+
+@pytest.mark.usefixtures("as_stranger")
+def test_another_users_files_are_not_joined_as_the_job_joined_its_copies(back):
+    back.leave(one="same", two="same")
+    (back.away / "two").unlink()
+    (back.away / "two").hardlink_to(back.away / "one")
+    assert back.merge() == {}
+    assert not (back.home / "one").samefile(back.home / "two")
+
+
+def test_what_a_rolled_back_move_has_left_here_is_not_taken_for_somebody_elses_work(back):
+    back.leave(file="old")
+    left = back._history
+    back.leave(file="first try")
+    back._history = {path: left[path] + seen for path, seen in back._history.items()}
+    (back.away / "file").write_text("the second try")
+    assert (back.merge(), back.files()) == ({}, {"file": "the second try"})
+
+
+def test_a_file_that_was_deleted_here_comes_back_only_if_the_job_has_it_open(back):
+    back.leave(file="old")
+    (back.home / "file").unlink()
+    assert (back.merge(), back.files()) == ({}, {})
+    assert (back.merge(used=True), back.files()) == ({}, {"file": "old"})
