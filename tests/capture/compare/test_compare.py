@@ -121,6 +121,12 @@ def test_of_a_zombie_only_its_relatives_and_its_end_are_known(children):
     assert facts["exit status"] in ("9", "hidden")
 
 
+def test_images_that_have_lost_their_fingerprint_are_refused(images):
+    criu_images.write_relay(images.fd, {"version": criu_images.RELAY_VERSION, "has_fingerprint": True})
+    with pytest.raises(ValueError, match="cannot be compared"):
+        fingerprint.read(images.fd)
+
+
 def test_a_fact_that_is_no_text_is_damage(images):
     saved = {"processes": {"2": [{"umask": 18}, {}, {}, "", {}]}, "contents": {}}
     criu_images.write(images.fd, fingerprint.FILE, zlib.compress(pack(saved)))
@@ -152,7 +158,7 @@ def test_a_file_that_cannot_be_searched_is_not_taken_for_empty(keep):
 
 
 def test_a_rehearsal_has_no_locks_and_leaves_nothing_behind(images, keep):
-    criu_images.write_relay(images.fd, {"version": 1})
+    criu_images.write_relay(images.fd, {"version": criu_images.RELAY_VERSION})
     images.put("filelocks.img", {1: 1})
     before = images.names()
     place = keep(rehearsal.lay_out(images.fd))
@@ -166,7 +172,7 @@ def test_a_rehearsal_has_no_locks_and_leaves_nothing_behind(images, keep):
     [("filelocks.img", {1: 8}, "break the original's lease"), ("remap-fpath.img", remap(1, 2, LINKED), "the link")],
 )
 def test_no_rehearsal_is_made_that_would_harm_the_original(images, name, entry, why):
-    criu_images.write_relay(images.fd, {"version": 1})
+    criu_images.write_relay(images.fd, {"version": criu_images.RELAY_VERSION})
     images.put("files.img", regular(1, "/data/deleted"), regular(2, "/data/link_remap.1"))
     images.put(name, entry)
     with pytest.raises(ValueError, match=why):

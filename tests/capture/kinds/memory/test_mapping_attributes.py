@@ -152,8 +152,9 @@ def test_damaged_unreadable_pages_are_refused(images, children, stored, known, w
 
 def test_attributes_for_a_process_outside_the_job_are_refused(images, children):
     own = {str(children.holding().stop().pid): {"mappings": [], "process": [[0, 0, 0]], "names": []}}
+    entries = {"memory": own, "robust_lists": [], "system_v": [[], []], "unreadable": []}
     with pytest.raises(ValueError, match="not the job's"):
-        Memory(rootless=False).give(images.fd, {"memory": own, "robust_lists": []}, [])
+        Memory(rootless=False).give(images.fd, entries, [])
 
 
 @pytest.mark.parametrize(("size", "marked"), [(16 << 20, True), (1 << 20, False)])

@@ -60,7 +60,7 @@ def test_both_ends_are_saved_with_their_unread_bytes_which_stay(connect, save):
     near, far = connect()
     far.send(b"unread")
     (pair,) = save(near, far)
-    assert {end[1]: end[-1] for end in pair} == {near.fileno(): b"unread", far.fileno(): b""}
+    assert {end[1]: end[-1] for end in pair[:2]} == {near.fileno(): b"unread", far.fileno(): b""}
     assert near.recv(9) == b"unread"
 
 
@@ -161,7 +161,8 @@ class Copy:
         ]
 
     def restore(self, *pairs):
-        loopback.restore(self.child.tasks, list(pairs))
+        """Restore finished connections, and pairs of which no end is shut down."""
+        loopback.restore(self.child.tasks, [[*pair, [0, 0]] if pair[1:] else pair for pair in pairs])
 
 
 @pytest.fixture

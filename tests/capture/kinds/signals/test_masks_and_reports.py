@@ -26,10 +26,16 @@ def test_sigtrap_is_ignored_again_unless_it_has_got_a_handler(children):
     assert ignored_traps.find([reset, handling]) == [reset]
 
 
-@pytest.mark.parametrize("reports", [[], {"pending": [[1, 20]]}, {"pending": [[2, 9]]}])
-def test_a_report_for_the_shim_or_of_another_signal_is_refused(reports):
+def loaded(**reports):
+    kind, none = StopReports(), dict.fromkeys(("stopped", "continued", "heard", "unread", "pending"), [])
+    kind.load(tree(saved={"reports": none | reports}))
+    return kind
+
+
+@pytest.mark.parametrize(("pid", "number"), [(1, signal.SIGTSTP), (2, signal.SIGKILL)])
+def test_a_pending_stop_for_the_shim_or_by_another_signal_is_refused(pid, number):
     with pytest.raises(ValueError, match="stop reports are damaged"):
-        StopReports().load(tree(saved={"reports": reports}))
+        loaded(pending=[[pid, int(number)]])
 
 
 class Family:
@@ -52,9 +58,7 @@ class Family:
         return [number for _, number, _ in job.saved["reports"]["stopped"]]
 
     def give(self, number):
-        kind, job = StopReports(), tree(saved={"reports": {"stopped": [[self.pid, int(number), 1]]}})
-        kind.load(job)
-        kind.give(job)
+        loaded(stopped=[[self.pid, int(number), 1]]).give(tree())
 
     def reported(self):
         return self.parent.ask("os.waitpid(pid, os.WUNTRACED | os.WNOHANG)[1] >> 8")
