@@ -9,6 +9,7 @@ OTHER_FILES = "other_files"  # a file was missing or differed at the restore
 FILES_CHANGED = "files_changed"  # since its checkpoint, where the job ran; no other node may restart it unasked
 AFTER_ROUNDS = "after_rounds"  # the freeze after copying ahead was rolled back
 NEEDS_CRIU = "needs_criu"  # a node lacks a suitable CRIU
+NEEDS_UPDATE = "needs_update"  # two nodes have different releases of omview
 BUG = "bug"  # an engine or a shim has met an error that nobody foresaw
 MAY_HAVE_STARTED = "may_have_started"  # an older runner knows the job that it is asked to start
 
@@ -92,7 +93,7 @@ class EngineUnreachable(TransportError):
 
 STREAM_CUT = "the stream was cut before its end"
 IN_A_MOMENT = "Try again in a moment."
-"""The hint that goes with `TRANSIENT`.  Older nodes know only this sentence."""
+"""The hint that goes with `TRANSIENT`."""
 
 
 class MigrationError(OmError):

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from textual.message import Message
 
-from omcore.errors import OmError, UsageError
-from omcore.types import KNOWS_NEWS, ClusterView, HardwareView, JobId, ProcDelta, Series
+from omcore.errors import OmError
+from omcore.types import ClusterView, HardwareView, JobId, ProcDelta, Series
 from omview.model.output import Printed
 
 if TYPE_CHECKING:
@@ -58,16 +58,7 @@ class Feed:
         self.client = client
         self._connect = connect
         self._post = post
-        self.current = False  # whether the engine is recent enough; an older one disconnects on unknown requests
         self._now = asyncio.Event()
-
-    def current_client(self) -> Client:
-        """Return the engine client. Raises `UsageError` if the engine's feature level is below `KNOWS_NEWS`."""
-        if not self.current:
-            raise UsageError(
-                "The engine is older than this app.", "Restart it; its jobs keep running: omview serve --stop"
-            )
-        return self.client
 
     def try_now(self) -> None:
         """Try to connect now instead of waiting for the next attempt."""
@@ -75,7 +66,6 @@ class Feed:
 
     def pass_on(self, view: ClusterView) -> None:
         """Hand a snapshot of the cluster to the app."""
-        self.current = any(node.me and node.info.knows >= KNOWS_NEWS for node in view.nodes)
         self._post(SnapshotArrived(view))
 
     async def follow(self) -> None:
@@ -144,9 +134,9 @@ class Feed:
         while True:
             before = printed.heard, printed.offsets, printed.ended
             if task:
-                piece = await self.current_client().task_output(job, task, printed.offsets, last_bytes)
+                piece = await self.client.task_output(job, task, printed.offsets, last_bytes)
             else:
-                piece = await self.current_client().output(job, printed.offsets, last_bytes)
+                piece = await self.client.output(job, printed.offsets, last_bytes)
             printed.take(piece)
             if before != (printed.heard, printed.offsets, printed.ended):
                 changed()

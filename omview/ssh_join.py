@@ -117,7 +117,7 @@ async def keep_name(client: SocketClient, key: str, name: str) -> str:
         return any(one.id == key and name in one.info.settings.aliases for one in view.nodes)
 
     if not any(name in (other.name, *other.info.settings.aliases) for other in nodes if other is not node):
-        with contextlib.suppress(OmError):  # the name means something else, or that omview is older
+        with contextlib.suppress(OmError):  # the name means something else
             await client.set_node(str(node.number), ("alias", name))
             if await hears(has_it, client):
                 return f" Its own name is {node.name}; commands take both."

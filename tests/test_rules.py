@@ -39,7 +39,7 @@ OWNERS = {
 FRONT_END_MAY = tuple(
     f"omcore.{name}."
     for name in """__version__ FULL_VERSION client config errors language requests setup types protocol simulator
-    common.audit common.paths common.remedies common.ssh common.startup common.stored common.text
+    common.audit common.paths common.releases common.remedies common.ssh common.startup common.stored common.text
     common.engine_socket engine.agentless engine.allocation_engine engine.launch engine.replace_engine
     common.exit_status host.linux host.processor users scheduling.failing_nodes adoption.yama""".split()
 )

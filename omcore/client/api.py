@@ -9,8 +9,6 @@ from omcore.client.waiting import watch
 from omcore.errors import ProtocolError
 from omcore.protocol import requests
 from omcore.types import (
-    KNOWS_BATCHES,
-    KNOWS_STEERING,
     NO_CHOICE,
     PACE,
     BoardView,
@@ -56,8 +54,6 @@ T = TypeVar("T")
 
 class Client:
     """The requests that an engine accepts.  Every call may raise `OmError` with a message and a hint."""
-
-    knows = 0  # the engine's `NodeInfo.knows`, or 0 if that is below `KNOWS_BATCHES`
 
     # -- monitoring
 
@@ -215,13 +211,11 @@ class Client:
         """Follow these jobs or lists until all have ended, or are lost for good."""
         return watch(self.view_with, jobs)
 
-    async def about(self, *words: str) -> ClusterView | None:
-        """Return a view of only those jobs of this node that have these names or whole ids; None from an older engine.
+    async def about(self, *words: str) -> ClusterView:
+        """Return a view of only those jobs of this node that have these names or whole ids.
 
         Its cost does not grow with the number of other jobs.  It has no moves and no events.
         """
-        if self.knows < KNOWS_BATCHES:
-            return None
         pages = [words[at : at + MOST_ASKED] for at in range(0, len(words) or 1, MOST_ASKED)]
         views = [await self._one(requests.AskAbout(page), ClusterView) for page in pages]
         return replace(views[-1], jobs=tuple({job.id: job for view in views for job in view.jobs}.values()))
@@ -229,7 +223,7 @@ class Client:
     async def view_with(self, jobs: Set[JobId]) -> ClusterView:
         """Return a view that has these jobs, if anybody knows them.  It may lack all others."""
         ours = await self.about(*jobs)
-        if ours is not None and not jobs - {job.id for job in ours.jobs}:
+        if not jobs - {job.id for job in ours.jobs}:
             return ours
         view = await self.snapshot()
         view = replace(view, jobs=tuple({job.id: job for job in (*(ours.jobs if ours else ()), *view.jobs)}.values()))
@@ -276,8 +270,6 @@ class Client:
 
     async def with_results(self, view: ClusterView, *words: str) -> ClusterView:
         """Add to a view the older ended queued jobs with these names or ids; without words, all of this node."""
-        if not any(node.me and node.info.knows >= KNOWS_STEERING for node in view.nodes):
-            return view
         found: dict[JobId, JobView] = {}
         for at in range(0, len(words) or 1, MOST_RESULT_WORDS):
             async for page in self._items(requests.AskResults(words[at : at + MOST_RESULT_WORDS]), requests.Results):
@@ -468,7 +460,7 @@ class Client:
         return await self._one(requests.AskKeys(), KeysView)
 
     async def fingerprint(self, node: str) -> str:
-        """Return the fingerprint of a member's present key; "" from an engine that is too old to tell."""
+        """Return the fingerprint of a member's present key."""
         return (await self._one(requests.AskKeys(node), KeysView)).member
 
     async def security(self) -> SecurityView:

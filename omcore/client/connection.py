@@ -10,14 +10,14 @@ import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from omcore import FULL_VERSION
+from omcore import FULL_VERSION, __version__
 from omcore.client.socket import SocketClient, error_of
-from omcore.common import paths
+from omcore.common import paths, releases
 from omcore.common.engine_socket import AGAIN_S, IN_JOB, PATIENCE_S, inside_job, is_expected
 from omcore.common.text import clean
-from omcore.errors import EngineUnreachable, NotTrusted, OmError, RemoteProtocolError
+from omcore.errors import NEEDS_UPDATE, EngineUnreachable, NotTrusted, OmError, Refused, RemoteProtocolError
 from omcore.protocol import requests
-from omcore.protocol.codec import MAX_CONTROL_BYTES
+from omcore.protocol.codec import MAX_CONTROL_BYTES, PROTO
 from omcore.runtime.control_socket import frame, peer_uid, read_frame
 from omcore.types import replace
 
@@ -80,12 +80,18 @@ async def _greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> 
         writer.close()
         raise
     client = SocketClient(reader, writer, looking=Elsewhere.looking)
-    client.knows = answer.knows if isinstance(answer, requests.Hello) else 0
-    if isinstance(answer, requests.Hello) and answer.version != FULL_VERSION:
-        which = f"omview {clean(answer.version, 64)}" if answer.version else "an older omview"
+    if isinstance(answer, requests.Hello) and (answer.version, answer.proto) != (FULL_VERSION, PROTO):
         ours = inside_job() or peer_uid(writer.get_extra_info("socket")) == os.getuid()
-        client.other_version = f"The engine of {which} still runs. {RESTART}{'' if ours else ' (as root)'}"
+        text = f"The engine of omview {clean(answer.version, 64)} still runs."
+        hint = RESTART if ours else f"{RESTART} (as root)"
+        client.other_version = f"{text} {hint}"
+        client.outdated = _if_older(answer, text, hint)
     return client
+
+
+def _if_older(engine: requests.Hello, text: str, hint: str) -> Refused | None:
+    is_older = releases.rank(engine.version[:64], engine.proto) < releases.rank(FULL_VERSION, PROTO)
+    return Refused(text, hint, code=NEEDS_UPDATE) if is_older else None
 
 
 async def dial(path: Path | None = None, *, here: bool = False) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -150,7 +156,8 @@ async def _connect_over(host: str) -> SocketClient:
         unless_greeted.pop_all()
     Elsewhere.asked = True
     client = SocketClient(reader, writer, session, Elsewhere.looking)
-    client.knows = answer.knows
+    text = f"{host} needs an update from omview {releases.name_of(clean(answer.version, 64))} to {__version__}."
+    client.outdated = _if_older(answer, text, f"omview add {host}")
     return client
 
 

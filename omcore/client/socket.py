@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Iterable, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-from omcore import errors, older_wording
+from omcore import errors
 from omcore.client.api import Client
 from omcore.errors import EngineUnreachable, OmError, ProtocolError, Refused, UsageError
 from omcore.protocol import requests
@@ -27,10 +27,7 @@ def error_of(failed: requests.Failed) -> OmError:
     kind = getattr(errors, failed.kind, OmError)
     if not (isinstance(kind, type) and issubclass(kind, OmError)):
         kind = OmError
-    if failed.code is None and older_wording.misses_own_files(failed.text):
-        failed = replace(failed, text=errors.RESTART_SYSTEM_ENGINE, hint="")
-    code = older_wording.error_code(failed.text, failed.hint) if failed.code is None else failed.code
-    error = kind(failed.text, failed.hint, code=code, missing=failed.missing)
+    error = kind(failed.text, failed.hint, code=failed.code or "", missing=failed.missing)
     error.node = failed.node
     return error
 
@@ -96,6 +93,7 @@ class SocketClient(Client):
         self._next = 1
         self._gone = False
         self.other_version = ""  # a warning, if the engine's version differs from ours
+        self.outdated: Refused | None = None  # why the engine gets no new work, if its release is older than ours
         self._task = asyncio.create_task(self._read())
 
     async def __aenter__(self) -> Self:
@@ -146,6 +144,8 @@ class SocketClient(Client):
         """Send a request and return the stream of its replies; raises `EngineUnreachable` if the engine is gone."""
         if self._looking and type(message) not in requests.LOOKING:
             raise Refused("This omview is read-only.", "It was started with --look.")
+        if self.outdated and type(message) in requests.NEW_WORK:
+            raise Refused(self.outdated.text, self.outdated.hint, code=self.outdated.code)
         if self._gone:
             raise EngineUnreachable("The engine does not answer.", "omview serve --daemon")
         number, self._next = self._next, self._next + 1

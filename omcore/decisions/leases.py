@@ -7,7 +7,7 @@ from typing import Literal
 
 import msgspec
 
-from omcore.types import KNOWS_LEASES, NodeId, NodeState, NodeView, replace
+from omcore.types import NodeId, NodeState, NodeView, replace
 from omcore.types.leases import Lease, Number
 
 
@@ -77,7 +77,7 @@ class Witnessed:
 
 def witnesses(nodes: Iterable[NodeView]) -> list[NodeId]:
     """Return the other nodes that could be a witness now, the one that has been up longest first."""
-    able = (node for node in nodes if not node.me and node.state is NodeState.UP and node.info.knows >= KNOWS_LEASES)
+    able = (node for node in nodes if not node.me and node.state is NodeState.UP)
     return [node.id for node in sorted(able, key=lambda node: -node.sample.uptime_s)]
 
 

@@ -154,11 +154,6 @@ def pack_window(
     return b"".join((columns, *(one[:FIGURES_SIZE] for one in figures), *gpus))
 
 
-def without_gpus(data: bytes) -> bytes:
-    """Strip the GPU data from a gossip message, for engines older than `KNOWS_GPUS`."""
-    return data[: HEAD.size + HEAD.unpack_from(data)[2] * ENTRY_SIZE] if data[0] == KIND else data
-
-
 def split_figures(window: Window) -> Iterator[bytes]:
     """Yield the sample bytes of each entry in a validated message."""
     each = chain.from_iterable(ENTRY_FIGURES.iter_unpack(window.figures))

@@ -19,7 +19,7 @@ from omcore.keys.passes import Role, cluster_id, parse
 from omcore.keys.private_files import read_private, replace_private
 from omcore.keys.roster import Roster
 from omcore.keys.tokens import Token, make_token
-from omcore.protocol.codec import PROTO, understands
+from omcore.protocol.codec import PROTO
 from omcore.types import NodeId, replace
 
 INVITES = "invites"
@@ -185,8 +185,6 @@ def handle_join(
 
     On Joined the roster has the new entry: save it, give the transport its new peers, and spread the entry.
     """
-    if not understands(join.proto):
-        return JoinRefused(f"this cluster speaks protocol {PROTO}, you speak {join.proto}", "update the older omview")
     invite = invites.get(invitation, now)
     if invite is None:
         return JoinRefused("this invitation has expired", "ask for a new one: omview invite")

@@ -22,7 +22,7 @@ from omcore.keys.private_files import sync_path
 from omcore.protocol.messages import Claim, LeasesRenewed, RenewLeases, RevokeLeases
 from omcore.runtime.handlers import Handlers
 from omcore.runtime.node_views import node_views
-from omcore.types import KNOWS_LEASES, JobId, NodeId, replace
+from omcore.types import JobId, NodeId, replace
 from omcore.types.leases import Lease
 
 ASK_S, AGAIN_S = 5.0, 2.0
@@ -50,8 +50,7 @@ class HomeLeases:
         """Return a job's metadata with the terms for a copy that is to begin on `runner`, in place of earlier ones."""
         home = self._jobs.homes.get(meta.id)
         kept = tuple(one for one in meta.leases if home and one.runner == home.runner != runner)
-        info = self._context.cluster.infos.get(runner)
-        if not meta.restarts or runner == self._context.me or info is None or info.knows < KNOWS_LEASES:
+        if not meta.restarts or runner == self._context.me or runner not in self._context.cluster.infos:
             return replace(meta, leases=kept)
         self._granted_at[runner] = self._context.now()
         above = max((one.number for one in meta.leases), default=0)

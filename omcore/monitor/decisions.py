@@ -36,7 +36,7 @@ class Decisions:
     async def _answer(self, caller: Caller, asked: requests.AskDecisions) -> requests.Decisions:
         context, cluster = self._context, self._context.cluster
         others = context.others() if asked.everybody else ()
-        # The log lacks moves that are under way, and all decisions of older engines.
+        # The log lacks moves that are under way.
         answers = await context.ask_all(others, messages.AskDecisions(), messages.Decisions, ANSWER_S)
         fresh = list(self._decided())
         for node, told in answers.told.items():

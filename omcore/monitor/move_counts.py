@@ -16,7 +16,7 @@ from omcore.jobs.registry import Jobs
 from omcore.moves.driver.migrate import Migrator
 from omcore.protocol import messages, requests
 from omcore.runtime.handlers import Caller, Handlers
-from omcore.types import KNOWS_NEWS, MoveView, Step, replace
+from omcore.types import MoveView, Step, replace
 from omcore.users.visibility import Sight
 
 log = logging.getLogger(__name__)
@@ -97,8 +97,7 @@ class MoveCounts:
         context, sight = self._context, caller.sight
         question = messages.AskMoveCount(request.program[:64])
         others = () if sight.hides else context.others()
-        able = [node for node in others if context.cluster.infos[node].knows >= KNOWS_NEWS]  # added along with news
-        answers = await context.ask_all(able, question, messages.MoveCount, ASK_S)
+        answers = await context.ask_all(others, question, messages.MoveCount, ASK_S)
         told = [one if sight.whole else replace(one, reason="") for one in answers.told.values()]
         total = _sum([self._own(question.program, sight), *told])
         return requests.MovesCounted(total.moved, total.failed, total.reason, len(others) - len(told))

@@ -1,4 +1,4 @@
-"""Exchanges gauges and new log lines, which are too big for gossip, with nodes that support it (`NodeInfo.knows`).
+"""Exchanges gauges and new log lines, which are too big for gossip, with the other nodes.
 
 While a client watches, all nodes are polled every two seconds; otherwise twice a minute, at most one node a second.
 """
@@ -24,7 +24,7 @@ from omcore.protocol.codec import MAX_PEER_BYTES, pack
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
 from omcore.runtime.peer_text import plain_name
-from omcore.types import KNOWS_NEWS, DecisionView, EventView, Gauges, JobId, MoveView, NodeId, Resources, Step, replace
+from omcore.types import DecisionView, EventView, Gauges, JobId, MoveView, NodeId, Resources, Step, replace
 from omcore.users.permissions import Permissions
 from omcore.users.visibility import gauges_seen
 
@@ -102,7 +102,7 @@ class News:
         """Return the nodes that were not polled for `pause_s`, most overdue first."""
         context, before = self._context, self._context.now() - pause_s
         asked = {node: self._asked_at.get(node, float("-inf")) for node in context.others() if node not in self._asking}
-        due = {node for node, at in asked.items() if at <= before and context.cluster.infos[node].knows >= KNOWS_NEWS}
+        due = {node for node, at in asked.items() if at <= before}
         return sorted(due - context.lost(), key=asked.__getitem__) if due else []
 
     def _begin(self, node: NodeId, programs: bool) -> asyncio.Task[None]:

@@ -7,7 +7,7 @@ from omcore.protocol import messages, requests
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.runtime.receipts import new_receipt
-from omcore.types import KNOWS_NEWS, NodeId, ProcKey
+from omcore.types import NodeId, ProcKey
 from omcore.users.permissions import Permissions
 
 ANSWER_S = 5.0
@@ -58,12 +58,10 @@ class OneProcess:
         await self._permissions.signal(actor, question.key.pid, question.key.start, question.signum)
 
     async def _renice(self, caller: Caller, request: requests.Renice) -> None:
-        node, cluster = self._node_of(request.key), self._context.cluster
+        node = self._node_of(request.key)
         if node == self._context.me:
             await self._permissions.renice(caller.actor, request.key, request.nice)
             return
-        if cluster.infos[node].knows < KNOWS_NEWS:
-            raise UsageError(f"The omview on {cluster.name(node)} is too old to renice.", "Update it there.")
         question = messages.ReniceHere(request.key, request.nice, caller.actor)
         await self._context.ask_for_user(node, question, messages.Nothing, ANSWER_S)
 

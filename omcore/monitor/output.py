@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from omcore.errors import Refused, RemoteProtocolError, UsageError
+from omcore.errors import Refused, RemoteProtocolError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
@@ -11,7 +11,7 @@ from omcore.protocol import messages, requests
 from omcore.protocol.codec import CHUNK
 from omcore.protocol.frames import STREAMS
 from omcore.runtime.handlers import Caller, Handlers
-from omcore.types import KNOWS_NEWS, Actor, JobOutput, NodeId
+from omcore.types import Actor, JobOutput, NodeId
 
 ANSWER_S = 5.0
 
@@ -33,10 +33,6 @@ class JobOutputs:
         question = messages.ReadOutput(request.job, request.offsets, request.last_bytes, caller.actor)
         if home == self._context.me:
             return self._read(question, caller.actor)
-        if cluster.infos[home].knows < KNOWS_NEWS:
-            raise UsageError(
-                f"The omview on {cluster.name(home)} is too old to pass output on.", "There: omview logs JOB"
-            )
         return await self._context.ask_for_user(home, question, JobOutput, ANSWER_S)
 
     def _answer(self, sender: NodeId, question: messages.ReadOutput) -> JobOutput:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections import defaultdict
 from collections.abc import Iterable
 
-from omcore.common import stored
+from omcore.common import build, stored
 from omcore.common.file_server import Stalled, bounded
 from omcore.errors import OmError
 from omcore.jobs.home.doubts import homeless_view
@@ -20,7 +21,7 @@ from omcore.moves.driver.takeover import Takeovers
 from omcore.protocol import messages
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
-from omcore.runtime.node_views import node_views
+from omcore.runtime.node_views import node_views, update_warnings
 from omcore.runtime.user_shares import working_for
 from omcore.types import (
     ClusterView,
@@ -198,7 +199,7 @@ class Overview:
             moves=self.moves(now),
             events=self._context.cluster.events(now),
             serial=self._serial,
-            warnings=(*self._context.warnings, *self._put_aside()),
+            warnings=(*self._context.warnings, *update_warnings(self._context), *self._of_files()),
             unlisted=self._jobs.queued.count_unlisted(),
         )
 
@@ -226,9 +227,11 @@ class Overview:
             events=(),
         )
 
-    def _put_aside(self) -> tuple[str, ...]:
+    def _of_files(self) -> tuple[str, ...]:
+        """Return the warnings about state that was put aside, and about an update of this engine's own files."""
         try:
-            return bounded(stored.warnings)(self._context.paths.state)
+            replaced = (build.restart_text(os.getpid()),) if bounded(build.is_replaced)() else ()
+            return *replaced, *bounded(stored.warnings)(self._context.paths.state)
         except Stalled:
             return ()
 

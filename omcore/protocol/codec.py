@@ -18,15 +18,11 @@ from omcore.errors import LocalProtocolError, RemoteProtocolError
 from omcore.protocol import raw_text
 
 PROTO = 2
-"""Version of everything between nodes, and between engine and front ends.
+"""Version of everything between nodes, and between engine and front ends.  It is part of a release.
 
-New messages and appended fields need no new version.  Version N+1 may introduce an incompatible format, which its
-engines use only among themselves.  Version N+2 may drop the old format.
+New messages and new fields need no new version.  Never raise it by more than one from a release to the next: 0.2.0
+would take such a node for lost.
 """
-_FIRST_RELEASED = 2
-FIRST_KINDS = frozenset((*range(1, 91), *range(112, 120), *range(210, 215)))
-"""The messages that omview 0.1.0 knows.  It cuts off a node that sends others; later versions do not."""
-UPDATE = "Update the older omview: omview help install"
 
 MAX_PEER_BYTES = 256 * 1024
 MAX_CONTROL_BYTES = 4 * 1024 * 1024
@@ -43,11 +39,6 @@ _NOT_OF_THAT_SHAPE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 
 _FOREIGN = re.compile(rb"\xf4\x8f[\xbe\xbf]")
 """How the characters of `raw_text` begin in UTF-8."""
-
-
-def understands(proto: int) -> bool:
-    """Return True if a protocol version is compatible: released, and at most 1 away from ours."""
-    return proto >= _FIRST_RELEASED and abs(proto - PROTO) <= 1
 
 
 def _any_text(value: object, change: Callable[[str], str]) -> object:

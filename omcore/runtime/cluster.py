@@ -18,8 +18,7 @@ from omcore.host.processor.kind import kind_of
 from omcore.language.node_names import usable_name
 from omcore.language.node_settings import checked as settings_within
 from omcore.migrations import known_nodes
-from omcore.protocol.codec import FIRST_KINDS, PROTO, from_json, to_json, understands
-from omcore.protocol.messages import PEER, Hello
+from omcore.protocol.codec import from_json, to_json
 from omcore.types import EventView, NodeId, NodeInfo, Series, replace
 
 HISTORY_S = 600
@@ -45,11 +44,6 @@ def save_known(state: Path, infos: Iterable[NodeInfo]) -> None:
     replace_file(state / KNOWN_FILE, to_json(tuple(infos)), sync=False, mode=0o666)
 
 
-def too_old(name: str, version: str) -> str:
-    """Return the error text for a node that is too old for a request."""
-    return f"{name} has omview {version}, which is too old for that."
-
-
 def checked(info: NodeInfo) -> NodeInfo:
     """Validate and sanitise a node's info; raises `RemoteProtocolError` if it is invalid."""
     if len(info.id) != 64 or len(info.addresses) > MAX_ADDRESSES or len(info.criu) > 4 or info.serial < 0:
@@ -72,7 +66,6 @@ def checked(info: NodeInfo) -> NodeInfo:
         settings=info.settings,
         ports=info.ports if PORTS.fullmatch(info.ports) else "",  # both become part of a command
         firewall=info.firewall if info.firewall in FIREWALLS else "",
-        knows=info.knows,
         live_tmp=info.live_tmp,
         forbids_pods=info.forbids_pods,
         processor=str(kind_of(info.processor) or ""),
@@ -146,23 +139,7 @@ class Cluster:
             deferred(save_known)(self._state, tuple(self.infos.values()))
         if old.serial == 0:
             self.event("joined", self.name(info.id), f"number {info.number}, omview {info.version}")
-        if info.proto != old.proto and (text := self.other_version(info.id)):
-            self.event("error", self.name(info.id), text.removeprefix(f"{self.name(info.id)} "))
         return True
-
-    def other_version(self, node: NodeId) -> str:
-        """Return an error text if a node's protocol version is known to differ from ours by more than one, or ""."""
-        info = self.infos.get(node)
-        if info is None or not info.proto or understands(info.proto):
-            return ""
-        return f"{self.name(node)} speaks version {info.proto} of the protocol, this node {PROTO}."
-
-    def cannot_hear(self, node: NodeId, message: object) -> str:
-        """Return an error text if a node's version of omview cannot understand this message, else ""."""
-        info = self.infos.get(node)
-        if info is not None and info.version == "0.1.0" and PEER.number(type(message)) not in FIRST_KINDS:
-            return too_old(self.name(node), info.version)
-        return "" if isinstance(message, Hello) else self.other_version(node)
 
     def name(self, node: NodeId | int) -> str:
         """Return the name of a node, with its number if two nodes share the name."""

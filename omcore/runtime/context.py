@@ -14,11 +14,12 @@ from typing import Generic, NamedTuple, TypeVar
 from omcore.common.paths import Paths
 from omcore.common.patience import patience
 from omcore.config import Config
-from omcore.errors import NotTrusted, OmError, PeerUnreachable
+from omcore.errors import NotTrusted, OmError, PeerUnreachable, Refused
 from omcore.gossip.gossip import Gossip
 from omcore.keys.passes import Role
 from omcore.keys.state import State
 from omcore.protocol.messages import ROWS, Who
+from omcore.runtime import updates
 from omcore.runtime.audit_trail import AuditTrail
 from omcore.runtime.cluster import Cluster
 from omcore.runtime.cpu_shares import CpuShares
@@ -69,7 +70,7 @@ class Context:
         self.cpu = CpuShares(kind == "system" and config.user_share < 1)
         self.tasks = Tasks()
         self.spawn = self.tasks.spawn
-        self.calls = Calls(self.post, answer, secrets.randbits(30), cluster.cannot_hear, self.patience)
+        self.calls = Calls(self.post, answer, secrets.randbits(30), self.patience)
         self.settings = NodeSettings()  # node settings that users change at run time
         self.warnings: tuple[str, ...] = ()  # shown to users until cleared
         self.sample = LoadSample()  # of this machine, a second old at most
@@ -107,6 +108,17 @@ class Context:
         entry = roster.entry(node)
         return entry.role if entry and roster.is_member(node, time.time()) else None
 
+    def other_release(self, node: NodeId) -> Refused | None:
+        """Return why this node begins no work with another; None if both have the same release."""
+        info = self.cluster.infos.get(node)
+        return updates.refusal(self.info, info, system=self.kind == "system") if info else None
+
+    def refuse_other_release(self, *nodes: NodeId) -> None:
+        """Raise `Refused` unless all these nodes have the release of this one."""
+        for node in nodes:
+            if refusal := self.other_release(node):
+                raise refusal
+
     # -- questions
 
     async def ask(self, node: NodeId, question: object, answer: type[T], within_s: float) -> T:
@@ -116,6 +128,8 @@ class Context:
             return await self.calls.ask(node, question, answer, within_s, name)
         if ROWS[type(question)].who is Who.WORK and self.role(self.me) is Role.LOOK:
             raise NotTrusted(f"{name} gives your node read-only access.", LOOK_ONLY)
+        if ROWS[type(question)].new_work:
+            self.refuse_other_release(node)
         await self.wait_turn(node, type(question))
         return marked(await self.calls.ask(node, question, answer, within_s, name, foreign=True), name)
 

@@ -19,12 +19,11 @@ from typing import Any, NamedTuple
 from omcore import FULL_VERSION
 from omcore.errors import BUG, REPORT_BUG, ConfigError, OmError, Refused, RemoteProtocolError
 from omcore.protocol import requests
-from omcore.protocol.codec import CHUNK, MAX_CONTROL_BYTES, understands
+from omcore.protocol.codec import CHUNK, MAX_CONTROL_BYTES
 from omcore.protocol.requests import CONTROL, Cancel, Done, Failed, Hello
 from omcore.runtime.cpu_shares import CpuShares
 from omcore.runtime.tasks import origin
 from omcore.runtime.user_shares import OPEN_REQUESTS, Share, decoded_bytes
-from omcore.types import KNOWS_LEASES
 from omcore.users.accounts import person_of
 from omcore.users.confinement import FREE, Confinement, confinement_of
 
@@ -312,8 +311,8 @@ class _Connection:
         await self.share.wait_turn()
         async with asyncio.timeout(HELLO_S):
             _, hello, _ = await self._read()
-        if not isinstance(hello, Hello) or not understands(hello.proto):
-            self.writer.write(frame(0, Failed("ProtocolError", "This engine speaks another version of omview.")))
+        if not isinstance(hello, Hello):
+            self.writer.write(frame(0, Failed("ProtocolError", "A front end must begin with a greeting.")))
             await self.writer.drain()
             return False
         if self.job and (error := self.job.refusal):
@@ -323,7 +322,7 @@ class _Connection:
         if self.share.limited and not (self.job or self.writer.is_closing()):
             sock = self.writer.get_extra_info("socket")
             self.confinement = confinement_of(sock, self.pid, self.uid)
-        self.writer.write(frame(0, Hello(version=FULL_VERSION, knows=KNOWS_LEASES)))
+        self.writer.write(frame(0, Hello(version=FULL_VERSION)))
         return not self.writer.is_closing()
 
     async def _read(self) -> tuple[int, Any, int]:

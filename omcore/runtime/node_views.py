@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
+from omcore.runtime import updates
 from omcore.runtime.context import Context
 from omcore.types import JobView, LoadSample, NodeId, NodeInfo, NodeState, NodeView
 
@@ -14,8 +15,9 @@ def node_views(context: Context, jobs: Iterable[JobView] = ()) -> tuple[NodeView
     locked = Counter(job.node for job in jobs if job.locked)
     names = context.cluster.names()
     seen = {number: (state, sample, age) for number, state, sample, age in context.gossip.view(context.now())}
+    newest = updates.newest(context.cluster.infos.values(), context.info)
     return tuple(
-        _view(context, number, node, names[node], seen.get(number), locked[number])
+        _view(context, number, node, names[node], seen.get(number), locked[number], newest)
         for number, node in sorted(context.cluster.numbers.items())
     )
 
@@ -27,12 +29,13 @@ def _view(
     name: str,
     seen: tuple[NodeState, LoadSample | None, float | None] | None,
     locked: int,
+    newest: NodeInfo,
 ) -> NodeView:
     info = context.cluster.infos[node]
     state, sample, age = seen or (NodeState.STALE, None, None)
     if node == context.me:
         state, sample, age = NodeState.UP, context.sample, max(0.0, age or 0.0)
-    why = no_guests(info)
+    why = no_guests(context, info)
     return NodeView(
         id=node,
         number=number,
@@ -46,11 +49,26 @@ def _view(
         can_guest=not why,
         why_not=why,
         gauges=None if state is NodeState.LOST else context.gauges.get(node),
+        needs_update=updates.is_older(info, newest),
     )
 
 
-def no_guests(info: NodeInfo) -> str:
-    """Return why a node takes no guests, as it says itself; "" if it does."""
+def update_warnings(context: Context) -> tuple[str, ...]:
+    """Return a line about the nodes that need an update, if there are any."""
+    infos = context.cluster.infos.values()
+    newest = updates.newest(infos, context.info)
+    old = sorted((one for one in infos if updates.is_older(one, newest)), key=lambda one: one.number)
+    if not old:
+        return ()
+    who = f"{old[0].name} and {len(old) - 1} more need" if old[1:] else f"{old[0].name} needs"
+    return (f"{who} an update. {updates.how_to_update(old[0], newest, system=context.kind == 'system')}",)
+
+
+def no_guests(context: Context, info: NodeInfo) -> str:
+    """Return why a node takes no guests from this one; "" if it does."""
+    if refusal := context.other_release(info.id):
+        why = "it needs an update" if updates.is_older(info, context.info) else "it has a newer omview"
+        return f"{why}. {refusal.hint}"
     if info.forbids_pods:
         return "it forbids user namespaces. Run there: omview doctor"
     if not info.criu and info.serial:

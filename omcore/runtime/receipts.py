@@ -1,7 +1,7 @@
 """Carries out another node's order once, even if this engine restarts before the answer has arrived there.
 
 `rpc.py` recognises a repeated call only in memory.  An order that must not be repeated has a random `receipt`, and its
-answer is also kept in the runtime directory.  Older engines ignore the field, and send none.
+answer is also kept in the runtime directory.
 """
 
 from __future__ import annotations

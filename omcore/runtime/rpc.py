@@ -12,9 +12,8 @@ from collections import OrderedDict
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
-from omcore import errors, older_wording
+from omcore import errors
 from omcore.errors import OmError, PeerUnreachable, RemoteProtocolError
-from omcore.protocol.codec import UPDATE
 from omcore.protocol.messages import PEER, Answer, Call
 from omcore.runtime.peer_text import said_by
 from omcore.runtime.tasks import origin
@@ -39,11 +38,9 @@ class Calls:
         send: Callable[[NodeId, object], None],
         answer: Answerer,
         first: int,
-        hopeless: Callable[[NodeId, object], str] = lambda node, question: "",
         patience: Callable[[NodeId], float] = lambda node: 1.0,
     ) -> None:
         self._send = send
-        self._hopeless = hopeless  # returns the reason if a node cannot understand a question
         self._patience = patience  # returns the timeout factor for a node
         self._answer = answer
         self._next = first  # random start: a restarted engine must not meet its old numbers
@@ -59,8 +56,6 @@ class Calls:
         Slow nodes get more time.  With `foreign`, the hint in an error is prefixed with the node that gave it.
         An error's `repeated` says whether the question was sent more than once.
         """
-        if why := self._hopeless(node, question):
-            raise PeerUnreachable(why, UPDATE)
         number, self._next = self._next, (self._next + 1) & 0x7FFFFFFF
         future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
         self._waiting[node, number] = future
@@ -140,7 +135,7 @@ def _open(answer: Answer, kind: type[T], speaker: str = "") -> T:
     if answer.error:
         error = getattr(errors, answer.error, OmError)
         known = isinstance(error, type) and issubclass(error, OmError)
-        code = older_wording.error_code(answer.text, answer.hint) if answer.code is None else answer.code[:32]
+        code = (answer.code or "")[:32]
         raise (error if known else OmError)(
             answer.text[:400], said_by(speaker, answer.hint[:1000]), code=code, missing=answer.missing[:300]
         )

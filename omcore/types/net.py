@@ -17,7 +17,7 @@ class Drop(StrEnum):
     MALFORMED = "malformed"  # received: invalid for its kind
     NOT_ALLOWED = "not_allowed"  # received: the sender may not send it, or not yet
     TOO_MANY = "too_many"  # received: over the sender's rate limit
-    VERSION = "version"  # received or not sent: the node uses another protocol version
+    VERSION = "version"  # received: of a kind that only a newer omview knows
     NO_ADDRESS = "no_address"  # not sent: nobody knows where that node is
     WAITING = "waiting"  # not sent: its addresses did not answer, and the pause before the next dial runs
     QUEUE_FULL = "queue_full"  # not sent: the connection takes no more just now

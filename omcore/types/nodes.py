@@ -13,31 +13,6 @@ from omcore.types.moves import Check
 from omcore.types.past import PastProgram
 from omcore.types.queue import Resources
 
-KNOWS_NEWS = 1
-"""The `NodeInfo.knows` level from which an engine serves news and job output, and renices processes."""
-KNOWS_GPUS = 2
-"""The `NodeInfo.knows` level from which an engine reads GPU data in load board messages."""
-KNOWS_PROOF = 3
-"""The `NodeInfo.knows` level from which an engine compares a restored copy with the original."""
-KNOWS_QUEUE = 4
-"""The `NodeInfo.knows` level from which an engine has a queue and reserves resources."""
-KNOWS_STEERING = 5
-"""The `NodeInfo.knows` level from which an engine steers single tasks, and keeps the results of queued jobs."""
-KNOWS_TRAPS = 6
-"""The `NodeInfo.knows` level from which an engine runs workers whose calls are trapped."""
-KNOWS_ADOPTION = 7
-"""The `NodeInfo.knows` level from which an engine adopts a program at another node's request."""
-KNOWS_STREAMING = 8
-"""The `NodeInfo.knows` level from which an engine takes a job whose memory no image holds."""
-KNOWS_KEYBOARD = 9
-"""The `NodeInfo.knows` level from which an engine's pods report on the terminal of an adopted job."""
-KNOWS_BATCHES = 9
-"""The `NodeInfo.knows` level from which an engine has batch jobs, output files and time limits, and serves its jobs."""
-KNOWS_FILE_ORDER = 9
-"""The `NodeInfo.knows` level from which a worker's messages keep their order with its network files."""
-KNOWS_LEASES = 10
-"""The `NodeInfo.knows` level from which an engine runs jobs under a lease, and is a witness for those of others."""
-
 VIEW_ONLY = "view only"
 """How `NodeView.why_not` begins for a machine without an engine, which is looked at by plain ssh."""
 TICKET_EXPIRED = "the Kerberos ticket for the file server has expired"
@@ -81,7 +56,7 @@ class LoadSample(msgspec.Struct, frozen=True):
     jobs_here: int = 0  # jobs running here whose home is here
     jobs_guest: int = 0
     jobs_away: int = 0
-    gpu: GpuLoad | None = None  # None also where an older engine has passed the sample on
+    gpu: GpuLoad | None = None
 
 
 class PastFigures(msgspec.Struct, frozen=True, array_like=True):
@@ -143,7 +118,7 @@ class Gauges(msgspec.Struct, frozen=True):
     moves_done: int = 0  # of jobs with this home, since the engine started
     moves_failed: int = 0
     frozen_s: float = 0.0  # in all those moves together
-    reserved: Resources | None = None  # None: an older omview
+    reserved: Resources | None = None  # None: it has no queue, as a machine that is only monitored
     waiting: int = 0  # jobs and tasks with this home
 
     @property
@@ -234,8 +209,8 @@ class NodeInfo(msgspec.Struct, frozen=True):
     settings: NodeSettings = NodeSettings()
     ports: str = ""  # that its firewall must let in, e.g. "4632-4664"
     firewall: str = ""  # which one it has, of `omcore.host.linux.net.firewall`
-    knows: int = 0  # feature level, see `KNOWS_NEWS`; newer requests would count as invalid there
-    processor: str = ""  # see `omcore.host.processor.kind`; "": no x86-64, or an older omview
+    knows: int = 10  # constant; 0.2.0 reads it, and gives a node with less no leases
+    processor: str = ""  # see `omcore.host.processor.kind`; "": no x86-64
     live_tmp: bool = False  # a part can see its job's /tmp live here
     queue_gpus: int = 0  # that jobs can reserve
     forbids_pods: bool = False  # its system forbids user namespaces, so no job can run there
@@ -257,6 +232,7 @@ class NodeView(msgspec.Struct, frozen=True):
     why_not: str = ""  # why it takes no guests, in words
     gauges: Gauges | None = None  # None: it has not told them lately
     view_only: bool = False  # it has no engine and is only monitored over ssh; its `id` is then the ssh destination
+    needs_update: bool = False  # another node has a newer release of omview
 
     @property
     def gpu(self) -> GpuLoad | None:

@@ -73,10 +73,10 @@ async def view_of(client: Client, *words: str, by_name: bool = True) -> ClusterV
 
     With `by_name`, a name means the unended job of this node even if another node has one of that name.
     """
-    if (view := await client.about(*words)) is not None:
-        names = {job.name for job in view.jobs if by_name and not has_ended(job)}
-        if set(words) <= names | {job.id for job in view.jobs}:
-            return view
+    view = await client.about(*words)
+    names = {job.name for job in view.jobs if by_name and not has_ended(job)}
+    if set(words) <= names | {job.id for job in view.jobs}:
+        return view
     return await view_with(client, *words)
 
 

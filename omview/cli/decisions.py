@@ -253,8 +253,7 @@ async def _about(client: Client, word: str, age_s: float) -> tuple[ClusterView, 
             raise
         return view, found, found.moves[0].name, ""
     found = await client.decisions(job=job.id, age_s=age_s)
-    own = tuple(one for one in found.decisions if one.job == job.id)  # older engines do not filter by job
-    return view, replace(found, decisions=own), job.name, _note(job)
+    return view, found, job.name, _note(job)
 
 
 def _process(view: ClusterView, word: str) -> tuple[JobView, int] | None:

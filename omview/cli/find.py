@@ -10,7 +10,7 @@ from omcore.client.waiting import has_ended
 from omcore.errors import UsageError
 from omcore.host.linux.user_name import user_name
 from omcore.language.hostlist import expand
-from omcore.types import KNOWS_STEERING, ClusterView, JobState, JobView, NodeView, replace
+from omcore.types import ClusterView, JobState, JobView, NodeView, replace
 from omcore.types.queue import MOST_TASKS
 from omview.model.cluster import node_name as node_name
 
@@ -48,7 +48,7 @@ def find_job(view: ClusterView, word: str) -> JobView:
 
 
 def _newest(ended: list[JobView]) -> list[JobView]:
-    """Return the newest of these jobs, preferring the user's own; several if an older home does not tell."""
+    """Return the newest of these jobs, preferring the user's own; several if their times are equal."""
     user = user_name(os.getuid())
 
     def rank(job: JobView) -> tuple[bool, float]:
@@ -61,15 +61,6 @@ def _newest(ended: list[JobView]) -> list[JobView]:
 def is_known(view: ClusterView, word: str) -> bool:
     """Return True if `word` is the whole name or id of a job in the view, or names a task or a process."""
     return "/" in word or any(word in (job.name, job.id) for job in view.jobs) or _task(view, word) is not None
-
-
-def require_steering(view: ClusterView, job: JobView) -> None:
-    """Raise UsageError if the home of a list is too old to cancel or retry single tasks."""
-    if any(node.number == job.home and node.info.knows < KNOWS_STEERING for node in view.nodes):
-        home = node_name(view, job.home)
-        raise UsageError(
-            f"The engine on {home} is too old for single tasks.", "Update it, then: omview serve --restart"
-        )
 
 
 def find_task(view: ClusterView, word: str) -> tuple[JobView, int | None]:

@@ -11,7 +11,7 @@ import click
 
 from omcore.errors import UsageError
 from omview.cli.help_links import sections_on
-from omview.cli.help_pages import ALIASES, pages, search, topic
+from omview.cli.help_pages import pages, search, topic
 from omview.cli.short_help import FULL
 
 WIDEST = 120
@@ -24,7 +24,7 @@ _UNSHOWN = re.compile(r'^!\[.*\n\n?|<a id="[\w-]+"></a>', re.MULTILINE)  # pictu
     "words",
     nargs=-1,
     metavar="[PAGE|COMMAND|WORD...]",
-    shell_complete=lambda _, __, begun: [name for name in (*pages(), *ALIASES) if name.startswith(begun)],
+    shell_complete=lambda _, __, begun: [name for name in pages() if name.startswith(begun)],
 )
 @click.pass_context
 def show_help(ctx: click.Context, words: tuple[str, ...]) -> None:

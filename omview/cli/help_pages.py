@@ -10,13 +10,6 @@ from omcore.common.paths import manual
 SHOWN = 3  # sections that a search finds
 WEIGHTS = {"guide": 2.0, "reference": 1.0}
 """The folders that are searched, and how much a match in each counts."""
-ALIASES = {
-    "adopting": "adoption",
-    "guide": "index",
-    "network": "connections",
-    "recovery": "failures",
-}
-"""Released topics that have no page of their own."""
 RULES = "reference/behaviour"
 """The folder in whose pages "behaviour ANCHOR" is looked up."""
 _FILLERS = frozenset("a an and are can do does how i if in is it must my of the to was what when which".split())
@@ -34,7 +27,7 @@ def anchor(heading: str) -> str:
 
 def topic(name: str) -> str:
     """Return what "PAGE" or "PAGE ANCHOR" names, with its subsections; "" if there is no such thing."""
-    page, _, wanted = ALIASES.get(name, name).partition(" ")
+    page, _, wanted = name.partition(" ")
     text = pages().get(page, "")
     if not wanted:
         return text

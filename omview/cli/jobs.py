@@ -14,7 +14,7 @@ from omcore.language.signals import parse_signal, signal_name
 from omcore.types import ClusterView, JobView
 from omview.cli.connect import patiently, view_of, view_with, with_client
 from omview.cli.errors import complain
-from omview.cli.find import SHORT_ID, find_job, find_tasks, require_steering
+from omview.cli.find import SHORT_ID, find_job, find_tasks
 from omview.cli.listing import job_fields
 from omview.cli.output import as_json, print_json
 from omview.cli.sizes import seconds
@@ -107,7 +107,6 @@ def kill(number: int, everything: bool, job: tuple[str, ...]) -> int:
 async def _signal(client: Client, view: ClusterView, job: JobView, task: int | None, number: int) -> int:
     """Signal one job or task, and return 1 if the signal has not arrived yet."""
     if task is not None:
-        require_steering(view, job)
         await client.cancel_task(job.id, task, number)
         click.echo(f"cancelled {job.name}.{task}")
     elif waits := await client.send_signal(job.id, number):

@@ -235,6 +235,7 @@ def node_fields(node: NodeView) -> Json:
         "age_s": round(node.age_s, 3) if node.age_s is not None else None,
         "speed": round(sample.speed, 3) if heard else None,
         "settings": settings_fields(node),
+        **({"needs_update": True} if node.needs_update else {}),
         **({"gpus": msgspec.to_builtins(list(node.gauges.gpus))} if node.gauges and node.gauges.gpus else {}),
         **({"reserved": msgspec.to_builtins(node.gauges.reserved)} if node.gauges and node.gauges.reserved else {}),
     }
@@ -382,6 +383,7 @@ def _node_row(node: NodeView) -> list[Cell | str]:
     able = node.can_guest or node.info.settings.guests_why_not
     notes = ["this node"] if node.me else [] if able else [node.why_not or "takes no guests"]
     notes = [*notes[: node.me], "runs no jobs: it forbids user namespaces"] if node.info.forbids_pods else notes
+    notes = [*notes[: node.me], "needs an update"] if node.needs_update else notes
     note = ", ".join([*notes, *node.info.settings.words, *(f"also {name}" for name in node.info.settings.aliases)])
     if node.age_s is None:
         return [*start, "?", "?", "?", "?", "?", "?", "?", "?", note]

@@ -133,7 +133,7 @@ def _is_cut_short(status: int | None) -> bool:
 async def _has_output(client: Client, job: JobId) -> bool:
     try:
         return any(offset or data for offset, data in (await client.output(job, last_bytes=1)).streams)
-    except UsageError:  # only its result is left, or its home is too old
+    except UsageError:  # only its result is left
         return True
 
 

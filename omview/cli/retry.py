@@ -16,7 +16,7 @@ from omcore.host.linux.user_name import user_name
 from omcore.types import ClusterView, JobView, TaskView
 from omcore.types.queue import LONGEST_COMMAND
 from omview.cli.connect import view_with, with_client
-from omview.cli.find import find_task, node_name, require_steering
+from omview.cli.find import find_task, node_name
 from omview.cli.list_file import read_commands
 
 _PAGE_BYTES = 100_000
@@ -37,8 +37,6 @@ def retry(job: str) -> None:
             raise UsageError(f"{found.name} is running.", f"To cancel it: omview kill {found.name}")
         if not (found.queue and found.queue.is_list):
             raise UsageError(f"{found.name} is not a list of tasks.", "Start it again with omview run.")
-        if number is not None:
-            require_steering(view, found)
         if remark := await _take_corrections(client, view, found, number):
             click.echo(f"omview: {clean(remark, 1000)}", err=True)
         return await client.retry(found.id, number)

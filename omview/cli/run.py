@@ -15,7 +15,7 @@ from omcore.client import SocketClient, connect
 from omcore.common.exit_status import end_like
 from omcore.common.text import clean
 from omcore.engine.launch import connect_or_start
-from omcore.errors import CommandNotFound, EngineUnreachable, ProtocolError, UsageError
+from omcore.errors import CommandNotFound, EngineUnreachable, UsageError
 from omcore.language.ports import parse_ports
 from omcore.protocol import requests
 from omcore.types import FILES, SHARE_MEMORY, CheckpointPolicy, ClusterView, Files, RunSpec, replace
@@ -26,7 +26,7 @@ from omview import net_consent
 from omview.cli.find import find_job
 from omview.cli.list_file import filled_in, read_commands, warnings_for
 from omview.cli.run_each import MOST_AT_ONCE, Rules, run_each
-from omview.cli.run_queue import connect_to_queue, output_files, prepare, submit, why_no_restart, without_pipes
+from omview.cli.run_queue import output_files, prepare, submit, why_no_restart, without_pipes
 from omview.cli.short_help import ShortHelp
 from omview.cli.sizes import long_seconds, seconds, size
 from omview.terminal import courier, descriptors
@@ -223,7 +223,7 @@ def run(
     net = net or ("home" if ports or home_ports else "")
     policy = _policy(checkpoint, restart, keep, is_list=each is not None)
     if restart == ALWAYS or (not restart and each is not None and detach):
-        _say(asyncio.run(why_no_restart(asked=bool(restart))))
+        _say(asyncio.run(why_no_restart()))
     if net == "home" and (command or each) and not policy:
         _ask_consent()
 
@@ -262,8 +262,7 @@ def run(
             return 0
         if mem and not queue and spec.on == "best":
             spec = replace(spec, queue=Resources(mem_bytes=mem))
-        engine = connect_to_queue if queue else connect_or_start
-        status = run_each(each, lines, _with_descriptors(spec, passing), rules, failed, engine)
+        status = run_each(each, lines, _with_descriptors(spec, passing), rules, failed, connect_or_start)
         _say(passing.failure_hint() if status == 1 else "")
         return status
     if at_once or failed:
@@ -318,20 +317,11 @@ def _say(text: str) -> None:
 
 
 def _policy(every_s: float, restart: str | None, keep: int | None, is_list: bool) -> CheckpointPolicy | None:
-    """Return the checkpoint policy after checking that the engine supports it; an older one would ignore it."""
-
-    async def probe() -> None:
-        async with await connect_or_start() as client:
-            try:
-                await client.checkpoints(here=True)
-            except (ProtocolError, EngineUnreachable) as error:
-                raise UsageError("The running engine is too old for checkpoints.", "omview serve --restart") from error
-
+    """Return the checkpoint policy of these options."""
     if not every_s:
         if keep or restart == "ask" or (restart and not is_list):
             raise click.UsageError("--restart and --keep require --checkpoint.")
         return None
-    asyncio.run(probe())
     return CheckpointPolicy(every_s, "ask" if restart == "ask" else "auto", keep or 2)
 
 
@@ -353,7 +343,7 @@ def _ask_consent() -> None:
 
 
 async def _engine_for(spec: RunSpec) -> SocketClient:
-    client = await (connect_to_queue if spec.queue else connect_or_start)()
+    client = await connect_or_start()
     if not spec.on:
         _say(held_back_by(client.peer_pid()))
     return client
@@ -371,7 +361,6 @@ async def _start(spec: RunSpec) -> requests.Attached:
             if isinstance(item, requests.Attached):
                 started = item
                 click.echo(item.job)
-                _say(courier.TOO_OLD if spec.descriptors and not item.descriptors else "")
             elif isinstance(item, requests.Notice):
                 _say(item.text)
     if started is None:

@@ -8,30 +8,14 @@ from collections.abc import Sequence
 
 import click
 
-from omcore.client import SocketClient
 from omcore.engine.launch import connect_or_start
 from omcore.errors import UsageError
 from omcore.language.placeholders import letters_in
-from omcore.types import KNOWS_BATCHES, KNOWS_LEASES, KNOWS_QUEUE, KNOWS_STEERING, JobId, OutputFiles, RunSpec, replace
+from omcore.types import JobId, OutputFiles, RunSpec, replace
 from omview.cli.connect import first_view, view_of
 from omview.cli.find import find_job, node_name
 from omview.cli.run_each import Rules
 from omview.terminal.descriptors import Passing
-
-
-async def connect_to_queue() -> SocketClient:
-    """Connect to the engine. Raises UsageError if it has no queue, since it would start jobs immediately."""
-    client = await connect_or_start()
-    if client.other_version and not await _knows(client, KNOWS_QUEUE):
-        await client.close()
-        raise UsageError("The engine that runs here has no queue.", "omview serve --restart")
-    return client
-
-
-async def _knows(client: SocketClient, level: int) -> bool:
-    return client.knows >= level or not any(
-        one.me and one.info.knows < level for one in (await first_view(client)).nodes
-    )
 
 
 def output_files(name: str | None, is_list: bool) -> OutputFiles | None:
@@ -44,11 +28,8 @@ def output_files(name: str | None, is_list: bool) -> OutputFiles | None:
 
 
 async def prepare(after: Sequence[str]) -> tuple[JobId, ...]:
-    """Return the ids of the jobs for --after.  Raises UsageError if the engine would ignore it, --time and --output."""
+    """Return the ids of the jobs for --after."""
     async with await connect_or_start() as client:
-        if client.knows < KNOWS_BATCHES:
-            text = "The engine that runs here is too old for --after, --time and --output."
-            raise UsageError(text, "omview serve --restart")
         view = await view_of(client, *after)
     jobs = [find_job(view, word) for word in after]
     if other := next((job for job in jobs if job.home != view.number), None):
@@ -59,13 +40,9 @@ async def prepare(after: Sequence[str]) -> tuple[JobId, ...]:
     return tuple(job.id for job in jobs)
 
 
-async def why_no_restart(asked: bool) -> str:
-    """Return a warning if work would wait for a silent node.  `asked`: raise UsageError if the engine is too old."""
+async def why_no_restart() -> str:
+    """Return a warning if work would wait for a silent node."""
     async with await connect_or_start() as client:
-        if client.knows < KNOWS_LEASES:
-            if asked:
-                raise UsageError("The engine that runs here is too old for --restart always.", "omview serve --restart")
-            return ""
         others = [node for node in (await first_view(client)).nodes if not node.me]
     if len(others) != 1:
         return ""
@@ -89,13 +66,7 @@ async def submit(path: str, lines: Sequence[str], spec: RunSpec, rules: Rules, t
     is_file = not template and path != "-" and not path.startswith(("/dev/fd/", "/dev/stdin", "/proc/"))
     spec = replace(spec, command=tuple(template) or (os.path.basename(path) if is_file else "list",))
     source = os.path.realpath(path) if is_file else ""  # noqa: ASYNC240  # nothing else runs meanwhile
-    async with await connect_to_queue() as client:
-        if not await _knows(client, KNOWS_STEERING):
-            if rules.max_fails:
-                raise UsageError("The engine that runs here is too old for --max-fails.", "omview serve --restart")
-            click.echo(
-                "omview: this older engine runs lines in /bin/sh. To update it: omview serve --restart", err=True
-            )
+    async with await connect_or_start() as client:
         made = await client.submit(
             spec,
             lines,

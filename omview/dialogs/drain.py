@@ -196,17 +196,15 @@ def summary(name: str, plan: DrainView | None, safe: bool = True) -> str:
     if plan is None:
         return f"Asking where the jobs of {name} could go …"
     stay, go = len(plan.staying), sum(row.state is not Leaving.STAYS for row in plan.rows)
-    # An older engine can forecast a move that is shorter than its freeze.
-    total_s = max([plan.expected_s, *(row.freeze_s for row in plan.rows if row.state is not Leaving.STAYS)])
     if not plan.rows:
         text = f"No job runs on {name}. None will come or start there until it is undrained."
     elif not stay:
-        text = f"{fmt.count(go, 'job')} leave {name}, about {fmt.about(total_s)}."
+        text = f"{fmt.count(go, 'job')} leave {name}, about {fmt.about(plan.expected_s)}."
         text += " Then it is safe to reboot." * safe
         text = text.replace("1 job leave ", "1 job leaves ")
     else:
         names = fmt.some([row.name for row in plan.staying])
-        text = f"{go} of {fmt.count(len(plan.rows), 'job')} can leave {name}, about {fmt.about(total_s)}."
+        text = f"{go} of {fmt.count(len(plan.rows), 'job')} can leave {name}, about {fmt.about(plan.expected_s)}."
         text += f" {name} is not empty until the others are dealt with: {names}."
     if plan.away:
         text += f" {fmt.count(plan.away, 'job')} of {name} on other nodes keep running."

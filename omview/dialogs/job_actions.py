@@ -262,7 +262,7 @@ def ask_renice(om: AppContext, proc: ProcView) -> None:
     name = fmt.with_pid(proc.name, proc.key.pid)
 
     async def renice(nice: int) -> None:
-        await om.feed.current_client().renice(proc.key, nice)
+        await om.feed.client.renice(proc.key, nice)
         om.sentence(f"renice {proc.key}", f"Reniced {name} from {proc.nice} to {nice}.")
 
     def answered(nice: int | None) -> None:

@@ -11,7 +11,7 @@ from textual.binding import Binding, BindingType
 
 from omcore.errors import OmError, UsageError
 from omcore.language.ports import parse_ports
-from omcore.types import KNOWS_QUEUE, JobId, JobPort, NodeState, NodeView, Resources, RunSpec, replace
+from omcore.types import JobId, JobPort, NodeState, NodeView, Resources, RunSpec, replace
 from omview import format as fmt
 from omview import net_consent
 from omview.commands import key_for
@@ -68,7 +68,6 @@ class RunDialog(ChosenDialog[None]):
         own = [node for node in nodes if node.number == here]
         others = [node for node in nodes if node.number != here]
         others.sort(key=lambda node: (bool(_why_not(node)), node.sample.load / (node.sample.speed or 1.0)))
-        self._has_queue = all(node.info.knows >= KNOWS_QUEUE for node in own)  # an older engine would start it at once
         self._here = here
         self.home = own[0].name if own else "this node"
         self.places: list[Place] = [("best", "best", "", "")]
@@ -100,10 +99,7 @@ class RunDialog(ChosenDialog[None]):
 
     def action_queue(self) -> None:
         """Choose whether the job starts at once or waits for a free core."""
-        if self._has_queue:
-            self.queued = not self.queued
-        else:
-            self.error = "The engine that runs here has no queue. To update it: omview serve --restart"
+        self.queued = not self.queued
         self.redraw()
 
     def action_network(self) -> None:

@@ -9,10 +9,10 @@ from collections.abc import Container, Iterable, Sequence
 
 import msgspec
 
-from omcore.types import KNOWS_ADOPTION, Check, ClusterView, ProcKey, ProcView
+from omcore.types import Check, ClusterView, ProcKey, ProcView
 from omview import format as fmt
 from omview.commands import key_for
-from omview.model.cluster import node_name, since
+from omview.model.cluster import since
 from omview.model.system_processes import is_kernel, is_ours
 
 CURSOR_S, OTHERS_S = 30.0, 600.0  # how long a verdict is cached: for the selected row, and for other rows
@@ -82,9 +82,4 @@ def _plainly_not(proc: ProcView, view: ClusterView) -> str:
         return "It is the first process of its machine."
     if is_ours(proc):
         return "It belongs to omview."
-    if proc.key.node != view.number and any(
-        node.number == proc.key.node and node.info.knows < KNOWS_ADOPTION for node in view.nodes
-    ):
-        where = node_name(view, proc.key.node)
-        return f"Only omview on {where} can adopt it. {key_for('node.shell')} opens a shell there."
     return ""

@@ -26,8 +26,9 @@ def state_words(node: NodeView) -> tuple[str, ...]:
     settings = node.info.settings
     if node.view_only:
         return (VIEW_ONLY,)
-    closed = settings.drain or settings.isolated or node.info.forbids_pods
+    closed = settings.drain or settings.isolated or node.info.forbids_pods or node.needs_update
     states = (
+        (node.needs_update, "needs update"),
         (node.info.forbids_pods, "runs no jobs"),
         (settings.drain, "draining" if node.sample.jobs_here + node.sample.jobs_guest else "drained"),
         (settings.isolated, "isolated"),

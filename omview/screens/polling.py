@@ -73,9 +73,8 @@ class LogScreen(PollingScreen):
         if not self._job or any(one.job == self._job for one in told.decisions):
             return told
         older = await client.decisions(job=self._job)
-        about = tuple(one for one in older.decisions if one.job == self._job)
-        self._job = self._job if about else ""
-        return replace(told, decisions=told.decisions + about, moves=told.moves + older.moves)
+        self._job = self._job if older.decisions else ""
+        return replace(told, decisions=told.decisions + older.decisions, moves=told.moves + older.moves)
 
     def with_kept_moves(self, look: DrawContext) -> DrawContext:
         """Return `look` extended with the older moves that the explanations refer to."""

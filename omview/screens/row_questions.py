@@ -35,7 +35,7 @@ class RowQuestions:
         One check costs as much as running the app for a second, so idle daemons are skipped.
         """
         idle = self._checking is None or self._checking.is_finished
-        if idle and self._screen.om.feed.current and look.live and self._next(look, column):
+        if idle and look.live and self._next(look, column):
             self._checking = self._screen.run_worker(partial(self._check, look, column), group="adoptable")
 
     def _next(self, look: DrawContext, column: bool) -> ProcKey | None:

@@ -168,7 +168,6 @@ def test_gpus_stand_behind_all_entries_and_are_checked() -> None:
     window = codec.unpack_message(data, 1)
     assert window is not None
     assert list(map(codec.unpack_figures, codec.split_figures(window))) == [plain, busy]
-    assert codec.without_gpus(data) == of_two(plain, plain)
     for bad in (data[:-1], data[:-15] + b"\2" + data[-14:], data[:-12] + b"\xc9" + data[-11:]):
         with pytest.raises(RemoteProtocolError):
             codec.unpack_message(bad, 1)

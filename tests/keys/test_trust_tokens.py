@@ -120,18 +120,12 @@ def test_second_node_is_refused_with_an_alarm_and_the_first_gets_the_same_answer
     assert len(inviter.roster.members(NOW)) == 2
 
 
-def test_expired_invitation_and_other_protocol_are_refused(inviter: State, newcomer: State) -> None:
+def test_an_expired_invitation_is_refused(inviter: State, newcomer: State) -> None:
     text = invite(inviter)
     late = ask(inviter, text, newcomer.me, NOW + 901)
     assert isinstance(late, JoinRefused)
     assert "expired" in late.text
     assert inviter.invites.live(NOW + 901) == frozenset()
-    invitation = parse_token(text, NOW).key.id
-    odd = handle_join(
-        inviter.roster, inviter.invites, None, inviter.me, invitation, Join(9, newcomer.me, "", "", ()), NOW
-    )
-    assert isinstance(odd, JoinRefused)
-    assert "protocol" in odd.text
 
 
 def test_inviter_without_the_cluster_key_asks_a_keyholder(tmp_path: Path, newcomer: State) -> None:

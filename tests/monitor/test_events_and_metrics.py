@@ -24,7 +24,6 @@ from omcore.monitor import events, gauges, metrics, news
 from omcore.monitor.events import EventFile, Kind, LogLine
 from omcore.protocol import messages
 from omcore.types import (
-    KNOWS_NEWS,
     ClusterView,
     DecisionView,
     EventView,
@@ -118,16 +117,13 @@ def test_jobs_that_were_left_alone_push_out_no_move(tmp_path: Path, monkeypatch:
     file.close()
 
 
-async def test_gpus_travel_in_the_load_board_but_not_to_an_older_engine(ash: Engine, birch: Engine, root: Path) -> None:
+async def test_gpus_travel_in_the_load_board(ash: Engine, birch: Engine, root: Path) -> None:
     card(root, "card0", AMD)
     ash.node.gauging.gpus = GpuSensor(str(root))
     ash.node.gauging.look()
     await meet(ash, birch)
     told = (await birch.until(lambda view: view.nodes[0].sample.gpu is not None)).nodes[0].gpu
     assert told == ash.node.sample.gpu
-    infos = ash.node.cluster.infos
-    infos[birch.node.me] = replace(infos[birch.node.me], knows=KNOWS_NEWS)
-    await birch.until(lambda view: view.nodes[0].sample.gpu is None and view.nodes[0].gpu == told)
 
 
 def test_news_of_others_are_bounded_and_cleaned() -> None:

@@ -12,9 +12,8 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from omcore import older_wording
 from omcore.client.socket import error_of
-from omcore.errors import IN_A_MOMENT, NEEDS_CRIU, TRANSIENT, OmError, Refused
+from omcore.errors import NEEDS_CRIU, TRANSIENT, OmError, Refused
 from omcore.handoff.records import End, How
 from omcore.jobs.home.exit_messages import end_of_saved, end_of_suspended
 from omcore.jobs.home.home_job import HomeJob
@@ -22,7 +21,7 @@ from omcore.monitor.history import FILE, HistoryFile
 from omcore.pods.control.reply_errors import checkpoint_error
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import Answer, Nothing
-from omcore.protocol.requests import Failed, JobEnded
+from omcore.protocol.requests import Failed
 from omcore.runtime.rpc import Calls
 from omcore.scheduling.driver.job_fates import farewell
 from omcore.scheduling.queue.outcome import outcome_of
@@ -59,20 +58,6 @@ async def raised_across_nodes(error, *without) -> OmError:
 async def test_an_error_keeps_its_code_on_its_way(hint, code):
     assert (await raised_across_nodes(Refused("no", hint, code=code))).code == code
     assert error_of(received(Failed("Refused", "no", hint, code))).code == code
-
-
-@pytest.mark.parametrize(
-    ("text", "hint", "code"),
-    [
-        ("no", RELEASED, TRANSIENT),
-        ("no", f"cedar says: {RELEASED}", TRANSIENT),
-        ("birch has no CRIU.", "Run there: omview doctor --fix", NEEDS_CRIU),
-        ("passt is missing.", "omview doctor --fix", ""),
-    ],
-)
-async def test_an_older_engines_error_gets_its_code_from_the_sentence(text, hint, code):
-    assert (await raised_across_nodes(Refused(text, hint), "code")).code == code
-    assert error_of(received(Failed("Refused", text, hint), "code")).code == code
 
 
 @pytest.mark.parametrize(("hint", "transient"), [(OTHER, True), (RELEASED, False)])
@@ -146,21 +131,6 @@ def test_other_users_see_no_private_alert(tmp_path):
     for events in (history.latest(9), history.read(60, 60, 1).events):
         assert [one.subject for one in Sight("ana", names=True).events(map(received, events))] == ["birch", "ash"]
     history.close()
-
-
-@pytest.mark.parametrize(
-    ("value", "words", "field", "meant"),
-    [
-        (JobEnded(SAVED_STATUS, ENDS["saved"].text), "text", "saved", True),
-    ],
-)
-def test_a_sentence_counts_only_without_its_field(value, words, field, meant):
-    assert getattr(received(value, field), field) == meant
-    assert getattr(received(replace(value, **{words: OTHER, field: meant})), field) == meant
-
-
-def test_older_nodes_still_understand_the_hint():
-    assert older_wording.is_transient(IN_A_MOMENT)
 
 
 def test_whatever_promises_a_moment_is_marked_as_transient():

@@ -157,12 +157,8 @@ def test_who_left_is_forgotten_and_we_may_be_renumbered(cluster: Cluster) -> Non
     assert cluster.find("6") == key(1)
 
 
-def test_joining_and_another_version_are_events(cluster: Cluster) -> None:
+def test_joining_is_an_event(cluster: Cluster) -> None:
     assert [event.subject for event in cluster.events(0.0)] == ["cedar(4)", "cedar", "birch"]
-    cluster.learn(info(2, "birch", 100, proto=99))
-    newest = cluster.events(time.monotonic())[0]
-    assert (newest.kind, newest.subject) == ("error", "birch")
-    assert newest.age_s >= 0
 
 
 def test_events_and_history_are_bounded(cluster: Cluster) -> None:

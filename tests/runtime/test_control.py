@@ -18,9 +18,8 @@ import pytest
 
 from omcore.client import SocketClient, Stream, connect, connection
 from omcore.client.socket import error_of
-from omcore.errors import ConfigError, EngineUnreachable, NotMovable, NotTrusted, OmError, ProtocolError
+from omcore.errors import ConfigError, EngineUnreachable, NotMovable, NotTrusted, OmError, ProtocolError, Refused
 from omcore.protocol import requests
-from omcore.protocol.codec import PROTO
 from omcore.runtime import control_socket, user_shares
 from omcore.runtime.control_socket import HEAD, Channel, ControlServer, frame, read_frame
 from omcore.types import ClusterView, JobId, NodeId
@@ -216,10 +215,17 @@ def test_a_user_who_asks_too_fast_waits() -> None:
     assert [bucket.take(1000.0) for _ in range(11)] == [0.0] * 10 + [0.5]
 
 
-async def test_a_face_of_another_version_is_told_so(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("omcore.protocol.codec.PROTO", PROTO + 2)
-    with pytest.raises(ProtocolError, match="another version"):
-        await connect(path)
+@pytest.mark.parametrize(("version", "is_older"), [("0.0.9+abc", True), ("99.0.0+abc", False)])
+async def test_an_engine_of_another_release_is_named_and_an_older_one_gets_no_new_work(
+    path: Path, monkeypatch: pytest.MonkeyPatch, version: str, is_older: bool
+) -> None:
+    monkeypatch.setattr("omcore.runtime.control_socket.FULL_VERSION", version)
+    async with await connect(path) as client:
+        (warning,) = (await client.snapshot()).warnings
+        assert version in warning
+        with pytest.raises(Refused, match="still runs") if is_older else contextlib.nullcontext():
+            client.open(requests.Migrate(JOB, "birch"))
+        assert warning.endswith("omview serve --restart")
 
 
 async def test_what_is_no_engine_is_refused(directory: Path) -> None:

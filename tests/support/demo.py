@@ -11,7 +11,6 @@ from omcore.client import Client
 from omcore.errors import EngineUnreachable, Refused, UsageError
 from omcore.protocol.requests import Attached, Decisions, SessionsSeen, ThenSeen
 from omcore.types import (
-    KNOWS_NEWS,
     NO_CHOICE,
     PACE,
     BoardRow,
@@ -152,9 +151,7 @@ def node(number: int, **more: object) -> NodeView:
     """One of the four nodes."""
     name = NAMES[number - 1]
     ident = NodeId(f"{number:064x}")
-    info = NodeInfo(
-        ident, number, name, (f"10.0.0.{number}:7431",), "0.1.0", 1, (4, 2, 1), "6.12.48", "x86_64", knows=KNOWS_NEWS
-    )
+    info = NodeInfo(ident, number, name, (f"10.0.0.{number}:7431",), "0.1.0", 1, (4, 2, 1), "6.12.48", "x86_64")
     view = NodeView(
         ident,
         number,

@@ -158,7 +158,7 @@ class Taker:
     def _may_keep(self, job: Protected, node: NodeId) -> bool:
         """Return whether a node may be a keeper.  Keepers can read the job's memory, so it must be allowed there."""
         context = self._context
-        works = context.is_up(node) and context.role(node) is Role.WORK
+        works = context.is_up(node) and context.role(node) is Role.WORK and not context.other_release(node)
         return works and trusted(self._jobs, node, job.home.meta.uid) and not self._settings.why_not(job.home, node)
 
 

@@ -44,8 +44,8 @@ _REBIND_MOST_S = 2.0
 STALL_S = 25.0
 """After a stall this long, all connections are dropped unread.
 
-Their packets are stale, and reading them is not safe: older engines send heartbeats and hang up after 30 s without an
-answer, and libzmq aborts the process when it answers a heartbeat that waited behind a full queue on such a connection.
+Their packets are stale, and reading them is not safe: libzmq aborts the process when it answers a heartbeat that waited
+behind a full queue, on a connection whose peer has hung up meanwhile.
 """
 
 

@@ -8,14 +8,13 @@ import logging
 from collections.abc import Callable
 
 from omcore.cluster.transport.base import Transport
-from omcore.gossip.codec import without_gpus
 from omcore.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeLost, NodeSuspected, Output, Send
 from omcore.gossip.read_only_members import filter_read_only
 from omcore.keys.passes import Role
 from omcore.protocol.messages import GOSSIP_KIND
 from omcore.runtime.context import Context
 from omcore.runtime.tasks import logging_errors
-from omcore.types import KNOWS_GPUS, NodeId
+from omcore.types import NodeId
 
 log = logging.getLogger(__name__)
 
@@ -56,10 +55,8 @@ class GossipLoop:
         for output in outputs:
             match output:
                 case Send(to, data):
-                    node = self._context.cluster.numbers.get(to)
-                    if node is not None and not self._context.cluster.other_version(node):
-                        older = self._context.cluster.infos[node].knows < KNOWS_GPUS
-                        self._transport.send(node, bytes((GOSSIP_KIND,)) + (without_gpus(data) if older else data))
+                    if (node := self._context.cluster.numbers.get(to)) is not None:
+                        self._transport.send(node, bytes((GOSSIP_KIND,)) + data)
                 case NodeLost(number):
                     self._event("lost", number, "not responding; its jobs are not started again")
                 case NodeBack(number, after_loss):

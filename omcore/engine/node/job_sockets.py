@@ -21,10 +21,9 @@ from omcore.jobs.registry import Jobs
 from omcore.moves.parts.deputy_listeners import listen_in
 from omcore.moves.parts.tunnel import Tunnels
 from omcore.pods.control.pod import Pod
-from omcore.protocol.codec import UPDATE
 from omcore.protocol.messages import DeputyBytes
 from omcore.runtime.control_socket import ControlServer, JobCaller
-from omcore.types import KNOWS_BATCHES, Actor, JobId, NodeId
+from omcore.types import Actor, JobId, NodeId
 from omcore.users.rules import ROOT
 
 MOST_TUNNELS = 256  # of one job
@@ -83,9 +82,6 @@ class JobSockets:
             self._serve(sock, self._caller(self._jobs.homes[job]))
         elif home not in cluster.infos or home == self._context.me or len(self._to_homes.of(job)) >= MOST_TUNNELS:
             sock.close()
-        elif cluster.infos[home].serial and cluster.infos[home].knows < KNOWS_BATCHES:
-            refusal = Refused(f"The omview on {cluster.name(home)}, this job's home, does not serve jobs.", UPDATE)
-            self._serve(sock, JobCaller(os.getuid() if user is None else user, -1, refusal=refusal))
         else:
             self._to_homes.add(sock, home, job, secrets.randbits(62), user)
 

@@ -114,7 +114,6 @@ from omcore.scheduling.driver.placement import Placement
 from omcore.scheduling.driver.rebalance import Rebalancing
 from omcore.scheduling.queue.lending import Lending
 from omcore.types import (
-    KNOWS_LEASES,
     Drop,
     LoadSample,
     NodeId,
@@ -593,8 +592,6 @@ class Node:
         """Send a message to a node, possibly this one, without a guarantee of delivery."""
         if node == self.me:
             asyncio.get_running_loop().call_soon(self._dispatch, node, message)
-        elif self.cluster.cannot_hear(node, message):
-            self.transport.dropped(node, Drop.VERSION)
         else:
             self.transport.send(node, PEER.encode(message))
 
@@ -783,7 +780,6 @@ def own_info(
         settings=settings,
         ports=open_ports(config, addresses),
         firewall=firewall_here(),
-        knows=KNOWS_LEASES,
         queue_gpus=len(cuda_devices(config.queue_gpus)),
         live_tmp=not system and platform.machine() == holdings.MACHINE and fuse.may_mount(),
         processor=str(this_kind() or ""),

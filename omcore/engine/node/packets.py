@@ -9,19 +9,17 @@ from typing import Any
 from omcore.cluster.transport.base import Packet, Transport
 from omcore.common.text import clean
 from omcore.engine.node.gossip_loop import GossipLoop
-from omcore.errors import NotTrusted, PeerUnreachable, ProtocolError
+from omcore.errors import NotTrusted, OmError, PeerUnreachable, ProtocolError
 from omcore.keys.guard import Guard, Verdict
 from omcore.protocol import messages
-from omcore.protocol.codec import UPDATE
-from omcore.protocol.messages import GOSSIP_KIND, PEER
-from omcore.runtime.cluster import VERSION_LIMIT, too_old
+from omcore.protocol.messages import GOSSIP_KIND, PEER, ROWS
+from omcore.runtime import updates
+from omcore.runtime.cluster import VERSION_LIMIT
 from omcore.runtime.context import LOOK_ONLY, Context
 from omcore.types import Drop, NodeId
 
 log = logging.getLogger(__name__)
 
-HELLO = bytes((PEER.number(messages.Hello),))
-"""The first byte of Hello, the only message accepted from an incompatible node, which may have been updated."""
 NO = {
     Verdict.ROLE: "{name} gives your node read-only access.",
     Verdict.SHARE: "{name} gives other nodes read-only access (share = look).",
@@ -68,9 +66,6 @@ class Packets:
 
     def _take(self, sender: NodeId, data: bytes) -> None:
         """Check that a member may send this kind of message now, then decode and dispatch it."""
-        if self._context.cluster.other_version(sender) and data[:1] != HELLO:
-            self._transport.dropped(sender, Drop.VERSION)
-            return
         kind = messages.Gossip if data[:1] == bytes((GOSSIP_KIND,)) else PEER.kinds.get(data[0]) if data else None
         try:
             if kind is messages.Call:
@@ -97,13 +92,26 @@ class Packets:
 
     def _may_ask(self, sender: NodeId, call: messages.Call) -> bool:
         """Return whether to handle a call.  Send a refusal if the caller may be an honest engine."""
+        context = self._context
         kind = PEER.kinds.get(call.body[0]) if call.body else None
         if kind is None and self._may_be_newer(sender):
-            text = too_old(self._context.info.name, self._context.info.version)
-            self._context.post(sender, messages.Answer(call.number, b"", PeerUnreachable.__name__, text, UPDATE))
+            text = f"{context.info.name} has omview {context.info.version}, which does not know that request."
+            hint = updates.how_to_update(context.info, context.cluster.infos[sender], system=context.kind == "system")
+            self._refuse(sender, call, PeerUnreachable(text, hint))
             return False
-        verdict = self._guard.judge(sender, kind, self._context.now(), question=True)
+        verdict = self._guard.judge(sender, kind, context.now(), question=True)
         if verdict in NO:
-            text = NO[verdict].format(name=self._context.info.name)
-            self._context.post(sender, messages.Answer(call.number, b"", NotTrusted.__name__, text, NO_HINT[verdict]))
-        return verdict is Verdict.OK
+            self._refuse(sender, call, NotTrusted(NO[verdict].format(name=context.info.name), NO_HINT[verdict]))
+        if verdict is not Verdict.OK or kind is None:
+            return False
+        refusal: OmError | None = context.other_release(sender) if ROWS[kind].new_work else None
+        if refusal and kind is messages.Launch:
+            # The engine before this one may have started the job.  A home allows for that only after this error.
+            refusal = NotTrusted(refusal.text, refusal.hint, code=refusal.code)
+        if refusal:
+            self._refuse(sender, call, refusal)
+        return refusal is None
+
+    def _refuse(self, sender: NodeId, call: messages.Call, error: OmError) -> None:
+        answer = messages.Answer(call.number, b"", type(error).__name__, error.text, error.hint, error.code)
+        self._context.post(sender, answer)

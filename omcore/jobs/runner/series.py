@@ -18,6 +18,7 @@ async def start_next(jobs: JobContext, pod: Pod, home: NodeId, order: NextTask) 
     """Start the task, or let the job end.  If the task does not start, the job's end tells its home so."""
     settings, guest = jobs.context.settings, home != jobs.context.me
     closed = jobs.going_down or settings.drain or (guest and settings.guests_why_not)
+    closed = closed or jobs.context.other_release(home) is not None
     with contextlib.suppress(PodError, OSError):
         if await pod.next_task(order.after, 0 if closed else order.task, order.command, order.programs) and guest:
             about = checked_about(

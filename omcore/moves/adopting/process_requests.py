@@ -14,7 +14,7 @@ from omcore.protocol import messages, requests
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.runtime.peer_text import marked
 from omcore.runtime.receipts import new_receipt
-from omcore.types import KNOWS_ADOPTION, Actor, Check, JobId, MovePlan, MoveResult, NodeId, ProcKey
+from omcore.types import Actor, Check, JobId, MovePlan, MoveResult, NodeId, ProcKey
 from omcore.users.rules import ProcessAction
 
 
@@ -78,8 +78,6 @@ class ProcessRequests:
         cluster = self._context.cluster
         if (node := cluster.numbers.get(key.node)) is None:
             raise UsageError(f"There is no node {key.node}.", "See: omview nodes")
-        if (info := cluster.infos.get(node)) is not None and info.knows < KNOWS_ADOPTION:
-            raise UsageError(f"The omview on {info.name} is too old to adopt a program from here.", "Update it there.")
         return node
 
     def _admitted(self, actor: Actor | None, sender: NodeId) -> Actor:

@@ -169,13 +169,15 @@ class Migrator:
         if view.state is NodeState.LOST and not here:
             code = "lost"
             reason = f"{view.name} is lost" + (f", last seen {view.age_s:.0f} s ago" if view.age_s else "")
+        elif (refusal := self._context.other_release(view.id)) and not here:
+            reason, hint, code = refusal.text.rstrip("."), refusal.hint, refusal.code
         elif unwished and not here:
             reason, hint, code = unwished, "omview job JOB only any not none", "not_wished"
         elif view.info.settings.guests_why_not and not at_home:
             reason, hint, code = _closed(view.name, view.info.settings)
         elif view.info.forbids_pods and not here:
             reason, hint, code = "it forbids user namespaces", f"on {view.name}: omview doctor", "no_guests"
-        elif not view.can_guest and not (at_home and view.info.criu):
+        elif not (view.can_guest or refusal) and not (at_home and view.info.criu):
             reason, hint, code = view.why_not, f"on {view.name}: omview doctor --fix", "criu_missing"
         elif not here:
             # Ask even a stale node, but with a shorter timeout, because the user is waiting.
@@ -358,6 +360,7 @@ class Migrator:
             raise Refused(f"{locked} is locked.", f"Unlock it first: omview unlock {locked}")
         if home.moving:
             raise Refused(f"{name} is moving already.", "Wait until that move has ended.")
+        self._context.refuse_other_release(dest, home.runner)
         self._settings.refuse_unwished(home, dest, by in BY_ITSELF)
         info = self._context.cluster.infos.get(dest)
         if info is not None and info.settings.guests_why_not and dest != self._context.me:

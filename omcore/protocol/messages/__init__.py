@@ -62,7 +62,9 @@ class Rate(Enum):
 class Row(msgspec.Struct, frozen=True):
     """A message type with its wire number, required role and rate limit.
 
-    `begins` marks messages that start new work, which a node refuses while its roster may be out of date.
+    `begins` marks orders and private questions, which a node refuses while its roster may be out of date.
+    `new_work` marks the calls that lead to a start, a move, an adoption or a checkpoint.  They do not pass between
+    releases: see `omcore.runtime.updates`.
     """
 
     number: int
@@ -70,6 +72,7 @@ class Row(msgspec.Struct, frozen=True):
     who: Who
     rate: Rate
     begins: bool = False
+    new_work: bool = False
 
 
 class Gossip:
@@ -130,9 +133,9 @@ TABLE = (
     Row(122, processes.ReniceHere, WORK, ORDER, begins=True),
     Row(123, processes.ReadOutput, WORK, TALK, begins=True),
     Row(124, JobOutput, WORK, TALK),
-    Row(125, processes.CheckHere, WORK, TALK, begins=True),
+    Row(125, processes.CheckHere, WORK, TALK, begins=True, new_work=True),
     Row(126, MovePlan, WORK, TALK),
-    Row(127, processes.AdoptHere, WORK, ORDER, begins=True),
+    Row(127, processes.AdoptHere, WORK, ORDER, begins=True, new_work=True),
     Row(128, MoveResult, WORK, TALK),
     # jobs
     Row(5, jobs.AskJobs, ALL, TALK),
@@ -140,7 +143,7 @@ TABLE = (
     Row(6, jobs.Jobs, ALL, TALK),
     Row(13, jobs.Forward, WORK, ORDER, begins=True),
     Row(14, jobs.Forwarded, WORK, TALK),
-    Row(16, jobs.Launch, WORK, ORDER, begins=True),
+    Row(16, jobs.Launch, WORK, ORDER, begins=True, new_work=True),
     Row(17, jobs.Launched, WORK, TALK),
     Row(210, jobs.Wished, WORK, JOB),  # accepted from the job's home only
     Row(143, jobs.Stranded, WORK, JOB),  # accepted from the job's runner only
@@ -148,11 +151,11 @@ TABLE = (
     Row(237, jobs.Network, WORK, TALK),
     Row(251, jobs.CallForDoor, WORK, TALK),  # answered as `AskNetwork` is
     # room for jobs
-    Row(150, queue.Reserve, WORK, JOB, begins=True),
+    Row(150, queue.Reserve, WORK, JOB, begins=True, new_work=True),
     Row(151, queue.Reserved, WORK, JOB),
     Row(152, queue.Unreserve, WORK, JOB),
     Row(153, queue.RoomFree, WORK, JOB),
-    Row(154, queue.MakeWay, WORK, ORDER, begins=True),  # accepted from the job's runner only
+    Row(154, queue.MakeWay, WORK, ORDER, begins=True, new_work=True),  # accepted from the job's runner only
     Row(155, queue.TaskDone, WORK, JOB),  # likewise
     Row(156, queue.NextTask, WORK, JOB, begins=True),  # accepted from the job's home only
     Row(157, queue.FindResults, ALL, TALK),
@@ -165,24 +168,24 @@ TABLE = (
     Row(175, leases.LeasesReleased, WORK, JOB),
     Row(176, leases.OldCopyKilled, WORK, TALK),
     # moves
-    Row(9, moves.Examine, WORK, TALK),
+    Row(9, moves.Examine, WORK, TALK, new_work=True),
     Row(10, moves.Examined, WORK, TALK),
-    Row(11, moves.CheckNeeds, WORK, TALK, begins=True),
+    Row(11, moves.CheckNeeds, WORK, TALK, begins=True, new_work=True),
     Row(12, moves.NeedsChecked, WORK, TALK),
     Row(20, moves.SumFiles, WORK, TALK),
     Row(21, moves.FilesSummed, WORK, TALK),
-    Row(22, moves.TakeFiles, WORK, TALK, begins=True),
+    Row(22, moves.TakeFiles, WORK, TALK, begins=True, new_work=True),
     Row(23, moves.FilesDoor, WORK, TALK),
     Row(30, moves.SendFiles, WORK, TALK),
     Row(31, moves.FilesSent, WORK, TALK),
-    Row(43, moves.OfferHome, WORK, TALK, begins=True),
+    Row(43, moves.OfferHome, WORK, TALK, begins=True, new_work=True),
     Row(42, moves.Progressed, WORK, JOB),
     Row(56, moves.AskStopped, ALL, TALK),
     Row(57, moves.StoppedHere, ALL, TALK),
-    Row(58, moves.AskRoom, WORK, ORDER, begins=True),
+    Row(58, moves.AskRoom, WORK, ORDER, begins=True, new_work=True),
     Row(59, moves.Room, WORK, TALK),
     Row(60, moves.CancelRoom, WORK, ORDER),
-    Row(61, moves.AskMove, WORK, ORDER, begins=True),  # accepted from the node that runs the job only
+    Row(61, moves.AskMove, WORK, ORDER, begins=True, new_work=True),  # accepted from the node that runs the job only
     Row(62, moves.AskDecisions, ALL, LIST),
     Row(63, moves.Decisions, ALL, TALK),
     Row(213, moves.ParkImages, WORK, TALK),  # accepted from the source of the job's open move only
@@ -192,9 +195,9 @@ TABLE = (
     Row(217, moves.CriuLog, WORK, TALK),
     *(Row(64 + at, kind, WORK, JOB, begins=kind is handoff.Prepare) for at, kind in handoff.KINDS.items()),
     # parts of a job: between its home and its runner only
-    Row(218, parts.ExaminePart, WORK, TALK),
+    Row(218, parts.ExaminePart, WORK, TALK, new_work=True),
     Row(219, parts.PartExamined, WORK, TALK),
-    Row(220, parts.BeginPart, WORK, ORDER, begins=True),
+    Row(220, parts.BeginPart, WORK, ORDER, begins=True, new_work=True),
     Row(221, parts.PartBegun, WORK, TALK),
     Row(222, parts.AskDeputies, WORK, JOB),
     Row(223, parts.DeputyStates, WORK, TALK),
@@ -206,12 +209,12 @@ TABLE = (
     # checkpoints: what changes anything takes the job's token
     Row(225, checkpoints.AskStandings, WORK, TALK),
     Row(226, checkpoints.Standings, WORK, TALK),
-    Row(227, checkpoints.TakeCheckpoint, WORK, TALK, begins=True),
+    Row(227, checkpoints.TakeCheckpoint, WORK, TALK, begins=True, new_work=True),
     Row(228, checkpoints.Manifest, WORK, TALK),
-    Row(229, checkpoints.KeepCheckpoint, WORK, TALK, begins=True),
+    Row(229, checkpoints.KeepCheckpoint, WORK, TALK, begins=True, new_work=True),
     Row(230, checkpoints.SendCheckpoint, WORK, TALK),
     Row(231, checkpoints.CheckpointNews, WORK, TALK),
-    Row(232, checkpoints.PrepareRestart, WORK, TALK, begins=True),
+    Row(232, checkpoints.PrepareRestart, WORK, TALK, begins=True, new_work=True),
     Row(233, checkpoints.RestartNow, WORK, TALK),
     Row(234, checkpoints.CheckpointOrder, WORK, ORDER, begins=True),
     # streams of a job

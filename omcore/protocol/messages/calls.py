@@ -20,7 +20,7 @@ class Answer(msgspec.Struct, frozen=True):
     error: str = ""  # class of omcore.errors
     text: str = ""
     hint: str = ""
-    code: str | None = None  # `OmError.code`; an older node sends none
+    code: str | None = None  # `OmError.code`
     missing: str = ""  # as in `OmError`
 
 

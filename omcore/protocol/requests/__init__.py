@@ -75,13 +75,17 @@ class Nature(Enum):
 
 
 class Row(msgspec.Struct, frozen=True):
-    """A request type with its wire number and who may send it; `looks` allows it under `omview --look`."""
+    """A request type with its wire number and who may send it; `looks` allows it under `omview --look`.
+
+    `new_work` marks what a front end does not ask of an engine of an older release, which would ignore new fields.
+    """
 
     number: int
     kind: type
     who: Who
     nature: Nature | None = None  # a test demands it
     looks: bool = False
+    new_work: bool = False
 
 
 ANYBODY, OWNER, KERNEL, ROOT = Who.ANYBODY, Who.OWNER, Who.KERNEL, Who.ROOT
@@ -105,7 +109,7 @@ TABLE = (
     Row(111, processes.AskOutput, OWNER, QUESTION, looks=True),
     Row(113, processes.AskAdoptable, KERNEL, QUESTION, looks=True),
     Row(114, processes.AskProcessAt, KERNEL, QUESTION, looks=True),
-    Row(115, processes.AdoptAt, KERNEL, ORDER),
+    Row(115, processes.AdoptAt, KERNEL, ORDER, new_work=True),
     # nodes
     Row(80, nodes.SetNode, ROOT, ORDER),
     Row(81, nodes.Drain, ROOT, ORDER),
@@ -119,16 +123,16 @@ TABLE = (
     Row(175, nodes.AskMovesOf, ANYBODY, QUESTION, looks=True),
     Row(17, nodes.Stop, ROOT, ORDER),
     # jobs
-    Row(11, jobs.Run, ANYBODY, ORDER),
+    Row(11, jobs.Run, ANYBODY, ORDER, new_work=True),
     Row(85, jobs.SetJob, OWNER, ORDER),
     Row(8, jobs.Lock, OWNER, ORDER),
     Row(9, jobs.Signal, OWNER, ORDER),
     # moves
     Row(6, moves.AskPlan, OWNER, QUESTION, looks=True),
     Row(38, moves.AskProcess, KERNEL, QUESTION, looks=True),
-    Row(7, moves.Migrate, OWNER, ORDER),
-    Row(130, moves.Adopt, KERNEL, ORDER),
-    Row(131, moves.MovePart, OWNER, ORDER),
+    Row(7, moves.Migrate, OWNER, ORDER, new_work=True),
+    Row(130, moves.Adopt, KERNEL, ORDER, new_work=True),
+    Row(131, moves.MovePart, OWNER, ORDER, new_work=True),
     Row(132, moves.AskPart, OWNER, QUESTION, looks=True),
     Row(72, moves.CancelMove, OWNER, ORDER),
     Row(70, moves.Resolve, OWNER, ORDER),
@@ -138,25 +142,25 @@ TABLE = (
     Row(86, moves.AskRebalance, ANYBODY, QUESTION, looks=True),
     Row(78, moves.AskDecisions, ANYBODY, QUESTION, looks=True),
     # checkpoints
-    Row(180, checkpoints.Checkpoint, OWNER, ORDER),
+    Row(180, checkpoints.Checkpoint, OWNER, ORDER, new_work=True),
     Row(181, checkpoints.ListCheckpoints, ANYBODY, QUESTION, looks=True),
-    Row(182, checkpoints.Restore, OWNER, ORDER),
+    Row(182, checkpoints.Restore, OWNER, ORDER, new_work=True),
     # saved jobs
-    Row(185, saved.Save, OWNER, ORDER),
+    Row(185, saved.Save, OWNER, ORDER, new_work=True),
     Row(186, saved.InspectSaved, KERNEL, QUESTION),
-    Row(187, saved.ResumeFile, KERNEL, ORDER),
-    Row(188, saved.Suspend, OWNER, ORDER),
-    Row(189, saved.Resume, OWNER, ORDER),
+    Row(187, saved.ResumeFile, KERNEL, ORDER, new_work=True),
+    Row(188, saved.Suspend, OWNER, ORDER, new_work=True),
+    Row(189, saved.Resume, OWNER, ORDER, new_work=True),
     # lists of tasks
-    Row(191, queue.SubmitList, ANYBODY, ORDER),
+    Row(191, queue.SubmitList, ANYBODY, ORDER, new_work=True),
     Row(192, queue.AskTasks, OWNER, QUESTION, looks=True),
     Row(193, queue.AskTaskOutput, OWNER, QUESTION, looks=True),
-    Row(194, queue.Retry, OWNER, ORDER),
-    Row(197, queue.RetryTask, OWNER, ORDER),
+    Row(194, queue.Retry, OWNER, ORDER, new_work=True),
+    Row(197, queue.RetryTask, OWNER, ORDER, new_work=True),
     Row(198, queue.CancelTask, OWNER, ORDER),
     Row(199, queue.CorrectTasks, OWNER, ORDER),
     Row(200, queue.AskResults, ANYBODY, QUESTION, looks=True),
-    Row(202, queue.SubmitBatch, ANYBODY, ORDER),
+    Row(202, queue.SubmitBatch, ANYBODY, ORDER, new_work=True),
     Row(204, queue.AskBatches, ANYBODY, QUESTION, looks=True),
     Row(206, queue.SteerBatch, ANYBODY, ORDER),
     Row(207, queue.AskAbout, ANYBODY, QUESTION, looks=True),
@@ -246,6 +250,7 @@ ROWS = {row.kind: row for row in TABLE}
 CONTROL = Codec({**ITEMS, **{row.number: row.kind for row in TABLE}}, MAX_CONTROL_BYTES)
 LOOKING = frozenset(row.kind for row in TABLE if row.looks)
 """The read-only requests, which `omview --look` may send."""
+NEW_WORK = frozenset(row.kind for row in TABLE if row.new_work)
 ORDERS = frozenset(row.kind for row in TABLE if row.nature is ORDER)
 """The requests that outlive their caller."""
 FOLLOWING = frozenset((calls.Cancel, terminal.Consumed))

@@ -11,8 +11,8 @@ class Hello(msgspec.Struct, frozen=True):
     """First frame of a front end."""
 
     proto: int = PROTO
-    version: str = ""  # of omview, in the engine's answer; the first engines did not tell
-    knows: int = 0  # as in `NodeInfo`, in the engine's answer; told from `KNOWS_BATCHES` on
+    version: str = ""  # of omview, in the engine's answer
+    knows: int = 10  # as in `NodeInfo`
 
 
 class Text(msgspec.Struct, frozen=True):
@@ -31,7 +31,7 @@ class Failed(msgspec.Struct, frozen=True):
     kind: str
     text: str
     hint: str = ""
-    code: str | None = None  # `OmError.code`; an older engine sends none
+    code: str | None = None  # `OmError.code`
     missing: str = ""  # as in `OmError`
     node: str = ""
 

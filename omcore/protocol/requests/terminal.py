@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore import older_wording
 from omcore.types import JobId
 from omcore.types.input_mark import ByteCount, InputMark
 
@@ -141,10 +140,5 @@ class JobEnded(msgspec.Struct, frozen=True):
 
     status: int | None
     text: str = ""
-    saved: bool | None = None  # in a file, which `text` names
+    saved: bool = False  # in a file, which `text` names
     silenced: bool = False  # its node has been silent for so long that it may be started again
-
-    def __post_init__(self) -> None:
-        """Supply what an older engine has not sent."""
-        if self.saved is None:
-            msgspec.structs.force_setattr(self, "saved", older_wording.is_saved(self.text))

@@ -63,6 +63,7 @@ class Placement:
             if not may_go(wishes, self._context.cluster.number(found), names):
                 raise UsageError(f"The job's placement rules exclude {word}.", "See its --only and --not.")
             self._context.refuse_lost(found)
+            self._context.refuse_other_release(found)
             return found
         ranked = [one for one in self._ranked(mem_bytes) if may_go(wishes, one[0].number, names)]
         if not ranked:

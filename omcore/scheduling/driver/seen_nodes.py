@@ -27,7 +27,7 @@ def seen_nodes(
         if sample is None or age_s is None:
             continue
         info = cluster.infos[cluster.numbers[number]]
-        why_not = no_guests(info)
+        why_not = no_guests(context, info)
         if state is not NodeState.UP:
             why_not = f"it is {state.value}"
         elif info.settings.quiet:

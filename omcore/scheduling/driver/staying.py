@@ -21,7 +21,7 @@ from omcore.protocol import messages, requests
 from omcore.runtime.peer_text import said_by
 from omcore.scheduling.driver.busy_processes import BusyProcesses
 from omcore.scheduling.driver.seen_nodes import seen_nodes
-from omcore.types import KNOWS_STEERING, JobId, NodeId
+from omcore.types import JobId, NodeId
 from omcore.types.jobs import LEAVES, Staying
 
 TELL_AFTER_S, LOOK_S, ANSWER_S = 30.0, 3.0, 5.0
@@ -99,9 +99,8 @@ class StayReasons:
         copy = self._jobs.copies.get(job)
         if copy is None or copy.pod is None or copy.pod.has_deputies or (home := copy.home()) is None:
             return
-        if (info := self._context.cluster.infos.get(home)) and info.knows >= KNOWS_STEERING:
-            with contextlib.suppress(OmError):  # `omview why` still has it
-                await self._context.ask(home, messages.Stays(job, reason.why, reason.hint), messages.Nothing, ANSWER_S)
+        with contextlib.suppress(OmError):  # `omview why` still has it
+            await self._context.ask(home, messages.Stays(job, reason.why, reason.hint), messages.Nothing, ANSWER_S)
 
     def heard(self, sender: NodeId, told: messages.Stays) -> None:
         """Write a runner's reason on the job's terminal.  Pipes and files get none: they hold the job's own output."""

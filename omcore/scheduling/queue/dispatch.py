@@ -27,7 +27,7 @@ from omcore.language.job_settings import numbers
 from omcore.protocol.messages import MOST_LASTS_S, Reserve, Reserved, Unreserve
 from omcore.runtime.node_views import node_views
 from omcore.runtime.user_shares import Bucket
-from omcore.types import KNOWS_QUEUE, Actor, JobId, JobWishes, NodeId, NodeState, NodeView, Resources, replace
+from omcore.types import Actor, JobId, JobWishes, NodeId, NodeState, NodeView, Resources, replace
 
 ASK_S, LOOK_S, AGAIN_S, QUESTIONS_PER_S = 3.0, 3.0, 10.0, 10.0
 HOLD_S, HOLD_MORE_S = 1.0, 120.0
@@ -344,6 +344,4 @@ def why_closed(node: NodeView) -> str:
         return "is drained" if node.info.settings.drain else "forbids user namespaces" * node.info.forbids_pods
     if node.state is not NodeState.UP:
         return "is not responding"
-    if node.info.knows < KNOWS_QUEUE:
-        return "has an older omview"
     return "is set to quiet" if node.info.settings.quiet else node.why_not.removeprefix("it ")

@@ -27,7 +27,6 @@ from omcore.scheduling.queue.stalls import with_stalls
 from omcore.scheduling.queue.store import Chunk, Settings, Summary
 from omcore.scheduling.queue.task_choice import LOOKED_AT, TaskChoice
 from omcore.types import (
-    KNOWS_STEERING,
     JobId,
     JobView,
     NodeId,
@@ -193,7 +192,7 @@ class StoredQueueEntry(Queued):
         elif settings.is_list:
             spec = task_lines.spec_of(spec, settings.shell_command, task.number, task.command)
             spec = replace(spec, name=series.name_of(self.name, task), programs=self._programs(task))
-            if self._short and self.counts["waiting"] and series.is_possible(shared.jobs, spec, node):
+            if self._short and self.counts["waiting"] and series.is_possible(shared.jobs, spec):
                 spec, shared.series[job] = replace(spec, task=task.number), series.Series(node)
         self._unable.discard(name)
         granted = Granted(job, node, settings.wishes, settings.id, tuple(values.items()))
@@ -208,8 +207,7 @@ class StoredQueueEntry(Queued):
             self._unable.add(name)
             self._context.spawn(self._follow(task))  # after a timeout, the job may have started anyway
             raise
-        if self._context.cluster.infos[node].knows >= KNOWS_STEERING:  # an older node has not looked
-            self._choice.failing.started(name, spec.programs)
+        self._choice.failing.started(name, spec.programs)
         self._context.spawn(self._follow(task))
 
     def _may_start(self, running: int) -> bool:

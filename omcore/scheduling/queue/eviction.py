@@ -8,9 +8,9 @@ from omcore.decisions.admission import enough
 from omcore.errors import OmError
 from omcore.jobs.registry import Jobs
 from omcore.jobs.reservations import Reservations
-from omcore.protocol.messages import AskMove, MakeWay, Nothing
+from omcore.protocol.messages import MakeWay, Nothing
 from omcore.runtime.receipts import new_receipt
-from omcore.types import KNOWS_QUEUE, JobId, NodeId, replace
+from omcore.types import JobId, replace
 
 MOVE_AFTER_S = 5.0  # short jobs make room by ending
 AGAIN_S, AGAIN_MOST_S, LEAVE_S = 10.0, 600.0, 3600.0
@@ -71,7 +71,7 @@ class Evictions:
             if (copy := self._jobs.copies.get(asked.job)) and (home := copy.home()):
                 if not (home == self._context.me or self._context.is_up(home)):
                     return
-                await self._context.ask(home, self._question(asked, home), Nothing, LEAVE_S)
+                await self._context.ask(home, replace(asked, receipt=new_receipt()), Nothing, LEAVE_S)
         except OmError as error:
             if asked.may_suspend and asked not in self._failed:
                 name = self._jobs.records.about(asked.job).name or asked.job[:8]
@@ -80,9 +80,3 @@ class Evictions:
             self._failed[asked] = self._context.now() + pause_s, pause_s
         finally:
             self._leaving.discard(asked.job)
-
-    def _question(self, asked: MakeWay, home: NodeId) -> MakeWay | AskMove:
-        """Return the eviction request for a home.  An older home without a queue is asked to take the job back."""
-        if self._context.cluster.infos[home].knows >= KNOWS_QUEUE:
-            return replace(asked, receipt=new_receipt())
-        return AskMove(asked.job, home, receipt=new_receipt())

@@ -62,7 +62,7 @@ class Lending:
 
     async def _order(self, copy: LocalCopy, seconds: int) -> None:
         try:
-            with contextlib.suppress(OmError):  # it has ended, or its pod is of an older omview
+            with contextlib.suppress(OmError):  # it has ended
                 if pod := self._jobs.running_pod(copy.id):
                     await pod.pause(seconds)
         finally:

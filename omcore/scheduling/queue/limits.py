@@ -8,7 +8,6 @@ from omcore.scheduling.queue.dispatch import Demand, capacity
 from omcore.scheduling.queue.entries import Entries
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.store import ROW_BYTES
-from omcore.types import KNOWS_QUEUE
 from omcore.types.queue import LONGEST_COMMAND, MOST_TASKS
 from omcore.users.forbidding_nodes import check_some_allow_pods
 
@@ -23,10 +22,11 @@ def check_possible(shared: Shared, demand: Demand) -> None:
         return
     if not nodes:
         raise Refused("--on, --only and --not leave no node.", "Leave one of them out.")
-    if not (able := [node for node in nodes if node.info.knows >= KNOWS_QUEUE]):
-        raise Refused(f"The omview on {nodes[0].name} has no queue.", f"Update omview on {nodes[0].name}.")
-    check_some_allow_pods(able)
-    able = [node for node in able if not node.info.forbids_pods]
+    context = shared.jobs.context
+    if all(context.other_release(node.id) for node in nodes):
+        context.refuse_other_release(nodes[0].id)
+    check_some_allow_pods(nodes)
+    able = [node for node in nodes if not node.info.forbids_pods]
     nearest = min(able, key=lambda node: (demand.request - capacity(node)).share_of(demand.request))
     if demand.request - capacity(nearest):
         text = f"No node that it may use has {demand.request}; {nearest.name} can offer {capacity(nearest)}."

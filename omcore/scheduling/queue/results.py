@@ -20,7 +20,7 @@ from omcore.scheduling.queue import batch_store, large_output, result_store
 from omcore.scheduling.queue.entries import Entries
 from omcore.scheduling.queue.queued import Queued
 from omcore.scheduling.queue.store import Chunk, QueueStore
-from omcore.types import KNOWS_STEERING, JobId, JobView, NodeId
+from omcore.types import JobId, JobView, NodeId
 from omcore.users.rules import owns
 from omcore.users.visibility import FIGURES
 
@@ -117,8 +117,7 @@ class Results:
         known = {word for job in ours for word in (job.id, job.name)}
         if missing := tuple(word for word in words if word not in known):
             nodes = set(context.others()) - context.lost()
-            able = (node for node in nodes if context.cluster.infos[node].knows >= KNOWS_STEERING)
-            answers = await context.ask_all(able, messages.FindResults(missing), messages.Jobs, ANSWER_S)
+            answers = await context.ask_all(nodes, messages.FindResults(missing), messages.Jobs, ANSWER_S)
             for answer in answers.told.values():
                 yield answer.homes
 

@@ -24,7 +24,7 @@ from omcore.language.task_lines import command_of
 from omcore.protocol.frames import SERIES_S
 from omcore.protocol.messages import NextTask, TaskDone
 from omcore.scheduling.queue.store import Settings
-from omcore.types import KNOWS_STEERING, NodeId, RunSpec, TaskView, replace
+from omcore.types import NodeId, RunSpec, TaskView, replace
 
 SHORT_S = SERIES_S / 3
 """A list gets series while its latest task has succeeded within this time."""
@@ -35,10 +35,8 @@ def name_of(entry: str, task: TaskView) -> str:
     return f"{entry[: LONGEST - 8]}.{task.number}"
 
 
-def is_possible(jobs: Jobs, spec: RunSpec, node: NodeId) -> bool:
+def is_possible(jobs: Jobs, spec: RunSpec) -> bool:
     """Return whether such tasks may share a job.  A system engine charges its users' shares for whole jobs only."""
-    if jobs.context.cluster.infos[node].knows < KNOWS_STEERING:  # all its tasks would get the first one's number
-        return False
     try:
         network = network_options_for(spec, jobs.context.config.net)
     except UsageError:  # the default has changed since the list was queued; the job's start reports it

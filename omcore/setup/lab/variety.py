@@ -1,7 +1,6 @@
 """Makes the hosts of a lab differ as real machines do: in groups, hard limits, umask and time zone.
 
-Host N has N more groups than the machine, if root makes the lab.  Even the first has one, because older releases cannot
-move root's job without groups to an engine with some.  In all else the first host is like the machine.
+Host N has N more groups than the machine, if root makes the lab.  In all else the first host is like the machine.
 """
 
 from __future__ import annotations

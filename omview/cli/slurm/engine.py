@@ -10,9 +10,9 @@ import os
 import time
 from struct import Struct
 
-from omcore import errors
-from omcore.common import engine_socket
-from omcore.errors import EngineUnreachable, NotTrusted, OmError, UsageError
+from omcore import __version__, errors
+from omcore.common import engine_socket, releases
+from omcore.errors import EngineUnreachable, NotTrusted, OmError, Refused, UsageError
 from omview.cli.slurm.packing import packed, unpacked
 
 TYPE_CHECKING = False
@@ -24,7 +24,7 @@ LONGEST_REQUEST = 4 * 1024 * 1024
 ANSWER_S = 120.0
 _HEAD, _CREDENTIALS = Struct(">II"), Struct("3i")
 _WORTH_MSGSPEC = 300_000  # bytes of answers from which importing it is faster than decoding them here
-_MOST_HANG_UPS = 5  # an engine that does not know a request hangs up every time
+_MOST_HANG_UPS = 5  # an engine that cannot read a request hangs up every time
 
 
 class NoEngine(EngineUnreachable):
@@ -39,7 +39,7 @@ def ask(kind: str, request: dict[str, object], may_repeat: bool = True) -> list[
     frame = _frame(1, kind, request)
     deadline, hang_ups = time.monotonic() + engine_socket.PATIENCE_S, 0
     while True:
-        if (sock := _greeted()) is not None:
+        if (sock := _greeted(new_work=kind == "SubmitBatch")) is not None:
             try:
                 sock.sendall(frame)
                 return _decoded(_answers(sock))
@@ -47,7 +47,7 @@ def ask(kind: str, request: dict[str, object], may_repeat: bool = True) -> list[
                 hang_ups += 1
                 if not may_repeat or hang_ups == _MOST_HANG_UPS or isinstance(error, TimeoutError):
                     text = "The engine has not answered; it may have carried out the request."
-                    hint = "Look with squeue. If the engine is older than omview: omview serve --restart"
+                    hint = "Look with squeue."
                     raise EngineUnreachable(text, hint) from error
             finally:
                 sock.close()
@@ -71,8 +71,11 @@ def start() -> None:
     asyncio.run(connect())
 
 
-def _greeted() -> _socket.socket | None:
-    """Return a connection on which an engine has answered the greeting; None if none has."""
+def _greeted(new_work: bool) -> _socket.socket | None:
+    """Return a connection on which an engine has answered the greeting; None if none has.
+
+    Raises `Refused` for `new_work` if that engine is of an older release.
+    """
     for path in engine_socket.sockets():
         sock = _socket.socket(_socket.AF_UNIX, _socket.SOCK_STREAM)
         try:
@@ -80,11 +83,14 @@ def _greeted() -> _socket.socket | None:
             sock.settimeout(ANSWER_S)  # with a timeout, `connect` would fail while the engine's backlog is full
             _check_user(sock, path)
             sock.sendall(_frame(0, "Hello", {}))
-            _read(sock)
+            version = unpacked(_read(sock)[1:]).get("version", "")
         except OSError:
             sock.close()
-        else:
-            return sock
+            continue
+        if new_work and releases.rank(version) < releases.rank(__version__):
+            sock.close()
+            raise Refused(f"The engine of omview {version} still runs.", "To replace it: omview serve --restart")
+        return sock
     return None
 
 

@@ -30,8 +30,7 @@ PROGRAM = [sys.executable, "-m", "tests.support.scenes.stalls"]
 TREE = Path(__file__).parents[3]
 WAIT_S = 60
 STALLS = 4
-OLDER = {zmq.HEARTBEAT_IVL: 20, zmq.HEARTBEAT_TIMEOUT: 500, zmq.HEARTBEAT_TTL: 500}
-"""The heartbeats that older engines send, only faster."""
+HEARTBEATS = {zmq.HEARTBEAT_IVL: 20, zmq.HEARTBEAT_TIMEOUT: 500, zmq.HEARTBEAT_TTL: 500}
 
 
 class Echo:
@@ -106,10 +105,10 @@ def test_a_peer_hangs_up_while_the_event_loop_is_blocked_and_its_queue_is_full()
 
 
 @pytest.mark.parametrize("how", ["stopped", "blocked"])
-def test_an_older_engine_gives_up_on_a_stalled_one_whose_queue_is_full_of_its_heartbeats(how):
+def test_a_peer_gives_up_on_a_stalled_engine_whose_queue_is_full_of_its_heartbeats(how):
     with echoing(0.4) as echo:
         for number in range(STALLS):
-            with echo.connected(b"block" if how == "blocked" else b"%d" % number, OLDER) as (dealer, monitor):
+            with echo.connected(b"block" if how == "blocked" else b"%d" % number, HEARTBEATS) as (dealer, monitor):
                 if how == "stopped":
                     echo.process.send_signal(signal.SIGSTOP)
                     os.waitpid(echo.process.pid, os.WUNTRACED)

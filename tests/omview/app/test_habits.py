@@ -146,12 +146,6 @@ async def test_a_job_that_moves_with_a_loss_says_so_below_the_list() -> None:
         await shows(app, pilot, "can move, with a loss")
 
 
-async def test_an_engine_from_before_an_update_gets_no_request_that_it_does_not_know() -> None:
-    old = demo.node(1, info=replace(demo.node(1).info, knows=0))
-    async with running(demo.DemoClient(demo.view(nodes=(old,))), "3", "L") as (app, pilot):
-        await shows(app, pilot, "The engine is older than this app.")
-
-
 # ---- getting around
 
 

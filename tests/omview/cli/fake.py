@@ -135,6 +135,13 @@ class FakeClient(Client):
     async def snapshot(self) -> ClusterView:
         return self.view
 
+    async def about(self, *words: str) -> ClusterView:
+        ours = (job for job in self.view.jobs if job.home == self.view.number and {job.name, job.id} & set(words))
+        return replace(self.view, jobs=tuple(ours), moves=(), events=())
+
+    async def with_results(self, view: ClusterView, *words: str) -> ClusterView:
+        return view
+
     async def snapshots(self) -> AsyncIterator[ClusterView]:
         yield self.view
         for step in (Step.CHECK, Step.FREEZE, Step.DONE):

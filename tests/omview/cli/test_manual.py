@@ -16,10 +16,6 @@ from omview.cli.root import root
 
 PAGES = pages()
 README = (Path(__file__).parents[3] / "README.md").read_text("utf-8")
-RELEASED = """adopting all-users alternatives api app architecture balancing checkpoints cluster commands copy-ahead
-files filters from-openmosix glossary guide install json keys limits maintenance metrics moving network nfs performance
-processors queue recovery remote running saving security settings simulator slurm spread testing troubleshooting
-tutorial watching what-is-carried what-may-differ what-moves behaviour"""
 
 
 @pytest.mark.parametrize(
@@ -54,10 +50,6 @@ def test_the_guide_is_searched_first_and_the_design_is_not() -> None:
     assert [page for page, _ in search("firewall ports")][:2] == ["install", "cluster"]
     assert "BLAKE2b" in PAGES["security"]
     assert search("BLAKE2b") == []
-
-
-def test_every_released_topic_finds_its_page() -> None:
-    assert [name for name in RELEASED.split() if not topic(name)] == []
 
 
 def test_a_section_is_shown_with_its_subsections_only() -> None:

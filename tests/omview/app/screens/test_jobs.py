@@ -9,7 +9,7 @@ from omcore.handoff.home_end import GIVEN_UP
 from omcore.handoff.records import End, How
 from omcore.jobs.home.exit_messages import farewell, kind_of_end
 from omcore.language.query import parse
-from omcore.types import KNOWS_QUEUE, SAVED_STATUS, Gauges, JobState, NodeSettings, QueueView, Resources, replace
+from omcore.types import SAVED_STATUS, Gauges, JobState, NodeSettings, QueueView, Resources, replace
 from omview import commands
 from omview.commands import Situation
 from omview.keymap import in_force
@@ -163,17 +163,11 @@ async def test_reserved_cores_and_live_output_are_beside_the_details():
 
 
 async def test_a_new_job_can_be_queued():
-    node = demo.node(1, info=replace(demo.node(1).info, knows=KNOWS_QUEUE))
+    node = demo.node(1)
     client = demo.DemoClient(demo.view(nodes=(node,)))
     async with running(client, "R", "w", "tab", "down", "enter") as (app, pilot):
         await shows(app, pilot, "w is queued.")
         assert (client.specs[0].queue, client.specs[0].on) == (Resources(cores=1), "1")
-
-
-async def test_an_engine_without_a_queue_is_not_asked_to_queue():
-    async with running(demo.DemoClient(VIEW), "R", "tab") as (app, pilot):
-        await shows(app, pilot, "has no queue")
-        assert "start    at once" in text(app)
 
 
 async def test_the_details_say_why_tasks_cannot_be_read():

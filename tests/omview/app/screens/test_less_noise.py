@@ -2,8 +2,7 @@
 
 import pytest
 
-from omcore.types import DrainRow, DrainView, Leaving, replace
-from omview.dialogs.drain import summary
+from omcore.types import replace
 from omview.widgets import frame
 from omview.widgets.sheet import Sheet
 from tests.support import demo
@@ -40,8 +39,3 @@ async def test_help_begins_with_the_screens_and_the_way_out():
         await shows(app, pilot, "To begin")
         top = "".join(text(app).splitlines()[:12])
         assert all(words in top for words in ("the screens", "move a job", "quit"))
-
-
-def test_a_drain_takes_at_least_its_longest_freeze():
-    row = DrainRow(demo.job_id(1), "train", 1, 2, Leaving.WAITS, freeze_s=9.7)
-    assert "about 9.7 s" in summary("atlas", DrainView(1, "atlas", "drain", (row,), expected_s=9.2))
