@@ -1,8 +1,7 @@
 """The protocol between an engine and a deputy: frames of `protocol/frames.py` on a unix stream socket.
 
 The deputy greets with `HELLO`; the engine answers `ATTACHED` once it knows the job, and then frames flow both
-ways.  Offsets are absolute from the job's start, as everywhere.  Imported by the deputy as well: only `struct` may be
-imported here.
+ways.  Offsets are absolute from the job's start, as everywhere.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ K_HELLO = 32  # packed {"job", "offsets": [out, err, tty] already written; -1: n
 K_TYPED = 33  # frames.IN, bytes
 K_TYPED_EOF = 34  # frames.IN
 K_WROTE = 35  # frames.OUT: all before this offset is written
-K_SIGNALLED = 36  # frames.SIGNAL, again until K_SIGNAL_TAKEN; one byte from deputy.py
+K_SIGNALLED = 36  # frames.SIGNAL, again until K_SIGNAL_TAKEN
 K_WINDOW = 37  # frames.SIZE
 K_BROKEN = 38  # one byte, the stream: nobody reads it any more
 K_PIECE = 39  # a piece of `protocol/pieces.py`; in both directions, for an adopted program

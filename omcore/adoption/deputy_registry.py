@@ -37,7 +37,6 @@ log = logging.getLogger(__name__)
 ADOPTED = "adopted"
 SOCKET = "deputies.sock"
 TRACED_S = 10.0
-_EARLIER_DEPUTY = b"/deputystart.py"
 
 
 class Adopted(msgspec.Struct, frozen=True):
@@ -48,7 +47,7 @@ class Adopted(msgspec.Struct, frozen=True):
     place: str = ""  # the cgroup in which it is frozen
     back: tuple[tuple[int, str], ...] = ()  # (PID, cgroup.procs file) to which a rollback returns each process
     in_place: bool = False
-    boot: str = ""  # the boot in which the deputy was started; "" if unknown
+    boot: str = ""  # the boot in which the deputy was started
     nice: int | None = None  # of the program at its adoption
 
 
@@ -178,17 +177,11 @@ class DeputyRegistry:
                 del self._deputies[job]
                 continue
             home.launching = False
-            if self._of_this_boot(adopted):
+            if adopted.boot == self._jobs.incarnation.decode():
                 self.in_place(job, adopted)
             else:  # it went down with the machine, and the job runs on elsewhere
                 del self._deputies[job]
                 (self._jobs.homes_store.directory(job) / ADOPTED).unlink(missing_ok=True)
-
-    def _of_this_boot(self, adopted: Adopted) -> bool:
-        """Return whether the deputy was started during the current boot."""
-        if adopted.boot:
-            return adopted.boot == self._jobs.incarnation.decode()
-        return (now := stat(adopted.pid)) is not None and now.start == adopted.start  # an earlier version wrote it
 
     async def _roll_back(self, job: JobId, adopted: Adopted) -> None:
         """Roll back an adoption: discard the copy and resume the original program."""
@@ -229,8 +222,7 @@ def is_deputy_in_place(pid: int, start: int, job: JobId) -> bool:
             return False
         if job_behind(exe) == job:
             return True
-        of_part = words[0] == PART_DEPUTY.encode()
-        if job.encode() in words and (of_part or any(word.endswith(_EARLIER_DEPUTY) for word in words)):
+        if job.encode() in words and words[0] == PART_DEPUTY.encode():
             return True
         if not traced or time.monotonic() > until:
             return False

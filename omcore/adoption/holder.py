@@ -77,9 +77,7 @@ class Holder:
     def replace(self, call: ReplaceProgramCall) -> dict[str, object]:
         """Replace the program with its deputy.  On failure it is unchanged and still held."""
         self.tree.disarm()
-        path = call.get("name") or call["words"][0]
-        code, keeps = call.get("code", b""), call.get("keeps", [])
-        self.tree.replace(path, call["words"], call["environment"], code=code, keeps=keeps)
+        self.tree.replace(call["name"], call["words"], call["environment"], code=call["code"], keeps=call["keeps"])
         return {}
 
 

@@ -38,9 +38,7 @@ def describe(surroundings: Surroundings, history: str) -> AdoptedTree:
     channels = [[one.fd, "in" if one.reads else "out", one.inode, 0, 0, b""] for one in surroundings.further_pipes]
     relay = {"shared": surroundings.shares_pipe, "channels": channels}
     seekable = list(surroundings.seekable) if surroundings.traps_seeks else []
-    return AdoptedTree(
-        tty=tty, key=key, names=names(surroundings), history=history, relay=relay, keyboard=True, seekable=seekable
-    )
+    return AdoptedTree(tty=tty, key=key, names=names(surroundings), history=history, relay=relay, seekable=seekable)
 
 
 def finish(

@@ -47,7 +47,7 @@ def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: 
     last = choose_first(procfs.pids(), (LOWEST, limit()), Random())  # the next ones here are for others
     own = {"last": last, "papers": credentials, "relay": relay_state(found, tree), "processor": tree["history"]}
     own["is_adopted"] = True
-    if seekable := tree.get("seekable"):
+    if seekable := tree["seekable"]:
         own[deputy_files.ENTRY] = {"files": seekable}
     if root.pid in carried.asleep:
         own["stopped"] = int(signal.SIGTSTP)
@@ -63,8 +63,8 @@ def relay_state(found: list[procfs.Stat], tree: AdoptedTree) -> dict[str, object
         pty = outsider.terminal(root.pid, tty[0], tree["key"], root.pid if front in (0, root.pgid) else front)
         if not front:  # the terminal has the mode of the shell, or of another program
             pty[1] = in_line_mode(pty[1])
-        keyboard = [0, pty[1]] if tree.get("keyboard") else None
-    return outsider.streams_at_rest(tty, tree["names"], pty) | tree.get("relay", {}) | {"keyboard": keyboard}
+        keyboard = [0, pty[1]]
+    return outsider.streams_at_rest(tty, tree["names"], pty) | tree["relay"] | {"keyboard": keyboard}
 
 
 def front_group(found: list[procfs.Stat]) -> int:

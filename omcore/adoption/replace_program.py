@@ -28,21 +28,20 @@ def seize(task: dict[str, Any]) -> str:
     if machine is None:
         return f"this processor architecture is not supported: {os.uname().machine}"
     hold = Seizure(task["root"], task["pids"], task["uid"])
-    exits, code = Exits(), task.get("code", b"")
+    exits = Exits()
     try:
         hold.take(task["freeze"])
         exits.find({pid: procfs.maps(pid) for pid in hold.pids}, None)
         exits.disarm_original(frozen=False)
-        hold.replace(task["path"], task["argv"], task["env"], machine, code=code, keeps=task.get("keeps", []))
+        hold.replace(task["path"], task["argv"], task["env"], machine, code=task["code"], keeps=task["keeps"])
     except (SeizeError, OSError) as error:
         exits.arm()
         hold.leave()
         return str(error) or "it cannot be traced"
-    hold.drop_signals(task.get("signals", []))
+    hold.drop_signals(task["signals"])
     hold.kill_others()
     _move_back(task["root"], task["cgroups"])
-    if code:
-        hold.run_until_named(machine)
+    hold.run_until_named(machine)
     hold.leave()
     return ""
 

@@ -115,7 +115,7 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
         regions=surroundings.regions,
         rootless=question.rootless,
     )
-    of_trapping = trapping.prepare(surroundings, findings, question.traps) if surroundings.worker else []
+    of_trapping = trapping.prepare(surroundings, findings) if surroundings.worker else []
     forwards_streams = surroundings.worker and not surroundings.for_files
     if forwards_streams:
         links = {f"socket:[{inode}]" for inode in surroundings.relayed}

@@ -16,21 +16,16 @@ from omcore.shim.processor.debuggers import why_untraceable
 from omcore.shim.trapped import call_filter
 from omcore.types import Check
 
-_UPDATE = "Update omview on all nodes, and start the job again."
 _WHOLE = "Move all of the job."
 
 
-def prepare(surroundings: Surroundings, findings: Findings, possible: bool) -> list[Check]:
-    """Note the decision in both, take the files that stay out of them, and return the warnings.
-
-    `possible`: the job's pod and all nodes can trap calls.
-    """
+def prepare(surroundings: Surroundings, findings: Findings) -> list[Check]:
+    """Note the decision in both, take the files that stay out of them, and return the warnings."""
     if surroundings.regions:  # the tracer would have to wait for pages; the user has accepted the differences
         return []
-    why = _obstacle(surroundings.pids) if possible else "its job or a node has an older omview"
-    if why:
+    if why := _obstacle(surroundings.pids):
         text = f"its calls that depend on the node cannot be trapped: {why}"
-        return [Check.warning(UNTRAPPED, text, _WHOLE if possible else _UPDATE)]
+        return [Check.warning(UNTRAPPED, text, _WHOLE)]
     surroundings.trapped = findings.trapped = True
     try:
         locked, in_turns = kept_files.locked(surroundings.pids), _in_turns(surroundings)

@@ -1,4 +1,4 @@
-"""Passes on the exit status of a program that this process stands in for.  Deputies load it, so it imports little."""
+"""Passes on the exit status of a program that this process stands in for."""
 
 import _signal  # type: ignore[import-not-found]  # `signal` would bring 1 MiB of enumerations
 import os

@@ -175,7 +175,7 @@ class Server:
 def serve(task: dict[str, Any]) -> None:
     """Listen, print the port, and serve home's files."""
     try:
-        listener = listen_first(task["listen"][0], task.get("ports", ()), CALLERS)
+        listener = listen_first(task["listen"][0], task["ports"], CALLERS)
     except OSError as error:
         print(json.dumps({"failed": error.strerror or str(error)}), flush=True)
         return

@@ -89,7 +89,7 @@ class Borrowed:
         link, *mounts = handed
         directories = holdings.working_directories(pids)
         try:
-            for place, mount in zip(_places(), mounts, strict=False):  # an older pod lends fewer
+            for place, mount in zip(_places(), mounts, strict=True):
                 syscalls.attach_mounts(mount, place)
                 self._mounted.append(place)
             self.lender, self.link = lender, os.dup(link)

@@ -2,7 +2,6 @@
 
 A frame is `length u32 | kind u8 | payload`, little endian; `length` counts the payload.  Data frames carry raw
 bytes after a fixed head, at most `MAX_DATA`; the rare control frames carry a packed value (see `pack`).
-Imported by the shim as well: only `struct` may be imported here.
 """
 
 from __future__ import annotations

@@ -53,8 +53,8 @@ class Shared:
 
         `trapped`: the state of its trapped calls, except for what concerns files; None if they are not to be trapped.
         """
-        carried, relayed = call["names"], call.get("relayed", [])
-        in_turns, locked = call.get("in_turns", []), kept_files.locked(pids) if trapped else set()
+        carried, relayed = call["names"], call["relayed"]
+        in_turns, locked = call["in_turns"], kept_files.locked(pids) if trapped else set()
         kept: list[list[Any]] = []
         memory = self._memory(pids)
         for _, text in holdings.obstacles(pids, away=False):

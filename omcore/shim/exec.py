@@ -42,10 +42,10 @@ def prepared(run: dict[str, Any]) -> dict[str, Any]:
 
 def launch_task(run: dict[str, Any], relay: Relay, launcher: Launcher) -> int:
     """Start a task without a fork of this Python; return its PID, or 0 if it is left to `start_job`."""
-    if not run.get("batch") or relay.pty or run.get("descriptors"):
+    if not run["batch"] or relay.pty or run["descriptors"]:
         return 0
     try:
-        for name in run.get("programs", ()):
+        for name in run["programs"]:
             _require(name, run["env"], run["cwd"])
     except (OSError, ValueError):
         return 0
@@ -62,7 +62,7 @@ def start_job(
 
     With `stopped`, the program is stopped by SIGSTOP before its first instruction.
     """
-    descriptors = run.get("descriptors", [])
+    descriptors = run["descriptors"]
     for one in descriptors:
         if one["kind"] in ("in", "out"):
             relay.channels.add(one["number"], one["kind"])
@@ -117,7 +117,7 @@ def _become_job(run: dict[str, Any], relay: Relay, hardening: Hardening, step: l
     resource.setrlimit(resource.RLIMIT_CORE, hardening.core)
     files = [limit for limit in run["limits"] if limit[0] == resource.RLIMIT_NOFILE]
     _limits([limit for limit in run["limits"] if limit not in files], step)
-    first_process.take_settings(dict(run.get("settings", ())))
+    first_process.take_settings(dict(run["settings"]))
     step[:] = ["cwd", run["cwd"]]
     os.chdir(run["cwd"])
     os.umask(run["umask"])
@@ -125,12 +125,12 @@ def _become_job(run: dict[str, Any], relay: Relay, hardening: Hardening, step: l
     step[:] = ["setup", ""]
     if hardening.userns:
         syscalls.give_up_privileges()
-    if run.get("descriptors"):
+    if run["descriptors"]:
         first_process.take_descriptors(run["descriptors"], relay.channels, report)
         first_process.take_files(run["descriptors"], step)
     _limits(files, step)  # only now: a descriptor may be above it
-    syscalls.reset_signals(run.get("ignored", ()), run.get("blocked", ()))
-    for name in run.get("programs", ()):
+    syscalls.reset_signals(run["ignored"], run["blocked"])
+    for name in run["programs"]:
         step[:] = ["exec", name]
         _require(name, run["env"])
     step[:] = ["exec", run["command"][0]]

@@ -23,10 +23,10 @@ class ShippedFiles:
     """The shipped files of a job, from `config["files"]`: {"store", "covers", "binds"}; empty for most jobs."""
 
     def __init__(self, files: dict[str, Any]) -> None:
-        self._covers: list[str] = files.get("covers", [])
+        self._covers: list[str] = files["covers"]
         self._binds: list[tuple[int, str]] = []
-        store = files.get("store", "")
-        for name, target in files.get("binds", []):
+        store = files["store"]
+        for name, target in files["binds"]:
             fd = os.open(os.path.join(store, name), os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
             self._binds.append((fd, target))
         self.old = OldLibraries(self._binds)

@@ -400,8 +400,8 @@ def serve(config: dict[str, Any], listener: int, pages: int) -> None:
     try:
         held = lock(config["directory"], config["lock"])
         host, hardening = enter(config)
-        pod = Pod(host, hardening, config["kdat"], pages, held, kind_of(config.get("processor", "")))
-        loop = Loop(pod, listener, hardening.userns, config.get("spool", ""))
+        pod = Pod(host, hardening, config["kdat"], pages, held, kind_of(config["processor"]))
+        loop = Loop(pod, listener, hardening.userns, config["spool"])
         syscalls.listen(listener)
         syscalls.listen(pages)
         null = os.open("/dev/null", os.O_RDWR)

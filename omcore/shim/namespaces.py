@@ -126,7 +126,7 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     own_net = syscalls.CLONE_NEWNET if config["own_net"] else 0
     # The job's System V memory, queues and semaphores are its own: what another program holds cannot move with it.
     syscalls.unshare(syscalls.CLONE_NEWNS | syscalls.CLONE_NEWPID | syscalls.CLONE_NEWIPC | own_net)
-    if at_home := config.get("tap"):
+    if at_home := config["tap"]:
         tap.own_socket_table()
     if own_net:
         syscalls.raise_loopback()
@@ -139,10 +139,10 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     os.umask(0o077)
     # An automounter mounts in the node's namespace.  A slave gets those mounts, and passes none of its own back.
     syscalls.mount("none", "/", flags=syscalls.MS_REC | syscalls.MS_SLAVE)
-    if config.get("in_slurm") and "/tmp" in config["apart"]:
+    if config["in_slurm"] and "/tmp" in config["apart"]:
         own_root.replace_tmp()
     files = ShippedFiles(config["files"])
-    _mounts(config["masks"], uid, _shown_of_run(config.get("linked", []), at_home["names"] if at_home else None))
+    _mounts(config["masks"], uid, _shown_of_run(config["linked"], at_home["names"] if at_home else None))
     if config["apart"]:
         scratch.give(config["apart"], config["kept"])
     files.mount()

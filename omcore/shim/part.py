@@ -158,7 +158,7 @@ class Departure:
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
         try:
             with self.tree.undo:
-                if call.get("streamed"):
+                if call["streamed"]:
                     self._verdict = verdict.open_pipe(images)
                     self._pages = syscalls.connect_to(f"/proc/self/fd/{images}/{MEMORY_SOCKET}")
                 try:
@@ -199,11 +199,11 @@ class Departure:
 
     def _dump(self, call: SavePartCall, images: int, parent: int, waits: SemaphoreWaits) -> float | None:
         """Dump the part; None if a worker has finished its task while CRIU started."""
-        argv = [*call["argv"], *sockets.criu_words([task.pid for task in self.tree.tasks()], call.get("relayed", []))]
+        argv = [*call["argv"], *sockets.criu_words([task.pid for task in self.tree.tasks()], call["relayed"])]
         if self.shared and self.shared.keeper >= 0:  # CRIU would read shared memory in search of a build-id
             argv.append("--file-validation=filesize")
         criu = ScriptedCriu(argv, call["timeout"], pages=self._pages)
-        return self.tree.dump(criu, images, parent, call.get("patience", 1), lambda: not waits.any())
+        return self.tree.dump(criu, images, parent, call["patience"], lambda: not waits.any())
 
     def _finish(self, call: SavePartCall, images: int) -> int:
         """Convert the part's images for use in a pod; return their size."""
@@ -225,18 +225,18 @@ class Departure:
         network_paths.save(images, [task.pid for task in found if not task.ended], self.watch.changed())
         relay = {**outsider.streams_at_rest(tty, call["names"], pty), "shared": call["shared"]}
         own = {"last": call["first"], "relay": relay, "processor": self.history}
-        if call.get("streamed"):
+        if call["streamed"]:
             own |= {"streamed": True, "ahead": b""}
         size = self.tree.carried.save(images, found, self.tree.clock, own)
         if self.shared:
             living = [task.pid for task in found if not task.ended]
             trapped = {"times": CpuTimes([]).save(living), "clocks": [], "group": found[0].pgid}
-            self.shared.save(images, living, call, trapped if call.get("trapped") else None)
+            self.shared.save(images, living, call, trapped if call["trapped"] else None)
         return size
 
     def _replace(self, call: ReplacePartCall) -> dict[str, object]:
         """Replace the part with its deputy.  On failure the part is unchanged and still held."""
-        if self.shared or not os.path.exists(DEPUTY):  # the deputy of an older omview makes no calls
+        if self.shared or not os.path.exists(DEPUTY):  # a worker's deputy must be of the build of its wrappers
             _install_program(DEPUTY.encode(), call["program"])
         words = [word.encode() for word in (os.path.basename(DEPUTY), *call["words"])]
         self.tree.disarm()
@@ -249,7 +249,7 @@ class Departure:
         def replace() -> None:
             self.tree.replace(DEPUTY.encode(), words, looks, *then)
 
-        if call.get("on_verdict"):
+        if call["on_verdict"]:
             _install_program(_NO_PROGRAM, b"not a program\n")
             self.tree.keep(_NO_PROGRAM, words, looks)
             self._replace_later = replace

@@ -1,12 +1,12 @@
 """The calls that an engine makes to a pod's shim, and the phases of a pod.
 
-A running job keeps its shim through an update, and a field that an older engine may leave out is `NotRequired`.
+A running job keeps its shim through an update, so calls only gain fields, beginning with those of 0.2.0.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Literal, NotRequired, TypedDict
+from typing import Any, Literal, TypedDict
 
 Phase = Literal["empty", "running", "dumping", "frozen", "restoring", "restored", "ended"]
 
@@ -78,10 +78,10 @@ class DumpCall(CriuCall, ImagesCall):
     tcp: str
     lazy: bool
     scratch: Selection | None
-    ahead: NotRequired[bool]
-    streamed: NotRequired[bool]
-    verify: NotRequired[bool]
-    to_file: NotRequired[bool]
+    ahead: bool
+    streamed: bool
+    verify: bool
+    to_file: bool
 
 
 class RecordCall(Call):
@@ -92,9 +92,14 @@ class RecordCall(Call):
     room: int
 
 
-class Proof(TypedDict, total=False):
-    """How a restored copy is judged: see `Pod.restore` and `Pod.rehearse`."""
+class RestoreCall(CriuCall, ImagesCall):
+    """Restore a job, and leave it stopped.  `fetch` is the command of the page daemon of a lazy move.
 
+    `verify` to `destination` say how the copy is judged: see `Pod.restore` and `Pod.rehearse`.
+    """
+
+    fetch: list[str]
+    tested_criu: bool
     verify: bool
     last_copy: bool
     free_bytes: int
@@ -102,26 +107,19 @@ class Proof(TypedDict, total=False):
     destination: str
 
 
-class RestoreCall(CriuCall, ImagesCall, Proof):
-    """Restore a job, and leave it stopped.  `fetch` is the command of the page daemon of a lazy move."""
-
-    fetch: list[str]
-    tested_criu: NotRequired[bool]
-
-
 class PartCall(Call):
     """Fork the process that saves the part below `root`."""
 
     root: int
-    worker: NotRequired[bool]
-    memory: NotRequired[bool]
+    worker: bool
+    memory: bool
 
 
 class DeputiesCall(Call):
     """Report the states of these deputies, after resuming those in `wake`."""
 
     pids: list[int]
-    wake: NotRequired[list[int]]
+    wake: list[int]
 
 
 class WaiveCall(Call):
@@ -142,15 +140,15 @@ class SavePartCall(CriuCall, ImagesCall):
     first: int
     scratch: Selection
     wrappers: bytes
-    patience: NotRequired[int]
+    patience: int
     tty: list[int]
     key: str
     names: list[int | str]
     shared: bool
-    relayed: NotRequired[list[int]]
-    trapped: NotRequired[bool]
-    in_turns: NotRequired[list[str]]
-    streamed: NotRequired[bool]
+    relayed: list[int]
+    trapped: bool
+    in_turns: list[str]
+    streamed: bool
 
 
 class ReplacePartCall(Call):
@@ -158,7 +156,7 @@ class ReplacePartCall(Call):
 
     program: bytes
     words: list[str]
-    on_verdict: NotRequired[bool]  # only prepare that, and hold the part until its move is decided
+    on_verdict: bool  # only prepare that, and hold the part until its move is decided
 
 
 class AdoptedTree(TypedDict):
@@ -168,9 +166,8 @@ class AdoptedTree(TypedDict):
     key: str
     names: list[int | str]
     history: str
-    relay: NotRequired[dict[str, Any]]  # further entries for the state of its streams
-    seekable: NotRequired[list[int]]  # the streams in which its deputy seeks for it
-    keyboard: NotRequired[bool]  # its deputy follows the mode of its terminal
+    relay: dict[str, Any]  # further entries for the state of its streams
+    seekable: list[int]  # the streams in which its deputy seeks for it
 
 
 class SaveProgramCall(CriuCall, ImagesCall):
@@ -183,13 +180,13 @@ class SaveProgramCall(CriuCall, ImagesCall):
 
 
 class DeputyProgram(TypedDict):
-    """What replaces an adopted program.  Without `code`, as from an engine before 0.2, the first word is its path."""
+    """What replaces an adopted program."""
 
     words: list[bytes]
     environment: list[bytes]
-    name: NotRequired[bytes]  # of the file in memory
-    code: NotRequired[bytes]
-    keeps: NotRequired[list[list[int]]]  # see `Seizure.replace`
+    name: bytes  # of the file in memory
+    code: bytes
+    keeps: list[list[int]]  # see `Seizure.replace`
 
 
 class ReplaceProgramCall(Call, DeputyProgram):

@@ -47,8 +47,6 @@ from omcore.transfer.reports import Say, speaker
 from omcore.transfer.send import send
 
 _AGAIN_S = 0.05
-_DEFAULTS: dict[str, Any] = {"free_bytes": None, "streamed": False}
-"""The keys of a task that an engine which was started before an update does not send."""
 _TASKS = 100
 """Replace a worker after this many tasks, to limit memory leaks."""
 
@@ -99,7 +97,7 @@ def _work(engine: socket.socket) -> int:
     lines = Lines()
     threading.Thread(target=_listen, args=(reader, lines), daemon=True).start()
     for _ in range(_TASKS):
-        status = _do(_DEFAULTS | task, lines, say)
+        status = _do(task, lines, say)
         if status or not task["again"]:
             return status
         signal.signal(signal.SIGTERM, _cancelled)

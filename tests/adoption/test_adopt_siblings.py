@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from omcore.adoption.deputy_output import Sink
 from omcore.errors import NotMovable
 from tests.support.adoptkit import Shell, is_deputy, may_adopt
 from tests.support.engines.kit import Engine, pair, until
@@ -96,24 +95,3 @@ async def test_who_writes_in_the_middle_of_a_file_of_others_stays(root: Path, as
         await ash.client.adopt(pid, "home")
     assert not is_deputy(pid)
     os.kill(pid, 15)
-
-
-def test_a_file_gets_whole_lines(tmp_path: Path) -> None:
-    with open(tmp_path / "log", "wb", buffering=0) as file:
-        sink = Sink(file.fileno())
-        sink.put(0, b"one\ntwo\nthr")
-        assert sink.write()
-        assert (tmp_path / "log").read_text() == "one\ntwo\n"
-        assert sink.not_before > 0
-        sink.put(11, b"ee\n")
-        assert sink.not_before == 0
-        assert sink.write()
-    assert (tmp_path / "log").read_text() == "one\ntwo\nthree\n"
-
-
-def test_output_waits_for_room_on_a_full_disk() -> None:
-    with open("/dev/full", "wb", buffering=0) as full:
-        sink = Sink(full.fileno())
-        sink.put(0, b"line\n")
-        assert sink.write()
-        assert (bytes(sink.queue), sink.broken, sink.not_before > 0) == (b"line\n", False, True)

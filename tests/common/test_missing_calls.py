@@ -15,10 +15,6 @@ from tests.support.sources import ROOT, TREES
 
 SPELLINGS = {name: name for name in ALL_HAVE} | {"posix": "os", "_signal": "signal", "_socket": "socket"}
 WITHOUT_ADDITIONS = (
-    *(f"omcore/adoption/{name}.py" for name in ("deputystart", "deputy", "deputy_frames", "deputy_output")),
-    *(f"omcore/protocol/{name}.py" for name in ("frames", "input_window")),
-    "omcore/host/linux/raw_terminal.py",
-    "omcore/common/exit_status.py",
     "omcore/files/sftp_jail.py",
     "omcore/setup/remote/installer.py",
 )

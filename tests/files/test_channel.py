@@ -82,7 +82,7 @@ class Home:
         task = {
             "role": "serve", "listen": ["127.0.0.1", 0], "door": self.door, "key": self.key, "lease": str(self.lease),
             "hide": [], "sftp": [sys.executable, "-I", "-S", "-c", ECHO],
-            "hatch": f"\0{self.door}",
+            "ports": [], "hatch": f"\0{self.door}",
         }  # fmt: skip
         self.process = subprocess.Popen(WORKER, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert self.process.stdin is not None

@@ -5,10 +5,7 @@ sends `GIVE` itself, with the data if it changed any.  Each pod's messages about
 
 A worker's `WANT` carries one byte: how many of the following blocks it would take too.  The answer is then `GRANT` in
 place of `GIVE`.  Only blocks that no pod has are added, so fetching ahead never takes one from a neighbour.  A worker
-that has seen a `GRANT` returns unchanged blocks by `RELEASE`, many at once.
-
-An older keeper ignores that byte, and an older worker sends none.  A worker awaits every `GRANT` before it moves, so
-none is left in the socket for an older server.
+returns unchanged blocks by `RELEASE`, many at once.  It awaits every `GRANT` before it moves.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ class WorkerPager:
         self._outgoing: list[bytes] = []
         self._reading: Call | None = None
         self._writes = 0
-        self._gathering = self._may_release = False
+        self._gathering = False
         for region, size in saved["regions"]:
             os.ftruncate(store := os.memfd_create("blocks"), size)
             self.pager.add(region, store)
@@ -86,8 +86,8 @@ class WorkerPager:
             self._outgoing.append(directory.pack(WANT, block, bytes([self.pager.blocks.look_ahead(block)])))
             return
         store, offset = self.pager.stores[block[0]], block[1]
-        if changed or not self._may_release:
-            self._outgoing.append(directory.pack(GIVE, block, os.pread(store, BLOCK, offset) if changed else b""))
+        if changed:
+            self._outgoing.append(directory.pack(GIVE, block, os.pread(store, BLOCK, offset)))
         elif self._outgoing and self._outgoing[-1][0] == RELEASE and len(self._outgoing[-1]) < _FULL_RELEASE_BYTES:
             self._outgoing[-1] += directory.RELEASED.pack(*block)
         else:
@@ -117,7 +117,6 @@ class WorkerPager:
         elif kind == RECALL:
             self.pager.blocks.recall(block)
         elif kind == GRANT:
-            self._may_release = True
             granted, zeros = directory.GRANTED.unpack_from(data)
             self._take(block, data[directory.GRANTED.size :], granted)
             for at, one in enumerate(directory.following(block, granted)):

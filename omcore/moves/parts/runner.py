@@ -289,7 +289,7 @@ class PartRunner:
             if part in self._leavers and self._leavers[part].whole == question.job:
                 await self._finish(part)
         pids = [pid for _, pid in question.parts]
-        states, _ = await self._pod(question.job, sender).deputies(pids, list(question.wake))
+        states = await self._pod(question.job, sender).deputies(pids, list(question.wake))
         alone = tuple(pid for pid, state in zip(pids, states, strict=False) if state == STOPPED_ALONE)
         return DeputyStates(states.replace(STOPPED_ALONE, "T"), alone)
 

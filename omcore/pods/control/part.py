@@ -62,7 +62,7 @@ class HolderLine:
         for traceback in answer.get("bugs", [])[:_MOST_BUGS]:
             log_bug(self._directory, str(traceback))
         log, code = answer["log"], failure_code(answer)
-        hint = IN_A_MOMENT if code == TRANSIENT else answer.get("hint", "")
+        hint = IN_A_MOMENT if code == TRANSIENT else answer["hint"]
         sentence, hint = explain(log) if log else (answer["text"], hint)
         raise CheckpointFailed(sentence, hint, "\n".join(last_errors(log)[-8:]), code=code)
 

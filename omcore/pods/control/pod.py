@@ -88,7 +88,6 @@ from omcore.shim.protocol import (
     PartCall,
     PauseCall,
     Phase,
-    Proof,
     RecordCall,
     RestoreCall,
     Selection,
@@ -157,16 +156,12 @@ class Pod:
         self.stopped = 0  # signal that stopped the root; 0: it runs
         self.status: int | None = None
         self.fetching = False  # it was restored lazily, and its memory is not all here
-        self._knows_streaming = False
-        self.copies_ahead = False  # False for the shim of an older omview
         self.has_deputies = False  # a process has left its job
         self.paused = False  # frozen so that the machine's owner can work
-        self.knows_workers = self.knows_paging = self.knows_traps = False  # False for the shim of an older omview
-        self._knows_groups = False
         self.is_worker = False
         self.lender = ""  # the job whose /tmp this worker has mounted
         self._handing = asyncio.Lock()  # the shim takes only the newest connection for descriptors
-        self.history = ""  # of the job's processors; the shim of an older omview keeps none
+        self.history = ""  # of the job's processors
         self.stranded = False  # a thread is held at an instruction that this processor lacks
         self.awaited = ""  # the programs in the background of a task whose root has ended
         self.unprotected = ""  # which of the job's changes to files a restart could not undo
@@ -314,7 +309,7 @@ class Pod:
             self.phase = "ended"
             self.status = ended["status"]
             self.root_pid = 0
-            self._on_event(Ended(ended["status"], ended["totals"], ended.get("lost", False), ended.get("task", 0)))
+            self._on_event(Ended(ended["status"], ended["totals"], ended["lost"], ended["task"]))
         elif kind == frames.K_TASK_DONE:
             done = frames.unpack(payload)
             self._on_event(TaskSucceeded(done["task"], done["out"], done["err"]))
@@ -331,28 +326,22 @@ class Pod:
         # ended only with the event Ended, which comes after all output
         self.phase = state["phase"] if state["phase"] != "ended" or self.phase == "ended" else "running"
         self.stopped = state["stopped"]
-        self._knows_streaming = state.get("streamed", False)
-        self.copies_ahead = state.get("remaps", False)  # a shim that knows only "ahead" can miss writes
-        self.paused = state.get("paused") is True
-        self.has_deputies = state.get("deputies", False)
-        self.knows_workers = state.get("workers", False)
-        self.knows_paging = state.get("paging", False)
-        self.knows_traps = state.get("traps", False)
-        self._knows_groups = state.get("groups", False)
-        self.is_worker = state.get("is_worker", False)
-        self.lender = state.get("lender", "")
-        self._learn_history(state.get("processor", ""))
+        self.paused = state["paused"]
+        self.has_deputies = state["deputies"]
+        self.is_worker = state["is_worker"]
+        self.lender = state["lender"]
+        self._learn_history(state["processor"])
         self.tty = tuple(state["tty"])
         for name, (made, acked, _) in state["streams"].items():
             self.counters.made[name] = made
             self.counters.acked[name] = acked
-        self.counters.began = state.get("began", {})  # a shim of an earlier version has none
+        self.counters.began = state["began"]
         self.counters.taken = state["taken"]
         self.counters.signals_taken = state["signals"]
         self._key = state["key"]
         self._userns = state["userns"]
         fetched = self.fetching
-        self.fetching = state.get("fetching", False)
+        self.fetching = state["fetching"]
         if fetched and not self.fetching and state["phase"] == "running":
             self._on_event(Whole())  # the last page arrived while no engine was connected
         if state["root"] != self._inner_root or not self.root_pid:
@@ -384,8 +373,8 @@ class Pod:
 
         The job's other process groups get the signal `others`.
         """
-        signum |= frames.ALONE if alone and self.knows_workers else 0
-        more = bytes([others]) if 0 < others <= 64 and self._knows_groups else b""
+        signum |= frames.ALONE if alone else 0
+        more = bytes([others]) if 0 < others <= 64 else b""
         self.link.write(frames.frame(frames.K_SIGNAL, frames.SIGNAL.pack(seq, signum) + more))
 
     def close_output(self, stream: str) -> None:
@@ -462,7 +451,7 @@ class Pod:
         return [os.dup(self.link.pidfd), *handed]
 
     async def before_freeze(self) -> None:
-        """Let the shim record the system calls that a cgroup freeze would hide.  Older shims decline, harmlessly."""
+        """Let the shim record the system calls that a cgroup freeze would hide."""
         await self.link.call(Call(op="before_freeze"))
 
     async def quick_images(self) -> int:
@@ -594,13 +583,13 @@ class Pod:
         if not answer["ok"]:
             raise pod_error(answer)
 
-    async def deputies(self, pids: list[int], wake: list[int]) -> tuple[str, bool]:
+    async def deputies(self, pids: list[int], wake: list[int]) -> str:
         """Return the state letters of the deputies with these PIDs in the job, "X" for none; raises OmError.
 
-        Those in `wake` are resumed if they have stopped like their parts.  Also returns whether the pod can do that.
+        Those in `wake` are resumed if they have stopped like their parts.
         """
         answer = await self._checked_call(DeputiesCall(op="deputies", pids=pids, wake=wake))
-        return str(answer["states"]), answer.get("wakes") is True
+        return str(answer["states"])
 
     async def merge(self, images: Path) -> tuple[str, ...]:
         """Give the running job the scratch files of a part that has ended; returns notices for the user."""
@@ -641,16 +630,26 @@ class Pod:
         must have been compared.  `free_bytes`: what a streamed job may take beside the memory that has arrived.
         Raises CheckpointFailed; the pod is then empty again, but better retired.
         """
-        return await self._restore(images, timeout, Proof(verify=verify, last_copy=last_copy, free_bytes=free_bytes))
+        return await self._restore(images, timeout, verify=verify, last_copy=last_copy, free_bytes=free_bytes)
 
     async def rehearse(self, images: Path, timeout: float, destination: str = "") -> None:
         """Restore a job, compare it with the original, and empty the pod again.  Raises CheckpointFailed.
 
         `destination`: the kind of processor that the copy must fit.
         """
-        await self._restore(images, timeout, Proof(rehearsal=True, destination=destination))
+        await self._restore(images, timeout, rehearsal=True, destination=destination)
 
-    async def _restore(self, images: Path, timeout: float, proof: Proof) -> float:
+    async def _restore(
+        self,
+        images: Path,
+        timeout: float,
+        *,
+        verify: bool = False,
+        last_copy: bool = False,
+        free_bytes: int = 0,
+        rehearsal: bool = False,
+        destination: str = "",
+    ) -> float:
         try:
             stdio = await asyncio.to_thread(read_stdio, images)  # another node wrote it: it may be big
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
@@ -664,7 +663,11 @@ class Pod:
             fetch=fetch,
             timeout=_seconds(timeout),
             tested_criu=self._has_tested_criu,
-            **proof,
+            verify=verify,
+            last_copy=last_copy,
+            free_bytes=free_bytes,
+            rehearsal=rehearsal,
+            destination=destination,
         )
         answer = await self._checked_call(call)
         self.told = tuple(answer["told"])
@@ -676,8 +679,8 @@ class Pod:
         Raises CheckpointFailed.
         """
         answer = await self._checked_call(ImagesCall(op="bring", images=str(images)))
-        self.brings_files = answer.get("no_files") is not True
-        return 0 if answer.get("empty") is True else int(answer["bytes"])
+        self.brings_files = not answer["no_files"]
+        return 0 if answer["empty"] else int(answer["bytes"])
 
     async def resume(self) -> None:
         """Resume the restored job.  Raises CheckpointFailed if it is not restored."""
@@ -695,8 +698,8 @@ class Pod:
 
     @property
     def can_stream(self) -> bool:
-        """Whether the shim and this node's CRIU can send memory without storing it."""
-        return self._knows_streaming and self._has_tested_criu
+        """Whether this node's CRIU can send memory without storing it."""
+        return self._has_tested_criu
 
     def _need_criu(self) -> Criu:
         if self.criu is None:
@@ -721,7 +724,7 @@ def read_stdio(images: Path) -> Stdio:
     tcp = state.get("tcp", "")
     if tcp not in TCP:
         raise ValueError("its TCP mode is unknown")
-    # Paths only where the job has just left a process of this node; an engine that does not know them refuses them.
+    # Paths only where the job has just left a process of this node.
     inodes = tuple(name if isinstance(name, str) else int(name) for name in relay["inodes"])
     return Stdio(tuple(relay["tty"]), inodes, key, at_end, tcp, state.get("lazy") is True)
 
@@ -731,9 +734,8 @@ def _seconds(timeout: float) -> int:
 
 
 def _family(payload: bytes) -> Family:
-    fields = [*msgspec.convert(frames.unpack(payload), list), None, None][:6]  # an older pod reports fewer
     kinds = tuple[bool, int, bytes, str, PartStop | None, RootEnd | None]
-    forked, count, signals, killed, stop, end = msgspec.convert(fields, kinds)
+    forked, count, signals, killed, stop, end = msgspec.convert(frames.unpack(payload), kinds)
     if end and not (-128 < end.status < 256 and all(0 <= number < 1 << 63 for number in end.printed)):
         end = None
     if stop and not all(0 <= number < 1 << 63 for number in (stop.signum, stop.sig_taken, *stop.printed)):

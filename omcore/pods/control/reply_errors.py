@@ -6,7 +6,6 @@ import errno
 import os
 from typing import Any
 
-from omcore import older_wording
 from omcore.common.text import clean
 from omcore.errors import (
     BUG,
@@ -55,12 +54,7 @@ def failure_code(answer: dict[str, Any]) -> str:
     """Return `OmError.code` for a shim's reply to a call that has failed."""
     if answer.get("bug"):
         return BUG
-    if answer.get("log"):
-        transient = is_transient(answer["log"])
-    elif "transient" in answer or "momentary" in answer:
-        transient = bool(answer.get("transient") or answer.get("momentary"))
-    else:
-        transient = older_wording.is_transient(answer.get("hint", ""))
+    transient = is_transient(answer["log"]) if answer["log"] else answer["transient"]
     return TRANSIENT if transient else ""
 
 
@@ -85,6 +79,6 @@ def checkpoint_error(answer: dict[str, Any]) -> CheckpointFailed:
     if not log:
         return CheckpointFailed(answer["text"], answer["hint"], code=code)
     sentence, hint = explain(log)
-    if answer["late"] if "late" in answer else older_wording.criu_was_late(answer["text"]):
+    if answer.get("late"):
         sentence = answer["text"]
     return CheckpointFailed(sentence, hint, log, in_criu=True, code=code)

@@ -103,7 +103,7 @@ class Reply(msgspec.Struct, frozen=True):
     known: bool = True  # the relay has that gateway or carrier
     connected: bool = False  # the carrier has a line
     door: HomeDoor | None = None
-    code: str | None = None  # `OmError.code`; an older relay sends none
+    code: str | None = None  # `OmError.code`; None without an error
 
 
 Order = Open | Admit | Settle | End | Carry | Knock | Greet | Join | Cut | Leave

@@ -13,7 +13,6 @@ from pathlib import Path
 
 import msgspec
 
-from omcore import older_wording
 from omcore.errors import PodError, Refused
 from omcore.host.forking.client import standalone
 from omcore.pods.control.spawn import short_name
@@ -74,8 +73,7 @@ class Relays:
             raise PodError("the relay of the job's network does not answer", f"See {self._log}.") from error
         reply = msgspec.msgpack.decode(said, type=Reply) if said else Reply("its relay failed", f"See {self._log}.")
         if reply.error:
-            code = older_wording.error_code(reply.error, reply.hint) if reply.code is None else reply.code
-            raise Refused(reply.error, reply.hint, code=code)
+            raise Refused(reply.error, reply.hint, code=reply.code or "")
         return reply
 
     def _start(self, account: Account | None) -> None:

@@ -73,14 +73,14 @@ class Launcher:
 
 def _steps(run: dict[str, Any], hardening: Hardening) -> list[str]:
     limits = [(resource.RLIMIT_CORE, *hardening.core), *run["limits"]]
-    blocked = (number for number in run.get("blocked", ()) if number not in SIGNALS_OF_LIBC)
+    blocked = (number for number in run["blocked"] if number not in SIGNALS_OF_LIBC)
     steps: list[tuple[object, ...]] = [("l", *limit) for limit in limits if limit[0] != resource.RLIMIT_NOFILE]
-    steps += _priorities(dict(run.get("settings", ())))
+    steps += _priorities(dict(run["settings"]))
     steps += ("d", run["cwd"]), ("u", run["umask"]), ("r",)
     if hardening.userns:
         steps.append(("g",))
     steps += [("l", *limit) for limit in limits if limit[0] == resource.RLIMIT_NOFILE]
-    steps.append(("s", _signal_mask(run.get("ignored", ())), _signal_mask(blocked)))
+    steps.append(("s", _signal_mask(run["ignored"]), _signal_mask(blocked)))
     return [str(word) for step in steps for word in step]
 
 

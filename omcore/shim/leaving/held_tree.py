@@ -51,7 +51,7 @@ def serve(line: int, handlers: dict[str, Callable[[Any], dict[str, object]]], fi
                     answer = {"ok": True, **handlers[call["op"]](call), "took": int((time.monotonic() - began) * 1e6)}
                 except Exception as error:
                     answer = failures.reply_to(error)
-                    answer |= {"momentary": answer["transient"], "bugs": failures.unsent}
+                    answer["bugs"] = failures.unsent
                 os.write(line, frames.frame(frames.K_REPLY, frames.pack(answer)))
     except (ConnectionError, frames.FrameError):
         return

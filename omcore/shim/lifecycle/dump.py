@@ -137,8 +137,8 @@ class Dumper:
                 raise Refused.for_now("its earlier output is still on the way to its home")
         self._parts.refuse_if_sharing()
         if files.scratch.apart and not call["scratch"]:
-            text = f"its files in {' and '.join(files.scratch.apart)} would stay behind: an engine is too old for them"
-            raise Refused(text, "Update omview at its home and at the destination.")
+            text = f"its files in {' and '.join(files.scratch.apart)} would stay behind"
+            raise Refused(text, "Move it to its home.")
         if _is_move(call):
             files.watch_directories()
             files.watch.work(FINISH_S)
@@ -180,13 +180,13 @@ class Dumper:
         terminal = job.relay.pty.key if job.relay and job.relay.pty else ""
         whole = WholeJob(call["tcp"], terminal, self._hardening.tap >= 0)
         with Transaction(job.tell_user) as dump:
-            carried = freezer.begin_dump(dump, whole, lazy, call.get("verify", False))
+            carried = freezer.begin_dump(dump, whole, lazy, call["verify"])
             lookups = carried.memory.lookups(job.root, found, self._has_failed, trapped=bool(job.tracer.trap))
             began = time.monotonic()  # this counts towards the freeze too
             pids = [task.pid for task in found]
             waits = interrupted_calls.Waits(pids, job.clock(), self.rounds.waits.lasting(), self._seen)
             self.rounds.waits, self._seen = interrupted_calls.Waits(), ()
-            skipping = Skipping(self.rounds.watches) if call.get("ahead") and not criu_calls.filtered(found) else None
+            skipping = Skipping(self.rounds.watches) if call["ahead"] and not criu_calls.filtered(found) else None
             self._criu.fetch_kdat()
             carried.look_while_running(found)
             running = not lazy and self._criu_may_stop(call, found, waits)
@@ -259,7 +259,7 @@ class Dumper:
 
         def spawn(first: Callable[[], None] | None) -> int:
             pages = job.pages.ends() if call["lazy"] else {}
-            if call.get("streamed"):
+            if call["streamed"]:
                 pages = {PAGES_FD: syscalls.connect_to(f"/proc/self/fd/{images}/{MEMORY_SOCKET}")}
             self._dump.criu = exec.start_criu(argv, images, None, self._dump.own_ipc, pages, first)
             return self._dump.criu
@@ -343,13 +343,10 @@ class Dumper:
         freezer.carried.fix_images(work.images, found, freezer.usual, freezer.missing)
         self._files.save(work.images, found, call["scratch"], _is_move(call))
         ahead = work.skipping.runs(work.images) if work.skipping else b""
-        # An older pod would leave these out.
-        versions = {1: True, 3: ahead, 4: relay.channels.open, 5: job.tracer.catches}
         own = {
-            "version": max(version for version, needed in versions.items() if needed),
             "processor": job.history(),
             "ahead": ahead,
-            "streamed": call.get("streamed", False),
+            "streamed": call["streamed"],
             "last": processes.last_number(),
             "outsider": False,
             "stopped": job.stopped,
@@ -361,7 +358,7 @@ class Dumper:
         }
         if job.tracer.deputy_files:
             own[deputy_files.ENTRY] = job.tracer.deputy_files.save()
-        if not call.get("to_file"):  # whoever resumes a file starts another job
+        if not call["to_file"]:  # whoever resumes a file starts another job
             own |= self._recording.save(work.undo, _is_move(call))
         size = freezer.carried.save(work.images, found, job.clock(), own)
         if job.forwarder.pid:

@@ -76,16 +76,16 @@ class Parts:
         if self._job.forwarder.pid:
             hint = "Move all of that part. One that is started with OMVIEW_TMP=copy can have parts of its own."
             raise Refused("it belongs to a worker that has left its own job", hint)
-        if call.get("worker") and self._job.tracer.wanted:
+        if call["worker"] and self._job.tracer.wanted:
             raise Refused(*TRACED_WORKER)
-        if self._memory.leases.files and not call.get("worker"):
+        if self._memory.leases.files and not call["worker"]:
             raise Refused("it would get a copy of /dev/shm, which workers share", "Start it with OMVIEW_TMP=live.")
         self._criu.fetch_kdat()
         self._files.watch_directories()
         deputy_looks.prepare(self._job.root, [call["root"]])
         line = self._job.pages.stream()
         try:
-            shared = self._shared_by(call["root"], call.get("memory", False)) if call.get("worker") else None
+            shared = self._shared_by(call["root"], call["memory"]) if call["worker"] else None
             watch, history = self._files.watch.copy(), self._job.history()
             self._pause_tracer()
         except BaseException:

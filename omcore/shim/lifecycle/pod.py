@@ -127,7 +127,7 @@ class Pod:
 
     def _start(self, call: StartCall) -> None:
         run = exec.prepared(call["run"])
-        if run.get("task"):
+        if run["task"]:
             self.series.open(run)
         self._run(call, run)
 
@@ -138,7 +138,7 @@ class Pod:
             raise Refused("it takes no further task")
         run = self.series.run | {"command": call["command"], "task": call["task"], "first": 0}
         run["env"] = self.series.run["env"] | {b"OMVIEW_TASK": b"%d" % call["task"]}
-        self._run(call, run | {"programs": call.get("programs", ())})
+        self._run(call, run | {"programs": call["programs"]})
 
     def _run(self, call: Call, run: dict[str, Any]) -> None:
         self.freezer.lease.wait()
@@ -150,8 +150,8 @@ class Pod:
         if run["first"]:
             processes.count_from(run["first"] - 1)
         if self._kind and not self.series.task:
-            self.job.tracer.begin(history_of(run.get("processor", "")) or History(self._kind))
-        stopped = self.job.tracer.wanted or run.get("checkpoints", False)
+            self.job.tracer.begin(history_of(run["processor"]) or History(self._kind))
+        stopped = self.job.tracer.wanted or run["checkpoints"]
         pid = 0 if stopped else exec.launch_task(run, relay, self._launcher)
         if not pid:
             pid, number, step, subject = exec.start_job(run, relay, self._hardening, stopped)
@@ -159,13 +159,13 @@ class Pod:
         if not pid:
             relay.close()
             raise Refused("", errno=number, step=step, subject=subject)
-        if task := run.get("task"):
+        if task := run["task"]:
             self.series.started(task)
             self.job.forget()
             relay.input.end(0)
         self.job.relay, self.job.root, self.job.phase, self.job.status = relay, pid, "running", None
-        self.job.leftovers = Leftovers(of_task=run.get("batch", False))
-        if run.get("checkpoints"):
+        self.job.leftovers = Leftovers(of_task=run["batch"])
+        if run["checkpoints"]:
             self._recording.trap([])
         if stopped:
             self.freezer.wake_new_job()
@@ -208,7 +208,7 @@ class Pod:
                 return STOPPED_LIKE_PART  # see moves/parts/own_stop.c
             return STOPPED_ALONE if states and "T" not in states else found
 
-        for pid in () if self.pause.in_effect else call.get("wake", ()):
+        for pid in () if self.pause.in_effect else call["wake"]:
             try:
                 if state(pid) == STOPPED_LIKE_PART:
                     syscalls.signal_thread(pid, pid, processes.SIGCONT)

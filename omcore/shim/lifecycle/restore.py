@@ -19,6 +19,7 @@ from omcore.capture.transaction import Transaction, repair
 from omcore.common import faults
 from omcore.host.linux import ptrace
 from omcore.host.linux.net import pod_interface
+from omcore.host.processor.history import history_of
 from omcore.host.processor.kind import Kind, kind_of
 from omcore.host.processor.rules import TRACED_WORKER, Unfit
 from omcore.protocol.frames import GATE_FD
@@ -88,7 +89,7 @@ class Restorer:
                 restore.on_rollback("its streams", self._job.forget)
                 restore.on_rollback("the memory that was copied ahead", self.store.close)
                 restore.on_rollback("the transfer of its pages", self._job.pages.over)
-                if call.get("rehearsal"):
+                if call["rehearsal"]:
                     real, images = images, _for_rehearsal(images)
                     os.close(real)
                 try:
@@ -124,7 +125,7 @@ class Restorer:
         carried.on_discard(restore)
         restore.on_rollback("its server", job.forwarder.end)
         restore.on_rollback("the preparations for CRIU", self._until_restored.roll_back)
-        self._files.load_network_paths(images, not call.get("last_copy"), bool(saved.get("outsider")))
+        self._files.load_network_paths(images, not call["last_copy"], bool(saved.get("outsider")))
         self._criu.fetch_kdat()
         self._until_restored.on_rollback("the stand-in processes", self._stand_ins.end)
         self._stand_ins.begin(images, saved["pids"])
@@ -138,8 +139,8 @@ class Restorer:
         job.leftovers.of_task = bool(saved.get("is_task"))
         job.leftovers.of_adopted = bool(saved.get("is_adopted"))
         job.relay = Relay.load(saved["relay"])
-        carried.before_restore(images, saved, call.get("last_copy", False), self._until_restored, self._stand_ins.hold)
-        if call.get("tested_criu") and not call["fetch"] and len(saved["pids"]) > 1:
+        carried.before_restore(images, saved, call["last_copy"], self._until_restored, self._stand_ins.hold)
+        if call["tested_criu"] and not call["fetch"] and len(saved["pids"]) > 1:
             inherited.mark(images)
         if hardening.own_net:
             self._until_restored.on_rollback("its network", lambda: pod_interface.narrow(False))
@@ -168,7 +169,8 @@ class Restorer:
 
     def _arrival(self, saved: dict[str, Any]) -> Arrival | None:
         kind = kind_of(self._call.get("destination", "")) or self._kind
-        if kind is None and saved["version"] == 5:
+        history = None if kind else history_of(saved.get("processor", ""))
+        if history and history.lacking(history.last):
             raise Unfit("it must be traced, and the other node cannot tell which processor it has")
         return Arrival(saved, kind) if kind else None
 
@@ -248,7 +250,7 @@ class Restorer:
                 raise self._unusable(str(error), "Free that name, or choose another node.") from error
             except (OSError, ValueError, KeyError, TypeError, termios.error) as error:
                 raise self._unusable(f"after criu: {error}", "") from error
-            if call.get("rehearsal"):
+            if call["rehearsal"]:
                 restore.roll_back()
                 self._engine.succeed(call, criu_s=micro(took), told=[])
                 return
@@ -290,7 +292,7 @@ class Restorer:
         streams += [channel.job_end for channel in relay.channels.all()]
         original = work.original or fingerprint.read(work.images)
         outsider = saved["root"] if saved.get("outsider") else 0
-        comparison = Comparison(original, streams, outsider, call.get("rehearsal", False))
+        comparison = Comparison(original, streams, outsider, call["rehearsal"])
         if saved.get("ahead"):
             mapped = comparison.read_mappings(found)
             faults.point("dest.ahead.fill")
@@ -308,11 +310,11 @@ class Restorer:
         carried.load(work.images, saved, job.clock())
         carried.give(work.images, saved, found, self._freezer.missing)
         self._compare(comparison, found)
-        vdso.give(criu_images.rows(saved.get("vdso", []), vdso.SAVED), call.get("last_copy", False))
+        vdso.give(criu_images.rows(saved.get("vdso", []), vdso.SAVED), call["last_copy"])
         mapped = comparison.mappings or fingerprint.mappings_of(found)
         library_numbers.give(criu_images.rows(saved.get("libraries", []), library_numbers.SAVED), mapped)
         if arrival := self._arrival(saved):
-            job.tracer.begin(arrival.fit(work.images, found, call.get("verify", False)))
+            job.tracer.begin(arrival.fit(work.images, found, call["verify"]))
         if job.forwarder.pid and job.tracer.wanted:
             raise Unfit(*TRACED_WORKER)
         job.forwarder.wrap(worker, [task.pid for task in found])
@@ -338,7 +340,7 @@ class Restorer:
 
     def _unusable(self, text: str, hint: str) -> Refused:
         """Return the refusal of a restored copy.  After a trial restore, it rolls the move back."""
-        return Refused(text, hint, differs=self._call.get("rehearsal", False), momentary=False)
+        return Refused(text, hint, differs=self._call.get("rehearsal", False))
 
     def _compare(self, comparison: Comparison, found: list[processes.Task]) -> None:
         """Raise Refused if the copy differs from the original."""
@@ -349,10 +351,11 @@ class Restorer:
         if differs and self._call.get("last_copy"):  # refusing would lose all of the job instead of a detail
             self._told.append(f"the job was resumed from its images and has changed; check its results: {differs}")
         elif differs:
-            raise Refused(differs, differs=True, momentary=comparison.momentary, transient=comparison.momentary)
+            raise Refused(differs, differs=True, transient=comparison.momentary)
         elif self._call.get("verify") and not comparison.has_all_memory:
-            text = "its memory cannot be verified, because an older omview started it"
-            raise Refused(text, "Move it once without --verify.")
+            raise Refused(
+                "its memory cannot be verified, because its images have no checksums of it", "Move it without --verify."
+            )
 
     def _tampering(self, saved: dict[str, Any], found: list[processes.Task]) -> str:
         """Describe how the restored tasks differ from those that were saved; "" if they do not."""
