@@ -20,6 +20,7 @@ from omcore.shim import own_root, ssh_config
 from omcore.shim.file_mounts import ShippedFiles, cover
 from omcore.shim.home_root import HomeRoot
 from omcore.shim.old_libraries import OldLibraries
+from omcore.shim.safeguards import confirm, confirmations
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -86,6 +87,7 @@ class Hardening:
         self.home = home  # the root is home's file system
         self.own_net = False
         self.tap = -1  # the tap device of a `--net home` job
+        self.confirmations: dict[str, list[str]] = {}  # of the pod's configuration
 
 
 WENT, HELD = b"1", b"0"
@@ -131,6 +133,7 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     if own_net:
         syscalls.raise_loopback()
         _no_multipath()
+        confirm(config, "own_net")
     link = tap.make(at_home["home_ports"], at_home["small_windows"]) if at_home else -1
     if os.fork():
         os._exit(0)
@@ -143,13 +146,18 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
         own_root.replace_tmp()
     files = ShippedFiles(config["files"])
     _mounts(config["masks"], uid, _shown_of_run(config["linked"], at_home["names"] if at_home else None))
+    confirm(config, "masks")
     if config["apart"]:
         scratch.give(config["apart"], config["kept"])
+        confirm(config, "apart")
     files.mount()
+    confirm(config, "files")
     if home:
         home.become()
+        confirm(config, "home")
     if at_home:
         covers |= {f"/etc/{name}": content for name, content in at_home["names"].items()}
+        confirm(config, "tap")
     if covers:
         cover(covers)
     if userns:
@@ -163,6 +171,7 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     hardening = Hardening(userns, core, home, config["apart"])
     hardening.old_libraries = files.old
     hardening.own_net, hardening.tap = bool(own_net), link
+    hardening.confirmations = confirmations(config)
     return host, hardening
 
 

@@ -32,6 +32,7 @@ from omcore.shim.leaving import verdict
 from omcore.shim.leaving.held_tree import STOPS_S, HeldTree, serve
 from omcore.shim.leaving.scripted_criu import ScriptedCriu
 from omcore.shim.namespaces import Hardening, Host
+from omcore.shim.safeguards import confirm
 from omcore.shim.trapped.cpu_times import CpuTimes
 
 TYPE_CHECKING = False
@@ -161,6 +162,7 @@ class Departure:
                 if call["streamed"]:
                     self._verdict = verdict.open_pipe(images)
                     self._pages = syscalls.connect_to(f"/proc/self/fd/{images}/{MEMORY_SOCKET}")
+                    confirm(call, "streamed")
                 try:
                     held_s = self._dump_at_work(call, images, parent)
                     return {
@@ -232,6 +234,7 @@ class Departure:
             living = [task.pid for task in found if not task.ended]
             trapped = {"times": CpuTimes([]).save(living), "clocks": [], "group": found[0].pgid}
             self.shared.save(images, living, call, trapped if call["trapped"] else None)
+            confirm(call, "trapped", "in_turns")
         return size
 
     def _replace(self, call: ReplacePartCall) -> dict[str, object]:
@@ -253,6 +256,7 @@ class Departure:
             _install_program(_NO_PROGRAM, b"not a program\n")
             self.tree.keep(_NO_PROGRAM, words, looks)
             self._replace_later = replace
+            confirm(call, "on_verdict")
         else:
             replace()
         return {}

@@ -1,6 +1,7 @@
 """The calls that an engine makes to a pod's shim, and the phases of a pod.
 
 A running job keeps its shim through an update, so calls only gain fields, beginning with those of 0.2.0.
+A new field must be confirmed: see `safeguards.py`.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ class StartCall(Call):
     """Start the job.  `run` has the fields of `RunSpec`."""
 
     run: dict[str, Any]
+    leased: bool  # the pod's lock file has a deadline: see `lease.py`
 
 
 class NextCall(Call):
@@ -100,6 +102,8 @@ class RestoreCall(CriuCall, ImagesCall):
 
     fetch: list[str]
     tested_criu: bool
+    leased: bool  # as in `StartCall`
+    compare: bool  # always set, so that the comparison is confirmed
     verify: bool
     last_copy: bool
     free_bytes: int

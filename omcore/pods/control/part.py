@@ -14,10 +14,11 @@ from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, PodError
 from omcore.host.criu import TO_PAGE_SERVER, Criu, dump_argv, explain, last_errors
 from omcore.host.linux import procfs
 from omcore.pods.control.pod import Pod, Scratch
-from omcore.pods.control.reply_errors import failure_code
+from omcore.pods.control.reply_errors import failure_code, unconfirmed_error
 from omcore.pods.control.spawn import PAGES, log_bug, short_name
 from omcore.protocol import frames
 from omcore.shim.protocol import Call, ReplacePartCall, SavePartCall
+from omcore.shim.safeguards import unconfirmed
 
 _REPLACE_S = 30.0
 _MOST_BUGS = 5
@@ -39,8 +40,16 @@ class Streams(msgspec.Struct, frozen=True):
 class HolderLine:
     """The connection to a process that holds a tree (`shim/leaving/held_tree.py`).  `directory` names it in the log."""
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, directory: Path) -> None:
+    def __init__(
+        self,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        directory: Path,
+        state: dict[str, Any] | None = None,
+    ) -> None:
+        """`state` is that of the pod whose shim has forked the process, if one has."""
         self._reader, self._writer, self._directory = reader, writer, directory
+        self._state = state or {}
         self._splitter = frames.Splitter()
 
     async def ask(self, within_s: float, call: Call) -> dict[str, int]:
@@ -58,6 +67,9 @@ class HolderLine:
         except (TimeoutError, OSError, ValueError):
             raise PodError("the process that sends it has ended or is not responding") from None
         if answer["ok"]:
+            if missing := unconfirmed(call, answer, self._state):
+                await self.close()
+                raise unconfirmed_error(CheckpointFailed, missing)
             return answer
         for traceback in answer.get("bugs", [])[:_MOST_BUGS]:
             log_bug(self._directory, str(traceback))
@@ -110,7 +122,7 @@ class Departure:
                 sock.close()
                 raise error if isinstance(error, PodError) else PodError(f"its pod does not answer: {error}") from error
         reader, writer = await asyncio.open_unix_connection(sock=sock)
-        return cls(HolderLine(reader, writer, pod.directory), inner, pod, round(patience))
+        return cls(HolderLine(reader, writer, pod.directory, pod.state), inner, pod, round(patience))
 
     async def save(
         self,

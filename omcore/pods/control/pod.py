@@ -19,7 +19,7 @@ import asyncio
 import contextlib
 import os
 import socket
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Self
 
@@ -31,6 +31,7 @@ from omcore.common.text import clean
 from omcore.errors import (
     NEEDS_CRIU,
     CheckpointFailed,
+    OmError,
     PodError,
 )
 from omcore.host.criu import (
@@ -60,7 +61,7 @@ from omcore.pods.control.events import (
     TaskSucceeded,
     Whole,
 )
-from omcore.pods.control.reply_errors import checkpoint_error, pod_error, start_error
+from omcore.pods.control.reply_errors import checkpoint_error, pod_error, start_error, unconfirmed_error
 from omcore.pods.control.shim_link import FIND_S, ShimLink
 from omcore.pods.control.spawn import (
     CREATE_S,
@@ -68,6 +69,7 @@ from omcore.pods.control.spawn import (
     PodForkServer,
     PodSpec,
     is_alive,
+    is_leased,
     log_bug,
     outer_pid,
     short_name,
@@ -94,6 +96,7 @@ from omcore.shim.protocol import (
     StartCall,
     WaiveCall,
 )
+from omcore.shim.safeguards import unconfirmed
 from omcore.types import RunSpec
 from omcore.types.batches import SCRIPT
 
@@ -150,6 +153,8 @@ class Pod:
     def __init__(self, directory: Path, criu: Criu | None, on_event: Callable[[PodEvent], None]) -> None:
         self.directory = directory
         self.phase: Phase = "empty"
+        self.state: dict[str, Any] = {}  # as the shim last reported it
+        self.was_found = False  # an earlier run of the engine has made it
         self.root_pid = 0
         self.tty: tuple[int, ...] = ()
         self.counters = Counters()
@@ -187,10 +192,10 @@ class Pod:
         Raises PodError with the reason if the system does not allow it.
         """
         spec.directory.mkdir(mode=0o700, exist_ok=True)
-        listener = await asyncio.to_thread(spawn, spec, fork_server)
-        listener.close()
+        config = await asyncio.to_thread(spawn, spec, fork_server)
         pod = cls(spec.directory, spec.criu, on_event)
         await pod.link.connect(CREATE_S)
+        await pod._require_safeguards({**config, "op": "pod"}, pod.state, PodError)
         return pod
 
     @classmethod
@@ -202,6 +207,7 @@ class Pod:
         if not is_alive(directory):
             return None
         pod = cls(directory, criu, on_event)
+        pod.was_found = True
         try:
             await pod.link.connect(FIND_S)
         except PodError:
@@ -323,6 +329,7 @@ class Pod:
             self.stranded = bool(history.waits_at)
 
     def _learn(self, state: dict[str, Any]) -> None:
+        self.state = state
         # ended only with the event Ended, which comes after all output
         self.phase = state["phase"] if state["phase"] != "ended" or self.phase == "ended" else "running"
         self.stopped = state["stopped"]
@@ -404,6 +411,7 @@ class Pod:
             raise PodError(f"a job can be given up to {pieces.MOST_DESCRIPTORS} different descriptors above 2")
         call = StartCall(
             op="start",
+            leased=is_leased(self.directory),
             run={
                 "command": run.command,
                 "cwd": run.cwd,
@@ -426,7 +434,7 @@ class Pod:
                 "descriptors": [*(msgspec.structs.asdict(one) for one in run.descriptors), *_files_of(run)],
             },
         )
-        answer = await self.link.call(call)
+        answer = await self._call(call)
         if not answer["ok"]:
             raise start_error(answer)
         return self.root_pid
@@ -434,11 +442,11 @@ class Pod:
     async def next_task(self, after: int, task: int, command: tuple[str, ...], programs: tuple[str, ...]) -> bool:
         """Answer `TaskSucceeded` with another task, or with 0.  Return whether one has started; raises PodError."""
         call = NextCall(op="next", after=after, task=task, command=command, programs=programs)
-        return bool((await self.link.call(call))["ok"])
+        return bool((await self._call(call))["ok"])
 
     async def configure(self, address: str, gateway: str) -> None:
         """Set the IP address of the network interface that was moved into this empty pod; raises PodError."""
-        answer = await self.link.call(AddressCall(op="address", address=address, gateway=gateway))
+        answer = await self._call(AddressCall(op="address", address=address, gateway=gateway))
         if not answer["ok"]:
             raise PodError(f"the job's address cannot be set: {answer['text']}", answer["hint"])
 
@@ -452,7 +460,7 @@ class Pod:
 
     async def before_freeze(self) -> None:
         """Let the shim record the system calls that a cgroup freeze would hide."""
-        await self.link.call(Call(op="before_freeze"))
+        await self._call(Call(op="before_freeze"))
 
     async def quick_images(self) -> int:
         """Return a descriptor of a tmpfs for the next `dump`, freed at its last close.  Raises OmError or OSError."""
@@ -477,13 +485,13 @@ class Pod:
         """Have CRIU probe the kernel's features in a pod that is still empty; raises PodError."""
         if self.criu is not None:
             argv = probe_argv(self.criu, self._userns)
-            answer = await self.link.call(CriuCall(op="probe", argv=argv, timeout=_seconds(_PROBE_S)))
+            answer = await self._call(CriuCall(op="probe", argv=argv, timeout=_seconds(_PROBE_S)))
             if not answer["ok"]:
                 raise pod_error(answer)
 
     async def system_v(self) -> tuple[int, int, int]:
         """Count the running job's System V segments, queues and semaphore sets; raises PodError in other phases."""
-        answer = await self.link.call(Call(op="system_v"))
+        answer = await self._call(Call(op="system_v"))
         if not answer["ok"]:
             raise pod_error(answer)
         segments, queues, semaphores = map(int, answer["counts"])
@@ -579,7 +587,7 @@ class Pod:
 
     async def part(self, inner: int, worker: bool = False, memory: bool = False) -> None:
         """Have the shim start moving one process out of the job as a part, over an open connection; see `part.py`."""
-        answer = await self.link.call(PartCall(op="part", root=inner, worker=worker, memory=memory))
+        answer = await self._call(PartCall(op="part", root=inner, worker=worker, memory=memory))
         if not answer["ok"]:
             raise pod_error(answer)
 
@@ -610,7 +618,7 @@ class Pod:
         `serial` is that of the checkpoint, or () for the next one.  Copies of files may take `room` bytes.  A new log
         is made in the directory `within`, or else near the job's files.
         """
-        answer = await self.link.call(RecordCall(op="record", serial=list(serial), within=within, room=room))
+        answer = await self._call(RecordCall(op="record", serial=list(serial), within=within, room=room))
         if not (answer["ok"] and answer["directory"]):
             return None
         generation, number, moves = map(int, answer["segment"])
@@ -663,6 +671,8 @@ class Pod:
             fetch=fetch,
             timeout=_seconds(timeout),
             tested_criu=self._has_tested_criu,
+            leased=is_leased(self.directory),
+            compare=True,
             verify=verify,
             last_copy=last_copy,
             free_bytes=free_bytes,
@@ -686,8 +696,27 @@ class Pod:
         """Resume the restored job.  Raises CheckpointFailed if it is not restored."""
         await self._checked_call(Call(op="resume"))
 
-    async def _checked_call(self, call: Call) -> dict[str, Any]:
+    async def _call(self, call: Call, kind: type[OmError] = PodError) -> dict[str, Any]:
+        """Return the reply to a call.  Raises `kind` if it has succeeded without one of its safeguards."""
         answer = await self.link.call(call)
+        if answer["ok"]:
+            await self._require_safeguards(call, answer, kind)
+        return answer
+
+    async def _require_safeguards(self, call: Mapping[str, Any], answer: dict[str, Any], kind: type[OmError]) -> None:
+        """Undo a call and raise `kind`, unless the shim has confirmed all that it asks for."""
+        if not (missing := unconfirmed(call, answer, self.state)):
+            return
+        if call["op"] == "dump":
+            await self.undo()
+        elif call["op"] == "pause":
+            await self.link.call(PauseCall(op="pause", seconds=0))
+        elif call["op"] in ("pod", "start", "restore"):  # it holds no more than this call has made
+            await self.retire()
+        raise unconfirmed_error(kind, missing)
+
+    async def _checked_call(self, call: Call) -> dict[str, Any]:
+        answer = await self._call(call, CheckpointFailed)
         if not answer["ok"]:
             raise checkpoint_error(answer)
         return answer

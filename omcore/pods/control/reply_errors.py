@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
-from typing import Any
+from typing import Any, TypeVar
 
 from omcore.common.text import clean
 from omcore.errors import (
@@ -16,6 +16,7 @@ from omcore.errors import (
     CommandNotFound,
     CopyDiffers,
     ImageRefused,
+    OmError,
     PodError,
     WrongProcessor,
 )
@@ -23,6 +24,8 @@ from omcore.host.criu import (
     explain,
     is_transient,
 )
+
+E = TypeVar("E", bound=OmError)
 
 
 def start_error(answer: dict[str, Any]) -> PodError:
@@ -48,6 +51,12 @@ def start_error(answer: dict[str, Any]) -> PodError:
         hint = "The working directory must exist inside the pod; /run is empty there."
         return PodError(f"{subject}: {why}", hint, missing=subject)
     return PodError(f"cannot start the job ({step} {subject}): {why}")
+
+
+def unconfirmed_error(kind: type[E], fields: list[str]) -> E:
+    """Return the error for a call whose shim has not confirmed these safeguards."""
+    text = f"its pod did not confirm a safeguard ({', '.join(fields)})"
+    return kind(text, "Start the job again if that was before an update; otherwise report this as a bug.")
 
 
 def failure_code(answer: dict[str, Any]) -> str:

@@ -18,7 +18,7 @@ import msgspec
 
 from omcore.common import build, remedies
 from omcore.common.text import clean
-from omcore.errors import OmError, PodError
+from omcore.errors import PodError
 from omcore.files.home_mount import prefix_of, root_of
 from omcore.files.placement import Places
 from omcore.host.criu import Criu
@@ -26,6 +26,7 @@ from omcore.host.forking.client import OPTIONS, STANDALONE, ForkClient
 from omcore.host.forking.loop import KEEP_S
 from omcore.host.linux import procfs, run_links
 from omcore.protocol import frames
+from omcore.shim import lease
 from omcore.shim.namespaces import HELD
 from omcore.types import Account, HomeDoor, JobId
 from omcore.users.helper import Helper
@@ -93,6 +94,15 @@ def is_alive(directory: Path) -> bool:
     return False
 
 
+def is_leased(directory: Path) -> bool:
+    """Return whether the lock file of this pod has the deadline of a lease."""
+    try:
+        with open(directory / LOCK, "rb") as file:
+            return lease.read_deadline(file.fileno()) != lease.NONE
+    except FileNotFoundError:
+        return False
+
+
 def certainly_held(directory: Path) -> bool:
     """Return whether the pod is dead and its lock file shows that the job never resumed there after its dump."""
     if is_alive(directory):
@@ -150,8 +160,8 @@ class PodForkServer:
         self._client.close()
 
 
-def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> socket.socket:
-    """Start a shim and wait for it (40 ms: use a thread).  Return its listening socket, which the caller closes.
+def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> dict[str, Any]:
+    """Start a shim and wait for it (40 ms: use a thread).  Return the configuration that it was given.
 
     The `fork_server` is tried first; if it fails, the shim is started directly.
     """
@@ -194,17 +204,13 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> socket.soc
                 if not said or _is_forbidden(said.decode("utf-8", "replace")):  # a new Python may have a new profile
                     said = _run(packed, sockets, log)
     except (OSError, subprocess.SubprocessError) as error:
-        listener.close()
         raise PodError(f"a pod cannot be started: {error}") from error
-    except OmError:
-        listener.close()
-        raise
     finally:
+        listener.close()
         pages.close()
     if said != _MADE:
-        listener.close()
         raise _pod_error(said.decode("utf-8", "replace"), spec.directory)
-    return listener
+    return config
 
 
 def _run(config: bytes, sockets: tuple[int, int], log: IO[bytes]) -> bytes:

@@ -26,6 +26,7 @@ from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.seizure import NotAProgram, Seizure
 from omcore.host.linux.thread_hold import ThreadHold
 from omcore.protocol import frames
+from omcore.shim.safeguards import confirmations
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -49,6 +50,7 @@ def serve(line: int, handlers: dict[str, Callable[[Any], dict[str, object]]], fi
                 call, began = frames.unpack(payload), time.monotonic()
                 try:
                     answer = {"ok": True, **handlers[call["op"]](call), "took": int((time.monotonic() - began) * 1e6)}
+                    answer |= confirmations(call)
                 except Exception as error:
                     answer = failures.reply_to(error)
                     answer["bugs"] = failures.unsent

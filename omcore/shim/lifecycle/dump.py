@@ -36,6 +36,7 @@ from omcore.shim.lifecycle.parts import Parts
 from omcore.shim.lifecycle.recording import Recording
 from omcore.shim.lifecycle.released_locks import ReleasedLocks
 from omcore.shim.namespaces import Hardening
+from omcore.shim.safeguards import confirm
 from omcore.shim.stdio import Relay
 from omcore.shim.trapped import deputy_files
 
@@ -261,6 +262,7 @@ class Dumper:
             pages = job.pages.ends() if call["lazy"] else {}
             if call["streamed"]:
                 pages = {PAGES_FD: syscalls.connect_to(f"/proc/self/fd/{images}/{MEMORY_SOCKET}")}
+                confirm(call, "streamed")
             self._dump.criu = exec.start_criu(argv, images, None, self._dump.own_ipc, pages, first)
             return self._dump.criu
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from omcore.capture import failures
 from omcore.shim.engine_link import EngineConnection
+from omcore.shim.safeguards import confirmations
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ class Engine:
 
     def succeed(self, call: Call, **more: object) -> None:
         """Answer that a call has succeeded."""
-        self._answer(call, {"ok": True, **more})
+        self._answer(call, {"ok": True, **confirmations(call), **more})
 
     def fail(self, call: Call, error: Exception) -> None:
         """Answer that a call has failed with this error, whether or not anybody has foreseen it."""

@@ -26,6 +26,7 @@ from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import Job
 from omcore.shim.lifecycle.stopping import HeldJob
 from omcore.shim.namespaces import Hardening, Host
+from omcore.shim.safeguards import confirm
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -99,6 +100,8 @@ class Parts:
             self._trace_again()
             raise
         self.senders |= {sender}
+        if shared:
+            confirm(call, "worker", "memory")
         if shared and shared.keeper >= 0:
             os.close(shared.keeper)
         self._semaphores.close_named()

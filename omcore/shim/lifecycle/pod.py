@@ -33,6 +33,7 @@ from omcore.shim.lifecycle.series import HARMLESS_CALLS, Series
 from omcore.shim.lifecycle.worker import WorkerCalls
 from omcore.shim.namespaces import Hardening, Host
 from omcore.shim.processor.tracer import Tracer
+from omcore.shim.safeguards import confirm
 from omcore.shim.stdio import Relay
 
 TYPE_CHECKING = False
@@ -115,14 +116,12 @@ class Pod:
 
     def state(self) -> dict[str, Any]:
         """Return the state that an engine needs to take control of this pod."""
-        knows = {"ahead": True, "remaps": True, "workers": True, "paging": True, "traps": True, "streamed": True}
-        knows["groups"] = True
         return {
             **self.job.state(),
             "userns": self._hardening.userns,
             "deputies": os.path.exists(DEPUTY),
             "paused": self.pause.until > time.monotonic(),
-            **knows,
+            **self._hardening.confirmations,
         }
 
     def _start(self, call: StartCall) -> None:
@@ -142,6 +141,8 @@ class Pod:
 
     def _run(self, call: Call, run: dict[str, Any]) -> None:
         self.freezer.lease.wait()
+        if self.freezer.lease.guarded:
+            confirm(call, "leased")
         self.files.before_start(run)
         relay = Relay(run["tty"])
         if relay.pty:
@@ -151,6 +152,8 @@ class Pod:
             processes.count_from(run["first"] - 1)
         if self._kind and not self.series.task:
             self.job.tracer.begin(history_of(run["processor"]) or History(self._kind))
+        if self._kind and history_of(run["processor"]):
+            confirm(call, "run.processor")
         stopped = self.job.tracer.wanted or run["checkpoints"]
         pid = 0 if stopped else exec.launch_task(run, relay, self._launcher)
         if not pid:
@@ -191,6 +194,7 @@ class Pod:
         if paging or self.parts.busy or self.job.last_status is not None:
             raise Refused("others wait for it")
         self.pause.request(call["seconds"])
+        confirm(call, "seconds")
         self.engine.succeed(call)
 
     def _deputies(self, call: DeputiesCall) -> None:
@@ -217,4 +221,4 @@ class Pod:
         states = {pid: state(pid) for pid in call["pids"]}
         heirs = deputy_looks.heirs() if "X" in states.values() else {}
         states |= {pid: state(heir) for pid, heir in heirs.items() if states.get(pid) == "X"}
-        self.engine.succeed(call, states="".join(states[pid] for pid in call["pids"]), wakes=True)
+        self.engine.succeed(call, states="".join(states[pid] for pid in call["pids"]))

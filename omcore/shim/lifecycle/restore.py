@@ -35,6 +35,7 @@ from omcore.shim.lifecycle.job import KILL, Job, kill_all
 from omcore.shim.lifecycle.recording import Recording
 from omcore.shim.namespaces import Hardening, note_mounts
 from omcore.shim.processor.arrival import Arrival
+from omcore.shim.safeguards import confirm
 from omcore.shim.stdio import Relay
 
 TYPE_CHECKING = False
@@ -121,6 +122,7 @@ class Restorer:
         if saved.get("streamed"):
             self.store.streamed, sizes = streamed.take(images)
             saved["ahead"] = streamed.divide(images, self.store.streamed, sizes, saved["ahead"], call["free_bytes"])
+        confirm(call, "free_bytes")  # only a streamed job can exceed it
         carried = self._freezer.begin_restore(saved["root"], WholeJob(tap=hardening.tap >= 0))
         carried.on_discard(restore)
         restore.on_rollback("its server", job.forwarder.end)
@@ -168,8 +170,8 @@ class Restorer:
             note_mounts()
 
     def _arrival(self, saved: dict[str, Any]) -> Arrival | None:
-        kind = kind_of(self._call.get("destination", "")) or self._kind
-        history = None if kind else history_of(saved.get("processor", ""))
+        kind = kind_of(self._call["destination"]) or self._kind
+        history = None if kind else history_of(saved["processor"])
         if history and history.lacking(history.last):
             raise Unfit("it must be traced, and the other node cannot tell which processor it has")
         return Arrival(saved, kind) if kind else None
@@ -252,6 +254,7 @@ class Restorer:
                 raise self._unusable(f"after criu: {error}", "") from error
             if call["rehearsal"]:
                 restore.roll_back()
+                confirm(call, "rehearsal")
                 self._engine.succeed(call, criu_s=micro(took), told=[])
                 return
             self._resuming = [
@@ -259,6 +262,9 @@ class Restorer:
                 *self._freezer.plan_resume(),
             ]
             self._job.phase = "restored"
+            self._freezer.lease.begin()
+            if self._freezer.lease.guarded:
+                confirm(call, "leased")
             if not call["fetch"]:  # pages that were fetched lazily cannot be fetched again
                 self._freezer.mark_held()
             self._engine.succeed(call, criu_s=micro(took), told=self._told)
@@ -310,11 +316,17 @@ class Restorer:
         carried.load(work.images, saved, job.clock())
         carried.give(work.images, saved, found, self._freezer.missing)
         self._compare(comparison, found)
+        if original or not saved["has_fingerprint"]:  # only a migration says so, of an old release's file
+            confirm(call, "compare")
+        if comparison.has_all_memory:
+            confirm(call, "verify")
         vdso.give(criu_images.rows(saved.get("vdso", []), vdso.SAVED), call["last_copy"])
         mapped = comparison.mappings or fingerprint.mappings_of(found)
         library_numbers.give(criu_images.rows(saved.get("libraries", []), library_numbers.SAVED), mapped)
         if arrival := self._arrival(saved):
             job.tracer.begin(arrival.fit(work.images, found, call["verify"]))
+            if kind_of(call["destination"]):
+                confirm(call, "destination")
         if job.forwarder.pid and job.tracer.wanted:
             raise Unfit(*TRACED_WORKER)
         job.forwarder.wrap(worker, [task.pid for task in found])
@@ -340,7 +352,7 @@ class Restorer:
 
     def _unusable(self, text: str, hint: str) -> Refused:
         """Return the refusal of a restored copy.  After a trial restore, it rolls the move back."""
-        return Refused(text, hint, differs=self._call.get("rehearsal", False))
+        return Refused(text, hint, differs=self._call["rehearsal"])
 
     def _compare(self, comparison: Comparison, found: list[processes.Task]) -> None:
         """Raise Refused if the copy differs from the original."""
@@ -348,11 +360,11 @@ class Restorer:
             differs = comparison.result(found)
         except (OSError, ValueError, LookupError) as error:
             differs = f"it cannot be compared with the original ({error})"
-        if differs and self._call.get("last_copy"):  # refusing would lose all of the job instead of a detail
+        if differs and self._call["last_copy"]:  # refusing would lose all of the job instead of a detail
             self._told.append(f"the job was resumed from its images and has changed; check its results: {differs}")
         elif differs:
             raise Refused(differs, differs=True, transient=comparison.momentary)
-        elif self._call.get("verify") and not comparison.has_all_memory:
+        elif self._call["verify"] and not comparison.has_all_memory:
             raise Refused(
                 "its memory cannot be verified, because its images have no checksums of it", "Move it without --verify."
             )

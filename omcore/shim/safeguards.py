@@ -1,0 +1,66 @@
+"""A shim confirms each safeguard that a call asks for, and the engine takes none for granted.
+
+A job keeps its shim through updates, and a shim ignores a field that it does not know.  So every field that is set
+counts as a safeguard, unless `_PLAIN` lists it.  The shim calls `confirm` where the safeguard has taken effect, and its
+reply names these fields.  If one is missing, the engine undoes the call and fails it.
+
+A new field needs only its `confirm`, and an empty value that asks for nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+_PLAIN = {
+    "pod": "directory listener pages lock maps kdat linked kept in_slurm spool processor",
+    # Whether a job with `checkpoints` has got its trap shows in the answer to each "record".
+    "start": "run run.command run.cwd run.env run.tty run.rows run.cols run.term run.umask run.limits run.first "
+    "run.task run.batch run.programs run.checkpoints run.ignored run.blocked run.settings run.descriptors",
+    "next": "after task command programs",
+    "address": "address gateway",
+    "memory": "count",
+    # The checksums of `verify` travel in the fingerprint, and the restore confirms that they were there.
+    "dump": "tcp lazy scratch ahead to_file verify",
+    "record": "serial within room",  # its answer names the new segment, or the checkpoint has no undo log
+    "restore": "fetch tested_criu last_copy",
+    "part": "root",
+    "deputies": "pids wake",
+    "waive": "vital",
+    "borrow": "lender",
+    "save": "first scratch wrappers patience tty key names shared relayed tree parent probes",
+    "replace": "program words environment name code keeps",
+}
+"""The fields that only say what to work on, or that allow something, by the name of their call."""
+_ALWAYS_PLAIN = "op images argv timeout"
+_EVIDENCE = {
+    "dump": {"streamed": "streamed"},
+    "pause": {"seconds": "paused"},
+    "part": {"worker": "workers", "memory": "paging"},
+    "save": {"trapped": "traps", "in_turns": "traps", "streamed": "streamed"},
+    "replace": {"on_verdict": "streamed"},
+}
+"""A shim of 0.2.0 names no fields.  For each safeguard of a running job, the flag of its state that vouches for it."""
+_CONFIRMED = "confirmed"
+
+
+def confirm(call: Any, *fields: str) -> None:
+    """Note in a call, or in a pod's configuration, that these of its safeguards are in effect."""
+    call.setdefault(_CONFIRMED, []).extend(fields)
+
+
+def confirmations(call: Mapping[str, Any]) -> dict[str, list[str]]:
+    """Return the entry for the reply to a call that has succeeded."""
+    return {_CONFIRMED: call.get(_CONFIRMED, [])}
+
+
+def unconfirmed(call: Mapping[str, Any], reply: Mapping[str, Any], state: Mapping[str, Any]) -> list[str]:
+    """Return the safeguards that a call has asked for in vain.  `state` is the latest that the pod has reported."""
+    evident = [field for field, flag in _EVIDENCE.get(call["op"], {}).items() if state.get(flag) is True]
+    settled = {*f"{_ALWAYS_PLAIN} {_PLAIN.get(call['op'], '')}".split(), *reply.get(_CONFIRMED, evident)}
+    return [field for field in _set_fields(call) if field not in settled]
+
+
+def _set_fields(call: Mapping[str, Any]) -> Iterator[str]:
+    yield from (name for name, value in call.items() if value)
+    yield from (f"run.{name}" for name, value in call.get("run", {}).items() if value)
