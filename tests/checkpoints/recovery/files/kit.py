@@ -5,7 +5,6 @@ import fcntl
 import os
 import signal
 import stat
-import subprocess
 import time
 from pathlib import Path
 
@@ -20,6 +19,7 @@ from omcore.errors import Refused
 from omcore.protocol.codec import pack, unpack
 from omcore.shim.lifecycle.recording import ENTRY
 from omcore.types import replace
+from tests.checkpoints.idle import idle_process
 
 SECOND = 10**9
 STRANGER = 4711
@@ -79,15 +79,9 @@ class Files:
             for name in names if isinstance(names, list) else [names]:
                 fds.append(os.open(self.work / name, _FLAGS[use]))
                 prepare(fds[-1])
-        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-        process = subprocess.Popen(
-            ["cat"], cwd=self.work / cwd, env={"PATH": os.environ["PATH"]}, pass_fds=fds, **pipes
-        )
-        self._stack.enter_context(process)
+        process = self._stack.enter_context(idle_process(self.work / cwd, fds))
         for fd in fds:
             os.close(fd)
-        os.write(process.stdin.fileno(), b".")
-        process.stdout.read(1)  # its libraries are loaded
         self.pids.append(process.pid)
         return process
 

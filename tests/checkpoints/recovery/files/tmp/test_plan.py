@@ -1,5 +1,6 @@
 """Which of a node's temporary files give way to those in a job's image."""
 
+import errno
 import os
 import shutil
 
@@ -160,6 +161,23 @@ def test_another_programs_version_of_a_file_that_the_job_had_open_is_refused(tmp
     tmp.save(used=["state"])
     tmp.files.program(reads=tmp.write("state", "later"))
     assert tmp.refusal().startswith("Another program uses /tmp/state, which is not the file that the job had open.")
+
+
+def test_a_file_that_cannot_be_removed_fails_the_restart_and_changes_nothing(tmp, monkeypatch):
+    def unlink(name, real=os.unlink, **where):
+        if name == "mounted":
+            raise OSError(errno.EBUSY, "Device or resource busy")
+        real(name, **where)
+
+    tmp.private_directory("job")
+    tmp.save(knows=["job"])
+    for name in ("mounted", "new"):
+        tmp.write(f"job/{name}", "later")
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "unlink", unlink)
+        with pytest.raises(OSError, match=r"busy.*job/mounted"):
+            tmp.roll_back()
+    assert tree(tmp.top) == {"job": None, "job/mounted": "later", "job/new": "later"}
 
 
 def test_a_file_that_was_there_at_the_freeze_and_was_left_out_stays(tmp):
