@@ -115,3 +115,10 @@ def test_some_changes_need_their_circumstances(difference, around):
 
 def test_a_soft_limit_does_not_drop_without_its_hard_one():
     assert not is_expected(change(PROCESS, "limit on stack size", "8192:unlimited", "4096:unlimited"), Surroundings())
+
+
+def test_without_a_stack_pointer_either_side_may_have_entered_a_handler():
+    facts = {"blocked signals": "200"}, {"blocked signals": "0"}, {"handled signals": "200"}
+    assert is_expected(change(THREAD, "blocked signal 10", "there", "absent", *facts), Surroundings())
+    facts[0][STACK_POINTER] = "0x7000"
+    assert not is_expected(change(THREAD, "blocked signal 10", "there", "absent", *facts), Surroundings())

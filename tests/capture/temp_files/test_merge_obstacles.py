@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.capture.temp_files import image
+from omcore.capture.temp_files import image, places
 from omcore.capture.temp_files.files import TempFile
 from omcore.capture.temp_files.merge import Merge
 from omcore.capture.temp_files.safe_files import Maker, Spot
@@ -21,7 +21,7 @@ class Return:
         self.home, self.away, self._out = top / "home", top / "away", out
         self.home.mkdir()
         self.away.mkdir()
-        self._history = {}
+        self.history = {}
 
     def _entries(self, top):
         entries, names = [TempFile(str(path), path.lstat()) for path in sorted(top.rglob("*"))], {}
@@ -34,13 +34,13 @@ class Return:
         for name, text in files.items():
             (self.home / name).write_text(text)
             shutil.copy2(self.home / name, self.away)
-        self._history = {entry.path: [entry.state()] for entry in self._entries(self.home)}
+        self.history = {entry.path: [entry.state()] for entry in self._entries(self.home)}
 
     def merge(self, used=False):
         entries = self._entries(self.away)
         for entry in entries:
             entry.used = used
-        (merge := Merge(self._out, entries, self._history)).run()
+        (merge := Merge(self._out, entries, self.history)).run()
         return {os.path.basename(entry.path): problem.why for entry, problem in merge.failed}
 
     def files(self):
@@ -129,9 +129,9 @@ def test_another_users_files_are_not_joined_as_the_job_joined_its_copies(back):
 
 def test_what_a_rolled_back_move_has_left_here_is_not_taken_for_somebody_elses_work(back):
     back.leave(file="old")
-    left = back._history
+    left = back.history
     back.leave(file="first try")
-    back._history = {path: left[path] + seen for path, seen in back._history.items()}
+    back.history = {path: left[path] + seen for path, seen in back.history.items()}
     (back.away / "file").write_text("the second try")
     assert (back.merge(), back.files()) == ({}, {"file": "the second try"})
 
@@ -141,3 +141,29 @@ def test_a_file_that_was_deleted_here_comes_back_only_if_the_job_has_it_open(bac
     (back.home / "file").unlink()
     assert (back.merge(), back.files()) == ({}, {})
     assert (back.merge(used=True), back.files()) == ({}, {"file": "old"})
+
+
+def test_the_jobs_content_does_not_get_the_mode_of_a_file_that_was_rewritten_here(rewritten):
+    (rewritten.home / "file").write_text("public")
+    (rewritten.home / "file").chmod(0o777)
+    assert (rewritten.merge(), rewritten.files()) == ({}, {"file": "the job's", "file.home": "public"})
+    assert (rewritten.home / "file").stat().st_mode == (rewritten.away / "file").stat().st_mode
+
+
+@pytest.mark.usefixtures("as_stranger")
+@pytest.mark.parametrize(
+    ("known", "used", "failed"), [(False, False, []), (True, True, []), (False, True, ["directory"])]
+)
+def test_another_users_directory_is_in_the_way_only_if_it_is_new_and_the_job_needs_it(back, known, used, failed):
+    for top in (back.home, back.away):
+        (top / "directory").mkdir(0o700)
+    if known:
+        back.leave()
+    assert (list(back.merge(used)), os.listdir(back.home)) == (failed, ["directory"])
+
+
+def test_a_directory_that_the_pod_has_already_keeps_what_is_in_it(back, images):
+    (back.home / "own").write_text("the pod's")
+    with open(images.path / image.FILE, "wb") as out:
+        image.write_list(out.fileno(), [TempFile(str(back.home), back.home.stat())], {})
+    assert (places.Scratch(["/tmp"]).load(images.fd), back.files()) == ([], {"own": "the pod's"})

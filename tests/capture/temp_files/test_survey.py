@@ -70,3 +70,8 @@ def test_other_users_directories_are_closed_unless_something_in_them_is_open(tmp
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     monkeypatch.setattr(os, "access", lambda path, mode: path.endswith("/open"))
     assert files.closed_to_us(str(tmp_path), "/tmp") == ["/tmp/large", "/tmp/small"]
+
+
+@pytest.mark.parametrize(("path", "place"), [("/run/a", "/run"), ("/run/media/disk/a", ""), ("/tmpfiles/a", "")])
+def test_a_removable_disk_or_a_longer_name_is_no_temporary_directory(path, place):
+    assert files.place_of(path) == place

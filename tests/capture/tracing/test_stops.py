@@ -77,3 +77,13 @@ def test_a_sigchld_is_dropped_unless_it_was_pending_before_the_freeze(children, 
         hold.take_stopped([child.pid])
         stops.drop_child_signal(child.pid, news)
         assert processes.pending(child.pid, signal.SIGCHLD) == before_the_freeze
+
+
+def test_only_one_of_two_queued_signals_is_dropped(children):
+    pid, number = children.holding().stop().pid, signal.SIGRTMIN + 5
+    with ThreadHold() as hold:
+        hold.take_stopped([pid])
+        for _ in range(2):
+            os.kill(pid, number)
+        stops.drop_signal(pid, number)
+        assert [info[0] for info in ptrace.waiting(pid)] == [number]

@@ -69,3 +69,11 @@ def test_a_ring_stays_if_its_process_could_not_make_another(with_ring):
     with pytest.raises(SeizeError, match="Too many open files"):
         rings.Rings().take_out(tree(child))
     assert places(child) == before
+
+
+def test_a_worker_thread_that_does_not_end_refuses_the_move(with_ring, children, monkeypatch):
+    child, worker = with_ring(), children.holding().pid
+    monkeypatch.setattr(io_uring, "workers", lambda pid: [worker])
+    monkeypatch.setattr(rings, "_WORKERS_S", 0)
+    with pytest.raises(Refused, match="kernel worker threads"):
+        rings.Rings().take_out(tree(child))

@@ -1,5 +1,6 @@
 """Record locks, the loader's numbers of libraries, and the vDSO in a restored process."""
 
+import ctypes
 import fcntl
 import os
 import platform
@@ -67,6 +68,12 @@ def test_the_loader_learns_the_new_numbers_of_a_library(children):
     assert processes.peek(child.pid, place, 16) == old
     library_numbers.give([[child.pid, 0]], mapped)
     assert processes.peek(child.pid, place, 16) == numbers
+
+
+def test_a_static_program_has_no_libraries(monkeypatch):
+    headers = ctypes.create_string_buffer(struct.pack("I52x", 6))  # PT_PHDR, and no PT_DYNAMIC
+    monkeypatch.setattr(procfs, "read", lambda pid, name: struct.pack("4Q", 3, ctypes.addressof(headers), 5, 1))
+    assert list(library_numbers._libraries(os.getpid())) == []
 
 
 @pytest.fixture

@@ -21,9 +21,8 @@ LOW = 0x100000  # below any program
 class Opening:
     """Stands for CRIU's trapped openat()."""
 
-    name, pid = "openat", os.getpid()
-
     def __init__(self, directory, name):
+        self.name, self.pid = "openat", os.getpid()
         self._name = ctypes.create_string_buffer(name.encode(), 4096)
         self.arguments, self.answer = [directory, ctypes.addressof(self._name)], None
 
@@ -87,9 +86,9 @@ def test_criu_gets_a_deleted_file_by_its_other_name(children, ask, tmp_path):
 
 
 def test_other_lookups_are_left_to_the_kernel_without_a_word(child, memfd, ask, capsys):
-    name = map_file(child, memfd)
-    for directory, file in ((f"/proc/{child.pid}/fd", name), (f"/proc/{child.pid}", "smaps"), ("/proc/sys", "smaps")):
-        assert ask(lookups_of(child), directory, file) is None
+    name, lookups = map_file(child, memfd), lookups_of(child)
+    for directory, file in ((f"/proc/{child.pid}", "smaps"), (f"/proc/{child.pid}/fd", name), ("/proc/sys", "smaps")):
+        assert ask(lookups, directory, file) is None
     assert capsys.readouterr().err == ""
 
 

@@ -161,3 +161,12 @@ def test_the_memory_of_a_device_is_not_read():
     (file,) = nameless.find({os.getpid(): [one]}).values()
     with pytest.raises(ValueError, match="memory of a device"):
         contents.Reading(in_memory=False, write=None).read(file, Helpers(frozen=True))
+
+
+@pytest.mark.parametrize(
+    ("swapped", "found"), [([False, False], [(PAGE, 2 * PAGE)]), ([True, False], None), ([False, True], None)]
+)
+def test_holes_are_believed_only_if_nothing_was_swapped_out_before_or_after(monkeypatch, swapped, found):
+    answers = iter(swapped)
+    monkeypatch.setattr(contents, "_swapped", lambda view: next(answers))
+    assert contents._with_data(contents.View(2, 0, 2 * PAGE, 0), 2 * PAGE, lambda start, size: b"\0\1") == found

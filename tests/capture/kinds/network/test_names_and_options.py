@@ -5,8 +5,9 @@ import socket
 
 import pytest
 
-from omcore.capture.kinds.network import socket_names, socket_options
+from omcore.capture.kinds.network import round_trips, socket_names, socket_options
 from omcore.capture.kinds.network.socket_names import NameTaken, SocketNames
+from omcore.host.linux.net import tap
 from tests.support.capturekit import tree
 
 
@@ -73,3 +74,11 @@ def test_a_chosen_option_is_carried(children, keep, kind, option):
     ((_, _, chosen),) = socket_options.look([children.holding(original, untouched).pid])
     socket_options.give([[os.getpid(), copy.fileno(), chosen]])
     assert copy.getsockopt(socket.IPPROTO_IP, option) == 9
+
+
+def test_only_the_routes_of_a_family_with_peers_are_turned(monkeypatch):
+    turned = []
+    monkeypatch.setattr(tap, "turn_inward", lambda family, inward: turned.append((family, inward)))
+    monkeypatch.setattr(round_trips, "_connect_once", lambda family, own, peer: None)
+    round_trips.teach(["127.0.0.1"])
+    assert turned == [(socket.AF_INET, True), (socket.AF_INET, False)]

@@ -8,7 +8,7 @@ import pytest
 
 from omcore.capture.kinds.proc_view import deputy_looks, start_times, stat_files
 from omcore.common.libc import libc
-from omcore.host.linux import procfs
+from omcore.host.linux import procfs, syscalls
 from tests.support.capturekit import PAGE, encoded, tree
 
 
@@ -36,6 +36,18 @@ def test_a_pod_starts_one_server_of_edited_files(tmp_path, monkeypatch):
     stat_files.start()
     stat_files.start()
     assert len(started) == 1
+
+
+def test_a_file_of_proc_is_covered_only_once(tmp_path, monkeypatch):
+    mounted, is_link = [], os.path.islink
+    monkeypatch.setattr(stat_files, "PLACE", str(tmp_path))
+    monkeypatch.setattr(stat_files, "_leased", {(2, "comm"): -1})
+    monkeypatch.setattr(stat_files, "_note_mount", lambda place: None)
+    monkeypatch.setattr(syscalls, "mount", lambda source, place, flags: mounted.append(place))
+    monkeypatch.setattr(os.path, "islink", lambda path: path in mounted or is_link(path))
+    for _ in range(2):
+        stat_files.mount_edited(2)
+    assert mounted == ["/proc/2/comm"]
 
 
 @pytest.fixture

@@ -2,6 +2,7 @@
 
 import errno
 import signal
+import struct
 import time
 
 import pytest
@@ -11,7 +12,7 @@ from omcore.capture.kinds.time import alarms, signal_timers
 from omcore.capture.kinds.time.signal_timers import SignalTimers
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import CallFailed
-from tests.support.capturekit import encoded, siginfo, tree, until
+from tests.support.capturekit import encode, encoded, siginfo, tree, until
 
 REAL, POSIX, BY_TIMER = 1, 4, -2
 QUEUED = 40  # a real-time signal
@@ -112,18 +113,44 @@ def test_a_timer_that_expires_on_a_full_second_was_set_to_a_date(images, childre
     assert job.saved["alarms"]["dated"] == [[child.pid, 0]] * dated
 
 
+class Process:
+    """Stands for an agent and the job's clock.  Each call takes `slow` nanoseconds; timer 0 has `left` seconds."""
+
+    def __init__(self, slow=0, left=0, error=0):
+        self.calls, self._slow, self._left, self._error = [], slow, left, error
+
+    def now(self):
+        return 10**9 + len(self.calls) * self._slow
+
+    def argument(self, data):
+        return 0
+
+    def read(self, address, size):
+        return struct.pack("4q", 0, 0, self._left, 0)
+
+    def call(self, name, *_):
+        self.calls.append(name)
+        if self._error:
+            raise CallFailed(2, self._error)
+
+
+@pytest.mark.parametrize(("slow", "due_s", "again"), [(0, 60, False), (10**6, 60, True), (10**6, 1.05, False)])
+def test_an_alarm_that_was_set_slowly_is_set_again_unless_it_could_fire_twice(slow, due_s, again):
+    process = Process(slow)
+    signal_timers.Timer(2, alarms.ALARM, time.CLOCK_MONOTONIC, int(due_s * 10**9), 0).give(process, process)
+    assert (len(process.calls) > 1) == again
+
+
+def test_a_timer_that_was_set_again_since_its_signal_is_not_disarmed():
+    process, timer = Process(left=60), alarms.Saved(POSIX, encode(posix(left_s=60)[1]))
+    reader = signal_timers._Reader(-1, 2, process, [timer])
+    reader._queue = [pending := signal_timers.Signal(2, 0, siginfo(signal.SIGUSR1, BY_TIMER))]
+    reader._trace_back(process, 2, timer, overruns=0, when=range(1))
+    assert (reader._queue, "timer_settime" in process.calls) == ([pending], False)
+
+
 def test_only_an_empty_queue_means_that_no_signal_waits():
-    class Failing:
-        def __init__(self, number):
-            self.error = CallFailed(2, number)
-
-        def argument(self, data):
-            return 0
-
-        def call(self, *_):
-            raise self.error
-
-    clock = clocks.Clock(0, 0)
-    assert signal_timers._take(Failing(errno.EAGAIN), QUEUED, clock) is None
+    empty, forbidden = Process(error=errno.EAGAIN), Process(error=errno.EPERM)
+    assert signal_timers._take(empty, QUEUED, empty) is None
     with pytest.raises(CallFailed):
-        signal_timers._take(Failing(errno.EPERM), QUEUED, clock)
+        signal_timers._take(forbidden, QUEUED, forbidden)
