@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from omcore.forwarding import fuse
+from omcore.host.linux import cgroups
 from tests.released.unpack import LATEST, ROOT, unpack
 from tests.support.lab.all_users import SHARED, shared_lab
 from tests.support.userkit import OPEN_FUSE
@@ -69,8 +70,16 @@ class Site:
     def json(self, words, node="node1"):
         return json.loads(self.omview(f"{words} --json 2>/dev/null", node))
 
-    def start(self, command, node="node1"):
-        words = self.lab.words("ana", f"exec {command}", node)
+    def login(self):
+        """Return what root does for a login: the engine for all users cannot adopt from the topmost cgroup."""
+        if self.owner:
+            return ":"
+        (group := Path(cgroups.group_of("self").directory, f"login{os.getpid()}")).mkdir()
+        self.stack.callback(group.rmdir)
+        return f"echo $$ >{group}/cgroup.procs"
+
+    def start(self, command, node="node1", first=":"):
+        words = self.lab.words("ana", f"exec {command}", node, first)
         process = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         return Program(self.stack.enter_context(process), node)
 
@@ -134,7 +143,7 @@ def begin_work(site):
     site.move("away", "node2")
     site.run("guest", node="node2")
     site.move("guest", "node1")
-    plain = site.start(f"prlimit --nofile=1024 setsid -w {WITH_CHILD} 2>/dev/null")
+    plain = site.start(f"prlimit --nofile=1024 setsid -w {WITH_CHILD} 2>/dev/null", first=site.login())
     site.programs[adopted := plain.pid] = plain
     site.move(adopted, "node2")
     site.omview("run -d --name sleeper -- sleep 600", "node2")
