@@ -11,10 +11,8 @@ AFTER_ROUNDS = "after_rounds"  # the freeze after copying ahead was rolled back
 NEEDS_CRIU = "needs_criu"  # a node lacks a suitable CRIU
 NEEDS_UPDATE = "needs_update"  # two nodes have different releases of omview
 BUG = "bug"  # an engine or a shim has met an error that nobody foresaw
-MAY_HAVE_STARTED = "may_have_started"  # an older runner knows the job that it is asked to start
 
 REPORT_BUG = "This is a bug. Report it with the output of `omview doctor` and the end of that node's engine.log."
-RESTART_SYSTEM_ENGINE = "omview was updated, and its engine must be restarted: sudo omview serve --restart"
 
 
 class OmError(Exception):

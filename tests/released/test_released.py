@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from omcore.host.criu import find_criu
-from tests.released import surface
+from tests.released import messages, surface
 from tests.released.unpack import LATEST
 from tests.support.tiers import long_except
 
@@ -27,6 +27,14 @@ as_root = pytest.mark.skipif(os.geteuid() != 0 or find_criu() is None, reason="i
 def test_commands_settings_keys_and_the_client_are_all_there() -> None:
     assert len(PROMISED) > 1000
     assert sorted(PROMISED - PRINTED - {line for part in surface.WRITTEN for line in part()}) == []
+
+
+def test_messages_have_only_gained_optional_fields() -> None:
+    """They pass between releases during an update."""
+    released, today = set((HERE / f"messages-{LATEST}.txt").read_text("utf-8").splitlines()), messages.lines()
+    assert sorted(released - today) == []
+    records = {line.partition(".")[0] for line in released}
+    assert [line for line in today - released if line.partition(".")[0] in records and line.endswith("required")] == []
 
 
 @as_root
