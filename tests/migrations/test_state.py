@@ -17,6 +17,7 @@ from omcore.protocol.codec import unpack
 from omcore.runtime.cluster import KNOWN_FILE, load_known
 from omcore.scheduling.queue import store
 from omcore.types import SAVED_STATUS, replace
+from omview.saved_layouts import Memory
 from tests.released.unpack import FIRST, LATEST, RELEASES, THIRD
 
 FILES_LOST = "its files in /tmp are lost"
@@ -74,6 +75,13 @@ def test_only_a_name_that_commands_cannot_use_is_changed(state_of):
     node = json.loads(path.read_text())[0]
     path.write_text(json.dumps([node | {"name": name, "number": 7} for name in ("ash", "node 7", "my ash")]))
     assert [one.name for one in load_known(path.parent)] == ["ash", "node 7", "my-ash"]
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_app_keeps_its_saved_view_and_theme(state_of, release):
+    memory = Memory.read(state_of(release) / "face.json")
+    assert memory.theme
+    assert "job" in memory.views["my jobs"].state.values()
 
 
 @pytest.fixture(params=RELEASES[2:])

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from tests.released.install import install
+from tests.released.install import NODES, install, wait_until_updated
 from tests.released.unpack import LATEST, RELEASES, SECOND
 from tests.support.lab.cluster import OMVIEW, SECONDS
 from tests.support.tiers import long_except
@@ -16,21 +16,25 @@ from tests.support.tiers import long_except
 pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
 
 PROGRAM = """
-import os, time
+import os, socket, time
 given, log, table = open("input"), open("log", "ab", 0), open("table", "wb", 0)
 secret = os.urandom(8).hex()
+with socket.create_server(("127.0.0.1", 0)) as server:
+    near, (far, _) = socket.create_connection(server.getsockname()), server.accept()
+near.sendall(b"unread")
 for word in ("one", "two", "three"):
     log.write(word.encode()), table.write(word.encode())
     print(word, secret, flush=True)
     while not os.path.exists(f"{os.getcwd()}.{word}"):  # outside: a new file in here would stop the restore
         time.sleep(0.02)
-print(given.read())
+print(given.read(), far.recv(99).decode())
 """
 
 
+@pytest.mark.parametrize("node", long_except(("node1", "node2"), "node2"))  # node1 stores it, and sends it to node2
 @pytest.mark.parametrize("commit", long_except(RELEASES[1:], LATEST))  # the first release had none
-def test_a_checkpoint_of_a_release_is_restored(mixed, commit):
-    released, work = install(mixed, commit), mixed.shared / f"checkpointed-{commit}"
+def test_a_checkpoint_of_a_release_is_restored(mixed, commit, node):
+    released, work = install(mixed, commit), mixed.shared / f"checkpointed-{commit}-{node}"
     work.mkdir()
     (work / "input").write_text("data")
 
@@ -45,7 +49,8 @@ def test_a_checkpoint_of_a_release_is_restored(mixed, commit):
             assert time.monotonic() < deadline, said
         return said
 
-    mixed.omview("node1", "serve", "--stop")
+    for each in NODES:
+        mixed.omview(each, "serve", "--stop")
     old("serve", "--daemon")
     old("run", "-d", "--name", "sim", "--checkpoint", "1h", "--restart", "ask", "--", "python3", "-c", PROGRAM)
     secret = printed("one").split()[1]
@@ -55,9 +60,12 @@ def test_a_checkpoint_of_a_release_is_restored(mixed, commit):
     work.with_suffix(".one").touch()
     printed("two")
     mixed.close()
-    (mixed.shared / f"door-{mixed.name}-node1").unlink(missing_ok=True)
+    for each in NODES:
+        (mixed.shared / f"door-{mixed.name}-{each}").unlink(missing_ok=True)
     subprocess.run([*OMVIEW, "lab", "off", "--name", mixed.name, "node1"], check=True)
-    assert mixed.omview("node1", "serve", "--daemon").returncode == 0
+    for each in NODES:
+        assert mixed.omview(each, "serve", "--daemon").returncode == 0
+    wait_until_updated(mixed)
     mixed.until("sim", state="lost")
     assert "node1" in json.loads(mixed.omview("node1", "checkpoints", "--json").stdout)[0]["goes_on"]
 
@@ -66,11 +74,12 @@ def test_a_checkpoint_of_a_release_is_restored(mixed, commit):
     doubt, options = ("may have changed", ["--as-is"]) if commit == SECOND else ("has other content", [])
     assert f"input {doubt}" in mixed.omview("node1", "restore", "--yes", "sim").stderr
     (work / "input").write_text("data")
-    said = mixed.omview("node1", "restore", "--yes", "--at", number, *options, "sim")
+    said = mixed.omview("node1", "restore", "--yes", "--at", number, "--on", node, *options, "sim")
     assert said.returncode == 0, said.stderr
+    assert f"resumed on {node}" in said.stdout + said.stderr
     assert mixed.omview("node1", "checkpoint", "sim").returncode == 0
     for word in ("two", "three"):
         work.with_suffix(f".{word}").touch()
     lines = mixed.omview("node1", "logs", "--follow", "sim").stdout.split()
-    assert lines == ["one", secret, "two", secret, "three", secret, "data"]
+    assert lines == ["one", secret, "two", secret, "three", secret, "data", "unread"]
     assert (work / "log").read_text() == (work / "table").read_text() == "onetwothree"

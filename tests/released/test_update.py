@@ -6,8 +6,7 @@ import json
 
 import pytest
 
-from omcore import FULL_VERSION
-from tests.released.install import install
+from tests.released.install import NODES, install, wait_until_updated
 from tests.released.unpack import LATEST, RELEASES
 from tests.support.lab.cluster import SECONDS
 from tests.support.lab.making import lab_of_three
@@ -31,7 +30,6 @@ sys.exit(7)
 WAITS = "echo {0} >>ran; echo {0} begins; until [ -e list.go ]; do sleep 0.1; done; echo {0} ends"
 TASKS = ("echo 1 >>ran; echo 1 fails; exit 4", *map(WAITS.format, (2, 3, 4, 5)))
 MENDED = ("echo one", "echo two; test -e mended")
-NODES = ("node1", "node2", "node3")
 
 
 def tasks(lab, name):
@@ -40,11 +38,6 @@ def tasks(lab, name):
 
 def states(nodes):
     return [node["state"] for node in json.loads(nodes)]
-
-
-def is_updated(lab, node):
-    """Whether a node has heard that all nodes run one build."""
-    return states(lab.omview(node, "nodes", f"version={FULL_VERSION}", "--json").stdout) == ["up"] * 3
 
 
 def written(lab, name):
@@ -64,7 +57,7 @@ def lab(shared, commit):
 
 @pytest.fixture(scope="module")
 def updated(lab, commit):
-    """A lab that was updated with a saved file, a suspended job and an ended list; from 0.2.0 on, a running list too."""
+    """A lab that was updated with a saved file, a suspended job and an ended list; from 0.2.0 on a running list too."""
     released = install(lab, commit)
 
     def old(*words, node="node1"):
@@ -92,8 +85,7 @@ def updated(lab, commit):
     for node in NODES:
         assert f"{commit} still runs" in lab.omview(node, "nodes").stderr
         assert (said := lab.omview(node, "serve", "--restart")).returncode == 0, said.stderr
-    for node in NODES:
-        wait_for(lambda node=node: is_updated(lab, node), SECONDS)
+    wait_until_updated(lab)
     return lab
 
 
