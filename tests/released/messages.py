@@ -1,7 +1,7 @@
 """Lists the numbers and fields of all messages, between nodes and with front ends.
 
-`python -m tests.released.messages` prints the list for a release.  In that of 3f277366, eight fields lack the value None,
-which its types allow and its engines never send.
+`python -m tests.released.messages` prints the list for a release.  In that of 3f277366, eight fields lack the
+value None, which its types allow and its engines never send.
 """
 
 from msgspec import inspect, structs
@@ -35,7 +35,7 @@ def _described(kind, found):
     words = []
     for field, value in structs.asdict(kind).items():
         if field in _LIMITS and value is not None:
-            words.append(f"{field}={value}")
+            words.append(f"{field}={int(value)}")
         for one in value if isinstance(value, tuple) else [value]:
             words += [_described(one, found)] if isinstance(one, inspect.Type) else []
     return type(kind).__name__.removesuffix("Type").lower() + (f"({', '.join(words)})" if words else "")

@@ -26,7 +26,9 @@ as_root = pytest.mark.skipif(os.geteuid() != 0 or find_criu() is None, reason="i
 
 def test_commands_settings_keys_and_the_client_are_all_there() -> None:
     assert len(PROMISED) > 1000
-    assert sorted(PROMISED - PRINTED - {line for part in surface.WRITTEN for line in part()}) == []
+    offered = {line for part in surface.WRITTEN for line in part()}
+    offered |= {f"{line} | None" for line in offered if " -> " in line}  # no caller misses a result of None
+    assert sorted(PROMISED - PRINTED - offered) == []
 
 
 def test_messages_have_only_gained_optional_fields() -> None:
