@@ -13,6 +13,7 @@ import time
 import pytest
 
 from omcore.capture import criu_images, failures, processes
+from omcore.capture.kinds.proc_view import stat_files
 from omcore.capture.terminal import Pty
 from omcore.host.linux import procfs, ptrace, syscalls
 from omcore.protocol import frames
@@ -53,8 +54,9 @@ class Space:
         patch.setattr(processes, "TRAP_NOTE", str(directory / "trapped"))
         patch.setattr(criu, "_KDAT", str(directory / "criu.kdat"))
         patch.setattr(series, "IN_JOB", str(directory / "engine.sock"))
+        patch.setattr(stat_files, "start", raising(PermissionError(1, "it needs a /run of its own")))
         patch.setattr(journal, "tops_of", self._tops_of)
-        patch.setattr(syscalls, "mount", self._refuse_mount)
+        patch.setattr(syscalls, "mount", raising(PermissionError(1, "nothing is mounted in this test")))
         patch.setattr(failures, "unsent", [])
         patch.setattr(failures, "_reported", set())
 
@@ -133,9 +135,6 @@ class Space:
         """Each directory of the test's own stands for a file system."""
         inside = os.path.relpath(directory, self._directory).split("/")[0]
         return [] if inside == ".." else [str(self._directory / inside)]
-
-    def _refuse_mount(self, *_, **__):
-        raise PermissionError(1, "nothing is mounted in this test")
 
 
 class Clock:

@@ -17,16 +17,9 @@ def hardening():
 
 
 def run_spec(*command, **more):
-    environment = [f"PATH={os.defpath}"]
-    return {
-        "command": [*command],
-        "env": environment,
-        "cwd": "/",
-        "umask": 0o22,
-        "limits": [],
-        "tty": [],
-        "first": 0,
-    } | more
+    lists = {name: [] for name in ("limits", "tty", "programs", "descriptors", "settings", "ignored", "blocked")}
+    unset = {"first": 0, "task": 0, "batch": False, "checkpoints": False, "processor": ""}
+    return {"command": [*command], "env": [f"PATH={os.defpath}"], "cwd": "/", "umask": 0o22} | lists | unset | more
 
 
 class Rig:

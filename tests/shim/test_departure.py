@@ -5,6 +5,7 @@ import os
 
 import pytest
 
+from omcore.capture import processes
 from omcore.forwarding import holdings, images, semaphores
 from omcore.forwarding.memory import regions
 from omcore.host.linux import procfs
@@ -25,7 +26,8 @@ def save(space, monkeypatch):
 
     def run(worker, carried=(), keeper=-1):
         with contextlib.closing(Shared({}, keeper)) as shared:
-            shared.save(-1, [worker.pid], {"names": [*carried], "tty": [], "wrappers": b""}, trapped=None)
+            call = {"names": [*carried], "tty": [], "wrappers": b"", "relayed": [], "in_turns": []}
+            shared.save(-1, [worker.pid], call, trapped=None)
         return numbers, state
 
     run.mappings = []
@@ -42,9 +44,13 @@ def test_only_pipes_to_the_rest_of_the_job_stay_with_the_deputy(space, save):
 
 
 def test_too_many_shared_pipes_are_refused(space, save, monkeypatch):
+    borrowed, borrow = [], processes.borrow
+    monkeypatch.setattr(processes, "borrow", lambda *place: borrowed.append(borrow(*place)) or borrowed[-1])
     monkeypatch.setattr(holdings, "MOST_KEPT", 1)
     with pytest.raises(ValueError, match="shares more than 1 pipes"):
         save(space.cat())
+    with contextlib.suppress(OSError):  # in a pod, the exit of the sender closes the one too many
+        os.close(borrowed[-1])
 
 
 def test_a_worker_that_waits_for_a_semaphore_stays(space, save, monkeypatch):

@@ -29,7 +29,7 @@ class Shim:
         for _ in range(times):
             os.write(self._signals, signal_record(number, 0))
             self.loop._turn()
-        assert failures.unsent == []
+        assert not failures._reported
 
 
 @pytest.fixture

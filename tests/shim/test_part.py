@@ -50,7 +50,8 @@ def test_criu_is_started_again_for_a_part_that_was_between_two_tasks(space, pod_
     departure, results = departure_of(space.cat().pid, pod_host), [None, None, 0.25]
     monkeypatch.setattr(departure.tree, "dump", lambda *_: results.pop(0))
     monkeypatch.setattr(departure, "_finish", lambda *_: 0)
-    (reply,) = serve(departure, {"op": "save", "images": str(tmp_path), "argv": [], "timeout": 20})
+    call = {"op": "save", "images": str(tmp_path), "argv": [], "timeout": 20}
+    (reply,) = serve(departure, call | {"streamed": False, "relayed": [], "patience": 1})
     assert (reply["ok"], reply["parent"]) == (True, 250_000)
 
 

@@ -21,7 +21,8 @@ def test_a_symbolic_link_is_shown_as_a_link(tmp_path):
 def test_no_mount_point_is_made_among_the_nodes_own_files(tmp_path, monkeypatch):
     (tmp_path / "content").touch()
     monkeypatch.setattr(syscalls, "mount", lambda source, *_, **__: os.close(int(os.path.basename(source))))
-    files = file_mounts.ShippedFiles({"store": str(tmp_path), "binds": [["content", str(tmp_path / "new/file")]]})
+    binds = [["content", str(tmp_path / "new/file")]]
+    files = file_mounts.ShippedFiles({"store": str(tmp_path), "covers": [], "binds": binds})
     with pytest.raises(FileNotFoundError):
         files.mount()
     assert not (tmp_path / "new").exists()

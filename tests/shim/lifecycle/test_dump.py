@@ -19,7 +19,8 @@ def call(tmp_path, monkeypatch):
     monkeypatch.setattr(processes, "mostly_waits", lambda _: False)  # that depends on the load of the machine
     (tmp_path / "images").mkdir()
     argv = ["/bin/sh", "-c", "exit 1"]
-    return {"images": f"{tmp_path}/images", "argv": argv, "timeout": 20, "tcp": "", "lazy": False, "scratch": None}
+    unset = dict.fromkeys(("lazy", "ahead", "streamed", "verify", "to_file"), False)
+    return {"images": f"{tmp_path}/images", "argv": argv, "timeout": 20, "tcp": "", "scratch": None, **unset}
 
 
 @pytest.mark.parametrize(
@@ -31,6 +32,7 @@ def call(tmp_path, monkeypatch):
         (lambda rig: setattr(rig.job.tracer, "recorder", object()), {"lazy": True}, "its calls on files are trapped"),
         (lambda rig: setattr(rig.job.tracer, "catches", True), {"lazy": True}, "it is traced on this processor"),
         (lambda rig: setattr(rig.job.leftovers, "root_status", 0), {}, "its first process has ended"),
+        (lambda rig: setattr(rig.pod.files.scratch, "apart", ["/tmp"]), {}, "its files in /tmp would stay behind"),
         (lambda rig: rig.space.cat(), {}, "(cat) left the job's tree"),
         (lambda rig: kill(rig.job.root), {}, "the job has just ended"),
     ],
@@ -119,7 +121,8 @@ def test_a_job_that_has_changed_before_criu_stopped_it_is_tried_again(rig, call,
     root = rig.run().pid
     rig.call("dump", **call | {"argv": ["/bin/sh", "-c", "exit 0"]})
     change(rig.space)
-    stop(root)
+    for pid in set(rig.space.pids()) - {rig.pod.criu.run.pid}:
+        stop(pid)
     reply = rig.criu_ends()
     assert reason in reply["text"]
     assert reply["transient"]

@@ -79,10 +79,13 @@ def test_a_job_that_has_ended_is_not_held(rig):
         stopping.HeldJob(rig.job, Waits()).take()
 
 
-def test_a_job_that_is_always_about_to_stop_is_given_up(rig, clock, monkeypatch):
+@pytest.mark.parametrize(
+    ("question", "answer"), [("waiting", [bytes([signal.SIGSTOP])]), ("signal_of", bytes([signal.SIGSTOP]))]
+)
+def test_a_job_that_is_always_just_stopping_is_given_up(rig, clock, monkeypatch, question, answer):
     clock.give_to(stopping)
     monkeypatch.setattr(clock, "sleep", lambda _: setattr(clock, "now", clock.now + 3))
-    monkeypatch.setattr(ptrace, "waiting", lambda *_, **__: [bytes([signal.SIGSTOP])])
+    monkeypatch.setattr(ptrace, question, lambda *_, **__: answer)
     rig.run()
     with pytest.raises(ptrace.SeizeError, match="stop and continue all the time"):
         stopping.HeldJob(rig.job, Waits()).take()

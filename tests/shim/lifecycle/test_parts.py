@@ -32,7 +32,7 @@ def test_a_part_is_refused(rig, state, worker, reason):
     root = rig.run().pid
     for path in state:
         put(rig, path, True)
-    assert reason in rig.refusal("part", root=root, worker=worker)
+    assert reason in rig.refusal("part", root=root, worker=worker, memory=False)
     assert not rig.pod.parts.busy
 
 

@@ -28,7 +28,7 @@ def test_a_job_that_is_no_series_takes_no_further_task(rig):
     rig.reap_until(lambda: rig.job.phase == "ended")
     assert rig.job.status == 3
     assert rig.pod.series.advance() is None
-    assert rig.refusal("next", after=0, task=1, command=["true"]) == "it takes no further task"
+    assert rig.refusal("next", after=0, task=1, command=["true"], programs=[]) == "it takes no further task"
 
 
 @pytest.fixture
@@ -46,14 +46,14 @@ def first_task(rig, clock, monkeypatch):
 def test_a_task_that_leaves_nothing_is_reported_once_and_followed(rig):
     assert rig.pod.series.advance() == {"task": 1, "out": b"one\n", "err": b""}
     assert rig.pod.series.advance() is None
-    assert rig.call("next", after=1, task=2, command=["true"])["ok"]
+    assert rig.call("next", after=1, task=2, command=["true"], programs=[])["ok"]
 
 
 @pytest.mark.usefixtures("first_task")
 def test_a_task_that_leaves_something_ends_the_series(rig):
     rig.space.system_v = (1, 0, 0)
     assert rig.pod.series.advance() is None
-    assert rig.refusal("next", after=1, task=2, command=["true"]) == "it takes no further task"
+    assert rig.refusal("next", after=1, task=2, command=["true"], programs=[]) == "it takes no further task"
 
 
 def test_a_job_is_not_paused_while_others_wait_for_it(rig):
@@ -75,14 +75,14 @@ def test_the_states_of_deputies(rig):
     rig.run()
     running, stopped = (rig.space.named(os.path.basename(DEPUTY)).pid for _ in range(2))
     stop(stopped)
-    states = rig.call("deputies", pids=[running, stopped, rig.job.root])["states"]
+    states = rig.call("deputies", pids=[running, stopped, rig.job.root], wake=[])["states"]
     assert states == f"S{frames.STOPPED_LIKE_PART}X"
 
 
 def test_a_part_that_its_sender_holds_is_not_taken_for_gone(rig):
     root = hold(rig.run().pid)
     rig.pod.parts.senders = frozenset({1})
-    assert rig.call("deputies", pids=[root])["states"] == "t"
+    assert rig.call("deputies", pids=[root], wake=[])["states"] == "t"
 
 
 def test_only_a_worker_has_calls_to_forward(rig):

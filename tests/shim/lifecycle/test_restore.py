@@ -8,6 +8,8 @@ import pytest
 from omcore.capture import processes
 from omcore.capture.state import CarriedState
 from omcore.host.linux import ptrace
+from omcore.host.processor.history import History
+from omcore.host.processor.kind import Kind
 from omcore.shim.lifecycle import restore
 from tests.shim.kit import echoes, is_traced, raising, stop
 
@@ -18,13 +20,14 @@ class Copy:
         stop(self.pid)
         rig.job.phase = "restoring"
         papers = processes.credentials(processes.tasks())
-        self.saved = {"version": 1, "root": self.pid, "pids": [self.pid], "stopped": 0, "papers": papers}
+        self.saved = {"processor": "", "root": self.pid, "pids": [self.pid], "stopped": 0, "papers": papers}
         self.differences = ""
         self._images = images
 
     def finish(self, status=0, **fields):
         """Let CRIU end with this status, and return the answer to the call."""
-        pod, call = self.rig.pod, {"op": "restore", "id": 1, "timeout": 20, "fetch": [], **fields}
+        pod, unset = self.rig.pod, dict.fromkeys(("leased", "verify", "last_copy", "rehearsal"), False)
+        call = {"op": "restore", "id": 1, "timeout": 20, "fetch": [], "destination": "", **unset, **fields}
         criu = self.rig.space.start("sh", "-c", f"exit {status}").pid
         pod.restorer._call = call
         work = pod.criu.begin(call, criu, os.open(".", os.O_RDONLY, dir_fd=self._images))
@@ -37,7 +40,7 @@ class Copy:
 def copy(rig, image_dir, monkeypatch):
     copy = Copy(rig, image_dir)
     comparison = SimpleNamespace(
-        note_relayed=list, result=lambda _: copy.differences, mappings={}, momentary=False, has_all_memory=True
+        note_relayed=list, result=lambda _: copy.differences, mappings={}, momentary=False, has_all_memory=False
     )
     monkeypatch.setattr(restore, "Comparison", lambda *_, **__: comparison)
     monkeypatch.setattr(restore.rehearsal, "remove", lambda _: None)
@@ -69,6 +72,11 @@ def traced_worker(copy):
     copy.rig.job.forwarder.pid, copy.rig.job.tracer.catches = -2, True
 
 
+def traced_original(copy):
+    (history := History(Kind(1, {}))).arrive(Kind(0, {}))
+    copy.saved["processor"] = str(history)
+
+
 def failed_cleanup(copy):
     copy.rig.pod.restorer._until_restored.on_rollback("its network", raising(OSError("down")))
 
@@ -87,8 +95,9 @@ def failed_cleanup(copy):
         (daemon, {}, "its daemon cat came back outside of the job's tree"),
         (failed_cleanup, {}, "its network may not be as before"),
         (id, {"fetch": ["criu"]}, "the transfer of its memory stalled"),
+        (id, {"verify": True}, "its memory cannot be verified"),
         (traced_worker, {}, "such a worker cannot be traced"),
-        (lambda copy: copy.saved.update(version=5), {}, "cannot tell which processor it has"),
+        (traced_original, {}, "cannot tell which processor it has"),
         (lambda copy: setattr(copy, "differences", "its umask differs"), {}, "its umask differs"),
     ],
 )

@@ -38,7 +38,10 @@ class Job:
 
 @pytest.fixture
 def job(space, work, tmp_path, monkeypatch):
-    monkeypatch.setattr(files, "_ALL_PLACES", (str(tmp_path / "tmp"), str(tmp_path / "own")))
+    places = (str(tmp_path / "tmp"), str(tmp_path / "own"))
+    monkeypatch.setattr(files, "_ALL_PLACES", places)
+    for place in places:
+        os.mkdir(place)
     job = Job(Trap(space, cwd=work), work)
     yield job
     job.recorder.ready.close()
