@@ -41,7 +41,7 @@ async def test_a_reader_that_is_gone_ends_the_writer_though_the_word_was_lost(as
     lost = lose_first(ash, messages.StreamClose)
     stream = ash.client.run(spec("sh", "-c", "yes; exit 7", on="birch"))
     await attached(stream)
-    said = False
+    said, status = False, None
     async with asyncio.timeout(20):
         async for item in stream:
             if isinstance(item, requests.Output):
@@ -50,9 +50,10 @@ async def test_a_reader_that_is_gone_ends_the_writer_though_the_word_was_lost(as
                     stream.send(requests.CloseOutput("out"))
                 said = True
             elif isinstance(item, requests.JobEnded):
-                assert item.status == 7
-                assert len(lost) == 1
-                return
+                status = item.status
+                break
+    assert status == 7
+    assert len(lost) == 1
 
 
 async def test_what_homes_disk_does_not_have_is_kept_by_the_node_that_runs_the_job(
