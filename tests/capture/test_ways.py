@@ -1,9 +1,10 @@
-"""Every scene of carried state is exact, or is refused beforehand, in each of the five ways of moving."""
+"""Every scene of carried state is exact, or is refused as listed here and unharmed, in each of the five ways of moving."""
 
 from __future__ import annotations
 
 import os
 import platform
+import re
 import shutil
 import sys
 from pathlib import Path
@@ -23,12 +24,13 @@ SCENES = {
     for module in (carried, memorykit, process_state, timing)
     for name in ways.scenes_of(module)
 }
+ROOT = os.geteuid() == 0
 X86 = platform.machine() == "x86_64"
 POSSIBLE = {
     **dict.fromkeys(("sleeping", "transfers", "interrupted_sleeps", "sleeps_that_run_out"), X86),
     "sleep_in_the_c_library": X86,
     "java": shutil.which("javac"),
-    "strict_mode": os.geteuid() == 0,
+    "strict_mode": ROOT,
     "connection_that_shares_its_port": kernel.VERSION >= (6, 3),
     "wide": Path("/proc/sys/vm/overcommit_memory").read_text() != "2\n",
 }
@@ -44,7 +46,7 @@ SHORT = {
     ("peek_offsets", "saved"),
     ("epoll", "streamed"),
 }
-"""These run with the short tests, and may not be refused: refusing everything would pass all the others."""
+"""These run with the short tests."""
 IN_A_FROZEN_CGROUP = {
     "attributes": "sealed memory that it cannot read makes the dump fail",
     "stops": "a stop by SIGTTIN makes the dump fail",
@@ -53,10 +55,55 @@ IN_A_FROZEN_CGROUP = {
 }
 """An engine of root adopts a program frozen, so that it cannot be asked.  adoption.md names these."""
 
+WITH_INNER_TCP = ("half_closed_connection", "peek_offsets", "connection_that_shares_its_port")
+WITH_TERMINALS = ("hangups", "terminals", "pager")
+OF_WHOLE_JOBS = {
+    "held_outside": "deleted_shared:",
+    # The two engines share a network, in which the original still has its ports.
+    **dict.fromkeys(("unread_datagrams", "socket_options"), "port_taken:"),
+    **dict.fromkeys(WITH_INNER_TCP, "one_network:"),
+}
+RETURNED = ("abandoned_connection", "deleted_files", "closed_listener")
+"""After its first move the worker returns to its job's node for a file in /tmp, and keeps that open."""
+REFUSED = {
+    "plain": OF_WHOLE_JOBS,
+    "streamed": OF_WHOLE_JOBS | dict.fromkeys(("leases", "unnamed_file_and_idle_pipe"), "not_streamed:"),
+    "part": {
+        **dict.fromkeys(WITH_TERMINALS, "terminal:"),
+        **dict.fromkeys((*WITH_INNER_TCP, "socket_options"), "tcp_inside:"),
+        **dict.fromkeys(("locks", "leases"), "lock:"),
+        **dict.fromkeys(RETURNED, "transient: .* together with its job"),
+        "segments": "sysv:",
+        "pipe_end_in_a_socket": "worker_holds:",
+        "unread_datagrams": "port_taken:",
+        "unnamed_file_and_idle_pipe": "fifo:",
+    },
+    "adoption": {
+        **dict.fromkeys(WITH_TERMINALS, "terminal:"),
+        **dict.fromkeys((*WITH_INNER_TCP, "socket_options"), "tcp_inside:"),
+        **dict.fromkeys(("locks", "leases"), ".* holds a lock all the time"),
+        **dict.fromkeys(("abandoned_connection", "closed_listener"), "socket:"),
+        **dict.fromkeys(("sharing", "renamed", "files") if ROOT else (), "other_name:"),
+        "segments": "sysv:",
+        "at_limits": "limit:",
+        "unread_datagrams": "transient: .* has not yet read a datagram",
+    },
+    "saved": {
+        "held_outside": "deleted_shared:",
+        "leases": ".* has a lease on",
+        "process_directories": r".* Its directory /proc/\d+ is not here",  # a fault: every other way carries it
+    },
+}
+"""By way and scene, the pattern with which each "code: text" of its refusals begins.  No other case may be refused."""
+MOVES_ANYWAY = {("pager", "part"): 3, ("pager", "adoption"): 3, **{(scene, "part"): 1 for scene in RETURNED}}
+"""How many moves of a refused case succeed, if any do.  Of the two programs of `pager`, only one makes a terminal."""
+BY_CHANCE = {("timers_that_run_out", "adoption"): "one of its timers has just expired"} if ROOT else {}
+"""A refusal that depends on the moment of the freeze."""
+
 
 def case(scene: str, way: str):
     marks = [pytest.mark.skipif(not POSSIBLE.get(scene, True), reason="not on this machine, or not for this user")]
-    if way == "adoption" and os.geteuid() == 0 and scene in IN_A_FROZEN_CGROUP:
+    if way == "adoption" and ROOT and scene in IN_A_FROZEN_CGROUP:
         marks.append(pytest.mark.xfail(reason=IN_A_FROZEN_CGROUP[scene]))
     return pytest.param(scene, way, marks=marks if (scene, way) in SHORT else [*marks, pytest.mark.long])
 
@@ -66,12 +113,24 @@ async def test_it_is_exact_or_refused(scene, way, ash, birch):
     await pair(ash, birch)
     with (taken := ways.Way(way, ash, birch)).taken():
         await SCENES[scene]()
-    if taken.refusals and not taken.moves:
-        assert (scene, way) not in SHORT, taken.refusals[0]
-        pytest.skip(f"{scene} is unharmed after the refusal of the way {way}: {taken.refusals[0]}")
+    chance = BY_CHANCE.get((scene, way))
+    refusals = [one for one in taken.refusals if not (chance and chance in one)]
+    if expected := REFUSED[way].get(scene):
+        assert refusals, "it is no longer refused: take it out of REFUSED"
+        assert [one for one in refusals if not re.match(expected, one)] == []
+        assert taken.moves == MOVES_ANYWAY.get((scene, way), 0)
+    else:
+        assert refusals == []
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="as an ordinary user all the other tests are this")
+def test_every_listed_case_exists():
+    listed = {(scene, way) for way, scenes in REFUSED.items() for scene in scenes}
+    assert {scene for scene, _ in listed | set(BY_CHANCE)} <= set(SCENES)
+    assert set(MOVES_ANYWAY) <= listed
+    assert not listed & SHORT, "the short tests must really move"
+
+
+@pytest.mark.skipif(not ROOT, reason="as an ordinary user all the other tests are this")
 @pytest.mark.parametrize(
     "chosen", ["adoption and (handler or killed)", *(pytest.param(way, marks=pytest.mark.long) for way in ways.NAMES)]
 )

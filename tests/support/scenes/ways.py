@@ -23,6 +23,7 @@ from omcore.host.linux import procfs
 from omcore.moves.driver.preflight import Preflight
 from omcore.pods.control.events import Ended, Output
 from omcore.pods.control.pod import Pod
+from omcore.preflight import room
 from omcore.protocol import requests
 from omcore.types import RunSpec
 from tests.support.engines.kit import Engine, attached
@@ -46,8 +47,16 @@ def scenes_of(module: ModuleType) -> list[str]:
     ]
 
 
+def _at_least_a_byte(pids, rss_bytes):
+    """A restored shell may have fewer resident pages than its stack counts, which would leave nothing to stream."""
+    return max(1, room.streamed_bytes(pids, rss_bytes))
+
+
 class Way:
-    """One way of moving, in the role of `kit.Home`.  Afterwards it has the number of `moves`, and the `refusals`."""
+    """One way of moving, in the role of `kit.Home`.
+
+    Afterwards it has the number of `moves`, and the `refusals`, each as "code: text".
+    """
 
     def __init__(self, name: str, home: Engine, other: Engine) -> None:
         self.name, self.home, self.other = name, home, other
@@ -62,6 +71,7 @@ class Way:
             if self.name == "streamed":
                 stack.enter_context(mock.patch.object(Preflight, "_is_short", return_value=True))
                 stack.enter_context(mock.patch("omcore.preflight.room._LEAST_STREAMED", 0))
+                stack.enter_context(mock.patch("omcore.preflight.steps.streamed_bytes", _at_least_a_byte))
             yield
 
     async def start(self, command, tty=()):
@@ -120,11 +130,11 @@ class Job:
         try:
             await self._move()
         except (Refused, NotMovable) as refusal:
-            self.way.refusals.append(refusal.text)
+            self._note(refusal)
         except MigrationError as error:
             if not (kill_first and any(words in error.text for words in _PORT_IS_TAKEN)):
                 raise
-            self.way.refusals.append("The two engines share a network, in which the original has its ports.")
+            self.way.refusals.append(f"one_network: {error.text}")
         else:
             self.way.moves += 1
 
@@ -132,11 +142,16 @@ class Job:
         with self._failing_once():
             try:
                 await self._move()
-            except (Refused, NotMovable):
-                return
+            except (Refused, NotMovable) as refusal:
+                self._note(refusal)
             except OmError as error:
                 if FAULT not in error.text:
                     raise
+            else:
+                raise AssertionError("the move has not met its fault")
+
+    def _note(self, refusal):
+        self.way.refusals.append(f"{refusal.code}: {refusal.text}")
 
     async def _move(self):
         at_home = self.way.home.node.jobs.homes[self.id].runner == self.way.home.node.me
@@ -166,7 +181,7 @@ class Streamed(Job):
         with mock.patch.object(Pod, "dump", autospec=True, side_effect=Pod.dump) as dump:
             await super()._move()
         if not dump.call_args.kwargs.get("streamed"):
-            raise Refused("It has moved with images.")
+            raise Refused("It has moved with images.", code="not_streamed")
 
 
 class Saved(Job):
