@@ -36,15 +36,13 @@ class Look(msgspec.Struct, frozen=True):
     history: str = ""  # of its processors
     mixed: bool = False  # the cluster has several kinds of processors
     workers: bool = False  # it may become a worker, which takes x86-64
-    traps: bool = False  # its pod and all nodes can trap the calls of a worker
     no_live_tmp: str = ""  # why no process can leave this job as a worker
     live_tmp: Literal["", "childless", "any"] = ""  # which part gets a live /tmp without a sign that it needs one
-    paging: bool = False  # its pod can share memory with workers
+    paging: bool = False  # it may share memory with its job as a worker
     samples: bool = False  # measure how busy a worker's semaphores are, which takes 50 to 500 ms
     rootless: bool = False  # CRIU would save it without any capability
     from_outside: bool = False  # check only its surroundings: Yama would deny the rest, and log that
     may_stream: bool = False
-    unasked: bool = False  # set only by the balancer of an engine that was started before an update
 
 
 class Seen(msgspec.Struct, frozen=True):

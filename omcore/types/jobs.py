@@ -154,7 +154,7 @@ class JobView(msgspec.Struct, frozen=True):
     end: str = ""
     # "files" in /tmp, missing "input", what a suspended job is "waiting" for, killed "leftovers", why it or
     # some of its tasks are "stalled", or ""
-    note_about: str | None = ""
+    note_about: str = ""
     ended_at: float = 0.0  # seconds since 1970; 0: not ended
     staying: tuple[Staying, ...] = ()
     adopted_pid: int = 0  # the PID that it had on its home when it was adopted

@@ -24,7 +24,6 @@ from omview.terminal.writer import Writer
 
 RECONNECT_S = 0.5
 USUAL_PIPE = 64 * 1024
-TOO_OLD = "the engine is too old to pass descriptors above 2 to a job. Restart it: omview serve --restart"
 
 Connect = Callable[[], Awaitable[SocketClient]]
 

@@ -1,4 +1,4 @@
-"""Every scene of carried state is exact, or is refused as listed here and unharmed, in each of the five ways of moving."""
+"""In each of the five ways of moving, every scene of carried state is exact, or is refused as listed and unharmed."""
 
 from __future__ import annotations
 

@@ -123,7 +123,6 @@ class PartRunner:
             workers=workers,
             may_stream=pod is not None and pod.can_stream,
             paging=workers,
-            traps=workers,
             no_live_tmp=self._why_no_worker(workers, history),
         )
 
