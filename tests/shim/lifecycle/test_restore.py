@@ -86,7 +86,6 @@ def failed_cleanup(copy):
     [
         (id, {"status": 1}, "criu could not restore the job"),
         (other_owner, {}, "tampered with: Uid of its task"),
-        (lambda copy: setattr(copy.rig.hardening, "userns", True), {}, "tampered with: it gives rights to cat"),
         (
             lambda copy: copy.saved.update(connections=[[copy.pid, 0, 1]]),
             {},
@@ -107,6 +106,12 @@ def test_a_copy_that_cannot_be_the_job_is_refused(rig, copy, change, fields, rea
     assert not reply["ok"]
     assert reason in reply["text"]
     assert rig.job.phase == "empty"
+
+
+def test_an_ordinary_users_copy_must_not_have_anothers_rights(rig, copy, monkeypatch):
+    rig.hardening.userns = True
+    monkeypatch.setattr(os, "getuid", lambda: os.geteuid() + 1)
+    assert "tampered with: it gives rights to cat" in copy.finish()["text"]
 
 
 def test_the_last_copy_is_kept_although_it_differs(copy):
