@@ -167,6 +167,7 @@ ANSWERED = {
     "a grant for a node that has nothing": (empty, got(H, m.Go), m.NoCopy),
     "a grant again": (arrived, got(H, m.Go), m.Resumed),
     "a probe of the runner": (running, got(H, m.Probe, epoch=FIRST, session=None), m.Status),
+    "a probe of a runner that got the job by a move": (arrived, got(H, m.Probe, session=None), m.Status),
     "a probe of a sealed source": (sealed, got(H, m.Probe), m.Status),
     "a probe of a restored copy": (ready, got(H, m.Probe), m.Ready),
     "a probe by a home that took over since": (refused, got(STRANGER, m.Probe, epoch=Epoch(1, 2)), m.NoCopy),
