@@ -91,7 +91,6 @@ REFUSED = {
     "saved": {
         "held_outside": "deleted_shared:",
         "leases": ".* has a lease on",
-        "process_directories": r".* Its directory /proc/\d+ is not here",  # a fault: every other way carries it
     },
 }
 """By way and scene, the pattern with which each "code: text" of its refusals begins.  No other case may be refused."""

@@ -229,6 +229,8 @@ class OpenFiles:
                 path = os.readlink(f"/proc/{pid}/cwd")
                 if path.endswith(procfs.DELETED) and not os.path.isdir(self._root + path):
                     continue  # CRIU makes it again
+                if path.startswith("/proc/"):
+                    continue  # each pod has its own
                 if place_of(path) not in self._in_image and shared(pid, path):
                     held.add(path)
                     self._note_directory(self.found.working, path)
