@@ -100,25 +100,30 @@ def number(value: int) -> bytes:
 
 
 def fields(data: int | bytes) -> Fields:
-    """Decode a protobuf message into varint and bytes fields; raises ValueError for other wire types."""
+    """Decode a protobuf message into varint and bytes fields; raises ValueError for others, or if it is cut off."""
     found: Fields = []
     if isinstance(data, int):
         raise ValueError("images: a number where a message should be")
     at, end = 0, len(data)
-    while at < end:
-        tag, value = data[at], data[at + 1]
-        if tag | value < 0x80:  # the usual case; a thread's registers alone are hundreds of fields, read in the freeze
-            at += 2
-        else:
-            tag, at = varint(data, at)
-            value, at = varint(data, at)
-        if tag & 7 == 2:
-            found.append((tag >> 3, data[at : at + value]))
-            at += value
-        elif tag & 7:
-            raise ValueError("images: unexpected field")
-        else:
-            found.append((tag >> 3, value))
+    try:
+        while at < end:
+            tag, value = data[at], data[at + 1]
+            if tag | value < 0x80:  # the usual case; a thread's registers are hundreds of fields, read in the freeze
+                at += 2
+            else:
+                tag, at = varint(data, at)
+                value, at = varint(data, at)
+            if tag & 7 == 2:
+                found.append((tag >> 3, data[at : at + value]))
+                at += value
+            elif tag & 7:
+                raise ValueError("images: unexpected field")
+            else:
+                found.append((tag >> 3, value))
+    except IndexError:
+        at = end + 1
+    if at > end:
+        raise ValueError("images: a message is cut off")
     return found
 
 

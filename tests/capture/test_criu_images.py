@@ -84,3 +84,9 @@ def test_an_outsider_joins_the_pods_session_unless_it_leads_its_own(images, sess
     images.put("pstree.img", {1: 40, 3: 35, 4: session}, daemon)
     outsider.join_pod(images.fd, root=40, session=session, group=35, has_terminal=terminal)
     assert images.get("pstree.img") == encoded({1: 40, 3: 40, 4: after}, daemon)
+
+
+@pytest.mark.parametrize("data", [b"\x08", b"\x08\x80", b"\x0a\x05ab"])
+def test_a_message_that_is_cut_off_is_refused(data):
+    with pytest.raises(ValueError, match="cut off"):
+        criu_images.fields(data)
