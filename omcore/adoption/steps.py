@@ -71,7 +71,7 @@ def stand(question: Look) -> Inspection:
         return _from_outside(surroundings, question)
     if question.workers and surroundings.sockets:
         surroundings.relayed = relayed_sockets.find(surroundings.pids, neighbours(question.pid, True))
-    if question.paging:
+    if question.workers:
         paged_memory.note(surroundings)
     surroundings.semaphores = question.workers and workers.shares_semaphores(surroundings.pids)
     surroundings.worker = question.workers and needs_forwarding(surroundings, surroundings.semaphores)

@@ -38,7 +38,6 @@ class Look(msgspec.Struct, frozen=True):
     workers: bool = False  # it may become a worker, which takes x86-64
     no_live_tmp: str = ""  # why no process can leave this job as a worker
     live_tmp: Literal["", "childless", "any"] = ""  # which part gets a live /tmp without a sign that it needs one
-    paging: bool = False  # it may share memory with its job as a worker
     samples: bool = False  # measure how busy a worker's semaphores are, which takes 50 to 500 ms
     rootless: bool = False  # CRIU would save it without any capability
     from_outside: bool = False  # check only its surroundings: Yama would deny the rest, and log that

@@ -122,7 +122,6 @@ class PartRunner:
             history=history,
             workers=workers,
             may_stream=pod is not None and pod.can_stream,
-            paging=workers,
             no_live_tmp=self._why_no_worker(workers, history),
         )
 

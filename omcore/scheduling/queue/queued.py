@@ -117,7 +117,8 @@ class Queued(Waiter):
         return JobView(
             *(settings.id, settings.name, settings.command, settings.actor.name, here, here, 0, state),
             age_s=max(0.0, (settings.ended or time.time()) - settings.submitted),
-            note=self.why(),
+            note=(note := self.why()),
+            note_about="waiting" if note and not self.ended else "",
             movable=Movable.NO,
             wishes=settings.wishes,
             request=settings.request,
