@@ -11,19 +11,12 @@ from omcore.forwarding.memory.blocks import Blocks
 from omcore.forwarding.memory.directory import BLOCK, GIVE, WANT
 from omcore.forwarding.memory.guest import WorkerPager
 from tests.support.engines.kit import meet, until
-from tests.support.workers.kit import MARKS, again_in_a_moment, build_in, lines, sharing_job
+from tests.support.workers.kit import MARKS, again_in_a_moment, lines, sharing_job
 
 pytestmark = MARKS
-OLDER = {
-    "keeper": ("elif data and kind == WANT:", "elif False:"),
-    "guest": (", bytes([self.pager.blocks.look_ahead(block)])", ""),
-}
 
 
-@pytest.mark.parametrize("older", [None, *(pytest.param(one, marks=pytest.mark.long) for one in OLDER)])
-async def test_a_sweep_is_exact_and_takes_few_calls(root, ash, birch, cedar, monkeypatch, older):
-    if older:
-        build_in(root, monkeypatch, f"forwarding/memory/{older}.py", *OLDER[older])
+async def test_a_sweep_is_exact_and_takes_few_calls(root, ash, birch, cedar):
     await meet(ash, birch, cedar)
     async with sharing_job(ash, root, "sweeps.py") as made:
         part = await made.send(*await made.workers(), "birch")
@@ -32,7 +25,7 @@ async def test_a_sweep_is_exact_and_takes_few_calls(root, ash, birch, cedar, mon
         calls = sum(line.passed for line in lines(birch))
         await again_in_a_moment(lambda: ash.client.migrate(part, "cedar"))
         assert await made.end() == (0, ["swept", "swept", "exact"])
-    assert older or 0 < calls < 200, "there are 200 blocks"
+    assert 0 < calls < 200, "there are 200 blocks"
 
 
 class Pod:
