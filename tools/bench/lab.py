@@ -56,6 +56,7 @@ class Hosts:
 
     name: str
     status: lab.LabStatus
+    omview: tuple[str, ...] = (OMVIEW,)  # of its engines' build: no other may begin work there
 
     def words(self, node: str, *command: str) -> list[str]:
         """The command that runs `command` on a host."""

@@ -68,8 +68,8 @@ QUIET_S = 10.0
 def start_job(made: Hosts, name: str, megabytes: int, *more: str, program: str = "ticker.py") -> None:
     """A ticker under omview on node1."""
     ticker = (PYTHON, str(PROGRAMS / program), str(megabytes), *more)
-    made.on("node1", OMVIEW, "run", "--detach", "--name", name, "--", *ticker)
-    wait_for(lambda: "READY" in made.on("node1", OMVIEW, "logs", name), 120)
+    made.on("node1", *made.omview, "run", "--detach", "--name", name, "--", *ticker)
+    wait_for(lambda: "READY" in made.on("node1", *made.omview, "logs", name), 120)
 
 
 def last_gap(text: Callable[[], str], count: int) -> float:
@@ -80,7 +80,7 @@ def last_gap(text: Callable[[], str], count: int) -> float:
 
 def newest_gap(made: Hosts, name: str, count: int) -> float:
     """The newest of `count` gaps of a job."""
-    return last_gap(lambda: made.on("node1", OMVIEW, "logs", name), count)
+    return last_gap(lambda: made.on("node1", *made.omview, "logs", name), count)
 
 
 def quiet() -> None:
@@ -135,13 +135,13 @@ def beside_engines(reference: str, megabytes: int, rounds: int) -> list[Number]:
     with (
         tempfile.TemporaryDirectory(dir=Path.home()) as room,
         hosts(LAB, 2) as today,
-        hosts(f"{LAB}-release", 2) as release,
+        hosts(f"{LAB}-release", 2) as other,
     ):
-        old = _unpack_reference(reference, Path(room))
+        release = Hosts(other.name, other.status, _unpack_reference(reference, Path(room)))
         for node in ("node1", "node2"):
             release.on(node, OMVIEW, "serve", "--stop")
-            release.on(node, *old, "serve", "--daemon")
-        wait_for(lambda: release.on("node1", OMVIEW, "nodes", "--json").count('"up"') == 2)
+            release.on(node, *release.omview, "serve", "--daemon")
+        wait_for(lambda: release.on("node1", *release.omview, "nodes", "--json").count('"up"') == 2)
         for made in (today, release):
             start_job(made, "writer", megabytes, "0", program="page_writer.py")
         kinds = {"plain": ["--no-ahead"], **({"copied ahead": []} if megabytes >= IDLE_MIB else {})}
@@ -167,7 +167,7 @@ def _hop(made: Hosts, count: int, *options: str, warm_mib: int = 0) -> tuple[flo
     time.sleep(0.5 if 0 < warm_mib < IDLE_MIB else 2.0)  # the images of the last move are deleted meanwhile
     if warm_mib:
         mmap.mmap(-1, warm_mib << 20, mmap.MAP_PRIVATE | mmap.MAP_POPULATE).close()
-    said = made.on("node1", OMVIEW, "migrate", "--json", *options, "writer", "home" if count % 2 else "node2")
+    said = made.on("node1", *made.omview, "migrate", "--json", *options, "writer", "home" if count % 2 else "node2")
     return newest_gap(made, "writer", count + 1), json.loads(said)["total_s"]
 
 
