@@ -124,7 +124,9 @@ def _unpack_reference(name: str, room: Path) -> tuple[str, ...]:
         (check,) = room.glob("lib/*/site-packages/omcore/capture/compare/check.py")
         with check.open("a") as file:
             file.write("del Original.look\nOriginal.look = lambda *_: None\nOriginal.seen = True\n")
-            file.write("fingerprint.read = lambda _: None\n")
+        (relay,) = room.glob("lib/*/site-packages/omcore/migrations/relay.py")
+        with relay.open("a") as file:
+            file.write("upgrade = lambda old, whole=upgrade: whole(old) | {'has_fingerprint': False}\n")
     subprocess.run([PYTHON, "-m", "compileall", "-q", room], check=True)
     return command
 
