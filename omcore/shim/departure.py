@@ -105,6 +105,8 @@ class Shared:
 
     def _keep(self, key: Hashable, fd: int) -> None:
         if fd < 0 or len(self._kept) >= holdings.MOST_KEPT:
+            if fd >= 0:
+                os.close(fd)
             raise ValueError(f"it shares more than {holdings.MOST_KEPT} pipes, semaphores and files with its job")
         self._numbers[key] = holdings.FIRST_KEPT + len(self._kept)
         self._kept.append(fd)

@@ -49,8 +49,8 @@ def test_too_many_shared_pipes_are_refused(space, save, monkeypatch):
     monkeypatch.setattr(holdings, "MOST_KEPT", 1)
     with pytest.raises(ValueError, match="shares more than 1 pipes"):
         save(space.cat())
-    with contextlib.suppress(OSError):  # in a pod, the exit of the sender closes the one too many
-        os.close(borrowed[-1])
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        os.fstat(borrowed[-1])
 
 
 def test_a_worker_that_waits_for_a_semaphore_stays(space, save, monkeypatch):
