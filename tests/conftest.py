@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import compileall
 import gc
+import os
 import signal
 import sys
 from pathlib import Path
@@ -30,6 +31,16 @@ hypothesis.settings.load_profile("house")
 for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
     if signal.getsignal(number) is signal.SIG_IGN:
         signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+
+
+def _kill(pid, number, kill=os.kill, ours=os.readlink("/proc/self/ns/pid")):  # noqa: B008
+    """The shim signals all processes of its pod, and tests run its code in this process: that would hit the user's."""
+    if pid == -1 and os.readlink("/proc/self/ns/pid") == ours:
+        pytest.fail("kill(-1) outside of a pod: use the fixture `space`")
+    kill(pid, number)
+
+
+os.kill = _kill
 
 
 def pytest_configure(config: pytest.Config) -> None:
