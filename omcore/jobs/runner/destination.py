@@ -204,8 +204,6 @@ class Destination:
     async def _fill_pod(self, action: outputs.StartRestore) -> Pod:
         """Restore the images into their pod, which is created if need be; raises OmError or OSError."""
         self._context.cpu.make_way(self._copy.pod_options.user(), self)
-        if (waiting := self._copy.pods.get(action.pod)) and waiting.was_found:
-            self._copy.pods.kill(action.pod)  # its shim may be too old to confirm the safeguards of a restore
         pod = self._copy.pods.get(action.pod) or await self._copy.pods.create(action.pod)
         await self._copy.pods.buried()
         self._require_wanted(action)

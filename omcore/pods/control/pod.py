@@ -154,7 +154,6 @@ class Pod:
         self.directory = directory
         self.phase: Phase = "empty"
         self.state: dict[str, Any] = {}  # as the shim last reported it
-        self.was_found = False  # an earlier run of the engine has made it
         self.root_pid = 0
         self.tty: tuple[int, ...] = ()
         self.counters = Counters()
@@ -207,7 +206,6 @@ class Pod:
         if not is_alive(directory):
             return None
         pod = cls(directory, criu, on_event)
-        pod.was_found = True
         try:
             await pod.link.connect(FIND_S)
         except PodError:
