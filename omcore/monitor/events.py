@@ -11,10 +11,12 @@ import math
 from collections.abc import Sequence
 from enum import IntEnum
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
 from omcore.errors import RemoteProtocolError
+from omcore.migrations.events import upgrade
 from omcore.monitor.database import Database
 from omcore.monitor.history import KEEP_S, TOLD_EVENTS
 from omcore.protocol.codec import pack, unpack
@@ -113,8 +115,14 @@ class EventFile(Database):
         with self._trying(), self._lock:
             for node, serial, at, kind, what in self._open().execute(f"select * from line where {where}", values):
                 with contextlib.suppress(RemoteProtocolError):  # written by another release
-                    found.append(LogLine(node, serial, at, unpack(what, _TYPES.get(kind, DecisionView))))
+                    found.append(LogLine(node, serial, at, _noted(kind, what)))
         return found
+
+
+def _noted(kind: int, data: bytes) -> Noted:
+    if kind == Kind.EVENT:
+        data = pack(upgrade(unpack(data, dict[str, Any])))
+    return unpack(data, _TYPES.get(kind, DecisionView))
 
 
 def is_about(what: Noted, job: str) -> bool:

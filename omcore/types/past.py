@@ -17,12 +17,7 @@ class EventView(msgspec.Struct, frozen=True):
     subject: str
     text: str
     node: int = 0  # the other node that told of it; 0: the viewing node
-    private: bool | None = None  # it may name any user's jobs or processes
-
-    def __post_init__(self) -> None:
-        """Keep an alert private if an older events.sqlite does not say whether it is."""
-        if self.private is None:
-            msgspec.structs.force_setattr(self, "private", self.kind == "alert")
+    private: bool = False  # it may name any user's jobs or processes
 
 
 class Series(msgspec.Struct, frozen=True):
@@ -41,7 +36,7 @@ class PastEvent(msgspec.Struct, frozen=True):
     subject: str
     text: str
     node: int = 0  # as in `EventView`
-    private: bool | None = False  # as in `EventView`
+    private: bool = False  # as in `EventView`
 
 
 class PastSeries(msgspec.Struct, frozen=True):

@@ -12,8 +12,8 @@ import pytest
 from omcore.errors import Refused
 from omcore.handoff.journal import decode_file, decode_slot, encode_slot
 from omcore.handoff.records import Journal
-from omcore.monitor import history
-from omcore.protocol.codec import unpack
+from omcore.monitor import events, history
+from omcore.protocol.codec import pack, unpack
 from omcore.runtime.cluster import KNOWN_FILE, load_known
 from omcore.scheduling.queue import store
 from omcore.types import SAVED_STATUS, replace
@@ -68,6 +68,16 @@ def test_an_old_alert_about_jobs_or_processes_is_private(state_of):
         db.executemany("insert into event values (1e10 - ?, 'alert', 'ash', ?)", enumerate(texts))
     with closing(history.HistoryFile(state)) as file:
         assert [event.private for event in file.latest(4)] == [True, True, False, False]
+
+
+def test_an_old_alert_in_the_event_log_is_private_if_it_is_about_jobs(state_of):
+    state = state_of(THIRD)
+    with closing(sqlite3.connect(state / events.FILE)) as db, db:
+        old = msgspec.msgpack.decode(db.execute("select what from line where move = 0").fetchone()[0])
+        for at, text in enumerate(("load>1 -> mark", "jobs cpu>1 -> mark")):
+            db.execute("insert into line values (9, ?1, ?1, 0, ?2)", (at, pack(old | {"kind": "alert", "text": text})))
+    with closing(events.EventFile(state)) as file:
+        assert [event.private for event in file.between(0, 1)] == [True, False]
 
 
 def test_only_a_name_that_commands_cannot_use_is_changed(state_of):
