@@ -2,15 +2,17 @@
 
 import asyncio
 
+import pytest
+
 from omcore.handoff import messages as handoff
 from omcore.handoff.records import CopyState
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.protocol import requests
-from tests.moves import test_crashes
 from tests.moves.kit import until_state
 from tests.support.engines.kit import attached, ended, pair, spec, until
+from tests.support.pods.kit import CRIU
 
-pytestmark = test_crashes.pytestmark
+pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 
 
 async def test_a_copy_is_not_restored_into_a_pod_of_the_previous_engine(root, ash, birch, monkeypatch):
@@ -25,7 +27,7 @@ async def test_a_copy_is_not_restored_into_a_pod_of_the_previous_engine(root, as
         moving = asyncio.create_task(ash.client.migrate(job, "birch"))
         await until_state(birch, job, CopyState.HELD)
         (earlier,) = birch.node.jobs.copies[job].pods.values()
-        await test_crashes.restarted(birch, root)
+        await birch.revive()
     assert (await moving).ok
     assert birch.node.jobs.copies[job].pod.shim_pid != earlier.shim_pid
     stream.send(requests.Input(0, b"5\n"))

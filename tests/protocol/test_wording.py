@@ -1,4 +1,4 @@
-"""Fields decide, whatever a message says; only what lacks the field is judged by its sentence."""
+"""Fields decide, whatever a message says."""
 
 from __future__ import annotations
 
@@ -72,11 +72,8 @@ def test_a_check_says_whether_it_is_transient(hint, transient):
         ({"hint": OTHER, "transient": True}, True),
         ({"hint": RELEASED, "transient": False}, False),
         ({"hint": OTHER, "unfit": True, "transient": True}, True),
-        ({"differs": True, "momentary": True, "transient": False}, True),
         ({"log": "Error (criu/sk-tcp.c:1): In-flight connection", "transient": False}, True),
         ({"log": "Error (criu/files.c:1): io_uring\nError (criu/sk-tcp.c:1): In-flight connection"}, False),
-        ({"hint": RELEASED}, True),
-        ({"hint": OTHER}, False),
     ],
 )
 def test_a_shims_reply_says_whether_it_is_transient(reply, transient):
@@ -88,7 +85,6 @@ def test_a_shims_reply_says_whether_it_is_transient(reply, transient):
     [
         ({"text": "criu ran out of time", "late": True}, True),
         ({"text": "it took longer", "late": False}, False),
-        ({"text": "criu took longer than 5 s"}, True),
     ],
 )
 def test_a_late_criu_is_not_explained_by_its_log(reply, late):

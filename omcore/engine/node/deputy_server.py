@@ -234,7 +234,7 @@ class _DeputyConnection:
             await self._heard(kind, payload)
 
     async def _heard(self, kind: int, payload: bytes) -> None:
-        if kind != wire.K_SIGNALLED or len(payload) == 1:
+        if kind != wire.K_SIGNALLED:
             await self._inbox.put(_request(kind, payload))
             return
         number, signum = frames.SIGNAL.unpack(payload)  # numbered, because it comes again on a new connection
@@ -355,8 +355,6 @@ def _request(kind: int, payload: bytes) -> object:
     if kind == wire.K_WROTE:
         number, offset = frames.OUT.unpack(payload)
         return requests.Consumed(STREAMS[number], offset)
-    if kind == wire.K_SIGNALLED:
-        return requests.SendSignal(payload[0])
     if kind == wire.K_WINDOW:
         return requests.Resize(*frames.SIZE.unpack(payload))
     if kind == wire.K_BROKEN:

@@ -146,6 +146,15 @@ async def test_a_job_that_moves_with_a_loss_says_so_below_the_list() -> None:
         await shows(app, pilot, "can move, with a loss")
 
 
+async def test_a_node_that_needs_an_update_says_so_on_its_card_and_its_screen() -> None:
+    why = "it needs an update. Run on atlas: omview add birch"
+    nodes = (demo.node(1), demo.node(2, needs_update=True, can_guest=False, why_not=why))
+    async with running(demo.DemoClient(demo.view(nodes=nodes)), size=(80, 24)) as (app, pilot):
+        await shows(app, pilot, "needs update")
+        await pilot.press("2", "right")
+        await shows(app, pilot, why)
+
+
 # ---- getting around
 
 

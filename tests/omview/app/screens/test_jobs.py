@@ -49,7 +49,7 @@ def test_a_cancelled_job_has_not_failed():
     [
         (End(How.EXITED, 0), "ended", "It ended with status 0."),
         (End(How.EXITED, SAVED_STATUS), "failed", "It ended with status 75."),
-        (End(How.EXITED, SAVED_STATUS, text="saved in /a.om"), "saved", "It was saved in /a.om."),
+        (End(How.EXITED, SAVED_STATUS, text="saved in /a.om", cause="saved"), "saved", "It was saved in /a.om."),
         (End(How.KILLED, -9), "killed", "It ended with SIGKILL."),
         (End(How.KILLED, -11), "failed", "It ended with SIGSEGV."),
         (End(How.DROPPED, text=GIVEN_UP), "cancelled", f"{GIVEN_UP}."),

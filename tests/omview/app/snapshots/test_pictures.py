@@ -27,13 +27,6 @@ def lost() -> ClusterView:
     return demo.view(nodes=nodes)
 
 
-def outdated() -> ClusterView:
-    """birch has an older release."""
-    why = "needs an update. Run on atlas: omview add birch"
-    nodes = (demo.node(1), demo.node(2, needs_update=True, can_guest=False, why_not=f"it {why}"), demo.node(3))
-    return demo.view(nodes=nodes, jobs=(), moves=(), warnings=(f"birch {why}",))
-
-
 def still() -> ClusterView:
     """Nothing moves."""
     return demo.view(moves=demo.MOVES[1:], jobs=tuple(job for job in demo.JOBS if job.state is not JobState.MOVING))
@@ -54,7 +47,6 @@ CASES: dict[str, tuple[Callable[[], ClusterView], tuple[str, ...], tuple[int, in
     "cluster_ascii": (demo.view, (), SMALL, {"ascii": True}),
     "cluster_lost": (lost, (), LARGE, {}),
     "cluster_lost_small": (lost, ("down", "down"), SMALL, {}),
-    "cluster_outdated": (outdated, (), SMALL, {}),
     "cluster_alone": (alone, (), LARGE, {}),
     "cluster_tiny": (demo.view, (), (38, 9), {}),
     "node": (demo.view, ("2",), LARGE, {}),
