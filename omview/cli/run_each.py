@@ -13,7 +13,7 @@ import signal
 import stat
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -21,6 +21,7 @@ import click
 import msgspec
 
 from omcore.client import SocketClient, Stream
+from omcore.client import connect as connect_again
 from omcore.common.text import clean
 from omcore.errors import EngineUnreachable, OmError, Refused
 from omcore.language import task_lines
@@ -58,6 +59,21 @@ class _NodeSilent(OmError):
     def __init__(self, text: str, node: str) -> None:
         super().__init__(text)
         self.node = node
+
+
+class _Connection:
+    """A connection to the engine that several commands share.  It is made again when the engine restarts."""
+
+    def __init__(self, client: SocketClient) -> None:
+        self.client = client
+        self._lock = asyncio.Lock()
+
+    async def renew(self, broken: SocketClient) -> None:
+        """Replace a client whose engine has gone.  Raises `EngineUnreachable` if no other is about to start."""
+        async with self._lock:
+            if self.client is broken:
+                await broken.close()
+                self.client = await connect_again()
 
 
 class Tally(msgspec.Struct):
@@ -170,10 +186,11 @@ class Each:
         loop = asyncio.get_running_loop()
         if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
             loop.add_signal_handler(signal.SIGINT, self._stop)
+        connections = list(map(_Connection, clients))
         try:
             async with asyncio.TaskGroup() as group:
                 for number in range(at_once):
-                    group.create_task(self._work(clients[number // per_connection], courier))
+                    group.create_task(self._work(connections[number // per_connection], courier))
         except ExceptionGroup as errors:
             if all(isinstance(error, BrokenPipeError) for error in errors.exceptions):  # as with `| head`
                 raise errors.exceptions[0] from None
@@ -181,8 +198,8 @@ class Each:
         finally:
             loop.remove_signal_handler(signal.SIGINT)
             progress.show()
-            for client in clients:
-                await client.close()
+            for connection in connections:
+                await connection.client.close()
         if remark := self._nodes.failing.remark():
             self._say(remark)
         if self._failed_too_often() and self._queue:
@@ -200,7 +217,7 @@ class Each:
         for stream in self._streams:
             stream.send(requests.SendSignal(signal.SIGTERM))
 
-    async def _work(self, client: SocketClient, courier: Courier) -> None:
+    async def _work(self, connection: _Connection, courier: Courier) -> None:
         while self._queue and not self.stopping and self._lost is None and not self._failed_too_often():
             number, line = self._queue.pop()
             self.tally.running += 1
@@ -208,7 +225,7 @@ class Each:
             why = node = ""
             try:
                 for _ in range(1 + self._rules.retries):
-                    why, node = await self._where_it_can(client, number + 1, line, node, courier)
+                    why, node = await self._where_it_can(connection, number + 1, line, node, courier)
                     if not why or self.stopping:
                         break
             except EngineUnreachable as error:
@@ -225,14 +242,14 @@ class Each:
             self._draw()
 
     async def _where_it_can(
-        self, client: SocketClient, number: int, line: str, failed_on: str, courier: Courier
+        self, connection: _Connection, number: int, line: str, failed_on: str, courier: Courier
     ) -> tuple[str, str]:
         """Run one line once, on a node that has its programs if there is one."""
         plain = task_lines.spec_of(self._spec, self._rules.shell, number, line)
         refusals = interruptions = 0
         while self._nodes.has_choice and refusals <= len(self._nodes) and not self.stopping:
             if self._nodes.newcomers:
-                self._nodes.add_newcomers(await first_view(client))
+                self._nodes.add_newcomers(await first_view(connection.client))
                 continue
             spec, cores = self._nodes.place(plain, line, failed_on)
             if 0 < cores <= len(self._streams) and not (self._rules.at_once or failed_on):
@@ -242,7 +259,7 @@ class Each:
                 self.tally.running += 1
                 continue
             try:
-                return await self._one(client, spec, line, courier)
+                return await self._one(connection, spec, line, courier)
             except _NodeSilent as silent:
                 if (interruptions := interruptions + 1) == MOST_INTERRUPTIONS:
                     return silent.text, silent.node
@@ -254,17 +271,16 @@ class Each:
                 if not self._nodes.refused(error):
                     break
                 refusals += 1
-        return ("it was not started", "") if self.stopping else await self._one(client, plain, line, courier)
+        return ("it was not started", "") if self.stopping else await self._one(connection, plain, line, courier)
 
-    async def _one(self, client: SocketClient, spec: RunSpec, line: str, courier: Courier) -> tuple[str, str]:
+    async def _one(self, connection: _Connection, spec: RunSpec, line: str, courier: Courier) -> tuple[str, str]:
         """Run one command.  Return why it failed or "", and the node on which it has started."""
-        stream = client.run(spec)
         node, status, began = "", None, 0.0
         lines = _Lines(self._write)
-        self._streams.add(stream)
         serving = None
+        items = self._follow(connection, spec, lines)
         try:
-            async for item in stream:
+            async for stream, item in items:
                 match item:
                     case requests.Waiting():
                         self._waits(stream, True)
@@ -272,11 +288,12 @@ class Each:
                             self._told = True
                             self._say(f"the next line {item.text.partition(' ')[2]}")
                     case requests.Attached():
-                        node, began = item.node, time.monotonic()
-                        self._nodes.started(node, spec)
-                        self._waits(stream, False)
                         stream.send(requests.Input(0, b"", True))
-                        serving = courier.begin(client, item)
+                        if not began:
+                            node, began = item.node, time.monotonic()
+                            self._nodes.started(node, spec)
+                            self._waits(stream, False)
+                            serving = courier.begin(connection.client, item)
                     case requests.Output():
                         lines.take(item)
                         stream.send(requests.Consumed(item.stream, item.offset + len(item.data)))
@@ -298,12 +315,37 @@ class Each:
                 is_nowhere = status and set(task_lines.programs_of(line)).difference(spec.programs)
                 self._nodes.ended(node, None if self.stopping or is_nowhere else status, time.monotonic() - began)
             self._one_ended.set()
-            self._streams.discard(stream)
-            self._waits(stream, False)
+            await items.aclose()
             if serving:
                 serving.cancel()
             lines.flush()
         return "the connection to the engine was lost", node
+
+    async def _follow(
+        self, connection: _Connection, spec: RunSpec, lines: _Lines
+    ) -> AsyncGenerator[tuple[Stream, object], None]:
+        """Start a job, and yield what its terminal gets, also from the engines that replace this one."""
+        job = None
+        while True:
+            client, stream = connection.client, None
+            try:
+                stream = client.attach(requests.Attach(job, lines.offsets)) if job else client.run(spec)
+                self._streams.add(stream)
+                async for item in stream:
+                    if isinstance(item, requests.Attached):
+                        if job and self.stopping:
+                            stream.send(requests.SendSignal(signal.SIGTERM))
+                        job = item.job
+                    yield stream, item
+                return
+            except EngineUnreachable:
+                await connection.renew(client)
+                if stream and not job:
+                    raise OmError("the engine was restarted before it had said whether this has started") from None
+            finally:
+                if stream:
+                    self._streams.discard(stream)
+                    self._waits(stream, False)
 
     def _waits(self, stream: Stream, waits: bool) -> None:
         (self._waiting.add if waits else self._waiting.discard)(stream)
@@ -338,6 +380,11 @@ class _Lines:
     def differs(self) -> bool:
         """Whether the job was restored to an earlier point and then wrote different output."""
         return any(one.differs for one in self._repeats.values())
+
+    @property
+    def offsets(self) -> tuple[int, int, int]:
+        """How much of each stream has arrived, in the order of `Attach.offsets`."""
+        return self._had["out"], self._had["err"], self._had["tty"]
 
     def take(self, item: requests.Output) -> None:
         """Add a chunk of output and print any complete lines. Bytes already received are skipped."""

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from omcore.setup.lab.cluster import COMMANDS
+from tests.support.lab.cluster import finish
 from tests.support.lab.making import lab_of_three
 
 pytestmark = [pytest.mark.criu, pytest.mark.lab]
@@ -171,3 +172,16 @@ def test_small_traps_are_explained(cluster, typed):
     assert (said.returncode, said.stdout.splitlines()[0]) == (3, "omview: last: exit status 3")
     assert "slip" in said.stdout.partition("failed earlier")[2]
     assert typed("omview logs -n 2 last").stdout == "4\n5\n"
+
+
+def test_a_list_in_the_foreground_continues_when_its_engine_restarts(cluster, place):
+    line = "echo {0} >>ran; echo {0} begins; until test -e go; do sleep 0.1; done; echo {0} ends\n"
+    (place / "list").write_text("".join(map(line.format, "12345")))
+    work = cluster.start("node1", "-j", "3", "--each", "list", cwd=place)
+    begun = [work.stdout.readline() for _ in range(3)]
+    assert cluster.omview("node1", "serve", "--restart").returncode == 0
+    (place / "go").touch()
+    printed = [*begun, *work.stdout]
+    assert finish(work)[0] == 0
+    assert sorted(printed) == [f"{number} {word}\n".encode() for number in "12345" for word in ("begins", "ends")]
+    assert sorted((place / "ran").read_text().split()) == list("12345")
