@@ -163,6 +163,7 @@ def test_all_work_survives_and_moves_afterwards(site):
     site.all_answer()
     step = "omview add node2" if site.owner else "omview service install"
     assert step in site.omview("nodes")
+    assert step in site.omview("doctor || true")
     for words in ("run --on node2 true", "migrate unmoved node2", "migrate away home", f"migrate {adopted} home"):
         assert step in site.omview(words, fails=True)
     for words in ("run --on node1 true", "migrate guest home"):

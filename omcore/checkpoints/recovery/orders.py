@@ -126,7 +126,7 @@ class Orders:
         if isinstance(request, Checkpoint):
             raise PeerUnreachable(f"Its home {context.cluster.name(last.home)} does not answer.", "See: omview jobs")
         keepers = choose(verdict.keepers(survey), request.number).keepers
-        return context.me if context.me in keepers else next(iter(keepers))
+        return min(keepers, key=lambda node: (node != context.me, context.other_release(node) is not None))
 
     async def _ordered(self, sender: NodeId, order: messages.CheckpointOrder) -> messages.Forwarded:
         request = CONTROL.decode(order.request)
@@ -179,7 +179,8 @@ class Orders:
 
     async def _restore(self, request: Restore) -> RestorePlan:
         if request.on not in ("", "home"):
-            self._context.refuse_lost(self._context.cluster.find(request.on))
+            self._context.refuse_lost(node := self._context.cluster.find(request.on))
+            self._context.refuse_other_release(node)
         if not self._at_home(request.job):
             plan = await self._supervisor.heir.inherit(request)
             if request.dry:

@@ -183,5 +183,5 @@ class Suspensions:
         try:
             await self._migrator.migrate(Migrate(home.id, node), by="you" if asked else "balancer")
         except OmError as error:
-            return error.text if asked else ""
+            return f"It has not moved: {error.text} {error.hint}".rstrip() if asked else ""
         return ""

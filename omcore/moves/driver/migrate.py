@@ -7,7 +7,7 @@ import contextlib
 import logging
 from collections.abc import Iterator
 
-from omcore.errors import REPORT_BUG, NotMovable, OmError, Refused
+from omcore.errors import NEEDS_UPDATE, REPORT_BUG, NotMovable, OmError, Refused
 from omcore.files import scratch
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.progress import BY_ITSELF, NEED_CORES, MoveProgress
@@ -192,6 +192,7 @@ class Migrator:
                     parcel = await parcels.look(view.id, answer.lacking)
             except OmError as error:
                 reason, hint = error.text, error.hint
+                code = NEEDS_UPDATE if error.code == NEEDS_UPDATE else code
         if reason:
             checks = (Check.refusal(code, reason, hint),)
         elif lazy and files == "home" and not here:

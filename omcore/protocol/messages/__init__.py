@@ -216,7 +216,7 @@ TABLE = (
     Row(231, checkpoints.CheckpointNews, WORK, TALK),
     Row(232, checkpoints.PrepareRestart, WORK, TALK, begins=True, new_work=True),
     Row(233, checkpoints.RestartNow, WORK, TALK),
-    Row(234, checkpoints.CheckpointOrder, WORK, ORDER, begins=True),
+    Row(234, checkpoints.CheckpointOrder, WORK, ORDER, begins=True, new_work=True),
     # streams of a job
     Row(32, terminal.StreamOut, WORK, JOB),
     Row(33, terminal.StreamAck, WORK, JOB),

@@ -47,7 +47,7 @@ from omcore.setup.local.doctor_ports import port_lines
 from omcore.setup.local.doctor_security import memory_lines, read_or_empty
 from omcore.setup.local.doctor_site import account_lines, sharing_lines, site_lines
 from omcore.setup.local.doctor_trial import why_no_move
-from omcore.setup.local.doctor_versions import update_criu, version_lines
+from omcore.setup.local.doctor_versions import release_lines, update_criu, version_lines
 from omcore.setup.local.node_map import map_lines
 from omcore.types import DoctorLine
 
@@ -275,6 +275,7 @@ def place_lines(paths: Paths, in_use: Paths | None = None) -> Lines:
         yield _ok("engine", f"its socket is {paths.socket}")
     else:
         yield _ok("engine", "none runs; omview starts one automatically")
+    yield from release_lines(service or paths)
     if service is not None:  # hints send the user here for it
         yield _ok("engine log", f"{service.engine_log}, which only root may read")
     elif paths.engine_log.exists():

@@ -1,4 +1,4 @@
-"""What `omview doctor` says and does about the version of CRIU, which should be the same on all nodes.
+"""What `omview doctor` says and does about the versions of omview and CRIU, which should be the same on all nodes.
 
 CRIU is updated only when another node or a refused job has a newer one.  Debian offers one version at a time, and to
 fetch it without need would bring an untested CRIU, and a node that jobs cannot leave.
@@ -16,9 +16,10 @@ from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.host.criu import Criu, find_criu
 from omcore.host.private_criu import NoCriu, Say, dotted, noted_wanted, untested
+from omcore.runtime.updates import how_to_update
 from omcore.setup.local.criu.fetch import get_criu
 from omcore.setup.local.doctor_site import some_names
-from omcore.types import DoctorLine
+from omcore.types import ClusterView, DoctorLine
 
 ASK_S = 10.0
 SUBJECT = "CRIU version"
@@ -41,6 +42,17 @@ def version_lines(criu: Criu, places: Paths) -> Iterator[DoctorLine]:
         yield DoctorLine("warn", SUBJECT, text, _not_by_us(places, wanted) or FIX)
     if older := [name for name, version in others.items() if version < criu.version]:
         yield DoctorLine("warn", SUBJECT, f"newer than on {some_names(older)}: jobs cannot go there", f"there: {FIX}")
+
+
+def release_lines(places: Paths) -> Iterator[DoctorLine]:
+    """Warn of an engine that is from before an update, and of nodes that need an update."""
+    view, other_version = asyncio.run(_look(places))
+    if other_version:
+        yield DoctorLine("warn", "omview version", "the running engine is of another build", "omview serve --restart")
+    if view and (old := [node for node in view.nodes if node.needs_update]):
+        new = next(node for node in view.nodes if not node.needs_update)
+        text = f"older on {some_names([node.name for node in old])}: no job starts or moves between releases"
+        yield DoctorLine("warn", "omview version", text, how_to_update(old[0].info, new.info, view.engine == "system"))
 
 
 def update_criu(places: Paths, say: Say) -> None:
@@ -72,9 +84,14 @@ def _not_by_us(places: Paths, wanted: tuple[int, ...]) -> str:
 
 async def _ask_engine(places: Paths) -> Versions:
     """Return the CRIU of each other node that has one; nothing if no engine tells."""
+    view, _ = await _look(places)
+    return {node.name: node.info.criu for node in view.nodes if node.info.criu and not node.me} if view else {}
+
+
+async def _look(places: Paths) -> tuple[ClusterView | None, bool]:
+    """Return the engine's view, or None if none answers, and whether it is of another build than this command."""
     try:
         async with asyncio.timeout(ASK_S), await connect(places.socket) as client:
-            view = await client.snapshot()
+            return await client.snapshot(), bool(client.other_version)
     except (OmError, TimeoutError):
-        return {}
-    return {node.name: node.info.criu for node in view.nodes if node.info.criu and not node.me}
+        return None, False
