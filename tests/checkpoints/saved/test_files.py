@@ -165,7 +165,7 @@ async def test_a_bad_file_is_refused_and_nothing_is_touched(ash, work):
     whole = path.read_bytes()
     cases = [(b"", "not a saved job"), (b"text\n" * 99, "not a saved job"), (whole[:-1], "truncated")]
     cases += [(flipped(whole, at), "damaged") for at in (0, len(whole) // 3, len(whole) - 100_000, -100, -45)]
-    cases += [(whole[4096:], "damaged"), (flipped(whole, -10), "format 257")]
+    cases += [(whole[4096:], "damaged"), (flipped(whole, -10), "format 258")]
     for data, reason in cases:
         path.write_bytes(data)
         with pytest.raises(ImageRefused, match=reason):
