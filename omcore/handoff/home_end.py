@@ -74,6 +74,10 @@ def ended(h: HomeCore, sender: NodeId, message: Ended) -> None:
     if h.state is HomeState.CLOSED and not hopeful(h):
         h.send(sender, EndedAck(job=h.job, epoch=message.epoch))
     elif ended_by_runner(h, sender, message.epoch):
+        move = h.book.move
+        if move and sender == move.dest and message.end.how is How.EXITED and h.syncing is None:
+            # It has run there, so its move has succeeded.  RESUMED may come later, or have been lost.
+            h.of_move(sender, Resumed(job=h.job, epoch=message.epoch, session=move.session))
         message = replace(message, end=message.end.cut())
         h.ending = (sender, message)
         h.emit(AwaitOutput(h.job, message.end))

@@ -185,3 +185,12 @@ def test_a_journal_is_not_read_if_a_newer_format_is_in_its_other_slot():
 @pytest.mark.parametrize("slot", [b"omJ1", b"omJ0" + encode_slot(1, b"whole")[4:]], ids=["cut", "another magic"])
 def test_what_is_no_slot_is_not_read(slot):
     assert decode_slot(slot) is None
+
+
+def test_a_job_that_exits_before_home_hears_of_its_resumption_has_moved():
+    stage = move_until(m.Resumed, m.Retired)
+    assert stage.home_is(HomeState.COMMITTED)
+    stage.tell(D, i.JobExited(MOVE, EXIT))
+    stage.wait(10)
+    assert [one.ok for one in stage.all(o.MoveEnded)] == [True]
+    assert [one.end for one in stage.all(o.ReportEnd)] == [EXIT]
