@@ -99,10 +99,12 @@ async def a_users_job_goes_and_comes() -> None:
 
 async def a_users_scratch_files_come_home() -> None:
     """As if the other machine had a /tmp of its own."""
-    true_places = NodeChecks.places
+    check = NodeChecks.check_destination
 
-    async def places(self: NodeChecks, examined: messages.Examined) -> dict[str, str]:
-        return await true_places(self, examined) if examined.apart else dict.fromkeys(PLACES, "another machine's")
+    async def with_other_places(self, examined, terms, route, within_s):
+        if not examined.apart:
+            route = route._replace(places=dict.fromkeys(PLACES, "another machine's"))
+        return await check(self, examined, terms, route, within_s)
 
     async with system_engines() as (ash, birch):
         ana = await as_user(ash, ANA)
@@ -112,7 +114,7 @@ async def a_users_scratch_files_come_home() -> None:
             job = await attached(stream)
             out = b""
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(NodeChecks, "places", places)
+                patch.setattr(NodeChecks, "check_destination", with_other_places)
                 async for item in stream:
                     if isinstance(item, requests.Output):
                         out += item.data
