@@ -55,6 +55,12 @@ def lab() -> None:
     help="A line for each host's config.toml, e.g. 'balance = true'; may be given several times.",
 )
 @click.option("--cached", default="", metavar="DIR", help="Give each host its own cache of DIR, as on NFS. Needs FUSE.")
+@click.option(
+    "--own",
+    multiple=True,
+    metavar="DIR",
+    help="Give each host an empty disk of its own at DIR; may be given several times.",
+)
 @click.option("--engine-command", default="", metavar="CMD", help="Run this in each host instead of the engine.")
 @name_option
 def up(
@@ -64,6 +70,7 @@ def up(
     jobs: bool,
     settings: tuple[str, ...],
     cached: str,
+    own: tuple[str, ...],
     engine_command: str,
     name: str,
 ) -> None:
@@ -86,6 +93,7 @@ def up(
         say=progress.step,
         settings=settings,
         cached=cached,
+        own=own,
     )
     progress.show()
     started: Mapping[str, Sequence[str]] | None = None

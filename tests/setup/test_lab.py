@@ -33,6 +33,7 @@ pytestmark = [pytest.mark.io, pytest.mark.long, pytest.mark.lab, pytest.mark.slo
 SECONDS = 60.0
 ENGINE = ("sleep", "infinity")
 NOBODY = 65534
+TESTS = Path(__file__).parents[1]
 
 
 def new_name() -> str:
@@ -415,6 +416,33 @@ def test_hosts_still_see_what_lies_below_tmp_when_it_is_needed(name: str) -> Non
         lab.down(name)
 
 
+def test_each_host_has_its_own_disks_until_the_lab_is_down(name: str, tmp_path: Path) -> None:
+    with tempfile.TemporaryDirectory(dir=Path.home(), prefix=".omview-test-") as folder:
+        Path(folder, "real").write_text("mine")
+        os.chmod(folder, 0o751)
+        own = ("--own", ".", "--own", str(tmp_path), "--own", folder)
+        made = omview("lab", "up", "--name", name, "-n", "2", "--engine-command", "sleep infinity", *own, cwd=folder)
+        assert made.returncode == 0, made.stderr
+        store = Path(lab.status(name).store)
+        for node in ("node1", "node2"):
+            script = f"ls -A . {tmp_path} | grep -v : ; stat -c %a .; hostname >real; hostname >{tmp_path}/$(hostname)"
+            assert run_in(name, node, "sh", "-c", script, cwd=folder).stdout.split() == ["751"]
+        assert omview("lab", "off", "--name", name, "node1").returncode == 0
+        for node in ("node1", "node2"):
+            assert run_in(name, node, "sh", "-c", f"cat real; ls {tmp_path}", cwd=folder).stdout.split() == [node] * 2
+        assert store.is_dir()
+        lab.down(name)
+        assert not store.exists()
+        assert {path.name: path.read_text() for path in Path(folder).iterdir()} == {"real": "mine"}
+        assert list(tmp_path.iterdir()) == []
+
+
+def test_a_lab_that_fails_to_start_leaves_no_disks(name: str, tmp_path: Path) -> None:
+    with pytest.raises(LabError, match="no-such-engine"):
+        lab.up(name, 1, engine_command=["no-such-engine"], own=[str(tmp_path)])
+    assert list(Path("/var/tmp").glob(f"omview-lab-{name}-*")) == []
+
+
 @pytest.mark.parametrize(
     ("words", "said"),
     [
@@ -423,6 +451,14 @@ def test_hosts_still_see_what_lies_below_tmp_when_it_is_needed(name: str) -> Non
         (("--cpu", "0.001"), "0.001 cores"),
         (("--name", "../x"), "not a valid name for a lab"),
         (("--memory", "1"), "more memory"),
+        (("--own", ""), "needs a directory"),
+        (("--own", "/no/such/place"), "mkdir -p /no/such/place"),
+        (("--own", __file__), "is not a directory"),
+        (("--own", "/"), "would hide"),
+        (("--own", sys.prefix), "would hide"),
+        (("--own", "/proc/sys"), "belongs to the running system"),
+        (("--own", str(TESTS), "--own", str(TESTS / "setup")), "is inside"),
+        (("--own", str(TESTS), "--cached", str(TESTS)), "is named twice"),
     ],
 )
 def test_nonsense_is_refused_before_anything_is_made(words: tuple[str, ...], said: str) -> None:
@@ -507,7 +543,8 @@ def _ordinary_lab(home: Path) -> None:
     if python is None:
         pytest.skip("an ordinary user cannot read this Python, or the project")
     begin = (python, "-m", "omview", "lab")
-    made = as_nobody(*begin, "up", "-n", "2", "--engine-command", "sleep infinity")
+    as_nobody("mkdir", "own")
+    made = as_nobody(*begin, "up", "-n", "2", "--engine-command", "sleep infinity", "--own", "own")
     if "user namespaces" in made.stderr:
         pytest.skip(made.stderr)
     assert made.returncode == 0, made.stderr
@@ -518,8 +555,14 @@ def _ordinary_lab(home: Path) -> None:
         inside = as_nobody(*begin, "exec", "node2", "--", "sh", "-c", script)
         assert inside.stdout.split() == [str(NOBODY), "node2", "CapEff:", "0" * 16, "node2"], inside.stderr
         assert as_nobody(*begin, "exec", "node1", "--", "sh", "-c", "exit 7").returncode == 7
+        assert as_nobody(*begin, "exec", "node1", "--", "sh", "-c", "mkdir -p own/a/b; chmod 0 own/a").returncode == 0
+        assert [as_nobody(*begin, "exec", node, "--", "ls", "own").stdout for node in "12"] == ["a\n", ""]
+        store = Path(json.loads((home / "omview-lab/lab/lab.json").read_text())["store"])
+        assert store.is_dir()
     finally:
         assert as_nobody(*begin, "down").returncode == 0
     pids = [found["holder"], *(host[key] for host in found["hosts"] for key in ("pid", "engine_pid"))]
     assert [pid for pid in pids if lives(pid)] == []
     assert list(home.glob("omview-lab*")) == []
+    assert not store.exists()
+    assert list((home / "own").iterdir()) == []

@@ -42,6 +42,8 @@ class Plan(msgspec.Struct, frozen=True):
     settings: tuple[str, ...] = ()  # more lines for each config.toml
     cached: str = ""  # see `cached_view.py`
     varied: bool = False  # see `variety.py`
+    own: tuple[str, ...] = ()  # see `own_disks.py`
+    store: str = ""  # where those disks are
 
     @property
     def numbers(self) -> range:

@@ -16,7 +16,7 @@ from typing import NoReturn
 
 from omcore.errors import LabError, OmError
 from omcore.host.linux import syscalls
-from omcore.setup.lab import cgroups, host, record
+from omcore.setup.lab import cgroups, host, own_disks, record
 from omcore.setup.lab import namespaces as ns
 from omcore.setup.lab.cluster import Plan, host_name, host_uptime_s, provision_states
 from omcore.setup.lab.plumbing import ended_children, leave, receive, report, run_ip
@@ -48,6 +48,8 @@ def _build(plan: Plan, status: LabStatus, channel: socket.socket) -> dict[int, i
     syscalls.unshare(_NAMESPACES)
     syscalls.mount("none", "/", "none", syscalls.MS_REC | syscalls.MS_SLAVE)
     syscalls.mount("proc", "/proc", "proc", syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC)
+    if plan.own:
+        own_disks.make(plan)
     stage = _prepare_states(plan)
     sockets = {number: _spawn(plan, status, number, channel) for number in plan.numbers}
     inits = {_init_pid(sock): number for number, sock in sockets.items()}

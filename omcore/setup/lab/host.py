@@ -14,7 +14,7 @@ from typing import NoReturn
 from omcore.common.paths import find_paths
 from omcore.errors import OmError
 from omcore.host.linux import syscalls
-from omcore.setup.lab import cached_view, variety
+from omcore.setup.lab import cached_view, own_disks, variety
 from omcore.setup.lab import namespaces as ns
 from omcore.setup.lab.cluster import (
     COMMANDS,
@@ -66,7 +66,9 @@ def _set_up(plan: Plan, number: int) -> None:
         stage = os.path.join(plan.directory, "stage")
         state = os.open(os.path.join(stage, name), os.O_PATH | os.O_DIRECTORY)
         syscalls.unmount(stage)  # no host may see another's keys
+    disks = own_disks.open_disks(plan, number)
     _mount(kept_directories(plan))
+    own_disks.mount(disks)
     if plan.cached:
         cached_view.mount(plan.cached)
     run_ip(

@@ -55,6 +55,7 @@ class Keeper:
             engine_command=plan.command,
             created_at=time.time(),
             varied=plan.varied,
+            store=plan.store,
         )
 
     def run(self) -> None:

@@ -22,7 +22,7 @@ import omcore
 from omcore.common import remedies
 from omcore.errors import LabError
 from omcore.setup.lab import namespaces as ns
-from omcore.setup.lab import record
+from omcore.setup.lab import own_disks, record
 from omcore.setup.lab.cluster import (
     COVERED,
     ENGINE_LOG,
@@ -54,6 +54,7 @@ def up(
     settings: Sequence[str] = (),
     cached: str = "",
     varied: bool = False,
+    own: Sequence[str] = (),
 ) -> LabStatus:
     """Make a lab of `n` hosts (1..100), each limited to `cpu` cores and `memory_bytes` where cgroups allow.
 
@@ -62,10 +63,13 @@ def up(
     LabError, ConfigError, and KeyboardInterrupt after ^C; nothing is left in any case.
 
     Each host sees the directory `cached` through a cache of its own, as an NFS client would, and with a device
-    number of its own.  `varied` hosts differ in groups, hard limits, umask and time zone.
+    number of its own.  `varied` hosts differ in groups, hard limits, umask and time zone.  Each host has an empty
+    disk of its own at each of the directories `own`.
     """
     plan = replace(_plan(name, n, cpu, tuple(engine_command or ()), memory_bytes), settings=tuple(settings))
     plan = replace(plan, cached=_cacheable(cached), varied=varied)
+    if own:
+        plan = replace(plan, own=own_disks.checked(own, plan), store=own_disks.new_store(name))
     check_settings(plan)
     directory, lock = record.claim(name)
     with contextlib.ExitStack() as undo:  # cleans up if the start fails

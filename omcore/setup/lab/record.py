@@ -21,7 +21,7 @@ import msgspec
 
 from omcore.common.stored import replace_file
 from omcore.errors import LabError
-from omcore.setup.lab import cgroups
+from omcore.setup.lab import cgroups, own_disks
 
 DEFAULT_NAME = "lab"
 _RECORD = "lab.json"
@@ -60,6 +60,7 @@ class LabStatus(msgspec.Struct, frozen=True):
     created_at: float = 0.0  # seconds since the epoch
     leftovers: tuple[str, ...] = ()  # directories to remove when all is over
     varied: bool = False  # see `variety.py`
+    store: str = ""  # see `own_disks.py`
 
     def host(self, which: str) -> HostStatus:
         """Return the host of this name or number. Raises LabError."""
@@ -161,6 +162,8 @@ def sweep(directory: Path) -> None:
     status = read(directory)
     for path in status.leftovers if status else ():
         cgroups.remove(path)
+    if status and status.store:
+        own_disks.remove(status.store)
     demo = demo_directory(directory.name)
     for one in (demo, directory):
         shutil.rmtree(one, ignore_errors=True)

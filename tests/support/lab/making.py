@@ -32,8 +32,13 @@ def _states(cluster: Cluster) -> set[str]:
     return {node["state"] for node in json.loads(cluster.omview("node1", "nodes", "--json").stdout)}
 
 
-def lab_of_three(shared: Path, cached: str = "", settings: tuple[str, ...] = ()) -> Iterator[Cluster]:
-    """For tests that need one of their own.  `cached` takes the place of `Cluster.mounted`."""
+def lab_of_three(
+    shared: Path, cached: str = "", settings: tuple[str, ...] = (), own: tuple[Path, ...] = ()
+) -> Iterator[Cluster]:
+    """For tests that need one of their own.  `cached` takes the place of `Cluster.mounted`.
+
+    Each host has an empty disk of its own at each of the directories `own`, which are made if they are missing.
+    """
     if find_criu() is None:
         pytest.skip("no CRIU: make criu")
     name = f"e2e-{uuid.uuid4().hex[:8]}"
@@ -41,8 +46,10 @@ def lab_of_three(shared: Path, cached: str = "", settings: tuple[str, ...] = ())
     if not cached and fuse.may_mount() and (find_library("fuse3") or find_library("fuse")):
         (mounted := shared / f"mounted-{name}").mkdir()
         (mounted / "ticker.py").write_text(TICKER)
+    for place in own:
+        place.mkdir(parents=True, exist_ok=True)
     try:
-        lab.up(name, 3, cpu=2.0, cached=str(mounted or cached), varied=True, settings=settings)
+        lab.up(name, 3, cpu=2.0, cached=str(mounted or cached), varied=True, settings=settings, own=[*map(str, own)])
     except LabError as error:
         if "user namespaces" in error.text or "iproute2" in error.hint or "/dev/fuse" in error.text:
             pytest.skip(f"{error.text}: {error.hint}")
