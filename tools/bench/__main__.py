@@ -10,7 +10,9 @@ import sys
 
 from tools.bench import compare, one_part
 
-NAMES = "promises balance caches checkpoint gossip keys loss migrate net net-home queue saved shares spread".split()
+NAMES = """
+    promises balance caches checkpoint files gossip keys loss migrate net net-home queue saved shares spread
+""".split()
 
 
 def main() -> int:
