@@ -16,7 +16,7 @@ SLURM := slurmctld slurmd sbatch=slurm-client munged=munge
 # Snakemake, submitit, Dask and Jupyter, in an environment of their own.
 CLIENTS := build/clients/.installed
 
-.PHONY: help venv apt criu demo test-fast test test-rest test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-queue bench-shares bench-caches bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-workloads test-arm test-kernels test-machines test-processors test-slurm chaos deputy screenshots build clean
+.PHONY: help venv apt criu demo test-fast test test-rest test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-queue bench-shares bench-caches bench-files bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-files test-generated test-kinds test-workloads test-arm test-kernels test-machines test-processors test-slurm chaos deputy screenshots build clean
 
 help: ## List the everyday targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -112,6 +112,11 @@ bench-shares: venv apt criu
 bench-caches: venv apt criu
 	@$(BIN)/python -m tools.bench caches
 
+# What work on home's files costs over a slow link: PARTS="import compile create read write" DELAYS="0.3 20" OPTIONS=--alone
+bench-files: venv apt criu
+	@bash tools/setup/apt.sh sshfs sftp-server=openssh-sftp-server gcc $(addprefix python3-,numpy scipy pandas)
+	@$(BIN)/python -m tools.bench files $(PARTS) $(if $(DELAYS),--delays $(DELAYS)) $(OPTIONS)
+
 # Simulate the gossip at full size, beside published figures; serf where it is installed
 bench-gossip: venv
 	@$(BIN)/python -m tools.bench gossip
@@ -156,6 +161,10 @@ test-generated: venv apt criu
 # CPython's tests and stress-ng, plainly and always moving: SUITES="test_os mmap" AS=games
 test-suites: venv apt criu
 	@$(BIN)/python -m tests.generated.suites $(SUITES) $(if $(AS),--user $(AS))
+
+# Other people's programs on files that only home has, plainly and always moving: CASES="git sqlite test_os hdd" AS=games
+test-files: venv apt criu
+	@$(BIN)/python -m tests.generated.home_files $(CASES) $(if $(AS),--user $(AS))
 
 # Take each security guard out in turn; its tests must fail (root): GUARDS="hidepid roles"
 test-guards: venv criu

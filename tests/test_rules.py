@@ -231,7 +231,7 @@ def test_no_path_of_a_developers_machine_is_written_down() -> None:
 
 
 @pytest.mark.skipif(not shutil.which("make"), reason="no make")
-@pytest.mark.parametrize("target", ["test-generated", "test-suites"])
+@pytest.mark.parametrize("target", ["test-generated", "test-suites", "test-files"])
 def test_make_names_an_account_only_if_asked(target):
     def command(*words):
         return subprocess.check_output(["make", "-n", target, *words], cwd=ROOT, text=True).splitlines()[-1]

@@ -61,12 +61,13 @@ def below(pid):
 
 
 class Hosts:
-    """Three hosts for many cases.  `directory` is one that all of them see."""
+    """Three hosts for many cases.  `directory` is one that all of them see; with `own`, each has its disk at `own`."""
 
-    def __init__(self, little_room=False):
+    def __init__(self, little_room=False, own=False):
         self._little_room = little_room
         self.name = f"generated-{os.getpid()}"
         self.directory = Path(tempfile.mkdtemp(prefix=".omview-generated-", dir=Path.home()))
+        self.own = self.directory / "own" if own else None
         self._door = str(self.directory / "faults")
         self._loop = asyncio.new_event_loop()
         self.client = self.lab = None
@@ -90,7 +91,10 @@ class Hosts:
         signal.signal(signal.SIGINT, signal.default_int_handler)
         signal.signal(signal.SIGQUIT, signal.SIG_IGN)  # as after `omview serve &` in a script: no job may inherit it
         varied = {"varied": True} if "varied" in inspect.signature(lab.up).parameters else {}  # an older checkout
-        self.lab = lab.up(self.name, len(NODES), cpu=None, **varied)
+        if self.own:
+            self.own.mkdir(exist_ok=True)
+        own = {"own": [str(self.own)]} if self.own else {}
+        self.lab = lab.up(self.name, len(NODES), cpu=None, **varied, **own)
         del os.environ[faults.VARIABLE]
         for host in self.lab.hosts if self._little_room else ():
             user = ["nsenter", "-t", str(self.lab.holder), "-U", "--preserve-credentials"] if self.lab.rootless else []

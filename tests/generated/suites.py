@@ -16,6 +16,7 @@ import sys
 import time
 from collections import Counter
 from contextlib import suppress
+from functools import partial
 from xml.etree import ElementTree
 
 from omcore.errors import NotMovable, OmError, Refused
@@ -56,7 +57,7 @@ STRESSORS = """
     cpu qsort vm malloc mmap mremap mprotect memfd seal hdd rename link xattr flock lockf fcntl
     timerfd poll sigq fork pthread futex
 """.split()
-SMALL = {"vm": "16M", "mmap": "8M", "mremap": "8M", "memfd": "8M", "hdd": "8M", "malloc": "4K"}
+SMALL = {"vm": "16M", "mmap": "8M", "mremap": "8M", "memfd": "8M", "hdd": "8M", "malloc": "4K", "fallocate": "8M"}
 STRESS_S, GIVE_UP_S = 3, 400
 LEAST_MOVES, MOST_TIMES = 3, 64
 """A module that ends before so many moves is run several times in one job, and a stressor that much longer."""
@@ -65,16 +66,27 @@ LEAST_MOVES, MOST_TIMES = 3, 64
 class Trial:
     """One module or stressor, run once.  Afterwards `results` has the outcome of each test."""
 
-    def __init__(self, hosts, name, moved, scratch, times=1):
+    ring = NODES  # the job goes round these; a move from another node does not count
+    options = ()  # of `omview run`
+    rest_s = 0.0  # after each move
+
+    def __init__(self, hosts, name, moved, times=1, scratch=True):
         self.hosts, self.name, self.moved, self.times = hosts, name, moved, times
         self.job = "job-" + name.replace(".", "-").replace("_", "-")[-20:]
         self.directory = hosts.directory / f"{name}-{'job' if moved else 'plain'}-{times}"
         self.tmp = f"/tmp/{self.job}" if scratch else str(self.directory / "tmp")
         self.moves, self.refusals, self.failures = 0, Counter(), Counter()
+        self.has_left = False
         self.results, self.details = {}, {}
 
+    def is_stressor(self):
+        return self.name in STRESSORS
+
+    def is_stuck(self):
+        return False
+
     def command(self):
-        if self.name in STRESSORS:
+        if self.is_stressor():
             small = [f"--{self.name}-bytes", SMALL[self.name]] if self.name in SMALL else []
             return [
                 shutil.which("stress-ng"),
@@ -113,12 +125,12 @@ class Trial:
             os.dup2(1, 2)
             os.closerange(3, 1024)
 
-        as_job = ["omview", "run", "--name", self.job, "--net", "none", "--"] if self.moved else []
+        as_job = ["omview", "run", "--name", self.job, "--net", "none", *self.options, "--"] if self.moved else []
         pid = self.hosts.start(prepare, [*as_job, *self.command()])
         ended, deadline = os.pidfd_open(pid), time.monotonic() + GIVE_UP_S
         pause = 0.0
-        while not select.select([ended], [], [], pause)[0] and time.monotonic() < deadline:
-            pause = 0.0 if self.moved and self._move() else 0.05
+        while not select.select([ended], [], [], pause)[0] and time.monotonic() < deadline and not self.is_stuck():
+            pause = self.rest_s if self.moved and self._move() else 0.05
         hangs = not select.select([ended], [], [], 0)[0]
         for child, _ in list(below(pid)):
             with suppress(ProcessLookupError):
@@ -142,20 +154,23 @@ class Trial:
 
         if not (found := find()):
             return False
+        job, node = found
+        to = self.ring[(self.ring.index(node) + 1) % len(self.ring) if node in self.ring else 0]
         try:
-            hosts.wait(hosts.client.migrate(found[0], NODES[(NODES.index(found[1]) + 1) % len(NODES)]), GIVE_UP_S)
+            hosts.wait(hosts.client.migrate(job, to), GIVE_UP_S)
         except OmError as error:
             if find() and not re.search("ended|does not run here", error.text):
                 counter = self.refusals if isinstance(error, Refused | NotMovable) else self.failures
                 counter[general(error.text.replace(self.job, "JOB"))] += 1
             return False
-        self.moves += 1
+        self.moves += node in self.ring
+        self.has_left = True
         return True
 
     def _read(self, status):
         log = (self.directory / "log").read_text(errors="replace")
         self.results["status"], self.details["status"] = status, log[-600:]
-        if self.name in STRESSORS:
+        if self.is_stressor():
             self.results["complaints"] = sorted({general(one) for one in re.findall(r" (?:fail|error): (.*)", log)})
             self.results["completed"] = " successful run completed" in log
             self.results["skipped"] = "skipp" in log
@@ -170,12 +185,12 @@ class Trial:
                 self.details[case.get("name")] = (bad[0].text or "")[-600:] if bad else ""
 
 
-def compare(hosts, name, scratch):
+def compare(hosts, name, trial):
     """Returns whether the results were equal, the job's counts, and the lines to print."""
     began = time.monotonic()
-    plain, job = (Trial(hosts, name, moved, scratch).run() for moved in (False, True))
+    plain, job = (trial(hosts, name, moved).run() for moved in (False, True))
     while job.moves < LEAST_MOVES and job.times < MOST_TIMES and job.results == plain.results:
-        job = Trial(hosts, name, True, scratch, 4 * job.times).run()
+        job = trial(hosts, name, True, 4 * job.times).run()
     failing = [key for key, result in plain.results.items() if result in ("failure", "error")]
     unusable = [*failing, "status"] if failing and job.results["status"] == 0 else failing
     keys = [key for key in plain.results | job.results if key not in unusable]
@@ -197,16 +212,16 @@ def row(counts):
     return "".join(f"{counts[column]:8}" for column in ("passed", "moves", "refused", "failed"))
 
 
-def work(names, taken, reports, scratch):
+def work(names, taken, reports, trial, own):
     """Take names one after the other, in a lab of this worker's own."""
     try:
-        with Hosts() as hosts:
+        with Hosts(own=own) as hosts:
             while True:
                 with taken.get_lock():
                     number, taken.value = taken.value, taken.value + 1
                 if number >= len(names):
                     break
-                reports.put((names[number], *compare(hosts, names[number], scratch)))
+                reports.put((names[number], *compare(hosts, names[number], trial)))
     except OmError as error:
         print(f"{error.text}\n{error.hint}", file=sys.stderr)
     except KeyboardInterrupt:
@@ -215,8 +230,8 @@ def work(names, taken, reports, scratch):
         reports.put(None)
 
 
-def missing_packages(names):
-    missing = ["stress-ng"] if {*names} & {*STRESSORS} and not shutil.which("stress-ng") else []
+def missing_packages(names, stressors=STRESSORS):
+    missing = ["stress-ng"] if {*names} & {*stressors} and not shutil.which("stress-ng") else []
     if {*names} & {*MODULES} and subprocess.run(
         [PYTHON, "-c", "import test.test_glob"], capture_output=True
     ).returncode:
@@ -225,17 +240,34 @@ def missing_packages(names):
     return missing
 
 
-def main():
-    parser = argparse.ArgumentParser("python -m tests.generated.suites", description=__doc__)
-    parser.add_argument("names", nargs="*", metavar="NAME", help="a module, a stressor, cpython or stress-ng; else all")
+def parser_of(module, description, names):
+    parser = argparse.ArgumentParser(f"python -m {module}", description=description)
+    parser.add_argument("names", nargs="*", metavar="NAME", help=names)
     parser.add_argument("--user", help="for root: run as this ordinary user")
     parser.add_argument("--workers", type=int, default=2, help="so many run at a time, each in a lab of its own")
+    return parser
+
+
+def chosen(parser, words, groups):
+    """The names that these words stand for, each once."""
+    known = dict.fromkeys(name for group in groups.values() for name in group)
+    names = dict.fromkeys(name for word in words for name in groups.get(word, [word]))
+    if unknown := [name for name in names if name not in known]:
+        parser.error(f"{unknown[0]} is none of these: {' '.join((*groups, *known))}")
+    return [*names]
+
+
+def main():
+    parser = parser_of("tests.generated.suites", __doc__, "a module, a stressor, cpython or stress-ng; else all")
     parser.add_argument("--shared", action="store_true", help="work in a directory that all nodes see, not in /tmp")
     asked = parser.parse_args()
     groups = {"cpython": MODULES, "stress-ng": STRESSORS}
-    names = [name for word in asked.names or groups for name in groups.get(word, [word])]
-    if unknown := [name for name in names if name not in (*MODULES, *STRESSORS)]:
-        parser.error(f"{unknown[0]} is none of these: {' '.join((*groups, *MODULES, *STRESSORS))}")
+    names = chosen(parser, asked.names or groups, groups)
+    return run_all(parser, asked, names, partial(Trial, scratch=not asked.shared), missing_packages)
+
+
+def run_all(parser, asked, names, trial, missing_packages, own=False):
+    """Install what is missing, compare each name's plain and moved `trial`, and return the exit status."""
     if (missing := missing_packages(names)) and not os.getuid():
         subprocess.run(["bash", os.path.join(os.path.dirname(__file__), "../../tools/setup/apt.sh"), *missing])
     if missing := missing_packages(names):
@@ -245,11 +277,11 @@ def main():
     if asked.user and asked.user != me:
         if os.getuid() or asked.user not in (one.pw_name for one in pwd.getpwall()):
             parser.error("--user is for root, and takes an account of this machine")
-        return run_as(asked.user, [sys.executable, "-m", "tests.generated.suites", *sys.argv[1:]])
+        return run_as(asked.user, [sys.executable, *parser.prog.split()[1:], *sys.argv[1:]])
     print(f"{f'as {me}':34}  passed   moves refused  failed seconds", flush=True)
     forks = multiprocessing.get_context("fork")
     taken, reports, count = forks.Value("i", 0), forks.SimpleQueue(), max(1, min(asked.workers, len(names)))
-    arguments = (names, taken, reports, not asked.shared)
+    arguments = (names, taken, reports, trial, own)
     workers = [forks.Process(target=work, args=arguments, daemon=True) for _ in range(count)]
     for worker in workers:
         worker.start()
@@ -263,7 +295,7 @@ def main():
         worker.join()
     print(f"{f'{len(good)} of {len(names)} the same':34}{row(total)}")
     if bad := [name for name in names if name not in good]:
-        print(f"Again: python -m tests.generated.suites {' '.join(bad)}")
+        print(f"Again: {parser.prog} {' '.join(bad)}")
     return int(bool(bad))
 
 
