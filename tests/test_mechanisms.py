@@ -50,7 +50,6 @@ def test_the_c_library_is_loaded_once() -> None:
     assert_only_in(
         r"\b(CDLL|PyDLL|cdll)\b",
         "omcore/common/libc.py",
-        "omcore/files/sftp_jail.py",  # runs as a single file, without the package
     )
 
 

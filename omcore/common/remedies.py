@@ -13,7 +13,6 @@ _INSTALL = {"apt-get": "install", "dnf": "install", "zypper": "install", "pacman
 _CALLED = {
     "iproute2": {"dnf": "iproute"},
     "openssh-client": {"dnf": "openssh-clients", "zypper": "openssh-clients", "pacman": "openssh"},
-    "sshfs": {"dnf": "fuse-sshfs"},
 }
 """Where a package has another name than in Debian."""
 _APPARMOR = "kernel.apparmor_restrict_unprivileged_userns"

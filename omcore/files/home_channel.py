@@ -1,16 +1,17 @@
-"""The channel between a pod's `sshfs` and an `sftp-server` at home; `home_worker.py` runs each end.
+"""The channel between a node's view and the file server at home; `service/doors.py` begins its connections.
 
 Bytes go both ways exactly once, whatever happens to connections: each end keeps what the other has not confirmed, and
-a broken connection is reopened and resumes where it stopped. While there is none the job's reads and writes wait. Only
-when home no longer knows the session (its node was rebooted) the mount ends, and they fail.
+a broken connection is reopened and resumes where it stopped. While there is none the job's reads and writes wait. When
+home no longer knows the session, as after its reboot, the view begins another.
 
-On the wire: the mount says `door 16 | session 16 | nonce 16`, the other `nonce 16`; then frames `length u32 | type
+On the wire: the view says `door 16 | session 16 | nonce 16`, the other `nonce 16`; then frames `length u32 | type
 u8 | ciphertext + tag`, AES-256-GCM, key = BLAKE2b-256(key, both nonces and direction), nonce = counter. HELLO tells
 how many bytes came so far, DATA carries the next ones, ACK confirms, BYE ends the session, GONE: it is not known.
 """
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import selectors
 import socket
@@ -22,7 +23,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 HELLO, DATA, ACK, PING, BYE, GONE = range(1, 7)
 TO_HOME, TO_GUEST = 0, 1
-WINDOW = 4 << 20
+WINDOW = 8 << 20
 """The limit on unacknowledged bytes in each direction; reading pauses beyond it."""
 CHUNK = 64 << 10
 PING_S, DEAD_S = 5.0, 20.0
@@ -130,7 +131,14 @@ class Session:
     def attach(self, line: SealedConnection | None) -> None:
         """Hand the session a new connection from another thread; None ends the session."""
         self._next.append(line)
-        self._wake_writer.send(b"!")
+        with contextlib.suppress(OSError):  # it has ended
+            self._wake_writer.send(b"!")
+
+    def close(self) -> None:
+        """Close all descriptors of a session that has ended."""
+        self.drop()
+        for sock in (self.local, self._wake_reader, self._wake_writer):
+            sock.close()
 
     def begin(self, line: SealedConnection) -> None:
         """Resume the session on this connection."""
@@ -166,20 +174,8 @@ class Session:
                 pass
             self.drop()
 
-    def idle(self, pause: float) -> None:
-        """Buffer the output of sshfs while there is no connection, and detect when it exits."""
-        until = time.monotonic() + pause
-        while not self.over and (left := until - time.monotonic()) > 0:
-            if len(self.kept) >= WINDOW:
-                time.sleep(left)
-                return
-            with selectors.DefaultSelector() as chosen:
-                chosen.register(self.local, selectors.EVENT_READ)
-                if chosen.select(left):
-                    self._from_local()
-
     def _turn(self) -> None:
-        with selectors.DefaultSelector() as chosen:
+        with selectors.PollSelector() as chosen:
             chosen.register(self._wake_reader, selectors.EVENT_READ)
             local = (selectors.EVENT_READ if len(self.kept) < WINDOW else 0) | (
                 selectors.EVENT_WRITE if self.waiting else 0

@@ -15,7 +15,7 @@ LOOKUP, FORGET, GETATTR, SETATTR, READLINK, SYMLINK = 1, 2, 3, 4, 5, 6
 MKNOD, MKDIR, UNLINK, RMDIR, RENAME, LINK, OPEN, READ, WRITE, STATFS, RELEASE = range(8, 19)
 FSYNC, SETXATTR, GETXATTR, LISTXATTR, REMOVEXATTR, FLUSH, INIT, OPENDIR, READDIR, RELEASEDIR = range(20, 30)
 FSYNCDIR, GETLK, SETLK, SETLKW, ACCESS, CREATE, INTERRUPT = range(30, 37)
-IOCTL, POLL, BATCH_FORGET, FALLOCATE, RENAME2, TMPFILE = 39, 40, 42, 43, 45, 51
+IOCTL, POLL, BATCH_FORGET, FALLOCATE, RENAME2, LSEEK, TMPFILE = 39, 40, 42, 43, 45, 46, 51
 DIRECT_IO, KEEP_CACHE, STREAM = 1, 2, 16  # in the answer to OPEN
 ROOT = 1
 MOST_BYTES = 128 << 10
@@ -53,9 +53,9 @@ class Request:
 class Device:
     """The server's end of a FUSE mount."""
 
-    def __init__(self, fd: int) -> None:
+    def __init__(self, fd: int, buffer: memoryview | None = None) -> None:
         self.fd = fd
-        self._buffer = memoryview(bytearray(MOST_BYTES + 4096))
+        self._buffer = buffer or memoryview(bytearray(MOST_BYTES + 4096))
         os.set_blocking(fd, False)
 
     def take(self) -> Request | None:
@@ -67,10 +67,15 @@ class Device:
 
     def reply(self, unique: int, body: bytes = b"", error: int = 0) -> None:
         """Answer a request with a body or an errno."""
+        self.deliver(unique, body, error)
+
+    def deliver(self, unique: int, body: bytes, error: int = 0) -> bool:
+        """Answer a request; False if nobody waits for it any more."""
         try:
             os.write(self.fd, _REPLY.pack(_REPLY.size + len(body), -error, unique) + body)
         except FileNotFoundError:
-            return  # nobody waits for it any more
+            return False
+        return True
 
     def greet(self, request: Request, caches_for_ever: bool = False) -> None:
         """Answer FUSE_INIT.  `caches_for_ever`: disable read-ahead, and keep cached pages when an mtime changes."""

@@ -10,8 +10,7 @@ from omcore.errors import FILES_CHANGED
 NOT_MOVED = "not_moved"  # stands in where the engine gives a failed move no code
 CODES = {
     "connections": "tcp_established tcp_inside tcp_reset tcp_waiting port_taken unix_external socket_name",
-    "files": "cwd_missing file_build file_link file_missing file_mode file_size directory_covered sshfs_missing "
-    "stdio_file",
+    "files": "cwd_missing file_build file_link file_missing file_mode file_size directory_covered stdio_file",
     "files-after-a-restart": FILES_CHANGED,
     "files-in-tmp": "sqlite_copy listing",
     "io_uring": "io_uring io_uring_kernel",

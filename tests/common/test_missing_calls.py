@@ -14,10 +14,7 @@ from tests.support.python_builds import ALL_HAVE, SOME_LACK, removal
 from tests.support.sources import ROOT, TREES
 
 SPELLINGS = {name: name for name in ALL_HAVE} | {"posix": "os", "_signal": "signal", "_socket": "socket"}
-WITHOUT_ADDITIONS = (
-    "omcore/files/sftp_jail.py",
-    "omcore/setup/remote/installer.py",
-)
+WITHOUT_ADDITIONS = ("omcore/setup/remote/installer.py",)
 """Programs that start neither by importing `omcore` nor in `standalone.py`."""
 HARMLESS = {
     "omcore/capture/compare/descriptors.py": ["socket.(computed)"],  # old options, listed beside the call

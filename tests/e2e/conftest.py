@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shlex
-import shutil
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from omcore.common.paths import find_paths
-from omcore.files.home_mount import sftp_server
 from omcore.host.criu import find_criu
 from omcore.pods.home_network.requirements import find_passt, tun_checks
 from tests.e2e.filekit import PLACE, READER
@@ -61,10 +59,8 @@ def distribution(cluster: Cluster) -> Iterator[str]:
 
 @pytest.fixture
 def served(distribution: str) -> str:
-    if shutil.which("sshfs") is None or not sftp_server():
-        pytest.skip("no sshfs or no sftp-server: make apt")
     if not os.access("/dev/fuse", os.W_OK):
-        pytest.skip("sshfs needs /dev/fuse")
+        pytest.skip("home's files need /dev/fuse")
     return distribution
 
 

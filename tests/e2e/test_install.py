@@ -17,7 +17,6 @@ import pytest
 
 from omcore import __version__
 from omcore.common.paths import find_paths
-from omcore.files.home_mount import sftp_server
 
 pytestmark = [pytest.mark.long, pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
@@ -147,7 +146,7 @@ def test_installed_it_works_and_removed_it_is_gone(shell: Shell, way: str) -> No
             shell(f"{tmux} kill-server || true")
         # Every other descriptor is closed for a job that inherits one.
         assert shell(f"{on} sh -c 'timeout 60 omview run -- sh -c \"echo three >&3\" 3>&1'") == "three\n"
-        if shutil.which("sshfs") and sftp_server() and os.access("/dev/fuse", os.W_OK):
+        if os.access("/dev/fuse", os.W_OK):
             waits = "until [ $(uname -n) = node2 ]; do sleep 0.1; done; grep -c omview-home /proc/mounts"
             shell(f"{on} omview run -d --name rooted --files home -- sh -c '{waits}'")
             shell(f"{on} omview migrate rooted node2")

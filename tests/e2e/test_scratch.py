@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from omcore.files.home_mount import sftp_server
 from tests.support.lab.cluster import Cluster, finish
 from tests.support.tiers import long_except
 
@@ -87,8 +86,8 @@ with tempfile.TemporaryDirectory(dir=sys.argv[1]) as place:
 
 @pytest.mark.parametrize("way", long_except(["empty", "wal", "home"], "empty"))
 def test_a_job_stays_while_it_has_an_sqlite_database_open(cluster, way):
-    if way == "home" and not (shutil.which("sshfs") and sftp_server() and os.access("/dev/fuse", os.W_OK)):
-        pytest.skip("no sshfs, no sftp-server, or no FUSE")
+    if way == "home" and not os.access("/dev/fuse", os.W_OK):
+        pytest.skip("no FUSE")
     place, options = (str(cluster.shared), ["--files", "home"]) if way == "home" else ("/tmp", [])
     program = sys.executable, "-c", SQLITE, place, "pragma journal_mode = wal" if way == "wal" else "select 1"
     job = cluster.start("node1", "--name", f"sqlite-{way}", "--", *program, stdin=subprocess.PIPE)

@@ -1,32 +1,23 @@
-"""The way to home's files between real workers: exactly once over broken connections, and only for who has the key."""
-
-from __future__ import annotations
+"""The channel to home's file server, and the server's guards, met with requests that no view would send."""
 
 import contextlib
-import json
+import errno
 import os
+import random
 import secrets
 import socket
-import subprocess
-import sys
 import threading
-from collections.abc import Iterator
-from pathlib import Path
 
+import msgspec
 import pytest
 
 from omcore.files import home_channel
 from omcore.files.home_channel import Session
-from omcore.files.home_mount import WORKER
+from omcore.files.service import doors, wire
+from omcore.files.service.control import FileServer
+from omcore.files.service.process import ServerTask, in_thread
 
 pytestmark = pytest.mark.io
-
-ECHO = """
-import os
-while data := os.read(0, 1 << 16):
-    while data:
-        data = data[os.write(1, data):]
-"""
 
 
 class Relay:
@@ -49,6 +40,8 @@ class Relay:
                     continue
                 far = socket.create_connection(("127.0.0.1", self._port))
                 self._open += [near, far]
+                for end in (near, far):
+                    end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 for one, other in ((near, far), (far, near)):
                     threading.Thread(target=self._pass, args=(one, other), daemon=True).start()
 
@@ -72,134 +65,118 @@ class Relay:
         self.cut()
 
 
-class Home:
-    """A serving worker with an echo instead of an sftp-server, and what a guest needs to know."""
+class Caller:
+    """A session with a server, through a relay."""
 
-    def __init__(self, place: Path) -> None:
-        self.lease = place / "lease"
-        self.lease.touch()
-        self.door, self.key = secrets.token_hex(16), secrets.token_hex(32)
-        task = {
-            "role": "serve", "listen": ["127.0.0.1", 0], "door": self.door, "key": self.key, "lease": str(self.lease),
-            "hide": [], "sftp": [sys.executable, "-I", "-S", "-c", ECHO],
-            "ports": [], "hatch": f"\0{self.door}",
-        }  # fmt: skip
-        self.process = subprocess.Popen(WORKER, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        assert self.process.stdin is not None
-        assert self.process.stdout is not None
-        self.process.stdin.write(json.dumps(task).encode() + b"\n")
-        self.process.stdin.close()
-        self.port = json.loads(self.process.stdout.readline())["port"]
+    def __init__(self, door, key=b""):
+        self.door, self.relay, self.buffer = door, Relay(door.port), bytearray()
+        self.end, theirs = socket.socketpair()
+        self.end.settimeout(10)
+        self.session = Session(secrets.token_bytes(16), theirs)
+        in_thread(self._carry, key)
 
-    def guest(self, address: tuple[str, int], key: str = "") -> tuple[socket.socket, subprocess.Popen[bytes]]:
-        """A mounting worker; our end of what would be its sshfs."""
-        ours, theirs = socket.socketpair()
-        task = {"role": "mount", "address": address, "door": self.door, "key": key or self.key, "fd": theirs.fileno()}
-        process = subprocess.Popen(WORKER, stdin=subprocess.PIPE, pass_fds=(theirs.fileno(),))
-        theirs.close()
-        assert process.stdin is not None
-        process.stdin.write(json.dumps(task).encode() + b"\n")
-        process.stdin.close()
-        ours.settimeout(30)
-        return ours, process
+    def _carry(self, key):
+        def connect():
+            return socket.create_connection(self.relay.address)
+
+        while not self.session.over and not self.session.gone:
+            if line := doors.knock(connect, self.door.door, self.session.name, key or self.door.key):
+                self.session.begin(line)
+                self.session.run(until_disconnected=True)
+            if key:
+                break
+        self.session.close()
+
+    def ask(self, call, grant=""):
+        """Return the answer, or None if the session has ended."""
+        volume = call.place.key[0] if hasattr(call, "place") else 0
+        with contextlib.suppress(ConnectionError):
+            self.end.sendall(wire.frame(wire.Request(1, volume, grant, call)))
+            while data := self.end.recv(1 << 16):
+                self.buffer += data
+                for body in wire.unframe(self.buffer):
+                    if isinstance(news := msgspec.msgpack.decode(body, type=wire.News), wire.Answer):
+                        return news
+        return None
+
+    def place(self, path):
+        place = wire.Place(self.ask(wire.Hello(b"")).facts.key, None, ())
+        for name in map(os.fsencode, path.parts[1:]):
+            place = wire.Place(self.ask(wire.Look(place, name)).entries[0].facts.key, place.key, (*place.path, name))
+        return place
 
 
 @pytest.fixture
-def home(tmp_path: Path) -> Iterator[Home]:
-    made = Home(tmp_path)
-    yield made
-    made.lease.unlink(missing_ok=True)
-    assert made.process.wait(20) == 0
+def server(tmp_path):
+    (tmp_path / "open/keys").mkdir(parents=True)
+    (tmp_path / "open/keys/key").write_text("secret")
+    (tmp_path / "open/netrc").write_text("secret")
+    hide = tuple(str(tmp_path / "open" / name) for name in ("keys", "netrc", "later"))
+    yield FileServer(ServerTask(str(tmp_path / "run"), str(tmp_path / "store"), hide))
+    (tmp_path / "lease").unlink(missing_ok=True)
 
 
 @pytest.fixture
-def relay(home: Home) -> Iterator[Relay]:
-    made = Relay(home.port)
+def caller(server, tmp_path):
+    made = Caller(server.grant("job", (0, 1), "node", tmp_path / "lease", "127.0.0.1"))
     yield made
-    made.close()
+    made.end.close()
 
 
-def exchange(end: socket.socket, data: bytes) -> bytes:
-    """Send all while reading the echo."""
-    threading.Thread(target=end.sendall, args=(data,), daemon=True).start()
-    got = b""
-    while len(got) < len(data):
-        piece = end.recv(1 << 18)
-        assert piece, f"ended after {len(got)} bytes"
-        got += piece
-    return got
+def test_requests_come_once_and_in_order_over_broken_connections(caller, tmp_path):
+    place = caller.place(tmp_path / "open")
+    for number in range(10):
+        threading.Thread(target=caller.relay.cut).start()
+        assert not caller.ask(wire.Make(place, b"%d" % number, 0o40700, 0), caller.door.grant).error
 
 
-def test_bytes_come_once_and_in_order_over_many_broken_connections(home: Home, relay: Relay) -> None:
-    end, process = home.guest(relay.address)
-    stop = threading.Event()
-
-    def saw() -> None:
-        while not stop.wait(0.15):
-            relay.cut()
-
-    threading.Thread(target=saw, daemon=True).start()
-    for _ in range(4):
-        data = os.urandom(6_000_000)  # more than the window
-        assert exchange(end, data) == data
-    stop.set()
-    end.close()
-    assert process.wait(20) == 0
+def test_a_guest_with_another_key_gets_nothing(caller):
+    assert Caller(caller.door, key=bytes(32)).ask(wire.Hello(b"")) is None
+    assert caller.ask(wire.Hello(b"")).facts
 
 
-def test_while_there_is_no_connection_it_waits_and_then_goes_on(home: Home, relay: Relay) -> None:
-    end, process = home.guest(relay.address)
-    assert exchange(end, b"before") == b"before"
-    relay.shut = True
-    relay.cut()
-    end.sendall(b"during")
-    end.settimeout(1.0)
-    with pytest.raises(TimeoutError):
-        end.recv(1)
-    relay.shut = False
-    end.settimeout(30)
-    assert end.recv(6) == b"during"
-    end.close()
-    assert process.wait(20) == 0
+def test_a_node_is_served_only_while_it_has_a_lease(server, caller, tmp_path):
+    assert caller.ask(wire.Hello(b"")).facts
+    (tmp_path / "lease").unlink()
+    server.review()
+    assert Caller(caller.door, key=caller.door.key).ask(wire.Hello(b"")) is None
 
 
-def test_what_home_does_not_know_any_more_ends_and_does_not_begin_anew(home: Home, tmp_path: Path) -> None:
-    relay = Relay(home.port)
-    end, process = home.guest(relay.address)
-    assert exchange(end, b"x" * 100) == b"x" * 100
-    home.lease.unlink()  # and with it the server, as after a reboot
-    assert home.process.wait(20) == 0
-    assert end.recv(1) == b""
-    assert process.wait(20) == 0
-    relay.close()
+def test_a_change_needs_a_grant_of_the_same_node(server, caller, tmp_path):
+    other = server.grant("other", (0, 1), "other node", tmp_path / "lease", "127.0.0.1")
+    change = wire.Make(caller.place(tmp_path / "open"), b"new", 0o40700, 0)
+    assert [caller.ask(change, grant).error for grant in ("", other.grant)] == [wire.FENCED] * 2
 
 
-def test_a_guest_with_another_key_gets_nothing(home: Home) -> None:
-    end, process = home.guest(("127.0.0.1", home.port), key="00" * 32)
-    end.sendall(b"let me in")
-    end.settimeout(1.5)
-    with pytest.raises(TimeoutError):
-        end.recv(1)
-    end.close()
-    assert process.wait(20) == 0
+def test_no_request_reaches_what_is_hidden(caller, tmp_path):
+    around, keys, netrc = (caller.place(tmp_path / "open" / name) for name in ("", "keys", "netrc"))
+    assert caller.ask(wire.Look(keys, b"key")).entries[0].facts is None
+    assert caller.ask(wire.Look(around, b"keys/key")).error == errno.EINVAL
+    for call in (
+        wire.Open(netrc, 1, os.O_RDONLY),
+        wire.Link(around, b"copy", netrc),
+        wire.Rename(around, b"keys", around, b"shown", 0),
+        wire.Make(around, b"later", 0o40700, 0),
+    ):
+        assert caller.ask(call, caller.door.grant).error == errno.EACCES
 
 
-def test_strangers_cost_nothing(home: Home) -> None:
-    idle = [socket.create_connection(("127.0.0.1", home.port)) for _ in range(20)]
-    for stranger in idle[:10]:
-        with contextlib.suppress(OSError):
-            stranger.sendall(secrets.token_bytes(100))
-    end, process = home.guest(("127.0.0.1", home.port))
-    assert exchange(end, b"mine") == b"mine"  # as soon as those who say nothing are dropped
-    replayed = socket.create_connection(("127.0.0.1", home.port))
-    replayed.sendall(bytes.fromhex(home.door) + secrets.token_bytes(32))
-    assert len(replayed.recv(16)) == 16
-    replayed.sendall(secrets.token_bytes(64))
-    assert replayed.recv(1) == b""
-    for stranger in (*idle, replayed):
-        stranger.close()
-    end.close()
-    assert process.wait(20) == 0
+def test_odd_requests_are_answered_and_show_no_secret(caller, tmp_path):
+    (tmp_path / "open/link").symlink_to("keys")
+    places = [caller.place(tmp_path / "open" / name) for name in ("", "keys", "netrc", "link")]
+    dice, names = random.Random(1), [b"..", b".", b"keys", b"key", b"netrc", b"link", b"a/b", b"\0", b"x" * 999, b"x"]
+    for _ in range(400):
+        (one, two), (name, new) = dice.choices(places, k=2), dice.choices(names, k=2)
+        one = dice.choice([one, wire.Place(one.key, two.key, (*two.path, name))])
+        handle, word = dice.randrange(3), dice.choice([0, 2, 0o100600, dice.getrandbits(31)])
+        calls = [
+            wire.Look(one, name, True), wire.List(one, (name,)), wire.Fetch(one, (name,)), wire.Scan(one, word),
+            wire.Open(one, handle, word), wire.Read(handle, 0, 99), wire.Create(one, name, handle, word, word, word),
+            wire.Link(one, name, two), wire.Rename(one, name, two, new, 0), wire.Make(one, name, word, word, new),
+            wire.Lock(handle, word, 1, word, 9), wire.Close(handle), wire.Return(one.key), wire.GetAttribute(one, name),
+        ]  # fmt: skip
+        assert b"secret" not in wire.frame(caller.ask(dice.choice(calls), caller.door.grant))
+    assert (tmp_path / "run/log").read_text() == ""
 
 
 def test_a_session_that_claims_the_impossible_is_cut() -> None:
@@ -212,12 +189,3 @@ def test_a_session_that_claims_the_impossible_is_cut() -> None:
     assert (session.base, bytes(session.kept)) == (2, b"c")
     with pytest.raises(home_channel.Broken):
         session._confirm(1)
-
-
-def test_the_server_ends_with_its_lease(tmp_path: Path) -> None:
-    home = Home(tmp_path)
-    end, process = home.guest(("127.0.0.1", home.port))
-    assert exchange(end, b"x") == b"x"
-    home.lease.unlink()
-    assert home.process.wait(20) == 0
-    assert process.wait(20) == 0

@@ -300,11 +300,8 @@ def test_what_differs_goes_along_and_what_is_written_must_be_the_same_file(tmp_p
     assert directory.checks[0].fatal
 
 
-def test_what_a_node_needs_to_mount_a_home_s_files(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_a_node_needs_to_mount_a_home_s_files() -> None:
     ours = Criu(("/x/criu/root/usr/lib/ld.so", "--library-path", "/x", "/x/criu/root/usr/sbin/criu"), (4, 2))
-    monkeypatch.setattr("shutil.which", lambda *_, **__: None)
-    assert "sshfs_missing" in {check.code for check in mount_checks(ours)}
-    monkeypatch.setattr("shutil.which", lambda *_, **__: "/usr/bin/sshfs")
     assert {check.code for check in mount_checks(ours)} <= {"fuse_missing"}
     assert "criu_system" in {check.code for check in mount_checks(Criu(("/usr/sbin/criu",), (4, 2)))}
 

@@ -17,7 +17,7 @@ from omcore.host.private_criu import NoCriu
 from omcore.setup.local.criu.mirror import find_mirror
 
 SUITES = ("trixie", "bookworm")
-PACKAGES = ("python3", "sshfs")
+PACKAGES = ("python3",)
 LIBRARIES = ("pyzmq", "psutil", "msgspec", "cryptography", "zeroconf")
 """What an engine imports, in our own versions."""
 PROJECT = Path(__file__).parents[2]

@@ -9,16 +9,16 @@ import sys
 import pytest
 
 from omcore.adoption.part_rules import may_leave
-from omcore.files.home_mount import sftp_server
 from omcore.forwarding import kept_files
 from omcore.host.linux import procfs
 from omcore.preflight.preflight import examine
 from omcore.preflight.survey import look_at
 
+SFTP = shutil.which("sftp-server", path="/usr/lib/openssh:/usr/libexec/openssh:/usr/lib/ssh") or ""
 pytestmark = [
     pytest.mark.io,
     pytest.mark.skipif(
-        os.geteuid() != 0 or not shutil.which("sshfs") or not sftp_server() or not os.path.exists("/dev/fuse"),
+        os.geteuid() != 0 or not shutil.which("sshfs") or not SFTP or not os.path.exists("/dev/fuse"),
         reason="it mounts a file system with sshfs",
     ),
 ]
@@ -45,7 +45,7 @@ READY = "import os, signal; os.write(5, b'up'); signal.pause()"
     ],
 )
 def test_a_part_does_not_leave_a_writer(tmp_path, parent, child, stays):
-    words = {"SFTP": sftp_server(), "PARENT": parent, "CHILD": child, "PYTHON": sys.executable, "READY": READY}
+    words = {"SFTP": SFTP, "PARENT": parent, "CHILD": child, "PYTHON": sys.executable, "READY": READY}
     command = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-ec", JOB]
     with subprocess.Popen(command, cwd=tmp_path, env=os.environ | words, stdout=subprocess.PIPE) as job:
         try:

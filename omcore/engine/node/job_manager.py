@@ -190,6 +190,7 @@ class JobManager:
             if record.end and record.job in undelivered:
                 self.copies[record.job].streams.begin_stored(undelivered[record.job])
         self.holder.recover(records)
+        self._context.spawn(self.home_files.keep_serving())
         if records and not self.jobs.permissions.system:
             self.reverse_connections.listen()
         # CRIU may be busy in a pod for minutes.  That job does not answer until then, but everything else runs.

@@ -8,7 +8,7 @@ import os
 from pathlib import Path
 
 from omcore.errors import PodError
-from omcore.files.home_mount import CALLS
+from omcore.files.home_mount import CALLS, view_of
 from omcore.handoff.records import Epoch
 from omcore.jobs.context import JobContext
 from omcore.jobs.runner.spool_place import spool_place
@@ -42,6 +42,9 @@ class PodOptions:
             store=self._jobs.store_of(account),
             files=files.places,
             home=files.home,
+            view=view_of(self._context.paths, files.home, self._context.config.keep_files_bytes)
+            if files.home
+            else None,
             call_back=(str(self._context.paths.runtime / CALLS), home is not None and self._jobs.ways.to(home).closed),
             apart=files.apart,
             account=account,

@@ -7,11 +7,13 @@ import contextlib
 import secrets
 from pathlib import Path
 
+from omcore.common import build
 from omcore.common.file_server import bounded, deferred
 from omcore.config import move_ports
 from omcore.errors import Refused
-from omcore.files.home_mount import LEASE, hidden, start_file_server, stop_file_server
+from omcore.files.home_mount import LEASE, file_server
 from omcore.files.missing import find_lacking
+from omcore.files.service.control import FileServer
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_policy
 from omcore.jobs.registry import Jobs
@@ -20,15 +22,43 @@ from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Examined, Nothing, OfferHome
 from omcore.types import Files, JobId, NodeId
 
-ASK_S = 10.0
+ASK_S, _REVIVE_S = 10.0, 5.0
+
+
+def _revoke(lease: Path) -> None:
+    """The server ends the grant within a second."""
+    lease.unlink(missing_ok=True)
 
 
 class HomeFiles:
-    """Manages the file servers through which this home's jobs use its files from other nodes."""
+    """Manages the grants under which this home's jobs use its files from other nodes."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
         self._context = jobs.context
+        self._serving = False
+
+    def server(self) -> FileServer:
+        """Return this home's file server."""
+        return file_server(self._context.paths, self._jobs.masks())
+
+    async def keep_serving(self) -> None:
+        """Start the server again while a job has a grant: its view waits for that after a crash or a reboot."""
+        if self._serving:
+            return
+        self._serving = True
+        try:
+            while await asyncio.to_thread(self._revive):  # noqa: ASYNC110  # its death makes no event
+                await asyncio.sleep(_REVIVE_S)
+        finally:
+            self._serving = False
+
+    def _revive(self) -> bool:
+        with contextlib.suppress(OSError):
+            if not any(self._jobs.homes_store.root.glob(f"*/{LEASE}*")):
+                return False
+            self.server().review()
+        return True
 
     def rooted(self, home: HomeJob) -> bool:
         """Return whether the job runs on another node with its home's file system as its root."""
@@ -57,35 +87,38 @@ class HomeFiles:
                 raise Refused(text, "Move it home first.")
         token = secrets.token_bytes(16)
         lease = self._directory(home.id) / f"{LEASE}{token.hex()}"
-        ports = move_ports(self._context.config)
-        endpoint = await start_file_server(
-            lease, self._context.cluster.host_towards(dest), ports, hidden(self._jobs.masks())
-        )
+        host, ports = self._context.cluster.host_towards(dest), move_ports(self._context.config)
+        build.check_files()
+        try:
+            endpoint = await asyncio.to_thread(self.server().grant, home.id, home.epoch, dest, lease, host, ports)
+        except OSError as error:
+            raise Refused(f"Home's files cannot be served: {error.strerror}.", "Run there: omview doctor") from error
         with contextlib.ExitStack() as unless_taken:
-            unless_taken.callback(stop_file_server, lease)
+            unless_taken.callback(_revoke, lease)
             offer = OfferHome(home.id, token, endpoint)
             await self._context.ask(dest, offer, Nothing, ASK_S)
             unless_taken.pop_all()
+        self._context.spawn(self.keep_serving())
         return token
 
     def settle(self, home: HomeJob, dest: NodeId, token: bytes, ok: bool) -> None:
-        """Stop the file servers that a job no longer uses after a move."""
+        """End the grants that a job no longer uses after a move."""
         if ok:
             self._close_others(home.id, token)
         elif token and not home.moving and home.runner != dest:  # else it may yet come to run there
-            deferred(stop_file_server)(self._directory(home.id) / f"{LEASE}{token.hex()}")
+            deferred(_revoke)(self._directory(home.id) / f"{LEASE}{token.hex()}")
 
     @deferred
     def _close_others(self, job: JobId, token: bytes) -> None:
         for lease in self._leases(job):
             if lease.name != f"{LEASE}{token.hex()}":
-                stop_file_server(lease)
+                _revoke(lease)
 
     @deferred
     def ended(self, job: JobId) -> None:
-        """Stop all file servers of a job that has ended."""
+        """End all grants of a job that has ended."""
         for lease in self._leases(job):
-            stop_file_server(lease)
+            _revoke(lease)
 
     def _directory(self, job: JobId) -> Path:
         return self._jobs.homes_store.root / job

@@ -21,6 +21,7 @@ from omcore.common.text import clean
 from omcore.errors import PodError
 from omcore.files.home_mount import prefix_of, root_of
 from omcore.files.placement import Places
+from omcore.files.service.control import NodeView
 from omcore.host.criu import Criu
 from omcore.host.forking.client import OPTIONS, STANDALONE, ForkClient
 from omcore.host.forking.loop import KEEP_S
@@ -61,6 +62,7 @@ class PodSpec(msgspec.Struct, frozen=True):
     store: Path | None = None  # where the contents of `files` are
     files: Places = Places()  # where the files shipped with the job are mounted
     home: HomeDoor | None = None  # the endpoint of home's file system, if that is the pod's root
+    view: NodeView | None = None  # of that home
     call_back: tuple[str, bool] = ("", False)  # for a home that cannot be dialled: see `root_of`
     account: Account | None = None  # its owner, unless that is the engine's own user
     helper: Helper | None = None  # creates the pod for that account
@@ -188,7 +190,7 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> dict[str, 
             "in_slurm": "SLURM_JOB_ID" in os.environ,
             "kept": [prefix_of(spec.criu)] if spec.criu else [],
             "files": {"store": str(spec.store), "covers": spec.files.covers, "binds": spec.files.binds},
-            "home": root_of(spec.home, spec.criu, *spec.call_back) if spec.home else {},
+            "home": root_of(spec.home, spec.view, spec.criu, *spec.call_back) if spec.home else {},
             "processor": spec.processor,
             "spool": spec.spool,
             "lock": -1,

@@ -128,7 +128,9 @@ class Relay:
                 known = gateway.tickets.get(order.node)
                 if known is None or known.host != order.host:
                     port = self._listen(order.host, order.ports)
-                    gateway.tickets[order.node] = HomeDoor(order.host, port, *map(secrets.token_bytes, (16, 32)))
+                    gateway.tickets[order.node] = HomeDoor(
+                        order.host, port, secrets.token_bytes(16), secrets.token_bytes(32)
+                    )
                 return Reply(door=gateway.tickets[order.node])
             case orders.Settle():
                 gateway.settle(order.node)

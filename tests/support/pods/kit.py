@@ -11,8 +11,9 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from omcore.files.home_mount import start_file_server
 from omcore.files.placement import Places
+from omcore.files.service.control import FileServer, NodeView
+from omcore.files.service.process import ServerTask, ViewTask
 from omcore.host.criu import find_criu
 from omcore.host.processor.cpuid import this_kind
 from omcore.host.processor.features import BITS
@@ -187,7 +188,8 @@ class Home:
 
     async def start_file_server(self, *hide: str) -> None:
         """From now on each pod has this machine's file system, served over the channel, as its root."""
-        self.home = await start_file_server(self.path / "door", "127.0.0.1", (), list(hide))
+        server = FileServer(ServerTask(str(self.path / "server"), str(self.path / "grants"), hide))
+        self.home = server.grant("0" * 32, (0, 1), "node", self.path / "door", "127.0.0.1")
 
     def spec(self) -> PodSpec:
         self.made += 1
@@ -200,6 +202,7 @@ class Home:
         return PodSpec(
             JobId("0" * 32), directory, CRIU, self.path / "kdat", masks,
             own_net=self.own_net, store=store, files=self.files, home=self.home,
+            view=self.home and NodeView(ViewTask(f"{self.path}/view", f"{self.path}/cache", 1 << 28, self.home.door)),
             apart=self.apart, processor=str(self.kind or ""),
         )  # fmt: skip
 

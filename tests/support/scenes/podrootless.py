@@ -385,7 +385,7 @@ async def homes_files() -> None:
                 await job.sink.until(functools.partial(_said, job, hop + 1))
                 out = job.sink.out()[said:].decode()
                 assert f"note {hop}\n" in out, out
-                assert ("fuse.sshfs" in out) == (hop in (1, 2)), out
+                assert ("omview-home" in out) == (hop in (1, 2)), out
                 assert ("key" in out) == (hop in (0, 3)), out
                 # What it wrote is here before it went on, and comes once.
                 assert (place / "log").read_text() == "".join(f"{n + 1}\n" for n in range(hop + 1))

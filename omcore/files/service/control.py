@@ -1,0 +1,168 @@
+"""An engine's handles on the file service.  All methods block, so call them in a thread; they raise OSError.
+
+ConnectionError means that the process is dead, and TimeoutError that it, or home behind it, does not answer.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import json
+import os
+import select
+import subprocess
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+
+import msgspec
+
+from omcore.files.service import server_calls
+from omcore.files.service.process import LOG, SOCKET, ServerTask, ViewTask
+from omcore.host.forking.client import standalone
+from omcore.shim import view_calls
+from omcore.shim.view_calls import Counts, Reply, Standing, ViewCall
+from omcore.types import HomeDoor
+
+WORKER = standalone("files.home_worker")
+_ANSWER_S = 20.0
+
+
+class FileServer:
+    """A home's server.  It is started when it is needed, and exits soon after its last grant has ended."""
+
+    def __init__(self, task: ServerTask) -> None:
+        self.task = task
+
+    def grant(
+        self, job: str, epoch: tuple[int, int], node: str, lease: Path, host: str, ports: Sequence[int] = ()
+    ) -> HomeDoor:
+        """Create the file `lease`, and serve one copy of a job on `node` for as long as it exists."""
+        lease.touch(0o600)
+        try:
+            door = self._ask(server_calls.Grant(job, epoch, node, str(lease), host, tuple(ports)))[0].door
+        except OSError:
+            lease.unlink(missing_ok=True)
+            raise
+        assert door is not None
+        return door
+
+    def review(self) -> None:
+        """End the grants whose leases are gone, and start a dead server again for the others, as after a reboot."""
+        self._ask(server_calls.Review())
+
+    def fence(self, job: str, epoch: tuple[int, int]) -> None:
+        """Refuse a job's grants up to `epoch` for good, and release their locks.  On return nothing is under way."""
+        self._ask(server_calls.Fence(job, epoch))
+
+    def deposit_locks(self, job: str, files: list[int]) -> None:
+        """Let a job's next copy take over the flock() and OFD locks of these open files without a gap."""
+        for start in range(0, len(files), view_calls.MOST_DESCRIPTORS):
+            self._ask(server_calls.DepositLocks(job), files[start : start + view_calls.MOST_DESCRIPTORS])
+
+    def borrow_locks(self, job: str) -> list[int]:
+        """Return open files that carry the locks which a job has offered.  The caller closes them."""
+        return self._ask(server_calls.BorrowLocks(job))[1]
+
+    def settle_locks(self, job: str) -> None:
+        """End the handing over of a job's locks, after its move has been committed or rolled back."""
+        self._ask(server_calls.SettleLocks(job))
+
+    def _ask(
+        self, call: server_calls.ServerCall, passed: Sequence[int] = ()
+    ) -> tuple[server_calls.ServerReply, list[int]]:
+        data, descriptors = _exchange_or_start(self.task, call, list(passed))
+        reply = msgspec.msgpack.decode(data, type=server_calls.ServerReply)
+        if reply.error:
+            raise OSError(reply.error, reply.text)
+        return reply, descriptors
+
+
+class NodeView:
+    """A node's view of one home.  Only `admit` starts it: the jobs of a dead view are lost.
+
+    A call about a grant that the view does not know raises ConnectionError too, since another view has had it.
+    """
+
+    def __init__(self, task: ViewTask) -> None:
+        self.task = task
+        self.socket = os.path.join(task.place, SOCKET)
+
+    def admit(self, door: HomeDoor, engine: str = "", closed: bool = False) -> None:
+        """Prepare for a pod with this door's grant.  Home is not contacted yet."""
+        _exchange_or_start(self.task, view_calls.Admit(door.grant, door.host, door.port, door.key, engine, closed), [])
+
+    def barrier(self, grant: str, within_s: float | None) -> Standing:
+        """Wait until all that this node has written is at home, and all that home has changed shows here."""
+        return self._ask(view_calls.Barrier(grant), within_s).standing
+
+    def standing(self, grant: str) -> Standing:
+        """Return a job's late error, loss, waits and locks at once, also after its pod has ended."""
+        return self._ask(view_calls.AskStanding(grant), _ANSWER_S).standing
+
+    def prefetch(self, paths: Iterable[str], within_s: float | None) -> None:
+        """Bring files into the cache.  What is missing, or too large for it, is left out."""
+        self._ask(view_calls.Prefetch(tuple(map(os.fsencode, paths))), within_s)
+
+    def offer_locks(self, grant: str, within_s: float | None) -> Standing:
+        """Have home keep a frozen job's locks.  Its next copy gets each by simply taking it, until `settle_locks`."""
+        return self._ask(view_calls.OfferLocks(grant), within_s).standing
+
+    def abandon(self, grant: str) -> None:
+        """Give up a copy of a job: its waits for home end, so that it can die.  Also call it after the job's end."""
+        self._ask(view_calls.Abandon(grant), _ANSWER_S)
+
+    def counts(self) -> Counts:
+        """Return the view's round trips and sizes."""
+        return self._ask(view_calls.Prefetch(()), _ANSWER_S).counts
+
+    def _ask(self, call: ViewCall, within_s: float | None) -> Reply:
+        with _socket_in(self.task.place) as socket:
+            return view_calls.ask(socket, call, within_s)[0]
+
+
+@contextlib.contextmanager
+def _socket_in(place: str) -> Iterator[int]:
+    try:
+        fd = os.open(os.path.join(place, SOCKET), os.O_PATH)
+    except FileNotFoundError:
+        raise ConnectionRefusedError(errno.ECONNREFUSED, "the file service has ended") from None
+    try:
+        yield fd
+    finally:
+        os.close(fd)
+
+
+def _exchange_or_start(task: ServerTask | ViewTask, call: object, passed: list[int]) -> tuple[bytes, list[int]]:
+    def exchange() -> tuple[bytes, list[int]]:
+        with _socket_in(task.place) as socket:
+            return view_calls.exchange(socket, call, _ANSWER_S, passed)
+
+    with contextlib.suppress(ConnectionError):
+        return exchange()
+    os.makedirs(task.place, 0o700, exist_ok=True)
+    with open(os.path.join(task.place, "starting"), "wb") as turn:
+        fcntl.flock(turn, fcntl.LOCK_EX)
+        with contextlib.suppress(ConnectionError):
+            return exchange()
+        _start(task)
+        return exchange()
+
+
+def _start(task: ServerTask | ViewTask) -> None:
+    with open(os.path.join(task.place, LOG), "wb") as log:
+        pipe = subprocess.PIPE
+        process = subprocess.Popen(WORKER, stdin=pipe, stdout=pipe, stderr=log, env={}, cwd="/", start_new_session=True)
+    with process:  # it only forks the one that stays
+        assert process.stdin is not None
+        assert process.stdout is not None
+        process.stdin.write(msgspec.json.encode(task) + b"\n")
+        process.stdin.close()
+        poll = select.poll()
+        poll.register(process.stdout, select.POLLIN)
+        if not poll.poll(_ANSWER_S * 1000):
+            process.kill()
+            raise TimeoutError(errno.ETIMEDOUT, "the file service does not start")
+        said = json.loads(process.stdout.readline() or b'{"failed": "the file service has died at its start"}')
+    if "failed" in said:
+        raise OSError(errno.EIO, said["failed"])

@@ -1,0 +1,1 @@
+"""Home's end of the file service."""

@@ -1,0 +1,92 @@
+"""Who may use home's files.  All of it is stored, so that a new server admits and refuses the same."""
+
+from __future__ import annotations
+
+import errno
+import hmac
+import os
+import secrets
+import threading
+from pathlib import Path
+
+import msgspec
+
+from omcore.common import stored
+from omcore.files.service.server_calls import Grant
+
+_MOST_FENCES = 10_000
+
+
+class Record(msgspec.Struct):
+    """What a server leaves for the next one."""
+
+    secret: bytes
+    ports: dict[str, int] = {}  # by home's address
+    grants: dict[str, Grant] = {}
+    fences: dict[str, tuple[int, int]] = {}  # the last epoch that is refused, by job
+    closed: dict[str, int] = {}  # after an orderly end with all on the disk: each session's last request
+
+
+class Grants:
+    """The grants, and the doors that follow from them.  Readers need no lock, since tables are replaced whole."""
+
+    def __init__(self, store: str) -> None:
+        os.makedirs(store, 0o700, exist_ok=True)
+        self._path, self._lock = Path(store, "server.json"), threading.RLock()
+        self.record = stored.read(self._path, Record) or Record(secrets.token_bytes(32))
+        self.doors: dict[str, bytes] = {}  # by grant
+        self._keep(self.record.grants)
+
+    def save(self) -> None:
+        """Write the record; raises OSError."""
+        with self._lock:
+            stored.replace_file(self._path, stored.encode(self.record), sync=True)
+            directory = os.open(self._path.parent, os.O_RDONLY)
+            try:
+                os.fsync(directory)
+            finally:
+                os.close(directory)
+
+    def _keep(self, grants: dict[str, Grant]) -> None:
+        self.record.grants = grants
+        self.doors = {name: self._derive(b"door" + grant.node.encode())[:16] for name, grant in grants.items()}
+
+    def _derive(self, what: bytes) -> bytes:
+        return hmac.digest(self.record.secret, what, "sha256")
+
+    def key_of(self, door: bytes) -> bytes | None:
+        """Return the key of a door; None unless its node has a grant."""
+        return self._derive(b"key" + door) if door in self.doors.values() else None
+
+    def job_of(self, door: bytes, grant: str) -> str | None:
+        """Return the job for which a node may change files under a grant."""
+        found = self.record.grants.get(grant)
+        return found.job if found and self.doors.get(grant) == door else None
+
+    def add(self, grant: Grant) -> tuple[str, bytes, bytes]:
+        """Record a grant, and return its name, door and key; raises OSError."""
+        with self._lock:
+            if grant.epoch <= self.record.fences.get(grant.job, (-1, 0)):
+                raise OSError(errno.EKEYREVOKED, "that copy of the job was given up")
+            self._keep({**self.record.grants, (name := secrets.token_hex(8)): grant})
+            self.save()
+            return name, self.doors[name], self._derive(b"key" + self.doors[name])
+
+    def fence(self, job: str, epoch: tuple[int, int]) -> None:
+        """End a job's grants up to an epoch; raises OSError if that cannot be recorded."""
+        with self._lock:
+            fences = self.record.fences
+            fences[job] = max(epoch, fences.pop(job, epoch))
+            while len(fences) > _MOST_FENCES:
+                del fences[next(iter(fences))]
+            grants = self.record.grants.items()
+            self._keep({name: one for name, one in grants if one.job != job or one.epoch > epoch})
+            self.save()
+
+    def review(self) -> bool:
+        """End the grants whose leases are gone, and return whether there were any."""
+        gone = {name for name, grant in self.record.grants.items() if not os.path.exists(grant.lease)}
+        if gone:
+            with self._lock:
+                self._keep({name: grant for name, grant in self.record.grants.items() if name not in gone})
+        return bool(gone)

@@ -1,0 +1,179 @@
+"""The thread that serves one of home's mounts, so that a dead mount stops only those who use it."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import select
+import threading
+import time
+import traceback
+from collections import deque
+from collections.abc import Callable
+
+from omcore.files.service import wire
+from omcore.files.service.process import in_thread
+from omcore.files.service.server.grants import Grants
+from omcore.files.service.server.loans import Loans
+from omcore.files.service.server.locks import Escrow, Locks
+from omcore.files.service.server.operations import Operations
+from omcore.files.service.server.peer import Peer
+from omcore.files.service.server.tree import Tree
+from omcore.host.linux import file_calls, syscalls
+
+_SYNC_S, _COMPARE_S = 5.0, 1.0
+
+
+def needs_grant(call: wire.Call) -> bool:
+    """Return whether a request may change a file or keep others from it."""
+    if isinstance(call, wire.Open):
+        return bool(call.flags & (os.O_ACCMODE | os.O_TRUNC))
+    return isinstance(call, wire.Change | wire.Lock | wire.OfferLocks)
+
+
+class Lane:
+    """One volume's requests, loans and locks.  Other threads only `post` work to it."""
+
+    def __init__(self, volume: int, tree: Tree, grants: Grants, escrow: Escrow, watches: threading.Semaphore) -> None:
+        self._volume, self._tree, self._grants = volume, tree, grants
+        self.loans = Loans(tree, watches)
+        self._locks = Locks(escrow)
+        self._operations = Operations(tree, self.loans, self._locks)
+        self._work: deque[Callable[[], object]] = deque()
+        self._wake, self._waker = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._dirty: dict[Peer, int] = {}  # the last change of each that is not on the disk
+        self._syncing = threading.Lock()
+        self._mounts, self._compared, self._next_compare, self._next_sync = tree.mounts.version, 0.0, 0.0, 0.0
+        self.has_changed = False  # a node has asked for a change, so a fence must wait for this lane
+        in_thread(self._run)
+
+    def post(self, work: Callable[[], object]) -> None:
+        """Do something in the lane's thread, after all that was posted before."""
+        self._work.append(work)
+        with contextlib.suppress(BlockingIOError):
+            os.write(self._waker, b"!")
+
+    def _run(self) -> None:
+        file_calls.own_umask()
+        poll = select.poll()
+        for fd in {self._wake, self.loans.inotify} - {-1}:
+            poll.register(fd, select.POLLIN)
+        while True:
+            if not self._work:
+                poll.poll(1000 * _COMPARE_S)
+                with contextlib.suppress(BlockingIOError):
+                    os.read(self._wake, 1 << 16)
+            try:
+                work = self._work.popleft() if self._work else None
+                try:
+                    self.loans.drain()
+                finally:
+                    if work:
+                        work()
+                self._tick(time.monotonic())
+            except Exception:
+                traceback.print_exc()
+
+    def _tick(self, now: float) -> None:
+        self._tree.trim()
+        if now >= self._next_compare:
+            self.compare(now)
+        if self._dirty and now >= self._next_sync and self._syncing.acquire(blocking=False):
+            self._next_sync = now + _SYNC_S
+            dirty, self._dirty = self._dirty, {}
+            in_thread(self._secure, self._tree.any_directory(), dirty)
+
+    def compare(self, asked: float) -> None:
+        """Recall what has changed unwatched before the time `asked`."""
+        if self._compared < asked:
+            self._compared, version = time.monotonic(), self._tree.mounts.version
+            self.loans.compare(everything=version != self._mounts)
+            self._mounts = version
+            self._next_compare = self._compared + max(_COMPARE_S, 10 * (time.monotonic() - self._compared))
+
+    def _secure(self, directory: int | None, dirty: dict[Peer, int]) -> None:
+        error = _sync(directory)
+        self._syncing.release()
+        for peer, serial in dirty.items():
+            peer.send(wire.Durable(self._volume, serial, error))
+
+    def finish(self) -> bool:
+        """Put all changes on the disk, and return whether that has worked."""
+        return not self.has_changed or not _sync(self._tree.any_directory())
+
+    def serve(self, peer: Peer, request: wire.Request) -> None:
+        """Carry out a request, and answer it."""
+        if peer.ended:
+            return
+        try:
+            job = self._grants.job_of(peer.door, request.grant)
+            if needs_grant(request.call):
+                if job is None:
+                    raise wire.failure(wire.FENCED)
+                if not self._dirty:
+                    self._next_sync = max(self._next_sync, time.monotonic() + _SYNC_S)
+                if not isinstance(request.call, wire.Lock | wire.OfferLocks):
+                    self._dirty[peer] = request.serial
+            if isinstance(request.call, wire.Sync):
+                in_thread(_fsync, peer, request, self._to_sync(peer, request.call.what))
+                return
+            if (place := getattr(request.call, "place", None)) and place.key[0] != self._volume:
+                raise wire.failure(errno.EXDEV)
+            answer = self._operations.perform(peer, request, job or "")
+        except OSError as error:
+            answer = wire.Answer(error=error.errno or errno.EIO)
+        except (ValueError, OverflowError):
+            answer = wire.Answer(error=errno.EINVAL)
+        except Exception:
+            traceback.print_exc()
+            answer = wire.Answer(error=errno.EIO)
+        peer.answer(request, answer)
+
+    def _to_sync(self, peer: Peer, what: int | wire.Place) -> int:
+        if isinstance(what, int):
+            return os.dup(self._operations.file(peer, what).fd)
+        return os.open(self._tree.directory(what).path, os.O_RDONLY | os.O_DIRECTORY)
+
+    def review(self) -> None:
+        """Close the files and release the locks of the grants that have ended."""
+        doors = self._grants.doors
+        for (peer, handle), opened in list(self._operations.opened.items()):
+            if opened.grant and opened.grant not in doors:
+                with contextlib.suppress(OSError):
+                    self._operations.close(peer, handle)
+        self._locks.release_all_but(doors)
+
+    def forget(self, peer: Peer) -> None:
+        """Drop all that a peer has had."""
+        for holder, handle in list(self._operations.opened):
+            if holder is peer:
+                with contextlib.suppress(OSError):
+                    self._operations.close(peer, handle)
+        self.loans.end_all(peer)
+        self._operations.sockets = {key: one for key, one in self._operations.sockets.items() if one is not peer}
+        if not self.loans.borrowers:
+            self._tree.trim(0)  # so that home can unmount it
+
+
+def _sync(directory: int | None) -> int:
+    if directory is None:
+        os.sync()
+        return 0
+    try:
+        syscalls.syncfs(directory)
+    except OSError as error:
+        return error.errno or errno.EIO
+    finally:
+        os.close(directory)
+    return 0
+
+
+def _fsync(peer: Peer, request: wire.Request, fd: int) -> None:
+    answer = wire.Answer()
+    try:
+        os.fsync(fd)
+    except OSError as error:
+        answer = wire.Answer(error=error.errno or errno.EIO)
+    os.close(fd)
+    peer.answer(request, answer)

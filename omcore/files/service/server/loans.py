@@ -1,0 +1,275 @@
+"""What one lane has lent to whom, and its recall.
+
+Each file has a watch of its own, because a change through another hard link tells no directory that we watch.  What
+cannot be watched is compared at each barrier, and about once a second.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import struct
+import threading
+from collections import Counter
+from collections.abc import Iterator
+
+import msgspec
+
+from omcore.files.service.server.peer import Peer
+from omcore.files.service.server.tree import Handle, Tree, is_directory
+from omcore.files.service.wire import ATTRIBUTES, CONTENT, GONE, Facts, Key, Place, Recall, Stamp, failure
+from omcore.host.linux import file_calls, procfs, syscalls
+
+_MODIFY, _ATTRIB, _CLOSE_WRITE, _NAMES, _SELF = 2, 4, 8, 0x3C0, 0xC00
+_OVERFLOW, _IGNORED, _DONT_FOLLOW = 0x4000, 0x8000, 0x2000000
+_EVENT = struct.Struct("iI4xI")
+_MOST_WATCHES, _MOST_FILES = 200_000, 1_000_000
+
+
+def watch_budget() -> threading.Semaphore:
+    """Return a count of the watches that all lanes may use: half of the user's, whose other programs need some."""
+    limits = [2 * _MOST_WATCHES]
+    for path in ("/proc/sys/fs/inotify/max_user_watches", "/proc/sys/user/max_inotify_watches"):
+        with contextlib.suppress(OSError, ValueError):
+            limits.append(int(procfs.read_file(path)))
+    return threading.Semaphore(min(limits) // 2)
+
+
+class Item:
+    """A file that is lent.  A peer is told of one change, and of the next only after it has asked again."""
+
+    __slots__ = ("holders", "key", "old", "stamp", "told", "watch")
+
+    def __init__(self, key: Key) -> None:
+        self.key, self.watch, self.old = key, -1, False
+        self.stamp: Stamp | None = None
+        self.holders: dict[Peer, int] = {}  # how many names, loans and handles each has
+        self.told: dict[Peer, int] = {}  # the gravest recall that each has had since; 0 if none
+
+
+class Loan:
+    """A directory that is lent to one peer, with the names that the peer knows."""
+
+    def __init__(self, peer: Peer, place: Place, item: Item) -> None:
+        self.peer, self.place, self.item = peer, place, item
+        self.names: dict[bytes, Item] = {}
+        self.blind = item.watch < 0  # something in it is not watched
+
+
+class Loans:
+    """The loans of one volume."""
+
+    def __init__(self, tree: Tree, budget: threading.Semaphore) -> None:
+        self._tree, self._budget = tree, budget
+        self._items: dict[Key, Item] = {}
+        self._watched: dict[int, Item] = {}
+        self._loans: dict[Key, dict[Peer, Loan]] = {}
+        self._acting: tuple[Peer, Key] | None = None
+        self.borrowers: Counter[Peer] = Counter()
+        try:
+            self.inotify = syscalls.inotify()
+        except OSError:
+            self.inotify = -1
+
+    def _add_watch(self, path: str, mount: int, events: int) -> int:
+        if self.inotify < 0 or not self._tree.mounts.is_local(mount) or not self._budget.acquire(blocking=False):
+            return -1
+        try:
+            watch = syscalls.inotify_watch(self.inotify, path, events | _ATTRIB | _SELF)
+        except OSError:
+            watch = -1
+        if watch < 0 or watch in self._watched:
+            self._budget.release()
+        return watch
+
+    def _take(self, peer: Peer, key: Key, path: str, mount: int, follow: bool) -> Item:
+        """Count one more use of a file, and watch it through `path`, if there is one."""
+        if (item := self._items.get(key)) is None:
+            if len(self._items) >= _MOST_FILES:
+                raise failure(errno.ENOMEM)
+            item = self._items[key] = Item(key)
+        item.holders[peer] = item.holders.get(peer, 0) + 1
+        self.borrowers[peer] += 1
+        if path and item.watch < 0:
+            events = (_NAMES if is_directory(key) else _MODIFY | _CLOSE_WRITE) | (0 if follow else _DONT_FOLLOW)
+            watch = self._add_watch(path, mount, events)
+            if watch >= 0 and self._watched.setdefault(watch, item) is item:
+                item.watch = watch
+        return item
+
+    def take(self, peer: Peer, handle: Handle) -> Item:
+        """Watch the file of a handle until `release`."""
+        return self._take(peer, handle.key, "" if self._tree.is_hidden(handle) else handle.path, handle.mount, True)
+
+    def release(self, peer: Peer, item: Item) -> None:
+        """Count one use of a file less."""
+        item.holders[peer] -= 1
+        self.borrowers[peer] -= 1
+        if not self.borrowers[peer]:
+            del self.borrowers[peer]
+        if not item.holders[peer]:
+            del item.holders[peer]
+            item.told.pop(peer, None)
+        if not item.holders:
+            del self._items[item.key]
+            self._unwatch(item)
+
+    def _unwatch(self, item: Item) -> None:
+        if self._watched.pop(item.watch, None):
+            file_calls.unwatch(self.inotify, item.watch)
+            self._budget.release()
+        item.watch = -1
+
+    def directory(self, peer: Peer, place: Place) -> tuple[Loan, Handle]:
+        """Begin or continue the loan of a directory."""
+        handle = self._tree.directory(place)
+        if (loan := self._loans.get(place.key, {}).get(peer)) is None:
+            loan = Loan(peer, place, self.take(peer, handle))
+            self._loans.setdefault(place.key, {})[peer] = loan
+        loan.place = place
+        return loan, handle
+
+    def lend_name(self, loan: Loan, directory: Handle, name: bytes) -> Facts | None:
+        """Lend a name and its file's facts, which are read after the watch has begun."""
+        try:
+            key = self._tree.look(directory, name)[0]
+            inside = key[0] == directory.key[0]
+            path = f"{directory.path}/{os.fsdecode(name)}" if inside else ""
+            item = self._take(loan.peer, key, path, directory.mount, False)
+        finally:
+            self.forget_name(loan, name)
+        loan.names[name] = item
+        loan.blind |= inside and item.watch < 0
+        facts = None
+        try:
+            facts = self._tree.facts_in(directory, name)
+        finally:
+            if facts is None or facts.key != key:
+                self.forget_name(loan, name)
+        if facts is not None and facts.key != key:  # it is being replaced, so the watch may be on either file
+            if item.holders and item.stamp is None:
+                self._unwatch(item)
+            return self.lend_name(loan, directory, name)
+        return self.lend(loan.peer, facts) if facts and inside else facts
+
+    def lend(self, peer: Peer, facts: Facts) -> Facts:
+        """Lend facts that were just read, if the peer will hear of their change."""
+        if (item := self._items.get(facts.key)) is None or peer not in item.holders:
+            return facts
+        self._note(item, facts.stamp)
+        item.told[peer], item.old = 0, facts.old
+        return msgspec.structs.replace(facts, lent=True, watched=item.watch >= 0)
+
+    def forget_name(self, loan: Loan, name: bytes) -> None:
+        """End the loan of a name without a recall."""
+        if item := loan.names.pop(name, None):
+            self.release(loan.peer, item)
+
+    def end(self, peer: Peer, key: Key) -> None:
+        """End the loan of a directory."""
+        if loan := self._loans.get(key, {}).pop(peer, None):
+            for name in list(loan.names):
+                self.forget_name(loan, name)
+            self.release(peer, loan.item)
+            if not self._loans[key]:
+                del self._loans[key]
+                self._tree.drop(key)
+
+    def end_all(self, peer: Peer) -> None:
+        """End all loans of a peer."""
+        for key in list(self._loans):
+            self.end(peer, key)
+
+    @contextlib.contextmanager
+    def acting(self, peer: Peer, key: Key) -> Iterator[None]:
+        """Do not recall a file from the peer that is changing it."""
+        self._acting = peer, key
+        try:
+            yield
+        finally:
+            self._acting = None
+
+    def _note(self, item: Item, stamp: Stamp) -> None:
+        if item.stamp is not None and item.stamp != stamp:
+            self._recall(item, ATTRIBUTES if item.stamp[:2] == stamp[:2] else CONTENT)
+        item.stamp = stamp
+
+    def _recall(self, item: Item, what: int) -> None:
+        for peer, told in item.told.items():
+            if told < what and (peer, item.key) != self._acting:
+                item.told[peer] = what
+                peer.send(Recall(what, item.key))
+
+    def _recall_name(self, loan: Loan, name: bytes) -> None:
+        if name in loan.names:
+            self.forget_name(loan, name)
+            loan.peer.send(Recall(GONE, loan.place.key, name))
+
+    def drain(self) -> None:
+        """Recall all that inotify has reported."""
+        while self.inotify >= 0:
+            try:
+                data, at = os.read(self.inotify, 1 << 16), 0
+            except BlockingIOError:
+                return
+            while at < len(data):
+                watch, mask, length = _EVENT.unpack_from(data, at)
+                at += _EVENT.size + length
+                if mask & _OVERFLOW:
+                    self._overflowed()
+                elif item := self._watched.get(watch):
+                    self._changed(item, mask, data[at - length : at].rstrip(b"\0"))
+            if len(data) < 1 << 15:  # that was all; a busy file must not keep us here
+                return
+
+    def _overflowed(self) -> None:
+        for item in self._items.values():
+            if not item.old:  # a change within one tick leaves its stamp as it was
+                self._recall(item, CONTENT)
+        self.compare(everything=True, between_requests=False)
+
+    def _changed(self, item: Item, mask: int, name: bytes) -> None:
+        loans = list(self._loans.get(item.key, {}).values())
+        if mask & _NAMES:
+            self._recall(item, CONTENT)
+            for loan in loans:
+                self._recall_name(loan, name)
+        elif not name:
+            self._recall(item, CONTENT if mask & (_MODIFY | _CLOSE_WRITE) else ATTRIBUTES)
+            if mask & _IGNORED:
+                self._unwatch(item)
+            for loan in loans if mask & _ATTRIB else ():
+                self._compare(loan, everything=True)  # a node's kernel does not check who may search a directory
+
+    def compare(self, everything: bool, between_requests: bool = True) -> None:
+        """Recall the differences in what is not watched, or in everything."""
+        for loan in [loan for loans in self._loans.values() for loan in loans.values() if everything or loan.blind]:
+            self._compare(loan, everything or loan.item.watch < 0)
+            if between_requests:
+                self._tree.trim()
+        for key, (handle, *_) in self._tree.files.items():
+            if (item := self._items.get(key)) and (everything or item.watch < 0):
+                with contextlib.suppress(OSError):
+                    self._note(item, self._tree.facts(handle).stamp)
+
+    def _compare(self, loan: Loan, everything: bool) -> None:
+        try:
+            directory = self._tree.directory(loan.place)
+            if everything:
+                self._note(loan.item, self._tree.facts(directory).stamp)
+        except OSError:
+            self._recall(loan.item, CONTENT)
+            for name in list(loan.names):
+                self._recall_name(loan, name)
+            return
+        for name, item in list(loan.names.items()):
+            if everything or item.watch < 0:
+                try:
+                    key, found, _ = self._tree.look(directory, name)
+                except OSError:
+                    key = None
+                if key != item.key:
+                    self._recall_name(loan, name)
+                else:
+                    self._note(item, (found.size, found.mtime, found.ctime))

@@ -1,0 +1,234 @@
+"""The locks of nodes, as real locks at home.
+
+flock() is called on the handle's own descriptor.  Each owner of fcntl() locks gets a descriptor with OFD locks.  So
+every lock belongs to an open file, and passes from one copy of a job to the next as a duplicate of that, without a gap.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import os
+import struct
+import threading
+from collections.abc import Iterator
+
+from omcore.files.service.server.hidden import Identity
+from omcore.files.service.server.peer import Peer
+from omcore.files.service.server.tree import Handle
+from omcore.files.service.wire import NO_END, Key, Lock, failure
+from omcore.host.linux import file_calls, procfs
+
+_TEST, _SET = 36, 37  # F_OFD_GETLK and F_OFD_SETLK
+_FLOCK = struct.Struct("hhqqi4x")
+_OPERATIONS: dict[int, int] = {fcntl.F_RDLCK: fcntl.LOCK_SH, fcntl.F_WRLCK: fcntl.LOCK_EX, fcntl.F_UNLCK: fcntl.LOCK_UN}
+
+
+def _apply(fd: int, kind: int, start: int, end: int, command: int = _SET) -> tuple[int, int, int]:
+    wanted = _FLOCK.pack(kind, os.SEEK_SET, start, 0 if end == NO_END else end - start + 1, 0)
+    kind, _, start, length, _ = _FLOCK.unpack(fcntl.fcntl(fd, command, wanted))
+    return kind, start, start + length - 1 if length else NO_END
+
+
+def _held(fd: int) -> Iterator[tuple[bool, int, int, int]]:
+    """Yield whether it is of flock(), the kind, and the range of each lock of an open file."""
+    for name, value in procfs.fdinfo_rows("self", fd):
+        if name == "lock":
+            _, style, _, kind, *_, start, end = value.split()
+            locked = fcntl.F_WRLCK if kind == "WRITE" else fcntl.F_RDLCK
+            yield style == "FLOCK", locked, int(start), NO_END if end == "EOF" else int(end)
+
+
+class Escrow:
+    """The open files whose locks wait for the next copy of their job."""
+
+    def __init__(self) -> None:
+        self._files: dict[str, list[tuple[Identity, int]]] = {}
+        self._taken: set[int] = set()
+        self._lock = threading.Lock()
+
+    def add(self, job: str, fd: int) -> None:
+        """Keep a descriptor, until `settle` closes it."""
+        with self._lock:
+            self._files.setdefault(job, []).append((file_calls.status(fd, cached=True).identity, fd))
+
+    def copies(self, job: str) -> list[int]:
+        """Return a duplicate of each of a job's descriptors."""
+        with self._lock:
+            return [os.dup(fd) for _, fd in self._files.get(job, ())]
+
+    def claim(self, job: str, file: Identity, flock: bool, start: int, end: int) -> int:
+        """Return, only once, a duplicate of the job's descriptor with this exclusive lock; else raise EAGAIN."""
+        with self._lock:
+            for identity, fd in self._files.get(job, ()):
+                for style, kind, first, last in _held(fd) if identity == file and fd not in self._taken else ():
+                    if (style, kind) == (flock, fcntl.F_WRLCK) and first <= start and end <= last:
+                        self._taken.add(fd)
+                        return os.dup(fd)
+        raise failure(errno.EAGAIN)
+
+    def settle(self, job: str) -> None:
+        """Close a job's descriptors."""
+        with self._lock:
+            for _, fd in self._files.pop(job, ()):
+                self._taken.discard(fd)
+                os.close(fd)
+
+
+class Holder:
+    """A descriptor that carries locks, and the node's handles that have used it."""
+
+    def __init__(self, fd: int, grant: str) -> None:
+        self.fd, self.grant = fd, grant
+        self.handles: set[int] = set()
+
+    def replace(self, fd: int) -> None:
+        os.close(self.fd)
+        self.fd = fd
+
+
+class LockedFile:
+    """One node's locks on one file.
+
+    SQLite's index of a write-ahead log is memory that two kernels cannot share.  So a node that locks it takes all of
+    it at home (`guard`), and its processes exclude each other on a `stand_in`.
+    """
+
+    def __init__(self) -> None:
+        self.holders: dict[tuple[bool, int], Holder] = {}  # by handle for flock(), else by owner
+        self.guard: Holder | None = None
+        self.stand_in = -1
+        self.users: dict[int, str] = {}  # the grant of each handle that relies on the guard
+
+
+class Locks:
+    """The locks of one volume."""
+
+    def __init__(self, escrow: Escrow) -> None:
+        self._escrow = escrow
+        self._files: dict[tuple[Peer, Key], LockedFile] = {}
+
+    def lock(self, peer: Peer, file: Handle, call: Lock, grant: str, job: str) -> tuple[int, ...]:
+        """Carry out a call; for a test, return the kind and range of a lock that is in the way."""
+        if call.end < call.start:
+            raise failure(errno.EINVAL)
+        locked = self._files.setdefault((peer, file.key), LockedFile())
+        if call.owner is None:
+            self._flock(locked, file, call, grant, job)
+            return ()
+        if call.alone:
+            try:
+                self._guard(locked, file, grant, job)
+            except BlockingIOError:
+                if call.test:
+                    return fcntl.F_WRLCK, 0, NO_END
+                if call.kind == fcntl.F_UNLCK:
+                    return ()
+                raise
+            locked.users[call.handle] = grant
+        source = locked.stand_in if locked.guard else file.fd
+        holder = locked.holders.get((False, call.owner))
+        if call.test:
+            return _apply(holder.fd if holder else source, call.kind, call.start, call.end, _TEST)
+        if holder is None:
+            holder = locked.holders[False, call.owner] = Holder(_reopen(source), grant)
+        holder.handles.add(call.handle)
+        if call.kind != fcntl.F_UNLCK and _access(holder.fd) not in (os.O_RDWR, _access(source)):
+            _widen(holder, source)
+        try:
+            _apply(holder.fd, call.kind, call.start, call.end)
+        except BlockingIOError:
+            if locked.guard or call.kind != fcntl.F_WRLCK:
+                raise
+            holder.replace(self._escrow.claim(job, file.identity, False, call.start, call.end))
+        return ()
+
+    def _flock(self, locked: LockedFile, file: Handle, call: Lock, grant: str, job: str) -> None:
+        if (holder := locked.holders.get((True, call.handle))) is None:
+            holder = locked.holders[True, call.handle] = Holder(os.dup(file.fd), grant)
+            holder.handles.add(call.handle)
+        try:
+            fcntl.flock(holder.fd, _OPERATIONS[call.kind] | fcntl.LOCK_NB)
+        except BlockingIOError:
+            if call.kind != fcntl.F_WRLCK:
+                raise
+            holder.replace(self._escrow.claim(job, file.identity, True, 0, NO_END))
+
+    def _guard(self, locked: LockedFile, file: Handle, grant: str, job: str) -> None:
+        if locked.guard is None:
+            guard = Holder(_reopen(file.fd, os.O_RDWR), grant)
+            with contextlib.ExitStack() as unless_taken:
+                unless_taken.callback(lambda: os.close(guard.fd))
+                try:
+                    _apply(guard.fd, fcntl.F_WRLCK, 0, NO_END)
+                except BlockingIOError:
+                    guard.replace(self._escrow.claim(job, file.identity, False, 0, NO_END))
+                locked.stand_in, locked.guard = os.memfd_create("locks"), guard
+                unless_taken.pop_all()
+
+    def unlock(self, peer: Peer, key: Key, owner: int) -> None:
+        """Release an owner's locks, unless another copy of its job has them too."""
+        if (locked := self._files.get((peer, key))) and (holder := locked.holders.pop((False, owner), None)):
+            os.close(holder.fd)
+
+    def closed(self, peer: Peer, key: Key, handle: int) -> None:
+        """Release what only this handle has kept."""
+        if (locked := self._files.get((peer, key))) is None:
+            return
+        for name, holder in list(locked.holders.items()):
+            holder.handles.discard(handle)
+            if not holder.handles:
+                os.close(locked.holders.pop(name).fd)
+        locked.users.pop(handle, None)
+        if locked.guard and not locked.users:
+            os.close(locked.guard.fd)
+            os.close(locked.stand_in)
+            locked.guard = None
+        if not locked.holders and not locked.guard:
+            del self._files[peer, key]
+
+    def release_all_but(self, grants: dict[str, bytes]) -> None:
+        """Release the locks of the grants that have ended."""
+        for (peer, key), locked in list(self._files.items()):
+            for name in [name for name, holder in locked.holders.items() if holder.grant not in grants]:
+                holder = locked.holders.pop(name)
+                os.close(holder.fd)
+            for handle in [handle for handle, grant in locked.users.items() if grant not in grants]:
+                self.closed(peer, key, handle)
+
+    def offer(self, grant: str, job: str) -> None:
+        """Put a grant's locks into escrow.  Raises EBUSY if another job of its node relies on the same guard."""
+        for locked in self._files.values():
+            holders = [holder for name, holder in locked.holders.items() if name[0] or not locked.guard]
+            files = [holder.fd for holder in holders if holder.grant == grant]
+            if locked.guard and grant in locked.users.values():
+                if set(locked.users.values()) != {grant}:
+                    raise failure(errno.EBUSY)
+                files.append(locked.guard.fd)
+            for fd in files:
+                self._escrow.add(job, os.dup(fd))
+
+
+def _access(fd: int) -> int:
+    return fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE
+
+
+def _reopen(fd: int, access: int | None = None) -> int:
+    try:
+        return os.open(f"/proc/self/fd/{fd}", _access(fd) if access is None else access)
+    except OSError:
+        raise failure(errno.ENOLCK) from None
+
+
+def _widen(holder: Holder, source: int) -> None:
+    """Give an owner a descriptor for both kinds of lock.  Only shared locks can be taken twice on the way."""
+    held = list(_held(holder.fd))
+    if any(kind == fcntl.F_WRLCK for _, kind, _, _ in held):
+        if _access(source) == os.O_RDONLY:
+            raise failure(errno.ENOLCK)
+        return
+    fd = _reopen(source, os.O_RDWR)
+    for _, kind, start, end in held:
+        _apply(fd, kind, start, end)
+    holder.replace(fd)

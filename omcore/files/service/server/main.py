@@ -1,0 +1,267 @@
+"""The server's process: its listeners, its sessions, and the calls of its engine."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import signal
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterable
+from functools import partial
+
+import msgspec
+
+from omcore.common.listen import listen_first
+from omcore.files.home_channel import GONE, Broken
+from omcore.files.service import doors, process, server_calls, wire
+from omcore.files.service.process import ServerTask, in_thread
+from omcore.files.service.server.grants import Grants
+from omcore.files.service.server.hidden import Hidden, MountTable
+from omcore.files.service.server.lane import Lane, needs_grant
+from omcore.files.service.server.loans import watch_budget
+from omcore.files.service.server.locks import Escrow
+from omcore.files.service.server.peer import Peer
+from omcore.files.service.server.tree import Tree
+from omcore.files.service.server_calls import ServerReply
+from omcore.host.linux import procfs, syscalls
+from omcore.shim.view_calls import MOST_DESCRIPTORS
+from omcore.types import HomeDoor
+
+CALLERS, _MOST_LANES = 32, 256
+_IDLE_S, _LANE_S = 3.0, 15.0
+_decode = msgspec.msgpack.Decoder(server_calls.ServerCall).decode
+
+
+class Server:
+    """A home's file server."""
+
+    def __init__(self, task: ServerTask) -> None:
+        syscalls.set_undumpable()  # it holds the keys of the channels
+        syscalls.set_name(b"omview-files")
+        self._task, self._calls = task, process.listen(task.place)
+        self._grants, self._escrow = Grants(task.store), Escrow()
+        self._hidden, self._mounts = Hidden((*task.hide, task.place, task.store)), MountTable()
+        self._watches, self._callers = watch_budget(), threading.BoundedSemaphore(CALLERS)
+        self._lanes: dict[int, Lane] = {}
+        self._peers: dict[bytes, Peer] = {}  # by door
+        self._listeners: dict[str | bytes, socket.socket] = {}  # by home's address, or by door
+        self._lock, self._called, self._stopping = threading.RLock(), time.monotonic(), False
+        self._grants.review()
+        for name, grant in self._grants.record.grants.items():
+            self._listen_for(self._grants.doors[name])
+            with contextlib.suppress(OSError):  # home may have another address now, and can still call back
+                self._listen_at(grant.host, grant.ports)
+
+    def run(self) -> None:
+        """Serve until no grant is left, or until SIGTERM."""
+        stop = threading.Event()
+        signal.signal(signal.SIGTERM, lambda *_: in_thread(stop.set))
+        in_thread(process.take_calls, self._calls, self._called_by_engine)
+        process.say_ready()
+        while not stop.wait(1.0):
+            self._mounts.refresh()
+            with contextlib.suppress(OSError):
+                self._hidden.refresh()
+                if self._grants.review():
+                    self._withdraw()
+                    self._grants.save()
+            with self._lock:
+                if not self._grants.doors and time.monotonic() > self._called + _IDLE_S:
+                    self._stopping = True
+                    return
+        self._finish()
+
+    def _finish(self) -> None:
+        """Put all on the disk and record that, so that home's reboot loses no job."""
+        with self._lock:
+            self._stopping = True
+            closed = {peer.session.name.hex(): peer.admitted for peer in self._peers.values()}
+        results: list[bool] = []
+        with contextlib.suppress(OSError):
+            self._in_lanes(self._changed_lanes(), lambda lane: results.append(lane.finish()))
+            if all(results):
+                self._grants.record.closed = closed
+                self._grants.save()
+        time.sleep(0.2)  # for the last answers
+
+    def _listen_at(self, host: str, ports: Iterable[int]) -> int:
+        with self._lock:
+            known = self._grants.record.ports
+            if host not in self._listeners:
+                listener = listen_first(host, [*([known[host]] if host in known else []), *ports], CALLERS)
+                self._listeners[host], known[host] = listener, listener.getsockname()[1]
+                in_thread(self._accept, listener, False)
+            return known[host]
+
+    def _listen_for(self, door: bytes) -> None:
+        with self._lock:
+            if door not in self._listeners:
+                self._listeners[door] = socket.create_server(doors.handover_address(door), family=socket.AF_UNIX)
+                in_thread(self._accept, self._listeners[door], True)
+
+    def _accept(self, listener: socket.socket, handed: bool) -> None:
+        while True:
+            try:
+                caller = listener.accept()[0]
+            except OSError:
+                time.sleep(0.2)
+                continue
+            if self._callers.acquire(blocking=False):
+                in_thread(self._greet, caller, handed)
+            else:
+                caller.close()
+
+    def _greet(self, caller: socket.socket, handed: bool) -> None:
+        """Authenticate a view, and only then attach it to its session.  A node has one view, so a new one ends it."""
+        try:
+            caller = doors.handed_over(caller) if handed else caller
+            door, name, line = doors.greet(caller, self._grants.key_of)
+            with self._lock:
+                if self._stopping or self._grants.key_of(door) is None:
+                    raise Broken
+                peer = self._peers.get(door)
+                if peer is None or peer.ended or peer.session.name != name:
+                    if line.hello:
+                        line.put(GONE)
+                        line.flush()
+                        raise Broken
+                    if peer is not None:
+                        self._end(peer)
+                    peer = self._peers[door] = Peer(door, name)
+                    in_thread(self._serve, peer)
+            peer.session.attach(line)
+        except (Broken, OSError):
+            caller.close()
+        finally:
+            self._callers.release()
+
+    def _serve(self, peer: Peer) -> None:
+        peer.run(self._dispatch)
+        self._end(peer)
+
+    def _end(self, peer: Peer) -> None:
+        with self._lock:
+            peer.end()
+            if self._peers.get(peer.door) is peer:
+                del self._peers[peer.door]
+            for lane in self._lanes.values():
+                lane.post(partial(lane.forget, peer))
+
+    def _tree(self) -> Tree:
+        return Tree(self._hidden, self._mounts, self._task.young_s)
+
+    def _dispatch(self, peer: Peer, request: wire.Request) -> None:
+        with self._lock:
+            if self._stopping:
+                return
+            peer.admitted = request.serial
+            if isinstance(request.call, wire.Hello):
+                peer.answer(request, self._welcome(request.call))
+            elif isinstance(request.call, wire.Barrier):
+                self._barrier(peer, request, request.call.mounts)
+            elif request.volume in self._lanes or len(self._lanes) < _MOST_LANES:
+                if (lane := self._lanes.get(request.volume)) is None:
+                    lane = Lane(request.volume, self._tree(), self._grants, self._escrow, self._watches)
+                    self._lanes[request.volume] = lane
+                lane.has_changed |= needs_grant(request.call)
+                lane.post(partial(lane.serve, peer, request))
+            else:
+                peer.answer(request, wire.Answer(error=errno.EMFILE))
+
+    def _welcome(self, hello: wire.Hello) -> wire.Answer:
+        tree = self._tree()
+        root = tree.root()
+        try:
+            facts = tree.facts(root, cached=True)
+        finally:
+            os.close(root.fd)
+        done = self._grants.record.closed.get(hello.before.hex(), -1)
+        boot = procfs.read_file("/proc/sys/kernel/random/boot_id")
+        return wire.Answer(facts=facts, data=boot, numbers=(os.geteuid(), os.getegid(), done))
+
+    def _barrier(self, peer: Peer, request: wire.Request, mounts: bool) -> None:
+        self._mounts.refresh()
+        answer = wire.Answer(data=b"\0".join(self._mounts.points(self._hidden)) if mounts else b"")
+        lanes = [lane for lane in self._lanes.values() if peer in lane.loans.borrowers]
+        asked, left, counting = time.monotonic(), set(lanes), threading.Lock()
+
+        def passed(lane: Lane) -> None:
+            lane.compare(asked)
+            with counting:
+                left.remove(lane)
+                if not left:
+                    peer.answer(request, answer)
+
+        for lane in lanes:
+            lane.post(partial(passed, lane))
+        if not lanes:
+            peer.answer(request, answer)
+
+    def _changed_lanes(self) -> list[Lane]:
+        with self._lock:
+            return [lane for lane in self._lanes.values() if lane.has_changed]
+
+    def _in_lanes(self, lanes: list[Lane], work: Callable[[Lane], object]) -> None:
+        done, until = threading.Semaphore(0), time.monotonic() + _LANE_S
+
+        def do(lane: Lane) -> None:
+            work(lane)
+            done.release()
+
+        for lane in lanes:
+            lane.post(partial(do, lane))
+        if not all(done.acquire(timeout=max(0.0, until - time.monotonic())) for _ in lanes):
+            raise OSError(errno.ETIMEDOUT, "one of home's file systems does not answer")
+
+    def _withdraw(self) -> None:
+        """Take from the nodes what their ended grants have had."""
+        with self._lock:
+            for peer in [peer for door, peer in self._peers.items() if self._grants.key_of(door) is None]:
+                self._end(peer)
+            for lane in self._lanes.values():
+                lane.post(lane.review)
+
+    def _called_by_engine(self, _: socket.socket, data: bytes, passed: list[int]) -> tuple[ServerReply, list[int]]:
+        with self._lock:
+            if self._stopping:
+                raise ConnectionError
+            self._called = time.monotonic()
+        try:
+            return self._perform(_decode(data), passed)
+        except OSError as error:
+            return ServerReply(error.errno or errno.EIO, error.strerror or str(error)), []
+
+    def _perform(self, call: server_calls.ServerCall, passed: list[int]) -> tuple[ServerReply, list[int]]:
+        match call:
+            case server_calls.Grant():
+                self._hidden.refresh()
+                port = self._listen_at(call.host, call.ports)
+                grant, door, key = self._grants.add(call)
+                self._listen_for(door)
+                return ServerReply(door=HomeDoor(call.host, port, door, key, grant)), []
+            case server_calls.Fence():
+                try:
+                    self._grants.fence(call.job, call.epoch)
+                finally:
+                    self._withdraw()
+                self._escrow.settle(call.job)
+                self._in_lanes(self._changed_lanes(), Lane.review)
+            case server_calls.Review():
+                if self._grants.review():
+                    self._withdraw()
+                    self._grants.save()
+            case server_calls.DepositLocks():
+                for fd in passed:
+                    self._escrow.add(call.job, fd)
+            case server_calls.BorrowLocks():
+                if len(files := self._escrow.copies(call.job)) <= MOST_DESCRIPTORS:
+                    return ServerReply(), files
+                for fd in files:
+                    os.close(fd)
+                raise OSError(errno.EMFILE, "the job holds too many locks")
+            case server_calls.SettleLocks():
+                self._escrow.settle(call.job)
+        return ServerReply(), []

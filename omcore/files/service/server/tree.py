@@ -1,0 +1,259 @@
+"""The only way from a request to a file: one name at a time, never through a symbolic link, never upwards."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import hashlib
+import os
+import stat
+import time
+import zlib
+from collections import OrderedDict
+from collections.abc import Iterator
+
+import msgspec
+
+from omcore.files.service.server.hidden import Hidden, Identity, MountTable
+from omcore.files.service.wire import NO_END, Facts, Key, Place, failure
+from omcore.host.linux import file_calls
+from omcore.host.linux.file_calls import Status
+
+SERVED_ATTRIBUTES = ("user.", "system.")
+_HANDLE = os.O_PATH | os.O_NOFOLLOW
+_MOST_DIRECTORIES, _HOLD_S = 512, 5.0
+_SHARED = stat.S_ISVTX | stat.S_IWOTH
+
+
+class Handle(msgspec.Struct, frozen=True):
+    """A descriptor that follows a file wherever it is renamed."""
+
+    fd: int
+    key: Key
+    identity: Identity
+    mount: int
+    hidden: bool = False
+    foreign: bool = False  # another user's, in a directory like /tmp
+
+    @property
+    def path(self) -> str:
+        """A name for the calls that take no O_PATH descriptor."""
+        return f"/proc/self/fd/{self.fd}"
+
+
+def check_name(name: bytes) -> None:
+    """Refuse all but the name of an entry of a directory."""
+    if b"/" in name or b"\0" in name or name in (b".", b".."):
+        raise failure(errno.EINVAL)
+
+
+class Tree:
+    """One lane's handles.  Those of directories are closed when there are many, and found again by their paths."""
+
+    def __init__(self, hidden: Hidden, mounts: MountTable, young_s: float) -> None:
+        self.mounts = mounts
+        self.files: dict[Key, list[Handle]] = {}  # open for a node, or held for it
+        self._hidden, self._young_ns = hidden, int(young_s * 1e9)
+        self._directories: OrderedDict[Key, Handle] = OrderedDict()
+        self._held: list[tuple[float, Handle]] = []
+
+    def root(self) -> Handle:
+        """Open home's root directory."""
+        found = file_calls.status(fd := os.open("/", _HANDLE))
+        return Handle(fd, _key(0, found, b""), found.identity, found.mount)
+
+    def directory(self, place: Place) -> Handle:
+        """Return the handle of a directory, which is valid until `trim`."""
+        if (handle := self._directories.get(place.key)) is None:
+            with self._by_name(place) as found:
+                if not is_directory(found.key):
+                    raise failure(errno.ENOTDIR)
+                handle = self._directories[place.key] = msgspec.structs.replace(found, fd=os.dup(found.fd))
+        self._directories.move_to_end(place.key)
+        return handle
+
+    @contextlib.contextmanager
+    def reach(self, place: Place, by_key: bool = True) -> Iterator[Handle]:
+        """Yield a handle of any file.  Raises ESTALE if it is neither open nor at its path."""
+        if is_directory(place.key):
+            yield self.directory(place)
+        elif (by_key or place.path is None) and place.key in self.files:
+            yield self.files[place.key][0]
+        else:
+            with self._by_name(place) as handle:
+                yield handle
+
+    @contextlib.contextmanager
+    def _by_name(self, place: Place) -> Iterator[Handle]:
+        if place.path is None:
+            raise failure(errno.ESTALE)
+        with contextlib.ExitStack() as opened:
+            try:
+                if place.path and place.parent and place.parent in self._directories:
+                    handle = self.enter(self._directories[place.parent], place.path[-1])
+                else:
+                    handle = self._walk(place.path)
+            except (FileNotFoundError, NotADirectoryError):
+                raise failure(errno.ESTALE) from None
+            opened.callback(os.close, handle.fd)
+            if handle.key != place.key:
+                raise failure(errno.ESTALE)
+            yield handle
+
+    def _walk(self, path: tuple[bytes, ...]) -> Handle:
+        handle = self.root()
+        for name in path:
+            parent = handle
+            try:
+                handle = self.enter(parent, name)
+            finally:
+                os.close(parent.fd)
+        return handle
+
+    def enter(self, directory: Handle, name: bytes) -> Handle:
+        """Open a name, and have the automounter mount it.  The caller closes the handle."""
+        self._check_inside(directory, name)
+        try:
+            fd = os.open(name, _HANDLE | os.O_DIRECTORY, dir_fd=directory.fd)
+        except NotADirectoryError:
+            fd = os.open(name, _HANDLE, dir_fd=directory.fd)
+        try:
+            return self.adopt(fd, directory, name)
+        except OSError:
+            os.close(fd)
+            raise
+
+    def adopt(self, fd: int, directory: Handle, name: bytes) -> Handle:
+        """Return the handle for a descriptor that was opened by this name."""
+        found = file_calls.status(fd, cached=True)
+        target = os.readlink(b"", dir_fd=fd) if stat.S_ISLNK(found.mode) else b""
+        key = _key(_volume(directory, name, found), found, target)
+        hidden = self._hides(directory, name, found)
+        return Handle(fd, key, found.identity, found.mount, hidden, _is_foreign(directory, found))
+
+    def _hides(self, directory: Handle, name: bytes, found: Status) -> bool:
+        by_name = (directory.identity, name) in self._hidden.names and not stat.S_ISLNK(found.mode)
+        return by_name or found.identity in self._hidden.inodes or self.mounts.is_of_kernel(found.mount)
+
+    def is_hidden(self, handle: Handle) -> bool:
+        """Return whether no node may use this file."""
+        return handle.hidden or handle.identity in self._hidden.inodes
+
+    def check_visible(self, handle: Handle) -> None:
+        """Refuse a hidden file."""
+        if self.is_hidden(handle):
+            raise failure(errno.EACCES)
+
+    def _check_inside(self, directory: Handle, name: bytes) -> None:
+        check_name(name)
+        if self.is_hidden(directory):
+            raise failure(errno.ENOENT)
+
+    def check_change(self, directory: Handle, name: bytes) -> None:
+        """Refuse to make, remove or rename what is hidden, or a name that leads there."""
+        check_name(name)
+        self.check_visible(directory)
+        if (directory.identity, name) in self._hidden.ways:
+            raise failure(errno.EACCES)
+
+    def look(self, directory: Handle, name: bytes) -> tuple[Key, Status, bytes]:
+        """Return the key, the status and the link's target of a name.  A mount on it is not contacted."""
+        self._check_inside(directory, name)
+        found = file_calls.status(directory.fd, name, cached=name in self.mounts.names)
+        target = os.readlink(name, dir_fd=directory.fd) if stat.S_ISLNK(found.mode) else b""
+        return _key(_volume(directory, name, found), found, target), found, target
+
+    def facts_in(self, directory: Handle, name: bytes) -> Facts | None:
+        """Describe a name; None if the automounter has yet to decide what it is."""
+        key, found, target = self.look(directory, name)
+        if key[0] != directory.key[0] or found.automounts:
+            waits = found.automounts or self.mounts.kind(found.mount) == "autofs"
+            return None if waits else self._facts(key, found, target, "")
+        path = b"/proc/self/fd/%d/%s" % (directory.fd, name)
+        shown = None if target and _is_foreign(directory, found) else target
+        return self._facts(key, found, shown, "" if self._hides(directory, name, found) else path)
+
+    def facts(self, handle: Handle, cached: bool = False) -> Facts:
+        """Describe the file of a handle."""
+        found = file_calls.status(handle.fd, cached=cached)
+        target = os.readlink(b"", dir_fd=handle.fd) if stat.S_ISLNK(found.mode) else b""
+        path = "" if cached or self.is_hidden(handle) else handle.path
+        return self._facts(handle.key, found, None if handle.foreign else target, path)
+
+    def _facts(self, key: Key, found: Status, target: bytes | None, path: str | bytes) -> Facts:
+        may, has_attributes = os.R_OK | os.X_OK if stat.S_ISDIR(found.mode) else 0, False
+        if stat.S_ISLNK(found.mode):
+            may = os.R_OK | os.W_OK | os.X_OK
+        elif path:
+            may = sum(bit for bit in (os.R_OK, os.W_OK, os.X_OK) if os.access(path, bit))
+            with contextlib.suppress(OSError):
+                has_attributes = any(name.startswith(SERVED_ATTRIBUTES) for name in os.listxattr(path))
+        times = (max(-NO_END, min(NO_END, one)) for one in (found.atime, found.mtime, found.ctime))
+        atime, mtime, ctime = times
+        old = time.time_ns() - ctime > self._young_ns
+        return Facts(
+            key, found.mode, found.links, found.uid, found.gid, found.size, found.blocks, atime, mtime, ctime, may, old,
+            has_attributes, target,
+        )  # fmt: skip
+
+    def add(self, handle: Handle) -> None:
+        """Make an open file reachable by its key."""
+        self.files.setdefault(handle.key, []).append(handle)
+
+    def close(self, handle: Handle) -> None:
+        """Close a file that `add` was given."""
+        self.files[handle.key].remove(handle)
+        if not self.files[handle.key]:
+            del self.files[handle.key]
+        os.close(handle.fd)
+
+    def hold(self, handle: Handle) -> None:
+        """Keep a file reachable for a moment, and then close its handle."""
+        self.add(handle)
+        self._held.append((time.monotonic() + _HOLD_S, handle))
+
+    def drop(self, key: Key) -> None:
+        """Close the handle of a directory."""
+        if handle := self._directories.pop(key, None):
+            os.close(handle.fd)
+
+    def any_directory(self) -> int | None:
+        """Open some directory of this volume for reading."""
+        for handle in reversed(self._directories.values()):
+            with contextlib.suppress(OSError):
+                return os.open(handle.path, os.O_RDONLY | os.O_DIRECTORY)
+        return None
+
+    def trim(self, most: int = _MOST_DIRECTORIES) -> None:
+        """Close the handles that are too many or too old.  Call it between requests."""
+        while len(self._directories) > most:
+            self.drop(next(iter(self._directories)))
+        while self._held and (len(self._held) > most or self._held[0][0] < time.monotonic()):
+            self.close(self._held.pop(0)[1])
+
+
+def is_directory(key: Key) -> bool:
+    """Return whether a key is that of a directory."""
+    return key[2] & 15 == stat.S_IFDIR >> 12
+
+
+def _key(volume: int, found: Status, target: bytes) -> Key:
+    """An inode's number may be used again within one tick of the clock, so its type and target count too."""
+    return volume, found.identity[1], ((found.birth ^ zlib.crc32(target)) << 4 | found.mode >> 12) & NO_END
+
+
+def _volume(directory: Handle, name: bytes, found: Status) -> int:
+    """Devices and mounts get other numbers at each boot, so a volume is named after where it begins."""
+    is_subvolume = stat.S_ISDIR(found.mode) and found.identity[0] != directory.identity[0]
+    if found.mount == directory.mount and not is_subvolume:
+        return directory.key[0]
+    digest = hashlib.blake2b(b"%d %d %s" % (directory.key[0], directory.key[1], name), digest_size=7).digest()
+    return int.from_bytes(digest, "big")
+
+
+def _is_foreign(directory: Handle, found: Status) -> bool:
+    """A node's kernel takes all files for the user's, and so cannot apply fs.protected_symlinks and its like."""
+    if found.uid == os.geteuid() or stat.S_ISDIR(found.mode):
+        return False
+    around = os.fstat(directory.fd)
+    return around.st_mode & _SHARED == _SHARED and around.st_uid != found.uid

@@ -1,0 +1,58 @@
+"""What an engine asks of its home's server.  A server outlives updates, so these only gain fields."""
+
+from __future__ import annotations
+
+import msgspec
+
+from omcore.types import HomeDoor
+
+
+class Grant(msgspec.Struct, frozen=True, tag=True):
+    """Lets one copy of a job use home's files from `node`, for as long as the file `lease` exists."""
+
+    job: str
+    epoch: tuple[int, int]
+    node: str
+    lease: str
+    host: str  # home's address, as that node knows it
+    ports: tuple[int, ...] = ()
+
+
+class Fence(msgspec.Struct, frozen=True, tag=True):
+    """Ends a job's grants up to this epoch for good.  After the reply, none of their changes takes effect."""
+
+    job: str
+    epoch: tuple[int, int]
+
+
+class Review(msgspec.Struct, frozen=True, tag=True):
+    """Ends the grants whose leases are gone now, and not within a second."""
+
+
+class DepositLocks(msgspec.Struct, frozen=True, tag=True):
+    """Passes open files of a frozen job at home, whose flock() and OFD locks its next copy may take over."""
+
+    job: str
+
+
+class BorrowLocks(msgspec.Struct, frozen=True, tag=True):
+    """Asks for the open files that carry the locks which a job has offered."""
+
+    job: str
+
+
+class SettleLocks(msgspec.Struct, frozen=True, tag=True):
+    """Drops what was offered or deposited for a job.  Whichever copy lives on keeps its locks."""
+
+    job: str
+
+
+ServerCall = Grant | Fence | Review | DepositLocks | BorrowLocks | SettleLocks
+
+
+class ServerReply(msgspec.Struct, frozen=True):
+    """The reply to any call."""
+
+    error: int = 0
+    text: str = ""
+    door: HomeDoor | None = None

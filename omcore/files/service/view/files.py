@@ -1,0 +1,352 @@
+"""The kernel's requests about open files."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import itertools
+import os
+import struct
+from collections import deque
+from functools import partial
+
+from omcore.files.service import wire
+from omcore.files.service.view.cache import Cache
+from omcore.files.service.view.guests import Guests
+from omcore.files.service.view.kernel import Call
+from omcore.files.service.view.link import Link
+from omcore.files.service.view.locks import Locks
+from omcore.files.service.view.loop import Future, Loop, finished, spawn
+from omcore.files.service.view.names import Names
+from omcore.files.service.view.nodes import Handle, Node, Nodes
+from omcore.files.service.view.reading import Reading
+from omcore.files.service.view.twin import Twin
+from omcore.files.service.wire import failure
+from omcore.forwarding import fuse
+
+_PASSED = os.O_ACCMODE | os.O_APPEND | os.O_TRUNC | os.O_SYNC
+_EXECUTES, _FROM_MAPPING = 0x20, 1
+_MOST_BEHIND, _LEAST_WRITE, _STREAMING = 16 << 20, 1024, 64 << 10
+_PIN_S = 0.02
+"""A cached file that stays open for so long is opened at home too, so that it can be followed to any new name."""
+_OPENED = struct.Struct("<QI4x")
+
+
+class Files:
+    """The open files of a view."""
+
+    def __init__(
+        self, loop: Loop, link: Link, nodes: Nodes, names: Names, guests: Guests, cache: Cache, locks: Locks
+    ) -> None:
+        self._loop, self._link, self._nodes, self._names = loop, link, nodes, names
+        self._guests, self._cache, self._locks = guests, cache, locks
+        self._reading = Reading(link, nodes, cache)
+        self.handles: dict[int, Handle] = {}
+        self.syncing = 0  # barriers that wait for mapped pages
+        self._numbers = itertools.count(1)
+        self._behind, self._writes = 0, deque[Future[wire.Answer]]()
+        self._unpinned: list[Handle] = []
+
+    def _handle(self, call: Call) -> Handle:
+        return self.handles[struct.unpack_from("<Q", call.body)[0]]
+
+    def _add(self, node: Node, flags: int, thread: int, number: int = 0) -> Handle:
+        handle = Handle(number or next(self._numbers), node, flags & _PASSED, thread)
+        self.handles[handle.number] = handle
+        node.handles += (handle,)
+        return handle
+
+    def _close(self, handle: Handle) -> None:
+        node = handle.node
+        for work in (handle.opening, handle.fetching):
+            if work is not None and not work.done:
+                work.then(partial(self._close, handle))
+                return
+        del self.handles[handle.number]
+        node.handles = tuple(other for other in node.handles if other is not handle)
+        node.running -= handle.executes
+        node.contested &= bool(node.handles)
+        self._locks.closed(handle)
+        if handle.at_home:
+            closed = self._link.ask(node.volume, wire.Close(handle.number))
+            if handle.last_write is not None:
+                closed.then(partial(self._note_error, handle, closed))
+        if handle.content is not None:
+            self._cache.unpin(handle.content.name)
+        if node.twin and not any(other.flags & os.O_RDWR for other in node.handles):
+            node.twin.close()
+            node.twin = None
+        self._nodes.release(node)
+
+    def endangered(self, node: Node) -> None:
+        """Open at home what is open only here, because the file is changing."""
+        for handle in node.handles:
+            if handle.content is not None:
+                self._pin(handle)
+
+    def _pin(self, handle: Handle, awaited: bool = True) -> Future[None]:
+        if handle.opening is None:
+            handle.opening = spawn(self._open_late(handle, awaited))
+        return handle.opening
+
+    def _pin_those_left(self) -> None:
+        handles, self._unpinned = self._unpinned, []
+        for handle in handles:
+            if handle.number in self.handles:
+                self._pin(handle, awaited=False)
+
+    async def _open_late(self, handle: Handle, awaited: bool) -> None:
+        node = handle.node
+        if handle.at_home or node.frozen is not None:
+            return
+        handle.guest = self._guests.of(handle.thread)
+        with contextlib.suppress(OSError):
+            await self._open_at_home(handle, by_key=True, awaited=awaited)
+            return
+        with contextlib.suppress(OSError):
+            if node.last is not None:  # it may only have been renamed
+                await self._names.borrow(node.last[0], again=True)
+                await self._open_at_home(handle, by_key=True)
+                return
+        self._nodes.freeze(node, handle.content)
+
+    def _open_at_home(self, handle: Handle, by_key: bool, awaited: bool = True) -> Future[None]:
+        async def opening() -> None:
+            call = wire.Open(handle.node.place(), handle.number, handle.flags, by_key)
+            writes = handle.flags & (os.O_ACCMODE | os.O_TRUNC)
+            asked = self._link.ask(handle.node.volume, call, handle.guest if writes else None)
+            asked.depth *= awaited  # else it delays no program, and is no trip
+            answer = await asked
+            handle.at_home = True
+            self._nodes.learn(answer.facts)
+
+        return spawn(opening())
+
+    async def open(self, call: Call) -> bytes:
+        node, (flags,) = self._nodes.of(call), struct.unpack_from("<I", call.body)
+        retried = call.thread in self._names.retrying
+        self._names.retrying.discard(call.thread)
+        handle = self._add(node, flags, call.thread)
+        call.undo.append(partial(self._close, handle))
+        try:
+            if not retried and (node.frozen is not None or node.gone > self._nodes.name_notices.done):
+                raise failure(errno.ESTALE)
+            await self._open(handle, bool(flags & _EXECUTES), retried)
+        except OSError as error:
+            if error.errno == errno.ESTALE and not retried:
+                self._names.retrying.add(call.thread)
+                self._loop.later(60.0, partial(self._names.retrying.discard, call.thread))
+            raise
+        return self._opened(handle)
+
+    async def _open(self, handle: Handle, executes: bool, by_key: bool, whole: bool = False) -> None:
+        node, reading = handle.node, self._reading
+        if handle.flags & (os.O_ACCMODE | os.O_TRUNC):
+            if node.frozen is not None:
+                raise failure(errno.ESTALE)
+            handle.guest = self._guests.acting(handle.thread)
+            await self._open_at_home(handle, by_key)
+            if handle.flags & os.O_TRUNC:
+                self._nodes.new_content(node)
+                if node.twin:
+                    node.twin.cut(0)
+            return
+        small = 0 < node.facts.size <= wire.SMALL and node.names and node.names[-1][0].volume == node.volume
+        if small and self._is_lent(node) and not reading.is_cached(self._nodes.content(node)):
+            await finished([reading.fetch_small(node)])
+        content = self._nodes.content(node)
+        if node.frozen is not None or (self._is_lent(node) and reading.is_cached(content)):
+            if not self._unpinned:
+                self._loop.later(_PIN_S, self._pin_those_left)
+            self._unpinned.append(handle)
+        else:
+            handle.guest = self._guests.of(handle.thread)
+            opening = self._open_at_home(handle, by_key)
+            is_library = b".so" in (node.last[1] if node.last else b"")
+            if (executes or whole or is_library) and reading.fits(content):
+                handle.fetching = spawn(reading.fetch_whole(handle, content))
+            elif content.blocks and not node.paged:
+                reading.request(handle, content, 0)
+            await opening
+            if not node.facts.old and not node.facts.watched and not node.running:
+                self._nodes.outdate(node, wire.CONTENT)
+            content = self._nodes.content(node)
+        if executes and not node.facts.may & os.X_OK:
+            raise failure(errno.EACCES)
+        handle.content, handle.executes = content, executes
+        node.running += executes
+        self._cache.pin(content.name)
+        if (executes or whole) and handle.at_home and reading.fits(content):
+            await reading.fetch_whole(handle, content)
+
+    def _is_lent(self, node: Node) -> bool:
+        return node.sure and node.facts.old and bool(node.names) and bool(node.facts.may & os.R_OK)
+
+    def _opened(self, handle: Handle) -> bytes:
+        """Writes go past the kernel's pages where they can, because it would split an appended line between two."""
+        node, access = handle.node, handle.flags & os.O_ACCMODE
+        kept = node.outdated <= self._nodes.page_notices.done and node not in self._nodes.written
+        if access == os.O_RDWR and node.twin is None:
+            node.twin, kept = Twin(self._cache), False
+        direct = access == os.O_WRONLY or (access and handle.flags & os.O_APPEND)
+        return _OPENED.pack(handle.number, (fuse.KEEP_CACHE if kept else 0) | (fuse.DIRECT_IO if direct else 0))
+
+    async def prefetch(self, path: bytes) -> None:
+        """Bring a file into the cache, and its name with it."""
+        node = await self._names.resolve(path)
+        if not node.is_directory:
+            handle = self._add(node, os.O_RDONLY, 0)
+            try:
+                await self._open(handle, executes=False, by_key=False, whole=True)
+            finally:
+                self._close(handle)
+
+    async def create(self, call: Call) -> bytes:
+        directory, (flags, mode, umask) = self._nodes.of(call), struct.unpack_from("<III", call.body)
+        name = call.body[16:-1] if call.request.operation == fuse.CREATE else None
+        guest, number = self._guests.acting(call.thread), next(self._numbers)
+        self._nodes.listing(directory).entries = None
+        self._names.retrying.discard(call.thread)
+        change = wire.Create(directory.place(), name, number, flags & (_PASSED | os.O_EXCL), mode, umask)
+        answer = await self._link.ask(directory.volume, change, guest)
+        self._nodes.learn(answer.facts)
+        handle = self._add(node := self._nodes.learn(answer.entries[0].facts), flags, call.thread, number)
+        handle.guest, handle.at_home = guest, True
+        call.undo.append(partial(self._close, handle))
+        named = name is not None and self._nodes.bind(directory, answer.entries[1]) is node
+        return self._nodes.entry(call, node, named) + self._opened(handle)
+
+    async def read(self, call: Call) -> bytes:
+        number, offset, size, _ = fuse.TRANSFER.unpack_from(call.body)
+        node = (handle := self.handles[number]).node
+        into_pages = not call.request.reads_directly
+        node.paged |= into_pages  # also before, so that a recall meanwhile drops what this read brings
+        data = await self._read(handle, offset, size)
+        node.paged |= into_pages
+        if into_pages and node.twin:
+            node.twin.note(offset, data, whole=True)
+        return data
+
+    async def _read(self, handle: Handle, offset: int, size: int) -> bytes:
+        node, reading = handle.node, self._reading
+        streams = size >= _STREAMING and abs(offset - handle.position) <= wire.BLOCK and not node.writes
+        if node.frozen is None and not streams and (node.contested or node in self._nodes.written or node.twin):
+            await self._pin(handle)
+            handle.position = offset + size
+            if node.frozen is None:
+                return await reading.exactly(handle, offset, size)
+        if not node.running:
+            await self._names.refresh(node)
+        content = self._nodes.content(node)
+        if (data := reading.cached(content, offset, size)) is not None:
+            if handle.at_home:
+                reading.read_ahead(handle, content, offset, size)
+            return data
+        await self._pin(handle)
+        if node.frozen is not None:
+            raise failure(errno.EIO)
+        return await reading.from_home(handle, self._nodes.content(node), offset, size)
+
+    async def write(self, call: Call) -> bytes:
+        number, offset, size, flags = fuse.TRANSFER.unpack_from(call.body)
+        handle, data, mapped = self.handles[number], call.body[fuse.TRANSFER.size :], call.body[20] & _FROM_MAPPING
+        node, before = handle.node, None
+        if mapped and node.twin and (before := node.twin.before(offset, size)) is None and node.contested:
+            self._fail(handle, errno.ESTALE)  # whole pages would undo what another machine has written
+        if handle.error:
+            raise failure(handle.error)
+        appends = flags & os.O_APPEND and not mapped
+        direct = not mapped and (handle.flags & (os.O_WRONLY | os.O_APPEND) or flags & os.O_DIRECT)
+        if node.twin and not direct:
+            node.twin.note(offset, data, whole=bool(mapped) or (offset + size >= node.facts.size and not node.writes))
+        written = self._send(handle, wire.Write(number, None if appends else offset, data, before))
+        if direct or appends:
+            node.paged |= not direct
+            self._nodes.drop_pages(node)
+        else:
+            node.paged = True
+        if direct and node.outdated > self._nodes.page_notices.done:
+            await self._nodes.page_notices.settled()
+        if flags & os.O_DSYNC or written.done:
+            await written
+        while self._behind > _MOST_BEHIND and not (mapped and self.syncing):
+            await finished([self._writes[0]])
+        return struct.pack("<I4x", size)
+
+    def _send(self, handle: Handle, write: wire.Write) -> Future[wire.Answer]:
+        node, cost = handle.node, max(_LEAST_WRITE, len(write.data))
+        node.writes, node.sure = node.writes + 1, False
+        self._nodes.new_content(node)
+        self._nodes.written.add(node)
+        self._behind += cost
+        written = handle.last_write = self._link.ask(node.volume, write, handle.guest)
+        self._writes.append(written)
+
+        def answered() -> None:
+            node.writes -= 1
+            self._behind -= cost
+            while self._writes and self._writes[0].done:
+                self._writes.popleft()
+            self._note_error(handle, written)
+            self._nodes.new_content(node)
+            if written.error is None:
+                self._nodes.learn(written.result().facts, own=True)
+
+        written.then(answered)
+        return written
+
+    def _note_error(self, handle: Handle, asked: Future[wire.Answer]) -> None:
+        if isinstance(asked.error, OSError):
+            self._fail(handle, asked.error.errno or errno.EIO)
+
+    def _fail(self, handle: Handle, number: int) -> None:
+        handle.error = handle.error or number
+        self._nodes.doubt(handle.node)
+        self._nodes.drop_pages(handle.node)
+        if handle.guest is not None:
+            handle.guest.fail_late(handle.node.shown(), number)
+
+    async def flush(self, call: Call) -> bytes:
+        handle = self._handle(call)
+        unlocked = self._locks.flushed(handle, struct.unpack_from("<16xQ", call.body)[0])
+        await finished(work for work in (handle.last_write, unlocked) if work is not None)
+        if handle.error:
+            raise failure(handle.error)
+        return b""
+
+    async def fsync(self, call: Call) -> bytes:
+        handle = self._handle(call)
+        await self._pin(handle)
+        if handle.at_home:
+            await self._link.ask(handle.node.volume, wire.Sync(handle.number))
+        if handle.error:
+            raise failure(handle.error)
+        return b""
+
+    async def release(self, call: Call) -> bytes:
+        self._close(self._handle(call))
+        return b""
+
+    async def fallocate(self, call: Call) -> bytes:
+        number, offset, size, mode = struct.unpack_from("<QqqI", call.body)
+        node = (handle := self.handles[number]).node
+        answer = await self._link.ask(node.volume, wire.Allocate(number, mode, offset, size), handle.guest)
+        self._nodes.learn(answer.facts, own=True)
+        self._nodes.new_content(node)
+        if node.twin and mode > 1:
+            node.twin.forget(offset, size)
+        return b""
+
+    async def lseek(self, call: Call) -> bytes:
+        number, offset, whence = struct.unpack_from("<QqI", call.body)
+        await self._pin(handle := self.handles[number])
+        if offset < 0:
+            raise failure(errno.ENXIO)
+        answer = await self._link.ask(handle.node.volume, wire.Seek(number, offset, whence))
+        return struct.pack("<Q", *answer.numbers)
+
+    async def lock(self, call: Call) -> bytes:
+        await self._pin(handle := self._handle(call))
+        if not handle.at_home:
+            raise failure(errno.ENOLCK)
+        return await self._locks.lock(call, handle, self._guests.acting(call.thread))

@@ -1,0 +1,92 @@
+"""The copies of jobs that use a view, and which of them a thread belongs to."""
+
+from __future__ import annotations
+
+import errno
+import os
+import signal
+import time
+
+from omcore.files.service.view.loop import Loop
+from omcore.files.service.wire import failure
+from omcore.host.linux import procfs
+
+_REMEMBER_S = 1.0  # no thread's number is used again so soon
+_SIGNALED = 0x400  # PF_SIGNALED
+
+
+class Guest:
+    """The work under one grant."""
+
+    def __init__(self, grant: str) -> None:
+        self.grant = grant
+        self.late_error = self.lost = ""
+        self.pods, self.abandoned, self.used = 0, False, time.monotonic()
+        self.unsafe: dict[int, int] = {}  # by volume, its last change that a power cut at home could undo
+
+    def lose(self, reason: str) -> None:
+        """Let nothing of this job continue."""
+        self.lost = self.lost or reason
+
+    def fail_late(self, what: str, number: int | None) -> None:
+        """Record an error that the job may never see."""
+        self.late_error = self.late_error or f"{what} could not be written at home: {os.strerror(number or errno.EIO)}"
+
+
+class Guests:
+    """All guests.  A pod is its first process with its descendants, which /proc shows without any privilege."""
+
+    def __init__(self, loop: Loop) -> None:
+        self._loop = loop
+        self.by_grant: dict[str, Guest] = {}
+        self._pods: dict[int, Guest] = {}
+        self._threads: dict[int, Guest | None] = {}
+        self._forget_at = 0.0
+
+    def find(self, grant: str) -> Guest:
+        """Return the guest of a grant that was admitted."""
+        if grant not in self.by_grant:
+            raise ConnectionResetError(errno.ECONNRESET, "the file service on this node has ended")
+        return self.by_grant[grant]
+
+    def attach(self, guest: Guest, pid: int) -> None:
+        """Count a process and its descendants as a guest's, until it ends."""
+        process = os.pidfd_open(pid)
+        self._pods[pid] = guest
+        self._threads.clear()
+        guest.pods += 1
+
+        def ended() -> None:
+            self._loop.unwatch(process)
+            os.close(process)
+            self._pods.pop(pid, None)
+            guest.pods, guest.used = guest.pods - 1, time.monotonic()
+
+        self._loop.watch(process, ended)
+
+    def of(self, thread: int) -> Guest | None:
+        """Return the guest to which a thread belongs."""
+        if (now := time.monotonic()) > self._forget_at:
+            self._threads, self._forget_at = {}, now + _REMEMBER_S
+        if thread not in self._threads:
+            pid, guest = thread, None
+            while pid and guest is None and (status := procfs.status_or_empty(pid)):
+                guest, pid = self._pods.get(int(status["Tgid"])), int(status["PPid"])
+            self._threads[thread] = guest
+        return self._threads[thread]
+
+    def acting(self, thread: int) -> Guest:
+        """Return the guest for which a thread changes files.  Nobody else may."""
+        if (guest := self.of(thread)) is None:
+            raise failure(errno.EROFS)
+        return guest
+
+
+def is_killed(thread: int) -> bool:
+    """Return whether a thread is to die of a signal, which it cannot while its request is unanswered."""
+    try:
+        status = procfs.status(thread)
+        pending = int(status["SigPnd"], 16) | int(status["ShdPnd"], 16)
+        return bool(pending & 1 << signal.SIGKILL - 1 or procfs.stat(thread).flags & _SIGNALED)
+    except (OSError, KeyError, ValueError):
+        return False

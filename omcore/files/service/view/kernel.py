@@ -1,0 +1,106 @@
+"""The view's side of FUSE: its mounts, the requests that wait, and the notices that make the kernel forget."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import queue
+import struct
+import time
+from collections.abc import Callable
+from functools import partial
+
+from omcore.files.service.process import in_thread
+from omcore.files.service.view.loop import Future, Loop
+from omcore.files.service.wire import BLOCK
+from omcore.forwarding import fuse
+
+_CHANGED, _NAME_GONE = 2, 3
+_ASYNC_READ, _POSIX_LOCKS, _TRUNCATING_OPEN, _BIG_WRITES, _DONT_MASK = 1, 2, 8, 32, 64
+_FLOCK, _CHECK_CACHE, _PARALLEL, _MAX_PAGES, _CACHE_LINKS, _MORE = (1 << n for n in (10, 12, 18, 22, 23, 30))
+_WANTED = _ASYNC_READ | _POSIX_LOCKS | _TRUNCATING_OPEN | _BIG_WRITES | _DONT_MASK
+_WANTED |= _FLOCK | _CHECK_CACHE | _PARALLEL | _MAX_PAGES | _CACHE_LINKS | _MORE
+_MAP_DIRECT = 1 << 4  # since Linux 6.6; before, a file that is open for appending cannot be mapped as shared
+_buffer = memoryview(bytearray(BLOCK + 8192))
+
+
+class Mount(fuse.Device):
+    """The FUSE mount for one of home's mounts.  `top` is the number of its root among the view's nodes."""
+
+    def __init__(self, fd: int, volume: int, top: int, path: bytes) -> None:
+        super().__init__(fd, _buffer)
+        self.volume, self.top, self.path = volume, top, path
+
+    def welcome(self, request: fuse.Request) -> None:
+        """Answer FUSE_INIT."""
+        offered, more = struct.unpack_from("<12xII", request.body + bytes(4))
+        more = more & _MAP_DIRECT if offered & _MORE else 0
+        limits = 1024, 768, BLOCK, 1, BLOCK // 4096
+        self.reply(request.unique, struct.pack("<4I2H2IH2xI28x", 7, 31, BLOCK, offered & _WANTED, *limits, more))
+
+    def number(self, node: int) -> int:
+        """Return the kernel's number for a node."""
+        return fuse.ROOT if node == self.top else node
+
+    def notify(self, code: int, body: bytes) -> None:
+        """Send a notice.  It does not matter if the kernel has forgotten the file, or the mount is gone."""
+        with contextlib.suppress(OSError):
+            self.reply(0, body, -code)
+
+    def drop_pages(self, node: int) -> None:
+        """Write a file's mapped changes back and drop its pages.  It waits for the view, so use a `Notifier`."""
+        self.notify(_CHANGED, struct.pack("<Qqq", self.number(node), 0, 0))
+
+    def drop_attributes(self, node: int) -> None:
+        """Make the kernel ask for a file's attributes again."""
+        self.notify(_CHANGED, struct.pack("<Qqq", self.number(node), -1, 0))
+
+    def drop_name(self, directory: int, name: bytes) -> None:
+        """Make the kernel forget a name.  It waits for the view, so use a `Notifier`."""
+        self.notify(_NAME_GONE, struct.pack("<QII", self.number(directory), len(name), 0) + name + b"\0")
+
+
+class Call:
+    """A request of the kernel.  `undo` takes back what its answer would have handed over, if that never arrives."""
+
+    __slots__ = ("abandoned", "body", "interrupted", "mount", "request", "since", "thread", "undo")
+
+    def __init__(self, mount: Mount, request: fuse.Request) -> None:
+        self.mount, self.request, self.body, self.thread = mount, request, request.body, request.thread
+        self.abandoned = self.interrupted = False
+        self.since = time.monotonic()
+        self.undo: list[Callable[[], object]] = []
+
+
+class Notifier:
+    """A thread for notices that may block.  Each gets a number, by which one can tell whether it has been sent."""
+
+    def __init__(self, loop: Loop) -> None:
+        self._loop = loop
+        self._queue: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
+        self._posted = self.done = 0
+        in_thread(self._run)
+
+    def _run(self) -> None:
+        while True:
+            self._queue.get()()
+            self.done += 1
+
+    def post(self, notice: Callable[[], object]) -> int:
+        """Queue a notice, and return its number."""
+        self._posted += 1
+        self._queue.put(notice)
+        return self._posted
+
+    async def settled(self) -> None:
+        """Wait until the kernel has had all notices so far."""
+        if self.done < self._posted:
+            future: Future[None] = Future()
+            self.post(partial(self._loop.post, lambda: future.give(None)))
+            await future
+
+
+def close(mount: Mount) -> None:
+    """Close the device of a mount that is gone.  Notices that are still queued then fail."""
+    fd, mount.fd = mount.fd, -1
+    os.close(fd)

@@ -1,0 +1,118 @@
+"""A node's locks.  Home holds them; the view remembers them, to report them and to take them again."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import struct
+from collections.abc import Iterator
+
+from omcore.files.service import wire
+from omcore.files.service.view.guests import Guest
+from omcore.files.service.view.kernel import Call
+from omcore.files.service.view.link import Link
+from omcore.files.service.view.loop import Future, Loop
+from omcore.files.service.view.nodes import Handle, Node, Nodes
+from omcore.forwarding import fuse
+from omcore.shim.view_calls import HeldLock
+
+Range = tuple[int, int, int]
+"""The kind, the first and the last byte."""
+_REQUEST = struct.Struct("<8xQqqIII")
+_FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.05
+
+
+def with_range(ranges: list[Range], kind: int, start: int, end: int) -> list[Range]:
+    """Return an owner's locks after it has locked or unlocked a range."""
+    left = [(old, first, min(last, start - 1)) for old, first, last in ranges if first < start]
+    right = [(old, max(first, end + 1), last) for old, first, last in ranges if last > end]
+    return [*left, *([] if kind == fcntl.F_UNLCK else [(kind, start, end)]), *right]
+
+
+class Holder:
+    """One owner's locks on one file."""
+
+    def __init__(self, guest: Guest, pid: int, owner: int | None, alone: bool) -> None:
+        self.guest, self.pid, self.owner, self.alone = guest, pid, owner, alone
+        self.handles: list[Handle] = []
+        self.ranges: list[Range] = []
+
+
+class Locks:
+    """All holders, by their file, and by their handle for flock() or else by their owner."""
+
+    def __init__(self, loop: Loop, link: Link, nodes: Nodes) -> None:
+        self._loop, self._link, self._nodes = loop, link, nodes
+        self.held: dict[Node, dict[tuple[bool, int], Holder]] = {}
+
+    async def lock(self, call: Call, handle: Handle, guest: Guest) -> bytes:
+        """Take, release or test a lock.  A wait is a series of tries, which any signal ends."""
+        owner, start, end, kind, pid, is_flock = _REQUEST.unpack_from(call.body)
+        node, test, pause = handle.node, call.request.operation == fuse.GETLK, _FIRST_PAUSE_S
+        alone = not is_flock and node.last is not None and node.last[1].endswith(b"-shm")
+        wanted = wire.Lock(handle.number, None if is_flock else owner, kind, start, end, test, alone)
+        had_guard = alone and any(holder.ranges for holder in self.held.get(node, {}).values())
+        if kind == fcntl.F_UNLCK and node.twin and not alone:  # mapped changes belong under the lock
+            self._nodes.drop_pages(node)
+            await self._nodes.page_notices.settled()
+        while True:
+            holder = Holder(guest, pid, wanted.owner, alone)
+            if not test:  # before home is asked, since the owner may close the file meanwhile
+                name = bool(is_flock), handle.number if is_flock else owner
+                holder = self.held.setdefault(node, {}).setdefault(name, holder)
+                holder.handles = [*(other for other in holder.handles if other is not handle), handle]
+            try:
+                answer = await self._link.ask(node.volume, wanted, guest)
+                break
+            except BlockingIOError:
+                if is_flock:
+                    holder.ranges = []  # a conversion that fails has released the lock
+                if call.request.operation != fuse.SETLKW:
+                    raise
+            await self._loop.sleep(pause)
+            pause = min(_LONGEST_PAUSE_S, 2 * pause)
+            if call.interrupted or call.abandoned:
+                raise wire.failure(errno.EINTR)
+        self._nodes.learn(answer.facts)
+        if test:
+            kind, start, end = answer.numbers
+            return struct.pack("<qqII", start, end, kind, 0)
+        holder.ranges = with_range(holder.ranges, kind, start, end)
+        if kind != fcntl.F_UNLCK:
+            await self._see_last_holder(node, had_guard)
+        return b""
+
+    async def _see_last_holder(self, node: Node, had_guard: bool) -> None:
+        if not node.facts.old and not had_guard and not node.running:  # a write through a mapping recalls nothing
+            self._nodes.new_content(node)
+            self._nodes.drop_pages(node)
+        await self._nodes.page_notices.settled()
+        await self._nodes.name_notices.settled()
+
+    def flushed(self, handle: Handle, owner: int) -> Future[wire.Answer] | None:
+        """Release the locks of a process that closes any descriptor of the file."""
+        if (holder := self.held.get(handle.node, {}).pop((False, owner), None)) is None:
+            return None
+        return self._link.ask(handle.node.volume, wire.Unlock(holder.handles[-1].number, owner))
+
+    def closed(self, handle: Handle) -> None:
+        """Forget what home releases with a handle."""
+        if (holders := self.held.get(handle.node)) is not None:
+            for name, holder in list(holders.items()):
+                holder.handles = [other for other in holder.handles if other is not handle]
+                if not holder.handles:
+                    del holders[name]
+            if not holders:
+                del self.held[handle.node]
+
+    def holders(self) -> Iterator[tuple[Node, Holder]]:
+        """Yield those who hold a lock."""
+        return ((node, holder) for node, holders in self.held.items() for holder in holders.values() if holder.ranges)
+
+    def of(self, guest: Guest) -> Iterator[HeldLock]:
+        """Yield the locks of a guest."""
+        for node, holder in self.holders():
+            path, flock = b"/" + b"/".join(node.path()), holder.owner is None
+            owner = holder.handles[0].number if holder.owner is None else holder.owner
+            for kind, start, end in holder.ranges if holder.guest is guest else ():
+                yield HeldLock(holder.pid, path, node.facts.key[1], flock, owner, kind == fcntl.F_WRLCK, start, end)

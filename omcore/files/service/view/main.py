@@ -1,0 +1,308 @@
+"""The view's process: it passes the kernel's requests to their handlers, and answers shims and its engine."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import gc
+import os
+import queue
+import socket
+import struct
+import time
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from omcore.files.service import process, wire
+from omcore.files.service.process import ViewTask, in_thread
+from omcore.files.service.view import kernel, mounter
+from omcore.files.service.view.cache import Cache
+from omcore.files.service.view.files import Files
+from omcore.files.service.view.guests import Guest, Guests, is_killed
+from omcore.files.service.view.kernel import Call, Mount
+from omcore.files.service.view.link import Link
+from omcore.files.service.view.locks import Locks
+from omcore.files.service.view.loop import Future, Loop, finished, spawn
+from omcore.files.service.view.names import Names
+from omcore.files.service.view.nodes import Node, Nodes
+from omcore.files.service.view.recovery import Recovery
+from omcore.forwarding import fuse
+from omcore.host.linux import syscalls
+from omcore.shim import view_calls
+from omcore.shim.view_calls import Counts, Reply, Standing
+
+_IDLE_S, _REMEMBER_TROUBLE_S, _TICK_S, _WATCH_S = 60.0, 3600.0, 2.0, 0.1
+_MOST_MOUNTS, _FIND_MOUNTS_S = 200, 3.0
+_MOST_QUEUED = 10_000  # more than can have been queued when a barrier begins
+_CLEANING_UP = (fuse.RELEASE, fuse.RELEASEDIR, fuse.FLUSH)
+_decode = msgspec.msgpack.Decoder(view_calls.ViewCall).decode
+
+
+class View:
+    """A node's view of one home."""
+
+    def __init__(self, task: ViewTask) -> None:
+        self._mounter = mounter.Mounter()
+        syscalls.set_undumpable()  # it holds the key of the channel
+        syscalls.set_name(b"omview-view")
+        self._task, self._calls = task, process.listen(task.place)
+        self._loop = loop = Loop()
+        self._cache = cache = Cache(task.cache, task.cache_bytes)
+        link, nodes, guests = Link(loop, task.door), Nodes(loop, cache), Guests(loop)
+        self._link, self._nodes, self._guests = link, nodes, guests
+        self._names, self._locks = names, locks = Names(loop, link, nodes, guests), Locks(loop, link, nodes)
+        self._files = files = Files(loop, link, nodes, names, guests, cache, locks)
+        self._recovery = Recovery(link, nodes, names, files, locks, guests, task.cache)
+        link.recalled, link.secured, link.begun = nodes.recalled, self._recovery.secured, self._recovery.begin
+        nodes.endangered, nodes.renamed = files.endangered, self._renamed
+        self._handlers = _handlers(names, files)
+        self._mounts: list[Mount] = []
+        self._waiting: dict[tuple[Mount, int], Call] = {}
+        self._mounting: Future[None] | None = None
+        self._shrinking = self._watching = False
+        self._shrink_at, self._used = task.most_files, time.monotonic()
+
+    def run(self) -> None:
+        """Serve until no pod has needed the view for a while."""
+        gc.set_threshold(50_000)
+        in_thread(process.take_calls, self._calls, self._called)
+        process.say_ready()
+        self._tick()
+        self._loop.run()
+
+    def _tick(self) -> None:
+        self._loop.later(_TICK_S, self._tick)
+        now, guests = time.monotonic(), self._guests.by_grant
+        removed = not os.path.exists(self._task.place)
+        for guest in list(guests.values()):
+            patience = _REMEMBER_TROUBLE_S if guest.lost or guest.late_error else _IDLE_S
+            owed = any(asked.guest is guest for asked in self._link.asked.values())
+            if not guest.pods and (removed or guest.abandoned or (not owed and now > guest.used + patience)):
+                del guests[guest.grant]
+        self._recovery.remember()
+        self._loop.stopped = not guests and (removed or now > self._used + _IDLE_S)
+
+    def _serve(self, mount: Mount) -> bool:
+        """Begin one request, so that a busy mount does not keep home's answers waiting; False if there is none."""
+        try:
+            request = mount.take()
+        except OSError:
+            self._unmounted(mount)
+            return False
+        if request is not None:
+            self._begin(mount, request)
+        if len(self._nodes.by_number) > self._shrink_at and not self._shrinking:
+            spawn(self._shrink())
+        return request is not None
+
+    def _unmounted(self, mount: Mount) -> None:
+        self._loop.unwatch(mount.fd)
+        self._mounts.remove(mount)
+        kernel.close(mount)
+        for node in [node for node in self._nodes.by_number.values() if mount in node.known]:
+            self._nodes.forget(mount, node, node.known[mount])
+
+    def _begin(self, mount: Mount, request: fuse.Request) -> None:
+        call, operation = Call(mount, request), request.operation
+        if handler := self._handlers.get(operation):
+            if operation not in _CLEANING_UP and self._is_lost(request.thread):
+                mount.reply(request.unique, error=errno.EIO)
+                return
+            work = spawn(handler(call))
+            if not work.done:
+                self._waiting[mount, request.unique] = call
+                self._watch()
+            work.then(partial(self._reply, call, work))
+        elif operation == fuse.FORGET:
+            self._nodes.forget(mount, self._nodes.of(call), *struct.unpack_from("<Q", request.body))
+        elif operation == fuse.BATCH_FORGET:
+            for number, count in struct.iter_unpack("<QQ", request.body[8:]):
+                self._nodes.forget(mount, self._nodes.of(call, number), count)
+        elif operation == fuse.INTERRUPT:
+            if waiting := self._waiting.get((mount, struct.unpack_from("<Q", request.body)[0])):
+                waiting.interrupted = True
+        elif operation == fuse.INIT:
+            mount.welcome(request)
+        else:
+            mount.reply(request.unique, error=errno.ENOTTY if operation == fuse.IOCTL else errno.ENOSYS)
+
+    def _is_lost(self, thread: int) -> bool:
+        if not any(guest.lost for guest in self._guests.by_grant.values()):
+            return False
+        return (guest := self._guests.of(thread)) is not None and bool(guest.lost)
+
+    def _reply(self, call: Call, work: Future[bytes]) -> None:
+        self._waiting.pop((call.mount, call.request.unique), None)
+        delivered = False
+        with contextlib.suppress(OSError):
+            if call.abandoned:
+                pass
+            elif isinstance(work.error, OSError):
+                number = work.error.errno  # the kernel takes ENOSYS to mean that it need never ask again
+                call.mount.reply(call.request.unique, error=number if number and number != errno.ENOSYS else errno.EIO)
+            else:
+                delivered = call.mount.deliver(call.request.unique, work.result())
+        for undo in () if delivered else call.undo:
+            undo()
+
+    def _watch(self) -> None:
+        if not self._watching:
+            self._watching = True
+            self._loop.later(_WATCH_S, self._release_the_killed)
+
+    def _release_the_killed(self) -> None:
+        """Other signals must wait, because programs do not expect EINTR from files."""
+        self._watching, long_ago = False, time.monotonic() - _WATCH_S
+        for name, call in list(self._waiting.items()):
+            own = call.request.operation != fuse.READ or call.request.reads_directly  # others may need the same pages
+            if call.since < long_ago and own and (is_killed(call.thread) or self._is_lost(call.thread)):
+                call.abandoned = True
+                del self._waiting[name]
+                with contextlib.suppress(OSError):
+                    call.mount.reply(call.request.unique, error=errno.EIO)
+        if self._waiting:
+            self._watch()
+
+    async def _shrink(self) -> None:
+        self._shrinking = True
+        try:
+            await self._order(mounter.SHRINK)
+            self._serve_all()
+            for key in self._nodes.sweep():
+                self._link.ask(key[0], wire.Return(key))
+        finally:
+            self._shrink_at = max(self._task.most_files, 2 * len(self._nodes.by_number))
+            self._shrinking = False
+
+    def _serve_all(self) -> None:
+        for mount in list(self._mounts):
+            for _ in range(_MOST_QUEUED):
+                if not self._serve(mount):
+                    break
+
+    def _order(self, what: int, path: bytes = b"") -> Future[list[int]]:
+        return self._loop.blocking(partial(self._mounter.order, what, path))
+
+    def _renamed(self, directory: Node) -> None:
+        """Show the kernel a directory's new name, for the sake of getcwd()."""
+        self._order(mounter.TOUCH, b"/" + b"/".join(directory.path()))
+
+    async def _barrier(self, mounts: bool = False) -> wire.Answer:
+        self._serve_all()  # close() returns before its release is read
+        nodes = (handle.node for handle in self._files.handles.values())
+        if mapped := {mount for node in nodes if node.twin for mount in node.known}:
+            self._files.syncing += 1
+            await finished([self._order(mounter.SYNC, mount.path) for mount in mapped])
+            self._serve_all()
+            self._files.syncing -= 1
+        owed = [asked for asked in self._link.asked.values() if asked.changes or isinstance(asked.call, wire.Close)]
+        answer = await self._link.ask(0, wire.Barrier(mounts))
+        await finished(owed)
+        await self._recovery.compared
+        for node in list(self._nodes.written):
+            self._nodes.drop_pages(node)
+        self._nodes.written = {node for node in self._nodes.written if node.writes}
+        await self._nodes.page_notices.settled()
+        await self._nodes.name_notices.settled()
+        return answer
+
+    async def _mount(self, points: list[bytes], before: Future[None] | None) -> None:
+        """Give each of home's mounts one here, so that inode numbers are exact and cannot collide."""
+        await finished([before] if before else [])
+        points = sorted({b"/", *filter(None, points)})[:_MOST_MOUNTS]
+        found = [spawn(self._names.resolve(point)) for point in points]
+        all_found, patience = spawn(finished(found)), Future[None]()
+        for event in (all_found, self._loop.sleep(_FIND_MOUNTS_S)):  # one may lie below a dead mount
+            event.then(lambda: None if patience.done else patience.give(None))
+        await patience
+        for point, result in zip(points, found, strict=True):
+            if result.done and result.error is None and (top := result.result()).is_directory and not top.mounted:
+                try:
+                    (device,) = await self._order(mounter.MOUNT, point)
+                except OSError:
+                    if top is self._nodes.root:
+                        raise
+                    continue
+                self._mounts.append(mount := Mount(device, top.volume, top.number, point))
+                top.known[mount], top.mounted = 1, True
+                self._loop.watch(device, partial(self._serve, mount))
+
+    def _called(self, caller: socket.socket, data: bytes, _: list[int]) -> tuple[Reply, list[int]]:
+        """In a thread: have the loop carry out a call."""
+        call, results = _decode(data), queue.SimpleQueue[Future[tuple[Reply, list[int]]]]()
+        pid = struct.unpack("iII", caller.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
+
+        def begin() -> None:
+            work = spawn(self._perform(call, pid))
+            work.then(partial(results.put, work))
+
+        self._loop.post(begin)
+        try:
+            return results.get().result()
+        except OSError as error:
+            return Reply(error.errno or errno.EIO, error.strerror or str(error)), []
+
+    async def _perform(self, call: view_calls.ViewCall, pid: int) -> tuple[Reply, list[int]]:
+        self._used, passed = time.monotonic(), []
+        if isinstance(call, view_calls.Prefetch):
+            if call.paths:
+                await self._barrier()
+            for start in range(0, len(call.paths), 64):
+                await finished([spawn(self._files.prefetch(path)) for path in call.paths[start : start + 64]])
+            return Reply(counts=self._counts()), []
+        if isinstance(call, view_calls.Admit):
+            self._guests.by_grant.setdefault(call.grant, Guest(call.grant))
+            self._link.admit(call)
+        guest = self._guests.find(call.grant)
+        guest.used = self._used
+        match call:
+            case view_calls.Attach():
+                self._guests.attach(guest, pid)
+                points = (await self._barrier(mounts=True)).data.split(b"\0")
+                self._mounting = spawn(self._mount(points, self._mounting))
+                await self._mounting
+                passed = await self._order(mounter.COPY)
+            case view_calls.Barrier():
+                await self._barrier()
+            case view_calls.OfferLocks():
+                await self._barrier()
+                for volume in {node.volume for node, holder in self._locks.holders() if holder.guest is guest}:
+                    await self._link.ask(volume, wire.OfferLocks(), guest)
+            case view_calls.Abandon():
+                guest.abandoned = True
+                guest.lose("it was given up")
+        return Reply(standing=self._standing(guest), counts=self._counts()), passed
+
+    def _standing(self, guest: Guest) -> Standing:
+        calls = (call for call in self._waiting.values() if self._guests.of(call.thread) is guest)
+        waiting = [call for call in calls if call.request.operation != fuse.SETLKW or not self._link.ready]
+        now = time.monotonic()
+        return Standing(
+            late_error=guest.late_error,
+            lost=guest.lost,
+            stalled_s=now - min((call.since for call in waiting), default=now),
+            waiting=tuple(call.thread for call in waiting),
+            locks=tuple(self._locks.of(guest)),
+        )
+
+    def _counts(self) -> Counts:
+        link = self._link
+        return Counts(link.trips, link.requests, link.fetched_bytes, self._cache.used, len(self._nodes.by_number))
+
+
+def _handlers(names: Names, files: Files) -> dict[int, Callable[[Call], Coroutine[Any, Any, bytes]]]:
+    return {
+        fuse.LOOKUP: names.lookup, fuse.GETATTR: names.getattr, fuse.SETATTR: names.setattr, fuse.ACCESS: names.access,
+        fuse.READLINK: names.readlink, fuse.STATFS: names.statfs, fuse.MKDIR: names.mkdir, fuse.MKNOD: names.mknod,
+        fuse.SYMLINK: names.symlink, fuse.LINK: names.link, fuse.UNLINK: names.remove, fuse.RMDIR: names.remove,
+        fuse.RENAME: names.rename, fuse.RENAME2: names.rename, fuse.OPENDIR: names.opendir, fuse.READDIR: names.readdir,
+        fuse.RELEASEDIR: names.releasedir, fuse.FSYNCDIR: names.fsyncdir, fuse.GETXATTR: names.getxattr,
+        fuse.LISTXATTR: names.getxattr, fuse.SETXATTR: names.setxattr, fuse.REMOVEXATTR: names.setxattr,
+        fuse.OPEN: files.open, fuse.CREATE: files.create, fuse.TMPFILE: files.create, fuse.READ: files.read,
+        fuse.WRITE: files.write, fuse.FLUSH: files.flush, fuse.FSYNC: files.fsync, fuse.RELEASE: files.release,
+        fuse.FALLOCATE: files.fallocate, fuse.LSEEK: files.lseek, fuse.GETLK: files.lock, fuse.SETLK: files.lock,
+        fuse.SETLKW: files.lock,
+    }  # fmt: skip

@@ -1,0 +1,107 @@
+"""The view's second process, which has the namespaces with its mounts.
+
+A process that waits for a FUSE mount of its own cannot even be killed, so the view never touches them.  It also stays
+in the node's user namespace, from where it may look at the threads of all pods.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import socket
+
+import msgspec
+
+from omcore.common.writing import write_setting
+from omcore.files.service.process import in_thread
+from omcore.files.service.wire import BLOCK
+from omcore.forwarding import fuse
+from omcore.host.linux import syscalls
+from omcore.shim import view_calls
+
+MOUNT, COPY, SYNC, SHRINK, TOUCH = range(5)
+_STAGE = "/tmp"
+
+
+class Mounter:
+    """The view's end.  Create it before any thread."""
+
+    def __init__(self) -> None:
+        self._orders, theirs = syscalls.socketpair()
+        if os.fork() == 0:
+            try:
+                os.close(self._orders)
+                _serve(theirs)
+            finally:
+                os._exit(0)
+        os.close(theirs)
+
+    def order(self, what: int, path: bytes = b"") -> list[int]:
+        """Have something done, and return the descriptors that result.  Blocks; raises OSError."""
+        ours, theirs = socket.socketpair()
+        with ours:
+            with theirs:
+                syscalls.send_fds(self._orders, [theirs.fileno()])
+            view_calls.send(ours.fileno(), (what, path), [])
+            data, descriptors = view_calls.receive(ours.fileno(), None)
+        if error := msgspec.msgpack.decode(data, type=int):
+            raise OSError(error, f"home's files cannot be mounted: {os.strerror(error)}")
+        return descriptors
+
+
+def _serve(orders: int) -> None:
+    os.dup2(os.open("/dev/null", os.O_WRONLY), 1)
+    syscalls.set_name(b"omview-mounts")
+    refusal, points = 0, list[str]()
+    try:
+        _enter()
+    except OSError as error:
+        refusal = error.errno or errno.EPERM
+    while came := syscalls.receive_fds(orders, 1):
+        in_thread(_answer, came[0], points, refusal)
+
+
+def _enter() -> None:
+    if uid := os.getuid():
+        gid = os.getgid()
+        syscalls.unshare(syscalls.CLONE_NEWUSER)
+        for name, text in (("setgroups", "deny"), ("uid_map", f"{uid} {uid} 1"), ("gid_map", f"{gid} {gid} 1")):
+            write_setting("/proc/self", name, text)
+    syscalls.unshare(syscalls.CLONE_NEWNS)
+    syscalls.mount("none", "/", flags=syscalls.MS_REC | syscalls.MS_SLAVE)
+
+
+def _answer(caller: int, points: list[str], refusal: int) -> None:
+    descriptors: list[int] = []
+    with contextlib.suppress(OSError):
+        what, path = msgspec.msgpack.decode(view_calls.receive(caller, None)[0], type=tuple[int, bytes])
+        try:
+            descriptors = [] if refusal else _perform(what, _STAGE + os.fsdecode(path), points)
+        except OSError as error:
+            refusal = error.errno or errno.EIO
+        view_calls.send(caller, refusal, descriptors)
+    for fd in (caller, *descriptors):
+        os.close(fd)
+
+
+def _perform(what: int, path: str, points: list[str]) -> list[int]:
+    if what == MOUNT:
+        device = fuse.mount("omview-home", path, BLOCK)
+        points.append(path)
+        return [device]
+    if what == COPY:
+        return [syscalls.copy_mounts(path)]
+    if what == TOUCH:
+        os.lstat(path)
+    elif what == SYNC:
+        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            syscalls.syncfs(fd)
+        finally:
+            os.close(fd)
+    else:
+        for point in set(points):  # the only way to have the kernel forget just what is not in use
+            with contextlib.suppress(OSError):
+                syscalls.mount("none", point, flags=syscalls.MS_REMOUNT | syscalls.MS_NOSUID | syscalls.MS_NODEV)
+    return []

@@ -1,0 +1,307 @@
+"""The kernel's requests about names, directories and attributes."""
+
+from __future__ import annotations
+
+import errno
+import itertools
+import os
+import stat
+import struct
+
+from omcore.files.service import wire
+from omcore.files.service.view.guests import Guests
+from omcore.files.service.view.kernel import Call
+from omcore.files.service.view.link import Link
+from omcore.files.service.view.loop import Future, Loop, spawn
+from omcore.files.service.view.nodes import Listing, Node, Nodes, inode
+from omcore.files.service.wire import failure
+from omcore.forwarding import fuse
+from omcore.host.linux import file_calls, procfs
+from omcore.host.linux.call_numbers import NATIVE
+
+Entries = list[tuple[bytes, int, int, int]]
+_MODE, _UID, _GID, _SIZE, _ATIME, _MTIME, _HANDLE, _ATIME_NOW, _MTIME_NOW = (1 << n for n in range(9))
+_EXCHANGE = 2
+_SETATTR, _DIRENT = struct.Struct("<I4xQq8xqq8xII4xI4xII"), struct.Struct("<QqII")
+_OPENS = {NATIVE[name]: at for name, at in (("open", 1), ("openat", 2), ("creat", 1), ("openat2", 2)) if name in NATIVE}
+_SERVED = (b"user.", b"system.")
+
+
+class Names:
+    """Answers from what is borrowed, and asks home for the rest."""
+
+    def __init__(self, loop: Loop, link: Link, nodes: Nodes, guests: Guests) -> None:
+        self._loop, self._link, self._nodes, self._guests = loop, link, nodes, guests
+        self.retrying: set[int] = set()  # threads whose open() has met ESTALE; the kernel tries once more
+        self._reading: dict[int, tuple[Entries, bool]] = {}  # of each open directory, and whether that is all
+        self._handles = itertools.count(1)
+
+    def borrow(self, directory: Node, again: bool = False) -> Future[None]:
+        """List a directory, unless that is under way."""
+        listing = self._nodes.listing(directory)
+        if again or listing.asking is None or listing.asking.done:
+            listing.asking = spawn(self._borrow(directory, listing))
+        return listing.asking
+
+    async def _borrow(self, directory: Node, listing: Listing) -> None:
+        known = tuple(listing.children)
+        answer = await self._link.ask(directory.volume, wire.List(directory.place(), known))
+        self.listed(answer)
+
+    def listed(self, answer: wire.Answer) -> None:
+        """Take in home's listing of a directory."""
+        directory = self._nodes.learn(answer.facts)
+        listing = self._nodes.listing(directory)
+        listing.tried, listing.large = True, not answer.complete
+        for entry in answer.entries:
+            self._nodes.bind(directory, entry)
+        if answer.complete:
+            for name in listing.children.keys() - {entry.name for entry in answer.entries}:
+                self._nodes.unbind(directory, name)
+            listing.entries = [(entry.name, entry.inode, entry.kind, entry.position) for entry in answer.entries]
+            listing.undecided = {entry.name for entry in answer.entries if entry.facts is None}
+
+    async def find(self, directory: Node, name: bytes, hold: bool = False) -> Node:
+        """Return the file of a name.  Home is asked unless the name, or its absence, is lent."""
+        listing = self._nodes.listing(directory)
+        worth_listing = not listing.tried or (listing.entries is None and directory.facts.old and not listing.large)
+        if fresh := name not in listing.children and worth_listing:
+            await self.borrow(directory)
+        if node := listing.children.get(name):
+            if node.is_directory or (node.sure and (node.facts.old or not hold)):
+                return node
+        elif listing.entries is not None and (directory.facts.old or fresh) and name not in listing.undecided:
+            raise failure(errno.ENOENT)
+        answer = await self._link.ask(directory.volume, wire.Look(directory.place(), name, hold))
+        self._nodes.learn(answer.facts)
+        if (node := self._nodes.bind(directory, answer.entries[0])) is None:
+            raise failure(errno.ENOENT)
+        return node
+
+    async def resolve(self, path: bytes) -> Node:
+        """Return the file of an absolute path that passes no symbolic link."""
+        node = self._nodes.root
+        for name in filter(None, path.split(b"/")):
+            if not node.is_directory:
+                raise failure(errno.ENOTDIR)
+            node = await self.find(node, name)
+        return node
+
+    async def refresh(self, node: Node) -> None:
+        """Make sure of a file's facts."""
+        if not node.sure:
+            for handle in node.handles:
+                if handle.opening is not None:
+                    await handle.opening
+        if not node.sure:
+            if node.is_directory:
+                self._nodes.listing(node)
+            self._nodes.learn((await self._link.ask(node.volume, wire.Stat(node.place()))).facts)
+
+    async def lookup(self, call: Call) -> bytes:
+        directory, name = self._nodes.of(call), call.body[:-1]
+        node = await self.find(directory, name, call.thread in self.retrying)
+        reply = self._nodes.entry(call, node, (directory, name) in node.names)
+        if stat.S_ISFIFO(node.facts.mode) and not node.ours and await self._opens(call.thread):
+            raise failure(errno.EOPNOTSUPP)  # its other end may be on another machine, and both would wait for ever
+        return reply
+
+    async def _opens(self, thread: int) -> bool:
+        """Return whether a thread looks a named pipe up to open it, which FUSE does not see.  If in doubt, yes."""
+        for _ in range(100):
+            try:
+                number, *arguments = procfs.read(thread, "syscall").split()
+            except (OSError, ValueError):
+                break
+            if arguments:
+                at = _OPENS.get(int(number))
+                return at is not None and (int(number) == NATIVE["openat2"] or not int(arguments[at], 16) & os.O_PATH)
+            await self._loop.sleep(0.002)  # it has not gone to sleep yet
+        return True
+
+    async def getattr(self, call: Call) -> bytes:
+        await self.refresh(node := self._nodes.of(call))
+        return struct.pack("<Q8x", fuse.FOR_EVER if node.sure else 0) + self._nodes.attributes(call.mount, node)
+
+    async def setattr(self, call: Call) -> bytes:
+        node = self._nodes.of(call)
+        valid, handle, size, atime, mtime, atime_ns, mtime_ns, mode, uid, gid = _SETATTR.unpack_from(call.body)
+        if node.frozen is not None:
+            raise failure(errno.ESTALE)
+        if os.getuid():
+            uid, gid = self._nodes.home_ids
+        atime_ns = file_calls.NOW if valid & _ATIME_NOW else atime_ns if valid & _ATIME else file_calls.OMIT
+        mtime_ns = file_calls.NOW if valid & _MTIME_NOW else mtime_ns if valid & _MTIME else file_calls.OMIT
+        stamps = valid & (_ATIME | _MTIME) and not valid & _SIZE  # home stamps a truncation itself
+        change = wire.Set(
+            node.place(),
+            handle=handle if valid & _HANDLE and valid & _SIZE else None,
+            mode=stat.S_IMODE(mode) if valid & _MODE else None,
+            owner=(uid if valid & _UID else -1, gid if valid & _GID else -1) if valid & (_UID | _GID) else None,
+            size=size if valid & _SIZE else None,
+            times=(atime, atime_ns, mtime, mtime_ns) if stamps else None,
+        )
+        if node.is_directory:
+            self._nodes.listing(node)
+        answer = await self._link.ask(node.volume, change, self._guests.acting(call.thread))
+        self._nodes.learn(answer.facts, own=not node.is_directory)
+        if valid & _SIZE:
+            self._nodes.new_content(node)
+            if node.twin:
+                node.twin.cut(size)
+        return bytes(16) + self._nodes.attributes(call.mount, node)
+
+    async def access(self, call: Call) -> bytes:
+        await self.refresh(node := self._nodes.of(call))
+        if struct.unpack_from("<I", call.body)[0] & ~node.facts.may:
+            raise failure(errno.EACCES)
+        return b""
+
+    async def readlink(self, call: Call) -> bytes:
+        if (target := self._nodes.of(call).facts.target) is None:
+            raise failure(errno.EACCES)
+        return target
+
+    async def statfs(self, call: Call) -> bytes:
+        node = self._nodes.of(call)
+        node = node if node.frozen is None else self._nodes.by_number[call.mount.top]
+        return struct.pack("<5Q3I28x", *(await self._link.ask(node.volume, wire.Space(node.place()))).numbers)
+
+    async def getxattr(self, call: Call) -> bytes:
+        node, (size,) = self._nodes.of(call), struct.unpack_from("<I", call.body)
+        name = call.body[8:-1] if call.request.operation == fuse.GETXATTR else None
+        if name is not None and not name.startswith(_SERVED):  # each write() asks for security.capability
+            raise failure(errno.ENODATA)
+        await self.refresh(node)
+        data = b""
+        if node.facts.has_attributes:
+            data = (await self._link.ask(node.volume, wire.GetAttribute(node.place(), name))).data
+        elif name is not None:
+            raise failure(errno.ENODATA)
+        if size and len(data) > size:
+            raise failure(errno.ERANGE)
+        return data if size else struct.pack("<I4x", len(data))
+
+    async def setxattr(self, call: Call) -> bytes:
+        node = self._nodes.of(call)
+        if call.request.operation == fuse.REMOVEXATTR:
+            change = wire.SetAttribute(node.place(), call.body[:-1], None)
+        else:
+            name, _, value = call.body[8:].partition(b"\0")
+            change = wire.SetAttribute(node.place(), name, value, call.body[4] & 3)
+        self._nodes.learn((await self._link.ask(node.volume, change, self._guests.acting(call.thread))).facts)
+        return b""
+
+    async def _change(self, call: Call, change: wire.Make | wire.Link) -> bytes:
+        self._nodes.listing(directory := self._nodes.of(call)).entries = None
+        answer = await self._link.ask(directory.volume, change, self._guests.acting(call.thread))
+        self._nodes.learn(answer.facts)
+        if (node := self._nodes.bind(directory, answer.entries[0])) is None:
+            raise failure(errno.ENOENT)  # another machine has removed it already
+        node.ours |= isinstance(change, wire.Make)
+        return self._nodes.entry(call, node)
+
+    async def mkdir(self, call: Call) -> bytes:
+        mode, umask = struct.unpack_from("<II", call.body)
+        place = self._nodes.of(call).place()
+        return await self._change(call, wire.Make(place, call.body[8:-1], stat.S_IFDIR | mode, umask))
+
+    async def mknod(self, call: Call) -> bytes:
+        mode, umask = struct.unpack_from("<I4xI", call.body)
+        return await self._change(call, wire.Make(self._nodes.of(call).place(), call.body[16:-1], mode, umask))
+
+    async def symlink(self, call: Call) -> bytes:
+        name, target = call.request.names()
+        return await self._change(call, wire.Make(self._nodes.of(call).place(), name, stat.S_IFLNK, 0, target))
+
+    async def link(self, call: Call) -> bytes:
+        directory, file = self._nodes.of(call), self._nodes.of(call, *struct.unpack_from("<Q", call.body))
+        if directory.volume != file.volume:
+            raise failure(errno.EXDEV)
+        return await self._change(call, wire.Link(directory.place(), call.body[8:-1], file.place()))
+
+    def _about_to_lose(self, directory: Node, name: bytes) -> Node | None:
+        """Have home open a file that is open here, before it loses its name."""
+        if node := self._nodes.listing(directory).children.get(name):
+            self._nodes.endangered(node)
+        return node
+
+    async def remove(self, call: Call) -> bytes:
+        directory, name = self._nodes.of(call), call.body[:-1]
+        self._about_to_lose(directory, name)
+        change = wire.Remove(directory.place(), name, call.request.operation == fuse.RMDIR)
+        answer = await self._link.ask(directory.volume, change, self._guests.acting(call.thread))
+        self._nodes.unbind(directory, name, tell=call.abandoned)
+        self._nodes.learn(answer.facts)
+        self._nodes.bind(directory, answer.entries[0])
+        return b""
+
+    async def rename(self, call: Call) -> bytes:
+        has_flags = call.request.operation == fuse.RENAME2
+        flags = struct.unpack_from("<8xI", call.body)[0] if has_flags else 0
+        if flags > _EXCHANGE:
+            raise failure(errno.EINVAL)
+        old, new = self._nodes.of(call), self._nodes.of(call, *struct.unpack_from("<Q", call.body))
+        name, new_name = call.request.names(16 if has_flags else 8)
+        moved, replaced = self._about_to_lose(old, name), self._about_to_lose(new, new_name)
+        change = wire.Rename(old.place(), name, new.place(), new_name, flags)
+        answer = await self._link.ask(old.volume, change, self._guests.acting(call.thread))
+        self._nodes.unbind(old, name, tell=call.abandoned)
+        self._nodes.unbind(new, new_name, tell=call.abandoned)
+        self._nodes.learn(answer.facts)
+        self._nodes.outdate(new, wire.CONTENT)
+        for directory, entry, expected in zip((old, new), answer.entries, (replaced, moved), strict=True):
+            if expected is not None and (directory, entry.name) != (old, name):
+                expected.last = directory, entry.name
+            found = self._nodes.bind(directory, entry)
+            kernel_has_it = flags == _EXCHANGE or entry is answer.entries[1]
+            if kernel_has_it and (found is None or found is not expected):
+                self._nodes.tell_gone(directory, entry.name)
+        return b""
+
+    async def opendir(self, call: Call) -> bytes:
+        await self.refresh(node := self._nodes.of(call))
+        if not node.facts.may & os.R_OK:
+            raise failure(errno.EACCES)
+        self._reading[handle := next(self._handles)] = [], False
+        call.undo.append(lambda: self._reading.pop(handle))
+        return struct.pack("<QI4x", handle, 0)
+
+    async def _entries(self, directory: Node, handle: int, position: int) -> Entries:
+        """Return entries from a position on.  Positions are home's, so they hold whatever changes meanwhile."""
+        entries, whole = self._reading[handle]
+        if not position:
+            listing = self._nodes.listing(directory)
+            if not listing.large and (listing.entries is None or not directory.facts.old):
+                await self.borrow(directory, again=listing.tried)
+            if listing.entries is not None:
+                self._reading[handle] = listing.entries, True
+                return listing.entries
+        elif (at := next((at for at, entry in enumerate(entries, 1) if entry[3] == position), 0)) and (
+            whole or at < len(entries)
+        ):
+            self._reading[handle] = entries[at - 1 :], whole
+            return entries[at:]
+        answer = await self._link.ask(directory.volume, wire.Scan(directory.place(), position))
+        entries = [(entry.name, entry.inode, entry.kind, entry.position) for entry in answer.entries]
+        self._reading[handle] = entries, len(entries) < wire.MOST_NAMES
+        return entries
+
+    async def readdir(self, call: Call) -> bytes:
+        directory, reply = self._nodes.of(call), bytearray()
+        handle, position, size, _ = fuse.TRANSFER.unpack_from(call.body)
+        for name, number, kind, after in await self._entries(directory, handle, position):
+            if len(reply) + _DIRENT.size + len(name) + 8 > size:
+                break
+            reply += _DIRENT.pack(inode(call.mount, directory.volume, number), after, len(name), kind)
+            reply += name + bytes(-len(name) % 8)
+        return bytes(reply)
+
+    async def releasedir(self, call: Call) -> bytes:
+        self._reading.pop(struct.unpack_from("<Q", call.body)[0], None)
+        return b""
+
+    async def fsyncdir(self, call: Call) -> bytes:
+        directory = self._nodes.of(call)
+        await self._link.ask(directory.volume, wire.Sync(directory.place()))
+        return b""

@@ -1,0 +1,318 @@
+"""What the view knows of home's files, and how it keeps the kernel's caches in step with that."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import os
+import stat
+import struct
+from collections.abc import Callable
+from functools import partial
+
+import msgspec
+
+from omcore.files.service import wire
+from omcore.files.service.view.cache import PASSING, Cache
+from omcore.files.service.view.guests import Guest
+from omcore.files.service.view.kernel import Call, Mount, Notifier
+from omcore.files.service.view.loop import Future, Loop
+from omcore.files.service.view.twin import Twin
+from omcore.files.service.wire import Entry, Facts, Key, Place, Stamp
+from omcore.forwarding import fuse
+
+_ATTRIBUTES, _ENTRY = struct.Struct("<3Q3q10I"), struct.Struct("<4Q8x")
+
+
+class Content(msgspec.Struct, frozen=True):
+    """One version of a file, under its name in the cache."""
+
+    name: str
+    stamp: Stamp
+
+    @property
+    def blocks(self) -> range:
+        """The numbers of its blocks."""
+        return range(-(-self.stamp[0] // wire.BLOCK))
+
+
+class Listing:
+    """The part of a directory that is borrowed."""
+
+    def __init__(self) -> None:
+        self.children: dict[bytes, Node] = {}
+        self.entries: list[tuple[bytes, int, int, int]] | None = None  # all of them, as readdir() tells them
+        self.undecided: set[bytes] = set()  # among the entries, but not lent
+        self.asking: Future[None] | None = None
+        self.tried = self.large = False
+        self.misses = 0
+
+
+class Node:
+    """A file of home's."""
+
+    __slots__ = (
+        "content", "contested", "facts", "frozen", "gone", "handles", "known", "last", "listing", "mounted", "names",
+        "number", "outdated", "ours", "paged", "running", "sure", "suspect", "twin", "writes",
+    )  # fmt: skip
+
+    def __init__(self, number: int, facts: Facts) -> None:
+        self.number, self.facts, self.sure = number, facts, facts.lent
+        self.names: list[tuple[Node, bytes]] = []
+        self.last: tuple[Node, bytes] | None = None  # its latest name, which it may have lost
+        self.known: dict[Mount, int] = {}  # the kernel's count of lookups
+        self.handles: tuple[Handle, ...] = ()
+        self.listing: Listing | None = None
+        self.content: Content | None = None
+        self.frozen: Content | None = None  # what its users keep reading, although home has it no longer
+        self.twin: Twin | None = None
+        self.running = self.writes = 0  # programs that run from it; writes that home has not answered
+        self.gone = self.outdated = 0  # the notices about its last lost name, and about its pages
+        self.paged = False  # the kernel may have pages
+        self.suspect = False  # it has changed, and its stamp may not show that
+        self.contested = False  # another machine has written to it since it was opened
+        self.ours = self.mounted = False  # a named pipe that this node has made; the top of a mount
+
+    @property
+    def volume(self) -> int:
+        """The lane that serves it."""
+        return self.facts.key[0]
+
+    @property
+    def is_directory(self) -> bool:
+        """Whether it is a directory."""
+        return stat.S_ISDIR(self.facts.mode)
+
+    def path(self) -> tuple[bytes, ...]:
+        """Return the names from the root to where it was seen last."""
+        names, node = list[bytes](), self
+        while (way := node.names[-1] if node.names else node.last) and len(names) < 4096:
+            node = way[0]
+            names.append(way[1])
+        return tuple(reversed(names))
+
+    def shown(self) -> str:
+        """Return its path for a message."""
+        return (b"/" + b"/".join(self.path())).decode("utf-8", "replace")
+
+    def place(self) -> Place:
+        """Return how requests name it."""
+        way = self.names[-1] if self.names else self.last
+        return Place(
+            self.facts.key, way[0].facts.key if way else None, self.path() if way or self.is_directory else None
+        )
+
+
+class Handle:
+    """An open file.  One that only reads cached content is not opened at home unless it stays open."""
+
+    def __init__(self, number: int, node: Node, flags: int, thread: int) -> None:
+        self.number, self.node, self.flags, self.thread = number, node, flags, thread
+        self.guest: Guest | None = None
+        self.at_home = self.executes = False
+        self.opening: Future[None] | None = None
+        self.fetching: Future[None] | None = None
+        self.last_write: Future[wire.Answer] | None = None
+        self.content: Content | None = None  # pinned in the cache
+        self.error = 0
+        self.position = self.window = 0  # where its last read has ended, and how many blocks are read ahead
+
+
+class Nodes:
+    """All nodes.  One stays as long as it has a name, is open, or is known to the kernel."""
+
+    root: Node
+    endangered: Callable[[Node], object]
+    renamed: Callable[[Node], object]
+
+    def __init__(self, loop: Loop, cache: Cache) -> None:
+        self._cache = cache
+        self.by_key: dict[Key, Node] = {}
+        self.by_number: dict[int, Node] = {}
+        self.page_notices, self.name_notices = Notifier(loop), Notifier(loop)
+        self.written: set[Node] = set()  # home cannot tell their changes from another's at the same instant
+        self.home_ids = os.getuid(), os.getgid()
+        self._own_ids = self.home_ids
+        self._numbers = itertools.count(fuse.ROOT + 1)
+
+    def of(self, call: Call, number: int | None = None) -> Node:
+        """Return the node that a request of the kernel names."""
+        number = call.request.node if number is None else number
+        return self.by_number[call.mount.top if number == fuse.ROOT else number]
+
+    def learn(self, facts: Facts | None, own: bool = False) -> Node:
+        """Take in what home says.  `own`: it follows this node's change, which the kernel knows."""
+        assert facts is not None
+        node = self.by_key.get(facts.key)
+        if node is not None and not own and node.facts.stamp != facts.stamp:
+            self.outdate(node, wire.ATTRIBUTES if node.facts.stamp[:2] == facts.stamp[:2] else wire.CONTENT)
+            node.suspect = False
+        if node is None or self.by_key.get(facts.key) is not node:
+            node = Node(next(self._numbers), facts)
+            self.by_key[facts.key] = self.by_number[node.number] = node
+        node.facts, node.sure = facts, facts.lent and not node.writes
+        return node
+
+    def recalled(self, recall: wire.Recall) -> None:
+        """Forget what home has recalled."""
+        if node := self.by_key.get(recall.key):
+            if recall.what == wire.GONE:
+                self.unbind(node, recall.name)
+            else:
+                self.outdate(node, recall.what)
+
+    def outdate(self, node: Node, what: int) -> None:
+        """Stop trusting a file's facts and pages.  A program that runs from it keeps its node and content."""
+        if node.running and what == wire.CONTENT:
+            self.freeze(node, next(handle.content for handle in node.handles if handle.executes))
+            return
+        self.doubt(node)
+        if node.listing:
+            node.listing.entries = None
+        elif stat.S_ISREG(node.facts.mode) and not node.running:
+            if what == wire.CONTENT:
+                self._cache.discard(_lasting_name(node.facts))
+                node.suspect, node.contested = True, bool(node.handles)
+            self.new_content(node)
+            self.drop_pages(node)
+            self.endangered(node)
+
+    def doubt(self, node: Node) -> None:
+        """Have a file's facts asked for again."""
+        node.sure = False
+        for mount in node.known:
+            mount.drop_attributes(node.number)
+
+    def drop_pages(self, node: Node) -> None:
+        """Have the kernel drop a file's pages soon."""
+        if node.paged:
+            node.paged = False
+            for mount in node.known:
+                node.outdated = self.page_notices.post(partial(mount.drop_pages, node.number))
+
+    def new_content(self, node: Node) -> None:
+        """Stop reading the cached version of a file that has changed."""
+        if node.content is not None:
+            self._cache.discard(node.content.name)
+            node.content = None
+
+    def content(self, node: Node) -> Content:
+        """Return the version of a file that its facts describe."""
+        if node.frozen is not None:
+            return node.frozen
+        if node.content is None or (node.content.stamp != node.facts.stamp and not node.running):
+            lasts = node.facts.old and not node.suspect
+            name = _lasting_name(node.facts) if lasts else f"{PASSING}{next(self._numbers)}"
+            node.content = Content(name, node.facts.stamp)
+        return node.content
+
+    def freeze(self, node: Node, content: Content | None) -> None:
+        """Leave a node to those who have it open."""
+        node.frozen, node.sure = content, True
+        if self.by_key.get(node.facts.key) is node:
+            del self.by_key[node.facts.key]
+        for directory, name in list(node.names):
+            self.unbind(directory, name)
+
+    def listing(self, directory: Node) -> Listing:
+        """Return the listing of a directory, which home has lent or is about to."""
+        if directory.listing is None:
+            directory.listing = Listing()
+        return directory.listing
+
+    def bind(self, directory: Node, entry: Entry) -> Node | None:
+        """Take in what home says about a name."""
+        node = self.learn(entry.facts) if entry.facts else None
+        listing = self.listing(directory)
+        if node is None or entry.kind == wire.NOT_LENT:
+            self.unbind(directory, entry.name, keep=node)
+            if node is not None:
+                node.last = directory, entry.name
+        elif listing.children.get(entry.name) is not node:
+            entries = listing.entries if entry.name in listing.undecided else None
+            self.unbind(directory, entry.name)
+            listing.children[entry.name], listing.entries = node, entries
+            moved = node.is_directory and node.known and node.last not in (None, (directory, entry.name))
+            node.last = directory, entry.name
+            for other in list(node.names) if node.is_directory else ():
+                self.unbind(*other, keep=node)
+            node.names.append(node.last)
+            node.sure = node.facts.lent and not node.writes
+            if moved:
+                self.renamed(node)
+        return node
+
+    def unbind(self, directory: Node, name: bytes, tell: bool = True, keep: Node | None = None) -> None:
+        """Forget a name.  Unless the kernel has removed it itself, `tell` it."""
+        if directory.listing is None or (node := directory.listing.children.pop(name, None)) is None:
+            return
+        directory.listing.entries, node.mounted = None, False
+        node.names.remove((directory, name))
+        if tell and node.known:
+            node.gone = self.tell_gone(directory, name)
+        if node.frozen is None:
+            self.doubt(node)
+            if tell:
+                self.endangered(node)
+        if node is not keep:
+            self.release(node)
+
+    def tell_gone(self, directory: Node, name: bytes) -> int:
+        """Have the kernel forget a name soon, and return the number of that notice."""
+        notices = [partial(mount.drop_name, directory.number, name) for mount in directory.known]
+        return max(map(self.name_notices.post, notices), default=0)
+
+    def release(self, node: Node) -> None:
+        """Drop a node if nothing keeps it.  A borrowed directory waits for the next sweep."""
+        if not (node.names or node.known or node.handles or node.listing or node is self.root):
+            self.by_number.pop(node.number, None)
+            self.written.discard(node)
+            if self.by_key.get(node.facts.key) is node:
+                del self.by_key[node.facts.key]
+
+    def forget(self, mount: Mount, node: Node, count: int) -> None:
+        """Subtract lookups that the kernel has given up."""
+        node.known[mount] = node.known.get(mount, 0) - count
+        if node.known[mount] <= 0:
+            del node.known[mount]
+            self.release(node)
+
+    def sweep(self) -> list[Key]:
+        """Forget the directories that the kernel does not know, and return their keys."""
+        returned = []
+        for node in list(self.by_number.values()):
+            if (listing := node.listing) and not node.known and (listing.asking is None or listing.asking.done):
+                for name in list(listing.children):
+                    self.unbind(node, name, tell=False)
+                node.listing, node.sure = None, False
+                returned.append(node.facts.key)
+            self.release(node)
+        return returned
+
+    def entry(self, call: Call, node: Node, lent: bool = True) -> bytes:
+        """Return the answer to a lookup.  Its attributes are not for keeping, since a recall could come too early."""
+        node.known[call.mount] = node.known.get(call.mount, 0) + 1
+        call.undo.append(partial(self.forget, call.mount, node, 1))
+        lasts = lent and not (stat.S_ISFIFO(node.facts.mode) and not node.ours)
+        return _ENTRY.pack(node.number, 0, fuse.FOR_EVER if lasts else 0, 0) + self.attributes(call.mount, node)
+
+    def attributes(self, mount: Mount, node: Node) -> bytes:
+        """Return a file's facts in the kernel's form."""
+        facts = node.facts
+        (atime, atime_ns), (mtime, mtime_ns) = divmod(facts.atime, 10**9), divmod(facts.mtime, 10**9)
+        ctime, ctime_ns = divmod(facts.ctime, 10**9)
+        # A user's namespace knows one owner, and the kernel would refuse to change the files of any other.
+        owner = self._own_ids if self._own_ids[0] else (facts.uid, facts.gid)
+        return _ATTRIBUTES.pack(
+            inode(mount, node.volume, facts.key[1]), facts.size, facts.blocks, atime, mtime, ctime, atime_ns, mtime_ns,
+            ctime_ns, facts.mode, facts.links, *owner, 0, 1 << 16, 0,
+        )  # fmt: skip
+
+
+def inode(mount: Mount, volume: int, number: int) -> int:
+    """Return home's inode number, but one that cannot collide for a volume that has no mount of its own here."""
+    return number if volume == mount.volume else number ^ (volume & 0x3FFFFF | 1 << 22) << 40
+
+
+def _lasting_name(facts: Facts) -> str:
+    return hashlib.blake2b(repr((facts.key, facts.stamp)).encode(), digest_size=16).hexdigest()

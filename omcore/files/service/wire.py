@@ -1,0 +1,375 @@
+"""The messages between a view and its server.  Decoding checks every bound.  They only gain fields, at their ends."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Iterator
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta
+
+BLOCK = 1 << 20
+MOST_FRAME = 8 << 20
+MOST_NAMES = 4096
+"""A larger directory is lent name by name."""
+SMALL, MOST_FETCHED = 256 << 10, 4 << 20
+NO_END = (1 << 63) - 1
+FENCED = errno.EKEYREVOKED
+GONE, ATTRIBUTES, CONTENT = range(3)
+NOT_LENT = -1
+"""As the kind of an entry: the name may have changed already."""
+
+Number = Annotated[int, Meta(ge=0, le=NO_END)]
+Wide = Annotated[int, Meta(ge=-NO_END - 1, le=NO_END)]
+Word = Annotated[int, Meta(ge=0, le=(1 << 31) - 1)]
+Id = Annotated[int, Meta(ge=-1, le=(1 << 32) - 2)]
+Name = Annotated[bytes, Meta(min_length=1, max_length=1024)]
+Names = Annotated[tuple[Name, ...], Meta(max_length=1 << 17)]
+Data = Annotated[bytes, Meta(max_length=BLOCK)]
+Key = tuple[int, int, int]
+"""Volume, inode and birth.  A volume is one of home's mounts, under a number that survives a reboot."""
+Stamp = tuple[int, int, int]
+
+
+class Message(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The compact form of all that travels."""
+
+
+class Facts(Message, frozen=True):
+    """What home says about a file."""
+
+    key: Key
+    mode: int
+    links: int
+    uid: int
+    gid: int
+    size: int
+    blocks: int
+    atime: int
+    mtime: int
+    ctime: int
+    may: int  # what access() allows
+    old: bool  # it has not changed of late
+    has_attributes: bool
+    target: bytes | None  # of a symbolic link that may be followed
+    lent: bool = False
+    watched: bool = False  # else changes are found only by their stamps
+
+    @property
+    def stamp(self) -> Stamp:
+        """What a change of the file changes."""
+        return self.size, self.mtime, self.ctime
+
+
+class Place(Message, frozen=True):
+    """A file, and the way to it if home holds no handle.  `path` is None if it has no name."""
+
+    key: Key
+    parent: Key | None
+    path: Annotated[tuple[Name, ...], Meta(max_length=4096)] | None
+
+
+class Entry(Message, frozen=True):
+    """A name in a directory.  Without `facts` nothing is lent about it."""
+
+    name: bytes
+    facts: Facts | None
+    inode: int = 0
+    kind: int = 0
+    position: int = 0  # home's own, of the next entry
+    data: bytes | None = None
+
+
+class Call(Message, frozen=True, tag=True):
+    """A request that may be repeated without harm."""
+
+
+class Change(Call, frozen=True):
+    """A request that changes a file, and needs a grant."""
+
+
+class Hello(Call, frozen=True):
+    """The first request of a session.  `before` names the last one."""
+
+    before: Annotated[bytes, Meta(max_length=16)]
+
+
+class Barrier(Call, frozen=True):
+    """Answered after all recalls of earlier changes; with `mounts`, by home's mount points."""
+
+    mounts: bool = False
+
+
+class List(Call, frozen=True):
+    """Borrows a directory: all of it unless it is large, and `also` these names."""
+
+    place: Place
+    also: Names = ()
+
+
+class Scan(Call, frozen=True):
+    """Reads some names of a directory without borrowing them."""
+
+    place: Place
+    position: Number
+
+
+class Look(Call, frozen=True):
+    """Borrows one name.  With `hold`, home can open the file for a moment even if it is replaced."""
+
+    place: Place
+    name: Name
+    hold: bool = False
+
+
+class Fetch(Call, frozen=True):
+    """Borrows some names of a directory, with the content of the small files among them."""
+
+    place: Place
+    names: Annotated[tuple[Name, ...], Meta(max_length=MOST_NAMES)]
+
+
+class Stat(Call, frozen=True):
+    """Asks for a file's facts."""
+
+    place: Place
+
+
+class Return(Call, frozen=True):
+    """Ends the loan of a directory."""
+
+    key: Key
+
+
+class Space(Call, frozen=True):
+    """Asks what statvfs() tells."""
+
+    place: Place
+
+
+class GetAttribute(Call, frozen=True):
+    """Reads an extended attribute, or lists them."""
+
+    place: Place
+    name: Name | None
+
+
+class Open(Call, frozen=True):
+    """Opens a file under a handle that the view has chosen.  Unless `by_key`, it must still have that name."""
+
+    place: Place
+    handle: Number
+    flags: Word
+    by_key: bool = False
+
+
+class Read(Call, frozen=True):
+    """Reads from an open file."""
+
+    handle: Number
+    offset: Number
+    size: Annotated[int, Meta(ge=0, le=BLOCK)]
+
+
+class Seek(Call, frozen=True):
+    """Finds the next data or hole."""
+
+    handle: Number
+    offset: Number
+    whence: Annotated[int, Meta(ge=3, le=4)]
+
+
+class Sync(Call, frozen=True):
+    """Calls fsync() on an open file or on a directory."""
+
+    what: Number | Place
+
+
+class Close(Call, frozen=True):
+    """Closes a handle."""
+
+    handle: Number
+
+
+class Lock(Call, frozen=True):
+    """Takes, releases or tests a lock without waiting.  `owner` is None for flock().
+
+    With `alone`, no other machine may have any lock on the file while this node uses it.
+    """
+
+    handle: Number
+    owner: int | None
+    kind: Annotated[int, Meta(ge=0, le=2)]
+    start: Number
+    end: Number
+    test: bool = False
+    alone: bool = False
+
+
+class Unlock(Call, frozen=True):
+    """Releases all that an owner has locked in a file."""
+
+    handle: Number
+    owner: int
+
+
+class OfferLocks(Call, frozen=True):
+    """Keeps the grant's locks on this volume for the next copy of its job."""
+
+
+class Secure(Change, frozen=True):
+    """Asks for a `Durable` about this volume."""
+
+
+class Create(Change, frozen=True):
+    """Opens a name with O_CREAT, or makes a file without a name."""
+
+    place: Place
+    name: Name | None
+    handle: Number
+    flags: Word
+    mode: Word
+    umask: Word
+
+
+class Make(Change, frozen=True):
+    """Makes a directory, a symbolic link, an empty file, a socket or a named pipe."""
+
+    place: Place
+    name: Name
+    mode: Word
+    umask: Word
+    target: Annotated[bytes, Meta(max_length=4096)] = b""
+
+
+class Link(Change, frozen=True):
+    """Gives `file` a further name."""
+
+    place: Place
+    name: Name
+    file: Place
+
+
+class Remove(Change, frozen=True):
+    """Removes a name."""
+
+    place: Place
+    name: Name
+    directory: bool
+
+
+class Rename(Change, frozen=True):
+    """Renames, perhaps with RENAME_NOREPLACE or RENAME_EXCHANGE."""
+
+    place: Place
+    name: Name
+    new_place: Place
+    new_name: Name
+    flags: Annotated[int, Meta(ge=0, le=2)]
+
+
+class Set(Change, frozen=True):
+    """Changes a file's attributes.  `times` are as for utimensat(), so that only home's clock stamps files."""
+
+    place: Place
+    handle: Number | None = None
+    mode: Word | None = None
+    owner: tuple[Id, Id] | None = None
+    size: Number | None = None
+    times: tuple[Wide, Word, Wide, Word] | None = None
+
+
+class SetAttribute(Change, frozen=True):
+    """Writes an extended attribute, or removes it."""
+
+    place: Place
+    name: Name
+    value: Data | None
+    flags: Annotated[int, Meta(ge=0, le=3)] = 0
+
+
+class Write(Change, frozen=True):
+    """Writes, or appends if there is no offset.  With `before`, only the bytes that differ from it are written."""
+
+    handle: Number
+    offset: Number | None
+    data: Data
+    before: Data | None = None
+
+
+class Allocate(Change, frozen=True):
+    """Calls fallocate()."""
+
+    handle: Number
+    mode: Word
+    offset: Number
+    size: Number
+
+
+class Request(Message, frozen=True):
+    """A call to the lane of a volume."""
+
+    serial: Number
+    volume: Number
+    grant: Annotated[str, Meta(max_length=64)]
+    call: (
+        Hello | Barrier | List | Scan | Look | Fetch | Stat | Return | Space | GetAttribute | Open | Read | Seek | Sync
+        | Close | Lock | Unlock | OfferLocks | Secure | Create | Make | Link | Remove | Rename | Set | SetAttribute
+        | Write | Allocate
+    )  # fmt: skip
+
+
+class Answer(Message, frozen=True, tag=True):
+    """The answer to a request.  `facts` are about its place or handle."""
+
+    serial: int = 0
+    error: int = 0
+    facts: Facts | None = None
+    entries: tuple[Entry, ...] = ()
+    complete: bool = False  # the entries are all that the directory has
+    data: bytes = b""
+    numbers: tuple[int, ...] = ()
+
+
+class Recall(Message, frozen=True, tag=True):
+    """Ends a loan: of a name in a directory, or of a file's attributes or content."""
+
+    what: int
+    key: Key
+    name: bytes = b""
+
+
+class Durable(Message, frozen=True, tag=True):
+    """The changes of a volume up to this request are on home's disk, or could not be written."""
+
+    volume: int
+    serial: int
+    error: int = 0
+
+
+News = Answer | Recall | Durable
+_encode = msgspec.msgpack.Encoder().encode
+
+
+def frame(message: Message) -> bytes:
+    """Return a message with its length before it."""
+    body = _encode(message)
+    return len(body).to_bytes(4, "big") + body
+
+
+def unframe(buffer: bytearray) -> Iterator[bytearray]:
+    """Remove and yield the complete messages at the start of `buffer`.  Raises ValueError for one that is too long."""
+    while len(buffer) >= 4:
+        if (end := 4 + int.from_bytes(buffer[:4], "big")) > MOST_FRAME:
+            raise ValueError("a message is too long")
+        if len(buffer) < end:
+            return
+        body = buffer[4:end]
+        del buffer[:end]
+        yield body
+
+
+def failure(number: int) -> OSError:
+    """Return the exception for an errno."""
+    return OSError(number, errno.errorcode.get(number, "error"))

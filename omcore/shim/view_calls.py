@@ -1,0 +1,160 @@
+"""What a shim and an engine ask of a node's view of a home's files; see `omcore.files.service`.
+
+A connection to the view's socket carries one call and its reply.  A view outlives updates, so these only gain fields.
+`grant` names the right of one copy of a job to change home's files.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import select
+import struct
+
+import msgspec
+
+from omcore.host.linux import syscalls
+
+MOST_BYTES, MOST_DESCRIPTORS = 8 << 20, 250
+_HEAD = struct.Struct(">I?")
+
+
+class Admit(msgspec.Struct, frozen=True, tag=True):
+    """Announces a grant, and how home is reached now.  `engine` can have a home whose port is `closed` call back."""
+
+    grant: str
+    host: str
+    port: int
+    key: bytes
+    engine: str = ""
+    closed: bool = False
+
+
+class Attach(msgspec.Struct, frozen=True, tag=True):
+    """Asks for a copy of the mounts.  The caller and its descendants change files under this grant from now on."""
+
+    grant: str
+
+
+class Barrier(msgspec.Struct, frozen=True, tag=True):
+    """Waits until the node's changes are at home, and home's changes show on the node."""
+
+    grant: str
+
+
+class AskStanding(msgspec.Struct, frozen=True, tag=True):
+    """Asks for the standing of a grant, without contacting home."""
+
+    grant: str
+
+
+class Prefetch(msgspec.Struct, frozen=True, tag=True):
+    """Brings these files into the cache.  The paths are absolute and pass no symbolic link."""
+
+    paths: tuple[bytes, ...]
+
+
+class OfferLocks(msgspec.Struct, frozen=True, tag=True):
+    """Has home keep the locks of a frozen job for its next copy."""
+
+    grant: str
+
+
+class Abandon(msgspec.Struct, frozen=True, tag=True):
+    """Ends every wait of a grant's processes with an error, refuses their changes, and lets the view forget it."""
+
+    grant: str
+
+
+ViewCall = Admit | Attach | Barrier | AskStanding | Prefetch | OfferLocks | Abandon
+
+
+class HeldLock(msgspec.Struct, frozen=True):
+    """A lock that home holds for a job.  Neither CRIU nor /proc shows it."""
+
+    pid: int  # who took it, by the node's numbers
+    path: bytes
+    inode: int
+    flock: bool  # else it was taken with fcntl()
+    owner: int  # equal for the ranges of one process, or of one open file
+    exclusive: bool
+    start: int
+    end: int  # the last byte
+
+
+class Standing(msgspec.Struct, frozen=True):
+    """How the work under one grant stands."""
+
+    late_error: str = ""  # a write has failed after write() had returned: the job must fail
+    lost: str = ""  # why the job must not continue; its requests fail already
+    stalled_s: float = 0.0  # how long its oldest request has waited for home
+    waiting: tuple[int, ...] = ()  # the threads that wait for home, by the node's numbers; they cannot be stopped
+    locks: tuple[HeldLock, ...] = ()
+
+
+class Counts(msgspec.Struct, frozen=True):
+    """What a view has done since its start, and what it holds."""
+
+    trips: int = 0  # round trips in series that somebody has waited for
+    requests: int = 0  # sent to home
+    fetched_bytes: int = 0
+    cached_bytes: int = 0
+    files: int = 0  # known to the view
+
+
+class Reply(msgspec.Struct, frozen=True):
+    """The reply to any call."""
+
+    error: int = 0
+    text: str = ""
+    standing: Standing = Standing()
+    counts: Counts = Counts()
+
+
+def send(fd: int, message: object, descriptors: list[int]) -> None:
+    """Write one message, and pass descriptors with it; raises OSError."""
+    body = msgspec.msgpack.encode(message)
+    data = memoryview(_HEAD.pack(len(body), bool(descriptors)) + body)
+    while data:
+        data = data[os.write(fd, data) :]
+    if descriptors:
+        syscalls.send_fds(fd, descriptors)
+
+
+def receive(fd: int, within_s: float | None) -> tuple[bytes, list[int]]:
+    """Read one message and its descriptors; raises OSError."""
+    size, passes = _HEAD.unpack(_exactly(fd, _HEAD.size, within_s))
+    if size > MOST_BYTES:
+        raise OSError(errno.EMSGSIZE, "the message is too long")
+    return _exactly(fd, size, within_s), syscalls.receive_fds(fd, MOST_DESCRIPTORS) if passes else []
+
+
+def _exactly(fd: int, size: int, within_s: float | None) -> bytes:
+    data, poll = b"", select.poll()
+    poll.register(fd, select.POLLIN)
+    while len(data) < size:
+        if not poll.poll(None if within_s is None else within_s * 1000):
+            raise TimeoutError(errno.ETIMEDOUT, "home does not answer")
+        if not (piece := os.read(fd, size - len(data))):
+            raise ConnectionResetError(errno.ECONNRESET, "the file service has ended")
+        data += piece
+    return data
+
+
+def exchange(socket: int, call: object, within_s: float | None, passed: list[int]) -> tuple[bytes, list[int]]:
+    """Make one call on the unix socket of which `socket` is an O_PATH descriptor; raises OSError."""
+    fd = syscalls.connect_to(f"/proc/self/fd/{socket}")
+    try:
+        send(fd, call, passed)
+        return receive(fd, within_s)
+    finally:
+        os.close(fd)
+
+
+def ask(socket: int, call: ViewCall, within_s: float | None) -> tuple[Reply, list[int]]:
+    """Call a view.  Raises ConnectionError if it is dead, TimeoutError, or the OSError with which it refuses."""
+    data, descriptors = exchange(socket, call, within_s, [])
+    reply = msgspec.msgpack.decode(data, type=Reply)
+    if reply.error:
+        raise OSError(reply.error, reply.text)
+    return reply, descriptors

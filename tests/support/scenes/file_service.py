@@ -1,0 +1,320 @@
+"""A home and its nodes with real mounts.  `python -m` runs scenes, as an ordinary user in namespaces of their own."""
+
+import contextlib
+import fcntl
+import json
+import mmap
+import os
+import signal
+import socket
+import sqlite3
+import subprocess
+import sys
+import time
+import traceback
+from pathlib import Path
+
+import pytest
+
+from omcore.files.service.control import FileServer, NodeView
+from omcore.files.service.process import SOCKET, ServerTask, ViewTask
+from omcore.host.linux import file_calls, syscalls
+from omcore.shim import view_calls
+
+BASE, YOUNG_S = Path("/var/tmp"), 0.2
+SERVER = FileServer(ServerTask(f"{BASE}/server", f"{BASE}/store", (f"{BASE}/keys",), YOUNG_S))
+SCENES = {}
+
+
+def scene(function):
+    SCENES[function.__name__] = function
+
+
+class Node:
+    def __init__(self, name, job="", cache_bytes=64 << 20, cache="", most_files=100_000):
+        self.job, self.root = job or name, f"/mnt/{name}"
+        self.door = SERVER.grant(self.job, (0, 1), name, BASE / f"lease-{name}", "127.0.0.1")
+        self.view = NodeView(
+            ViewTask(f"{BASE}/view-{name}", f"{BASE}/cache-{cache or name}", cache_bytes, self.door.door, most_files)
+        )
+        self.view.admit(self.door)
+        _, (mounts,) = view_calls.ask(os.open(self.view.socket, os.O_PATH), view_calls.Attach(self.door.grant), 10)
+        os.mkdir(self.root)
+        syscalls.attach_mounts(mounts, self.root)
+
+    def __call__(self, path):
+        return Path(f"{self.root}{path}")
+
+    def barrier(self):
+        return self.view.barrier(self.door.grant, 10)
+
+
+def age():
+    time.sleep(YOUNG_S * 1.2)
+
+
+def sh(text, where):
+    return subprocess.run(["sh", "-ec", text], cwd=where, capture_output=True, text=True, check=True).stdout
+
+
+def signal_server(number):
+    with socket.socket(socket.AF_UNIX) as caller:
+        caller.connect(f"{SERVER.task.place}/{SOCKET}")
+        os.kill(caller.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED), number)
+
+
+def is_locked(path):
+    with open(path) as file, contextlib.suppress(BlockingIOError):
+        return bool(fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB))
+    return True
+
+
+@scene
+def names_numbers_and_times_are_exact(home, a, b):
+    sh("echo 1 >f; ln f g; ln f h; rm h; mkdir d; ln -s ../f d/l; mv d e; touch -a f; echo 2 >x", a(home))
+    here, there = (home / "f").stat(), b(home / "e/l").stat()
+    assert (there.st_ino, there.st_nlink, there.st_mtime_ns) == (here.st_ino, 2, here.st_mtime_ns)
+    file_calls.rename(-100, bytes(a(home / "f")), -100, bytes(a(home / "x")), 2)
+    assert (a(home / "f").read_text(), sorted(os.listdir(b(home)))) == ("2\n", ["e", "f", "g", "x"])
+    with pytest.raises(FileExistsError):
+        b(home / "f").touch(exist_ok=False)
+
+
+@scene
+def a_barrier_shows_changes_of_old_files_also_through_a_later_link(home, a, b):
+    sh("mkdir d e; for f in 1 2 3; do echo old >d/$f; done", home)
+    age()
+    assert sh("cat d/*", a(home)) == "old\n" * 3
+    sh("ln d/1 e/1; echo new >e/1; echo new >n; mv n d/2; rm d/3; echo new >d/4", home)
+    a.barrier()
+    assert sh("cat d/*", a(home)) == "new\n" * 3
+
+
+@scene
+def old_files_cost_no_trip_and_a_new_one_three(home, a, b):
+    sh("for f in $(seq 40); do echo $f >$f.py; done", home)
+    age()
+    for most in (8, 0):
+        before = a.view.counts().trips
+        assert len(sh("cat *.py; ! test -e missing", a(home)).split()) == 40
+        assert a.view.counts().trips - before <= most, (a.view.counts().trips - before, most)
+    before = a.view.counts().trips
+    a(home / "new").write_text("1")
+    assert a.view.counts().trips - before <= 3
+
+
+@scene
+def open_files_and_directories_follow_renames(home, a, b):
+    (home / "run").mkdir()
+    (home / "run/big").write_bytes(data := os.urandom(5 << 20))
+    age()
+    directory = os.open(a(home / "run"), os.O_RDONLY)
+    with a(home / "run/big").open("rb") as file:
+        sh("rm run/big; mv run old; mkdir run", home)
+        a.barrier()
+        assert file.read() == data
+    os.close(os.open("result", os.O_CREAT | os.O_WRONLY, dir_fd=directory))
+    os.close(directory)
+    assert (home / "old/result").exists()
+
+
+@scene
+def a_running_program_survives_being_overwritten(home, a, b):
+    sh("cp /bin/sh sh", home)
+    job = subprocess.Popen([a(home / "sh"), "-c", "echo; read x; echo $((6*7))"], stdin=-1, stdout=-1)
+    job.stdout.readline()
+    sh("cp /bin/false sh", home)
+    a.barrier()
+    assert job.communicate(b"\n")[0] == b"42\n"
+    assert subprocess.call([a(home / "sh")]) == 1
+
+
+@scene
+def mapped_rows_from_two_nodes_are_all_kept(home, a, b):
+    (home / "f").write_bytes(bytes(4000))
+    with contextlib.ExitStack() as stack:
+        files = [stack.enter_context(node(home / "f").open("r+b")) for node in (a, b)]
+        maps = [stack.enter_context(mmap.mmap(file.fileno(), 0)) for file in files]
+        for row in range(100):
+            maps[row % 2][row * 40 : row * 40 + 40] = b"x" * 40
+        a.barrier(), b.barrier()
+        assert (home / "f").read_bytes() == b"x" * 4000
+
+
+WORK = """
+import fcntl, sqlite3
+with open("log", "a", 1) as log:
+    for lock in (fcntl.flock, fcntl.lockf) * 10:
+        with open(lock.__name__, "r+") as file:
+            lock(file, fcntl.LOCK_EX); n = int(file.read()); file.seek(0); file.write(str(n + 1)); file.flush()
+        log.write("a line\\n")
+for name in ("delete", "wal"):
+    for n in range(5):
+        db = sqlite3.connect(name, timeout=20); db.execute("insert into t values(1)"); db.commit(); db.close()
+"""
+
+
+@scene
+def appends_locks_and_sqlite_are_exact_on_three_machines(home, a, b):
+    sh("echo 0 >flock; echo 0 >lockf", home)
+    for mode in ("delete", "wal"):
+        with contextlib.closing(sqlite3.connect(home / mode)) as db:
+            db.executescript(f"pragma journal_mode={mode}; create table t(x)")
+    jobs = [subprocess.Popen([sys.executable, "-ISc", WORK], cwd=place) for place in (a(home), b(home), home)]
+    assert [job.wait() for job in jobs] == [0, 0, 0]
+    assert sh("cat flock; echo; cat lockf; echo; grep -cx 'a line' log", home).split() == ["30", "30", "60"]
+    for mode in ("delete", "wal"):
+        assert sqlite3.connect(home / mode).execute("select count(*) from t").fetchone() == (15,)
+
+
+@scene
+def a_lock_moves_without_a_gap(home, a, b):
+    source, destination = Node("source", "moving"), Node("destination", "moving")
+    with source(home / "f").open("w") as old, destination(home / "f").open() as new:
+        fcntl.flock(old, fcntl.LOCK_EX)
+        assert len(source.view.offer_locks(source.door.grant, 10).locks) == 1
+        old.close(), source.barrier()
+        assert is_locked(home / "f")
+        assert is_locked(a(home / "f"))
+        fcntl.flock(new, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        SERVER.settle_locks("moving")
+        assert is_locked(home / "f")
+    destination.barrier()
+    assert not is_locked(home / "f")
+
+
+@scene
+def a_late_error_is_recorded_for_its_job(home, a, b):
+    syscalls.mount("small", str(home), "tmpfs", 0, "size=64k")
+    node = Node("late")
+    assert "1" in sh("head -c 1M /dev/zero >f || echo 1", node(home))
+    assert "No space left" in node.barrier().late_error
+
+
+@scene
+def a_fenced_job_cannot_write(home, a, b):
+    node = Node("fenced")
+    SERVER.grant("another", (0, 1), "fenced", BASE / "lease-another", "127.0.0.1")
+    SERVER.fence("fenced", (0, 1))
+    with pytest.raises(OSError, match="Input/output"):
+        node(home / "f").touch()
+    assert (os.listdir(home), bool(node.barrier().lost)) == ([], True)
+
+
+@scene
+def hidden_keys_and_live_sockets_are_out_of_reach(home, a, b):
+    sh("mkdir keys; echo secret >keys/key", BASE)
+    assert os.listdir(a(BASE / "keys")) == os.listdir(a(BASE / "store")) == os.listdir(a("/proc")) == []
+    os.mkfifo(home / "pipe")
+    with socket.create_server(f"{home}/socket", family=socket.AF_UNIX):
+        for attempt in (a(BASE / "keys/key").read_text, a(home / "socket").unlink, a(home / "pipe").read_text):
+            with pytest.raises(OSError):
+                attempt()
+
+
+@scene
+def the_cache_is_bounded_and_damage_to_it_shows_nowhere(home, a, b):
+    sh("for f in $(seq 12); do head -c 1500000 /dev/urandom >$f; done", home)
+    age()
+    right, first = sh("cat * | cksum", home), Node("first", cache_bytes=8 << 20)
+    assert sh("cat * | cksum", first(home)) == right
+    blocks = list((BASE / "cache-first").glob("*.[01]"))
+    assert 0 < sum(block.stat().st_size for block in blocks) <= 8 << 20
+    for block in blocks:
+        block.write_bytes(bytes(block.stat().st_size))
+    assert sh("cat * | cksum", Node("second", cache="first")(home)) == right
+
+
+@scene
+def a_view_forgets_what_is_not_in_use_and_needs_no_watch(home, a, b):
+    sh("for d in $(seq 30); do mkdir $d; (cd $d; touch $(seq 100)); done; mkdir big; cd big; touch $(seq 4200)", home)
+    age()
+    limit = Path("/proc/sys/user/max_inotify_watches")
+    before = limit.read_text()
+    limit.write_text("0")
+    try:
+        node = Node("small", most_files=500)
+        assert len(sh("find [0-9]* -type f -size 0", node(home)).split()) == 3000
+        assert node.view.counts().files < 2000
+        assert len(set(os.listdir(node(home / "big")))) == 4200
+        assert node(home / "1/1").read_text() == ""
+        (home / "1/1").write_text("new")
+        node.barrier()
+        assert node(home / "1/1").read_text() == "new"
+    finally:
+        limit.write_text(before)
+
+
+@scene
+def holes_deleted_files_and_git_work(home, a, b):
+    sh("truncate -s 64M sparse; echo x >>sparse; fallocate -l 1M room", a(home))
+    assert sh("tar -cSf - sparse | wc -c; du -k room", b(home)) == sh("tar -cSf - sparse | wc -c; du -k room", home)
+    with a(home / "deleted").open("w+b", 0) as file:
+        a(home / "deleted").unlink()
+        file.write(b"ab")
+        assert (os.pread(file.fileno(), 9, 0), os.fstat(file.fileno()).st_nlink) == (b"ab", 0)
+    git = "git init -q .; seq 9 >a; git add a; git -c user.name=a -c user.email=a@b commit -qm a; git gc -q; git fsck"
+    sh(f"mkdir repository; cd repository; {git}", a(home))
+    assert sh("git show HEAD:a", b(home / "repository")) == sh("seq 9", home)
+
+
+@scene
+def a_waiting_process_can_be_killed(home, a, b):
+    job = subprocess.Popen(["sh", "-c", "echo; read x; : >f"], cwd=a(home), stdin=-1, stdout=-1)
+    job.stdout.readline()
+    signal_server(signal.SIGSTOP)
+    try:
+        job.stdin.close()
+        while job.pid not in a.view.standing(a.door.grant).waiting:
+            assert job.poll() is None
+        job.kill()
+        assert job.wait(3) == -signal.SIGKILL
+    finally:
+        signal_server(signal.SIGCONT)
+
+
+@scene
+def a_new_server_continues_unless_a_crash_may_have_lost_a_write(home, a, b):
+    writer, reader = Node("writer"), Node("reader")
+    (home / "input").write_text("old")
+    assert reader(home / "input").read_text() == "old"
+    script = "exec 3>out; printf 1 >&3; echo; read x; printf 2 >&3"
+    job = subprocess.Popen(["sh", "-c", script], cwd=writer(home), stdin=-1, stdout=-1)
+    job.stdout.readline(), writer.barrier(), signal_server(signal.SIGKILL)
+    (home / "input").write_text("new")
+    job.stdin.close(), SERVER.review(), reader.barrier(), job.wait()
+    assert ((home / "out").read_text(), reader(home / "input").read_text()) == ("12", "new")
+    assert not writer.barrier().lost
+    signal_server(signal.SIGKILL)
+    (home / "boot").write_text("another boot")
+    syscalls.mount(str(home / "boot"), "/proc/sys/kernel/random/boot_id", flags=syscalls.MS_BIND)
+    SERVER.review()
+    assert ("crashed" in writer.barrier().lost, reader.barrier().lost) == (True, "")
+
+
+def main(names):
+    uid, gid = os.getuid(), os.getgid()
+    syscalls.unshare(syscalls.CLONE_NEWUSER | syscalls.CLONE_NEWNS | syscalls.CLONE_NEWPID)
+    for name, text in (("setgroups", "deny"), ("uid_map", f"{uid} {uid} 1"), ("gid_map", f"{gid} {gid} 1")):
+        Path("/proc/self", name).write_text(text)
+    if os.fork():
+        os.wait()
+        return
+    syscalls.mount("proc", "/proc", "proc", syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC)
+    for place in ("/mnt", BASE):
+        syscalls.mount("scenes", str(place), "tmpfs")
+    signal.signal(signal.SIGALRM, lambda *_: os._exit(1))
+    nodes = Node("a"), Node("b")
+    for name in names or SCENES:
+        signal.alarm(20)
+        (home := BASE / name).mkdir()
+        try:
+            SCENES[name](home, *nodes)
+            trouble = "".join(log.read_text() for log in BASE.glob("*/log") if log.parent.name not in SCENES)
+        except BaseException:
+            trouble = traceback.format_exc() + "".join(log.read_text()[-1500:] for log in BASE.glob("[sv]*/log"))
+        print(json.dumps([name, trouble]), flush=True)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])
