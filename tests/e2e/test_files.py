@@ -176,9 +176,9 @@ def test_while_home_cannot_be_reached_its_files_wait(cluster: Cluster, served: s
 
 
 def helpers_end(cluster: Cluster, node: str) -> None:
-    """What served and mounted home's files goes by itself."""
+    """What has served home's files goes by itself.  A view stays for a minute, for the next job."""
     deadline = time.monotonic() + 30
-    while left := cluster.on(node, "sh", "-c", "pgrep -a 'sshfs|sftp-server'; pgrep -af '[c]hannel_worker'").stdout:
+    while left := cluster.on(node, "sh", "-c", "pgrep -ax --ns $$ --nslist net omview-files").stdout:
         assert time.monotonic() < deadline, left
 
 

@@ -192,13 +192,17 @@ def a_late_error_is_recorded_for_its_job(home, a, b):
 
 
 @scene
-def a_fenced_job_cannot_write(home, a, b):
+def a_fenced_job_cannot_write_and_loses_its_locks(home, a, b):
     node = Node("fenced")
     SERVER.grant("another", (0, 1), "fenced", BASE / "lease-another", "127.0.0.1")
-    SERVER.fence("fenced", (0, 1))
+    (home / "lock").touch()
+    with node(home / "lock").open() as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        SERVER.fence("fenced", (0, 1))
+        assert not is_locked(home / "lock")
     with pytest.raises(OSError, match="Input/output"):
         node(home / "f").touch()
-    assert (os.listdir(home), bool(node.barrier().lost)) == ([], True)
+    assert (os.listdir(home), bool(node.barrier().lost)) == (["lock"], True)
 
 
 @scene

@@ -391,6 +391,15 @@ async def homes_files() -> None:
                 assert (place / "log").read_text() == "".join(f"{n + 1}\n" for n in range(hop + 1))
             job.eof()
             assert await job.sink.status() == 8
+            await here.start_file_server()
+            job = await here.start(["flock", str(place / "lock"), "sh", "-c", "echo done; read x"])
+            await job.sink.until(functools.partial(_said, job, 1))
+            refused = ""
+            try:
+                await job.hop()
+            except Exception as error:
+                refused = str(error)
+            assert "holds a lock" in refused, refused
     finally:
         shutil.rmtree(place)
 

@@ -29,12 +29,12 @@ _PAGE, _MOST_RUNS = 4096, 64
 _RUN = re.compile(rb"[^\0]+")
 
 
-class Opened(msgspec.Struct, frozen=True):
+class Opened(msgspec.Struct):
     """A file that a node has open."""
 
     file: Handle
     item: Item
-    grant: str
+    grant: str  # with whose end it is closed
 
 
 class Operations:
@@ -309,6 +309,7 @@ class Operations:
             case wire.Seek():
                 return Answer(numbers=(os.lseek(file.fd, call.offset, call.whence),))
             case wire.Lock():
+                self.opened[peer, call.handle].grant = request.grant  # also a file that is only read can carry a lock
                 numbers = self._locks.lock(peer, file, call, request.grant, job)
                 self._loans.drain()  # all that the last holder has done
                 return Answer(facts=self._facts(peer, file), numbers=numbers)
