@@ -22,7 +22,8 @@ from omcore.host.linux import file_calls, syscalls
 from omcore.shim import view_calls
 
 BASE, YOUNG_S = Path("/var/tmp"), 0.2
-SERVER = FileServer(ServerTask(f"{BASE}/server", f"{BASE}/store", (f"{BASE}/keys",), YOUNG_S))
+SERVER = FileServer(ServerTask(f"{BASE}/server", f"{BASE}/store", (f"{BASE}/keys", "/mnt"), YOUNG_S))
+"""It hides the nodes' mounts, which a real home does not have: each node would mount all earlier ones."""
 SCENES = {}
 
 

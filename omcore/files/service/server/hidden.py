@@ -17,7 +17,7 @@ from omcore.host.linux import file_calls, procfs
 
 Identity = tuple[int, int]
 _OWN = ("/proc", "/sys", "/dev", "/run")  # a pod has its own
-_OF_THE_KERNEL = ("proc", "sysfs", "devtmpfs", "devpts", "cgroup", "cgroup2", "debugfs", "tracefs", "bpf", "nsfs")
+_OF_THE_KERNEL = tuple("proc sysfs devtmpfs devpts cgroup cgroup2 debugfs tracefs bpf nsfs".split())
 _LOCAL = ("ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "bcachefs", "tmpfs", "overlay", "squashfs", "erofs")
 
 

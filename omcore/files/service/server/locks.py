@@ -83,7 +83,7 @@ class Holder:
         self.fd, self.grant = fd, grant
         self.handles: set[int] = set()
 
-    def replace(self, fd: int) -> None:
+    def take(self, fd: int) -> None:
         os.close(self.fd)
         self.fd = fd
 
@@ -141,7 +141,7 @@ class Locks:
         except BlockingIOError:
             if locked.guard or call.kind != fcntl.F_WRLCK:
                 raise
-            holder.replace(self._escrow.claim(job, file.identity, False, call.start, call.end))
+            holder.take(self._escrow.claim(job, file.identity, False, call.start, call.end))
         return ()
 
     def _flock(self, locked: LockedFile, file: Handle, call: Lock, grant: str, job: str) -> None:
@@ -153,7 +153,7 @@ class Locks:
         except BlockingIOError:
             if call.kind != fcntl.F_WRLCK:
                 raise
-            holder.replace(self._escrow.claim(job, file.identity, True, 0, NO_END))
+            holder.take(self._escrow.claim(job, file.identity, True, 0, NO_END))
 
     def _guard(self, locked: LockedFile, file: Handle, grant: str, job: str) -> None:
         if locked.guard is None:
@@ -163,7 +163,7 @@ class Locks:
                 try:
                     _apply(guard.fd, fcntl.F_WRLCK, 0, NO_END)
                 except BlockingIOError:
-                    guard.replace(self._escrow.claim(job, file.identity, False, 0, NO_END))
+                    guard.take(self._escrow.claim(job, file.identity, False, 0, NO_END))
                 locked.stand_in, locked.guard = os.memfd_create("locks"), guard
                 unless_taken.pop_all()
 
@@ -231,4 +231,4 @@ def _widen(holder: Holder, source: int) -> None:
     fd = _reopen(source, os.O_RDWR)
     for _, kind, start, end in held:
         _apply(fd, kind, start, end)
-    holder.replace(fd)
+    holder.take(fd)
