@@ -7,7 +7,7 @@ import pwd
 import socket
 
 from omcore.common.paths import Paths
-from omcore.errors import PodError
+from omcore.errors import PodError, RemoteProtocolError
 from omcore.files.service.control import FileServer, NodeView
 from omcore.files.service.doors import handover_address
 from omcore.files.service.process import ServerTask, ViewTask
@@ -31,6 +31,12 @@ def mount_checks(criu: Criu | None) -> tuple[Check, ...]:
         text = "The CRIU of this node is the system's, which is not seen from home's files"
         checks.append(Check.refusal("criu_system", text, "Run there: omview doctor --fix"))
     return tuple(checks)
+
+
+def check_door(door: HomeDoor) -> None:
+    """Raise `RemoteProtocolError` unless the endpoint that a home has sent is well-formed."""
+    if len(door.door) != 16 or len(door.key) != 32 or not 0 < door.port < 65536:
+        raise RemoteProtocolError("invalid endpoint for home's files")
 
 
 def file_server(paths: Paths, masks: tuple[str, ...]) -> FileServer:

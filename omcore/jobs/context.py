@@ -34,6 +34,7 @@ from omcore.pods.control.pod import Scratch
 from omcore.pods.control.spawn import PodForkServer
 from omcore.pods.home_network.relays import Relays
 from omcore.preflight.compatibility import this_machine
+from omcore.protocol.messages import OfferHome
 from omcore.runtime.context import Context
 from omcore.transfer.dial_direction import Ways
 from omcore.transfer.transfers import Transfers
@@ -67,6 +68,10 @@ class JobEvents(Protocol):
         """Store the lease, if any, of a job that is to move to `runner` or to restart there; raises `PodError`."""
         ...
 
+    async def serve_files(self, job: JobId, runner: NodeId) -> HomeDoor:
+        """Serve this home's files to a job that is to start on `runner`; raises `OmError`."""
+        ...
+
     # of a copy on this node
 
     async def cover(self, job: JobId, home: NodeId, directory: Path) -> None:
@@ -81,8 +86,12 @@ class JobEvents(Protocol):
         """Admit a job that moves here, and return its account (None: the engine's).  Raises `Refused`."""
         ...
 
-    def home_endpoint(self, job: JobId, token: bytes) -> HomeDoor:
-        """Return the endpoint for home's files that a move's token refers to; raises `Refused`."""
+    def home_offer(self, job: JobId, token: bytes) -> OfferHome:
+        """Return the offer of home's files that a move's token refers to; raises `Refused`."""
+        ...
+
+    def mounts_home(self) -> None:
+        """Prepare for a pod whose root is its home's file system: that home may have to connect to this node."""
         ...
 
     async def unpack(self, parcel: bytes, account: Account | None) -> PodFiles:

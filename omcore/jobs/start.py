@@ -24,6 +24,7 @@ from omcore.errors import (
     UsageError,
 )
 from omcore.files import scratch
+from omcore.files.home_mount import check_door, mount_checks
 from omcore.host.linux.user_name import user_name
 from omcore.jobs.addresses import candidates
 from omcore.jobs.checkpoint_options import check_checkpoints
@@ -34,7 +35,7 @@ from omcore.jobs.info import About, checked_about
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.names import checked_name
 from omcore.jobs.network_options import NetworkOptions, network_options_for
-from omcore.jobs.ownership import account_for, check_request, keep_cgroups
+from omcore.jobs.ownership import account_for, check_policy, check_request, keep_cgroups
 from omcore.jobs.processors import mode_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.reservations import Reservations
@@ -51,6 +52,7 @@ from omcore.runtime.handlers import Handlers
 from omcore.types import (
     Account,
     Actor,
+    HomeDoor,
     JobId,
     JobWishes,
     NodeId,
@@ -251,7 +253,8 @@ class JobStarter:
                 await self._start_here(home.id, spec, runner, token, account)
             else:
                 places = await asyncio.to_thread(scratch.places)
-                launch = Launch(home.id, token, spec, actor, pack(home.about(to=runner)), places)
+                door = await self._jobs.events.serve_files(home.id, runner) if spec.files == "home" else None
+                launch = Launch(home.id, token, spec, actor, pack(home.about(to=runner)), places, door)
                 await self._launch_at(home, runner, launch)
         except PeerUnreachable as error:
             # The job may be running.  Its runner is asked later, and confirms or denies it.
@@ -376,19 +379,33 @@ class JobStarter:
         async with contextlib.AsyncExitStack() as undo:
             self._jobs.new_copy(launch.job, undo)
             account = account_for(self._jobs, sender, launch.actor)
+            if launch.home or launch.spec.files == "home":
+                self._expect_mount(launch.home)
             # On a system engine the shim checks this as the user, so that hidden directories are not revealed.
-            if not self._jobs.permissions.system and not await asyncio.to_thread(_is_directory, launch.spec.cwd):
+            elif not self._jobs.permissions.system and not await asyncio.to_thread(_is_directory, launch.spec.cwd):
                 directory = clean(launch.spec.cwd, 300)
                 raise UsageError(f"{name} has no directory {directory}.", missing=directory)
             about = checked_about(unpack(launch.about, About)) if launch.about else About()
             try:
                 self._jobs.records.write_about(launch.job, replace(about, noted=time.time()))
-                self._jobs.records.write_files(launch.job, PodFiles(apart=_apart(launch)))
+                self._jobs.records.write_files(launch.job, PodFiles(home=launch.home, apart=_apart(launch)))
             except OSError as error:
                 raise PodError(f"The job cannot be recorded on {name}: {error.strerror}.") from error
             undo.pop_all()
         pid = await self._start_here(launch.job, launch.spec, sender, launch.token, account)
         return Launched(pid)
+
+    def _expect_mount(self, door: HomeDoor | None) -> None:
+        """Prepare for a guest that starts on its home's files; raises `OmError`."""
+        name = self._context.info.name
+        check_policy(self._jobs, "home")
+        if door is None:
+            raise Refused(f"Home's files were not offered to {name}.", "Start the job again.")
+        check_door(door)
+        for check in mount_checks(self._jobs.criu):
+            text = f"A job with --files home cannot start on {name}. {check.text}."
+            raise Refused(text, check.hint, code=check.error_code)
+        self._jobs.events.mounts_home()
 
 
 def _proves_no_start(error: OmError) -> bool:
@@ -413,6 +430,8 @@ def _is_directory(path: str) -> bool:
 def _apart(launch: Launch) -> tuple[str, ...]:
     """Return the job's private scratch directories: not those with its cwd or an existing file it names."""
     named = [launch.spec.cwd, *(word for word in launch.spec.command if word.startswith("/") and os.path.lexists(word))]
+    if launch.home is not None:  # a file of this node says nothing about the job's, and /tmp is home's
+        return tuple(place for place in scratch.apart(launch.places) if place.startswith("/dev/"))
     return tuple(place for place in scratch.apart(launch.places) if place not in map(scratch.place_below, named))
 
 

@@ -27,10 +27,11 @@ from omcore.jobs.info import About
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
 from omcore.jobs.waiting import until
+from omcore.moves.driver.migrate import Migrator
 from omcore.protocol import messages
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Kept, Manifest, Said, Serial
-from omcore.protocol.requests import Restore
+from omcore.protocol.requests import Migrate, Restore
 from omcore.runtime.context import Context
 from omcore.types import NodeId, RestorePlan, replace
 from omcore.types.input_mark import InputMark
@@ -81,14 +82,26 @@ def _is_ruled_out(job: Protected, node: NodeId) -> bool:
 class Restarter:
     """Restarts the jobs whose home is here."""
 
-    def __init__(self, jobs: Jobs, settings: JobSettings, keeper: Keeper) -> None:
+    def __init__(self, jobs: Jobs, settings: JobSettings, keeper: Keeper, migrator: Migrator) -> None:
         self._jobs = jobs
         self._context = jobs.context
         self._settings = settings
         self._keeper = keeper
+        self._migrator = migrator
 
     async def restart(self, job: Protected, request: Restore, unasked: bool = False) -> RestorePlan:
         """Restart a lost job from a checkpoint; on `OmError` the job and its checkpoints are unchanged."""
+        wanted = self._context.cluster.find(request.on) if request.on not in ("", "home") else None
+        plan = await self._restart_from_best(job, request, unasked)
+        if request.dry or wanted in (None, job.home.runner):
+            return plan
+        try:  # it works on its home's files, and so has resumed there
+            moved = await self._migrator.migrate(Migrate(job.home.id, request.on, files="home"))
+        except OmError as error:
+            return replace(plan, text=f"{plan.text} It has not moved: {error.text} {error.hint}".rstrip())
+        return replace(plan, text=f"{plan.text} It has moved to {moved.dest}.")
+
+    async def _restart_from_best(self, job: Protected, request: Restore, unasked: bool) -> RestorePlan:
         name = job.home.meta.name
         if job.restarting:
             raise Refused(f"{name} is being restored already.", "See: omview jobs")
@@ -207,6 +220,9 @@ class Restarter:
 
     def _candidates(self, job: Protected, request: Restore, manifest: Manifest, survey: verdict.Survey) -> list[NodeId]:
         context, home = self._context, job.home
+        if home.meta.files == "home" or "/" in manifest.volumes:  # any other node would give it its own files
+            nearest = (context.me,) if request.on == "home" else (manifest.disk, context.me)
+            return [node for node in dict.fromkeys(nearest) if node in survey]
         if request.on:
             node = context.me if request.on == "home" else context.cluster.find(request.on)
             self._settings.refuse_unwished(home, node, False)

@@ -47,7 +47,7 @@ class Supervisor:
         self.saver = Saver(jobs, preflight, keeper)
         self.restorer = Restorer(jobs, keeper)
         self.taker = Taker(jobs, settings, migrator, keeper)
-        self.restarter = Restarter(jobs, settings, keeper)
+        self.restarter = Restarter(jobs, settings, keeper, migrator)
         self.heir = KeeperTakeover(jobs, settings, keeper)
         self._sweep_at = self._context.now() + 60.0
 

@@ -69,6 +69,7 @@ from omcore.pods.control.pod import Scratch
 from omcore.protocol.messages import (
     AskOwner,
     NotOwner,
+    OfferHome,
     Owner,
     PieceOut,
     Progressed,
@@ -447,9 +448,14 @@ class JobManager:
     def arriving(self, home: NodeId, prepare: handoff.Prepare, terms: MoveTerms) -> Account | None:
         return self.reservations.admit_move(home, prepare, terms)
 
-    def home_endpoint(self, job: JobId, token: bytes) -> HomeDoor:
-        self.reverse_connections.listen()
+    async def serve_files(self, job: JobId, runner: NodeId) -> HomeDoor:
+        return await self.home_files.serve_start(self.homes[job], runner)
+
+    def home_offer(self, job: JobId, token: bytes) -> OfferHome:
         return self.shipping.offered(job, token)
+
+    def mounts_home(self) -> None:
+        self.reverse_connections.listen()
 
     async def unpack(self, parcel: bytes, account: Account | None) -> PodFiles:
         return await self.shipping.unpack(parcel, account)

@@ -42,7 +42,7 @@ def end_of_suspended(reason: str) -> End:
 def farewell(end: End, runner: str) -> str:
     """Return why the job's terminal gets no more output, or "" if the job ended normally."""
     if end.how not in (How.LOST, How.DROPPED, How.SUPERSEDED):
-        return end.text if end.status == SAVED_STATUS or end.cause == "memory" else ""
+        return end.text if end.status == SAVED_STATUS or end.cause in ("memory", "write") else ""
     if end.how is How.SUPERSEDED:
         return f"{runner} has taken it over while this node was away, and runs it now"
     text = end.text.replace(ITS_NODE, runner)

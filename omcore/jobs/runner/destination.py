@@ -18,6 +18,7 @@ from omcore.handoff.records import Epoch
 from omcore.host.criu import code_of
 from omcore.jobs.context import JobContext
 from omcore.jobs.move_terms import MoveTerms, terms_of
+from omcore.jobs.runner.home_view import HomeView
 from omcore.jobs.runner.interfaces import JobCopy
 from omcore.jobs.runner.move_steps import failure_of
 from omcore.jobs.runner.source import await_reason, holds_what_others_wait_for
@@ -105,7 +106,7 @@ class Destination:
             )
             # Let both finish even if one fails: only what has been created can be cleaned up.
             pod, address = await asyncio.gather(
-                self._copy.pods.create(action.pod),
+                self._create_pod(action.pod, terms),
                 receiver.listen(),
                 return_exceptions=True,
             )
@@ -138,6 +139,14 @@ class Destination:
             locks = holds_what_others_wait_for(self._jobs.records.images(self._copy.id, action.pod))
             self._copy.feed(inputs.StreamSealed(action.session, locks, lazy or streamed))
 
+    async def _create_pod(self, epoch: Epoch, terms: MoveTerms) -> Pod:
+        """Create the pod, and fetch those of home's files that the restore will open, while the job still runs."""
+        paths = self._jobs.events.home_offer(self._copy.id, terms.home).paths if terms.home else ()
+        pod = await self._copy.pods.create(epoch)
+        if paths and (view := HomeView.of(self._jobs, self._copy.id)):
+            await view.prefetch(paths)
+        return pod
+
     def _free_bytes(self) -> int:
         return max(0, self._jobs.free_now() + self._jobs.host.active_cache() - POD_BYTES)
 
@@ -160,7 +169,8 @@ class Destination:
         """Return where the shipped files, or home's, must appear in each pod of the job on this node."""
         files = PodFiles()
         if terms.home:
-            files = PodFiles(home=self._jobs.events.home_endpoint(self._copy.id, terms.home))
+            self._jobs.events.mounts_home()
+            files = PodFiles(home=self._jobs.events.home_offer(self._copy.id, terms.home).door)
         elif terms.parcel:
             files = await self._jobs.events.unpack(terms.parcel, account)
         if terms.scratch:

@@ -9,6 +9,7 @@ from omcore.common.text import clean
 from omcore.handoff.records import End, How
 from omcore.pods.control.events import Ended
 from omcore.protocol.frames import STREAMS
+from omcore.shim.view_calls import Standing
 
 OUT_OF_MEMORY = {
     -signal.SIGKILL: "the kernel of {} killed it for lack of memory",
@@ -27,6 +28,7 @@ class Ending:
         self.notice = ""  # shown on its terminal
         self.killed = False  # the user has sent SIGKILL, so no failed attempt is repeated
         self.out_of_memory = ""  # one of `OUT_OF_MEMORY`, if the kernel has ended the job
+        self.at_home = Standing()  # how its work on home's files has ended
         self.hurry = asyncio.Event()  # set to stop waiting
         self.signals = 0  # the number of the last signal that came when no process was left to take it
 
@@ -45,14 +47,16 @@ class Ending:
         totals = tuple(event.totals.get(stream, 0) for stream in STREAMS)
         if event.lost:
             return End(How.LOST, 255, totals, "the node it came from was lost before all of its memory was here")
-        how = How.KILLED if event.status < 0 else How.EXITED
+        if self.at_home.lost and not (self.killed or farewell or cause):
+            return End(How.LOST, 255, totals, self.at_home.lost, task=event.task)
+        how, late_error = How.KILLED if event.status < 0 else How.EXITED, self.at_home.late_error
         return End(
             how,
-            event.status,
+            event.status or int(bool(late_error or self.at_home.lost)),
             totals,
-            "; ".join(filter(None, (self.out_of_memory, farewell))),
+            "; ".join(filter(None, (self.out_of_memory, late_error, farewell))),
             task=event.task,
-            cause=cause or ("memory" if self.out_of_memory else ""),
+            cause=cause or ("memory" if self.out_of_memory else "write" if late_error else ""),
             of_files=self.in_farewell,
             killed=clean(killed, 100),
         )

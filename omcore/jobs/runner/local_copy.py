@@ -29,11 +29,12 @@ from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.destination import RESTORE_S, Destination
 from omcore.jobs.runner.ending import OUT_OF_MEMORY, Ending
 from omcore.jobs.runner.frozen_check import SecondLook
+from omcore.jobs.runner.home_view import HomeView
 from omcore.jobs.runner.interfaces import Part
 from omcore.jobs.runner.move_steps import Failed, MoveSteps
 from omcore.jobs.runner.network import RunnerNetwork
 from omcore.jobs.runner.pod_options import PodOptions
-from omcore.jobs.runner.series import start_next
+from omcore.jobs.runner.series import report_task, start_next
 from omcore.jobs.runner.source import Source
 from omcore.jobs.runner.streams import RunnerStreams
 from omcore.pods.control.events import (
@@ -517,7 +518,8 @@ class LocalCopy:
             case Piece():
                 self._context.post(record.authority, PieceOut(self.id, event.data))
             case TaskSucceeded():
-                self._context.post(record.authority, TaskDone(self.id, event.task, event.out, event.err))
+                result = TaskDone(self.id, event.task, event.out, event.err)
+                self._context.spawn(report_task(self._jobs, record.authority, result))
             case Taken() | SignalTaken():
                 self.streams.say_runner()
             case MissesInstruction():
@@ -538,20 +540,26 @@ class LocalCopy:
                 self.streams.closes(event)
 
     def _ended(self, record: Record, event: Ended) -> None:
-        """Report the job's end, once its scratch files are home."""
+        """Report the job's end, once its files are home."""
         unexplained = record.end is None and not (self.ending.killed or self.farewell or self.cause)
         if unexplained and event.status in OUT_OF_MEMORY and self._jobs.memory_kills.lately(self._context.now()):
             self.ending.out_of_memory = OUT_OF_MEMORY[event.status].format(self._context.info.name)
-        if record.end is not None or not self._jobs.records.files(self.id).apart:
+        files = self._jobs.records.files(self.id)
+        if record.end is not None or not (files.apart or files.home):
             self.feed(inputs.JobExited(record.pod, self._end(event)))
         elif record.pod not in self._last:
             self._last[record.pod] = self._context.spawn(self._bring_home(record.pod, event))
 
     async def _bring_home(self, epoch: Epoch, event: Ended) -> None:
         self.ending.waits = True
-        await self._jobs.events.bring_home(self.id, epoch)
+        if view := HomeView.of(self._jobs, self.id):
+            self.ending.at_home = await view.last_barrier(self.pod.shim_pid if self.pod else 0, self.ending.hurry)
+        if self._jobs.records.files(self.id).apart:
+            await self._jobs.events.bring_home(self.id, epoch)
         self.ending.waits = False
         self.feed(inputs.JobExited(epoch, self._end(event)))
+        if view and self.record and self.record.end:
+            await view.forget()
 
     def _end(self, event: Ended) -> End:
         family = self.pod.counters.family if self.pod else None

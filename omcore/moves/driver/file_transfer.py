@@ -20,6 +20,7 @@ from omcore.errors import IN_A_MOMENT, TRANSIENT, NotMovable, OmError, Refused, 
 from omcore.files import arrivals
 from omcore.files.arrivals import IncomingFiles, Parcel, StoreSpec
 from omcore.files.checksums import sum_files
+from omcore.files.home_mount import check_door
 from omcore.files.parcel import MAX_BYTES, check_parcel, parcel_bytes, parcel_digest
 from omcore.jobs.ownership import account_for, check_policy
 from omcore.jobs.registry import Jobs
@@ -36,7 +37,7 @@ from omcore.protocol.messages import (
 )
 from omcore.runtime.handlers import Handlers
 from omcore.transfer.stream import ImageReceiver, ImageSender
-from omcore.types import Account, HomeDoor, JobId, NodeId, ShippedFile, replace
+from omcore.types import Account, JobId, NodeId, ShippedFile, replace
 
 log = logging.getLogger(__name__)
 
@@ -70,7 +71,7 @@ class FileTransfer:
         arrivals.tidy(self._store_spec(None))
         self._parcels: OrderedDict[tuple[bytes, int], Parcel] = OrderedDict()  # by digest and owner
         self._coming: OrderedDict[tuple[NodeId, JobId], _Transfer] = OrderedDict()
-        self._offers: OrderedDict[bytes, tuple[JobId, HomeDoor]] = OrderedDict()
+        self._offers: OrderedDict[bytes, OfferHome] = OrderedDict()
         self._going: OrderedDict[bytes, _Transfer] = OrderedDict()
 
     def handlers(self) -> Handlers:
@@ -105,22 +106,17 @@ class FileTransfer:
     def _offer(self, _: NodeId, offer: OfferHome) -> None:
         """Store the address and key of a home's file server until the move that uses it arrives."""
         check_policy(self._jobs, "home")
-        endpoint = offer.door
-        if (
-            len(offer.token) != 16
-            or len(endpoint.door) != 16
-            or len(endpoint.key) != 32
-            or not 0 < endpoint.port < 65536
-        ):
+        check_door(offer.door)
+        if len(offer.token) != 16:
             raise RemoteProtocolError("invalid endpoint for home's files")
-        _remember(self._offers, offer.token, (offer.job, endpoint))
+        _remember(self._offers, offer.token, offer)
 
-    def offered(self, job: JobId, token: bytes) -> HomeDoor:
-        """Return the address and key of the home's file server that a move's token refers to; raises `Refused`."""
-        whose, endpoint = self._offers.get(token, (None, None))
-        if whose != job or endpoint is None:
+    def offered(self, job: JobId, token: bytes) -> OfferHome:
+        """Return the offer of home's files that a move's token refers to; raises `Refused`."""
+        offer = self._offers.get(token)
+        if offer is None or offer.job != job:
             raise Refused("its home's files were not offered", "Move it again: the engine was restarted meanwhile.")
-        return endpoint
+        return offer
 
     async def _take(self, sender: NodeId, question: TakeFiles) -> FilesDoor:
         account = account_for(self._jobs, sender, question.actor, question.job)

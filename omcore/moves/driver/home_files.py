@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import secrets
 from pathlib import Path
 
@@ -20,7 +21,7 @@ from omcore.jobs.registry import Jobs
 from omcore.preflight.needs import Needs
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Examined, Nothing, OfferHome
-from omcore.types import Files, JobId, NodeId
+from omcore.types import Files, HomeDoor, JobId, NodeId
 
 ASK_S, _REVIVE_S = 10.0, 5.0
 
@@ -79,27 +80,40 @@ class HomeFiles:
 
     async def offer(self, home: HomeJob, dest: NodeId, examined: Examined) -> bytes:
         """Serve home's files to `dest`, and return the token by which the move names the server.  Raises `OmError`."""
+        needs = unpack(examined.needs, Needs)
+        if home.runner == self._context.me and self._jobs.records.files(home.id).names:
+            text = f"{home.meta.name} uses saved copies of files that have changed at its home."
+            raise Refused(text, "Let it finish there, or move it with --files ship.")
         if home.runner != self._context.me and not self.rooted(home):
             # What it has open there must be what it will have open here.
-            lacking = await asyncio.to_thread(find_lacking, unpack(examined.needs, Needs))
+            lacking = await asyncio.to_thread(find_lacking, needs)
             if lacking.paths or any(check.fatal for check in lacking.checks):
                 text = f"The files of {home.meta.name} on its current node differ from those at its home."
                 raise Refused(text, "Move it home first.")
         token = secrets.token_bytes(16)
         lease = self._directory(home.id) / f"{LEASE}{token.hex()}"
-        host, ports = self._context.cluster.host_towards(dest), move_ports(self._context.config)
-        build.check_files()
-        try:
-            endpoint = await asyncio.to_thread(self.server().grant, home.id, home.epoch, dest, lease, host, ports)
-        except OSError as error:
-            raise Refused(f"Home's files cannot be served: {error.strerror}.", "Run there: omview doctor") from error
+        endpoint = await self._grant(home, dest, lease)
         with contextlib.ExitStack() as unless_taken:
             unless_taken.callback(_revoke, lease)
-            offer = OfferHome(home.id, token, endpoint)
+            offer = OfferHome(home.id, token, endpoint, tuple(os.fsencode(file.path) for file in needs.files))
             await self._context.ask(dest, offer, Nothing, ASK_S)
             unless_taken.pop_all()
         self._context.spawn(self.keep_serving())
         return token
+
+    async def serve_start(self, home: HomeJob, runner: NodeId) -> HomeDoor:
+        """Serve home's files to a job that begins on `runner`, until it ends or leaves.  Raises `OmError`."""
+        endpoint = await self._grant(home, runner, self._directory(home.id) / f"{LEASE}{secrets.token_hex(16)}")
+        self._context.spawn(self.keep_serving())
+        return endpoint
+
+    async def _grant(self, home: HomeJob, node: NodeId, lease: Path) -> HomeDoor:
+        host, ports = self._context.cluster.host_towards(node), move_ports(self._context.config)
+        build.check_files()
+        try:
+            return await asyncio.to_thread(self.server().grant, home.id, home.epoch, node, lease, host, ports)
+        except OSError as error:
+            raise Refused(f"Home's files cannot be served: {error.strerror}.", "Run there: omview doctor") from error
 
     def settle(self, home: HomeJob, dest: NodeId, token: bytes, ok: bool) -> None:
         """End the grants that a job no longer uses after a move."""

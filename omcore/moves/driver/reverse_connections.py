@@ -68,7 +68,7 @@ class ReverseConnections:
 
     async def _called(self, name: bytes) -> socket.socket:
         for job, copy in self._jobs.copies.items():
-            endpoint, home = self._jobs.records.files(job).home, copy.home()
+            endpoint, home = self._jobs.records.files(job).home, copy.home() or copy.pods.starter
             if endpoint is not None and endpoint.door == name and home is not None:
                 return await self._jobs.ways.to(home).called(job, name)
         raise Refused("No job here uses that endpoint.")

@@ -58,6 +58,7 @@ class Launch(msgspec.Struct, frozen=True):
     actor: Actor | None = None  # the job's owner, according to its home
     about: bytes = b""  # packed `omcore.jobs.info.About`
     places: dict[str, str] = {}  # for scratch files, at home: see `omcore.files.scratch`
+    home: HomeDoor | None = None  # with `--files home`
 
 
 class Launched(msgspec.Struct, frozen=True):

@@ -154,6 +154,7 @@ class OfferHome(msgspec.Struct, frozen=True):
     job: JobId
     token: bytes  # by which the move names it
     door: HomeDoor
+    paths: tuple[bytes, ...] = ()  # what the job has open or mapped, to be fetched before its freeze
 
 
 class SendFiles(msgspec.Struct, frozen=True):

@@ -1,0 +1,105 @@
+"""Keeps the order between a job's use of home's files and what this node reports of the job."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import contextlib
+import os
+import select
+import threading
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import TypeVar
+
+from omcore.common.text import clean
+from omcore.files.home_mount import view_of
+from omcore.files.service.control import NodeView
+from omcore.host.linux.proc import tree
+from omcore.jobs.context import JobContext
+from omcore.shim.view_calls import Standing
+from omcore.types import JobId
+
+T = TypeVar("T")
+
+PREFETCH_S = 4.0
+"""How long a move waits for the job's files.  The rest keeps arriving while it goes on."""
+_KILLED_S = 2.0  # how long the end of a job waits for home after SIGKILL
+_DYING_MS = 2000
+
+
+class HomeView:
+    """One copy's access to its home's files."""
+
+    def __init__(self, view: NodeView, grant: str) -> None:
+        self._view, self._grant = view, grant
+
+    @classmethod
+    def of(cls, jobs: JobContext, job: JobId) -> HomeView | None:
+        """Return None if the job uses this node's files."""
+        if (door := jobs.records.files(job).home) is None:
+            return None
+        return cls(view_of(jobs.context.paths, door, jobs.context.config.keep_files_bytes), door.grant)
+
+    async def barrier(self) -> Standing:
+        """Wait, for as long as home is away, until the job's changes are at home and home's show here."""
+        try:
+            return await _in_own_thread(partial(self._view.barrier, self._grant, None))
+        except OSError as error:
+            return Standing(lost=f"its home's files cannot be reached: {error.strerror}")
+
+    async def is_right(self) -> bool:
+        """Make a barrier, and return whether all that the job has written has arrived."""
+        standing = await self.barrier()
+        return not (standing.lost or standing.late_error)
+
+    async def last_barrier(self, shim: int, hurry: asyncio.Event) -> Standing:
+        """Wait until the files of an ended job are written and closed at home, or only briefly once `hurry` is set."""
+
+        async def closed() -> Standing:
+            await _in_own_thread(partial(_await_exits, shim))
+            return await self.barrier()
+
+        work, hurried = asyncio.create_task(closed()), asyncio.create_task(hurry.wait())
+        try:
+            await asyncio.wait({work, hurried}, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait({work}, timeout=_KILLED_S)
+            found = work.result() if work.done() else Standing(late_error="its last writes may not have reached home")
+        finally:
+            work.cancel()
+            hurried.cancel()
+        return Standing(late_error=clean(found.late_error, 300), lost=clean(found.lost, 300))
+
+    async def prefetch(self, paths: Iterable[bytes]) -> None:
+        """Bring files into this node's cache.  A failure costs only time."""
+        with contextlib.suppress(OSError):
+            await _in_own_thread(partial(self._view.prefetch, map(os.fsdecode, paths), PREFETCH_S))
+
+    async def forget(self) -> None:
+        """Let the view forget a job whose end is recorded."""
+        with contextlib.suppress(OSError):
+            await _in_own_thread(partial(self._view.abandon, self._grant))
+
+
+def _await_exits(shim: int) -> None:
+    """What a job has left behind is killed at its end, and closes its files a moment later."""
+    for pid in tree(shim)[1:] if shim else ():
+        with contextlib.suppress(OSError), open(os.pidfd_open(pid), "rb", buffering=0) as process:
+            poll = select.poll()
+            poll.register(process, select.POLLIN)
+            poll.poll(_DYING_MS)
+
+
+async def _in_own_thread(call: Callable[[], T]) -> T:
+    """A wait for an absent home must neither use up the engine's pool of threads nor delay its exit."""
+    result = concurrent.futures.Future[T]()
+    result.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            result.set_result(call())
+        except Exception as error:
+            result.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return await asyncio.wrap_future(result)
