@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Annotated
 
 import msgspec
@@ -11,8 +11,11 @@ from msgspec import Meta
 
 BLOCK = 1 << 20
 MOST_FRAME = 8 << 20
+LONGEST_NAME = 1024
 MOST_NAMES = 4096
 """A larger directory is lent name by name."""
+MOST_BORROWED = 1400
+"""So many names fit into one message even if all are symbolic links of the greatest length."""
 SMALL, MOST_FETCHED = 256 << 10, 4 << 20
 NO_END = (1 << 63) - 1
 FENCED = errno.EKEYREVOKED
@@ -24,8 +27,8 @@ Number = Annotated[int, Meta(ge=0, le=NO_END)]
 Wide = Annotated[int, Meta(ge=-NO_END - 1, le=NO_END)]
 Word = Annotated[int, Meta(ge=0, le=(1 << 31) - 1)]
 Id = Annotated[int, Meta(ge=-1, le=(1 << 32) - 2)]
-Name = Annotated[bytes, Meta(min_length=1, max_length=1024)]
-Names = Annotated[tuple[Name, ...], Meta(max_length=1 << 17)]
+Name = Annotated[bytes, Meta(min_length=1, max_length=LONGEST_NAME)]
+Names = Annotated[tuple[Name, ...], Meta(max_length=MOST_BORROWED)]
 Data = Annotated[bytes, Meta(max_length=BLOCK)]
 Key = tuple[int, int, int]
 """Volume, inode and birth.  A volume is one of home's mounts, under a number that survives a reboot."""
@@ -127,7 +130,7 @@ class Fetch(Call, frozen=True):
     """Borrows some names of a directory, with the content of the small files among them."""
 
     place: Place
-    names: Annotated[tuple[Name, ...], Meta(max_length=MOST_NAMES)]
+    names: Names
 
 
 class Stat(Call, frozen=True):
@@ -137,9 +140,10 @@ class Stat(Call, frozen=True):
 
 
 class Return(Call, frozen=True):
-    """Ends the loan of a directory."""
+    """Ends the loan of a directory, or only of these names in it."""
 
     key: Key
+    names: Names = ()
 
 
 class Space(Call, frozen=True):
@@ -368,6 +372,12 @@ def unframe(buffer: bytearray) -> Iterator[bytearray]:
         body = buffer[4:end]
         del buffer[:end]
         yield body
+
+
+def batches(names: Iterable[bytes]) -> list[tuple[bytes, ...]]:
+    """Return names in portions for one request each."""
+    every = tuple(names)
+    return [every[at : at + MOST_BORROWED] for at in range(0, len(every), MOST_BORROWED)]
 
 
 def failure(number: int) -> OSError:

@@ -297,7 +297,7 @@ def a_new_server_continues_unless_a_crash_may_have_lost_a_write(home, a, b):
     assert ("crashed" in writer.barrier().lost, reader.barrier().lost) == (True, "")
 
 
-def main(names):
+def main(names, scenes=SCENES):
     uid, gid = os.getuid(), os.getgid()
     syscalls.unshare(syscalls.CLONE_NEWUSER | syscalls.CLONE_NEWNS | syscalls.CLONE_NEWPID)
     for name, text in (("setgroups", "deny"), ("uid_map", f"{uid} {uid} 1"), ("gid_map", f"{gid} {gid} 1")):
@@ -310,12 +310,12 @@ def main(names):
         syscalls.mount("scenes", str(place), "tmpfs")
     signal.signal(signal.SIGALRM, lambda *_: os._exit(1))
     nodes = Node("a"), Node("b")
-    for name in names or SCENES:
+    for name in names or scenes:
         signal.alarm(20)
         (home := BASE / name).mkdir()
         try:
-            SCENES[name](home, *nodes)
-            trouble = "".join(log.read_text() for log in BASE.glob("*/log") if log.parent.name not in SCENES)
+            scenes[name](home, *nodes)
+            trouble = "".join(log.read_text() for log in BASE.glob("*/log") if log.parent.name not in scenes)
         except BaseException:
             trouble = traceback.format_exc() + "".join(log.read_text()[-1500:] for log in BASE.glob("[sv]*/log"))
         print(json.dumps([name, trouble]), flush=True)

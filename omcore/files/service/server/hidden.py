@@ -36,11 +36,15 @@ class Hidden:
         names, ways = set(), set()
         for path in {PurePath(way) for one in self.paths for way in (one, os.path.realpath(one))}:
             for step in (path, *path.parents[:-1]):
-                with contextlib.suppress(OSError):
+                try:
                     parent = os.fsencode(os.path.realpath(step.parent))
                     ways.add(name := (file_calls.status(-1, parent).identity, os.fsencode(step.name)))
                     if step is path:
                         names.add(name)
+                except PermissionError:  # a node may have closed a directory on the way, and can open it again
+                    names, ways = names | self.names, ways | self.ways
+                except OSError:
+                    continue
             with contextlib.suppress(OSError):
                 fd = os.open(path, os.O_PATH)
                 is_device = os.path.realpath(path).startswith("/dev/") and not os.path.isdir(path)

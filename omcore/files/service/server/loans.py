@@ -12,7 +12,7 @@ import os
 import struct
 import threading
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
@@ -21,7 +21,7 @@ from omcore.files.service.server.tree import Handle, Tree, is_directory
 from omcore.files.service.wire import ATTRIBUTES, CONTENT, GONE, Facts, Key, Place, Recall, Stamp, failure
 from omcore.host.linux import file_calls, procfs, syscalls
 
-_MODIFY, _ATTRIB, _CLOSE_WRITE, _NAMES, _SELF = 2, 4, 8, 0x3C0, 0xC00
+_MODIFY, _ATTRIB, _CLOSE_WRITE, _NAMES, _ARRIVED, _SELF = 2, 4, 8, 0x3C0, 0x180, 0xC00
 _OVERFLOW, _IGNORED, _DONT_FOLLOW = 0x4000, 0x8000, 0x2000000
 _EVENT = struct.Struct("iI4xI")
 _MOST_WATCHES, _MOST_FILES = 200_000, 1_000_000
@@ -86,7 +86,7 @@ class Loans:
     def _take(self, peer: Peer, key: Key, path: str, mount: int, follow: bool) -> Item:
         """Count one more use of a file, and watch it through `path`, if there is one."""
         if (item := self._items.get(key)) is None:
-            if len(self._items) >= _MOST_FILES:
+            if len(self._items) >= (2 * _MOST_FILES if follow else _MOST_FILES):  # a name can do without a loan
                 raise failure(errno.ENOMEM)
             item = self._items[key] = Item(key)
         item.holders[peer] = item.holders.get(peer, 0) + 1
@@ -124,6 +124,8 @@ class Loans:
     def directory(self, peer: Peer, place: Place) -> tuple[Loan, Handle]:
         """Begin or continue the loan of a directory."""
         handle = self._tree.directory(place)
+        if peer not in self.borrowers:
+            file_calls.status(handle.fd)  # a mount that is dead must stop us before the peer's barriers depend on it
         if (loan := self._loans.get(place.key, {}).get(peer)) is None:
             loan = Loan(peer, place, self.take(peer, handle))
             self._loans.setdefault(place.key, {})[peer] = loan
@@ -165,6 +167,12 @@ class Loans:
         """End the loan of a name without a recall."""
         if item := loan.names.pop(name, None):
             self.release(loan.peer, item)
+
+    def end_names(self, peer: Peer, key: Key, names: Iterable[bytes]) -> None:
+        """End the loan of some names of a directory."""
+        if loan := self._loans.get(key, {}).get(peer):
+            for name in names:
+                self.forget_name(loan, name)
 
     def end(self, peer: Peer, key: Key) -> None:
         """End the loan of a directory."""
@@ -234,13 +242,21 @@ class Loans:
         if mask & _NAMES:
             self._recall(item, CONTENT)
             for loan in loans:
-                self._recall_name(loan, name)
+                if not (mask & _ARRIVED and self._is_as_lent(loan, name)):
+                    self._recall_name(loan, name)
         elif not name:
             self._recall(item, CONTENT if mask & (_MODIFY | _CLOSE_WRITE) else ATTRIBUTES)
             if mask & _IGNORED:
                 self._unwatch(item)
             for loan in loans if mask & _ATTRIB else ():
                 self._compare(loan, everything=True)  # a node's kernel does not check who may search a directory
+
+    def _is_as_lent(self, loan: Loan, name: bytes) -> bool:
+        """A name may have been lent between its arrival and our reading of that event."""
+        with contextlib.suppress(OSError):
+            if (item := loan.names.get(name)) and item.watch >= 0:
+                return self._tree.look(self._tree.directory(loan.place), name)[0] == item.key
+        return False
 
     def compare(self, everything: bool, between_requests: bool = True) -> None:
         """Recall the differences in what is not watched, or in everything."""

@@ -25,6 +25,7 @@ from omcore.host.linux import file_calls
 
 _PASSED = os.O_ACCMODE | os.O_APPEND | os.O_TRUNC | os.O_SYNC
 _MADE = (stat.S_IFREG, stat.S_IFIFO, stat.S_IFSOCK)
+_MAY_BE_LINKS = (0, stat.S_IFLNK >> 12)  # as kinds of entries
 _PAGE, _MOST_RUNS = 4096, 64
 _RUN = re.compile(rb"[^\0]+")
 
@@ -65,6 +66,8 @@ class Operations:
                 return self._on_open_file(peer, self.file(peer, call.handle), request, job)
             case wire.Close():
                 self.close(peer, call.handle)
+            case wire.Return() if call.names:
+                self._loans.end_names(peer, call.key, call.names)
             case wire.Return():
                 self._loans.end(peer, call.key)
             case wire.OfferLocks():
@@ -119,6 +122,8 @@ class Operations:
                 self._loans.forget_name(loan, call.name)
                 self._loans.drain()
                 entries = [self._entry(loan, directory, call.name)]
+                if entries[0].facts is None and not isinstance(call, wire.Remove):
+                    entries = [self._look(loan, directory, wire.Look(call.place, call.name))]
         return Answer(facts=self._facts(loan.peer, directory), entries=tuple(entries))
 
     def _scan(self, directory: Handle, position: int) -> list[tuple[bytes, int, int, int]]:
@@ -135,13 +140,23 @@ class Operations:
         facts = self._facts(loan.peer, directory)  # first, so that a change during the listing makes them stale
         complete = bool(facts.may & os.R_OK) and self._tree.mounts.kind(directory.mount) != "autofs"
         names = self._scan(directory, 0) if complete else []
-        if not complete or len(names) == wire.MOST_NAMES:
+        if not complete or len(names) == wire.MOST_NAMES or not self._tells_all(directory, names):
             return Answer(facts=facts, entries=tuple(self._entry(loan, directory, name) for name in also))
         entries = tuple(
             Entry(name, None if name in (b".", b"..") else self._entry(loan, directory, name).facts, inode, kind, at)
             for name, inode, kind, at in names
         )
         return Answer(facts=facts, entries=entries, complete=True)
+
+    def _tells_all(self, directory: Handle, entries: list[tuple[bytes, int, int, int]]) -> bool:
+        """Return whether a listing fits a message with its links' targets, and no name has a second spelling."""
+        if sum(kind in _MAY_BE_LINKS for _, _, kind, _ in entries) > wire.MOST_BORROWED:
+            return False
+        names = {entry[0] for entry in entries}
+        with contextlib.suppress(OSError, StopIteration):
+            self._tree.look(directory, next(name.swapcase() for name in names if name.swapcase() not in names))
+            return False
+        return True
 
     def _look(self, loan: Loan, directory: Handle, call: wire.Look) -> Entry:
         try:

@@ -12,6 +12,7 @@ from functools import partial
 
 from omcore.files.service import wire
 from omcore.files.service.view.cache import Cache
+from omcore.files.service.view.callers import bytes_being_written
 from omcore.files.service.view.guests import Guests
 from omcore.files.service.view.kernel import Call
 from omcore.files.service.view.link import Link
@@ -20,13 +21,14 @@ from omcore.files.service.view.loop import Future, Loop, finished, spawn
 from omcore.files.service.view.names import Names
 from omcore.files.service.view.nodes import Handle, Node, Nodes
 from omcore.files.service.view.reading import Reading
-from omcore.files.service.view.twin import Twin
+from omcore.files.service.view.twin import PAGE, Twin
 from omcore.files.service.wire import failure
 from omcore.forwarding import fuse
 
 _PASSED = os.O_ACCMODE | os.O_APPEND | os.O_TRUNC | os.O_SYNC
 _EXECUTES, _FROM_MAPPING = 0x20, 1
 _MOST_BEHIND, _LEAST_WRITE, _STREAMING = 16 << 20, 1024, 64 << 10
+_REST_S = 5.0
 _PIN_S = 0.02
 """A cached file that stays open for so long is opened at home too, so that it can be followed to any new name."""
 _OPENED = struct.Struct("<QI4x")
@@ -146,6 +148,7 @@ class Files:
                 raise failure(errno.ESTALE)
             handle.guest = self._guests.acting(handle.thread)
             await self._open_at_home(handle, by_key)
+            node.contested &= len(node.handles) > 1  # what has happened until now concerns no mapping
             if handle.flags & os.O_TRUNC:
                 self._nodes.new_content(node)
                 if node.twin:
@@ -259,6 +262,15 @@ class Files:
         direct = not mapped and (handle.flags & (os.O_WRONLY | os.O_APPEND) or flags & os.O_DIRECT)
         if node.twin and not direct:
             node.twin.note(offset, data, whole=bool(mapped) or (offset + size >= node.facts.size and not node.writes))
+        if len(handle.begun) + size > wire.BLOCK or not appends:
+            self._send_begun(handle)
+        if appends and not direct:  # O_APPEND was set after the open, so the kernel cuts at the end of a page
+            goes_on = 0 if (offset + size) % PAGE else await bytes_being_written(self._loop, call.thread)
+            data, handle.begun = handle.begun + data, b""
+            if len(data) < goes_on <= wire.BLOCK:
+                handle.begun = data
+                self._loop.later(_REST_S, partial(self._send_begun, handle, data))
+                return struct.pack("<I4x", size)
         written = self._send(handle, wire.Write(number, None if appends else offset, data, before))
         if direct or appends:
             node.paged |= not direct
@@ -272,6 +284,13 @@ class Files:
         while self._behind > _MOST_BEHIND and not (mapped and self.syncing):
             await finished([self._writes[0]])
         return struct.pack("<I4x", size)
+
+    def _send_begun(self, handle: Handle, only: bytes | None = None) -> None:
+        """Stop waiting for the rest of an append: a bad address or a limit has cut its call short."""
+        if handle.begun and (only is None or only is handle.begun):
+            data, handle.begun = handle.begun, b""
+            self._send(handle, wire.Write(handle.number, None, data))
+            self._nodes.drop_pages(handle.node)
 
     def _send(self, handle: Handle, write: wire.Write) -> Future[wire.Answer]:
         node, cost = handle.node, max(_LEAST_WRITE, len(write.data))
@@ -307,7 +326,7 @@ class Files:
             handle.guest.fail_late(handle.node.shown(), number)
 
     async def flush(self, call: Call) -> bytes:
-        handle = self._handle(call)
+        self._send_begun(handle := self._handle(call))
         unlocked = self._locks.flushed(handle, struct.unpack_from("<16xQ", call.body)[0])
         await finished(work for work in (handle.last_write, unlocked) if work is not None)
         if handle.error:
@@ -315,7 +334,7 @@ class Files:
         return b""
 
     async def fsync(self, call: Call) -> bytes:
-        handle = self._handle(call)
+        self._send_begun(handle := self._handle(call))
         await self._pin(handle)
         if handle.at_home:
             await self._link.ask(handle.node.volume, wire.Sync(handle.number))

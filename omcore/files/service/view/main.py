@@ -171,8 +171,10 @@ class View:
         try:
             await self._order(mounter.SHRINK)
             self._serve_all()
-            for key in self._nodes.sweep():
-                self._link.ask(key[0], wire.Return(key))
+            calls = [asked.call for asked in self._link.asked.values()]
+            busy = [getattr(call, field, None) for call in calls for field in ("place", "new_place")]
+            for returned in self._nodes.sweep({place.key for place in busy if place}):
+                self._link.ask(returned.key[0], returned)
         finally:
             self._shrink_at = max(self._task.most_files, 2 * len(self._nodes.by_number))
             self._shrinking = False

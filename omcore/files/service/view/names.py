@@ -9,6 +9,7 @@ import stat
 import struct
 
 from omcore.files.service import wire
+from omcore.files.service.view.callers import is_opening
 from omcore.files.service.view.guests import Guests
 from omcore.files.service.view.kernel import Call
 from omcore.files.service.view.link import Link
@@ -16,14 +17,12 @@ from omcore.files.service.view.loop import Future, Loop, spawn
 from omcore.files.service.view.nodes import Listing, Node, Nodes, inode
 from omcore.files.service.wire import failure
 from omcore.forwarding import fuse
-from omcore.host.linux import file_calls, procfs
-from omcore.host.linux.call_numbers import NATIVE
+from omcore.host.linux import file_calls
 
 Entries = list[tuple[bytes, int, int, int]]
 _MODE, _UID, _GID, _SIZE, _ATIME, _MTIME, _HANDLE, _ATIME_NOW, _MTIME_NOW = (1 << n for n in range(9))
-_EXCHANGE = 2
+_EXCHANGE, _USUAL_NAME = 2, 255
 _SETATTR, _DIRENT = struct.Struct("<I4xQq8xqq8xII4xI4xII"), struct.Struct("<QqII")
-_OPENS = {NATIVE[name]: at for name, at in (("open", 1), ("openat", 2), ("creat", 1), ("openat2", 2)) if name in NATIVE}
 _SERVED = (b"user.", b"system.")
 
 
@@ -44,9 +43,10 @@ class Names:
         return listing.asking
 
     async def _borrow(self, directory: Node, listing: Listing) -> None:
-        known = tuple(listing.children)
-        answer = await self._link.ask(directory.volume, wire.List(directory.place(), known))
-        self.listed(answer)
+        for names in wire.batches(listing.children) or [()]:
+            self.listed(answer := await self._link.ask(directory.volume, wire.List(directory.place(), names)))
+            if answer.complete:
+                break
 
     def listed(self, answer: wire.Answer) -> None:
         """Take in home's listing of a directory."""
@@ -63,6 +63,8 @@ class Names:
 
     async def find(self, directory: Node, name: bytes, hold: bool = False) -> Node:
         """Return the file of a name.  Home is asked unless the name, or its absence, is lent."""
+        if len(name) > wire.LONGEST_NAME:
+            raise failure(errno.ENAMETOOLONG)
         listing = self._nodes.listing(directory)
         worth_listing = not listing.tried or (listing.entries is None and directory.facts.old and not listing.large)
         if fresh := name not in listing.children and worth_listing:
@@ -71,7 +73,9 @@ class Names:
             if node.is_directory or (node.sure and (node.facts.old or not hold)):
                 return node
         elif listing.entries is not None and (directory.facts.old or fresh) and name not in listing.undecided:
-            raise failure(errno.ENOENT)
+            has_other_error = len(name) > _USUAL_NAME or not directory.facts.may & os.X_OK
+            if not has_other_error:
+                raise failure(errno.ENOENT)
         answer = await self._link.ask(directory.volume, wire.Look(directory.place(), name, hold))
         self._nodes.learn(answer.facts)
         if (node := self._nodes.bind(directory, answer.entries[0])) is None:
@@ -102,22 +106,9 @@ class Names:
         directory, name = self._nodes.of(call), call.body[:-1]
         node = await self.find(directory, name, call.thread in self.retrying)
         reply = self._nodes.entry(call, node, (directory, name) in node.names)
-        if stat.S_ISFIFO(node.facts.mode) and not node.ours and await self._opens(call.thread):
+        if stat.S_ISFIFO(node.facts.mode) and not node.ours and await is_opening(self._loop, call.thread):
             raise failure(errno.EOPNOTSUPP)  # its other end may be on another machine, and both would wait for ever
         return reply
-
-    async def _opens(self, thread: int) -> bool:
-        """Return whether a thread looks a named pipe up to open it, which FUSE does not see.  If in doubt, yes."""
-        for _ in range(100):
-            try:
-                number, *arguments = procfs.read(thread, "syscall").split()
-            except (OSError, ValueError):
-                break
-            if arguments:
-                at = _OPENS.get(int(number))
-                return at is not None and (int(number) == NATIVE["openat2"] or not int(arguments[at], 16) & os.O_PATH)
-            await self._loop.sleep(0.002)  # it has not gone to sleep yet
-        return True
 
     async def getattr(self, call: Call) -> bytes:
         await self.refresh(node := self._nodes.of(call))
@@ -128,8 +119,10 @@ class Names:
         valid, handle, size, atime, mtime, atime_ns, mtime_ns, mode, uid, gid = _SETATTR.unpack_from(call.body)
         if node.frozen is not None:
             raise failure(errno.ESTALE)
-        if os.getuid():
-            uid, gid = self._nodes.home_ids
+        if os.getuid():  # the job can only name the group that it sees on every file, as `cp -p` and `sed -i` do
+            uid, gid = self._nodes.home_ids[0], -1
+        if valid & _MODE:
+            self._nodes.endangered(node)  # afterwards home may refuse to open it
         atime_ns = file_calls.NOW if valid & _ATIME_NOW else atime_ns if valid & _ATIME else file_calls.OMIT
         mtime_ns = file_calls.NOW if valid & _MTIME_NOW else mtime_ns if valid & _MTIME else file_calls.OMIT
         stamps = valid & (_ATIME | _MTIME) and not valid & _SIZE  # home stamps a truncation itself
@@ -199,7 +192,7 @@ class Names:
         if (node := self._nodes.bind(directory, answer.entries[0])) is None:
             raise failure(errno.ENOENT)  # another machine has removed it already
         node.ours |= isinstance(change, wire.Make)
-        return self._nodes.entry(call, node)
+        return self._nodes.entry(call, node, (directory, change.name) in node.names)
 
     async def mkdir(self, call: Call) -> bytes:
         mode, umask = struct.unpack_from("<II", call.body)

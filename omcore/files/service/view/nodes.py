@@ -7,7 +7,7 @@ import itertools
 import os
 import stat
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import partial
 
 import msgspec
@@ -115,6 +115,7 @@ class Handle:
         self.last_write: Future[wire.Answer] | None = None
         self.content: Content | None = None  # pinned in the cache
         self.error = 0
+        self.begun = b""  # the start of an append, whose rest the kernel is about to bring
         self.position = self.window = 0  # where its last read has ended, and how many blocks are read ahead
 
 
@@ -277,15 +278,24 @@ class Nodes:
             del node.known[mount]
             self.release(node)
 
-    def sweep(self) -> list[Key]:
-        """Forget the directories that the kernel does not know, and return their keys."""
+    def sweep(self, busy: Container[Key]) -> list[wire.Return]:
+        """Forget what the kernel does not know: whole directories, and the names in large ones.
+
+        An answer that is under way would lend again what home has been given back by then.  So it must be `busy`.
+        """
         returned = []
         for node in list(self.by_number.values()):
-            if (listing := node.listing) and not node.known and (listing.asking is None or listing.asking.done):
-                for name in list(listing.children):
-                    self.unbind(node, name, tell=False)
-                node.listing, node.sure = None, False
-                returned.append(node.facts.key)
+            if (listing := node.listing) and node.facts.key not in busy:
+                if not node.known:
+                    for name in list(listing.children):
+                        self.unbind(node, name, tell=False)
+                    node.listing, node.sure = None, False
+                    returned.append(wire.Return(node.facts.key))
+                elif listing.large or len(listing.children) > wire.MOST_NAMES:
+                    idle = [name for name, child in listing.children.items() if not (child.known or child.handles)]
+                    for name in idle:
+                        self.unbind(node, name, tell=False)
+                    returned += [wire.Return(node.facts.key, names) for names in wire.batches(idle)]
             self.release(node)
         return returned
 

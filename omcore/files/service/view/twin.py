@@ -12,7 +12,7 @@ import tempfile
 from omcore.common.writing import write_all
 from omcore.files.service.view.cache import Cache
 
-_PAGE = os.sysconf("SC_PAGE_SIZE")
+PAGE = os.sysconf("SC_PAGE_SIZE")
 _MOST_PAGES = 1 << 18
 
 
@@ -27,25 +27,25 @@ class Twin:
     def note(self, offset: int, data: bytes, whole: bool) -> None:
         """Record what the kernel has now.  With `whole`, the rest of the last page is beyond the end of the file."""
         end = offset + len(data)
-        touched = range(offset // _PAGE, -(-end // _PAGE))
-        new = set(range(-(-offset // _PAGE), touched.stop if whole else end // _PAGE)) - self._known
+        touched = range(offset // PAGE, -(-end // PAGE))
+        new = set(range(-(-offset // PAGE), touched.stop if whole else end // PAGE)) - self._known
         fits = len(self._known) < _MOST_PAGES and self._charged < self._cache.limit // 2
-        if new and fits and self._cache.reserve(len(new) * _PAGE):
+        if new and fits and self._cache.reserve(len(new) * PAGE):
             self._known |= new
-            self._charged += len(new) * _PAGE
+            self._charged += len(new) * PAGE
         if self._known.isdisjoint(touched):
             return
         try:
             if self._fd < 0:
                 self._fd, path = tempfile.mkstemp(dir=self._cache.directory)
                 os.unlink(path)
-            write_all(self._fd, data + bytes(-end % _PAGE) if whole else data, offset)
+            write_all(self._fd, data + bytes(-end % PAGE) if whole else data, offset)
         except OSError:
             self._known.difference_update(touched)
 
     def before(self, offset: int, size: int) -> bytes | None:
         """Return what the kernel was given of these pages, without zeros at the end; None if that is unknown."""
-        if not self._known.issuperset(range(offset // _PAGE, -(-(offset + size) // _PAGE))):
+        if not self._known.issuperset(range(offset // PAGE, -(-(offset + size) // PAGE))):
             return None
         return os.pread(self._fd, size, offset).rstrip(b"\0")
 
@@ -56,7 +56,7 @@ class Twin:
 
     def forget(self, offset: int, size: int) -> None:
         """Make a range unknown."""
-        self._known = {page for page in self._known if not offset - _PAGE < page * _PAGE < offset + size}
+        self._known = {page for page in self._known if not offset - PAGE < page * PAGE < offset + size}
 
     def close(self) -> None:
         """Give the room back."""

@@ -1,0 +1,341 @@
+"""More scenes of the file service: odd files, odd mounts and shortages.  They run like those of `file_service.py`."""
+
+import contextlib
+import errno
+import fcntl
+import mmap
+import os
+import signal
+import socket
+import struct
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from omcore.files.service import wire
+from omcore.forwarding import fuse
+from omcore.host.linux import syscalls
+from tests.support.scenes.file_service import BASE, Node, age, is_locked, main, sh, signal_server
+
+TRAPS = {}
+
+
+def scene(function):
+    TRAPS[function.__name__] = function
+
+
+def error_of(work, *arguments):
+    with pytest.raises(OSError) as raised:
+        work(*arguments)
+    return raised.value.errno
+
+
+@contextlib.contextmanager
+def server_stopped():
+    signal_server(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        signal_server(signal.SIGCONT)
+
+
+@scene
+def a_default_acl_beats_the_umask(home, a, b):
+    everyone = b"".join(struct.pack("<HHi", tag, 7, -1) for tag in (1, 4, 32))  # owner, group and others
+    (home / "open").mkdir()
+    os.setxattr(home / "open", "system.posix_acl_default", struct.pack("<I", 2) + everyone)
+    sh("umask 077; touch f open/f; mkdir d open/d", a(home))
+    assert sh("stat -c %a f d open/f open/d", home).split() == ["600", "700", "666", "777"]
+
+
+@scene
+def extended_attributes_go_both_ways_and_cost_a_write_nothing(home, a, b):
+    (home / "f").touch()
+    try:
+        os.setxattr(home / "f", "user.a", b"1")
+    except OSError as error:  # tmpfs has them since Linux 6.6
+        if error_of(os.setxattr, a(home / "f"), "user.a", b"1") != error.errno:
+            raise
+        return
+    os.setxattr(a(home / "f"), "user.b", b"2\0" * 99)
+    assert (os.getxattr(a(home / "f"), "user.a"), os.getxattr(home / "f", "user.b")) == (b"1", b"2\0" * 99)
+    assert error_of(os.setxattr, a(home / "f"), "user.a", b"", os.XATTR_CREATE) == errno.EEXIST
+    os.removexattr(b(home / "f"), "user.a")
+    assert os.listxattr(a(home / "f")) == ["user.b"]
+    with a(home / "f").open("r+b", 0) as file, server_stopped():
+        assert sum(file.write(b"x") for _ in range(100)) == 100
+
+
+@scene
+def a_file_without_a_name_can_get_one(home, a, b):
+    try:
+        fd = os.open(a(home), os.O_TMPFILE | os.O_RDWR, 0o600)
+    except OSError as error:  # FUSE has them since Linux 6.1
+        if error.errno != errno.EOPNOTSUPP:
+            raise
+        return
+    with open(fd, "r+b", 0) as file:
+        file.write(b"data")
+        assert (os.listdir(home), os.pread(fd, 9, 0)) == ([], b"data")
+        os.link(f"/proc/self/fd/{fd}", a(home / "f"), src_dir_fd=fd, follow_symlinks=True)
+    assert (home / "f").read_text() == "data"
+
+
+@scene
+def a_dead_mount_stops_only_those_who_enter_it(home, a, b):
+    sh("mkdir dead; echo 1 >f", home)
+    device = fuse.mount("dead", str(home / "dead"))
+    try:
+        node = Node("beside")
+        stuck = subprocess.Popen(["stat", node(home / "dead/x")], stderr=subprocess.DEVNULL)
+        while node.view.standing(node.door.grant).stalled_s < 0.2:
+            assert stuck.poll() is None
+        assert sh("ls; cat f", node(home)).split() == ["dead", "f", "1"]
+        node.barrier()
+    finally:
+        os.close(device)
+    assert stuck.wait() == 1
+
+
+@scene
+def closed_directories_and_read_only_mounts_refuse(home, a, b):
+    sh("mkdir d ro; echo 1 >d/f", home)
+    syscalls.mount("ro", str(home / "ro"), "tmpfs", syscalls.MS_RDONLY)
+    age()
+    probe = "export LC_ALL=C; cat d/f d/missing 2>&1 || :; test -w ro || touch ro/f 2>&1 || :"
+    for mode in (0o700, 0o600, 0o100, 0, 0o700):
+        (home / "d").chmod(mode)
+        age(), a.barrier()
+        assert sh(probe, a(home)) == sh(probe, home)
+
+
+@scene
+def a_name_that_is_too_long_fails_as_at_home(home, a, b):
+    for _ in ("young", "old"):
+        assert {error_of(os.stat, a(home / ("x" * size))) for size in (256, 1025, 3000)} == {errno.ENAMETOOLONG}
+        age()
+
+
+@scene
+def a_path_may_be_longer_than_a_call_takes(home, a, b):
+    fd = os.open(a(home), os.O_RDONLY)
+    for _ in range(30):
+        os.mkdir("d" * 200, dir_fd=fd)
+        fd, _ = os.open("d" * 200, os.O_RDONLY, dir_fd=fd), os.close(fd)
+    os.symlink("x", "deep", dir_fd=fd), os.close(fd)
+    assert sh("find -type l -printf '%d %l'", b(home)) == "31 x"
+
+
+@scene
+def a_directory_of_long_links_is_listed(home, a, b):
+    for number in range(2200):
+        (home / str(number)).symlink_to("x" * 4000)
+    assert (len(os.listdir(a(home))), os.readlink(a(home / "7"))) == (2200, "x" * 4000)
+
+
+@scene
+def only_homes_clock_stamps_files(home, a, b):
+    """A node's clock cannot be set here, but a time that it has chosen would be older than the request's arrival."""
+    (home / "f").touch()
+    with a(home / "f").open() as file:
+        with server_stopped():
+            job = subprocess.Popen(["touch", "-"], stdout=file)
+            while a.view.standing(a.door.grant).stalled_s < 0.05:
+                assert job.poll() is None
+            (home / "mark").touch()
+        assert job.wait() == 0
+    assert (found := (home / "f").stat()).st_mtime_ns >= (home / "mark").stat().st_mtime_ns
+    sh("touch -a f", a(home))
+    assert (home / "f").stat().st_mtime_ns == found.st_mtime_ns
+    os.utime(a(home / "f"), ns=(-123456789012, 4 * 10**18 + 1))
+    assert ((found := b(home / "f").stat()).st_atime_ns, found.st_mtime_ns) == (-123456789012, 4 * 10**18 + 1)
+
+
+APPEND = """
+import fcntl, os, sys
+fd = os.open("log", int(sys.argv[1])); fcntl.fcntl(fd, fcntl.F_SETFL, os.O_APPEND); print(flush=True); input()
+line = sys.argv[2].encode() * 2999
+for n in range(100): os.write(fd, line + b"\\n"); os.writev(fd, [line, b"\\n"])
+"""
+
+
+@scene
+def appending_that_is_switched_on_later_keeps_lines_whole(home, a, b):
+    (home / "log").touch()
+    writers = (a(home), os.O_RDWR, "a"), (b(home), os.O_RDWR, "b"), (a(home), os.O_WRONLY, "c")
+    python = [sys.executable, "-ISc", APPEND]
+    jobs = [subprocess.Popen([*python, str(how), sign], cwd=at, stdin=-1, stdout=-1) for at, how, sign in writers]
+    for job in jobs:
+        job.stdout.readline()
+    for job in jobs:
+        os.write(job.stdin.fileno(), b"\n")
+    assert [job.wait() for job in jobs] == [0, 0, 0]
+    lines = (home / "log").read_text().split()
+    assert [lines.count(sign * 2999) for sign in "abc"] == [200] * 3
+
+
+@scene
+def a_file_that_is_open_for_appending_is_mapped_or_refused(home, a, b):
+    (home / "f").write_text("abc")
+    with a(home / "f").open("a+b") as file:
+        try:
+            pages = mmap.mmap(file.fileno(), 0)
+        except OSError as error:  # before Linux 6.6
+            if error.errno != errno.ENODEV:
+                raise
+            return
+        with pages:
+            pages[1:2] = b"x"
+    a.barrier()
+    assert (home / "f").read_text() == "axc"
+
+
+@scene
+def a_mapping_that_is_larger_than_the_cache_rewrites_a_file(home, a, b):
+    (home / "f").write_text("old")
+    node, data = Node("narrow", cache_bytes=1 << 20), os.urandom(3 << 20)
+    with node(home / "f").open("w+b") as file:
+        file.truncate(len(data))
+        with mmap.mmap(file.fileno(), 0) as pages:
+            pages[:] = data
+    assert (node.barrier().late_error, (home / "f").read_bytes() == data) == ("", True)
+
+
+@scene
+def an_open_file_is_followed_when_it_is_replaced_renamed_or_grows(home, a, b):
+    sh("head -c 5M /dev/zero | tr '\\0' a >big; echo 0 >log; echo 1 >small", home)
+    age()
+    a(home / "small").read_text()
+    with contextlib.ExitStack() as stack:
+        big, log, small = (stack.enter_context(a(home / name).open("rb", 0)) for name in ("big", "log", "small"))
+        os.fchmod(small.fileno(), 0), os.fchmod(small.fileno(), 0o600)
+        pages = stack.enter_context(mmap.mmap(big.fileno(), 0, prot=mmap.PROT_READ))
+        assert log.read() == b"0\n"
+        sh("echo b >new; mv new big; mv log log.1; echo 1 >>log.1", home)
+        a.barrier()
+        assert (pages[-1:], log.read(), a(home / "big").read_text()) == (b"a", b"1\n", "b\n")
+
+
+@scene
+def young_files_and_new_names_need_no_barrier(home, a, b):
+    (home / "f").write_text("")
+    for number in map(str, range(30)):
+        (home / "f").write_text(number)
+        assert a(home / "f").read_text() == number
+        (home / "new").write_text(number), (home / "new").rename(home / "f"), (home / number).write_text(number)
+        assert (a(home / "f").read_text(), a(home / number).read_text()) == (number, number)
+        (home / number).unlink()
+        assert error_of(a(home / number).read_text) == errno.ENOENT
+
+
+@scene
+def a_barrier_waits_until_home_has_closed(home, a, b):
+    with open(os.open(a(home / "program"), os.O_CREAT | os.O_WRONLY, 0o755), "wb") as file:
+        file.write(Path("/bin/true").read_bytes())
+        fcntl.flock(file, fcntl.LOCK_EX)
+    a.barrier()
+    assert (is_locked(home / "program"), subprocess.call([home / "program"])) == (False, 0)
+
+
+@scene
+def sockets_and_pipes_work_within_one_node(home, a, b):
+    with socket.create_server(str(a(home / "s")), family=socket.AF_UNIX), socket.socket(socket.AF_UNIX) as client:
+        (home / "s").chmod(0o700), a.barrier()
+        client.connect(str(a(home / "s")))
+        assert error_of(b(home / "s").unlink) == errno.EBUSY
+    assert sh("rm s; mkfifo p; echo 1 >p & cat p", a(home)) == "1\n"
+
+
+@scene
+def listings_hold_while_a_directory_changes(home, a, b):
+    sh("touch $(seq 1000)", home)
+    age()
+    others = [subprocess.Popen(["ls", a(home)], stdout=subprocess.DEVNULL) for _ in range(3)]
+    seen = []
+    for count, entry in enumerate(os.scandir(a(home))):
+        seen.append(entry.name)
+        if count % 300 == 0:
+            (home / f"new{count}").touch(), a.barrier(), os.listdir(a(home))
+    assert sorted(int(name) for name in seen if name.isdigit()) == list(range(1, 1001))
+    assert [other.wait() for other in others] == [0, 0, 0]
+    fd = os.open(a(home), os.O_RDONLY)
+    os.listdir(fd), a(home / "last").touch()
+    assert "last" in os.listdir(fd)
+    os.close(fd)
+
+
+@scene
+def a_full_disk_at_the_node_costs_only_speed(home, a, b):
+    (BASE / "cache-full").mkdir()
+    syscalls.mount("full", str(BASE / "cache-full"), "tmpfs", 0, "size=64k")
+    sh("head -c 3M /dev/urandom >big; seq 50000 >small; cp /bin/echo .", home)
+    age()
+    node, work = Node("full"), "cksum big small; ./echo 1"
+    assert [sh(work, node(home)) for _ in range(2)] == [sh(work, home)] * 2
+    with node(home / "big").open("r+b") as file, mmap.mmap(file.fileno(), 0) as pages:
+        pages[:] = bytes(len(pages))
+    assert (node.barrier().late_error, any((home / "big").read_bytes())) == ("", False)
+
+
+@scene
+def no_change_is_missed_when_inotify_overflows(home, a, b):
+    sh("mkdir d; for f in 1 2 3 x y; do echo old >d/$f; done", home)
+    age()
+    assert sh("cat d/[0-9]", a(home)) == "old\n" * 3
+    most = int(Path("/proc/sys/fs/inotify/max_queued_events").read_text())
+    with server_stopped():
+        for count in range(most + 9):
+            os.utime(home / "d" / "xy"[count % 2])
+        sh("cd d; echo new >1; echo new >n; mv n 2; rm 3; echo new >4", home)
+    a.barrier()
+    assert sh("cat d/[0-9]", a(home)) == "new\n" * 3
+
+
+@scene
+def prefetched_files_are_read_while_home_is_away(home, a, b):
+    sh("head -c 3M /dev/urandom >big; echo 1 >small", home)
+    age()
+    a.view.prefetch([f"{home}/{name}" for name in ("big", "small", "missing", "big/below", "x" * 2000)], 10)
+    a(home).stat()
+    with server_stopped():
+        assert sh("timeout -s KILL 5 cksum big small", a(home)) == sh("cksum big small", home)
+
+
+@scene
+def one_huge_directory_does_not_fill_the_view(home, a, b):
+    sh(f"touch $(seq {wire.MOST_NAMES})", home)
+    age()
+    node = Node("huge", most_files=300)
+    fd = os.open(node(home), os.O_RDONLY)
+    for number in range(1, 2500):
+        os.stat(str(number), dir_fd=fd)
+    assert node.view.counts().files < 1500
+    (home / "1").write_text("new"), node.barrier()
+    assert os.stat("1", dir_fd=fd).st_size == 3
+    os.close(fd)
+
+
+@scene
+def a_name_that_is_made_while_it_is_looked_up_does_not_look_deleted(home, a, b):
+    maker = subprocess.Popen(["sh", "-c", "for n in $(seq 150); do mkdir $n; done"], cwd=home)
+    opened = []
+    while len(opened) < 150:
+        with contextlib.suppress(FileNotFoundError):
+            opened.append(os.open(a(home / str(len(opened) + 1)), os.O_PATH))
+    maker.wait(), a.barrier()
+    assert [fd for fd in opened if os.readlink(f"/proc/self/fd/{fd}").endswith("(deleted)")] == []
+    for fd in opened:
+        os.close(fd)
+
+
+@scene
+def git_clones_with_hard_links(home, a, b):
+    commit = "git -c user.name=a -c user.email=a@b commit -qm a"
+    sh(f"git init -q one; cd one; seq 9 >a; git add a; {commit}; git clone -q . ../two", a(home))
+    assert sh("find two/.git/objects -type f -links 2", home).count("\n") == 3
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:], TRAPS)
