@@ -1,7 +1,8 @@
 """`make fuzz`: bytes from nowhere against everything that reads bytes of peers, led by coverage (atheris).
 
 A codec or a machine may take them or refuse them with RemoteProtocolError, and must be as it was where it refuses.
-Then `fuzz_text.py` does the same for what users type.  Installs atheris from PyPI into an environment of its own.
+Then `fuzz_text.py` does the same for what users type, and `fuzz_files.py` for requests to the file server.
+Installs atheris from PyPI into an environment of its own.
 
 fuzz.py [SECONDS]    60 by default
 """
@@ -84,7 +85,8 @@ def fuzz(seconds: int) -> None:
 def main() -> int:
     """Outside: prepare the environment and start there."""
     seconds = int(sys.argv[1]) if len(sys.argv) > 1 else 60
-    return max(_run(f"from tools.checks.{module} import fuzz; fuzz({seconds})") for module in ("fuzz", "fuzz_text"))
+    modules = "fuzz", "fuzz_text", "fuzz_files"
+    return max(_run(f"from tools.checks.{module} import fuzz; fuzz({seconds})") for module in modules)
 
 
 def _run(code: str) -> int:
