@@ -19,6 +19,7 @@ from omcore.capture.kinds.descriptors import (
     deleted_files,
     epoll_sets,
     eventfds,
+    home_locks,
     inner_terminals,
     inotify,
     leases,
@@ -141,6 +142,7 @@ class CarriedState:
             UndoneValueKind("socket_options", lambda tree: socket_options.look(tree.living), socket_options.give),
             ValueKind("epolls", _epoll_sets, epoll_sets.give, epoll_sets.SAVED),
             start_times.StartTimes(),
+            Step(Kind.give, lambda tree: home_locks.give(tree.images, tree.living)),
             Step(Kind.save, exit_statuses.correct),
             Step(Kind.save, save_memory),
             # Last: these may refuse, and the kinds above repair what CRIU did to the original.
@@ -213,6 +215,10 @@ class CarriedState:
         if not self._original.seen:
             self._original.look(found, early)
             self._run(Kind.look_at_original, tasks=found)
+
+    def add_locks(self, locks: list[home_locks.Lock]) -> None:
+        """Add the locks that /proc does not show to what `look_at_original` has recorded."""
+        self._original.home_locks = locks
 
     def fix_images(
         self,

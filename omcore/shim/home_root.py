@@ -7,22 +7,28 @@ cannot see or stop it.  The pod's /proc, /dev, /sys and /run are mounted over ho
 from __future__ import annotations
 
 import codecs
+import errno
 import os
 
 from omcore.capture.failures import Refused
+from omcore.capture.kinds.descriptors import home_locks
 from omcore.host.linux import syscalls
-from omcore.shim import view_calls
+from omcore.shim import held_locks, view_calls
 from omcore.shim.file_mounts import read_only
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from omcore.capture.kinds.descriptors.home_locks import Lock
+    from omcore.capture.transaction import Transaction
+
 CRIU = "/run/omview/criu"
 """Where the pod finds this node's CRIU."""
 _STAGE = "/tmp"  # a directory that every system has; what is on it is out of sight a moment later
 _OWN = ("proc", "dev", "sys", "run")
 _ANSWER_S = 20.0
+_RELEASED = "Try again when it has released the lock."
 
 
 class HomeRoot:
@@ -32,12 +38,12 @@ class HomeRoot:
         """Call it before the pod's masks hide the view's socket."""
         codecs.lookup("ascii")  # a later import would read home's files, which may hold another Python
         self._criu, self._grant = home["criu"], home["grant"]
-        self._view = os.open(home["view"], os.O_PATH | os.O_CLOEXEC)
+        self.view = os.open(home["view"], os.O_PATH | os.O_CLOEXEC)
 
     def become(self) -> None:
         """In the pod's first process: mount home's files, add the pod's own directories, and change the root."""
         criu = os.open(self._criu, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-        _, (mounts,) = view_calls.ask(self._view, view_calls.Attach(self._grant), _ANSWER_S)
+        _, (mounts,) = view_calls.ask(self.view, view_calls.Attach(self._grant), _ANSWER_S)
         syscalls.attach_mounts(mounts, _STAGE)
         os.close(mounts)
         for name in _OWN:
@@ -62,7 +68,7 @@ class HomeRoot:
     def barrier(self) -> view_calls.Standing:
         """Bring the job's changes home, and home's changes here.  Raises `Refused` if its files are not right."""
         try:
-            standing = view_calls.ask(self._view, view_calls.Barrier(self._grant), _ANSWER_S)[0].standing
+            standing = view_calls.ask(self.view, view_calls.Barrier(self._grant), _ANSWER_S)[0].standing
         except OSError as error:
             hint = "Check its home with: omview nodes"
             raise Refused(f"its home's files cannot be reached: {error.strerror}", hint) from error
@@ -70,8 +76,39 @@ class HomeRoot:
             raise Refused(trouble, "Start the job again.")
         return standing
 
-    def flush(self) -> None:
-        """Make a barrier for a frozen job.  Raises `Refused` if it holds a lock, which its images would lack."""
-        for lock in self.barrier().locks:
-            path = lock.path.decode("utf-8", "replace")
-            raise Refused(f"it holds a lock on {path} at its home", "Try again when it has released the lock.")
+    def save_locks(self, images: int, pids: list[int], hand_over: Transaction | None) -> list[Lock]:
+        """Make a barrier for a frozen job, add its locks to its images, and return them; raises `Refused`.
+
+        With `hand_over`, home keeps them for a copy that uses its files too, until one resumes or that is rolled back.
+        """
+        locks, others = held_locks.place(self.barrier().locks, pids)
+        for lock in others:
+            text = f"it has locked {os.fsdecode(lock.path)} and then closed it, and such a lock cannot be saved"
+            raise Refused(text, _RELEASED)
+        if locks:
+            home_locks.add(images, home_locks.IMAGE if hand_over else home_locks.OF_CRIU, locks)
+        if locks and hand_over:
+            hand_over.on_rollback("its locks", self.settle_locks)
+            try:
+                view_calls.ask(self.view, view_calls.OfferLocks(self._grant), _ANSWER_S)
+            except OSError as error:
+                if error.errno != errno.EBUSY:
+                    raise
+                text = "it shares an SQLite database in WAL mode with another job on its node"
+                raise Refused(text, "Try again when one of them has closed the database.") from error
+        return locks
+
+    def locks_of(self, pids: list[int]) -> list[Lock]:
+        """Return the locks that home holds for these stopped processes; raises OSError."""
+        standing = view_calls.ask(self.view, view_calls.AskStanding(self._grant), _ANSWER_S)[0].standing
+        return held_locks.place(standing.locks, pids)[0]
+
+    def refuse_locks(self, pids: list[int]) -> None:
+        """Raise `Refused` if home holds a lock for one of these processes."""
+        for lock in self.locks_of(pids):
+            path = os.readlink(f"/proc/{lock.pid}/fd/{lock.fd}")
+            raise Refused(f"it holds a lock on {path} at its home", _RELEASED)
+
+    def settle_locks(self) -> None:
+        """Leave the job's locks to this copy alone.  Call it before the copy runs."""
+        view_calls.ask(self.view, view_calls.SettleLocks(self._grant), _ANSWER_S)

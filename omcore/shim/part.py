@@ -72,7 +72,8 @@ def send_off(
     if child:
         return child
     try:
-        processes.keep_only(line, host.root, watch.fd, *(shared.descriptors() if shared else ()))
+        view = [hardening.home.view] if hardening.home else []
+        processes.keep_only(line, host.root, watch.fd, *view, *(shared.descriptors() if shared else ()))
         syscalls.set_name(_NAME.encode())
         Departure(root, host, hardening, usual, watch, history, shared).serve(line)
     finally:
@@ -187,6 +188,8 @@ class Departure:
             raise Refused("its job uses System V memory, queues or semaphores")
         if inner_terminals.masters(task.pid for task in found):  # only a whole job carries their unread bytes exactly
             raise Refused("it has made a terminal of its own")
+        if self.hardening.home:
+            self.hardening.home.refuse_locks([task.pid for task in found if not task.ended])
         return found[0].ppid
 
     def _dump_at_work(self, call: SavePartCall, images: int, parent: int) -> float:

@@ -83,6 +83,7 @@ class DumpCall(CriuCall, ImagesCall):
     ahead: bool
     streamed: bool
     verify: bool
+    hand_over: bool  # its copy will use home's files too, and gets its locks without a gap
     to_file: bool
 
 

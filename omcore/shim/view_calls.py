@@ -17,6 +17,13 @@ from omcore.host.linux import syscalls
 
 MOST_BYTES, MOST_DESCRIPTORS = 8 << 20, 250
 _HEAD = struct.Struct(">I?")
+PROBE = (1 << 63) - 0x6F6D76
+"""A test for a lock on just this byte finds one from the view's number for the open file to the `owner_mark`."""
+
+
+def owner_mark(owner: int) -> int:
+    """Return the kernel's random number for the owner of locks as an offset between all handles and `PROBE`."""
+    return 1 << 62 | owner >> 3
 
 
 class Admit(msgspec.Struct, frozen=True, tag=True):
@@ -60,19 +67,25 @@ class OfferLocks(msgspec.Struct, frozen=True, tag=True):
     grant: str
 
 
+class SettleLocks(msgspec.Struct, frozen=True, tag=True):
+    """Says that this copy of a job is the one that will run, and so ends an offer.  Home's answer is not awaited."""
+
+    grant: str
+
+
 class Abandon(msgspec.Struct, frozen=True, tag=True):
     """Ends every wait of a grant's processes with an error, refuses their changes, and lets the view forget it."""
 
     grant: str
 
 
-ViewCall = Admit | Attach | Barrier | AskStanding | Prefetch | OfferLocks | Abandon
+ViewCall = Admit | Attach | Barrier | AskStanding | Prefetch | OfferLocks | SettleLocks | Abandon
 
 
 class HeldLock(msgspec.Struct, frozen=True):
     """A lock that home holds for a job.  Neither CRIU nor /proc shows it."""
 
-    pid: int  # who took it, by the node's numbers
+    pid: int  # who took it, by the numbers of its pod; 0 if that process is gone
     path: bytes
     inode: int
     flock: bool  # else it was taken with fcntl()
@@ -80,6 +93,7 @@ class HeldLock(msgspec.Struct, frozen=True):
     exclusive: bool
     start: int
     end: int  # the last byte
+    handles: tuple[int, ...] = ()  # the view's numbers for the open files through which its owner has locked
 
 
 class Standing(msgspec.Struct, frozen=True):

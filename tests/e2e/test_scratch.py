@@ -84,22 +84,20 @@ with tempfile.TemporaryDirectory(dir=sys.argv[1]) as place:
 """
 
 
-@pytest.mark.parametrize("way", long_except(["empty", "wal", "home"], "empty"))
+@pytest.mark.parametrize("way", long_except(["empty", "wal"], "empty"))
 def test_a_job_stays_while_it_has_an_sqlite_database_open(cluster, way):
-    if way == "home" and not os.access("/dev/fuse", os.W_OK):
-        pytest.skip("no FUSE")
-    place, options = (str(cluster.shared), ["--files", "home"]) if way == "home" else ("/tmp", [])
+    place = "/tmp"
     program = sys.executable, "-c", SQLITE, place, "pragma journal_mode = wal" if way == "wal" else "select 1"
     job = cluster.start("node1", "--name", f"sqlite-{way}", "--", *program, stdin=subprocess.PIPE)
     for _ in range(2):
         assert job.stdout.readline() == b"up\n"
-        refusal = cluster.omview("node1", "migrate", *options, f"sqlite-{way}", "node2")
+        refusal = cluster.omview("node1", "migrate", f"sqlite-{way}", "node2")
         assert refusal.returncode
         assert f"has the SQLite database {place}/" in refusal.stderr
         job.stdin.write(b"\n")
         job.stdin.flush()
     assert job.stdout.readline() == b"up\n"
-    assert cluster.omview("node1", "migrate", *options, f"sqlite-{way}", "node2").returncode == 0
+    assert cluster.omview("node1", "migrate", f"sqlite-{way}", "node2").returncode == 0
     assert finish_with_a_line(job)[:2] == (0, b"a.db 3\n")
 
 

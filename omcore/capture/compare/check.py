@@ -12,6 +12,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from omcore.capture.kinds.descriptors.home_locks import Lock
     from omcore.host.linux import procfs
 
 _NAMED, _COUNTED = 2, 100  # differences in a message
@@ -27,6 +28,7 @@ class Original:
         self._rootless, self._everything = rootless, everything
         self._taken: fingerprint.Fingerprint | None = None
         self._early = False
+        self.home_locks: list[Lock] = []
 
     @property
     def seen(self) -> bool:
@@ -51,6 +53,7 @@ class Original:
         if self._taken is not None:
             if self._early:
                 fingerprint.look_at_threads_again(self._taken, found)
+            fingerprint.add_locks(self._taken, self.home_locks)
             fingerprint.write(images, self._taken)
 
 
@@ -68,6 +71,7 @@ class Comparison:
         self._around = expected.Surroundings(
             {descriptors.identity(os.fstat(fd)) for fd in streams}, outsider, rehearsal
         )
+        self.home_locks: list[Lock] = []  # of the copy
         self.momentary = False  # a signal's frame on a stack may explain the result, so another try may succeed
         self._mapped: dict[int, list[procfs.Mapping]] | None = None
         self.mappings: dict[int, list[procfs.Mapping]] = {}  # of the copy, if `result` has read them
@@ -92,6 +96,7 @@ class Comparison:
         if self._original is None:
             return ""
         copy = fingerprint.take(found, self._mapped, of_copy=True)
+        fingerprint.add_locks(copy, self.home_locks)
         self.mappings = copy.mapped
         told = list(islice(self._differences(self._original, copy), _COUNTED))
         if told and self._mapped is not None:  # the copy was given more since then

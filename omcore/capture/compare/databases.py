@@ -14,7 +14,7 @@ from omcore.capture import processes
 ROLLBACK, WAL = "rollback", "wal"
 _MAGIC, _VERSION_AT, _WAL_VERSION = b"SQLite format 3\0", 18, b"\2"
 _SMALLEST_PAGE = 512
-_LOCKED_BYTES = ("1073741824", "1073741825", "1073741826")  # where SQLite's locks begin
+LOCKED_BYTES = ("1073741824", "1073741825", "1073741826")  # where SQLite's locks begin
 _ENDINGS = (".sqlite", ".sqlite3", ".db")
 
 
@@ -42,5 +42,5 @@ def journal(pid: int, fd: int, path: str, size: int, locks: str) -> str:
         os.close(ours)
     if header.startswith(_MAGIC):
         return WAL if header.endswith(_WAL_VERSION) else ROLLBACK
-    locked = any(start in locks.split() for start in _LOCKED_BYTES)
+    locked = any(start in locks.split() for start in LOCKED_BYTES)
     return ROLLBACK if locked or (not size and path.endswith(_ENDINGS)) else ""

@@ -115,6 +115,11 @@ def _of_descriptor(pid: int, fd: int, known: dict[tuple[int, str], str]) -> Fact
     return facts
 
 
+def add_lock(facts: Facts, line: str) -> None:
+    """Add a lock to the facts of a descriptor, as if its fdinfo had this line."""
+    facts["locks"] = "; ".join(sorted(filter(None, [*facts["locks"].split("; "), _lock(line)])))
+
+
 def _lock(line: str) -> str:
     """Return a lock's kind and range, from "1: POSIX ADVISORY WRITE 4711 08:01:5678 0 EOF"."""
     words = line.split()

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from omcore.capture.compare.descriptors import Facts
+    from omcore.capture.kinds.descriptors.home_locks import Lock
 
 FILE = "fingerprint.img"
 _MOST_BYTES = 512 << 20  # unpacked: some millions of mappings
@@ -95,6 +96,12 @@ def take(
     for task in found:
         _describe(taken.processes.setdefault(task.pid, Process()), task, pids)
     return taken
+
+
+def add_locks(taken: Fingerprint, locks: list[Lock]) -> None:
+    """Add the locks that /proc does not show."""
+    for lock in locks:
+        descriptors.add_lock(taken.processes[lock.pid].descriptors[str(lock.fd)], lock.line)
 
 
 def look_at_threads_again(taken: Fingerprint, found: list[procfs.Stat]) -> None:

@@ -10,10 +10,10 @@ from __future__ import annotations
 import os
 
 from omcore.capture import criu_images
-from omcore.capture.kinds.descriptors import nfs_links
+from omcore.capture.kinds.descriptors import home_locks, nfs_links
 
 _PLACE = "rehearsal"
-_LEFT_OUT = ("filelocks.img", "fifo-data.img")
+_LEFT_OUT = ("filelocks.img", home_locks.IMAGE, "fifo-data.img")
 _ONLY_READ = ("pages-", "ghost-file-")  # the others may be rewritten, while the originals are being sent
 _HEADER = 8  # two magic numbers
 _LOCK_KIND, _LEASE = 1, 8  # of file_lock_entry in images/file-lock.proto

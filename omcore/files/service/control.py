@@ -60,10 +60,6 @@ class FileServer:
         for start in range(0, len(files), view_calls.MOST_DESCRIPTORS):
             self._ask(server_calls.DepositLocks(job), files[start : start + view_calls.MOST_DESCRIPTORS])
 
-    def borrow_locks(self, job: str) -> list[int]:
-        """Return open files that carry the locks which a job has offered.  The caller closes them."""
-        return self._ask(server_calls.BorrowLocks(job))[1]
-
     def settle_locks(self, job: str) -> None:
         """End the handing over of a job's locks, after its move has been committed or rolled back."""
         self._ask(server_calls.SettleLocks(job))
@@ -103,10 +99,6 @@ class NodeView:
     def prefetch(self, paths: Iterable[str], within_s: float | None) -> None:
         """Bring files into the cache.  What is missing, or too large for it, is left out."""
         self._ask(view_calls.Prefetch(tuple(map(os.fsencode, paths))), within_s)
-
-    def offer_locks(self, grant: str, within_s: float | None) -> Standing:
-        """Have home keep a frozen job's locks.  Its next copy gets each by simply taking it, until `settle_locks`."""
-        return self._ask(view_calls.OfferLocks(grant), within_s).standing
 
     def abandon(self, grant: str) -> None:
         """Give up a copy of a job: its waits for home end, so that it can die.  Also call it after the job's end."""

@@ -35,19 +35,13 @@ class DepositLocks(msgspec.Struct, frozen=True, tag=True):
     job: str
 
 
-class BorrowLocks(msgspec.Struct, frozen=True, tag=True):
-    """Asks for the open files that carry the locks which a job has offered."""
-
-    job: str
-
-
 class SettleLocks(msgspec.Struct, frozen=True, tag=True):
     """Drops what was offered or deposited for a job.  Whichever copy lives on keeps its locks."""
 
     job: str
 
 
-ServerCall = Grant | Fence | Review | DepositLocks | BorrowLocks | SettleLocks
+ServerCall = Grant | Fence | Review | DepositLocks | SettleLocks
 
 
 class ServerReply(msgspec.Struct, frozen=True):

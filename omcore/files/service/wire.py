@@ -222,6 +222,10 @@ class OfferLocks(Call, frozen=True):
     """Keeps the grant's locks on this volume for the next copy of its job."""
 
 
+class SettleLocks(Call, frozen=True):
+    """Ends an offer, and releases the locks of the job's other copies on this volume."""
+
+
 class Secure(Change, frozen=True):
     """Asks for a `Durable` about this volume."""
 
@@ -319,8 +323,8 @@ class Request(Message, frozen=True):
     grant: Annotated[str, Meta(max_length=64)]
     call: (
         Hello | Barrier | List | Scan | Look | Fetch | Stat | Return | Space | GetAttribute | Open | Read | Seek | Sync
-        | Close | Lock | Unlock | OfferLocks | Secure | Create | Make | Link | Remove | Rename | Set | SetAttribute
-        | Write | Allocate
+        | Close | Lock | Unlock | OfferLocks | SettleLocks | Secure | Create | Make | Link | Remove | Rename
+        | Set | SetAttribute | Write | Allocate
     )  # fmt: skip
 
 

@@ -24,6 +24,7 @@ from omcore.jobs.runner.ahead import CopyAhead
 from omcore.jobs.runner.frozen_check import Frozen, check_written_files, lost_numbers
 from omcore.jobs.runner.held_part import HeldPart
 from omcore.jobs.runner.interfaces import JobCopy
+from omcore.jobs.runner.lock_gap import check_databases
 from omcore.jobs.runner.move_steps import failure_of
 from omcore.jobs.runner.rehearsal import rehearse
 from omcore.pods.control.pod import DumpReport, Pod, Scratch
@@ -192,7 +193,8 @@ class Source:
             assert self._copy.part is not None
             return await self._copy.part.save(images, within_s, scratch)
         if not terms.lazy:
-            return await pod.dump(images, within_s, tcp, "", scratch, terms.ahead is not None, terms.pace.verify)
+            ahead, verify = terms.ahead is not None, terms.pace.verify
+            return await pod.dump(images, within_s, tcp, "", scratch, ahead, verify, hand_over=all(self._served()))
         await pod.before_freeze()
         cgroup = self._copy.pods.cgroup = await asyncio.to_thread(
             freezer.freeze, pod.shim_pid, pod.root_pid, self._copy.id
@@ -208,6 +210,10 @@ class Source:
             raise CheckpointFailed(text, "Move it with --plain.")
         return report
 
+    def _served(self) -> tuple[bool, bool]:
+        """Return whether the job uses its home's file service here, and whether it will at the destination."""
+        return self._jobs.records.files(self._copy.id).home is not None, bool(self._terms.home)
+
     async def _stream(self, pod: Pod | None, images: Path, within_s: float, scratch: Scratch | None) -> DumpReport:
         """Dump the job straight into the image stream."""
         if self._sender is None or self._copy.machine.state is not CopyState.FROZEN:
@@ -219,7 +225,17 @@ class Source:
                 assert self._copy.part is not None
                 report = await self._copy.part.save(images, within_s, scratch, streamed=True)
             else:
-                report = await pod.dump(images, within_s, self._tcp_fate, "", scratch, ahead, verify, streamed=True)
+                report = await pod.dump(
+                    images,
+                    within_s,
+                    self._tcp_fate,
+                    "",
+                    scratch,
+                    ahead,
+                    verify,
+                    streamed=True,
+                    hand_over=all(self._served()),
+                )
             await serving
         except CheckpointFailed as error:
             await asyncio.wait({serving}, timeout=_REASON_S if error.in_criu else 0)
@@ -246,6 +262,8 @@ class Source:
         try:
             if self._sender is None:
                 raise CheckpointFailed("the image stream is not open")
+            if any(served := self._served()) and not all(served):
+                check_databases(directory)
             names = sorted(path.name for path in directory.iterdir() if path.name.endswith(".img"))
             sent, _ = await asyncio.gather(self._sender.go(names), self._look_again(action.epoch))
             if not self._copy.freezes(action.epoch):

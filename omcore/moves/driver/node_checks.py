@@ -161,7 +161,7 @@ def _left_behind(examined: Examined, answer: NeedsChecked, files: Files) -> Iter
     if needs.worker and files == "home":
         text = f"{needs.name} has its calls forwarded to its job, and cannot have its home's files as well"
         yield Check.refusal("home_files", text, "Move it with --files check, or --files ship.")
-    yield from copied_databases(needs, (*examined.apart, *(answer.apart or ())), files == "home")
+    yield from copied_databases(needs, (*examined.apart, *(answer.apart or ())), over_home=False)
 
 
 def no_way_back(context: Context, source: NodeId | None, dest: NodeId) -> tuple[Check, ...]:

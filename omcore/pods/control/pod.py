@@ -522,6 +522,7 @@ class Pod:
         verify: bool = False,
         streamed: bool = False,
         to_file: bool = False,
+        hand_over: bool = False,
     ) -> DumpReport:
         """Dump the running job into the existing, absolute directory `images` and leave it stopped (phase frozen).
 
@@ -532,6 +533,7 @@ class Pod:
         `ahead`: `images` already holds pages that were copied ahead, which need not be saved again.
         `streamed`: the pages go to the transfer worker that listens in `images`.
         `to_file`: the images are for a saved job, which takes no undo log along.
+        `hand_over`: the job and its copy both use home's files, and home keeps its locks for the copy.
         `verify`: record enough to compare all of the job's memory after the restore.
         `scratch`: which temporary files move with the job; None if the destination accepts none.  Raises
         CheckpointFailed, in which case the job keeps running unchanged or has ended.
@@ -548,6 +550,7 @@ class Pod:
             streamed=streamed,
             verify=verify,
             to_file=to_file,
+            hand_over=hand_over,
             scratch=scratch.selection() if scratch else None,
         )
         answer = await self._checked_call(call)

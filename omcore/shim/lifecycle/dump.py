@@ -44,7 +44,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from omcore.capture.kinds.descriptors.home_locks import Lock
     from omcore.host.linux.call_trap import Call as TrappedCall
+    from omcore.shim.home_root import HomeRoot
     from omcore.shim.protocol import Call, DumpCall, ImagesCall, MemoryCall
 
 _FAULTS_OF_CHILDREN = 11  # the field cminflt of /proc/PID/stat
@@ -62,6 +64,7 @@ class _Dump:
         self.criu = 0  # its PID, once it was started
         self.status: int | None = None  # of CRIU, once it has ended
         self.locks: ReleasedLocks | None = None
+        self.home_locks: list[Lock] = []  # those that the copy cannot take while the original has them
 
 
 class Dumper:
@@ -338,7 +341,7 @@ class Dumper:
         faults.point("source.drain.before")
         freezer.carried.look_at_original(found)
         if self._hardening.home:
-            self._hardening.home.flush()
+            self._save_home_locks(self._hardening.home, work, [task.pid for task in found if not task.ended])
         relay.drain()
         work.undo.on_rollback("its unread input", job.push_back_input)
         relay.input.pull_back(relay.pty)
@@ -369,9 +372,19 @@ class Dumper:
         faults.point("source.drain.after")
         return size
 
+    def _save_home_locks(self, home: HomeRoot, work: CriuRun, pids: list[int]) -> None:
+        call = self._dump.call
+        locks = home.save_locks(work.images, pids, work.undo if call["hand_over"] else None)
+        if call["to_file"]:  # nobody could have warned that others will take them: preflight does not see them
+            home.refuse_locks(pids)
+        self._freezer.carried.add_locks(locks)
+        self._dump.home_locks = [] if call["hand_over"] else locks
+        confirm(call, "hand_over")
+
     def release_locks(self, call: Call) -> None:
         """Make the dumped job release its file locks."""
-        locks = self._dump.locks or ReleasedLocks([task.pid for task in self._job.tasks_to_save() if not task.ended])
+        pids = [task.pid for task in self._job.tasks_to_save() if not task.ended]
+        locks = self._dump.locks or ReleasedLocks(pids, self._dump.home_locks)
         self._dump.locks = locks
         try:
             self._freezer.leave_stopped()

@@ -6,6 +6,7 @@ import fcntl
 import os
 
 from omcore.capture.failures import Refused
+from omcore.capture.kinds.descriptors.home_locks import Lock
 from omcore.capture.kinds.memory import record_locks
 from omcore.capture.kinds.memory.calls import Inside
 from omcore.capture.tracing.agent import CallFailed
@@ -40,13 +41,14 @@ class _Lock:
 class ReleasedLocks:
     """The locks of these stopped processes, which must not be held by ptrace.  Raises Refused, SeizeError, OSError."""
 
-    def __init__(self, pids: list[int]) -> None:
+    def __init__(self, pids: list[int], at_home: list[Lock]) -> None:
         self._locks = [
             _Lock(pid, fd, value.split())
             for pid, fd, _ in procfs.descriptors(pids)
             for name, value in procfs.fdinfo_rows(pid, fd)
             if name == "lock"
         ]
+        self._locks += [_Lock(lock.pid, lock.fd, lock.line.split()) for lock in at_home]
 
     def release(self) -> None:
         """Release all locks."""

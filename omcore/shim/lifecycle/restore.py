@@ -259,7 +259,9 @@ class Restorer:
                 confirm(call, "rehearsal")
                 self._engine.succeed(call, criu_s=micro(took), told=[])
                 return
+            home = self._hardening.home
             self._resuming = [
+                *([("its locks", home.settle_locks)] if home else ()),
                 ("its undo log", lambda: self._recording.resume(work.saved)),
                 *self._freezer.plan_resume(),
             ]
@@ -317,6 +319,8 @@ class Restorer:
             raise Refused("the transfer of its memory stalled", "Try again.")
         carried.load(work.images, saved, job.clock())
         carried.give(work.images, saved, found, self._freezer.missing)
+        if home := self._hardening.home:
+            comparison.home_locks = home.locks_of([task.pid for task in found if not task.ended])
         self._compare(comparison, found)
         if original or not saved["has_fingerprint"]:  # only a migration says so, of an old release's file
             confirm(call, "compare")

@@ -46,6 +46,9 @@ class Node:
     def __call__(self, path):
         return Path(f"{self.root}{path}")
 
+    def ask(self, call):
+        return view_calls.ask(os.open(self.view.socket, os.O_PATH), call(self.door.grant), 10)[0].standing
+
     def barrier(self):
         return self.view.barrier(self.door.grant, 10)
 
@@ -173,12 +176,12 @@ def a_lock_moves_without_a_gap(home, a, b):
     source, destination = Node("source", "moving"), Node("destination", "moving")
     with source(home / "f").open("w") as old, destination(home / "f").open() as new:
         fcntl.flock(old, fcntl.LOCK_EX)
-        assert len(source.view.offer_locks(source.door.grant, 10).locks) == 1
+        assert len(source.ask(view_calls.OfferLocks).locks) == 1
         old.close(), source.barrier()
         assert is_locked(home / "f")
         assert is_locked(a(home / "f"))
         fcntl.flock(new, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        SERVER.settle_locks("moving")
+        destination.ask(view_calls.SettleLocks), destination.barrier()
         assert is_locked(home / "f")
     destination.barrier()
     assert not is_locked(home / "f")

@@ -29,7 +29,7 @@ def needs_grant(call: wire.Call) -> bool:
     """Return whether a request may change a file or keep others from it."""
     if isinstance(call, wire.Open):
         return bool(call.flags & (os.O_ACCMODE | os.O_TRUNC))
-    return isinstance(call, wire.Change | wire.Lock | wire.OfferLocks)
+    return isinstance(call, wire.Change | wire.Lock | wire.OfferLocks | wire.SettleLocks)
 
 
 class Lane:
@@ -113,7 +113,7 @@ class Lane:
                     raise wire.failure(wire.FENCED)
                 if not self._dirty:
                     self._next_sync = max(self._next_sync, time.monotonic() + _SYNC_S)
-                if not isinstance(request.call, wire.Lock | wire.OfferLocks):
+                if not isinstance(request.call, wire.Lock | wire.OfferLocks | wire.SettleLocks):
                     self._dirty[peer] = request.serial
             if isinstance(request.call, wire.Sync):
                 in_thread(_fsync, peer, request, self._to_sync(peer, request.call.what))

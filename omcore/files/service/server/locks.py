@@ -1,6 +1,6 @@
 """The locks of nodes, as real locks at home.
 
-flock() is called on the handle's own descriptor.  Each owner of fcntl() locks gets a descriptor with OFD locks.  So
+Each handle gets another open file for flock(), and each owner of fcntl() locks gets one with OFD locks.  So
 every lock belongs to an open file, and passes from one copy of a job to the next as a duplicate of that, without a gap.
 """
 
@@ -12,7 +12,7 @@ import fcntl
 import os
 import struct
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from omcore.files.service.server.hidden import Identity
 from omcore.files.service.server.peer import Peer
@@ -41,11 +41,13 @@ def _held(fd: int) -> Iterator[tuple[bool, int, int, int]]:
 
 
 class Escrow:
-    """The open files whose locks wait for the next copy of their job."""
+    """The open files whose locks wait for the next copy of their job.
+
+    Any copy may claim them, also a second one after a failed restore.  So they are settled before a copy runs.
+    """
 
     def __init__(self) -> None:
         self._files: dict[str, list[tuple[Identity, int]]] = {}
-        self._taken: set[int] = set()
         self._lock = threading.Lock()
 
     def add(self, job: str, fd: int) -> None:
@@ -53,18 +55,12 @@ class Escrow:
         with self._lock:
             self._files.setdefault(job, []).append((file_calls.status(fd, cached=True).identity, fd))
 
-    def copies(self, job: str) -> list[int]:
-        """Return a duplicate of each of a job's descriptors."""
-        with self._lock:
-            return [os.dup(fd) for _, fd in self._files.get(job, ())]
-
     def claim(self, job: str, file: Identity, flock: bool, start: int, end: int) -> int:
-        """Return, only once, a duplicate of the job's descriptor with this exclusive lock; else raise EAGAIN."""
+        """Return a duplicate of the job's descriptor with this exclusive lock; else raise EAGAIN."""
         with self._lock:
             for identity, fd in self._files.get(job, ()):
-                for style, kind, first, last in _held(fd) if identity == file and fd not in self._taken else ():
+                for style, kind, first, last in _held(fd) if identity == file else ():
                     if (style, kind) == (flock, fcntl.F_WRLCK) and first <= start and end <= last:
-                        self._taken.add(fd)
                         return os.dup(fd)
         raise failure(errno.EAGAIN)
 
@@ -72,8 +68,12 @@ class Escrow:
         """Close a job's descriptors."""
         with self._lock:
             for _, fd in self._files.pop(job, ()):
-                self._taken.discard(fd)
                 os.close(fd)
+
+    def settle_all_but(self, jobs: set[str]) -> None:
+        """Close the descriptors of the jobs that have no copy left to settle them."""
+        for job in set(self._files) - jobs:
+            self.settle(job)
 
 
 class Holder:
@@ -108,11 +108,14 @@ class Locks:
     def __init__(self, escrow: Escrow) -> None:
         self._escrow = escrow
         self._files: dict[tuple[Peer, Key], LockedFile] = {}
+        self._copies: dict[str, set[str]] = {}  # by job: the grants that have locked since its offer
 
     def lock(self, peer: Peer, file: Handle, call: Lock, grant: str, job: str) -> tuple[int, ...]:
         """Carry out a call; for a test, return the kind and range of a lock that is in the way."""
         if call.end < call.start:
             raise failure(errno.EINVAL)
+        if job in self._copies:
+            self._copies[job].add(grant)
         locked = self._files.setdefault((peer, file.key), LockedFile())
         if call.owner is None:
             self._flock(locked, file, call, grant, job)
@@ -146,7 +149,7 @@ class Locks:
 
     def _flock(self, locked: LockedFile, file: Handle, call: Lock, grant: str, job: str) -> None:
         if (holder := locked.holders.get((True, call.handle))) is None:
-            holder = locked.holders[True, call.handle] = Holder(os.dup(file.fd), grant)
+            holder = locked.holders[True, call.handle] = Holder(_apart_from(file.fd), grant)
             holder.handles.add(call.handle)
         try:
             fcntl.flock(holder.fd, _OPERATIONS[call.kind] | fcntl.LOCK_NB)
@@ -190,15 +193,25 @@ class Locks:
 
     def release_all_but(self, grants: dict[str, bytes]) -> None:
         """Release the locks of the grants that have ended."""
+        self._copies = {job: copies for job, copies in self._copies.items() if not copies.isdisjoint(grants)}
+        self._release(lambda grant: grant not in grants)
+
+    def settle(self, grant: str, job: str) -> None:
+        """Leave a job's locks to one copy.  The others die later, and would be in its way until then."""
+        self._escrow.settle(job)
+        if others := self._copies.pop(job, set()) - {grant}:
+            self._release(others.__contains__)
+
+    def _release(self, is_over: Callable[[str], bool]) -> None:
         for (peer, key), locked in list(self._files.items()):
-            for name in [name for name, holder in locked.holders.items() if holder.grant not in grants]:
-                holder = locked.holders.pop(name)
-                os.close(holder.fd)
-            for handle in [handle for handle, grant in locked.users.items() if grant not in grants]:
+            for name in [name for name, holder in locked.holders.items() if is_over(holder.grant)]:
+                os.close(locked.holders.pop(name).fd)
+            for handle in [handle for handle, grant in locked.users.items() if is_over(grant)]:
                 self.closed(peer, key, handle)
 
     def offer(self, grant: str, job: str) -> None:
         """Put a grant's locks into escrow.  Raises EBUSY if another job of its node relies on the same guard."""
+        self._copies.setdefault(job, set()).add(grant)
         for locked in self._files.values():
             holders = [holder for name, holder in locked.holders.items() if name[0] or not locked.guard]
             files = [holder.fd for holder in holders if holder.grant == grant]
@@ -219,6 +232,14 @@ def _reopen(fd: int, access: int | None = None) -> int:
         return os.open(f"/proc/self/fd/{fd}", _access(fd) if access is None else access)
     except OSError:
         raise failure(errno.ENOLCK) from None
+
+
+def _apart_from(fd: int) -> int:
+    """Return a descriptor whose flock() the handle does not keep, unless the file's mode forbids another opening."""
+    try:
+        return _reopen(fd)
+    except OSError:
+        return os.dup(fd)
 
 
 def _widen(holder: Holder, source: int) -> None:

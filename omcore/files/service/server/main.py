@@ -27,7 +27,6 @@ from omcore.files.service.server.peer import Peer
 from omcore.files.service.server.tree import Tree
 from omcore.files.service.server_calls import ServerReply
 from omcore.host.linux import procfs, syscalls
-from omcore.shim.view_calls import MOST_DESCRIPTORS
 from omcore.types import HomeDoor
 
 CALLERS, _MOST_LANES = 32, 256
@@ -218,6 +217,7 @@ class Server:
 
     def _withdraw(self) -> None:
         """Take from the nodes what their ended grants have had."""
+        self._escrow.settle_all_but({grant.job for grant in self._grants.record.grants.values()})
         with self._lock:
             for peer in [peer for door, peer in self._peers.items() if self._grants.key_of(door) is None]:
                 self._end(peer)
@@ -256,12 +256,6 @@ class Server:
             case server_calls.DepositLocks():
                 for fd in passed:
                     self._escrow.add(call.job, fd)
-            case server_calls.BorrowLocks():
-                if len(files := self._escrow.copies(call.job)) <= MOST_DESCRIPTORS:
-                    return ServerReply(), files
-                for fd in files:
-                    os.close(fd)
-                raise OSError(errno.EMFILE, "the job holds too many locks")
             case server_calls.SettleLocks():
                 self._escrow.settle(call.job)
         return ServerReply(), []

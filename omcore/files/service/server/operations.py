@@ -72,6 +72,8 @@ class Operations:
                 self._loans.end(peer, call.key)
             case wire.OfferLocks():
                 self._locks.offer(request.grant, job)
+            case wire.SettleLocks():
+                self._locks.settle(request.grant, job)
         return Answer()
 
     def file(self, peer: Peer, handle: int) -> Handle:

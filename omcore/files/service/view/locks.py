@@ -11,10 +11,11 @@ from omcore.files.service import wire
 from omcore.files.service.view.guests import Guest
 from omcore.files.service.view.kernel import Call
 from omcore.files.service.view.link import Link
-from omcore.files.service.view.loop import Future, Loop
+from omcore.files.service.view.loop import Future, Loop, finished
 from omcore.files.service.view.nodes import Handle, Node, Nodes
 from omcore.forwarding import fuse
-from omcore.shim.view_calls import HeldLock
+from omcore.host.linux import procfs
+from omcore.shim.view_calls import PROBE, HeldLock, owner_mark
 
 Range = tuple[int, int, int]
 """The kind, the first and the last byte."""
@@ -23,7 +24,10 @@ _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.05
 
 
 def with_range(ranges: list[Range], kind: int, start: int, end: int) -> list[Range]:
-    """Return an owner's locks after it has locked or unlocked a range."""
+    """Return an owner's locks after it has locked or unlocked a range.  Neighbours merge, as in the kernel."""
+    for old, first, last in ranges:
+        if old == kind and first <= end + 1 and start <= last + 1:
+            start, end = min(start, first), max(end, last)
     left = [(old, first, min(last, start - 1)) for old, first, last in ranges if first < start]
     right = [(old, max(first, end + 1), last) for old, first, last in ranges if last > end]
     return [*left, *([] if kind == fcntl.F_UNLCK else [(kind, start, end)]), *right]
@@ -49,6 +53,8 @@ class Locks:
         """Take, release or test a lock.  A wait is a series of tries, which any signal ends."""
         owner, start, end, kind, pid, is_flock = _REQUEST.unpack_from(call.body)
         node, test, pause = handle.node, call.request.operation == fuse.GETLK, _FIRST_PAUSE_S
+        if test and start == end == PROBE:
+            return struct.pack("<qqII", handle.number, owner_mark(owner), fcntl.F_WRLCK, 0)
         alone = not is_flock and node.last is not None and node.last[1].endswith(b"-shm")
         wanted = wire.Lock(handle.number, None if is_flock else owner, kind, start, end, test, alone)
         had_guard = alone and any(holder.ranges for holder in self.held.get(node, {}).values())
@@ -77,6 +83,7 @@ class Locks:
         if test:
             kind, start, end = answer.numbers
             return struct.pack("<qqII", start, end, kind, 0)
+        holder.pid = pid or holder.pid  # an unlock names nobody
         holder.ranges = with_range(holder.ranges, kind, start, end)
         if kind != fcntl.F_UNLCK:
             await self._see_last_holder(node, had_guard)
@@ -112,7 +119,25 @@ class Locks:
     def of(self, guest: Guest) -> Iterator[HeldLock]:
         """Yield the locks of a guest."""
         for node, holder in self.holders():
-            path, flock = b"/" + b"/".join(node.path()), holder.owner is None
-            owner = holder.handles[0].number if holder.owner is None else holder.owner
-            for kind, start, end in holder.ranges if holder.guest is guest else ():
-                yield HeldLock(holder.pid, path, node.facts.key[1], flock, owner, kind == fcntl.F_WRLCK, start, end)
+            if holder.guest is guest:
+                path, flock = b"/" + b"/".join(node.path()), holder.owner is None
+                handles = tuple(handle.number for handle in holder.handles)
+                owner = handles[0] if holder.owner is None else holder.owner
+                pid = int(procfs.status_or_empty(holder.pid).get("NSpid", "0").split()[-1])
+                for kind, start, end in holder.ranges:
+                    exclusive = kind == fcntl.F_WRLCK
+                    yield HeldLock(pid, path, node.facts.key[1], flock, owner, exclusive, start, end, handles)
+
+    def _tell(self, guest: Guest, call: wire.OfferLocks | wire.SettleLocks) -> list[Future[wire.Answer]]:
+        volumes = {node.volume for node, holder in self.holders() if holder.guest is guest}
+        return [self._link.ask(volume, call, guest) for volume in volumes]
+
+    async def offer(self, guest: Guest) -> None:
+        """Have home keep a frozen job's locks.  All is asked at once, so that no `settle` can overtake a part of it."""
+        await finished(asked := self._tell(guest, wire.OfferLocks()))
+        for one in asked:
+            one.result()
+
+    def settle(self, guest: Guest) -> None:
+        """End an offer.  Home does that before anything that the job will ask of it."""
+        self._tell(guest, wire.SettleLocks())

@@ -270,9 +270,9 @@ class View:
             case view_calls.Barrier():
                 await self._barrier()
             case view_calls.OfferLocks():
-                await self._barrier()
-                for volume in {node.volume for node, holder in self._locks.holders() if holder.guest is guest}:
-                    await self._link.ask(volume, wire.OfferLocks(), guest)
+                await self._locks.offer(guest)
+            case view_calls.SettleLocks():
+                self._locks.settle(guest)
             case view_calls.Abandon():
                 guest.abandoned = True
                 guest.lose("it was given up")

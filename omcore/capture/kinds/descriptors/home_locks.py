@@ -1,0 +1,80 @@
+"""Carries the locks that a job's home holds for it through the file service.  Neither CRIU nor /proc shows them.
+
+Between two nodes that use the service they go into an image of our own, and the copy takes them while the original has
+them too.  Otherwise they are added to CRIU's image, and count as any other lock from there on.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import struct
+
+from omcore.capture import criu_images
+from omcore.capture.kinds.memory import record_locks
+from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.tracing.agent import CallFailed
+from omcore.host.linux.ptrace import SeizeError
+
+IMAGE, OF_CRIU = "home-locks.img", "filelocks.img"
+POSIX, FLOCK, OFD = 1, 2, 4  # as in CRIU's images/file-lock.proto
+_NAMES = {POSIX: "POSIX", FLOCK: "FLOCK", OFD: "OFDLCK"}
+_MAGIC = struct.pack("<2I", 0x54564319, 0x54323616)
+
+
+class Lock:
+    """A lock, as one descriptor of one process has it.  `kind` is F_RDLCK or F_WRLCK; a `length` of 0 has no end."""
+
+    def __init__(self, style: int, kind: int, pid: int, fd: int, start: int, length: int) -> None:
+        self.style, self.kind, self.pid, self.fd, self.start, self.length = style, kind, pid, fd, start, length
+
+    @property
+    def line(self) -> str:
+        """What /proc/PID/fdinfo would show of it on a local disk."""
+        mode = "WRITE" if self.kind == fcntl.F_WRLCK else "READ"
+        last = self.start + self.length - 1 if self.length else "EOF"
+        return f"1: {_NAMES[self.style]} ADVISORY {mode} {self.pid} 00:00:0 {self.start} {last}"
+
+
+def add(images: int, name: str, locks: list[Lock]) -> None:
+    """Add locks to `IMAGE` or to `OF_CRIU`; raises OSError or ValueError."""
+    if name not in os.listdir(images):
+        criu_images.write(images, name, _MAGIC)
+    rows = ((one.style, one.kind, one.pid, one.fd, one.start, one.length) for one in locks)
+    added = [criu_images.message(enumerate(row, 1)) for row in rows]
+    criu_images.write_entries(images, name, [*criu_images.entries(images, name), *added])
+
+
+def read(images: int, name: str) -> list[Lock]:
+    """Return the locks in `IMAGE` or in `OF_CRIU`; raises OSError, KeyError or ValueError."""
+    try:
+        entries = [dict(entry) for entry in criu_images.messages(images, name)]
+    except FileNotFoundError:
+        return []
+    return [Lock(*(int(entry[field]) for field in range(1, 7))) for entry in entries]
+
+
+def give(images: int, pids: list[int]) -> None:
+    """Have the restored, stopped processes take the locks in `IMAGE`; raises OSError, KeyError or ValueError."""
+    by_process: dict[int, list[Lock]] = {}
+    for lock in read(images, IMAGE):
+        if lock.pid not in pids or lock.style not in _NAMES or max(lock.kind, lock.fd >> 31, lock.start >> 63) > 1:
+            raise ValueError(f"{IMAGE} is damaged")
+        by_process.setdefault(lock.pid, []).append(lock)
+    try:
+        for pid, locks in by_process.items():
+            with Inside(pid) as agent:
+                for lock in locks:
+                    if lock.style == FLOCK:
+                        how = fcntl.LOCK_EX if lock.kind == fcntl.F_WRLCK else fcntl.LOCK_SH
+                        agent.call("flock", lock.fd, how | fcntl.LOCK_NB)
+                    else:
+                        wanted = agent.argument(record_locks.packed(lock.kind, lock.start, lock.length))
+                        agent.call(
+                            "fcntl", lock.fd, fcntl.F_SETLK if lock.style == POSIX else fcntl.F_OFD_SETLK, wanted
+                        )
+    except CallFailed as error:
+        path = os.readlink(f"/proc/{lock.pid}/fd/{lock.fd}")
+        raise ValueError(f"its lock on {path} cannot be taken: {os.strerror(error.errno)}") from error
+    except SeizeError as error:
+        raise ValueError(f"its locks cannot be restored: {error}") from error
