@@ -16,6 +16,8 @@ from omcore.types import Check, HomeDoor
 
 LEASE = "door-"
 """The name prefix of lease files, which are stored beside the journal.  A grant lasts as long as its lease."""
+CACHES = "home-files"
+"""The directory in the state directory that has the cache of each view."""
 CALLS = "calls.sock"
 """The socket in the runtime directory through which a view asks its engine to have the home connect back."""
 _GUEST_HIDE = (".ssh", ".gnupg", ".netrc", ".pgpass", ".docker", ".aws", ".kube")
@@ -49,7 +51,7 @@ def file_server(paths: Paths, masks: tuple[str, ...]) -> FileServer:
 def view_of(paths: Paths, endpoint: HomeDoor, cache_bytes: int) -> NodeView:
     """Return this node's view of the home behind an endpoint."""
     name = endpoint.door.hex()
-    place, cache = paths.runtime / f"view-{name}", paths.state / "home-files" / name
+    place, cache = paths.runtime / f"view-{name}", paths.state / CACHES / name
     return NodeView(ViewTask(str(place), str(cache), cache_bytes, endpoint.door))
 
 
@@ -68,6 +70,8 @@ def root_of(endpoint: HomeDoor, view: NodeView | None, criu: Criu | None, engine
     """
     if view is None or criu is None or not prefix_of(criu):
         raise PodError("home's files cannot be mounted here", "Run there: omview doctor --fix")
+    if not endpoint.grant:
+        raise PodError("home's files cannot be mounted again since the update", "Move the job home first.")
     try:
         view.admit(endpoint, engine, closed)
     except OSError as error:

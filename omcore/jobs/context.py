@@ -60,6 +60,10 @@ class JobEvents(Protocol):
         """Release what was kept for a job that has ended."""
         ...
 
+    def is_fenced(self, job: JobId, journal: Journal) -> bool:
+        """Return whether the copies that this journal gives up have lost home's files.  If not, ask again soon."""
+        ...
+
     def with_lease(self, meta: Meta, runner: NodeId) -> Meta:
         """Return the metadata of a job that is to start on `runner`, with its lease if it gets one."""
         ...

@@ -65,10 +65,10 @@ class HomeRoot:
         """Rewrite CRIU's command line for the paths that CRIU has under the new root."""
         return [CRIU + word[len(self._criu) :] if word.startswith(self._criu + "/") else word for word in argv]
 
-    def barrier(self) -> view_calls.Standing:
+    def barrier(self, arriving: bool = False) -> view_calls.Standing:
         """Bring the job's changes home, and home's changes here.  Raises `Refused` if its files are not right."""
         try:
-            standing = view_calls.ask(self.view, view_calls.Barrier(self._grant), _ANSWER_S)[0].standing
+            standing = view_calls.ask(self.view, view_calls.Barrier(self._grant, arriving), _ANSWER_S)[0].standing
         except OSError as error:
             hint = "Check its home with: omview nodes"
             raise Refused(f"its home's files cannot be reached: {error.strerror}", hint) from error

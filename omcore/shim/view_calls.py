@@ -47,6 +47,7 @@ class Barrier(msgspec.Struct, frozen=True, tag=True):
     """Waits until the node's changes are at home, and home's changes show on the node."""
 
     grant: str
+    arriving: bool = False  # the job has run elsewhere, and what it wrote there may not be on home's disk yet
 
 
 class AskStanding(msgspec.Struct, frozen=True, tag=True):
@@ -104,6 +105,7 @@ class Standing(msgspec.Struct, frozen=True):
     stalled_s: float = 0.0  # how long its oldest request has waited for home
     waiting: tuple[int, ...] = ()  # the threads that wait for home, by the node's numbers; they cannot be stopped
     locks: tuple[HeldLock, ...] = ()
+    view_stalled_s: float = 0.0  # as `stalled_s`, of anybody's request, such as the engine's before a move
 
 
 class Counts(msgspec.Struct, frozen=True):

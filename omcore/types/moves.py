@@ -250,7 +250,7 @@ class HomeDoor(msgspec.Struct, frozen=True):
     port: int
     door: bytes
     key: bytes
-    grant: str = ""  # under which one copy of a job changes home's files
+    grant: str = ""  # under which one copy of a job changes home's files; 0.2.0 stored none: no view serves it
 
     def __repr__(self) -> str:
         return f"HomeDoor({self.host!r}, {self.port}, ...)"

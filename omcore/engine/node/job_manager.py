@@ -24,6 +24,8 @@ from omcore.common import faults
 from omcore.engine.node.log_budget import LogBudget
 from omcore.engine.node.spent_records import SpentRecords
 from omcore.engine.node.stored_ends import StoredEnds
+from omcore.engine.node.view_caches import ViewCaches
+from omcore.engine.node.view_watch import ViewWatch
 from omcore.errors import RemoteProtocolError
 from omcore.handoff import messages as handoff
 from omcore.handoff.inputs import EngineRestarted, Received
@@ -43,6 +45,7 @@ from omcore.jobs.reservations import Reservations
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.start import JobStarter
 from omcore.jobs.store import JOURNAL, JournalFile, Meta, PodFiles, valid_job_id
+from omcore.leases.file_grants import FileGrants
 from omcore.leases.holder import Holder
 from omcore.leases.home import HomeLeases
 from omcore.leases.old_copies import OldCopies
@@ -133,6 +136,9 @@ class JobManager:
         self.preflight = Preflight(jobs, reachability)
         self.shipping = FileTransfer(jobs, self.preflight)
         self.migrator = Migrator(jobs, self.job_settings, self.home_files, reachability)
+        self._file_grants = FileGrants(jobs, self.home_files, self.migrator.running)
+        self._views = ViewWatch(jobs)
+        self._view_caches = ViewCaches(context, self._views.doors)
         self._stranded = StrandedJobs(jobs, self.migrator)
         self.parking = ParkedImages(jobs)
         self.scratch_home = ScratchHome(jobs)
@@ -188,6 +194,7 @@ class JobManager:
         # Load local copies first: a home must never be told "no copy" just because we have not looked yet.
         for record in records:
             self.copies[record.job] = LocalCopy(self.jobs, record.job, recovered=False)
+            self._views.follow(record.job, record.authority)
             if record.end and record.job in undelivered:
                 self.copies[record.job].streams.begin_stored(undelivered[record.job])
         self.holder.recover(records)
@@ -244,6 +251,9 @@ class JobManager:
             await copy.close()
         for home in self.homes.values():
             home.close()
+        if self.jobs.going_down:
+            with contextlib.suppress(OSError):
+                await asyncio.to_thread(self.home_files.server().stop)
         await self.jobs.image_cleanup.close()
         await self.jobs.fork_server.close()
         await asyncio.to_thread(self.jobs.pod_fork_server.close)
@@ -275,6 +285,9 @@ class JobManager:
         tick_each(
             lambda: self.holder.tick(now),
             lambda: self.leases.tick(now),
+            lambda: self._file_grants.tick(now),
+            self._views.tick,
+            lambda: self._view_caches.tick(now),
             self.deputies.tick,
             self.parting.watch.tick,
             lambda: self.part_runner.tick(now),
@@ -414,6 +427,7 @@ class JobManager:
             self.witness,
             self.holder,
             self._old_copies,
+            self._file_grants,
         )
 
     # -- what jobs report, see `JobEvents`
@@ -430,6 +444,9 @@ class JobManager:
         if job in self.homes:
             self.networks.ended(self.homes[job])
 
+    def is_fenced(self, job: JobId, journal: Journal) -> bool:
+        return self._file_grants.is_fenced(job, journal)
+
     def with_lease(self, meta: Meta, runner: NodeId) -> Meta:
         return self.leases.with_lease(meta, runner)
 
@@ -437,6 +454,8 @@ class JobManager:
         self.leases.give(self.homes[job], runner)
 
     async def cover(self, job: JobId, home: NodeId, directory: Path) -> None:
+        if door := self._views.follow(job, home):
+            self._view_caches.note(door.door, home)
         await self.holder.cover(job, home, directory)
 
     def is_frozen(self, job: JobId) -> bool:

@@ -11,6 +11,8 @@ import fcntl
 import json
 import os
 import select
+import signal
+import socket
 import subprocess
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
@@ -20,6 +22,7 @@ import msgspec
 from omcore.files.service import server_calls
 from omcore.files.service.process import LOG, SOCKET, ServerTask, ViewTask
 from omcore.host.forking.client import standalone
+from omcore.host.linux import syscalls
 from omcore.shim import view_calls
 from omcore.shim.view_calls import Counts, Reply, Standing, ViewCall
 from omcore.types import HomeDoor
@@ -54,6 +57,17 @@ class FileServer:
     def fence(self, job: str, epoch: tuple[int, int]) -> None:
         """Refuse a job's grants up to `epoch` for good, and release their locks.  On return nothing is under way."""
         self._ask(server_calls.Fence(job, epoch))
+
+    def stop(self) -> None:
+        """Have a running server put all changes on the disk and exit, so that a reboot loses no job."""
+        with contextlib.suppress(ConnectionError), _socket_in(self.task.place) as place:
+            with socket.socket(fileno=syscalls.connect_to(f"/proc/self/fd/{place}")) as caller:
+                pid = caller.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED)
+            with open(os.pidfd_open(pid), "rb", buffering=0) as process:
+                signal.pidfd_send_signal(process.fileno(), signal.SIGTERM)
+                poll = select.poll()
+                poll.register(process, select.POLLIN)
+                poll.poll(_ANSWER_S * 1000)
 
     def deposit_locks(self, job: str, files: list[int]) -> None:
         """Let a job's next copy take over the flock() and OFD locks of these open files without a gap."""
@@ -109,8 +123,8 @@ class NodeView:
         return self._ask(view_calls.Prefetch(()), _ANSWER_S).counts
 
     def _ask(self, call: ViewCall, within_s: float | None) -> Reply:
-        with _socket_in(self.task.place) as socket:
-            return view_calls.ask(socket, call, within_s)[0]
+        with _socket_in(self.task.place) as place:
+            return view_calls.ask(place, call, within_s)[0]
 
 
 @contextlib.contextmanager
@@ -127,8 +141,8 @@ def _socket_in(place: str) -> Iterator[int]:
 
 def _exchange_or_start(task: ServerTask | ViewTask, call: object, passed: list[int]) -> tuple[bytes, list[int]]:
     def exchange() -> tuple[bytes, list[int]]:
-        with _socket_in(task.place) as socket:
-            return view_calls.exchange(socket, call, _ANSWER_S, passed)
+        with _socket_in(task.place) as place:
+            return view_calls.exchange(place, call, _ANSWER_S, passed)
 
     with contextlib.suppress(ConnectionError):
         return exchange()

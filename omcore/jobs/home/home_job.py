@@ -60,6 +60,7 @@ TELL_S = 7 * 24 * 3600.0
 WAIT_S = 15.0
 """Report which node a move waits for after this long without progress, and at least three times its forecast."""
 PARKED = "parked-"
+CHECK_HOME = "Try again when the disks of its home answer."
 _FROZEN = (Step.FREEZE, Step.SHIP, Step.RESTORE, Step.COMMIT)
 
 
@@ -88,6 +89,8 @@ class HomeJob:
         self.in_queue = bool(meta.entry)  # the queue has not written its result yet
         self.restart_note = ""  # what happens if its runner stays silent
         self.knows_why_it_stays = False  # its terminal was told why its processes do not spread
+        self.files_wait = ""  # says that its runner waits for this home's files
+        self.files_stall = False  # the job itself does
         self.saving = False  # to a file
         self.note = journal.end.text if journal.end else ""
         self.files_note = ""  # the last `note` that was about its temporary files
@@ -174,7 +177,7 @@ class HomeJob:
     @property
     def disk_note(self) -> str:
         """What of the job waits for this home's disk, or ""."""
-        return self.streams.waits if self.end is None else ""
+        return self.streams.waits or self.files_wait * self.files_stall if self.end is None else ""
 
     @property
     def durable(self) -> bool:
@@ -382,6 +385,8 @@ class HomeJob:
             return self.hearing.view()
         other = move.source if self._silent == move.dest else move.dest
         heard = self.context.is_up(self._silent)
+        if heard and self.files_wait:
+            return DoubtView(self.files_wait, (), age, cluster.number(other), self.context.info.number, waits=True)
         return waits_view(self._silent, other, cluster.name, cluster.number, age, heard)
 
     @property
@@ -417,6 +422,8 @@ class HomeJob:
 
     def _write(self, action: outputs.WriteJournal) -> bool:
         try:
+            if action.sync and not self._jobs.events.is_fenced(self.id, action.journal):
+                return False
             if not action.sync:
                 faults.noting(action.journal)
             self._file.write(action.journal)
@@ -562,6 +569,8 @@ class HomeJob:
             self.context.cluster.event("moved", self.meta.name, text)
             self.note = ""
         else:
+            if self.files_wait and not progress.cancelled:
+                action = replace(action, reason=self.files_wait, hint=CHECK_HOME)
             text = f"{self.meta.name} stays on {self.context.cluster.name(self.runner)}: {action.reason}."
             refused = progress.failed(text, action.hint, action.code, self.context.now())
             self.context.cluster.event("refused" if refused else "taken back", self.meta.name, action.reason)

@@ -36,8 +36,8 @@ class HomeView:
 
     @classmethod
     def of(cls, jobs: JobContext, job: JobId) -> HomeView | None:
-        """Return None if the job uses this node's files."""
-        if (door := jobs.records.files(job).home) is None:
+        """Return None if the job uses no view."""
+        if (door := jobs.records.files(job).home) is None or not door.grant:
             return None
         return cls(view_of(jobs.context.paths, door, jobs.context.config.keep_files_bytes), door.grant)
 

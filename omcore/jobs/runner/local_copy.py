@@ -86,6 +86,7 @@ class LocalCopy:
         self.second_look = SecondLook(jobs, job)
         self.farewell = ""  # why the job was ended, if it did not exit on its own
         self.cause = ""  # as in `End`
+        self.awaits_files = False  # it has waited for its home's files for some time
         self._log = MoveLog(job, self._context.now)
         self._logged: Epoch | None = None  # the move whose steps it keeps
         self._driver = Driver(self.machine, self._act, self._context.now, self._patience, self._log.note)

@@ -15,6 +15,7 @@ from omcore.errors import Refused
 from omcore.files.home_mount import LEASE, file_server
 from omcore.files.missing import find_lacking
 from omcore.files.service.control import FileServer
+from omcore.files.service.server.grants import stored_grants
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_policy
 from omcore.jobs.registry import Jobs
@@ -56,10 +57,19 @@ class HomeFiles:
 
     def _revive(self) -> bool:
         with contextlib.suppress(OSError):
-            if not any(self._jobs.homes_store.root.glob(f"*/{LEASE}*")):
+            if self._jobs.going_down or not stored_grants((server := self.server()).task.store):
                 return False
-            self.server().review()
+            server.review()
         return True
+
+    @property
+    def serving(self) -> bool:
+        """Whether a job may have a grant."""
+        return self._serving
+
+    def has_leases(self, job: JobId) -> bool:
+        """Return whether a job was given a grant that has not been withdrawn."""
+        return bool(self._leases(job))
 
     def rooted(self, home: HomeJob) -> bool:
         """Return whether the job runs on another node with its home's file system as its root."""

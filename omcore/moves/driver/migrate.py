@@ -7,9 +7,9 @@ import contextlib
 import logging
 from collections.abc import Iterator
 
-from omcore.errors import NEEDS_UPDATE, REPORT_BUG, NotMovable, OmError, Refused
+from omcore.errors import NEEDS_UPDATE, REPORT_BUG, NotMovable, OmError, PeerUnreachable, Refused
 from omcore.files import scratch
-from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.home_job import CHECK_HOME, HomeJob
 from omcore.jobs.home.progress import BY_ITSELF, NEED_CORES, MoveProgress
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.known_settings import AGE_MOST_S
@@ -281,6 +281,9 @@ class Migrator:
                 await home.move(progress, size, times.slow_freeze_s(), home.meta.uid, terms, most_s)
         except BaseException as error:  # also a cancellation, as by a drain that is stopped
             if progress.running and not home.carries_out(progress):
+                if isinstance(error, PeerUnreachable) and home.files_wait:
+                    self._refuse(progress, home, refusal := _waits_for_files(home))
+                    raise refusal from error
                 self._refuse(progress, home, error)
             raise
         finally:
@@ -355,6 +358,8 @@ class Migrator:
         if (unheard := home.hearing.view()) is not None:
             hint = f"If that node stays off: omview resolve {name} {unheard.choices[0].word}"
             raise Refused(f"{name} cannot move: {unheard.text}.", hint)
+        if home.files_stall:
+            raise _waits_for_files(home)
         if dest == home.runner:
             raise Refused(f"{name} already runs on {self._context.cluster.name(dest)}.")
         if (locked := self._jobs.locker(home)) is not None:
@@ -375,6 +380,10 @@ class Migrator:
         """Return whether a node was seen and is now lost.  One never seen may just be slow to connect."""
         number, rows = self._context.cluster.number(node), self._context.gossip.view(self._context.now())
         return any(one == number and state is NodeState.LOST and age for one, state, _, age in rows)
+
+
+def _waits_for_files(home: HomeJob) -> Refused:
+    return Refused(f"{home.meta.name} cannot move: {home.files_wait}.", CHECK_HOME)
 
 
 def _check_runs(home: HomeJob) -> None:

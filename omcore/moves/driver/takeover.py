@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import logging
 import os
+import signal
 import time
 
 from omcore.common import faults
@@ -20,6 +21,7 @@ from omcore.jobs.info import About
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.network_options import NetworkOptions
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.forced_end import force_end
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
 from omcore.types import Choice, DoubtView, JobId, JobState, JobView, JobWishes, NodeId, NodeState, replace
@@ -69,6 +71,9 @@ class Takeovers:
         stalled = ended or copy.ending.waits
         if not stalled and copy.pod is not None and copy.pod.output_waits:
             stalled, text = True, f"its home {home} is not responding; it waits on {me} until its output is taken"
+        rooted = self._jobs.records.files(copy.id).home is not None
+        if rooted and not ended and (copy.awaits_files or copy.ending.waits):
+            stalled, text = True, f"its home {home} is not responding; it waits on {me} for the files of its home"
         if not ended and self._jobs.events.is_frozen(copy.id):
             stalled, text = (
                 True,
@@ -77,7 +82,7 @@ class Takeovers:
         meaning = f"{me} becomes its home permanently: what it prints from now on is kept there, its terminal is there"
         doubt = DoubtView(
             text,
-            () if about.task_of else (Choice("takeover", meaning),),  # its list would count it as failed
+            () if about.task_of or rooted else (Choice("takeover", meaning),),  # a list would count its task as failed
             None,
             self._context.info.number,
             cluster.number(record.authority),
@@ -112,6 +117,19 @@ class Takeovers:
 
     # -- the user's decisions
 
+    def can_only_be_killed(self, job: JobId) -> bool:
+        """Return whether a guest here uses the files of a home that is not responding, so nobody can take it over."""
+        record = self._jobs.copies[job].record if self.holds(job) else None
+        return record is not None and self._is_orphan(record) and self._jobs.records.files(job).home is not None
+
+    def kill(self, job: JobId, signum: int) -> None:
+        """Kill such a guest; raises `OmError`.  Its home numbers all other signals, and learns of the end later."""
+        name = self._jobs.records.about(job).name or job[:8]
+        if signum != signal.SIGKILL:
+            raise Refused(f"The home of {name} is not responding.", f"To end it anyway: omview kill -s KILL {name}")
+        if not force_end(self._jobs.copies[job]):
+            raise UsageError(f"{name} has ended.")
+
     async def take_over(self, job: JobId, anyway: bool, unasked: bool = False) -> str:
         """Make this node the home of a guest; return a message.  Raises `UsageError` or `Refused`."""
         copy = self._jobs.copies.get(job)
@@ -127,7 +145,8 @@ class Takeovers:
                 f"{name} is moving: only a job that runs here can be taken over.", "Wait until its move is over."
             )
         if self._jobs.records.files(job).home is not None:
-            raise Refused(f"{name} works on the files of {home}: without them it cannot run.", "omview ps --stopped")
+            hint = f"It continues when {home} is back. To end it, run on {me}: omview kill -s KILL {name}"
+            raise Refused(f"{name} works on the files of {home}: without them it cannot run.", hint)
         if not anyway and not self._silent(record.authority):
             text = f"{home} is responding, and is still the home of {name}."
             raise Refused(text, "Taking over is for a home that is permanently gone.")

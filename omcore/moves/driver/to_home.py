@@ -7,6 +7,7 @@ from typing import Any, Protocol
 
 from omcore.errors import PeerUnreachable, Refused, RemoteProtocolError, UsageError
 from omcore.handoff.records import How
+from omcore.jobs.ownership import check_holder
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.at_home import AtHome
 from omcore.moves.driver.takeover import Takeovers
@@ -78,6 +79,10 @@ class ToHome:
     async def say(self, request: Any, actor: Actor) -> object | None:
         """Have a request about a job carried out at its home, here or elsewhere.  Raises `OmError`."""
         context = self._context
+        if isinstance(request, requests.Signal) and self._takeovers.can_only_be_killed(request.job):
+            check_holder(self._jobs, request.job, actor)
+            self._takeovers.kill(request.job, request.signum)
+            return None
         takes = isinstance(request, requests.Resolve) and request.choice == "takeover"
         home = self._runs_at(request.job) if takes else self._home_of(request.job)
         if home == context.me:

@@ -167,6 +167,8 @@ TABLE = (
     Row(174, Promises, WORK, JOB),
     Row(175, leases.LeasesReleased, WORK, JOB),
     Row(176, leases.OldCopyKilled, WORK, TALK),
+    Row(177, leases.FilesAwaited, WORK, JOB),
+    Row(178, leases.GrantsEnded, WORK, JOB),
     # moves
     Row(9, moves.Examine, WORK, TALK, new_work=True),
     Row(10, moves.Examined, WORK, TALK),

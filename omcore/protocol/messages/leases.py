@@ -64,3 +64,16 @@ class OldCopyKilled(msgspec.Struct, frozen=True):
     job: JobId  # or the list of which it was a task
     name: Annotated[str, msgspec.Meta(max_length=100)]
     files: Annotated[tuple[str, ...], msgspec.Meta(max_length=MOST_FILES + 1)]
+
+
+class FilesAwaited(msgspec.Struct, frozen=True):
+    """From a runner to a home, once a second while its view of that home waits.  Answered by `GrantsEnded`."""
+
+    grants: Annotated[dict[JobId, str], msgspec.Meta(max_length=MOST_CLAIMS)]  # of the jobs that use the view
+    stalled: Annotated[tuple[JobId, ...], msgspec.Meta(max_length=MOST_CLAIMS)]  # those that wait themselves
+
+
+class GrantsEnded(msgspec.Struct, frozen=True):
+    """The jobs that wait for their home's files in vain."""
+
+    jobs: Annotated[tuple[JobId, ...], msgspec.Meta(max_length=MOST_CLAIMS)]

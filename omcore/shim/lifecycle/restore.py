@@ -117,7 +117,7 @@ class Restorer:
         """Put the job's files in place and prepare its images; return the entries of relay.img."""
         call, job, hardening = self._call, self._job, self._hardening
         if hardening.home:
-            hardening.home.barrier()  # the job has run elsewhere since this pod was made
+            hardening.home.barrier(arriving=True)  # the job has run elsewhere since this pod was made
         saved = criu_images.read_relay(images)
         if arrival := self._arrival(saved):
             arrival.check_images(images)

@@ -14,7 +14,8 @@ import msgspec
 from omcore.common import stored
 from omcore.files.service.server_calls import Grant
 
-_MOST_FENCES = 10_000
+_MOST_FENCES, _MOST_CLOSED = 10_000, 2000
+_RECORD = "server.json"
 
 
 class Record(msgspec.Struct):
@@ -27,12 +28,30 @@ class Record(msgspec.Struct):
     closed: dict[str, int] = {}  # after an orderly end with all on the disk: each session's last request
 
 
+def stored_grants(store: str) -> dict[str, Grant]:
+    """Return a server's grants by name, whether it runs or not; raises OSError."""
+    try:
+        return stored.decode(Path(store, _RECORD).read_bytes(), Record).grants
+    except FileNotFoundError:
+        return {}
+    except stored.Unreadable as error:
+        raise OSError(errno.EIO, error.text) from error
+
+
+def _sync(directory: Path) -> None:
+    fd = os.open(directory, os.O_RDONLY)
+    try:
+        os.fsync(fd)
+    finally:
+        os.close(fd)
+
+
 class Grants:
     """The grants, and the doors that follow from them.  Readers need no lock, since tables are replaced whole."""
 
     def __init__(self, store: str) -> None:
         os.makedirs(store, 0o700, exist_ok=True)
-        self._path, self._lock = Path(store, "server.json"), threading.RLock()
+        self._path, self._lock = Path(store, _RECORD), threading.RLock()
         self.record = stored.read(self._path, Record) or Record(secrets.token_bytes(32))
         self.doors: dict[str, bytes] = {}  # by grant
         self._keep(self.record.grants)
@@ -41,11 +60,13 @@ class Grants:
         """Write the record; raises OSError."""
         with self._lock:
             stored.replace_file(self._path, stored.encode(self.record), sync=True)
-            directory = os.open(self._path.parent, os.O_RDONLY)
-            try:
-                os.fsync(directory)
-            finally:
-                os.close(directory)
+            _sync(self._path.parent)
+
+    def close(self, sessions: dict[str, int]) -> None:
+        """Record an orderly end; raises OSError.  A view that is away may ask about an earlier one, too."""
+        with self._lock:
+            self.record.closed = dict([*self.record.closed.items(), *sessions.items()][-_MOST_CLOSED:])
+            self.save()
 
     def _keep(self, grants: dict[str, Grant]) -> None:
         self.record.grants = grants
@@ -65,6 +86,7 @@ class Grants:
 
     def add(self, grant: Grant) -> tuple[str, bytes, bytes]:
         """Record a grant, and return its name, door and key; raises OSError."""
+        _sync(Path(grant.lease).parent)  # else a power cut could end the grant
         with self._lock:
             if grant.epoch <= self.record.fences.get(grant.job, (-1, 0)):
                 raise OSError(errno.EKEYREVOKED, "that copy of the job was given up")

@@ -48,7 +48,9 @@ class Server:
         self._peers: dict[bytes, Peer] = {}  # by door
         self._listeners: dict[str | bytes, socket.socket] = {}  # by home's address, or by door
         self._lock, self._called, self._stopping = threading.RLock(), time.monotonic(), False
-        self._grants.review()
+        if self._grants.review():
+            with contextlib.suppress(OSError):
+                self._grants.save()
         for name, grant in self._grants.record.grants.items():
             self._listen_for(self._grants.doors[name])
             with contextlib.suppress(OSError):  # home may have another address now, and can still call back
@@ -82,8 +84,7 @@ class Server:
         with contextlib.suppress(OSError):
             self._in_lanes(self._changed_lanes(), lambda lane: results.append(lane.finish()))
             if all(results):
-                self._grants.record.closed = closed
-                self._grants.save()
+                self._grants.close(closed)
         time.sleep(0.2)  # for the last answers
 
     def _listen_at(self, host: str, ports: Iterable[int]) -> int:

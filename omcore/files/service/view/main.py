@@ -268,6 +268,8 @@ class View:
                 await self._mounting
                 passed = await self._order(mounter.COPY)
             case view_calls.Barrier():
+                if call.arriving:
+                    self._recovery.inherit(guest)
                 await self._barrier()
             case view_calls.OfferLocks():
                 await self._locks.offer(guest)
@@ -279,8 +281,10 @@ class View:
         return Reply(standing=self._standing(guest), counts=self._counts()), passed
 
     def _standing(self, guest: Guest) -> Standing:
-        calls = (call for call in self._waiting.values() if self._guests.of(call.thread) is guest)
-        waiting = [call for call in calls if call.request.operation != fuse.SETLKW or not self._link.ready]
+        calls = [
+            call for call in self._waiting.values() if call.request.operation != fuse.SETLKW or not self._link.ready
+        ]
+        waiting = [call for call in calls if self._guests.of(call.thread) is guest]
         now = time.monotonic()
         return Standing(
             late_error=guest.late_error,
@@ -288,6 +292,7 @@ class View:
             stalled_s=now - min((call.since for call in waiting), default=now),
             waiting=tuple(call.thread for call in waiting),
             locks=tuple(self._locks.of(guest)),
+            view_stalled_s=now - min((call.since for call in calls), default=now),
         )
 
     def _counts(self) -> Counts:

@@ -12,7 +12,7 @@ import msgspec
 from omcore.common import stored
 from omcore.files.service import wire
 from omcore.files.service.view.files import Files
-from omcore.files.service.view.guests import Guests
+from omcore.files.service.view.guests import Guest, Guests
 from omcore.files.service.view.link import Asked, Link
 from omcore.files.service.view.locks import Holder, Locks
 from omcore.files.service.view.loop import Future, finished, spawn
@@ -20,6 +20,8 @@ from omcore.files.service.view.names import Names
 from omcore.files.service.view.nodes import Handle, Node, Nodes
 
 _MOST_REMEMBERED = 2000
+_ALL_VOLUMES = 0
+"""No mount has this number, and a lane without a directory syncs all file systems."""
 
 
 def may_repeat(call: wire.Call) -> bool:
@@ -48,6 +50,11 @@ class Recovery:
         if self.compared.done:
             self.compared = Future()
         spawn(self._recover(self._link.session))
+
+    def inherit(self, guest: Guest) -> None:
+        """Count what a job has written before it came here as unsafe, until home has synced all of its disks."""
+        guest.unsafe[_ALL_VOLUMES] = wire.NO_END
+        self._link.ask(_ALL_VOLUMES, wire.Secure(), guest)
 
     def secured(self, durable: wire.Durable) -> None:
         """Note which changes a power cut can no longer undo."""

@@ -1,0 +1,248 @@
+"""Jobs on node2 use the files of their home node1, while either side stalls, reboots or gives them up."""
+
+import json
+import os
+import signal
+from contextlib import contextmanager, suppress
+
+import pytest
+
+from omcore.engine.launch import ALL_ENDS
+from omcore.host.linux.proc import tree
+from omcore.setup import lab
+from tests.support.lab.cluster import OMVIEW, counted
+from tests.support.lab.making import lab_of_three
+from tests.support.lab.netkit import eventually
+
+pytestmark = [
+    pytest.mark.lab,
+    pytest.mark.criu,
+    pytest.mark.timeout(240),
+    pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="home's files need /dev/fuse"),
+]
+
+STATE = "/run/omview-lab/state/omview/*"
+BOOT = "/proc/sys/kernel/random/boot_id"
+WRITER = "exec 3>>$0; n=0; while ! test -e $0.stop; do echo $n >&3; n=$((n+1)); sleep 0.05; done"
+IDLE = "echo 0 >$0; exec sleep 600"
+
+
+class Site:
+    def __init__(self, cluster, disk):
+        self.cluster, self.disk = cluster, disk
+
+    def sh(self, script, node="node1"):
+        done = self.cluster.on(node, "sh", "-ec", f"cd {self.disk}; {script}")
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def refusal(self, words, node="node1"):
+        return " ".join(self.sh(f"! omview {words} 2>&1", node).split())
+
+    def away(self, name, script=WRITER):
+        self.sh(f"omview run -d --name {name} --files home -- sh -c '{script}' {name}")
+        eventually(lambda: self.sh(f"cat {name} || true"))
+        self.cluster.migrate(name, "node2")
+
+    def task(self, name, script):
+        (self.cluster.shared / name).write_text(f"sh -c '{script}' {name}\n")
+        self.sh(f"omview run -d --name {name} --files home --only node2 --each {self.cluster.shared / name}")
+        eventually(lambda: self.sh(f"cat {name} || true"))
+
+    def writes(self, name):
+        before = self.sh(f"cat {name}")
+        eventually(lambda: self.sh(f"cat {name}") != before)
+
+    def finishes(self, name):
+        self.writes(name)
+        self.sh(f"touch {name}.stop; omview wait {name}")
+        counted(self.sh(f"cat {name}").encode(), 1)
+
+    def pids(self, name, node):
+        return self.sh(f"pgrep -x --ns $$ --nslist net {name} || true", node).split()
+
+    def signal(self, how, name, node):
+        self.sh(f"kill -{how} {' '.join(self.pids(name, node))}", node)
+
+    def granted(self):
+        """The names of the jobs that have a grant, once for each."""
+        names = {job["id"]: name for name, job in self.cluster.jobs().items()}
+        grants = json.loads(self.sh(f"cat {STATE}/file-server/server.json"))["grants"]
+        return sorted(names.get(grant["job"], "?") for grant in grants.values())
+
+    def switch_off(self, node):
+        self.cluster.doors.pop(node).close()
+        (self.cluster.shared / f"door-{self.cluster.name}-{node}").unlink(missing_ok=True)
+        assert os.spawnv(os.P_WAIT, OMVIEW[0], [*OMVIEW, "lab", "off", "--name", self.cluster.name, node]) == 0
+
+    @contextmanager
+    def booted(self, node):
+        """The hosts of a lab share a kernel, so this one gets another boot id."""
+        self.sh(f"cat /proc/sys/kernel/random/uuid >boot; mount --bind boot {BOOT}", node)
+        try:
+            self.cluster.restart(node)
+            yield
+        finally:
+            self.sh(f"umount -l {BOOT}", node)
+
+    @contextmanager
+    def paused(self, node):
+        def send(number):
+            for pid in tree(lab.status(self.cluster.name).host(node).pid)[1:]:
+                with suppress(ProcessLookupError):
+                    os.kill(pid, number)
+
+        send(signal.SIGSTOP), send(signal.SIGSTOP)  # again, for what has just been forked
+        try:
+            yield
+        finally:
+            send(signal.SIGCONT)
+
+
+@pytest.fixture(scope="module")
+def whole_site(shared):
+    for cluster in lab_of_three(shared, own=(disk := shared / "disk-away",), settings=("restart_after_s = 20",)):
+        yield Site(cluster, disk)
+
+
+@pytest.fixture
+def site(whole_site):
+    yield whole_site
+    whole_site.cluster.end_jobs()
+
+
+def test_a_node_has_a_grant_only_while_it_has_the_job(site):
+    site.away("granted")
+    for node in ("node3", "node2"):
+        site.cluster.migrate("granted", node)
+        eventually(lambda: site.granted() == ["granted"])
+    site.cluster.migrate("granted", "home")
+    eventually(lambda: site.granted() == [])
+    site.cluster.migrate("granted", "node2")
+    site.finishes("granted")
+    eventually(lambda: site.granted() == [] and not site.pids("omview-files", "node1"))
+
+
+@pytest.mark.long
+def test_a_move_that_outlives_its_engine_leaves_one_grant(site):
+    site.away("interrupted")
+    shim = site.sh(f"ps -o ppid= -p {site.cluster.jobs('node2')['interrupted']['pid']}", "node2").strip()
+    site.sh(f"kill -STOP {shim}", "node2")
+    site.sh("omview migrate interrupted node3 >/dev/null 2>&1 </dev/null &")
+    eventually(lambda: len(site.granted()) == 2)
+    site.cluster.restart("node1")
+    site.sh(f"kill -CONT {shim}", "node2")
+    eventually(lambda: site.granted() == ["interrupted"])
+    site.finishes("interrupted")
+
+
+def test_the_jobs_of_a_dead_view_are_lost(site):
+    site.away("viewless", IDLE)
+    site.signal("KILL", "omview-view", "node2")
+    assert "the service for its home's files has ended" in site.cluster.until("viewless", state="lost")["note"]
+    eventually(lambda: site.granted() == [] and not site.pids("sleep", "node2"))
+
+
+@pytest.mark.long
+def test_a_job_that_waits_for_home_is_stalled_and_can_be_killed(site):
+    site.away("patient"), site.away("killed")
+    site.signal("STOP", "omview-files", "node1")
+    try:
+        assert "the files of its home node1" in site.cluster.until("patient", state="stalled")["note"]
+        assert "waits for the files of its home node1" in site.refusal("migrate patient home")
+        site.sh("omview kill -s KILL killed")
+        site.cluster.until("killed", state="ended")
+    finally:
+        site.signal("CONT", "omview-files", "node1")
+    site.cluster.until("patient", state="running")
+    site.finishes("patient")
+
+
+@pytest.mark.long
+def test_a_job_continues_after_an_orderly_reboot_of_its_home(site):
+    site.away("survivor"), site.away("orphan")
+    site.sh(f"kill -{ALL_ENDS.value} {' '.join(site.cluster.engine('node1'))}")
+    eventually(lambda: not site.cluster.engine("node1"))
+    assert not site.pids("omview-files", "node1")
+    site.switch_off("node1")
+    assert "for the files of its home" in site.cluster.until("survivor", "node2", state="stalled")["note"]
+    site.refusal("resolve survivor takeover", "node2")
+    assert "kill -s KILL orphan" in site.refusal("kill orphan", "node2")
+    site.sh("omview kill -s KILL orphan", "node2")
+    with site.booted("node1"):
+        site.finishes("survivor")
+        site.cluster.until("orphan", state="ended", status=-signal.SIGKILL)
+
+
+@pytest.mark.long
+def test_a_job_is_lost_if_a_crash_of_its_home_may_have_undone_its_write(site):
+    """The second has written only at home, before it left."""
+    site.away("unsynced", WRITER.replace("exec 3>>", "exec 3>")), site.away("left", IDLE)
+    site.switch_off("node1")
+    with site.booted("node1"):
+        for name in ("unsynced", "left"):
+            assert "its home has crashed" in site.cluster.until(name, state="lost")["note"]
+    eventually(lambda: site.granted() == [])
+
+
+@pytest.mark.long
+def test_a_paused_node_cannot_write_once_its_job_is_lost(site):
+    site.away("fenced", WRITER.replace("exec 3>>", "exec 3>"))
+    site.away("bystander", IDLE)  # so its node is still served
+    with site.paused("node2"):
+        site.cluster.until("fenced", state="doubt")
+        site.sh("omview resolve fenced off node2 --yes")
+        site.cluster.until("fenced", state="lost")
+        assert "fenced" not in site.granted()
+        site.sh("echo restarted >fenced")
+        site.switch_off("node1")
+        site.cluster.restart("node1")
+    eventually(lambda: "given this copy of it up" in site.cluster.jobs()["fenced"]["note"])
+    assert site.sh("cat fenced") == "restarted\n"
+
+
+@pytest.mark.long
+def test_a_task_that_waits_for_home_outlives_the_expiry_of_its_lease(site):
+    site.task("expired", WRITER.replace("exec 3>>", "exec 3>"))
+    with site.paused("node3"):
+        site.switch_off("node1")
+        eventually(lambda: any("it is frozen" in (job["note"] or "") for job in site.cluster.jobs("node2").values()))
+        eventually(lambda: site.sh("grep -Els '^(State:.T|ShdPnd:.*40000$)' /proc/[0-9]*/status || true", "node2"))
+        site.cluster.restart("node1")
+        site.writes("expired")
+    site.finishes("expired")
+    assert [task["runs"] for task in json.loads(site.sh("omview tasks expired --json"))] == [1]
+
+
+@pytest.mark.long
+def test_a_task_that_has_restarted_gets_no_line_from_its_first_node(site):
+    site.task("twice", WRITER.replace("echo $n", "echo $HOST").replace("n=0", "HOST=$(uname -n); n=0"))
+    site.away("dropped")
+    site.sh("omview job twice only node3")
+    site.sh("ip link set eth0 down", "node2")
+    try:
+        site.cluster.until("dropped", state="doubt")
+        site.sh("omview resolve dropped drop --yes")
+        assert "dropped" not in site.granted()
+        eventually(lambda: "node3" in site.sh("cat twice"))
+    finally:
+        site.sh("ip link set eth0 up", "node2")
+    eventually(lambda: not site.sh("pgrep -f 'n=[0]; while' || true", "node2"))
+    site.sh("touch twice.stop; omview wait twice")
+    lines = site.sh("cat twice").split()
+    assert lines == sorted(lines)
+
+
+@pytest.mark.long
+def test_a_node_and_a_home_that_have_parted_keep_nothing_of_each_other(site):
+    """It comes last, because node2 and node3 leave."""
+    site.away("parted")
+    site.cluster.migrate("parted", "node3")
+    assert site.sh(f"ls {STATE}/home-files", "node2")
+    site.sh("omview leave --yes", "node2")
+    eventually(lambda: not site.sh(f"ls {STATE}/home-files", "node2"))
+    with site.paused("node3"):
+        site.cluster.until("parted", state="doubt")
+        site.sh("omview forget node3 --yes")
+        eventually(lambda: site.granted() == [])
+    site.sh("omview kill -s KILL parted")

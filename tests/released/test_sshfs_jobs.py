@@ -1,0 +1,61 @@
+"""Jobs that 0.2.0 has moved with `--files home` use sshfs.  They outlive the update of both nodes, in either order."""
+
+import os
+import shutil
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.released.test_rolling_update import NODES, Site
+from tests.released.unpack import LATEST, unpack
+from tests.support.lab.all_users import shared_lab
+from tests.support.userkit import OPEN_FUSE
+from tools.bench.lab import wait_for
+
+pytestmark = [
+    pytest.mark.lab,
+    pytest.mark.criu,
+    pytest.mark.slow,
+    pytest.mark.long,
+    pytest.mark.timeout(600),
+    pytest.mark.skipif(os.geteuid() != 0, reason="only root can make hosts with real users"),
+    pytest.mark.skipif(not shutil.which("sshfs"), reason="0.2.0 needs sshfs"),
+]
+
+# Each host has a /var/tmp of its own.
+LOGS = "sh -c 'exec 3>>/var/tmp/$0; {} n=0; while read _; do n=$((n+1)); echo $n >&3; echo $n $(uname -n) $$; done' {}"
+JOBS = {"ends": "", "returns": "", "locks": "flock 3;"}
+
+
+@pytest.fixture
+def site():
+    with ExitStack() as stack:
+        place = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/opt")))
+        place.chmod(0o755)
+        released = unpack(LATEST, place) or pytest.skip("it takes the history of git")
+        with shared_lab(f"sshfs{os.getpid()}", python=released[0], owner="ana") as lab:
+            for node in NODES:
+                lab.type("root", OPEN_FUSE, node)
+            yield Site(lab, place, released, "ana", stack)
+
+
+@pytest.mark.parametrize("order", [NODES, NODES[::-1]], ids=["home first", "runner first"])
+def test_they_keep_their_files_and_can_end_or_come_home(site, order):
+    for name, first in JOBS.items():
+        site.run(name, LOGS.format(first, name))
+        site.move(name, "node2", "--files home")
+    site.replace_files()
+    for node in order:
+        site.all_answer()
+        site.restart(node)
+    wait_for(lambda: site.needing_an_update() == [], 120)
+    site.all_answer()
+    site.move("returns", "home")
+    assert "it holds a lock" in site.omview("migrate locks home", fails=True)
+    site.all_answer()
+    assert not site.lab.type("ana", "find ~ -name file-server")
+    for name, program in site.programs.items():
+        assert (program.process.communicate(timeout=120)[0], program.process.returncode) == ("", 0)
+        assert site.lab.type("ana", f"cat /var/tmp/{name}").split() == [str(n + 1) for n in range(program.count)]
