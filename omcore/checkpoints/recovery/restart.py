@@ -96,7 +96,7 @@ class Restarter:
         if request.dry or wanted in (None, job.home.runner):
             return plan
         try:  # it works on its home's files, and so has resumed there
-            moved = await self._migrator.migrate(Migrate(job.home.id, request.on, files="home"))
+            moved = await self._migrator.migrate(Migrate(job.home.id, request.on, files="home"), by="you")
         except OmError as error:
             return replace(plan, text=f"{plan.text} It has not moved: {error.text} {error.hint}".rstrip())
         return replace(plan, text=f"{plan.text} It has moved to {moved.dest}.")
