@@ -27,6 +27,7 @@ from omcore.shim.input_demand import Demand, KeysDemand
 from omcore.shim.keyboard import Keyboard
 from omcore.shim.lifecycle.job import KILL
 from omcore.shim.lifecycle.pod import Pod
+from omcore.shim.lifecycle.restore import load_worker_code
 from omcore.shim.namespaces import enter, lock
 
 TYPE_CHECKING = False
@@ -399,6 +400,8 @@ def serve(config: dict[str, Any], listener: int, pages: int) -> None:
         os.set_inheritable(fd, False)
     try:
         held = lock(config["directory"], config["lock"])
+        if config["home"]:
+            load_worker_code()  # a later import would read home's files
         host, hardening = enter(config)
         pod = Pod(host, hardening, config["kdat"], pages, held, kind_of(config["processor"]))
         loop = Loop(pod, listener, hardening.userns, config["spool"])

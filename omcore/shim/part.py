@@ -205,6 +205,8 @@ class Departure:
     def _dump(self, call: SavePartCall, images: int, parent: int, waits: SemaphoreWaits) -> float | None:
         """Dump the part; None if a worker has finished its task while CRIU started."""
         argv = [*call["argv"], *sockets.criu_words([task.pid for task in self.tree.tasks()], call["relayed"])]
+        if self.hardening.home:
+            argv = self.hardening.home.inside(argv)
         if self.shared and self.shared.keeper >= 0:  # CRIU would read shared memory in search of a build-id
             argv.append("--file-validation=filesize")
         criu = ScriptedCriu(argv, call["timeout"], pages=self._pages)
@@ -215,6 +217,8 @@ class Departure:
         if shared := self.shared:
             self.tree.undo.on_rollback("its descriptors", lambda: shared.take_back(self.root))
         found = [task for task in self.tree.tasks() if task.pid in self.tree.pids]
+        if self.hardening.home:
+            self.hardening.home.barrier()
         self._check(found)
         terminal_files.correct(images, self.tree.pids, call["key"], keys_come=0 in call["tty"])
         outsider.join_pod(images, self.root, found[0].sid, found[0].pgid)

@@ -152,7 +152,7 @@ class JobManager:
         self.stopped = StoppedCopies(jobs)
         self.deputies = DeputyRegistry(jobs)
         self.adopting = Adoptions(jobs, self.deputies, self.preflight, self.migrator)
-        self.parting = Parts(jobs, self.migrator)
+        self.parting = Parts(jobs, self.migrator, self.home_files)
         self.part_runner = PartRunner(jobs, self.preflight)
         restorer = FileRestorer(jobs, self.preflight)
         saver = FileSaver(jobs, self.preflight, self.migrator, restorer)

@@ -18,6 +18,7 @@ from omcore.host.linux import procfs
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import confinement_in
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.home_view import HomeView
 from omcore.moves.parts.deputy_listeners import listen_in
 from omcore.moves.parts.tunnel import Tunnels
 from omcore.pods.control.pod import Pod
@@ -83,7 +84,7 @@ class JobSockets:
         elif home not in cluster.infos or home == self._context.me or len(self._to_homes.of(job)) >= MOST_TUNNELS:
             sock.close()
         else:
-            self._to_homes.add(sock, home, job, secrets.randbits(62), user)
+            self._to_homes.add(sock, home, job, secrets.randbits(62), user, HomeView.of(self._jobs, job))
 
     # -- at a job's home
 

@@ -25,7 +25,7 @@ T = TypeVar("T")
 PREFETCH_S = 4.0
 """How long a move waits for the job's files.  The rest keeps arriving while it goes on."""
 _KILLED_S = 2.0  # how long the end of a job waits for home after SIGKILL
-_DYING_MS = 2000
+_DYING_MS, _LOOK_S = 2000, 0.02
 
 
 class HomeView:
@@ -47,6 +47,14 @@ class HomeView:
             return await _in_own_thread(partial(self._view.barrier, self._grant, None))
         except OSError as error:
             return Standing(lost=f"its home's files cannot be reached: {error.strerror}")
+
+    def blocking_barrier(self, given_up: Callable[[], bool]) -> None:
+        """Make a barrier for a thread, which leaves it soon after it is `given_up`.  Raises OSError."""
+        result = _begin(partial(self._view.barrier, self._grant, None))
+        while not concurrent.futures.wait([result], _LOOK_S).done:
+            if given_up():
+                raise ConnectionAbortedError
+        result.result()
 
     async def is_right(self) -> bool:
         """Make a barrier, and return whether all that the job has written has arrived."""
@@ -91,6 +99,10 @@ def _await_exits(shim: int) -> None:
 
 
 async def _in_own_thread(call: Callable[[], T]) -> T:
+    return await asyncio.wrap_future(_begin(call))
+
+
+def _begin(call: Callable[[], T]) -> concurrent.futures.Future[T]:
     """A wait for an absent home must neither use up the engine's pool of threads nor delay its exit."""
     result = concurrent.futures.Future[T]()
     result.set_running_or_notify_cancel()
@@ -102,4 +114,4 @@ async def _in_own_thread(call: Callable[[], T]) -> T:
             result.set_exception(error)
 
     threading.Thread(target=run, daemon=True).start()
-    return await asyncio.wrap_future(result)
+    return result

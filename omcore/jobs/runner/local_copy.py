@@ -54,7 +54,7 @@ from omcore.pods.control.events import (
 )
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import certainly_held
-from omcore.protocol.messages import AskOwner, NextTask, PieceOut, Progressed, StreamSignal, TaskDone, Wished
+from omcore.protocol.messages import AskOwner, NextTask, Progressed, StreamSignal, TaskDone, Wished
 from omcore.types import Account, JobId, NodeId, RunSpec, Step
 
 log = logging.getLogger(__name__)
@@ -96,7 +96,7 @@ class LocalCopy:
         self._recovered = recovered  # False: a record is here that the machine has not seen yet
         self._offline = False  # the job runs here, but this node does not answer for its address
         self.beginning = False  # the job is being started here; there is no record yet
-        self.streams = RunnerStreams(self, jobs.context, lambda: self.source.ahead.running)
+        self.streams = RunnerStreams(self, jobs, lambda: self.source.ahead.running)
 
     @property
     def record(self) -> Record | None:
@@ -517,7 +517,7 @@ class LocalCopy:
             case Output():
                 self.streams.output(event)
             case Piece():
-                self._context.post(record.authority, PieceOut(self.id, event.data))
+                self.streams.piece(event.data)
             case TaskSucceeded():
                 result = TaskDone(self.id, event.task, event.out, event.err)
                 self._context.spawn(report_task(self._jobs, record.authority, result))

@@ -5,12 +5,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import msgspec
 
 from omcore.handoff.records import CopyState
 from omcore.host.linux import procfs
+from omcore.jobs.context import JobContext
+from omcore.jobs.runner.file_order import Gate
+from omcore.jobs.runner.home_view import HomeView
 from omcore.jobs.runner.interfaces import JobCopy
 from omcore.jobs.runner.output_relay import OutRelay
 from omcore.pods.control.events import Output, OutputEof
@@ -19,6 +23,7 @@ from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import (
     Owner,
     PieceIn,
+    PieceOut,
     Stranded,
     StreamAck,
     StreamClose,
@@ -29,7 +34,6 @@ from omcore.protocol.messages import (
     Welcome,
 )
 from omcore.protocol.messages.terminal import Family
-from omcore.runtime.context import Context
 from omcore.types import replace
 
 FLUSH_S = 0.005
@@ -48,10 +52,12 @@ class Undelivered(msgspec.Struct, frozen=True):
 class RunnerStreams:
     """Connects the streams of one job's pod with the job's home."""
 
-    def __init__(self, copy: JobCopy, context: Context, copies_ahead: Callable[[], bool]) -> None:
+    def __init__(self, copy: JobCopy, jobs: JobContext, copies_ahead: Callable[[], bool]) -> None:
         self._copies_ahead = copies_ahead
         self._copy = copy
-        self._context = context
+        self._jobs, self._context = jobs, jobs.context
+        self._out, self._in = Gate(), Gate()
+        self._view: tuple[Pod | None, HomeView | None] = None, None
         self._relay = OutRelay(dict.fromkeys(STREAMS, 0))
         self._welcome = True  # home knows our stream offsets
         self._flushing: asyncio.TimerHandle | None = None
@@ -91,6 +97,22 @@ class RunnerStreams:
         if self._relay.add(event.stream, event.offset, event.data, self._context.now()):
             self._flush_soon()
 
+    def piece(self, data: bytes) -> None:
+        """Send home a piece about a descriptor above 2, or a call for the job's deputy."""
+        if record := self._copy.record:
+            message = PieceOut(self._copy.id, data)
+            self._out.put(self._home_view(), partial(self._context.post, record.authority, message))
+
+    def _home_view(self) -> HomeView | None:
+        """Return the view of a job that runs on its home's files.  A freeze and an end have barriers of their own."""
+        if (pod := self._copy.pod) is None or pod.phase != "running":
+            return None
+        if self._view[0] is not pod:
+            self._out.open()
+            self._in.close()
+            self._view = pod, HomeView.of(self._jobs, self._copy.id)
+        return self._view[1]
+
     def closes(self, event: OutputEof) -> None:
         """Tell home that the job has closed a stream, unless it is about to end."""
 
@@ -101,7 +123,9 @@ class RunnerStreams:
                 self.say_runner()
 
         pod = self._copy.pod
-        asyncio.get_running_loop().call_later(CLOSED_S * self._context.patience(), say)
+        asyncio.get_running_loop().call_later(
+            CLOSED_S * self._context.patience(), lambda: self._out.put(self._home_view(), say)
+        )
 
     def report_stop(self, signum: int) -> None:
         """Tell home which signal has stopped the job; 0 means that it has resumed."""
@@ -109,7 +133,7 @@ class RunnerStreams:
             self._flushing.cancel()
             self._flush()
         self.stopped = signum
-        self.say_runner()
+        self._out.put(self._home_view(), self.say_runner)
 
     def _flush_soon(self) -> None:
         """Schedule new output for sending: at once after a pause, otherwise batched with what follows."""
@@ -123,11 +147,12 @@ class RunnerStreams:
         record, pod = self._copy.record, self._copy.pod
         if record is None:
             return
+        view = self._home_view()
         generation, number = record.epoch
         with pod.link.cpu_share.timed() if pod and pod.link.cpu_share else contextlib.nullcontext():
             for stream, offset, data in self._relay.outgoing():
                 message = StreamOut(self._copy.id, generation, number, stream, offset, data)
-                self._context.post(record.authority, message)
+                self._out.put(view, partial(self._context.post, record.authority, message))
 
     def say_runner(self, hello: bool = False) -> None:
         """Tell home that the job runs here, how much input it has taken, and whether it is stopped."""
@@ -181,6 +206,15 @@ class RunnerStreams:
                     self._acknowledged(pod, stream, offset)
             case _ if pod is None:
                 pass
+            case StreamIn() | PieceIn():
+                self._in.put(self._home_view(), partial(self._to_pod, pod, message))
+            case _:
+                self._to_pod(pod, message)
+
+    def _to_pod(self, pod: Pod, message: Any) -> None:
+        match message:
+            case _ if pod is not self._copy.pod:
+                pass
             case PieceIn():
                 pod.answer_piece(message.data)
             case _ if self._copy.machine.state is not CopyState.RUNNING and not self._copies_ahead():
@@ -212,10 +246,16 @@ class RunnerStreams:
         self.say_stranded()
         if not self._welcome or self._is_paused() != self._paused:
             self.say_runner(hello=True)
-        if self._copy.machine.state is not CopyState.GONE and self._relay.due(now):
+        if self._copy.machine.state is not CopyState.GONE and not self._is_held() and self._relay.due(now):
             self._flush_soon()
+
+    def _is_held(self) -> bool:
+        """Return whether output waits for a barrier.  Repeats would pile up behind it."""
+        return self._out.is_busy and self._home_view() is not None
 
     def close(self) -> None:
         """Cancel the pending flush when the engine exits."""
+        self._out.close()
+        self._in.close()
         if self._flushing:
             self._flushing.cancel()

@@ -129,7 +129,7 @@ class NodeChecks:
             self._check_home_reachable(route.dest, files, network, route.source if terms.park else None),
         )
         answer = replace(answer, checks=(*answer.checks, *no_way_back(self._context, route.source, route.dest)))
-        return answer, (*closed, *answer.checks, *_left_behind(examined, answer, files))
+        return answer, (*closed, *answer.checks, *_left_behind(examined, answer))
 
     async def _check_home_reachable(
         self, dest: NodeId, files: Files, network: NetworkOptions, parks: NodeId | None
@@ -155,12 +155,9 @@ class NodeChecks:
         return Taken(how, size, found.scratch_files)
 
 
-def _left_behind(examined: Examined, answer: NeedsChecked, files: Files) -> Iterator[Check]:
+def _left_behind(examined: Examined, answer: NeedsChecked) -> Iterator[Check]:
     """Yield checks for what the job cannot take along.  Only its home has the results of both nodes."""
     needs = unpack(examined.needs, Needs)
-    if needs.worker and files == "home":
-        text = f"{needs.name} has its calls forwarded to its job, and cannot have its home's files as well"
-        yield Check.refusal("home_files", text, "Move it with --files check, or --files ship.")
     yield from copied_databases(needs, (*examined.apart, *(answer.apart or ())), over_home=False)
 
 

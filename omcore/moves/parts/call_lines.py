@@ -20,6 +20,7 @@ from omcore.config import move_ports
 from omcore.errors import OmError, Refused
 from omcore.files.home_channel import TO_GUEST, TO_HOME, SealedConnection
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.home_view import HomeView
 from omcore.jobs.store import valid_job_id
 from omcore.keys.tokens import join_address
 from omcore.moves.parts.call_relay import CallRelay
@@ -191,7 +192,9 @@ class CallLines:
         here, relays = (question.part, self.workers) if way == TO_HOME else (question.job, self._deputies)
         account, line = self._jobs.records.owner(here), SealedConnection(far, question.secret[_TOKEN:], b"calls", way)
         share = self._context.cpu.of(account.uid if account else None)
-        relays[CallRelay(local, line, share, relays.pop)] = Ends(question.job, question.part, node)
+        relays[CallRelay(local, line, share, relays.pop, HomeView.of(self._jobs, here))] = Ends(
+            question.job, question.part, node
+        )
 
     def tick(self) -> None:
         """Send keepalives and close dead relays; called once a second."""

@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable
 
 from omcore.files.home_channel import CHUNK, DATA, DEAD_S, PING, PING_S, Broken, SealedConnection
+from omcore.jobs.runner.home_view import HomeView
 from omcore.runtime.cpu_shares import CpuShare
 
 _ROUND = range(32)  # the pieces that a thread passes before it pays for them
@@ -28,8 +29,15 @@ class CallRelay:
     """Relays a worker's calls between two sockets, which it owns.  `share` limits the CPU time spent on the user."""
 
     def __init__(
-        self, local: socket.socket, line: SealedConnection, share: CpuShare | None, ended: Callable[[CallRelay], object]
+        self,
+        local: socket.socket,
+        line: SealedConnection,
+        share: CpuShare | None,
+        ended: Callable[[CallRelay], object],
+        view: HomeView | None = None,
     ) -> None:
+        """With a `view`, the local pod has its home's files: see `omcore.jobs.runner.file_order`."""
+        self._view = view
         self._local, self._line, self._share, self._ended = local, line, share, ended
         self._loop = asyncio.get_running_loop()
         self._threads: dict[threading.Thread, queue.SimpleQueue[None]] = {}  # with where each awaits its turn
@@ -74,14 +82,20 @@ class CallRelay:
             if not data:
                 raise Broken
             self.passed += 1
+            self._await_files()
             send(seal(DATA, data))
 
     def _from_far(self) -> None:
         receive, unseal, send = self._line.sock.recv, self._line.unseal, self._local.sendall
         for _ in _ROUND:
-            for kind, data in unseal(receive(_READ)):
-                if kind == DATA:
-                    send(data)
+            if pieces := [data for kind, data in unseal(receive(_READ)) if kind == DATA]:
+                self._await_files()
+            for data in pieces:
+                send(data)
+
+    def _await_files(self) -> None:
+        if self._view:
+            self._view.blocking_barrier(lambda: self._closed)
 
     def tick(self, patience: float) -> None:
         """Close the relay if the peer has timed out."""

@@ -15,6 +15,7 @@ import socket
 from omcore.capture.temp_files.files import CALLS, DEPUTIES_SOCKET
 from omcore.common.credentials import FileUser
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.home_view import HomeView
 from omcore.moves.parts.call_lines import CallLines
 from omcore.moves.parts.tunnel import Tunnels
 from omcore.pods.control.pod import Pod
@@ -96,7 +97,7 @@ class DeputyListeners:
         if home is None or len(ends) >= MOST_PARTS:
             sock.close()
         else:
-            self.tunnels.add(sock, home, job, secrets.randbits(62), user)
+            self.tunnels.add(sock, home, job, secrets.randbits(62), user, HomeView.of(self._jobs, job))
         # A job may dial as fast as it likes, and must not get its node cut off for that.
         loop.call_at(self.tunnels.next_turn(user), self._await_caller, job, listener, user)
 

@@ -19,6 +19,7 @@ from omcore.jobs.info import About, checked_about
 from omcore.jobs.processors import kinds
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta, new_job_id, valid_job_id
+from omcore.moves.driver.home_files import HomeFiles
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.retry import MOST_TRIES, with_retries
 from omcore.moves.parts.deputy_watch import DeputyWatch
@@ -33,7 +34,8 @@ ASK_S = 20.0
 class Parts:
     """The parts of the jobs whose home is here."""
 
-    def __init__(self, jobs: Jobs, migrator: Migrator) -> None:
+    def __init__(self, jobs: Jobs, migrator: Migrator, home_files: HomeFiles) -> None:
+        self._home_files = home_files
         self._jobs = jobs
         self._migrator = migrator
         self._context = jobs.context
@@ -92,7 +94,10 @@ class Parts:
     def _live_everywhere(self, job: HomeJob) -> bool:
         """Return whether parts mount their job's /tmp by default.  That is permanent, so all nodes must support it."""
         able = all(info.live_tmp for info in self._context.cluster.infos.values()) and len(kinds(self._context)) < 2
-        return able and job.meta.files != "home"
+        return able and self._files_of(job) != "home"
+
+    def _files_of(self, job: HomeJob) -> Files:
+        return "home" if self._home_files.rooted(job) else job.meta.files
 
     async def plan(self, job: JobId, pid: int) -> MovePlan:
         """Return what would happen if a process left its job; touches nothing."""
@@ -101,7 +106,7 @@ class Parts:
         told = await self._context.ask(whole.runner, question, PartExamined, ASK_S)
         targets = await self._migrator.forecast_process(told.examined, whole)
         checks = (*filter(None, [self._obstacle(whole)]), *told.examined.checks)
-        number, name, files = self._context.cluster.number(whole.runner), clean(told.name, 64), whole.meta.files
+        number, name, files = self._context.cluster.number(whole.runner), clean(told.name, 64), self._files_of(whole)
         return MovePlan(
             JobId(""), number, told.examined.rss_bytes, targets, checks, name, told.pid, files=files, part_of=job
         )
@@ -126,6 +131,9 @@ class Parts:
             raise Refused(f"{whole.meta.name} stays together.", f"omview job {whole.meta.name} together off")
         if not valid_job_id(name) or self._jobs.is_stored(name):
             raise UsageError("That part cannot be started twice.")
+        if self._home_files.rooted(whole) and request.files not in (None, "home"):
+            text = f"{whole.meta.name} works on the files of its home: its processes cannot run with other files."
+            raise Refused(text, "Move it home first, or leave --files out.")
         part, token = self._create_part(whole, name, request.files)
         live, unasked = self._live_everywhere(part), by != "you"
         order = BeginPart(job, pid, name, token, request.allow_unknown, live_tmp=live, unasked=unasked)
@@ -134,7 +142,7 @@ class Parts:
     def _create_part(self, whole: HomeJob, job: JobId, files: Files | None) -> tuple[HomeJob, bytes]:
         of, token = whole.meta, secrets.token_bytes(16)
         meta = Meta(job, of.name, (), of.user, of.uid, of.cwd, time.time(), (), gid=of.gid, part_of=of.id)
-        meta = replace(meta, ties=replace(of.ties, lazy=False), files=files or of.files, wishes=of.wishes)
+        meta = replace(meta, ties=replace(of.ties, lazy=False), files=files or self._files_of(whole), wishes=of.wishes)
         try:
             self._jobs.homes_store.save(meta)
             part = self._jobs.new_home(meta, whole.runner, token)
@@ -146,6 +154,8 @@ class Parts:
 
     async def _begin(self, whole: HomeJob, part: HomeJob, order: BeginPart) -> None:
         try:
+            if self._home_files.rooted(whole):
+                order = replace(order, home=await self._home_files.serve_start(part, part.runner))
             begun = await self._context.ask(part.runner, order, PartBegun, ASK_S)
         except OmError as error:
             if not isinstance(error, PeerUnreachable):  # else the runner may hold it, and will tell

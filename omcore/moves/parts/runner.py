@@ -12,6 +12,7 @@ from omcore.adoption.part_rules import STOPPED
 from omcore.adoption.steps import Inspection, stand
 from omcore.common.text import clean
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
+from omcore.files.home_mount import check_door
 from omcore.forwarding import fuse
 from omcore.forwarding.holdings import MACHINE
 from omcore.handoff.records import FIRST, first_record
@@ -91,9 +92,6 @@ class PartRunner:
         checks = [*inspection.checks, *self._preflight.answered(inspection.seen).checks]
         if inspection.standing.users != (account.uid if account else os.getuid(),):
             checks.append(Check.refusal("user", "it runs as another user than its job", "Move all of the job."))
-        if self._jobs.records.files(job).home:
-            text = "its job works on home's files from another node"
-            checks.append(Check.refusal("home_files", text, "Bring the job home first: omview migrate JOB home"))
         if (history := history_of(question.history)) and history.lacking(history.last):
             checks.append(Check.refusal("traced_job", *TRACED_JOB))
         if any(await self._preflight.system_v(self._jobs.copies.get(job))):
@@ -199,6 +197,10 @@ class PartRunner:
             pod = self._pod(order.job, sender)
             if not valid_job_id(order.part) or order.part in self._jobs.copies:
                 raise UsageError("That part cannot be started twice.")
+            if (order.home is None) != (self._jobs.records.files(order.job).home is None):
+                raise Refused("The job has just moved.", IN_A_MOMENT, code=TRANSIENT)
+            if order.home:
+                check_door(order.home)
             for other in self._leavers.values():
                 if not other.over and (other.pid in surroundings.pids or pid in tree(other.pid)):
                     raise Refused(f"Process {other.pid} is moving already.", "Wait a moment.")
@@ -219,7 +221,7 @@ class PartRunner:
         records = self._jobs.records
         records.write_network(order.part, records.network(order.job))
         records.write_owner(order.part, records.owner(order.job))
-        records.write_files(order.part, records.files(order.job))
+        records.write_files(order.part, replace(records.files(order.job), home=order.home))
         leaver.write_down()
         copy = self._jobs.copies[order.part] = LocalCopy(self._jobs, order.part)
         copy.begin_as_part(first_record(order.part, home, order.token), leaver)

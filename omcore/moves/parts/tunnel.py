@@ -9,7 +9,10 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
+from functools import partial
 
+from omcore.jobs.runner.file_order import Gate
+from omcore.jobs.runner.home_view import HomeView
 from omcore.protocol.codec import CHUNK
 from omcore.protocol.messages import DeputyBytes
 from omcore.runtime.context import Context
@@ -29,8 +32,16 @@ class Tunnel:
     """One end of a deputy's tunnel: relays data between a local socket and the node `peer`."""
 
     def __init__(
-        self, ends: Tunnels, sock: socket.socket, peer: NodeId, job: JobId, line: int, user: int | None
+        self,
+        ends: Tunnels,
+        sock: socket.socket,
+        peer: NodeId,
+        job: JobId,
+        line: int,
+        user: int | None,
+        view: HomeView | None,
     ) -> None:
+        self._view, self._out, self._in = view, Gate(), Gate()
         self._ends = ends
         self.user = user
         self._sock = sock
@@ -81,16 +92,22 @@ class Tunnel:
             front_end=ends.front_ends,
             taken=self._taken,
         )
-        ends.post(self.peer, piece)
+        self._out.put(self._view, partial(ends.post, self.peer, piece))
         self._unconfirmed, self._told_taken = self._unconfirmed + len(data), self._taken
         self._sent, self._sent_at = self._sent + 1, self._loop.time()
 
     def received(self, piece: DeputyBytes) -> None:
         """Handle a piece of data from the other end of the tunnel."""
+        self._heard_at = self._loop.time()
+        self._in.put(self._view, partial(self._take, piece))
+
+    def _take(self, piece: DeputyBytes) -> None:
+        if self._sock.fileno() < 0:
+            return
         if piece.last or piece.number != self._received or len(self._waiting) > MOST_WAITING:
             self.close(tell=not piece.last)
             return
-        self._received, self._heard_at = self._received + 1, self._loop.time()
+        self._received += 1
         self._unconfirmed, self._confirmed = self._unconfirmed - (piece.taken - self._confirmed), piece.taken
         if self._is_held:
             self._listen()
@@ -124,6 +141,7 @@ class Tunnel:
         self._loop.remove_reader(self._sock)
         self._loop.remove_writer(self._sock)
         self._sock.close()
+        self._in.close()
         if tell:
             self._send(last=True)
 
@@ -140,9 +158,14 @@ class Tunnels:
         self.open: dict[tuple[NodeId, int], Tunnel] = {}
         self._turns: dict[int | None, float] = {}
 
-    def add(self, sock: socket.socket, peer: NodeId, job: JobId, line: int, user: int | None) -> None:
-        """Take ownership of a socket and tunnel it.  `user` is the job owner's uid, or None for the engine's."""
-        self.open[peer, line] = Tunnel(self, sock, peer, job, line, user)
+    def add(
+        self, sock: socket.socket, peer: NodeId, job: JobId, line: int, user: int | None, view: HomeView | None = None
+    ) -> None:
+        """Take ownership of a socket and tunnel it.  `user` is the job owner's uid, or None for the engine's.
+
+        `view`: the socket's other end is in a pod that has its home's files.
+        """
+        self.open[peer, line] = Tunnel(self, sock, peer, job, line, user, view)
 
     def of(self, job: JobId) -> list[Tunnel]:
         """Return the tunnel ends that serve this job's deputies."""

@@ -7,7 +7,7 @@ from typing import Annotated
 import msgspec
 
 from omcore.protocol.messages.moves import Examined
-from omcore.types import JobId, NodeId
+from omcore.types import HomeDoor, JobId, NodeId
 
 MOST_PARTS = 500
 """Maximum parts of one job at a time; a request that lists them all must fit one message."""
@@ -41,6 +41,7 @@ class BeginPart(msgspec.Struct, frozen=True):
     workers: bool = True  # only 0.2.0 reads it
     live_tmp: bool = False  # it could see its job's /tmp live on every node
     unasked: bool = False  # the balancer takes it
+    home: HomeDoor | None = None  # if its job has home's files there: for the case that it is restored where it was
 
 
 class PartBegun(msgspec.Struct, frozen=True):

@@ -66,8 +66,6 @@ class Parts:
         """Start moving one process of the job, with its descendants, to another node as a part; see `part.py`."""
         if self._job.pages.fetching:
             raise Refused.for_now("its memory is still arriving here")
-        if self._hardening.home:
-            raise Refused("it works on its home's files", "Move all of the job.")
         if self._job.tracer.catches:
             raise Refused(*TRACED_JOB)
         if self._job.tracer.recorder and self._job.tracer.deputy_files:
