@@ -13,10 +13,11 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import selectors
+import select
 import socket
 import struct
 import time
+from select import POLLIN, POLLOUT
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -25,6 +26,7 @@ HELLO, DATA, ACK, PING, BYE, GONE = range(1, 7)
 TO_HOME, TO_GUEST = 0, 1
 WINDOW = 8 << 20
 """The limit on unacknowledged bytes in each direction; reading pauses beyond it."""
+_UNCONFIRMED = WINDOW // 4  # confirming each message would double the packets and the wake-ups
 CHUNK = 64 << 10
 PING_S, DEAD_S = 5.0, 20.0
 _HEADER = struct.Struct(">IB")
@@ -175,21 +177,15 @@ class Session:
             self.drop()
 
     def _turn(self) -> None:
-        with selectors.PollSelector() as chosen:
-            chosen.register(self._wake_reader, selectors.EVENT_READ)
-            local = (selectors.EVENT_READ if len(self.kept) < WINDOW else 0) | (
-                selectors.EVENT_WRITE if self.waiting else 0
-            )
-            if local:
-                chosen.register(self.local, local)
-            line = self.line
-            if line is not None:
-                reading = selectors.EVENT_READ if len(self.waiting) < WINDOW else 0
-                writing = selectors.EVENT_WRITE if line.out else 0
-                if reading | writing:
-                    chosen.register(line.sock, reading | writing)
-            ready = {key.fileobj: mask for key, mask in chosen.select(1.0)}
-        if self._wake_reader in ready:
+        poll, line = select.poll(), self.line
+        poll.register(self._wake_reader, POLLIN)
+        if local := (POLLIN if len(self.kept) < WINDOW else 0) | (POLLOUT if self.waiting else 0):
+            poll.register(self.local, local)
+        reading = POLLIN if len(self.waiting) < WINDOW else 0
+        if line is not None and (reading or line.out):
+            poll.register(line.sock, reading | (POLLOUT if line.out else 0))
+        ready = {fd: mask if mask <= POLLIN | POLLOUT else POLLIN | POLLOUT for fd, mask in poll.poll(1000)}
+        if self._wake_reader.fileno() in ready:
             self._wake_reader.recv(64)
             while self._next:
                 fresh = self._next.pop(0)
@@ -198,14 +194,14 @@ class Session:
                 else:
                     self.begin(fresh)
             return
-        mask = ready.get(self.local, 0)
-        if mask & selectors.EVENT_WRITE:
+        mask = ready.get(self.local.fileno(), 0) & local
+        if mask & POLLOUT:
             self._to_local()
-        if mask & selectors.EVENT_READ:
+        if mask & POLLIN:
             self._from_local()
         if line is not None and self.line is line:
             try:
-                if ready.get(line.sock, 0) & selectors.EVENT_READ:
+                if ready.get(line.sock.fileno(), 0) & reading:
                     for kind, plain in line.take():
                         self._heard(kind, plain)
                 self._tell(line)
@@ -263,7 +259,7 @@ class Session:
                 start = self.sent - self.base
                 line.put(DATA, bytes(self.kept[start : start + size]))
                 self.sent += size
-            if self.received - self.confirmed >= CHUNK or (self.received != self.confirmed and not line.out):
+            if self.received - self.confirmed >= (1 if now - line.told > PING_S else _UNCONFIRMED):
                 line.put(ACK, OFFSET.pack(self.received))
                 self.confirmed = self.received
         if now - line.told > PING_S:

@@ -6,6 +6,7 @@ import contextlib
 import errno
 import itertools
 import os
+import re
 import struct
 from collections import deque
 from functools import partial
@@ -29,7 +30,8 @@ _PASSED = os.O_ACCMODE | os.O_APPEND | os.O_TRUNC | os.O_SYNC
 _EXECUTES, _FROM_MAPPING = 0x20, 1
 _MOST_BEHIND, _LEAST_WRITE, _STREAMING = 16 << 20, 1024, 64 << 10
 _REST_S = 5.0
-_PIN_S = 0.02
+_LIBRARY = re.compile(rb"\.so(\.\d+)*$")
+_PIN_S = 0.05
 """A cached file that stays open for so long is opened at home too, so that it can be followed to any new name."""
 _OPENED = struct.Struct("<QI4x")
 
@@ -48,6 +50,7 @@ class Files:
         self._numbers = itertools.count(1)
         self._behind, self._writes = 0, deque[Future[wire.Answer]]()
         self._unpinned: list[Handle] = []
+        self._overdue: list[Handle] = []  # at the next turn
 
     def _handle(self, call: Call) -> Handle:
         return self.handles[struct.unpack_from("<Q", call.body)[0]]
@@ -92,10 +95,12 @@ class Files:
         return handle.opening
 
     def _pin_those_left(self) -> None:
-        handles, self._unpinned = self._unpinned, []
-        for handle in handles:
+        for handle in self._overdue:
             if handle.number in self.handles:
                 self._pin(handle, awaited=False)
+        self._overdue, self._unpinned = self._unpinned, []
+        if self._overdue:
+            self._loop.later(_PIN_S, self._pin_those_left)
 
     async def _open_late(self, handle: Handle, awaited: bool) -> None:
         node = handle.node
@@ -158,15 +163,16 @@ class Files:
         if small and self._is_lent(node) and not reading.is_cached(self._nodes.content(node)):
             await finished([reading.fetch_small(node)])
         content = self._nodes.content(node)
+        is_code = executes or bool(node.last and _LIBRARY.search(node.last[1]))
         if node.frozen is not None or (self._is_lent(node) and reading.is_cached(content)):
-            if not self._unpinned:
-                self._loop.later(_PIN_S, self._pin_those_left)
-            self._unpinned.append(handle)
+            if not is_code:  # which is better off with the version that it has
+                if not self._unpinned and not self._overdue:
+                    self._loop.later(_PIN_S, self._pin_those_left)
+                self._unpinned.append(handle)
         else:
             handle.guest = self._guests.of(handle.thread)
             opening = self._open_at_home(handle, by_key)
-            is_library = b".so" in (node.last[1] if node.last else b"")
-            if (executes or whole or is_library) and reading.fits(content):
+            if (whole or is_code) and reading.fits(content):
                 handle.fetching = spawn(reading.fetch_whole(handle, content))
             elif content.blocks and not node.paged:
                 reading.request(handle, content, 0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import itertools
 import os
 import stat
 from collections import OrderedDict
@@ -37,17 +38,18 @@ class Reading:
         return all(self._cache.has(content.name, block) for block in content.blocks)
 
     def fetch_small(self, node: Node) -> Future[None]:
-        """Get a small file.  From the second miss in a directory on, its siblings of the same kind come along."""
+        """Get a small file.  Siblings of its kind come along: a few at the first miss in a directory, then many."""
         if (batch := self._batches.get(name := self._nodes.content(node).name)) is not None:
             return batch
         directory, own = node.names[-1]
         listing, kind = self._nodes.listing(directory), os.path.splitext(own)[1]
-        wanted, room = {name: own}, wire.MOST_FETCHED - node.facts.size
+        wanted, room = {name: own}, (wire.MOST_FETCHED - node.facts.size if listing.misses and kind else wire.SMALL)
         listing.misses += 1
-        for other, sibling in listing.children.items() if listing.misses > 1 and kind else ():
+        for other, sibling in itertools.islice(listing.children.items(), wire.MOST_NAMES):
             facts = sibling.facts
             small = stat.S_ISREG(facts.mode) and 0 < facts.size <= min(wire.SMALL, room)
-            if small and other.endswith(kind) and facts.old and sibling.sure and len(wanted) < 1024:
+            alike = other.endswith(kind) if kind else b"." not in other and not facts.mode & stat.S_IXUSR
+            if small and alike and facts.old and sibling.sure and len(wanted) < 1024:
                 content = self._nodes.content(sibling)
                 if content.name not in wanted and content.name not in self._batches and not self.is_cached(content):
                     wanted[content.name], room = other, room - facts.size
