@@ -136,7 +136,8 @@ def fuzz(seconds: int) -> None:
         lent.end_all(peer)
         files.trim(0)
         assert hidden_state() == before, "a hidden file has changed"
-        assert not (lent.borrowers or files.files), "something is still lent or open"
+        assert not lent.borrowers, "something is still lent"
+        assert not files.files, "something is still open"
 
     atheris.Setup([sys.argv[0], f"-max_total_time={seconds}", "-max_len=200", "-print_final_stats=1"], one)
     atheris.Fuzz()
