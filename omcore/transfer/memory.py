@@ -12,8 +12,8 @@ import os
 import threading
 import time
 
-from omcore.host.linux import free_pages
 from omcore.host.linux.file_maps import HUGE, FileMap
+from omcore.transfer import free_pages
 
 TAKE_S = 4.0
 """How long a move waits for memory to be preallocated while the job still runs."""

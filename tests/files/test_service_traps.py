@@ -1,14 +1,21 @@
 """The file service among odd files and shortages; the scenes are in `tests/support/scenes/file_traps.py`."""
 
 import json
+import os
 import sys
 
 import pytest
 
-from tests.files.test_service import pytestmark  # noqa: F401
 from tests.support.scenes.file_traps import TRAPS
 from tests.support.sources import ROOT
 from tests.support.userkit import as_nobody
+
+pytestmark = [
+    pytest.mark.io,
+    pytest.mark.long,
+    pytest.mark.shares_engines,
+    pytest.mark.skipif(os.geteuid() != 0, reason="only root can become a user who may open /dev/fuse"),
+]
 
 
 @pytest.fixture(scope="module")

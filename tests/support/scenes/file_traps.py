@@ -219,6 +219,14 @@ def an_open_file_is_followed_when_it_is_replaced_renamed_or_grows(home, a, b):
 
 
 @scene
+def a_working_directory_that_home_renames_tells_its_new_name(home, a, b):
+    (home / "run/deep").mkdir(parents=True)
+    job = subprocess.Popen(["sh", "-c", "echo; read x; /bin/pwd -P"], cwd=a(home / "run/deep"), stdin=-1, stdout=-1)
+    job.stdout.readline(), sh("mv run old; mkdir run", home), a.barrier()
+    assert job.communicate(b"\n")[0].decode() == f"{a(home)}/old/deep\n"
+
+
+@scene
 def young_files_and_new_names_need_no_barrier(home, a, b):
     (home / "f").write_text("")
     for number in map(str, range(30)):

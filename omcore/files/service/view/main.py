@@ -56,11 +56,12 @@ class View:
         self._names, self._locks = names, locks = Names(loop, link, nodes, guests), Locks(loop, link, nodes)
         self._files = files = Files(loop, link, nodes, names, guests, cache, locks)
         self._recovery = Recovery(link, nodes, names, files, locks, guests, task.cache)
-        link.recalled, link.secured, link.begun = nodes.recalled, self._recovery.secured, self._recovery.begin
+        link.recalled, link.secured, link.begun = self._recalled, self._recovery.secured, self._recovery.begin
         nodes.endangered, nodes.renamed = files.endangered, self._renamed
         self._handlers = _handlers(names, files)
         self._mounts: list[Mount] = []
         self._waiting: dict[tuple[Mount, int], Call] = {}
+        self._following: set[Future[Any]] = set()  # the search for new names of directories
         self._mounting: Future[None] | None = None
         self._shrinking = self._watching = False
         self._shrink_at, self._used = task.most_files, time.monotonic()
@@ -190,7 +191,19 @@ class View:
 
     def _renamed(self, directory: Node) -> None:
         """Show the kernel a directory's new name, for the sake of getcwd()."""
-        self._order(mounter.TOUCH, b"/" + b"/".join(directory.path()))
+        self._follow(self._order(mounter.TOUCH, b"/" + b"/".join(directory.path())))
+
+    def _recalled(self, recall: wire.Recall) -> None:
+        """A directory that has lost its name may be a job's working directory, and have another one beside it."""
+        parent = self._nodes.by_key.get(recall.key)
+        child = parent.listing.children.get(recall.name) if parent and parent.listing else None
+        self._nodes.recalled(recall)
+        if parent and child and child.is_directory and child.known:
+            self._follow(self._names.borrow(parent))
+
+    def _follow(self, work: Future[Any]) -> None:
+        self._following.add(work)
+        work.then(partial(self._following.discard, work))
 
     async def _barrier(self, mounts: bool = False) -> wire.Answer:
         self._serve_all()  # close() returns before its release is read
@@ -204,6 +217,8 @@ class View:
         answer = await self._link.ask(0, wire.Barrier(mounts))
         await finished(owed)
         await self._recovery.compared
+        for _ in ("listings", "lookups"):
+            await finished(self._following)
         for node in list(self._nodes.written):
             self._nodes.drop_pages(node)
         self._nodes.written = {node for node in self._nodes.written if node.writes}
