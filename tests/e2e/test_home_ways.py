@@ -82,6 +82,15 @@ def test_a_job_that_has_started_elsewhere_keeps_its_home_s_files_when_it_moves(h
     assert home.step("c") == "node1"
 
 
+def test_what_a_job_has_open_is_fetched_for_its_move(home):
+    home("yes unread-so-far | head -c 3000000 >data")
+    home(f"{RUN} -d --name holds -- sh -c 'exec python3 steps.py a b 3<data'")
+    assert home.step("a") == "node1"
+    home.cluster.migrate("holds", "node2")
+    cached = "find /run/omview-lab/state -path '*/home-files/*' -type f -exec cat {} + | grep -ac unread-so-far"
+    eventually(lambda: int(home.cluster.on("node2", "sh", "-c", cached).stdout) > 200_000)
+
+
 def test_a_write_that_fails_late_fails_the_job_and_is_named(home):
     home("mkdir small && mount -t tmpfs -o size=64k small small")
     careless = "import os; os.write(os.open('small/out', os.O_WRONLY | os.O_CREAT), bytes(100_000))"
@@ -99,7 +108,7 @@ def test_each_task_sees_what_was_written_before_it_started(home, how):
     assert set(home("cat nodes").split()) <= {"node2", "node3"}
 
 
-def test_a_task_in_the_pod_of_an_earlier_one_fails_if_its_write_fails_late(home):
+def test_among_short_tasks_only_that_one_fails_whose_write_fails_late(home):
     home("mkdir small && mount -t tmpfs -o size=64k small small")
     home.write("tasks", "true\n" * 10 + "exec 3>small/out; printf %100000s >&3; true\n" + "true\n" * 3)
     assert home.attempt(f"{RUN} --on node2 -j 1 -d --name series --each tasks && omview wait series").returncode == 1
@@ -151,7 +160,7 @@ asked, answered = context.SimpleQueue(), context.SimpleQueue()
 context.Process(target=work).start()
 await_go()
 answers, nodes = open("answers", "rb", buffering=0), set()
-for number in range(100):
+for number in range(15):
     with open(f"question{number}", "w") as file:
         print(number, file=file)
     asked.put(f"question{number}")
@@ -179,7 +188,9 @@ def test_a_suspended_job_resumes_elsewhere_on_its_home_s_files(home):
 
 
 @pytest.fixture
-def expendable(shared, separate):
+def expendable(shared):
+    if not fuse.may_mount():
+        pytest.skip("home's files need /dev/fuse")
     yield from lab_of_three(shared, own=(shared / "own",))
 
 

@@ -18,6 +18,8 @@ from omcore.protocol.messages import (
     FilesDoor,
     FilesSent,
     FilesSummed,
+    Launch,
+    Launched,
     Nothing,
     OfferHome,
     SendFiles,
@@ -169,11 +171,20 @@ async def test_a_door_that_is_none_is_refused(ash: Engine, birch: Engine, wrong:
         await ask(ash, birch, offer, Nothing)
 
 
+@pytest.mark.parametrize(("door", "error"), [(None, Refused), (replace(ENDPOINT, key=b"x"), RemoteProtocolError)])
+async def test_a_job_that_wants_home_s_files_does_not_start_without_a_proper_door(ash, birch, door, error):
+    await pair(ash, birch)
+    launch = Launch(JOB, b"t" * 16, replace(spec("true"), files="home"), home=door)
+    with pytest.raises(error, match="ome's files"):
+        await ask(ash, birch, launch, Launched)
+    assert not birch.node.jobs.copies
+
+
 async def test_a_door_serves_only_the_job_and_the_move_that_name_it(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     await ask(ash, birch, OfferHome(JOB, b"t" * 16, ENDPOINT), Nothing)
     shipping = birch.node.jobs.shipping
-    assert shipping.offered(JOB, b"t" * 16) == ENDPOINT
+    assert shipping.offered(JOB, b"t" * 16).door == ENDPOINT
     assert "k" * 32 not in repr(ENDPOINT)
     for job, token in ((JobId("6" * 32), b"t" * 16), (JOB, b"u" * 16)):
         with pytest.raises(Refused):

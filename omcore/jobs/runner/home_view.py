@@ -83,11 +83,6 @@ class HomeView:
         with contextlib.suppress(OSError):
             await _in_own_thread(partial(self._view.prefetch, map(os.fsdecode, paths), PREFETCH_S))
 
-    async def forget(self) -> None:
-        """Let the view forget a job whose end is recorded."""
-        with contextlib.suppress(OSError):
-            await _in_own_thread(partial(self._view.abandon, self._grant))
-
 
 def _await_exits(shim: int) -> None:
     """What a job has left behind is killed at its end, and closes its files a moment later."""

@@ -559,8 +559,6 @@ class LocalCopy:
             await self._jobs.events.bring_home(self.id, epoch)
         self.ending.waits = False
         self.feed(inputs.JobExited(epoch, self._end(event)))
-        if view and self.record and self.record.end:
-            await view.forget()
 
     def _end(self, event: Ended) -> End:
         family = self.pod.counters.family if self.pod else None
