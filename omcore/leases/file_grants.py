@@ -103,7 +103,7 @@ class FileGrants:
             return True
         if home.end is not None or home.hearing.silent_s is not None:  # a restart may be in preparation
             return not home.suspended
-        return grant.node == home.runner
+        return grant.node in (home.runner, home.machine.book.owner)
 
     # -- jobs that wait
 

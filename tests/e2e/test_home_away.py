@@ -13,6 +13,7 @@ from omcore.setup import lab
 from tests.support.lab.cluster import OMVIEW, counted
 from tests.support.lab.making import lab_of_three
 from tests.support.lab.netkit import eventually
+from tools.bench.lab import wait_for
 
 pytestmark = [
     pytest.mark.lab,
@@ -39,8 +40,8 @@ class Site:
     def refusal(self, words, node="node1"):
         return " ".join(self.sh(f"! omview {words} 2>&1", node).split())
 
-    def away(self, name, script=WRITER):
-        self.sh(f"omview run -d --name {name} --files home -- sh -c '{script}' {name}")
+    def away(self, name, script=WRITER, options=""):
+        self.sh(f"omview run -d --name {name} --files home {options} -- sh -c '{script}' {name}")
         eventually(lambda: self.sh(f"cat {name} || true"))
         self.cluster.migrate(name, "node2")
 
@@ -144,6 +145,20 @@ def test_the_jobs_of_a_dead_view_are_lost(site):
 
 
 @pytest.mark.long
+def test_a_task_that_its_view_has_lost_runs_again(site):
+    site.task("requeued", "echo run >>$0; exec sleep 600")
+    site.signal("KILL", "omview-view", "node2")
+    eventually(lambda: site.sh("cat requeued") == "run\nrun\n")
+
+
+@pytest.mark.long
+def test_a_view_exits_when_its_last_job_has_ended(site):
+    site.away("last", IDLE)
+    site.sh("omview kill last")
+    wait_for(lambda: not site.pids("'omview-(view|mounts)'", "node2"), 120)
+
+
+@pytest.mark.long
 def test_a_job_that_waits_for_home_is_stalled_and_can_be_killed(site):
     site.away("patient"), site.away("killed")
     site.signal("STOP", "omview-files", "node1")
@@ -156,6 +171,18 @@ def test_a_job_that_waits_for_home_is_stalled_and_can_be_killed(site):
         site.signal("CONT", "omview-files", "node1")
     site.cluster.until("patient", state="running")
     site.finishes("patient")
+
+
+@pytest.mark.long
+def test_a_move_of_a_sleeping_job_blames_the_home_that_does_not_serve(site):
+    site.away("blameless", "echo 0 >$0; exec sleep 600 3>>$0")
+    site.signal("STOP", "omview-files", "node1")
+    try:
+        assert "waits for the files of its home node1" in site.refusal("migrate blameless home")
+    finally:
+        site.signal("CONT", "omview-files", "node1")
+    site.cluster.until("blameless", state="running")
+    site.cluster.migrate("blameless", "home")
 
 
 @pytest.mark.long
@@ -199,6 +226,19 @@ def test_a_paused_node_cannot_write_once_its_job_is_lost(site):
         site.cluster.restart("node1")
     eventually(lambda: "given this copy of it up" in site.cluster.jobs()["fenced"]["note"])
     assert site.sh("cat fenced") == "restarted\n"
+
+
+@pytest.mark.long
+def test_a_checkpoint_resumes_without_the_late_writes_of_the_paused_copy(site):
+    site.away("restored", options="--checkpoint 1h")
+    site.sh("omview checkpoint restored")
+    site.writes("restored")
+    with site.paused("node2"):
+        site.cluster.until("restored", state="doubt")
+        site.sh("omview restore restored --yes")
+        assert site.granted() == []
+    eventually(lambda: not site.sh("pgrep -f 'n=[0]; while' || true", "node2"))
+    site.finishes("restored")
 
 
 @pytest.mark.long

@@ -41,15 +41,27 @@ def site():
             yield Site(lab, place, released, "ana", stack)
 
 
-@pytest.mark.parametrize("order", [NODES, NODES[::-1]], ids=["home first", "runner first"])
-def test_they_keep_their_files_and_can_end_or_come_home(site, order):
+def crash(site, node):
+    engine = site.lab.engine(int(node[-1]))
+    criu = engine.environ().get("OMVIEW_CRIU", "")
+    engine.kill()
+    wait_for(lambda: not engine.is_running())
+    site.lab.type("ana", f"OMVIEW_CRIU={criu} {site.commands[node]} serve --daemon --listen 10.77.0.{node[-1]}", node)
+
+
+@pytest.mark.parametrize(
+    ("order", "update"),
+    [(NODES, Site.restart), (NODES[::-1], Site.restart), (NODES, crash)],
+    ids=["home first", "runner first", "after crashes"],
+)
+def test_they_keep_their_files_and_can_end_or_come_home(site, order, update):
     for name, first in JOBS.items():
         site.run(name, LOGS.format(first, name))
         site.move(name, "node2", "--files home")
     site.replace_files()
     for node in order:
         site.all_answer()
-        site.restart(node)
+        update(site, node)
     wait_for(lambda: site.needing_an_update() == [], 120)
     site.all_answer()
     site.move("returns", "home")

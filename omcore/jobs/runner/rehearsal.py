@@ -36,7 +36,8 @@ async def rehearse(
     `images` and `rss_bytes` are for a saved job, whose `move` only names the pod.
     """
     records, context, needed = jobs.records, jobs.context, copy.part is not None and copy.part.worker
-    if (door := records.files(copy.id).home) and not door.grant:  # no rollback could make a pod for its images
+    door = records.files(copy.id).home
+    if images is None and door and not door.grant:  # no rollback could make a pod for its images
         text = "it holds a lock or unread data in a named pipe, and uses home's files as before the update"
         raise CheckpointFailed(text, "Try again when it has released them, or let it end there.")
     of_part = copy.part.seen().rss_bytes if copy.part else 0
