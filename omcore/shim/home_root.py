@@ -98,6 +98,14 @@ class HomeRoot:
                 raise Refused(text, "Try again when one of them has closed the database.") from error
         return locks
 
+    def refuse_waiters(self) -> None:
+        """Raise `Refused` if a program at home waits for one of the frozen job's locks."""
+        try:
+            view_calls.ask(self.view, view_calls.OfferLocks(self._grant, to_home=True), _ANSWER_S)
+        except BlockingIOError as error:
+            text = "a program at its home waits for one of its locks, and would get that during the move"
+            raise Refused(text, _RELEASED) from error
+
     def locks_of(self, pids: list[int]) -> list[Lock]:
         """Return the locks that home holds for these stopped processes; raises OSError."""
         standing = view_calls.ask(self.view, view_calls.AskStanding(self._grant), _ANSWER_S)[0].standing
@@ -109,6 +117,6 @@ class HomeRoot:
             path = os.readlink(f"/proc/{lock.pid}/fd/{lock.fd}")
             raise Refused(f"it holds a lock on {path} at its home", _RELEASED)
 
-    def settle_locks(self) -> None:
+    def settle_locks(self, restored: bool = False) -> None:
         """Leave the job's locks to this copy alone.  Call it before the copy runs."""
-        view_calls.ask(self.view, view_calls.SettleLocks(self._grant), _ANSWER_S)
+        view_calls.ask(self.view, view_calls.SettleLocks(self._grant, restored), _ANSWER_S)

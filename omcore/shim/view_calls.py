@@ -63,15 +63,20 @@ class Prefetch(msgspec.Struct, frozen=True, tag=True):
 
 
 class OfferLocks(msgspec.Struct, frozen=True, tag=True):
-    """Has home keep the locks of a frozen job for its next copy."""
+    """Has home keep the locks of a frozen job for its next copy.
+
+    For a move `to_home` nothing is kept, and the call fails with EAGAIN if a program there waits for one of them.
+    """
 
     grant: str
+    to_home: bool = False
 
 
 class SettleLocks(msgspec.Struct, frozen=True, tag=True):
     """Says that this copy of a job is the one that will run, and so ends an offer.  Home's answer is not awaited."""
 
     grant: str
+    restored: bool = False  # it has opened its open files elsewhere
 
 
 class Abandon(msgspec.Struct, frozen=True, tag=True):

@@ -11,7 +11,9 @@ import pytest
 
 from omcore.common import faults
 from tests.e2e.refusalkit import refused
+from tests.support.lab.cluster import OMVIEW
 from tests.support.lab.making import lab_of_three
+from tests.support.lab.netkit import eventually
 
 pytestmark = [
     pytest.mark.lab,
@@ -93,10 +95,10 @@ def failing(hosts, node):
 class Job:
     """A program that carries out each line that it is told."""
 
-    def __init__(self, hosts, name, node=""):
+    def __init__(self, hosts, name, node="", *options):
         self.hosts, self.name, self.place = hosts, name, str(hosts.shared / "own-locks" / name)
         assert hosts.on("node1", "mkdir", self.place).returncode == 0
-        words = "--name", name, "--files", "home", "--", sys.executable, "-ISc", JOB, self.place
+        words = "--name", name, "--files", "home", *options, "--", sys.executable, "-ISc", JOB, self.place
         self.process = hosts.start("node1", *words, stdin=subprocess.PIPE)
         self.do("pass")
         if node:
@@ -157,6 +159,53 @@ def test_no_lock_is_free_for_a_moment_in_a_rollback(hosts):
     job.end()
 
 
+def test_no_lock_that_the_server_can_share_is_free_on_the_way_from_home(hosts):
+    job, shared = Job(hosts, "leaves"), {*TAKE} - {"posix"}
+    job.do(*map(TAKE.get, shared))
+    with failing(hosts, "node2"):
+        job.stays("node2", "stays on node1")
+    rival = job.rival(*shared)
+    job.move("node2")
+    assert rival() == ([], 0)
+    job.do("for fd in a, b, c, f: os.close(fd)", "open('flock').close()")
+    assert job.rival(*shared)() == (sorted(shared), 0)
+    job.end()
+
+
+@pytest.mark.long
+def test_a_job_stays_away_while_a_program_at_home_waits_for_its_lock(hosts):
+    job = Job(hosts, "awaited", "node2")
+    job.do(TAKE["flock"])
+    waiter = subprocess.Popen(hosts.words("node1", "flock", f"{job.place}/flock", "true"))
+    waits = f'until grep -q -- "-> FLOCK.*:$(stat -c %i {job.place}/flock) " /proc/locks; do sleep 0.02; done'
+    assert hosts.on("node1", "sh", "-c", waits).returncode == 0
+    job.stays("home", "waits for one of its locks")
+    job.move("node3")
+    assert waiter.poll() is None
+    job.end()
+    assert waiter.wait(30) == 0
+
+
+@pytest.mark.long
+def test_a_lock_that_only_a_mapping_keeps_is_not_left_behind(hosts):
+    job = Job(hosts, "mapped", "node2")
+    job.do(TAKE["flock"], "import ctypes; os.write(a, b'x'); ctypes.CDLL(None).mmap(0, 1, 1, 1, a, 0); os.close(a)")
+    job.stays("node3", "and then closed it")
+    job.end()
+
+
+@pytest.mark.long
+def test_a_lock_on_a_directory_keeps_a_job_at_home_and_stops_one_that_is_away(hosts):
+    job = Job(hosts, "directory")
+    job.do(lock := "a = os.open('.', os.O_RDONLY); flock(a, LOCK_EX)")
+    job.stays("node2", "has locked the directory")
+    job.do("os.close(a)")
+    job.move("node2")
+    job.process.communicate(f"{lock}\nwhile True: os.close(opened('file'))\n".encode(), timeout=30)
+    assert job.process.returncode
+
+
+@pytest.mark.long
 def test_locks_leave_home_and_return(hosts):
     job = Job(hosts, "returns")
     job.do(*TAKE.values(), CHILD)
@@ -187,7 +236,7 @@ print(*base.execute("pragma integrity_check").fetchone())"""
 )
 
 
-@pytest.mark.parametrize("mode", ["delete", "wal"])
+@pytest.mark.parametrize("mode", [pytest.param("delete", marks=pytest.mark.long), "wal"])
 def test_sqlite_loses_no_commit_in_a_move_within_a_transaction(hosts, mode):
     job, insert = Job(hosts, mode, "node2"), "base.execute(\"insert into t values ('job')\")"
     job.do("base = sqlite3.connect('base', timeout=30)", f"base.execute('pragma journal_mode = {mode}')")
@@ -202,3 +251,49 @@ def test_sqlite_loses_no_commit_in_a_move_within_a_transaction(hosts, mode):
     commits = int(rival.communicate(timeout=30)[0])
     job.end()
     assert job.at_home(COUNT).stdout == f"4.0 {commits}.0\nok\n"
+
+
+@pytest.mark.long
+def test_a_second_connection_after_a_move_fails_instead_of_undoing_the_first(hosts):
+    job = Job(hosts, "twice", "node2")
+    job.do("base = sqlite3.connect('base'); base.executescript('pragma journal_mode = wal; create table t (who)')")
+    assert "/base by its device and inode numbers" in hosts.migrate(job.name, "node3")["losses"][0]
+    _, errors = job.process.communicate(b"sqlite3.connect('base').execute('select * from t')\n", timeout=30)
+    assert job.process.returncode
+    assert b"disk I/O error" in errors or b"opened the SQLite database" in errors
+
+
+@pytest.mark.long
+def test_a_process_that_holds_a_lock_stays_in_its_job(hosts):
+    job = Job(hosts, "parent", "node2")
+    child = "flock(opened('flock'), LOCK_EX), open('pid', 'w').write(str(os.getpid())), print('done', flush=True)"
+    job.do(f"import time; os.fork() or ({child}, time.sleep(600))")
+    pid = job.at_home(COMMON + "print(open('pid').read())").stdout.strip()
+    refused(hosts.omview("node1", "migrate", f"parent/{pid}", "node3"), "holds a lock on")
+    assert job.rival("flock")() == ([], 0)
+    hosts.end_jobs()
+    job.process.communicate(timeout=30)
+
+
+@pytest.fixture
+def expendable(shared):
+    yield from lab_of_three(shared, own=(shared / "own-locks",))
+
+
+@pytest.mark.long
+def test_a_job_that_is_restored_from_a_checkpoint_has_its_locks_again(expendable):
+    job = Job(expendable, "saved", "node2", "--checkpoint", "1h", "--restart", "ask")
+    job.do(*TAKE.values(), "print('done', flush=True); import signal; signal.pause()")
+    rival = job.rival(*TAKE)
+    assert expendable.omview("node1", "checkpoint", job.name).returncode == 0
+    assert rival() == ([], 0)
+    subprocess.run([*OMVIEW, "lab", "off", "--name", expendable.name, "node2"], check=True)
+    eventually(lambda: expendable.jobs()[job.name]["state"] != "running")
+    restore = "node1", "restore", job.name, "--on", "node3", "--yes"
+    refused(expendable.omview(*restore), "which the job had locked", "omview resolve JOB off NODE")
+    assert expendable.omview("node1", "resolve", job.name, "off", "node2", "--yes").returncode == 0
+    restored = expendable.omview(*restore)
+    assert restored.returncode == 0, restored.stderr
+    assert job.rival(*TAKE)() == ([], 0)
+    expendable.end_jobs()
+    job.process.communicate(timeout=30)

@@ -40,8 +40,8 @@ GROUPS = {
     "cpython": MODULES,
     "stress-ng": STRESSORS,
 }
-VARYING = ("*/.git/index", "*.pyc")
-"""Files that hold inode numbers or times.  Their content is not compared."""
+VARYING = ("*/.git/index", "*.pyc", "*/wal.db")
+"""Files that hold inode numbers, times, or a count of who wrote after whom.  Their content is not compared."""
 AWAY = f'while [ "$(uname -n)" = {NODES[0]} ]; do sleep 0.1; done; exec "$@"'
 ROUNDS = 'for n in $(seq $1); do mkdir work; (cd work; exec sh -eu "$0" >output) || exit; mv work round-$n; done'
 """Each round works under the same path, which programs write into their files."""

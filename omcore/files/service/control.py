@@ -70,13 +70,14 @@ class FileServer:
                 poll.poll(_ANSWER_S * 1000)
 
     def deposit_locks(self, job: str, files: list[int]) -> None:
-        """Let a job's next copy take over the flock() and OFD locks of these open files without a gap."""
+        """Let a job's next copy take over the flock() and OFD locks of these open files, until it or home runs."""
         for start in range(0, len(files), view_calls.MOST_DESCRIPTORS):
             self._ask(server_calls.DepositLocks(job), files[start : start + view_calls.MOST_DESCRIPTORS])
 
     def settle_locks(self, job: str) -> None:
-        """End the handing over of a job's locks, after its move has been committed or rolled back."""
-        self._ask(server_calls.SettleLocks(job))
+        """Close what was deposited, because the job stays at home."""
+        with contextlib.suppress(ConnectionError), _socket_in(self.task.place) as socket:  # a dead one has nothing
+            view_calls.exchange(socket, server_calls.SettleLocks(job), _ANSWER_S, [])
 
     def _ask(
         self, call: server_calls.ServerCall, passed: Sequence[int] = ()

@@ -36,7 +36,7 @@ class DepositLocks(msgspec.Struct, frozen=True, tag=True):
 
 
 class SettleLocks(msgspec.Struct, frozen=True, tag=True):
-    """Drops what was offered or deposited for a job.  Whichever copy lives on keeps its locks."""
+    """Drops what was deposited for a job that stays at home."""
 
     job: str
 

@@ -219,7 +219,9 @@ class Unlock(Call, frozen=True):
 
 
 class OfferLocks(Call, frozen=True):
-    """Keeps the grant's locks on this volume for the next copy of its job."""
+    """Keeps the grant's locks on this volume for the next copy of its job; see `view_calls.OfferLocks`."""
+
+    to_home: bool = False
 
 
 class SettleLocks(Call, frozen=True):

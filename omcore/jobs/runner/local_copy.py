@@ -338,6 +338,7 @@ class LocalCopy:
                 self.steps.then("unlock", self.source.release_locks(action), self._reclaims(action.epoch))
             case outputs.StartRestore():
                 failed = partial(self.destination.restore_broke, action)
+                self._context.spawn(self.source.take_locks_back())  # CRIU waits for them
                 self.steps.then("restore", self.destination.restore(action), failed)
             case outputs.Resume():
                 self._insist(partial(self._resume, action), action.pod)

@@ -1,16 +1,27 @@
-"""Refuses what must not happen to a lock in a move between a job's home and a node that uses home's files.
+"""Locks in a move between a job's home and a node that uses home's files.
 
-A process's lock cannot pass to or from the file server without a moment in which it is free.
+Such a job ends at the source before it is restored, as on a shared disk.  On the way out, the file server bridges that
+gap where Linux allows it: it can share an open file, but cannot take over a process's exclusive lock.
 """
 
 from __future__ import annotations
 
+import contextlib
+import fcntl
 import os
+import stat
+from collections.abc import Iterator
 from pathlib import Path
 
+from omcore.capture import processes
 from omcore.capture.compare.databases import LOCKED_BYTES
 from omcore.capture.kinds.descriptors import home_locks
+from omcore.capture.kinds.memory import record_locks
 from omcore.errors import TRANSIENT, CheckpointFailed
+from omcore.files.service.control import FileServer
+from omcore.host.linux import proc, procfs
+
+_OF_THE_NODE = ("/dev/", "/run/", "/proc/", "/sys/", "/memfd:")
 
 
 def check_databases(images: Path) -> None:
@@ -26,3 +37,28 @@ def check_databases(images: Path) -> None:
         text = "it has locked an SQLite database, and the lock would be free for a moment on its way from or to home"
         hint = "Try again when its transaction has ended, or in WAL mode when it has closed the database."
         raise CheckpointFailed(text, hint, code=TRANSIENT)
+
+
+def deposit(server: FileServer, job: str, root: int) -> None:
+    """Have the server keep a frozen job's locks for its copy.  Blocks; raises CheckpointFailed, OSError."""
+    with contextlib.ExitStack() as opened:
+        files = []
+        for pid, fd, link, words in _locks(root):
+            if stat.S_ISDIR(os.stat(f"/proc/{pid}/fd/{fd}").st_mode):
+                text = f"it has locked the directory {link}, which on another node would keep nobody out"
+                raise CheckpointFailed(text, "Try again when it has released the lock.")
+            if words[1] in ("FLOCK", "OFDLCK") and (ours := processes.borrow(pid, fd)) >= 0:
+                opened.callback(os.close, ours)
+                files.append(ours)
+            elif (words[1], words[3]) == ("POSIX", "READ"):
+                opened.callback(os.close, ours := os.open(f"/proc/{pid}/fd/{fd}", os.O_RDONLY | os.O_NONBLOCK))
+                shared = record_locks.packed(fcntl.F_RDLCK, *record_locks.range_of(*words[-2:]))
+                fcntl.fcntl(ours, fcntl.F_OFD_SETLK, shared)
+                files.append(ours)
+        server.deposit_locks(job, files)
+
+
+def _locks(root: int) -> Iterator[tuple[int, int, str, list[str]]]:
+    for pid, fd, link in procfs.descriptors(proc.tree(root)):
+        if link.startswith("/") and not link.startswith(_OF_THE_NODE):
+            yield from ((pid, fd, link, value.split()) for name, value in procfs.fdinfo_rows(pid, fd) if name == "lock")

@@ -7,6 +7,7 @@ rest of what this node does for the job.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import time
 from collections.abc import Callable
@@ -15,6 +16,7 @@ from pathlib import Path
 from omcore.capture.temp_files.files import RUN
 from omcore.common import faults
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, OmError, TransportError
+from omcore.files.home_mount import file_server
 from omcore.handoff import inputs, outputs
 from omcore.handoff.records import CopyState, Epoch
 from omcore.host.linux import freezer
@@ -24,7 +26,7 @@ from omcore.jobs.runner.ahead import CopyAhead
 from omcore.jobs.runner.frozen_check import Frozen, check_written_files, lost_numbers
 from omcore.jobs.runner.held_part import HeldPart
 from omcore.jobs.runner.interfaces import JobCopy
-from omcore.jobs.runner.lock_gap import check_databases
+from omcore.jobs.runner.lock_gap import check_databases, deposit
 from omcore.jobs.runner.move_steps import failure_of
 from omcore.jobs.runner.rehearsal import rehearse
 from omcore.pods.control.pod import DumpReport, Pod, Scratch
@@ -59,6 +61,7 @@ class Source:
         self._terms, self._tcp_fate = MoveTerms(), ""  # of the latest dump
         self._apart: tuple[str, ...] = ()  # the places whose files travel in the images
         self._held: HeldPart | None = None
+        self._depositing: asyncio.Task[None] | None = None
         self.ahead = CopyAhead(copy, jobs)
 
     @property
@@ -263,7 +266,7 @@ class Source:
             if self._sender is None:
                 raise CheckpointFailed("the image stream is not open")
             if any(served := self._served()) and not all(served):
-                check_databases(directory)
+                await self._bridge_locks(directory, action.epoch, from_home=served[1])
             names = sorted(path.name for path in directory.iterdir() if path.name.endswith(".img"))
             sent, _ = await asyncio.gather(self._sender.go(names), self._look_again(action.epoch))
             if not self._copy.freezes(action.epoch):
@@ -292,6 +295,26 @@ class Source:
             record = self._copy.record
             if self._copy.part and self._copy.part.gone and record is not None and record.state is CopyState.SEALED:
                 self._copy.only_images(record.pod)
+
+    async def _bridge_locks(self, images: Path, move: Epoch, from_home: bool) -> None:
+        if not _has_entries(images / "filelocks.img"):
+            return
+        check_databases(images)
+        pod, at_home = self._copy.pod, self._copy.home() == self._context.me
+        if from_home and at_home and pod and not self._copy.part and self._copy.freezes(move):
+            server = file_server(self._context.paths, self._jobs.masks())
+            self._depositing = asyncio.create_task(asyncio.to_thread(deposit, server, self._copy.id, pod.root_pid))
+            await asyncio.shield(self._depositing)
+
+    async def take_locks_back(self) -> None:
+        """Have the file server drop what it has kept for a move from home that is rolled back."""
+        if depositing := self._depositing:
+            await asyncio.wait({depositing})
+        if depositing or (self.dumping is None and self._copy.home() == self._context.me):  # or an earlier engine's
+            server = file_server(self._context.paths, self._jobs.masks())
+            with contextlib.suppress(OSError):  # it also drops them with the job's last grant
+                await asyncio.to_thread(server.settle_locks, self._copy.id)
+        self._depositing = None
 
     async def _look_again(self, move: Epoch) -> None:
         if (pod := self._copy.pod) is not None and not self._copy.part:  # a part is looked at as it is replaced
@@ -354,6 +377,7 @@ class Source:
         if self.dumping is not None:
             # CRIU must release the tree first.  Whatever its result, only the pod's phase matters.
             await asyncio.wait({self.dumping})
+        await self.take_locks_back()
         if (part := self._copy.part) is not None:
             await part.let_go()
         held, self._held = self._held, None

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from omcore.capture.temp_files.files import PLACES
-from omcore.common.text import mib
+from omcore.common.text import clean, mib
 from omcore.errors import NotMovable, Refused, RemoteProtocolError
 from omcore.files import scratch
 from omcore.handoff.records import MOST_RSS_BYTES
@@ -23,6 +23,7 @@ from omcore.pods.control.pod import Scratch
 from omcore.preflight.compatibility import way_back
 from omcore.preflight.needs import Needs, copied_databases, still
 from omcore.preflight.obstacles import first_obstacle
+from omcore.preflight.table import row_of
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
 from omcore.protocol.requests import Migrate
@@ -129,6 +130,8 @@ class NodeChecks:
             self._check_home_reachable(route.dest, files, network, route.source if terms.park else None),
         )
         answer = replace(answer, checks=(*answer.checks, *no_way_back(self._context, route.source, route.dest)))
+        if files == "home":
+            answer = replace(answer, checks=(*answer.checks, *_renumbered_databases(unpack(examined.needs, Needs))))
         return answer, (*closed, *answer.checks, *_left_behind(examined, answer))
 
     async def _check_home_reachable(
@@ -159,6 +162,13 @@ def _left_behind(examined: Examined, answer: NeedsChecked) -> Iterator[Check]:
     """Yield checks for what the job cannot take along.  Only its home has the results of both nodes."""
     needs = unpack(examined.needs, Needs)
     yield from copied_databases(needs, (*examined.apart, *(answer.apart or ())), over_home=False)
+
+
+def _renumbered_databases(needs: Needs) -> Iterator[Check]:
+    """Yield a loss for each database among home's files: SQLite would not know it again by its new device number."""
+    row = row_of("file_numbers")
+    for path in needs.databases:
+        yield Check.warning(row.code, row.text.format(owner=needs.name, thing=clean(path, 200)), row.hint, loss=True)
 
 
 def no_way_back(context: Context, source: NodeId | None, dest: NodeId) -> tuple[Check, ...]:

@@ -375,8 +375,8 @@ class Dumper:
     def _save_home_locks(self, home: HomeRoot, work: CriuRun, pids: list[int]) -> None:
         call = self._dump.call
         locks = home.save_locks(work.images, pids, work.undo if call["hand_over"] else None)
-        if call["to_file"]:  # nobody could have warned that others will take them: preflight does not see them
-            home.refuse_locks(pids)
+        if locks and _is_move(call) and not call["hand_over"]:
+            home.refuse_waiters()
         self._freezer.carried.add_locks(locks)
         self._dump.home_locks = [] if call["hand_over"] else locks
         confirm(call, "hand_over")

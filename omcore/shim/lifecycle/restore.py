@@ -261,7 +261,7 @@ class Restorer:
                 return
             home = self._hardening.home
             self._resuming = [
-                *([("its locks", home.settle_locks)] if home else ()),
+                *([("its locks", lambda: home.settle_locks(restored=True))] if home else ()),
                 ("its undo log", lambda: self._recording.resume(work.saved)),
                 *self._freezer.plan_resume(),
             ]

@@ -25,5 +25,6 @@ for mode in "delete", "wal":
         assert writer.exitcode == 0
     with closing(sqlite3.connect(name)) as base:
         print(base.execute("select count(*), sum(number) from numbers").fetchone())
+        print(*base.iterdump(), sep="\n")
         print(base.execute("pragma integrity_check").fetchone())
 END

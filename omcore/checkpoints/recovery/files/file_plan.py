@@ -286,7 +286,10 @@ class Planner:
             if (pid := locks.holder(lock, self.now(lock.path))) is not None:
                 who = f"Process {pid}" if pid else "Another program"
                 text = f"{who} holds a lock on {clean(lock.path, 200)}, which the job had locked."
-                raise Refused(text, self._restart.after("Wait until it is released"))
+                step = "Wait until it is released"
+                if lock.served:
+                    step = f"{step}, or if its node is off, say so (omview resolve JOB off NODE)"
+                raise Refused(text, self._restart.after(step))
 
     def _check_numbers(self, steps: list[Step]) -> None:
         """Check the device and inode numbers that the job probably compares.

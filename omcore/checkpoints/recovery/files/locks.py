@@ -11,7 +11,9 @@ import fcntl
 import os
 import struct
 from collections.abc import Iterable
+from pathlib import Path
 
+from omcore.capture.kinds.descriptors import home_locks
 from omcore.checkpoints.recovery.files.saved_files import Lock, check_not_leased
 from omcore.host.linux import proc, procfs
 
@@ -28,6 +30,21 @@ def held_through(descriptors: Iterable[tuple[int, int, str]]) -> tuple[Lock, ...
             if kind in ("FLOCK", "POSIX", "OFDLCK"):
                 length = 0 if last == "EOF" else int(last) - int(first) + 1
                 found.append(Lock(path, kind == "FLOCK", use == "WRITE", int(first), length))
+    return tuple(dict.fromkeys(found))
+
+
+def held_at_home(descriptors: Iterable[tuple[int, int, str]], images: Path) -> tuple[Lock, ...]:
+    """The same for a job that uses its home's files, whose locks only its images show."""
+    paths = {(int(procfs.status(pid)["NSpid"].split()[-1]), fd): path for pid, fd, path in descriptors}
+    directory = os.open(images, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        saved = [one for one in home_locks.read(directory, home_locks.OF_CRIU) if (one.pid, one.fd) in paths]
+    finally:
+        os.close(directory)
+    found = []
+    for one in saved:
+        by_flock, exclusive = one.style == home_locks.FLOCK, one.kind == fcntl.F_WRLCK
+        found.append(Lock(paths[one.pid, one.fd], by_flock, exclusive, one.start, one.length, served=True))
     return tuple(dict.fromkeys(found))
 
 

@@ -222,7 +222,8 @@ class OpenFiles:
             self._save(path, use)
         descriptors = [one for one in procfs.descriptors(pids) if one[2].startswith("/") and shared(one[0], one[2])]
         lockable = (one for one in descriptors if not (self._outside(one[2]) or one[2].endswith(procfs.DELETED)))
-        self.found = replace(self.found, locks=locks.held_through(lockable), compared=self._numbers(pids))
+        locked = locks.held_through(lockable) if self.found.job.own_root else locks.held_at_home(lockable, self._images)
+        self.found = replace(self.found, locks=locked, compared=self._numbers(pids))
         held = {path for _, _, path in descriptors} - uses.keys()
         for pid in pids:
             with contextlib.suppress(FileNotFoundError, PermissionError):  # a zombie; a directory that is not ours

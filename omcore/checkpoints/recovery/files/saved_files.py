@@ -76,6 +76,7 @@ class Lock(msgspec.Struct, frozen=True, array_like=True):
     exclusive: bool
     start: int
     length: int  # 0: up to the end
+    served: bool = False  # home's file server held it, and keeps it for as long as the old copy may be alive
 
 
 class Numbers(msgspec.Struct, frozen=True, array_like=True):

@@ -18,7 +18,7 @@ from omcore.files.service.server.hidden import Identity
 from omcore.files.service.server.peer import Peer
 from omcore.files.service.server.tree import Handle
 from omcore.files.service.wire import NO_END, Key, Lock, failure
-from omcore.host.linux import file_calls, procfs
+from omcore.host.linux import file_calls, proc, procfs
 
 _TEST, _SET = 36, 37  # F_OFD_GETLK and F_OFD_SETLK
 _FLOCK = struct.Struct("hhqqi4x")
@@ -208,6 +208,14 @@ class Locks:
                 os.close(locked.holders.pop(name).fd)
             for handle in [handle for handle, grant in locked.users.items() if is_over(grant)]:
                 self.closed(peer, key, handle)
+
+    def refuse_if_awaited(self, grant: str) -> None:
+        """Raise EAGAIN if a program at home waits for a lock on a file that a grant has locked."""
+        holders = (one for locked in self._files.values() for one in locked.holders.values() if one.grant == grant)
+        rows = (row for holder in holders for row in procfs.fdinfo_rows("self", holder.fd))
+        files = {value.split()[5] for name, value in rows if name == "lock"}
+        if any(row[1] == "->" and row[6] in files for row in proc.lock_rows()):
+            raise failure(errno.EAGAIN)
 
     def offer(self, grant: str, job: str) -> None:
         """Put a grant's locks into escrow.  Raises EBUSY if another job of its node relies on the same guard."""

@@ -70,6 +70,8 @@ class Operations:
                 self._loans.end_names(peer, call.key, call.names)
             case wire.Return():
                 self._loans.end(peer, call.key)
+            case wire.OfferLocks(to_home=True):
+                self._locks.refuse_if_awaited(request.grant)
             case wire.OfferLocks():
                 self._locks.offer(request.grant, job)
             case wire.SettleLocks():

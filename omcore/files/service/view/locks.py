@@ -20,6 +20,7 @@ from omcore.shim.view_calls import PROBE, HeldLock, owner_mark
 Range = tuple[int, int, int]
 """The kind, the first and the last byte."""
 _REQUEST = struct.Struct("<8xQqqIII")
+_OF_SQLITE = range(1 << 30, (1 << 30) + 3)  # where its locks begin
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.05
 
 
@@ -55,6 +56,8 @@ class Locks:
         node, test, pause = handle.node, call.request.operation == fuse.GETLK, _FIRST_PAUSE_S
         if test and start == end == PROBE:
             return struct.pack("<qqII", handle.number, owner_mark(owner), fcntl.F_WRLCK, 0)
+        if not is_flock and start in _OF_SQLITE:
+            self._check_database(handle, owner, guest)
         alone = not is_flock and node.last is not None and node.last[1].endswith(b"-shm")
         wanted = wire.Lock(handle.number, None if is_flock else owner, kind, start, end, test, alone)
         had_guard = alone and any(holder.ranges for holder in self.held.get(node, {}).values())
@@ -88,6 +91,18 @@ class Locks:
         if kind != fcntl.F_UNLCK:
             await self._see_last_holder(node, had_guard)
         return b""
+
+    def _check_database(self, handle: Handle, owner: int, guest: Guest) -> None:
+        """Stop a process that uses a database through connections from before and after its move at once.
+
+        Its locks do not exclude each other, and SQLite's own check fails because the device number has changed.
+        """
+        holder = self.held.get(handle.node, {}).get((False, owner))
+        last = holder.handles[-1] if holder and holder.ranges else handle
+        if (last.number > guest.last_restored) != (handle.number > guest.last_restored):
+            path = handle.node.shown()
+            guest.lose(f"it has opened the SQLite database {path} again since its move, and could have lost commits")
+            raise wire.failure(errno.EIO)
 
     async def _see_last_holder(self, node: Node, had_guard: bool) -> None:
         if not node.facts.old and not had_guard and not node.running:  # a write through a mapping recalls nothing
@@ -132,9 +147,9 @@ class Locks:
         volumes = {node.volume for node, holder in self.holders() if holder.guest is guest}
         return [self._link.ask(volume, call, guest) for volume in volumes]
 
-    async def offer(self, guest: Guest) -> None:
+    async def offer(self, guest: Guest, to_home: bool) -> None:
         """Have home keep a frozen job's locks.  All is asked at once, so that no `settle` can overtake a part of it."""
-        await finished(asked := self._tell(guest, wire.OfferLocks()))
+        await finished(asked := self._tell(guest, wire.OfferLocks(to_home)))
         for one in asked:
             one.result()
 

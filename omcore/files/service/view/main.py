@@ -20,6 +20,7 @@ from omcore.files.service import process, wire
 from omcore.files.service.process import ViewTask, in_thread
 from omcore.files.service.view import kernel, mounter
 from omcore.files.service.view.cache import Cache
+from omcore.files.service.view.directory_locks import DirectoryLocks
 from omcore.files.service.view.files import Files
 from omcore.files.service.view.guests import Guest, Guests, is_killed
 from omcore.files.service.view.kernel import Call, Mount
@@ -59,6 +60,8 @@ class View:
         link.recalled, link.secured, link.begun = self._recalled, self._recovery.secured, self._recovery.begin
         nodes.endangered, nodes.renamed = files.endangered, self._renamed
         self._handlers = _handlers(names, files)
+        directories = DirectoryLocks(loop, nodes, names, guests)
+        self._handlers |= {fuse.OPENDIR: directories.opendir, fuse.RELEASEDIR: directories.releasedir}
         self._mounts: list[Mount] = []
         self._waiting: dict[tuple[Mount, int], Call] = {}
         self._following: set[Future[Any]] = set()  # the search for new names of directories
@@ -287,9 +290,11 @@ class View:
                     self._recovery.inherit(guest)
                 await self._barrier()
             case view_calls.OfferLocks():
-                await self._locks.offer(guest)
+                await self._locks.offer(guest, call.to_home)
             case view_calls.SettleLocks():
                 self._locks.settle(guest)
+                if call.restored:
+                    guest.last_restored = max(self._files.handles, default=0)
             case view_calls.Abandon():
                 guest.abandoned = True
                 guest.lose("it was given up")
@@ -320,8 +325,8 @@ def _handlers(names: Names, files: Files) -> dict[int, Callable[[Call], Coroutin
         fuse.LOOKUP: names.lookup, fuse.GETATTR: names.getattr, fuse.SETATTR: names.setattr, fuse.ACCESS: names.access,
         fuse.READLINK: names.readlink, fuse.STATFS: names.statfs, fuse.MKDIR: names.mkdir, fuse.MKNOD: names.mknod,
         fuse.SYMLINK: names.symlink, fuse.LINK: names.link, fuse.UNLINK: names.remove, fuse.RMDIR: names.remove,
-        fuse.RENAME: names.rename, fuse.RENAME2: names.rename, fuse.OPENDIR: names.opendir, fuse.READDIR: names.readdir,
-        fuse.RELEASEDIR: names.releasedir, fuse.FSYNCDIR: names.fsyncdir, fuse.GETXATTR: names.getxattr,
+        fuse.RENAME: names.rename, fuse.RENAME2: names.rename, fuse.READDIR: names.readdir,
+        fuse.FSYNCDIR: names.fsyncdir, fuse.GETXATTR: names.getxattr,
         fuse.LISTXATTR: names.getxattr, fuse.SETXATTR: names.setxattr, fuse.REMOVEXATTR: names.setxattr,
         fuse.OPEN: files.open, fuse.CREATE: files.create, fuse.TMPFILE: files.create, fuse.READ: files.read,
         fuse.WRITE: files.write, fuse.FLUSH: files.flush, fuse.FSYNC: files.fsync, fuse.RELEASE: files.release,
