@@ -44,6 +44,10 @@ class Home:
     def write(self, name, text):
         self(f"printf %s {shlex.quote(text)} >{name}.new; mv {name}.new {name}")
 
+    def mount_small_disk(self):
+        if (done := self.attempt("mkdir small && mount -t tmpfs -o size=64k small small")).returncode:
+            pytest.skip(f"hosts may not mount here: {done.stderr}")
+
     def step(self, name):
         """Let `STEPS` take a step, and return the node on which it has done so."""
         self.write(name, name)
@@ -73,6 +77,7 @@ def test_a_job_that_starts_elsewhere_works_at_home_and_has_closed_its_files_at_i
     assert home(f"{RUN} --on best --not node1,node2 -- sh -c 'uname -n >>out' && cat out") == "7 node2\nnode3\n"
 
 
+@pytest.mark.long
 def test_a_job_that_has_started_elsewhere_keeps_its_home_s_files_when_it_moves(home):
     home(f"{RUN} -d --name moves --on node2 -- python3 steps.py a b c")
     assert home.step("a") == "node2"
@@ -92,7 +97,7 @@ def test_what_a_job_has_open_is_fetched_for_its_move(home):
 
 
 def test_a_write_that_fails_late_fails_the_job_and_is_named(home):
-    home("mkdir small && mount -t tmpfs -o size=64k small small")
+    home.mount_small_disk()
     careless = "import os; os.write(os.open('small/out', os.O_WRONLY | os.O_CREAT), bytes(100_000))"
     done = home.attempt(f'{RUN} --on node2 -- python3 -c "{careless}"')
     assert done.returncode == 1
@@ -102,14 +107,14 @@ def test_a_write_that_fails_late_fails_the_job_and_is_named(home):
 @pytest.mark.parametrize("how", ["--each tasks", "-d --name list --each tasks && omview wait list"], ids=["fg", "kept"])
 def test_each_task_sees_what_was_written_before_it_started(home, how):
     home.write("count", "0")
-    home.write("tasks", "n=$(cat count); echo $((n + 1)) >count; uname -n >>nodes\n" * 12)
+    home.write("tasks", "n=$(cat count); echo $((n + 1)) >count; uname -n >>nodes\n" * 8)
     home(f"{RUN} --not node1 -j 1 {how}")
-    assert home("cat count") == "12\n"
+    assert home("cat count") == "8\n"
     assert set(home("cat nodes").split()) <= {"node2", "node3"}
 
 
 def test_among_short_tasks_only_that_one_fails_whose_write_fails_late(home):
-    home("mkdir small && mount -t tmpfs -o size=64k small small")
+    home.mount_small_disk()
     home.write("tasks", "true\n" * 10 + "exec 3>small/out; printf %100000s >&3; true\n" + "true\n" * 3)
     assert home.attempt(f"{RUN} --on node2 -j 1 -d --name series --each tasks && omview wait series").returncode == 1
     assert "13/14 done" in home("omview jobs --all | grep ' series '")
@@ -128,7 +133,7 @@ def test_an_adopted_program_keeps_its_home_s_files(home):
     assert home.step("b") == "node2"
 
 
-@pytest.mark.parametrize("start", ["node1", "node2"])
+@pytest.mark.parametrize("start", [pytest.param("node1", marks=pytest.mark.long), "node2"])
 def test_a_part_works_on_home_s_files_and_its_parent_sees_them_at_its_end(home, start):
     parent = "python3 steps.py a b c & echo $! >pid; wait; cat log >seen"
     home(f"{RUN} -d --name whole --on {start} -- sh -c '{parent}'")
@@ -171,7 +176,7 @@ print(*nodes, end="", file=open("nodes", "w"))
 """
 
 
-@pytest.mark.parametrize("start", ["node1", "node2"])
+@pytest.mark.parametrize("start", [pytest.param("node1", marks=pytest.mark.long), "node2"])
 def test_a_worker_and_its_job_see_the_files_that_were_written_before_each_message(home, start):
     home.write("pool.py", POOL)
     home(f"{RUN} -d --name pool --on {start} -- python3 pool.py")

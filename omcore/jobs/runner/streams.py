@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import signal
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -40,6 +41,14 @@ FLUSH_S = 0.005
 """Minimum interval between messages of a stream, so that line-by-line output is batched."""
 CLOSED_S = 0.05
 """Many programs close their output just before they end.  A part's files must be home before its reader sees that."""
+_ENDING = (signal.SIGINT, signal.SIGQUIT, signal.SIGKILL, signal.SIGTERM)
+
+
+def _is_urgent(pod: Pod, message: StreamIn | PieceIn | StreamSignal) -> bool:
+    """Return whether a message must arrive even if home's files do not answer.  A terminal's input may be ^C."""
+    if isinstance(message, StreamSignal):
+        return message.signum in _ENDING
+    return isinstance(message, StreamIn) and 0 in pod.tty
 
 
 class Undelivered(msgspec.Struct, frozen=True):
@@ -206,8 +215,9 @@ class RunnerStreams:
                     self._acknowledged(pod, stream, offset)
             case _ if pod is None:
                 pass
-            case StreamIn() | PieceIn():
-                self._in.put(self._home_view(), partial(self._to_pod, pod, message))
+            case StreamIn() | PieceIn() | StreamSignal():
+                view = None if _is_urgent(pod, message) else self._home_view()
+                self._in.put(view, partial(self._to_pod, pod, message))
             case _:
                 self._to_pod(pod, message)
 
