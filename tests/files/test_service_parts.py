@@ -1,16 +1,19 @@
 """The parts of the file service that need no mount and no connection."""
 
 import errno
+import os
 import random
 
 import msgspec
 import pytest
 
 from omcore.files.service import wire
+from omcore.files.service.server.hidden import Hidden
 from omcore.files.service.server.operations import changed_runs
 from omcore.files.service.view.cache import PASSING, Cache
 from omcore.files.service.view.loop import Future, spawn
 from omcore.files.service.view.twin import PAGE, Twin
+from omcore.host.linux import file_calls
 
 
 def test_messages_come_whole_however_their_bytes_are_cut():
@@ -100,3 +103,17 @@ def test_a_twin_tells_only_pages_that_it_knows_whole_and_gives_its_room_back(tmp
     assert twin.before(PAGE, PAGE) is None
     twin.close()
     assert cache.used == 0
+
+
+def test_hidden_names_stay_hidden_while_a_directory_on_the_way_is_closed(tmp_path, monkeypatch):
+    def refuse(*_):  # root would get through a real one
+        raise PermissionError
+
+    hidden, name = Hidden([str(tmp_path / "keys")]), (file_calls.status(-1, bytes(tmp_path)).identity, b"keys")
+    monkeypatch.setattr(file_calls, "status", refuse)
+    monkeypatch.setattr(os, "open", refuse)
+    hidden.refresh()
+    monkeypatch.undo()
+    for fd in hidden.inodes.values():
+        os.close(fd)
+    assert name in hidden.names & hidden.ways

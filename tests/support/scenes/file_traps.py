@@ -227,6 +227,16 @@ def a_working_directory_that_home_renames_tells_its_new_name(home, a, b):
 
 
 @scene
+def the_end_of_a_file_is_known_before_home_has_answered_its_writes(home, a, b):
+    with a(home / "f").open("w+b", 0) as file:
+        with server_stopped():
+            os.pwrite(file.fileno(), b"b", 8191), os.pwrite(file.fileno(), b"a", 0)
+            assert file.seek(0, os.SEEK_END) == 8192
+        assert os.fstat(file.fileno()).st_mtime_ns == (home / "f").stat().st_mtime_ns
+        assert os.pread(file.fileno(), 9999, 0) == b"a" + bytes(8190) + b"b"
+
+
+@scene
 def young_files_and_new_names_need_no_barrier(home, a, b):
     (home / "f").write_text("")
     for number in map(str, range(30)):

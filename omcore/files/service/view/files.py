@@ -300,6 +300,8 @@ class Files:
 
     def _send(self, handle: Handle, write: wire.Write) -> Future[wire.Answer]:
         node, cost = handle.node, max(_LEAST_WRITE, len(write.data))
+        end = wire.NO_END if write.offset is None else write.offset + len(write.data)
+        node.reach = max(end, node.reach if node.writes else 0 if node.sure else wire.NO_END)
         node.writes, node.sure = node.writes + 1, False
         self._nodes.new_content(node)
         self._nodes.written.add(node)

@@ -21,7 +21,7 @@ from omcore.host.linux import file_calls
 
 Entries = list[tuple[bytes, int, int, int]]
 _MODE, _UID, _GID, _SIZE, _ATIME, _MTIME, _HANDLE, _ATIME_NOW, _MTIME_NOW = (1 << n for n in range(9))
-_EXCHANGE, _USUAL_NAME = 2, 255
+_OF_OPEN_FILE, _EXCHANGE, _USUAL_NAME = 1, 2, 255
 _SETATTR, _DIRENT = struct.Struct("<I4xQq8xqq8xII4xI4xII"), struct.Struct("<QqII")
 _SERVED = (b"user.", b"system.")
 
@@ -111,7 +111,10 @@ class Names:
         return reply
 
     async def getattr(self, call: Call) -> bytes:
-        await self.refresh(node := self._nodes.of(call))
+        node = self._nodes.of(call)
+        if call.body[0] & _OF_OPEN_FILE and node.writes and node.reach < wire.NO_END:  # read() wants only the size
+            return bytes(16) + self._nodes.attributes(call.mount, node, node.reach)
+        await self.refresh(node)
         return struct.pack("<Q8x", fuse.FOR_EVER if node.sure else 0) + self._nodes.attributes(call.mount, node)
 
     async def setattr(self, call: Call) -> bytes:

@@ -53,7 +53,7 @@ class Node:
 
     __slots__ = (
         "content", "contested", "facts", "frozen", "gone", "handles", "known", "last", "listing", "mounted", "names",
-        "number", "outdated", "ours", "paged", "running", "sure", "suspect", "twin", "writes",
+        "number", "outdated", "ours", "paged", "reach", "running", "sure", "suspect", "twin", "writes",
     )  # fmt: skip
 
     def __init__(self, number: int, facts: Facts) -> None:
@@ -67,6 +67,7 @@ class Node:
         self.frozen: Content | None = None  # what its users keep reading, although home has it no longer
         self.twin: Twin | None = None
         self.running = self.writes = 0  # programs that run from it; writes that home has not answered
+        self.reach = 0  # where the furthest of those writes ends; NO_END if only home can tell
         self.gone = self.outdated = 0  # the notices about its last lost name, and about its pages
         self.paged = False  # the kernel may have pages
         self.suspect = False  # it has changed, and its stamp may not show that
@@ -180,7 +181,7 @@ class Nodes:
 
     def doubt(self, node: Node) -> None:
         """Have a file's facts asked for again."""
-        node.sure = False
+        node.sure, node.reach = False, wire.NO_END
         for mount in node.known:
             mount.drop_attributes(node.number)
 
@@ -306,15 +307,15 @@ class Nodes:
         lasts = lent and not (stat.S_ISFIFO(node.facts.mode) and not node.ours)
         return _ENTRY.pack(node.number, 0, fuse.FOR_EVER if lasts else 0, 0) + self.attributes(call.mount, node)
 
-    def attributes(self, mount: Mount, node: Node) -> bytes:
+    def attributes(self, mount: Mount, node: Node, least_size: int = 0) -> bytes:
         """Return a file's facts in the kernel's form."""
-        facts = node.facts
+        facts, size = node.facts, max(node.facts.size, least_size)
         (atime, atime_ns), (mtime, mtime_ns) = divmod(facts.atime, 10**9), divmod(facts.mtime, 10**9)
         ctime, ctime_ns = divmod(facts.ctime, 10**9)
         # A user's namespace knows one owner, and the kernel would refuse to change the files of any other.
         owner = self._own_ids if self._own_ids[0] else (facts.uid, facts.gid)
         return _ATTRIBUTES.pack(
-            inode(mount, node.volume, facts.key[1]), facts.size, facts.blocks, atime, mtime, ctime, atime_ns, mtime_ns,
+            inode(mount, node.volume, facts.key[1]), size, facts.blocks, atime, mtime, ctime, atime_ns, mtime_ns,
             ctime_ns, facts.mode, facts.links, *owner, 0, 1 << 16, 0,
         )  # fmt: skip
 
