@@ -1,11 +1,7 @@
 """The nodes of a cluster of the last release are updated one after the other, while work of every kind runs there."""
 
-import json
 import os
 import shlex
-import shutil
-import subprocess
-import sys
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
@@ -13,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from omcore.forwarding import fuse
-from omcore.host.linux import cgroups
-from tests.released.unpack import LATEST, ROOT, unpack
+from tests.released.two_nodes import ANSWERS, NODES, PROGRAM, TODAY, Site
+from tests.released.unpack import LATEST, unpack
 from tests.support.lab.all_users import SHARED, shared_lab
 from tests.support.userkit import OPEN_FUSE
 from tools.bench.lab import wait_for
@@ -27,92 +23,11 @@ pytestmark = [
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can make hosts with real users"),
 ]
 
-NODES = ("node1", "node2")
-TODAY = shlex.join((sys.executable, "-P", "-m", "omview"))
-ANSWERS = """
-import os
-for count, _ in enumerate(open(0), 1):
-    print(count, os.uname().nodename, os.getpid(), flush=True)
-"""
-PROGRAM = shlex.join(("/usr/bin/python3", "-c", ANSWERS))
 WITH_CHILD = shlex.join(("sh", "-c", f"{PROGRAM}; true"))
 WITH_WORKER = shlex.join(
     ("/usr/bin/python3", "-c", f"import multiprocessing; multiprocessing.Pool(1).apply(exec, [{ANSWERS!r}, {{}}])")
 )
 TASK = "echo {0} >>ran; echo {0} begins; until test -e go{0}; do sleep 0.2; done; echo {0} ends"
-
-
-class Program:
-    """A running program that counts the lines that it is given, and says where it runs."""
-
-    def __init__(self, process, home):
-        self.process, self.home, self.node, self.count = process, home, home, 0
-        self.answers()
-
-    def answers(self):
-        self.count += 1
-        print(file=self.process.stdin, flush=True)
-        count, node, self.pid = self.process.stdout.readline().split()
-        assert (int(count), node) == (self.count, self.node)
-
-
-class Site:
-    """Two nodes, the omview that each of them has now, and a user's programs there."""
-
-    def __init__(self, lab, place, released, owner, stack):
-        self.lab, self.place, self.owner, self.stack = lab, place, owner, stack
-        self.commands = dict.fromkeys(NODES, shlex.join(released))
-        self.programs = {}
-
-    def omview(self, words, node="node1", fails=False):
-        return " ".join(self.lab.type("ana", f"cd {SHARED}; {self.commands[node]} {words}", node, fails=fails).split())
-
-    def json(self, words, node="node1"):
-        return json.loads(self.omview(f"{words} --json 2>/dev/null", node))
-
-    def login(self):
-        """Return what root does for a login: the engine for all users cannot adopt from the topmost cgroup."""
-        if self.owner:
-            return ":"
-        (group := Path(cgroups.group_of("self").directory, f"login{os.getpid()}")).mkdir()
-        self.stack.callback(group.rmdir)
-        return f"echo $$ >{group}/cgroup.procs"
-
-    def start(self, command, node="node1", first=":"):
-        words = self.lab.words("ana", f"exec {command}", node, first)
-        process = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-        return Program(self.stack.enter_context(process), node)
-
-    def run(self, name, program=PROGRAM, options="", node="node1"):
-        self.programs[name] = self.start(f"{self.commands[node]} run --name {name} {options} -- {program}", node)
-
-    def move(self, name, to, options="", part=False):
-        program = self.programs[name]
-        self.omview(f"migrate {options} {name}{f'/{program.pid}' * part} {to}", program.home)
-        program.node = program.home if to == "home" else to
-        program.answers()
-
-    def all_answer(self):
-        for program in self.programs.values():
-            program.answers()
-
-    def tasks(self):
-        return [task["state"] for task in self.json("tasks sweep")]
-
-    def needing_an_update(self):
-        nodes = self.json("nodes")
-        return [node["name"] for node in nodes if node.get("needs_update") or node["state"] != "up"]
-
-    def replace_files(self):
-        (packages,) = self.place.glob("lib/*/site-packages")
-        for name in ("omcore", "omview"):
-            shutil.rmtree(packages / name)
-            shutil.copytree(ROOT / name, packages / name)
-
-    def restart(self, node):
-        known = self.lab.engine(int(node[-1])).environ()
-        kept = [f"{name}={known[name]}" for name in ("OMVIEW_CRIU", "CONFIGURATION_DIRECTORY") if name in known]
-        self.lab.type(self.owner or "root", f"env {shlex.join(kept)} {self.commands[node]} serve --restart", node)
 
 
 @pytest.fixture(params=["ana", pytest.param("", marks=pytest.mark.long)], ids=["own engines", "engines for all"])

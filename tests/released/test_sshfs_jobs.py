@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.test_rolling_update import NODES, Site
+from tests.released.two_nodes import NODES, Site
 from tests.released.unpack import LATEST, unpack
 from tests.support.lab.all_users import shared_lab
 from tests.support.userkit import OPEN_FUSE
