@@ -175,9 +175,7 @@ class View:
         try:
             await self._order(mounter.SHRINK)
             self._serve_all()
-            calls = [asked.call for asked in self._link.asked.values()]
-            busy = [getattr(call, field, None) for call in calls for field in ("place", "new_place")]
-            for returned in self._nodes.sweep({place.key for place in busy if place}):
+            for returned in self._nodes.sweep([asked.call for asked in self._link.asked.values()]):
                 self._link.ask(returned.key[0], returned)
         finally:
             self._shrink_at = max(self._task.most_files, 2 * len(self._nodes.by_number))

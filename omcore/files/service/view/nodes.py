@@ -7,7 +7,7 @@ import itertools
 import os
 import stat
 import struct
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from functools import partial
 
 import msgspec
@@ -279,21 +279,27 @@ class Nodes:
             del node.known[mount]
             self.release(node)
 
-    def sweep(self, busy: Container[Key]) -> list[wire.Return]:
+    def sweep(self, under_way: list[wire.Call]) -> list[wire.Return]:
         """Forget what the kernel does not know: whole directories, and the names in large ones.
 
-        An answer that is under way would lend again what home has been given back by then.  So it must be `busy`.
+        What a request names stays, or its answer would lend again what home has been given back by then.
         """
-        returned = []
+        returned, busy = [], dict[Key, set[bytes | None]]()  # None stands for any name
+        for call in under_way:
+            for end in ("", "new_"):
+                if place := getattr(call, f"{end}place", None):
+                    lends_many = isinstance(call, wire.List | wire.Fetch)
+                    busy.setdefault(place.key, set()).add(None if lends_many else getattr(call, f"{end}name", b""))
         for node in list(self.by_number.values()):
-            if (listing := node.listing) and node.facts.key not in busy:
-                if not node.known:
+            if (listing := node.listing) and None not in (asked := busy.get(node.facts.key, ())):
+                if not node.known and not asked:
                     for name in list(listing.children):
                         self.unbind(node, name, tell=False)
                     node.listing, node.sure = None, False
                     returned.append(wire.Return(node.facts.key))
                 elif listing.large or len(listing.children) > wire.MOST_NAMES:
-                    idle = [name for name, child in listing.children.items() if not (child.known or child.handles)]
+                    unused = (name for name, child in listing.children.items() if not (child.known or child.handles))
+                    idle = [name for name in unused if name not in asked]
                     for name in idle:
                         self.unbind(node, name, tell=False)
                     returned += [wire.Return(node.facts.key, names) for names in wire.batches(idle)]
