@@ -139,6 +139,8 @@ def test_a_move_that_outlives_its_engine_leaves_one_grant(site):
 
 def test_the_jobs_of_a_dead_view_are_lost(site):
     site.away("viewless", IDLE)
+    site.cluster.restart("node2")  # the next engine takes up the watch
+    site.cluster.until("viewless", state="running")
     site.signal("KILL", "omview-view", "node2")
     assert "the service for its home's files has ended" in site.cluster.until("viewless", state="lost")["note"]
     eventually(lambda: site.granted() == [] and not site.pids("sleep", "node2"))
