@@ -116,6 +116,9 @@ class _Events:
     def dropped(self, job):
         self._node.jobs.copies.pop(job, None)
 
+    def is_fenced(self, job, journal):
+        return True
+
     def ended(self, *_):
         return None
 
