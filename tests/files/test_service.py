@@ -1,6 +1,5 @@
 """The file service with real mounts; the scenes are in `tests/support/scenes/file_service.py`."""
 
-
 import pytest
 
 from tests.files.service_kit import may_mount, troubles_of

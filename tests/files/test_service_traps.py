@@ -1,6 +1,5 @@
 """The file service among odd files and shortages; the scenes are in `tests/support/scenes/file_traps.py`."""
 
-
 import pytest
 
 from tests.files.service_kit import may_mount, troubles_of
