@@ -14,7 +14,7 @@ system() {
     private_apt "$folder/apt" amd64 bookworm
     apt --download-only install python3 libstdc++6 busybox-static kmod bash dash coreutils util-linux bsdutils mount \
         libc-bin procps grep sed findutils mawk hostname iproute2 nftables tzdata
-    mkdir -p "$root"/usr/{bin,sbin,lib,lib64} "$root"/{proc,sys,dev,run,tmp,var/tmp,root,home/ana,omview,share}
+    mkdir -p "$root"/usr/{bin,sbin,lib,lib64} "$root"/{proc,sys,dev,run,tmp,var/tmp,root,home/ana,mnt,omview,share}
     ln -s usr/{bin,sbin,lib,lib64} "$root"
     for package in "$folder"/apt/archives/*.deb; do
         dpkg-deb --fsys-tarfile "$package" | tar -x -C "$root" --keep-directory-symlink --exclude='./usr/share/'{doc,locale,man}

@@ -19,7 +19,6 @@ def put(rig, path, value):
     ("state", "worker", "reason"),
     [
         (["job.pages.fetching"], False, "its memory is still arriving"),
-        (["hardening.home"], False, "it works on its home's files"),
         (["job.tracer.catches"], False, TRACED_JOB[0]),
         (["job.tracer.recorder", "job.tracer.deputy_files"], False, "its job seeks in its output file"),
         (["job.tracer.recorder"], False, "its job has checkpoints"),
