@@ -4,7 +4,7 @@ import fcntl
 import os
 import random
 
-from omcore.files.service.view.locks import with_range
+from omcore.files.service.ranges import with_range
 from omcore.shim.held_locks import Opened, locks_of
 from omcore.shim.view_calls import HeldLock, owner_mark
 

@@ -2,6 +2,7 @@
 
 Each handle gets another open file for flock(), and each owner of fcntl() locks gets one with OFD locks.  So
 every lock belongs to an open file, and passes from one copy of a job to the next as a duplicate of that, without a gap.
+The server is undumpable, so before Linux 5.14 it cannot read its locks in /proc/self/fdinfo.
 """
 
 from __future__ import annotations
@@ -12,13 +13,14 @@ import fcntl
 import os
 import struct
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
+from omcore.files.service.ranges import Range, with_range
 from omcore.files.service.server.hidden import Identity
 from omcore.files.service.server.peer import Peer
 from omcore.files.service.server.tree import Handle
 from omcore.files.service.wire import NO_END, Key, Lock, failure
-from omcore.host.linux import file_calls, proc, procfs
+from omcore.host.linux import file_calls, proc
 
 _TEST, _SET = 36, 37  # F_OFD_GETLK and F_OFD_SETLK
 _FLOCK = struct.Struct("hhqqi4x")
@@ -29,15 +31,6 @@ def _apply(fd: int, kind: int, start: int, end: int, command: int = _SET) -> tup
     wanted = _FLOCK.pack(kind, os.SEEK_SET, start, 0 if end == NO_END else end - start + 1, 0)
     kind, _, start, length, _ = _FLOCK.unpack(fcntl.fcntl(fd, command, wanted))
     return kind, start, start + length - 1 if length else NO_END
-
-
-def _held(fd: int) -> Iterator[tuple[bool, int, int, int]]:
-    """Yield whether it is of flock(), the kind, and the range of each lock of an open file."""
-    for name, value in procfs.fdinfo_rows("self", fd):
-        if name == "lock":
-            _, style, _, kind, *_, start, end = value.split()
-            locked = fcntl.F_WRLCK if kind == "WRITE" else fcntl.F_RDLCK
-            yield style == "FLOCK", locked, int(start), NO_END if end == "EOF" else int(end)
 
 
 class Escrow:
@@ -58,10 +51,13 @@ class Escrow:
     def claim(self, job: str, file: Identity, flock: bool, start: int, end: int) -> int:
         """Return a duplicate of the job's descriptor with this exclusive lock; else raise EAGAIN."""
         with self._lock:
-            for identity, fd in self._files.get(job, ()):
-                for style, kind, first, last in _held(fd) if identity == file else ():
-                    if (style, kind) == (flock, fcntl.F_WRLCK) and first <= start and end <= last:
-                        return os.dup(fd)
+            for fd in (fd for identity, fd in self._files.get(job, ()) if identity == file):
+                with contextlib.suppress(OSError):  # only the open file that has a lock can take it again
+                    if flock:
+                        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    else:
+                        _apply(fd, fcntl.F_WRLCK, start, end)
+                    return os.dup(fd)
         raise failure(errno.EAGAIN)
 
     def settle(self, job: str) -> None:
@@ -82,6 +78,7 @@ class Holder:
     def __init__(self, fd: int, grant: str) -> None:
         self.fd, self.grant = fd, grant
         self.handles: set[int] = set()
+        self.ranges: list[Range] = []  # of fcntl()
 
     def take(self, fd: int) -> None:
         os.close(self.fd)
@@ -145,6 +142,7 @@ class Locks:
             if locked.guard or call.kind != fcntl.F_WRLCK:
                 raise
             holder.take(self._escrow.claim(job, file.identity, False, call.start, call.end))
+        holder.ranges = with_range(holder.ranges, call.kind, call.start, call.end)
         return ()
 
     def _flock(self, locked: LockedFile, file: Handle, call: Lock, grant: str, job: str) -> None:
@@ -212,9 +210,8 @@ class Locks:
     def refuse_if_awaited(self, grant: str) -> None:
         """Raise EAGAIN if a program at home waits for a lock on a file that a grant has locked."""
         holders = (one for locked in self._files.values() for one in locked.holders.values() if one.grant == grant)
-        rows = (row for holder in holders for row in procfs.fdinfo_rows("self", holder.fd))
-        files = {value.split()[5] for name, value in rows if name == "lock"}
-        if any(row[1] == "->" and row[6] in files for row in proc.lock_rows()):
+        inodes = {str(file_calls.status(holder.fd, cached=True).identity[1]) for holder in holders}
+        if any(row[1] == "->" and row[6].rpartition(":")[2] in inodes for row in proc.lock_rows()):
             raise failure(errno.EAGAIN)
 
     def offer(self, grant: str, job: str) -> None:
@@ -252,12 +249,11 @@ def _apart_from(fd: int) -> int:
 
 def _widen(holder: Holder, source: int) -> None:
     """Give an owner a descriptor for both kinds of lock.  Only shared locks can be taken twice on the way."""
-    held = list(_held(holder.fd))
-    if any(kind == fcntl.F_WRLCK for _, kind, _, _ in held):
+    if any(kind == fcntl.F_WRLCK for kind, _, _ in holder.ranges):
         if _access(source) == os.O_RDONLY:
             raise failure(errno.ENOLCK)
         return
     fd = _reopen(source, os.O_RDWR)
-    for _, kind, start, end in held:
+    for kind, start, end in holder.ranges:
         _apply(fd, kind, start, end)
     holder.take(fd)

@@ -1,4 +1,4 @@
-"""A node's locks.  Home holds them; the view remembers them, to report them and to take them again."""
+"""A node's locks.  Home holds them; the view remembers them, to report them."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import struct
 from collections.abc import Iterator
 
 from omcore.files.service import wire
+from omcore.files.service.ranges import Range, with_range
 from omcore.files.service.view.guests import Guest
 from omcore.files.service.view.kernel import Call
 from omcore.files.service.view.link import Link
@@ -17,21 +18,9 @@ from omcore.forwarding import fuse
 from omcore.host.linux import procfs
 from omcore.shim.view_calls import PROBE, HeldLock, owner_mark
 
-Range = tuple[int, int, int]
-"""The kind, the first and the last byte."""
 _REQUEST = struct.Struct("<8xQqqIII")
 _OF_SQLITE = range(1 << 30, (1 << 30) + 3)  # where its locks begin
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.05
-
-
-def with_range(ranges: list[Range], kind: int, start: int, end: int) -> list[Range]:
-    """Return an owner's locks after it has locked or unlocked a range.  Neighbours merge, as in the kernel."""
-    for old, first, last in ranges:
-        if old == kind and first <= end + 1 and start <= last + 1:
-            start, end = min(start, first), max(end, last)
-    left = [(old, first, min(last, start - 1)) for old, first, last in ranges if first < start]
-    right = [(old, max(first, end + 1), last) for old, first, last in ranges if last > end]
-    return [*left, *([] if kind == fcntl.F_UNLCK else [(kind, start, end)]), *right]
 
 
 class Holder:
