@@ -5,6 +5,7 @@ import fcntl
 import json
 import mmap
 import os
+import shutil
 import signal
 import socket
 import sqlite3
@@ -262,8 +263,9 @@ def holes_deleted_files_and_git_work(home, a, b):
         file.write(b"ab")
         assert (os.pread(file.fileno(), 9, 0), os.fstat(file.fileno()).st_nlink) == (b"ab", 0)
     git = "git init -q .; seq 9 >a; git add a; git -c user.name=a -c user.email=a@b commit -qm a; git gc -q; git fsck"
-    sh(f"mkdir repository; cd repository; {git}", a(home))
-    assert sh("git show HEAD:a", b(home / "repository")) == sh("seq 9", home)
+    if shutil.which("git"):  # the machines with other kernels have none
+        sh(f"mkdir repository; cd repository; {git}", a(home))
+        assert sh("git show HEAD:a", b(home / "repository")) == sh("seq 9", home)
 
 
 @scene
@@ -279,6 +281,28 @@ def a_waiting_process_can_be_killed(home, a, b):
         assert job.wait(3) == -signal.SIGKILL
     finally:
         signal_server(signal.SIGCONT)
+
+
+@scene
+def a_file_can_be_made_at_the_top_of_a_mount_that_nobody_has_looked_at(home, a, b):
+    syscalls.mount("disk", str(home), "tmpfs")
+    os.close(os.open(Node("fresh")(home / "new"), os.O_WRONLY | os.O_CREAT))
+    assert os.listdir(home) == ["new"]
+
+
+@scene
+def a_job_that_held_a_lock_when_its_server_ended_is_lost(home, a, b):
+    """Another program may have had that lock, and left no trace."""
+    holder = Node("holder")
+    with open(holder(home / "lock"), "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        signal_server(signal.SIGKILL)
+        sh("flock lock true", home)
+        SERVER.review()
+        assert "lost its lock" in holder.barrier().lost
+        assert not b.barrier().lost
+        with contextlib.suppress(OSError):  # as all its requests, this one fails
+            lock.close()
 
 
 @scene

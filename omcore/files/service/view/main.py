@@ -232,10 +232,8 @@ class View:
         await finished([before] if before else [])
         points = sorted({b"/", *filter(None, points)})[:_MOST_MOUNTS]
         found = [spawn(self._names.resolve(point)) for point in points]
-        all_found, patience = spawn(finished(found)), Future[None]()
-        for event in (all_found, self._loop.sleep(_FIND_MOUNTS_S)):  # one may lie below a dead mount
-            event.then(lambda: None if patience.done else patience.give(None))
-        await patience
+        await self._patiently(found)
+        made = []
         for point, result in zip(points, found, strict=True):
             if result.done and result.error is None and (top := result.result()).is_directory and not top.mounted:
                 try:
@@ -247,6 +245,16 @@ class View:
                 self._mounts.append(mount := Mount(device, top.volume, top.number, point))
                 top.known[mount], top.mounted = 1, True
                 self._loop.watch(device, partial(self._serve, mount))
+                made.append(point)
+        # Until its first stat, a mount's top belongs to root, whom no pod knows, and nothing can be made in it.
+        await self._patiently([self._order(mounter.TOUCH, point) for point in made])
+
+    async def _patiently(self, work: list[Future[Any]]) -> None:
+        """Wait for all of this, but not for long: some may lie below a dead mount."""
+        patience = Future[None]()
+        for event in (spawn(finished(work)), self._loop.sleep(_FIND_MOUNTS_S)):
+            event.then(lambda: None if patience.done else patience.give(None))
+        await patience
 
     def _called(self, caller: socket.socket, data: bytes, _: list[int]) -> tuple[Reply, list[int]]:
         """In a thread: have the loop carry out a call."""

@@ -13,8 +13,8 @@ from omcore.common import stored
 from omcore.files.service import wire
 from omcore.files.service.view.files import Files
 from omcore.files.service.view.guests import Guest, Guests
-from omcore.files.service.view.link import Asked, Link
-from omcore.files.service.view.locks import Holder, Locks
+from omcore.files.service.view.link import Link
+from omcore.files.service.view.locks import Locks
 from omcore.files.service.view.loop import Future, finished, spawn
 from omcore.files.service.view.names import Names
 from omcore.files.service.view.nodes import Handle, Node, Nodes
@@ -34,7 +34,7 @@ def may_repeat(call: wire.Call) -> bool:
 
 
 class Recovery:
-    """Opens files and takes locks again, repeats what is unanswered, and compares all that was borrowed."""
+    """Opens files again, repeats what is unanswered, and compares all that was borrowed."""
 
     def __init__(
         self, link: Link, nodes: Nodes, names: Names, files: Files, locks: Locks, guests: Guests, cache: str
@@ -73,8 +73,6 @@ class Recovery:
         if first:
             self._nodes.root = self._nodes.learn(welcome.facts)
         await finished([spawn(self._reopen(handle)) for handle in self._files.handles.values() if handle.at_home])
-        if self._link.session == session:
-            await finished([spawn(self._relock(node, holder)) for node, holder in list(self._locks.holders())])
         if self._link.session != session:
             return
         self._link.resume()
@@ -93,6 +91,8 @@ class Recovery:
                     "its home's file server has ended during a change, which may or may not have been made"
                 )
             asked.sent = False
+        for node, holder in self._locks.holders():  # nothing shows whether another program has had the lock meanwhile
+            holder.guest.lose(f"it has lost its lock on {node.shown()} while its home's file server was down")
         for guest in self._guests.by_grant.values():
             if done >= 0:
                 guest.unsafe.clear()
@@ -111,21 +111,6 @@ class Recovery:
         except OSError:
             if handle.guest is not None:
                 handle.guest.lose(f"{node.shown()} was open, and is gone since its home's file server has restarted")
-
-    async def _relock(self, node: Node, holder: Holder) -> None:
-        asked: list[Asked] = []
-        for kind, start, end in holder.ranges:
-            wanted = wire.Lock(holder.handles[-1].number, holder.owner, kind, start, end, alone=holder.alone)
-            asked.append(self._link.ask(node.volume, wanted, holder.guest, urgent=True))
-        try:
-            for one in asked:
-                facts = (await one).facts
-                if facts is None or facts.stamp[:2] != node.facts.stamp[:2]:
-                    holder.guest.lose(f"{node.shown()} has changed while its home could not hold the job's lock")
-        except ConnectionResetError:
-            return
-        except OSError:
-            holder.guest.lose(f"it has lost its lock on {node.shown()} while its home's file server was down")
 
     async def _compare(self) -> None:
         nodes = list(self._nodes.by_key.values())
