@@ -110,9 +110,9 @@ class Attach:
             requests.Attached(job.id, job.terminal.typed, job.meta.tty, job.meta.name, descriptors=True, node=node)
         )
         if request.spec.checkpoints:
-            await line.send(
-                requests.Notice(await asyncio.to_thread(start_notice, request.spec.cwd, node), routine=True)
-            )
+            disk = self._context.info.name if job.meta.files == "home" else node
+            notice = await asyncio.to_thread(start_notice, request.spec.cwd, disk)
+            await line.send(requests.Notice(notice, routine=True))
         if not request.spec.detach:
             await self.sit(job, line, (0, 0, 0), 0, feeds=True)
 

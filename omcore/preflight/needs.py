@@ -56,7 +56,7 @@ _PRIVATE = ("/proc/", "/sys/", "/dev/")  # each pod has its own
 _MACHINE_BYTES = 14000  # of `Needs.machine`, and what else is not in lists
 _OF_MACHINES = ("cpu", "cpu_differs", "cpu_one_way", ON_REQUEST, "kernel_older", *FATAL_KERNEL)
 _GROUPS = "Give the user the same groups here, or let the job work on home's files: omview migrate --files home"
-_SHIP = "Take it along: omview migrate --files ship. Or install the same version here."
+_SHIP = "Take it along: omview migrate --files ship; if the job writes it, --files home. Or install it here."
 _MAKE = "Make it the same here, or let the job work on home's files: omview migrate --files home"
 _TYPE = 0o170000  # of a mode; S_IFMT() raises for a number that is none
 

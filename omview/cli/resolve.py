@@ -18,7 +18,7 @@ CHOICES = ("rerun", "salvage", "drop", "off", "takeover", "void", "voided")
 CLEARER = {"source": "rerun", "destination": "salvage"}
 ASKED = {
     "gone": "Check that {word} is off or was rebooted. {job} will be marked as lost, and a terminal that waits for "
-    "it is released. If {word} comes back with the job, it keeps running.",
+    "it is released. If {word} comes back with the job, it keeps running, but not on its home's files.",
     "off": "Check that {word} is off or was rebooted since the freeze, and that nobody took {job} over there. "
     "Otherwise {job} may run twice.",
     "many": "Check that {word} is off or was rebooted. Its tasks will run again, and its other jobs will be marked as "
