@@ -51,10 +51,10 @@ sys.exit(42)
 class Shell(Screen):
     """An interactive bash that the engine did not start.  It reads `bashrc`, if its directory has that."""
 
-    def __init__(self, cwd: Path, account: Account | None = None) -> None:
+    def __init__(self, cwd: Path, account: Account | None = None, cols: int = 80) -> None:
         """`account`: whose it is, if not our own."""
         who = [str(account.uid), str(account.gid), ",".join(map(str, account.groups))] if account else []
-        super().__init__([sys.executable, "-c", ALONE, *who], cwd=cwd)
+        super().__init__([sys.executable, "-c", ALONE, *who], cols=cols, cwd=cwd)
         self._uid = account.uid if account else os.geteuid()
         self._started: list[int] = []
 

@@ -50,8 +50,7 @@ class Run:
             (place / name).write_text(text)
             (place / name).chmod(0o755)
         self._given = {path.name: path.read_bytes() for path in place.iterdir() if path.is_file()}
-        self.shell = Shell(place)
-        self.shell.resize(24, 250)
+        self.shell = Shell(place, cols=250)
         self.screen = ""
         self.pid = 0  # of the process that the user names
 

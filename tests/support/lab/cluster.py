@@ -182,6 +182,8 @@ class Screen:
         self.pid, self._fd = pty.fork()
         if self.pid == 0:
             try:
+                # Before the program starts: a shell that hears of a new size draws its prompt again.
+                fcntl.ioctl(0, termios.TIOCSWINSZ, struct.pack("HHHH", rows, cols, 0, 0))
                 if cwd is not None:
                     os.chdir(cwd)
                 os.environ.update(TERM="xterm-256color", PS1="$ ", LANG="C.UTF-8", PYTHON_BASIC_REPL="1")
