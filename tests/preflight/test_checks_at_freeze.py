@@ -68,10 +68,10 @@ async def test_a_move_is_rolled_back_only_for_a_loss(ash, birch, work, monkeypat
     job = await Job.start(ash, work, f"{LATE}signal.pthread_sigmask(0, [10]); {late}")
     dump = Pod.dump
 
-    async def after_the_step(pod, *arguments):
+    async def after_the_step(pod, *arguments, **named):
         os.kill(pod.root_pid, 10)
         await until((work / "late").exists)
-        return await dump(pod, *arguments)
+        return await dump(pod, *arguments, **named)
 
     monkeypatch.setattr(Pod, "dump", after_the_step)
     if step == "lock()":

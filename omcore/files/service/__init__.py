@@ -1,7 +1,7 @@
 """The file service: a home's *server* lends its files to the *view* of each node, which mounts them with FUSE.
 
 `control.py` is all that an engine needs.  Both processes outlive their engines.  The reasons are in
-docs/design/files.md; the code relies on these rules:
+docs/design/file-service.md; the code relies on these rules:
 
 1. A file is named by its *key*.  Paths only find it again, and the key is then checked.
 2. All that home has told is *lent* until home *recalls* it.  Answers and recalls about one of home's mounts come from
