@@ -44,7 +44,21 @@ def status(fd: int, name: bytes = b"", cached: bool = False) -> Status:
     atime, birth, ctime, mtime = (times[at] * 10**9 + times[at + 1] for at in (0, 2, 4, 6))
     birth = birth if known & _HAS_BIRTH else 0
     automounts = bool(marks & _AUTOMOUNT)
-    return Status((device, inode), mount, mode, links, uid, gid, size, blocks, atime, birth, ctime, mtime, automounts)
+    return Status(
+        identity=(device, inode),
+        mount=mount,
+        mode=mode,
+        links=links,
+        uid=uid,
+        gid=gid,
+        size=size,
+        blocks=blocks,
+        atime=atime,
+        birth=birth,
+        ctime=ctime,
+        mtime=mtime,
+        automounts=automounts,
+    )
 
 
 def names(fd: int) -> Iterator[tuple[bytes, int, int, int]]:

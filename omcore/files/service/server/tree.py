@@ -192,9 +192,21 @@ class Tree:
         atime, mtime, ctime = times
         old = time.time_ns() - ctime > self._young_ns
         return Facts(
-            key, found.mode, found.links, found.uid, found.gid, found.size, found.blocks, atime, mtime, ctime, may, old,
-            has_attributes, target,
-        )  # fmt: skip
+            key=key,
+            mode=found.mode,
+            links=found.links,
+            uid=found.uid,
+            gid=found.gid,
+            size=found.size,
+            blocks=found.blocks,
+            atime=atime,
+            mtime=mtime,
+            ctime=ctime,
+            may=may,
+            old=old,
+            has_attributes=has_attributes,
+            target=target,
+        )
 
     def add(self, handle: Handle) -> None:
         """Make an open file reachable by its key."""

@@ -48,7 +48,7 @@ class Locks:
         if not is_flock and start in _OF_SQLITE:
             self._check_database(handle, owner, guest)
         alone = not is_flock and node.last is not None and node.last[1].endswith(b"-shm")
-        wanted = wire.Lock(handle.number, None if is_flock else owner, kind, start, end, test, alone)
+        wanted = wire.Lock(handle.number, None if is_flock else owner, kind, start, end, test=test, alone=alone)
         had_guard = alone and any(holder.ranges for holder in self.held.get(node, {}).values())
         if kind == fcntl.F_UNLCK and node.twin and not alone:  # mapped changes belong under the lock
             self._nodes.drop_pages(node)
@@ -130,7 +130,17 @@ class Locks:
                 pid = int(procfs.status_or_empty(holder.pid).get("NSpid", "0").split()[-1])
                 for kind, start, end in holder.ranges:
                     exclusive = kind == fcntl.F_WRLCK
-                    yield HeldLock(pid, path, node.facts.key[1], flock, owner, exclusive, start, end, handles)
+                    yield HeldLock(
+                        pid=pid,
+                        path=path,
+                        inode=node.facts.key[1],
+                        flock=flock,
+                        owner=owner,
+                        exclusive=exclusive,
+                        start=start,
+                        end=end,
+                        handles=handles,
+                    )
 
     def _tell(self, guest: Guest, call: wire.OfferLocks | wire.SettleLocks) -> list[Future[wire.Answer]]:
         volumes = {node.volume for node, holder in self.holders() if holder.guest is guest}

@@ -56,7 +56,7 @@ class View:
         self._link, self._nodes, self._guests = link, nodes, guests
         self._names, self._locks = names, locks = Names(loop, link, nodes, guests), Locks(loop, link, nodes)
         self._files = files = Files(loop, link, nodes, names, guests, cache, locks)
-        self._recovery = Recovery(link, nodes, names, files, locks, guests, task.cache)
+        self._recovery = Recovery(link, nodes, names, files, locks, guests, cache=task.cache)
         link.recalled, link.secured, link.begun = self._recalled, self._recovery.secured, self._recovery.begin
         nodes.endangered, nodes.renamed = files.endangered, self._renamed
         self._handlers = _handlers(names, files)
