@@ -302,7 +302,7 @@ class CopyDied(msgspec.Struct, frozen=True):
     pod: Epoch
     reason: str = "its pod was killed"
     untouched: bool = False
-    cause: str = ""  # as in `End`
+    cause: str = "pod"  # as in `End`
 
 
 Input = (

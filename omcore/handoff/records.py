@@ -79,10 +79,13 @@ class End(msgspec.Struct, frozen=True):
     text: str = ""
     attested: bool = False
     task: int = 0  # the last task that has started, if the job was a series of them and has never moved
-    cause: str = ""  # "saved", "suspended", "shutdown" or "silence" (its node's), "memory", a late "write" error, or ""
+    # "saved", "suspended", "shutdown" or "silence" (its node's), a dead "pod", lack of "memory", a late "write" error,
+    # a second run over its "remains", or ""; see `outcome.py`
+    cause: str = ""
     suspended: str = ""  # a `SuspendReason`
     of_files: bool = False  # `text` says what became of its temporary files
     killed: str = ""  # the names of the processes that it has left behind
+    signum: int = 0  # by which its runner has told it to end
 
     def cut(self) -> End:
         """Return this report of a job's end with oversized fields truncated."""
@@ -91,6 +94,7 @@ class End(msgspec.Struct, frozen=True):
             totals=self.totals[:4],
             text=short(self.text),
             cause=self.cause[:32],
+            signum=self.signum if 0 < self.signum <= 64 else 0,
             suspended=self.suspended[:64],
         )
 

@@ -157,7 +157,7 @@ def undo(p: ParticipantCore, reason: str, hint: str = "", code: str = "") -> Non
         return
     rebuild = p.copy_dead or (r.killed and not r.part)
     if rebuild and r.part:
-        _ended_frozen(p, r, End(How.KILLED, -9, text="it was killed in a move, and its memory with it"))
+        _ended_frozen(p, r, End(How.KILLED, -9, text="it was killed in a move, and its memory with it", cause="pod"))
         return
     p.dumped = p.dumped or (r.state is CopyState.SEALED and not r.part)
     p.write(

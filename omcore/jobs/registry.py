@@ -144,10 +144,12 @@ class Jobs(JobContext):
 
     def signal_all(self, home: HomeJob, signum: int, cancels: bool = True) -> bool:
         """Send a user's signal to all processes of a job and its parts.  Return False if too many are pending."""
-        if not home.signal(signum if signum == signal.SIGKILL else signum | OTHERS):
-            return False
+        before = home.meta
         if cancels and signum in ENDING:
             home.note_cancel(signum)
+        if not home.signal(signum if signum == signal.SIGKILL else signum | OTHERS):
+            home.write_down(before)
+            return False
         for part in self.family(home.id)[1:] if signum != signal.SIGKILL else ():
             part.signal(signum | ONLY_OTHERS)  # its first group gets the signal from its deputy
         return True

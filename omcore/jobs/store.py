@@ -14,7 +14,7 @@ import secrets
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Literal, TypeVar
+from typing import TypeVar
 
 import msgspec
 
@@ -27,11 +27,13 @@ from omcore.common.writing import write_all
 from omcore.errors import RemoteProtocolError
 from omcore.files.placement import Places
 from omcore.handoff.journal import FILE_BYTES, Slots, decode_file, encode_slot
-from omcore.handoff.records import NEVER, Epoch, Journal, Record
+from omcore.handoff.outcome import EndRecord, Why
+from omcore.handoff.records import NEVER, End, Epoch, How, Journal, Record
 from omcore.jobs.held_file import HeldFile
 from omcore.jobs.info import About
 from omcore.jobs.network_options import NetworkOptions
 from omcore.keys.private_files import sync_path
+from omcore.migrations.meta import upgrade
 from omcore.pods.control.spawn import is_alive
 from omcore.protocol.codec import pack, unpack
 from omcore.types import Account, CheckpointPolicy, Files, HomeDoor, JobId, JobWishes, Resources, TimeLimit
@@ -54,9 +56,6 @@ _JOB_ID = re.compile("[0-9a-f]{32}")
 
 T = TypeVar("T")
 D = TypeVar("D")
-
-
-Why = Literal["time", "cancel", "requeue"]
 
 
 class Clock(msgspec.Struct, frozen=True):
@@ -114,7 +113,7 @@ class Meta(msgspec.Struct, frozen=True):
     request: Resources | None = None  # what is reserved for it wherever it runs
     entry: JobId = JobId("")  # of the queue: the list that has started it, or its own id
     input: InputMark | None = None  # of a job that has checkpoints or has resumed: it has at least this much
-    cancelled: tuple[int, float] | None = None  # the last signal of `omview kill` that ends programs, and its time
+    cancelled: tuple[int, float] | None = None  # the signal by which `omview kill` has told it to end, and its time
     detached: bool = False  # it was started so
     clock: Clock | None = None
     ending: Ending | None = None
@@ -123,6 +122,15 @@ class Meta(msgspec.Struct, frozen=True):
     restarts: bool = False  # also when its node is silent
     leases: tuple[Lease, ...] = ()  # all terms under which a copy may run, oldest first
     late_writes: str = ""  # the warning about an old copy
+    lost_part: str = ""  # as in `EndRecord`, and so is the next
+    spoiled: str = ""
+
+    def end_record(self, end: End, runner: str) -> EndRecord:
+        """Return all that is recorded about the job's end, given the one in its journal."""
+        record = EndRecord(end=end, runner=runner, lost_part=self.lost_part, spoiled=self.spoiled)
+        if self.cancelled:
+            return msgspec.structs.replace(record, told="cancel", signum=self.cancelled[0])
+        return msgspec.structs.replace(record, told=self.ending.why) if self.ending else record
 
     @property
     def timed_out(self) -> bool:
@@ -216,9 +224,13 @@ class HomeStore:
     def meta(self, job: JobId) -> Meta | None:
         """Return a job's metadata, or None if it cannot be read."""
         try:
-            return stored.decode((self.root / job / META).read_bytes(), Meta)
+            return stored.decode(upgrade((self.root / job / META).read_bytes(), lambda: self._own_status(job)), Meta)
         except (OSError, stored.Unreadable):
             return None
+
+    def _own_status(self, job: JobId) -> int:
+        end = journal.end if (journal := self.journal(job)) else None
+        return end.status if end and not end.cause and end.how not in (How.LOST, How.SUPERSEDED) else 0
 
     def journal(self, job: JobId) -> Journal | None:
         """Read a job's journal without syncing it; return None if there is none."""

@@ -2,6 +2,8 @@
 
 Up to e597673c, only the text of a job's end said that it was saved, suspended or ended by a shutdown, or what became of
 its temporary files.  The sentences below are those of the stored files, however today's messages are worded.
+
+Up to 0.2.0, a job that exited with 0 at a shutdown was done, and it stays so.
 """
 
 from __future__ import annotations
@@ -20,10 +22,13 @@ def upgrade(payload: bytes) -> bytes:
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return payload
     end = journal.get("end")
-    if not isinstance(end, dict) or "cause" in end or not isinstance(text := end.get("text"), str):
+    if not isinstance(end, dict) or "signum" in end or not isinstance(text := end.get("text"), str):
         return payload
-    end |= _cause(text, end.get("status") == SAVED_STATUS)
-    end["of_files"] = "its files in /tmp" in text
+    if "cause" not in end:
+        end |= _cause(text, end.get("status") == SAVED_STATUS)
+        end["of_files"] = "its files in /tmp" in text
+    if end["cause"] == "shutdown" and end.get("status") == 0:
+        end["cause"] = ""
     return msgspec.msgpack.encode(journal)
 
 

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from omcore.handoff.outcome import EndRecord, outcome_of
 from omcore.handoff.records import How
 from omcore.jobs.home.exit_messages import farewell
 from omcore.jobs.runner.ending import Ending
@@ -58,4 +59,4 @@ def test_a_job_succeeds_only_if_its_writes_are_at_home(status, standing, expecte
     ending = Ending()
     ending.at_home = standing
     end = ending.record(Ended(status, {}), "", "", "")
-    assert (end.how, end.status, farewell(end, "birch")) == expected
+    assert (end.how, end.status, farewell(end, outcome_of(EndRecord(end=end, runner="birch")))) == expected

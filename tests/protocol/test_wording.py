@@ -14,6 +14,7 @@ import pytest
 
 from omcore.client.socket import error_of
 from omcore.errors import NEEDS_CRIU, TRANSIENT, OmError, Refused
+from omcore.handoff.outcome import EndRecord, outcome_of
 from omcore.handoff.records import End, How
 from omcore.jobs.home.exit_messages import end_of_saved, end_of_suspended
 from omcore.jobs.home.home_job import HomeJob
@@ -24,7 +25,6 @@ from omcore.protocol.messages import Answer, Nothing
 from omcore.protocol.requests import Failed
 from omcore.runtime.rpc import Calls
 from omcore.scheduling.driver.job_fates import farewell
-from omcore.scheduling.queue.outcome import outcome_of
 from omcore.types import SAVED_STATUS, Check, PastEvent, replace
 from omcore.users.visibility import Sight
 
@@ -100,10 +100,10 @@ ENDS = {
 
 
 @pytest.mark.parametrize(("cause", "outcome"), [("saved", "taken away"), ("shutdown", "interrupted")])
-async def test_a_task_is_run_again_by_the_cause_of_its_end(cause, outcome):
+def test_a_task_is_run_again_by_the_cause_of_its_end(cause, outcome):
     end = replace(ENDS[cause], status=3) if cause == "shutdown" else ENDS[cause]
-    assert await outcome_of(received(replace(end, text=OTHER))) == outcome
-    assert await outcome_of(received(replace(end, cause=""))) == "failed"
+    assert outcome_of(EndRecord(end=received(replace(end, text=OTHER)))).kind == outcome
+    assert outcome_of(EndRecord(end=received(replace(end, cause="")))).kind == "failed"
 
 
 def test_a_job_is_suspended_whatever_its_journal_calls_it():

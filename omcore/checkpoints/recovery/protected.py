@@ -110,7 +110,8 @@ class Protected:
     @property
     def lost(self) -> bool:
         """Whether the job is lost, and has a checkpoint to resume from."""
-        return self.home.end is not None and self.home.end.how is How.LOST and bool(self.ledger.counted)
+        outcome = self.home.outcome
+        return outcome is not None and outcome.lost and outcome.restorable and bool(self.ledger.counted)
 
     @property
     def lost_s(self) -> float:

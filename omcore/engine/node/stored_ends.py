@@ -16,6 +16,7 @@ import time
 import msgspec
 
 from omcore.common import stored
+from omcore.handoff.outcome import EndRecord, outcome_of
 from omcore.handoff.records import CopyState, Record
 from omcore.jobs.info import About
 from omcore.jobs.registry import Jobs
@@ -23,7 +24,6 @@ from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.runner.streams import Undelivered
 from omcore.jobs.store import RECORD, valid_job_id
 from omcore.keys.private_files import sync_path
-from omcore.scheduling.queue.outcome import outcome_of
 from omcore.types import Account, JobId
 
 log = logging.getLogger(__name__)
@@ -115,9 +115,8 @@ class StoredEnds:
         if record is None or record.end is None:
             return
         about, owner = records.about(copy.id), records.owner(copy.id)
-        # A program that a shutdown has cut short may exit with any status, even 0.
-        unfinished = copy.ending.files_lost or record.end.cause == "shutdown"
-        if about.request is None or unfinished or await outcome_of(record.end) == "interrupted":
+        unfinished = copy.ending.files_lost or outcome_of(EndRecord(end=record.end)).kind == "interrupted"
+        if about.request is None or unfinished:
             self._unwanted.add(copy.id)
         elif output := copy.streams.undelivered(record.end.totals):
             room = min(MOST_OF_A_JOB, MOST_BYTES - sum(self._sizes.values()))

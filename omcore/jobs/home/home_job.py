@@ -19,19 +19,12 @@ from omcore.handoff import inputs, outputs
 from omcore.handoff.home import Home
 from omcore.handoff.home_move import can_cancel
 from omcore.handoff.home_state import HomeState
+from omcore.handoff.outcome import OUT_OF_TIME, Outcome, outcome_of
 from omcore.handoff.records import Duty, End, Epoch, How, Journal
 from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
 from omcore.jobs.home.doubts import AWAITED, doubt_view, waits_view
-from omcore.jobs.home.exit_messages import (
-    CANCELLED,
-    OUT_OF_TIME,
-    OUT_OF_TIME_STATUS,
-    ending,
-    farewell,
-    left_behind,
-    was_cancelled,
-)
+from omcore.jobs.home.exit_messages import farewell, left_behind
 from omcore.jobs.home.interfaces import Checkpoints
 from omcore.jobs.home.job_view import job_view
 from omcore.jobs.home.lost_runner import RunnerWatch
@@ -59,6 +52,9 @@ TELL_S = 7 * 24 * 3600.0
 """How long an ended job is kept only because a former home of it has not come back."""
 WAIT_S = 15.0
 """Report which node a move waits for after this long without progress, and at least three times its forecast."""
+OUTLIVED_S = 300.0
+"""A job that still runs this long after INT, HUP or QUIT from `omview kill` has not taken that as an order to end."""
+FINAL = (signal.SIGTERM, signal.SIGKILL)
 PARKED = "parked-"
 CHECK_HOME = "Try again when the disks of its home answer."
 _FROZEN = (Step.FREEZE, Step.SHIP, Step.RESTORE, Step.COMMIT)
@@ -153,16 +149,23 @@ class HomeJob:
         return self.end.suspended if self.end is not None and self.end.cause == "suspended" else ""
 
     @property
+    def outcome(self) -> Outcome | None:
+        """What the job's end means; None while it runs or is suspended."""
+        if self.end is None or self.suspended:
+            return None
+        return outcome_of(self.meta.end_record(self.end, self.context.cluster.name(self.runner)))
+
+    @property
     def farewell(self) -> str:
         """Why no more of the job's output arrives here; "" if it ended normally."""
-        return farewell(self.end, self.context.cluster.name(self.runner)) if self.end else ""
+        if self.end is None:
+            return ""
+        return farewell(self.end, outcome) if (outcome := self.outcome) else self.end.text
 
     @property
     def status(self) -> int | None:
         """Exit code or minus the signal; None while it runs, when it is lost, or when another node is its home."""
-        if self.end is None or self.suspended or self.end.how in (How.LOST, How.SUPERSEDED):
-            return None
-        return OUT_OF_TIME_STATUS if self.meta.timed_out and not self.end.cause else self.end.status
+        return outcome.status if (outcome := self.outcome) else None
 
     @property
     def hopeful(self) -> bool:
@@ -205,7 +208,8 @@ class HomeJob:
         """Append the remarks about the job's time limit, leftovers and checkpoints to a text."""
         killed = "" if self.meta.part_of else left_behind(self.end)  # a part's job is told instead
         unprotected = "" if self.end else self.streams.unprotected
-        late, of_checkpoints = OUT_OF_TIME * self.meta.timed_out, self.checkpoints.remark if self.checkpoints else ""
+        late = "" if self.outcome else OUT_OF_TIME * self.meta.timed_out
+        of_checkpoints = self.checkpoints.remark if self.checkpoints else ""
         return "; ".join(filter(None, (text, late, killed, unprotected, self.meta.late_writes, of_checkpoints)))
 
     def runner_is(self, runner: NodeId, epoch: Epoch) -> None:
@@ -532,8 +536,17 @@ class HomeJob:
         return taken
 
     def note_cancel(self, signum: int) -> None:
-        """Record that the user has sent the job a signal that ends programs."""
-        self.write_down(replace(self.meta, cancelled=(signum, time.time())))
+        """Record that the user tells the job to end, before the signal is sent.  A part's parent judges its end."""
+        is_final = self.meta.cancelled is not None and self.meta.cancelled[0] in FINAL
+        if not (self.meta.part_of or is_final):
+            self.write_down(replace(self.meta, cancelled=(signum, time.time())))
+
+    def _outlive_cancel(self) -> None:
+        """Withdraw the cancel of a job that has another use for the signal, such as to reopen its log."""
+        if (cancel := self.meta.cancelled) and cancel[0] not in FINAL and time.time() - cancel[1] > OUTLIVED_S:
+            runs = self.streams.heard and self.state() is JobState.RUNNING and not self.streams.paused
+            if runs and not self.terminal.signalled:
+                self.write_down(replace(self.meta, cancelled=None))
 
     def _current(self) -> MoveProgress | None:
         return next((progress for progress in self._tracks.values() if progress.running), None)
@@ -631,6 +644,7 @@ class HomeJob:
         """Once a second, resend unacknowledged input and query a silent runner."""
         self._say_waiting(now)
         self.hearing.tick()
+        self._outlive_cancel()
         self.terminal.feed_all()
         if self.end is None and not self.moving and not self.launching:
             self.streams.tick(now)
@@ -652,7 +666,7 @@ class HomeJob:
         why = f"{self.meta.name} is {self.farewell}." if end.how is How.LOST else "The job ended before it could move."
         for progress in tuple(self._tracks.values()):
             progress.ended(Step.BACK, self.context.now(), MigrationError(why))
-        if self.suspended:  # its terminal waits
+        if (outcome := self.outcome) is None:  # it is suspended, and its terminal waits
             self.terminal.mark = self.about(self.terminal.taken).input
             self.terminal.tell(requests.Notice(self.notice, routine=True))
             self.context.cluster.event("set", self.meta.name, end.text)
@@ -661,25 +675,24 @@ class HomeJob:
         (self.checkpoints.ended if self.checkpoints else self.ended.set)()
         if not self.hopeful:
             self._jobs.events.ended(self.id)
-        if end.how in (How.LOST, How.DROPPED):
+        if outcome.lost or end.how is How.DROPPED:
             self.context.cluster.event("error", self.meta.name, self.farewell)
         elif end.how is How.SUPERSEDED:
             self.note = self.farewell
             self.context.cluster.event("home", self.meta.name, self.note)
-        elif self.launching and end.status == -signal.SIGKILL and not self.meta.part_of:  # its empty pod was removed
+        elif self.launching and end.cause == "pod" and not self.meta.part_of:  # its empty pod was removed
             self.context.cluster.event("ended", self.meta.name, "did not start")
-        elif not (self.meta.part_of or (self.meta.task_of and not end.status)):  # a list has one event for those
+        elif not (self.meta.part_of or (self.meta.task_of and outcome.kind == "done")):  # its list has one event
             self.note = end.text
-            why = end.text or CANCELLED * was_cancelled(self.meta, end)
-            self.context.cluster.event("ended", self.meta.name, ending(end) + (f": {why}" if why else ""))
+            self.context.cluster.event("ended", self.meta.name, outcome.words)
         self.context.changed()
 
     def state(self) -> JobState:
         """Return the job's state as shown to users."""
         if self.suspended:
             return JobState.STOPPED
-        if self.end is not None:
-            return JobState.LOST if self.end.how is How.LOST else JobState.ENDED
+        if (outcome := self.outcome) is not None:
+            return JobState.LOST if outcome.lost else JobState.ENDED
         if self.doubt is not None:
             return JobState.DOUBT
         if self.moving:

@@ -7,6 +7,7 @@ from typing import Protocol
 from omcore.handoff import outputs
 from omcore.handoff.home import Home
 from omcore.handoff.inputs import Input
+from omcore.handoff.outcome import Outcome
 from omcore.handoff.records import End, Epoch
 from omcore.jobs.home.terminal import Terminal
 from omcore.jobs.store import Meta
@@ -67,6 +68,10 @@ class JobAtHome(Protocol):
     @property
     def suspended(self) -> str:
         """Why the job is suspended, or ""; see `omcore.checkpoints.saved.suspension`."""
+
+    @property
+    def outcome(self) -> Outcome | None:
+        """What the job's end means; None while it runs or is suspended."""
 
     @property
     def farewell(self) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from omcore.jobs.home.exit_messages import CANCELLED, kind_of_end, was_cancelled
+from omcore.jobs.home.exit_messages import kind_of_end
 from omcore.jobs.home.input_marks import input_note
 from omcore.jobs.home.interfaces import JobAtHome
 from omcore.types import DoubtView, JobState, JobView, Movable
@@ -16,7 +16,8 @@ def job_view(home: JobAtHome, state: JobState, doubt: DoubtView | None) -> JobVi
     meta = home.meta
     tty = "pty" if meta.tty == (0, 1, 2) else "mixed" if meta.tty else "pipes"
     movable = Movable.LOCKED if meta.locked else Movable.MOVING if state is JobState.MOVING else Movable.UNKNOWN
-    cancelled = was_cancelled(meta, home.end)
+    outcome = home.outcome
+    note = (outcome and outcome.reason) or home.note or home.waits_for
     return JobView(
         id=meta.id,
         name=meta.name,
@@ -32,10 +33,7 @@ def job_view(home: JobAtHome, state: JobState, doubt: DoubtView | None) -> JobVi
         stdio=tty,
         attached=home.terminal.attached,
         status=home.status,
-        note=home.with_remark(
-            _end_note(home)
-            or "; ".join(filter(None, (home.note or CANCELLED * cancelled or home.waits_for, input_note(home))))
-        ),
+        note=home.with_remark(_end_note(home) or "; ".join(filter(None, (note, input_note(home))))),
         checkpoints=home.checkpoints.view() if home.checkpoints else None,
         movable=Movable.NO if home.end else movable,
         doubt=doubt,
@@ -48,11 +46,11 @@ def job_view(home: JobAtHome, state: JobState, doubt: DoubtView | None) -> JobVi
         suspended=home.suspended,
         request=meta.request,
         task_of=meta.task_of,
-        end=kind_of_end(home.end) if home.end and not home.suspended else "",
+        end=kind_of_end(home.end, outcome) if home.end and outcome else "",
         note_about=_note_about(home),
         ended_at=meta.ended,
         adopted_pid=0 if meta.part_of else meta.deputy,
-        cancelled=cancelled,
+        cancelled=outcome is not None and outcome.kind == "cancelled",
         timed_out=meta.timed_out,
         output=meta.output,
     )

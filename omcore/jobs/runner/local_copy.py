@@ -415,7 +415,7 @@ class LocalCopy:
         return True
 
     def _reaped(self, epoch: Epoch) -> None:
-        self.feed(inputs.CopyDied(epoch, self.farewell, cause=self.cause))
+        self.feed(inputs.CopyDied(epoch, self.farewell, cause=self.cause or "pod"))
 
     # -- progress, for front ends
 

@@ -12,7 +12,8 @@ from typing import Any, TypeVar
 from omcore.common.text import clean
 from omcore.errors import CommandNotExecutable, CommandNotFound, OmError, Refused
 from omcore.handoff import inputs
-from omcore.jobs.home.exit_messages import OUT_OF_TIME, left_behind
+from omcore.handoff.outcome import Outcome
+from omcore.jobs.home.exit_messages import left_behind
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.start import Granted
 from omcore.language import task_lines
@@ -21,7 +22,7 @@ from omcore.language.job_variables import TASK, with_values
 from omcore.language.placeholders import filled
 from omcore.protocol.messages import NextTask, TaskDone
 from omcore.scheduling.queue import batch_store, large_output, series, time_limits
-from omcore.scheduling.queue.outcome import Outcome, outcome_of
+from omcore.scheduling.queue.outcome import BATCH_REASONS, FAILURES, earlier_run, task_state
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.stalls import with_stalls
 from omcore.scheduling.queue.store import Chunk, Settings, Summary
@@ -35,8 +36,7 @@ from omcore.types import (
     TaskView,
     replace,
 )
-from omcore.types.batches import Reason
-from omcore.types.leases import ALWAYS, MOST_INTERRUPTIONS, SILENCE
+from omcore.types.leases import ALWAYS
 
 T = TypeVar("T")
 
@@ -156,6 +156,7 @@ class StoredQueueEntry(Queued):
         while home.saving or (home.suspended and home.launching):  # noqa: ASYNC110  # neither has an event
             await asyncio.sleep(0.1)
         if home.suspended:
+            home.note_cancel(signum)
             await self._shared.suspensions.discard(home.id)
         elif home.end is None:
             if self.settings.number:
@@ -312,40 +313,26 @@ class StoredQueueEntry(Queued):
         self._short = task.status == 0 and task.took_s < series.SHORT_S
 
     async def _record_end(self, task: TaskView, home: HomeJob) -> None:
+        outcome = home.outcome
         assert home.end is not None
+        assert outcome is not None
         if home.end.task not in (0, task.number):
             await self._put_back(task)
             return
         took_s = max(0.0, home.meta.ended - task.started)
-        note = clean("; ".join(filter(None, (home.farewell or home.end.text, killed := left_behind(home.end)))), 400)
+        note = clean("; ".join(filter(None, (outcome.reason, killed := left_behind(home.end)))), 400)
         if killed and not self.settings.killed:
             await self._retry(lambda: self.change(lambda old: replace(old, killed=f"task {task.number}: {killed}")))
-        if home.meta.cancelled:
-            self._cancelled[task.number] = signal.SIGTERM
         earlier = task.note.partition("; ")[0]  # kept only after an interrupted run
         task = replace(task, status=home.status, node=self._context.cluster.name(home.runner), took_s=took_s, note=note)
         task = replace(task, note_about="files" if home.end.of_files else "")
-        outcome, again = await self._outcome(home), False
-        if home.meta.timed_out:
-            task = replace(task, note="; ".join(filter(None, (OUT_OF_TIME, task.note))))
-        was_ended = self.settings.cancelled or task.number in self._cancelled or home.meta.ending
-        if outcome in ("done", "failed") and not was_ended:
+        if outcome.kind in ("done", "failed") and not (self.settings.cancelled or task.number in self._cancelled):
             self._judge_node(task)
         if home.hopeful:  # if the lost node comes back, its copy is killed
             home.feed(inputs.Decision("drop"))
-        if outcome in ("failed", "interrupted"):
-            failures = await self._retry(lambda: self._shared.store.failures(self.settings.id, task.number))
-            again = (
-                failures < self.settings.retries if outcome == "failed" else task.runs - failures < MOST_INTERRUPTIONS
-            )
-        if home.meta.ending and home.meta.ending.why == "requeue" and outcome != "taken away":
-            again = True
-        elif self.settings.number:
-            again &= self.settings.rerun
-            await self._note_reason(home, outcome)
-        if again and outcome == "interrupted":
-            why = "the silence of that node" if home.end.cause == SILENCE else "a reboot or another failure"
-            task = replace(task, note=f"an earlier run on {task.node} was interrupted by {why}")
+        state = await self._state_after(task, home, outcome)
+        if state == "waiting" and outcome.kind == "interrupted":
+            task = replace(task, note=earlier_run(task.node, home.end.cause, bool(home.meta.lost_part)))
         elif earlier:
             task = replace(task, note="; ".join(filter(None, (earlier, task.note))))
         self._note_time(task)
@@ -358,21 +345,19 @@ class StoredQueueEntry(Queued):
                 0,
             )
         self.size_bytes += size
-        state: TaskState = "done" if outcome == "done" else "waiting" if again else "failed"
-        await self._record(replace(task, state=state), outcome == "failed", output)
+        await self._record(replace(task, state=state), outcome.kind in FAILURES, output)
 
-    @staticmethod
-    async def _outcome(home: HomeJob) -> Outcome:
-        """Classify a job's end.  One that omview has told to end has not done its work, whatever its status."""
-        assert home.end is not None
-        outcome = await outcome_of(home.end)
-        return "failed" if home.meta.ending and outcome != "taken away" else outcome
-
-    async def _note_reason(self, home: HomeJob, outcome: Outcome) -> None:
-        reason: Reason = "time" if home.meta.timed_out else "node" if outcome == "interrupted" else ""
-        if reason:
-            store, number = self._shared.store, self.settings.number
-            await self._retry(lambda: batch_store.note_reason(store, number, home.id, reason))
+    async def _state_after(self, task: TaskView, home: HomeJob, outcome: Outcome) -> TaskState:
+        """Return what becomes of a task whose job has ended, and store the reason that a batch job shows."""
+        store, settings, failures = self._shared.store, self.settings, 0
+        if outcome.kind != "done":
+            failures = await self._retry(lambda: store.failures(settings.id, task.number))
+        if settings.number and (reason := BATCH_REASONS.get(outcome.kind)):
+            await self._retry(lambda: batch_store.note_reason(store, settings.number, home.id, reason))
+        may_rerun = settings.rerun or not settings.number
+        return task_state(
+            outcome.kind, runs=task.runs, failures=failures, retries=settings.retries, may_rerun=may_rerun
+        )
 
     def _judge_node(self, task: TaskView) -> None:
         self._has_failed |= bool(task.status)

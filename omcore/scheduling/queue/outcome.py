@@ -1,32 +1,28 @@
-"""Derives a task's outcome from the job that ran it."""
+"""What the outcome of a job means for the task that it has run."""
 
 from __future__ import annotations
 
-import asyncio
-import signal
-from typing import Literal
+from omcore.handoff.outcome import Kind
+from omcore.types import TaskState
+from omcore.types.batches import Reason
+from omcore.types.leases import MOST_INTERRUPTIONS, SILENCE
 
-from omcore.handoff.records import End, How
-from omcore.host.linux import systemd
-from omcore.jobs.home.exit_messages import kind_of_end
-
-Outcome = Literal["done", "failed", "interrupted", "taken away"]
+FAILURES: tuple[Kind, ...] = ("failed", "out of time")
+"""The outcomes that use up a retry."""
+BATCH_REASONS: dict[Kind, Reason] = {"out of time": "time", "interrupted": "node"}
 
 
-async def outcome_of(end: End) -> Outcome:
-    """Classify how a task's job ended.
+def task_state(kind: Kind, *, runs: int, failures: int, retries: int, may_rerun: bool) -> TaskState:
+    """Return a task's state after a run.  `runs` includes that one, and `failures` does not."""
+    if kind == "done" or kind == "cancelled":
+        return kind
+    if kind == "requeued":
+        return "waiting"
+    again = failures < retries if kind in FAILURES else kind == "interrupted" and runs - failures < MOST_INTERRUPTIONS
+    return "waiting" if again and may_rerun else "failed"
 
-    An "interrupted" task lost its node or pod, and runs again.  A task that was "taken away" was dropped, superseded
-    or saved to a file.  It must not run again, because it may be running elsewhere.
-    """
-    if end.how is How.LOST:
-        return "interrupted"
-    if kind_of_end(end) in ("dropped", "superseded", "saved"):
-        return "taken away"
-    if end.status == 0:
-        return "done"
-    pod_died = not (end.totals or end.text)
-    terminated = end.status in (-signal.SIGTERM, -signal.SIGHUP, 128 + signal.SIGTERM)
-    if pod_died or end.cause == "shutdown" or (terminated and await asyncio.to_thread(systemd.ends_programs)):
-        return "interrupted"
-    return "failed"
+
+def earlier_run(node: str, cause: str, lost_part: bool) -> str:
+    """Return the note of a task that runs again because it was interrupted."""
+    why = "the silence of that node" if cause == SILENCE else "a reboot or another failure"
+    return f"an earlier run on {node} was interrupted by {'the loss of a part' if lost_part else why}"

@@ -10,10 +10,10 @@ import signal
 import time
 
 from omcore.handoff import inputs
-from omcore.jobs.home.exit_messages import OUT_OF_TIME
+from omcore.handoff.outcome import OUT_OF_TIME, Why
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
-from omcore.jobs.store import Clock, Ending, Why
+from omcore.jobs.store import Clock, Ending
 from omcore.protocol.frames import ALONE, ONLY_OTHERS
 from omcore.types import replace
 from omcore.types.queue import GRACE_S, Whom

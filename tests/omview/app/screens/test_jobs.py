@@ -6,6 +6,7 @@ import pytest
 
 from omcore.errors import UsageError
 from omcore.handoff.home_end import GIVEN_UP
+from omcore.handoff.outcome import EndRecord, outcome_of
 from omcore.handoff.records import End, How
 from omcore.jobs.home.exit_messages import farewell, kind_of_end
 from omcore.language.query import parse
@@ -57,8 +58,9 @@ def test_a_cancelled_job_has_not_failed():
     ],
 )
 def test_each_kind_of_end_is_named(end, state, words):
-    job = replace(NAMED["tests"], status=None if end.how is How.SUPERSEDED else end.status, note=farewell(end, "birch"))
-    job = replace(job, end=kind_of_end(end))
+    outcome = outcome_of(EndRecord(end=end, runner="birch"))
+    job = replace(NAMED["tests"], status=outcome.status, note=farewell(end, outcome))
+    job = replace(job, end=kind_of_end(end, outcome))
     assert jobs.state_of(replace(job, note="")) == state  # as other users see it
     assert jobs.counts(demo.view(jobs=(job,))) == [(state, 1)]
     assert jobs.explanation(job).startswith(words)
