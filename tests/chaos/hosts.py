@@ -13,6 +13,7 @@ import struct
 import subprocess
 import sys
 import tempfile
+import time
 import uuid
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
@@ -40,6 +41,7 @@ IN_MEMORY = (f"{ROOT}/run/omview", "/dev/shm/omview-*")
 MEMORY = 3 << 30
 NODES = ("node1", "node2", "node3")
 HERE = Path(__file__).parent
+STILL_CLOCKS = HERE / "still_clocks.c"
 
 T = TypeVar("T")
 OnHit = Callable[[str, str], Awaitable[str]]
@@ -62,6 +64,8 @@ class Host:
         self._turn = asyncio.Lock()
         self.restarts = 0
         self.image_room = "50%"
+        self._preload: list[str] = []
+        self._paused: Path | None = None
 
     async def start(self) -> None:
         """Put our hands into it."""
@@ -160,8 +164,17 @@ class Host:
         """Start an engine, unless one runs."""
         if not self.engine():
             self.restarts += 1
-            await self.do("spawn", ["omview", "serve"], "/dev/null", LOG, LOG)
+            await self.do("spawn", [*self._preload, "omview", "serve"], "/dev/null", LOG, LOG)
         await (await self.ready()).close()
+
+    async def give_own_clocks(self, library: Path) -> None:
+        """Restart its engine with `still_clocks.c`, as all that `serve` starts later."""
+        self._paused = library.with_name(f"paused-{self.name}")
+        self._paused.write_bytes(bytes(8))
+        self._preload = ["env", f"LD_PRELOAD={library}", f"OMVIEW_TEST_PAUSED={self._paused}"]
+        await self.do("call", ["omview", "serve", "--stop"])
+        await self.serve()
+        self.restarts = 0
 
     def inside(self, *kinds: str) -> list[str]:
         """The beginning of a command line that runs the rest in namespaces of this host."""
@@ -198,7 +211,7 @@ class Host:
 
     @contextlib.contextmanager
     def stopped(self) -> Iterator[None]:
-        """Stop all its processes for the block, as when a virtual machine is paused."""
+        """Stop all its processes for the block, while its clocks run on."""
         found: set[psutil.Process] = set()
         try:
             while more := set(psutil.Process(self.init).children(recursive=True)) - found:
@@ -211,6 +224,17 @@ class Host:
             for process in found:
                 with contextlib.suppress(psutil.NoSuchProcess):
                     process.resume()
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """Stop its processes and the clocks of its engine and pods, as a hypervisor does.  Needs `own_clocks`."""
+        assert self._paused is not None
+        with self.stopped(), self._paused.open("r+b", 0) as file:
+            began, (before,) = time.monotonic_ns(), struct.unpack("q", file.read())
+            try:
+                yield
+            finally:
+                os.pwrite(file.fileno(), struct.pack("q", before + time.monotonic_ns() - began), 0)
 
     def fill(self, place: str, free: int | None) -> None:
         """Leave so many bytes free on one of its tmpfs; None: as many as ever."""
@@ -294,9 +318,11 @@ class Host:
 class ChaosLab:
     """Three hosts whose engines ask us at every fault point; one in a process, whose environment names its door."""
 
-    def __init__(self, cached: bool = False, hosts: int = 3, settings: tuple[str, ...] = ()) -> None:
-        """With `cached`, the hosts see `shared`/cached as on NFS."""
-        self._count, self._settings = hosts, settings
+    def __init__(
+        self, cached: bool = False, hosts: int = 3, settings: tuple[str, ...] = (), own_clocks: bool = False
+    ) -> None:
+        """With `cached`, the hosts see `shared`/cached as on NFS.  With `own_clocks`, they can be `paused`."""
+        self._count, self._settings, self._own_clocks = hosts, settings, own_clocks
         self.name = f"chaos-{uuid.uuid4().hex[:8]}"
         self.shared = Path(tempfile.mkdtemp(prefix=".omview-chaos-", dir=Path.home()))
         self._cached = str(self.shared / "cached") if cached else ""
@@ -320,6 +346,10 @@ class ChaosLab:
             for one in status.hosts:
                 host = self.hosts[one.name] = Host(one, status.holder, status.rootless, self.name)
                 await host.start()
+            if self._own_clocks:
+                _run("cc", "-shared", "-fPIC", "-o", str(library := self.shared / "clocks.so"), str(STILL_CLOCKS))
+                for host in self.hosts.values():
+                    await host.give_own_clocks(library)
         except BaseException:
             await self.__aexit__()
             raise
