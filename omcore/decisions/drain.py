@@ -27,13 +27,14 @@ class Leaver(msgspec.Struct, frozen=True):
     goals: frozenset[int]
     priority: int = 0
     total_s: float = 0.0  # expected
+    pauses_on: frozenset[int] = frozenset()  # there it would use the files of the drained node
 
 
 def spread(leavers: Iterable[Leaver], nodes: Sequence[Seen], config: BalanceConfig) -> dict[JobId, int]:
     """Choose a node for each job; a job missing in the result has nowhere to go.
 
     The most important and the largest jobs choose first.  Each takes the node that will be least loaded with it, or its
-    home if that is about as good.
+    home if that is about as good.  A node on which it would pause is its last choice.
     """
     room = {node.number: node for node in nodes}
     found: dict[JobId, int] = {}
@@ -41,6 +42,7 @@ def spread(leavers: Iterable[Leaver], nodes: Sequence[Seen], config: BalanceConf
         able = _fitting([room[number] for number in sorted(one.goals) if number in room], one, config)
         if not able:
             continue
+        able = [node for node in able if node.number not in one.pauses_on] or able
         best = min(
             able, key=lambda node: (_load_with(node, one) - (WORTH if node.number == one.home else 0), node.number)
         )

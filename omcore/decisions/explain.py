@@ -42,7 +42,8 @@ def weigh(
         elif not why:
             options, most = rules.gain(here, load, job, lower, config)
             gain_s = most if options else None
-            why = _by_load(job, chosen) if options else "it would gain nothing elsewhere"
+            why = _by_load(job, chosen) if options else rules.why_files_hold(job, lower)
+            why = why or "it would gain nothing elsewhere"
         return Weighed(job.id, job.load, job.rss_bytes, gain_s, why)
 
     first = () if chosen is None else (chosen,)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from omcore.types import JobId
-from omcore.types.balance import Price
+from omcore.types.balance import FileUse, Price
 
 
 class Here(msgspec.Struct, frozen=True):
@@ -70,11 +70,13 @@ class Candidate(msgspec.Struct, frozen=True):
     near_files: bool = False  # marked I/O-bound by its owner; only memory pressure moves it
     spared_bytes: int = 0  # the part of `rss_bytes` that could be copied before the freeze
     streamed_bytes: int = 0  # the part that needs no room in an image
+    files: FileUse = FileUse()
 
     def may_go(self, number: int) -> bool:
-        """Return True if the job's settings and the node's processor allow that node."""
+        """Return True if the job's settings, its files and the node's processor allow that node."""
         return (
             number not in self.forbidden
             and number not in self.unfit
+            and number not in self.files.closed
             and (self.allowed is None or number in self.allowed)
         )

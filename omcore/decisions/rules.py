@@ -6,8 +6,9 @@ CPU time as it has used so far, so it gains
 
     cpu_s * (pace here - pace there) - cost
 
-where pace is how long a second of work takes.  Without a gain nothing goes.  Between two nodes of one core and speed 1
-that is age * (n - m) - cost, with n jobs here and m there, the moved one included.
+where pace is how long a second of work takes, with the waits for its home's files.  A job that would wait for those
+longer than it computes goes to no node that lacks them.  Without a gain nothing goes.  Between two nodes of one core
+and speed 1 that is age * (n - m) - cost, with n jobs here and m there, the moved one included.
 
 Memory: a node short of memory sends away the smallest job that makes enough room, to the node where it fits best,
 whatever the loads (Barak & Braverman 1997/98).
@@ -29,6 +30,9 @@ SOON_S = 5.0  # look-ahead for memory growth: the time a job needs to leave
 REST = 3.0  # after a move, a job stays for this multiple of the move's cost
 
 _OTHER_PROCESSOR = "none from this job's kind of processor"
+_NO_FILES = "it lacks the job's files, and cannot get them from its home"
+WAITS_FOR_FILES = "it would mostly wait for its home's files"
+MOSTLY_FILES = 1.0  # seconds of waiting for each second of CPU time
 
 
 class MoveProposal(msgspec.Struct, frozen=True):
@@ -114,15 +118,17 @@ def gain(
     here: Here, load: float, job: Candidate, lower: Sequence[Seen], config: BalanceConfig
 ) -> tuple[list[Seen], float]:
     """Return the nodes where a job would gain, and the greatest gain in seconds after the cost of its move."""
-    at_pace = _pace(load, here.speed)
+    at_pace = _pace(load, here.speed) + job.files.wait_on(here.number)
     options: list[Seen] = []
     most = 0.0
     for node in lower:
         adds = job.load / node.capacity
         if load <= node.load + config.margin * adds or not job.may_go(node.number):
             continue
+        if (wait_s := job.files.wait_on(node.number)) >= MOSTLY_FILES:
+            continue
         freeze_s = config.cost_s(job.rss_bytes, node.price, job.spared_bytes)
-        gain_s = job.cpu_s * (at_pace - _pace(node.load + adds, node.speed)) - freeze_s
+        gain_s = job.cpu_s * (at_pace - _pace(node.load + adds, node.speed) - wait_s) - freeze_s
         if gain_s > 0 and has_room(node, job.rss_bytes, config):
             options.append(node)
             most = max(most, gain_s)
@@ -157,16 +163,33 @@ def considered(
     for node in seen:
         if node.number in good:
             thought = Thought.ACCEPTABLE
-        elif not node.open or node.number in job.unfit:
+        elif not node.open or node.number in job.unfit | job.files.closed:
             thought = Thought.CLOSED
         elif not job.may_go(node.number):
             thought = Thought.NOT_ALLOWED
         else:
             thought = why_not(node)
-        why = node.why_not if not node.open else _OTHER_PROCESSOR if node.number in job.unfit else ""
+        why = node.why_not if not node.open else _against(job, node, thought)
         with_it = node.load + job.load / node.capacity
         found.append(Considered(node.number, node.load, node.age_s, thought, why, with_it))
     return tuple(found)
+
+
+def _against(job: Candidate, node: Seen, thought: Thought) -> str:
+    if node.number in job.unfit:
+        return _OTHER_PROCESSOR
+    if node.number in job.files.closed:
+        return _NO_FILES
+    return WAITS_FOR_FILES if thought is Thought.NO_GAIN and job.files.wait_on(node.number) >= MOSTLY_FILES else ""
+
+
+def why_files_hold(job: Candidate, nodes: Sequence[Seen]) -> str:
+    """Return why the job's files keep it from all of these nodes; "" if they do not, or if there is none."""
+    able = [node for node in nodes if node.number not in job.files.closed]
+    if nodes and not able:
+        return "no other node has its files, or can get them from its home"
+    is_held = able and all(job.files.wait_on(node.number) >= MOSTLY_FILES for node in able)
+    return f"{WAITS_FOR_FILES} elsewhere" if is_held else ""
 
 
 def _why_not(load: float, job: Candidate, node: Seen, config: BalanceConfig) -> Thought:

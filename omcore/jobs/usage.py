@@ -23,6 +23,8 @@ class UsageMeter:
         self._figures: dict[JobId, Figures] = {}
         self._turn = 0
         self.staying: dict[JobId, tuple[Staying, ...]] = {}
+        self.awaiting_home: dict[JobId, int] = {}
+        """For each guest that uses its home's files: how many of its threads waited for those at the last look."""
         self.resting: dict[JobId, int] = {}
         """The roots of the jobs that slept when they were last measured."""
 
@@ -88,5 +90,6 @@ class UsageMeter:
     def forget(self, job: JobId) -> None:
         """Forget the metrics of a job that has left."""
         self._meters.pop(job, None)
+        self.awaiting_home.pop(job, None)
         self.resting.pop(job, None)
         self._figures.pop(job, None)

@@ -82,6 +82,8 @@ class DrainView(msgspec.Struct, frozen=True):
     began_s: float = 0.0  # ago
     away: int = 0  # its own jobs on other nodes: their terminals are here
     networks: int = 0  # its own jobs with `--net home`, wherever they run: their connections are here
+    pausing: tuple[str, ...] = ()  # names of its own jobs that use its files from elsewhere, or will after the drain
+    bound: int = 0  # those of `away` that use its files
 
     @property
     def staying(self) -> tuple[DrainRow, ...]:
@@ -114,6 +116,18 @@ class Price(msgspec.Struct, frozen=True):
     node: int
     fixed_s: float  # however small the job is
     rate_bps: float  # bytes of its memory a second
+
+
+class FileUse(msgspec.Struct, frozen=True):
+    """How much a job uses its files, and what that means for other nodes, by their numbers."""
+
+    wait_s: float = 0.0  # for each second of CPU time, where its home serves them over the network
+    direct: frozenset[int] = frozenset()  # these have them on a disk
+    closed: frozenset[int] = frozenset()  # these neither have them, nor can be served
+
+    def wait_on(self, node: int) -> float:
+        """Return how long the job would wait for its files on a node, for each second of CPU time."""
+        return 0.0 if node in self.direct else self.wait_s
 
 
 class Considered(msgspec.Struct, frozen=True):

@@ -146,6 +146,11 @@ class Forecast(msgspec.Struct, frozen=True):
     ahead_why_not: str = ""  # why a large job's memory cannot be copied ahead
     best: bool = False  # the job would gain speed there, and on no other node more
 
+    @property
+    def needs_home(self) -> bool:
+        """Whether the job would get its files from its home there, and pause without that."""
+        return any(check.code == "home_files" for check in self.checks)
+
 
 class Verdict(StrEnum):
     """The overall result of the checks on whether a job can move."""

@@ -17,6 +17,7 @@ from omview.cli.find import find_node, find_nodes, is_node_list, node_name
 from omview.cli.output import Cell, Column, as_json, print_json, print_table
 from omview.cli.sizes import seconds
 from omview.json_text import Json
+from omview.model.home_files import pausing_words
 
 
 @click.command()
@@ -34,8 +35,8 @@ def drain(
     """Move all jobs off NODE, and keep new ones away until `omview undrain NODE`.
 
     The plan is printed first: where each job goes, how long it is frozen, and which jobs cannot move. Exit status 0
-    means that no job is left on NODE, and that every moved job was seen running elsewhere. ^C does not stop the drain;
-    undrain does.
+    means that no job is left on NODE, and that every moved job was seen running elsewhere. Jobs that use the files of
+    NODE are named: they pause while it is off. ^C does not stop the drain; undrain does.
     """
     if last and (dry_run or deadline or suspend or adopt or strict):
         raise click.UsageError("--last cannot be used with other options")
@@ -266,12 +267,14 @@ class _DrainPrinter:
             click.echo(f"A reboot would end {own_programs.named(self._programs + self._unmovable)}.")
         if self._programs:
             click.echo(f"To take such programs along: omview drain {name} --adopt")
-        if self._what in ("drain", "plan") and now.away:
+        if self._what in ("drain", "plan", "shutdown") and now.pausing:
+            click.echo(clean(pausing_words(now, most=20), 2000))
+        if self._what in ("drain", "plan") and (free := now.away - now.bound) > 0:
             terminals = (
-                "Their terminals and outputs wait for it" if now.away != 1 else "Its terminal and output wait for it"
+                "Their terminals and outputs wait for it" if free != 1 else "Its terminal and output wait for it"
             )
-            keep = "keeps" if now.away == 1 else "keep"
-            click.echo(f"{_jobs(now.away)} of {name} on other nodes {keep} running while it is off. {terminals}.")
+            keep = "keeps" if free == 1 else "keep"
+            click.echo(f"{_jobs(free)} of {name} on other nodes {keep} running while it is off. {terminals}.")
         if self._what in ("drain", "plan") and now.networks:
             click.echo(f"The connections of {_jobs(now.networks)} with --net home break when {name} goes off.")
 
@@ -294,6 +297,7 @@ def drain_fields(view: ClusterView, now: DrainView) -> dict[str, Json]:
         "late": now.late,
         "expected_s": round(now.expected_s, 3),
         "away": now.away,
+        "pausing": [*now.pausing],
         "jobs": [
             {
                 "job": row.job,

@@ -12,6 +12,7 @@ from omview import format as fmt
 from omview import own_programs
 from omview.dialogs.base import Confirm, buttons
 from omview.model.cluster import job_sign, live_jobs, node_name
+from omview.model.home_files import pausing_words
 from omview.widgets.bars import level, nice_top, plain_bar
 from omview.widgets.sheet import Ink, Sheet, ink_width
 
@@ -206,9 +207,10 @@ def summary(name: str, plan: DrainView | None, safe: bool = True) -> str:
         names = fmt.some([row.name for row in plan.staying])
         text = f"{go} of {fmt.count(len(plan.rows), 'job')} can leave {name}, about {fmt.about(plan.expected_s)}."
         text += f" {name} is not empty until the others are dealt with: {names}."
-    if plan.away:
-        text += f" {fmt.count(plan.away, 'job')} of {name} on other nodes keep running."
-        text = text.replace(" nodes keep", " nodes keeps") if plan.away == 1 else text
+    if plan.pausing:
+        text += f" {pausing_words(plan, most=3)}"
+    if (free := plan.away - plan.bound) > 0:
+        text += f" {fmt.count(free, 'job')} of {name} on other nodes {'keeps' if free == 1 else 'keep'} running."
     if plan.networks:
         text += f" The connections of {fmt.count(plan.networks, 'job')} with --net home break when {name} goes off."
     return text

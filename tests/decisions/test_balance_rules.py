@@ -8,11 +8,14 @@ from hypothesis import strategies as st
 
 from omcore.decisions.choose_node import by_opportunity
 from omcore.decisions.config import BalanceConfig
+from omcore.decisions.drain import Leaver, spread
+from omcore.decisions.explain import weigh
 from omcore.decisions.facts import Candidate, Here, Seen
 from omcore.decisions.load import LoadFilters
 from omcore.decisions.rules import by_load, by_memory, is_short
 from omcore.errors import ConfigError
 from omcore.types import JobId, Rule, Thought, replace
+from omcore.types.balance import FileUse
 
 CONFIG = BalanceConfig()
 GIB = 1 << 30
@@ -243,3 +246,34 @@ def test_a_job_that_should_stay_near_its_files_leaves_only_for_want_of_memory() 
     assert by_load(HERE, 9.0, [near], [node(1)], CONFIG) is None
     full = Here(0, mem_total_bytes=4 * GIB, mem_free_bytes=GIB // 4)
     assert by_memory(full, 0, [near], [node(1, mem_total_bytes=8 * GIB, mem_free_bytes=8 * GIB)], CONFIG) is not None
+
+
+def test_a_job_that_mostly_uses_its_files_goes_only_to_a_node_that_has_them():
+    busy = job(files=FileUse(wait_s=1.5, direct=frozenset({0, 2})))
+    assert by_load(HERE, 9.0, [busy], [node(1)], CONFIG) is None
+    assert "wait for its home's files" in weigh(HERE, 9.0, [busy], [node(1)], CONFIG, Rule.BALANCE)[0].why
+    assert thoughts(busy, 9.0, node(1), node(2)) == {1: Thought.NO_GAIN, 2: Thought.ACCEPTABLE}
+
+
+def test_the_waits_for_files_count_against_the_gain():
+    def gain_s(wait_s, direct):
+        wish = by_load(HERE, 1.5, [job(files=FileUse(wait_s, frozenset(direct)))], [node(1)], CONFIG)
+        return wish and wish.gain_s
+
+    assert gain_s(0.2, {0}) == pytest.approx(gain_s(0.0, {0}) - 20)
+    assert gain_s(0.6, {0}) is None
+    assert gain_s(0.6, {1}) == pytest.approx(gain_s(0.0, {1}) + 60)  # a guest that can come home
+
+
+def test_not_even_want_of_memory_sends_a_job_where_it_cannot_have_its_files():
+    bound = job(rss_bytes=GIB, files=FileUse(closed=frozenset({1})))
+    roomy = [node(number, mem_total_bytes=8 * GIB, mem_free_bytes=8 * GIB) for number in (1, 2)]
+    full = Here(0, mem_total_bytes=4 * GIB, mem_free_bytes=GIB // 4)
+    assert [one.number for one in by_memory(full, 0, [bound], roomy, CONFIG).options] == [2]
+    assert thoughts(bound, 9.0, *roomy) == {1: Thought.CLOSED, 2: Thought.ACCEPTABLE}
+
+
+def test_a_drain_sends_a_job_where_it_would_pause_only_if_it_must():
+    leaver = Leaver(JobId("a"), 1.0, 0, 0, frozenset({1, 2}), pauses_on=frozenset({1}))
+    assert spread([leaver], [node(1), node(2, 3.0)], CONFIG) == {"a": 2}
+    assert spread([leaver], [node(1)], CONFIG) == {"a": 1}

@@ -288,3 +288,26 @@ def test_a_node_and_a_home_that_have_parted_keep_nothing_of_each_other(site):
         site.sh("omview forget node3 --yes")
         eventually(lambda: site.granted() == [])
     site.sh("omview kill -s KILL parted")
+
+
+def test_a_drain_of_their_home_names_the_jobs_that_will_pause_and_those_that_a_reboot_would_lose(site):
+    site.away("gone", IDLE)
+    site.sh(f"omview run -d --name stayer --files home -- sh -c '{WRITER}' stayer")
+    try:
+        said = site.sh("omview drain node1")
+        assert "safe to reboot" in said
+        assert "2 jobs use the files of node1, and pause while it is off: gone, stayer." in said
+        assert "keep running" not in said
+        site.finishes("stayer")
+        for name, holds in (("locker", "flock 3"), ("unlinker", "rm $0.file")):
+            script = f"exec 3>$0.file; {holds}; {IDLE}"
+            site.sh(f"omview run -d --name {name} --files home --on node2 -- sh -c '{script}' {name}")
+            eventually(lambda name=name: site.sh(f"cat {name} || true"))
+        said = site.refusal("drain node1")
+        assert "safe to reboot" not in said
+        assert f"it holds a lock on {site.disk}/locker.file" in said
+        assert "unlinker stays: a reboot of node1 would lose it" in said
+        assert "1 job uses the files of node1, and pauses while it is off: gone." in said
+    finally:
+        site.cluster.end_jobs()
+        site.sh("omview undrain node1")

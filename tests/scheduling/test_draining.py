@@ -15,8 +15,8 @@ from omcore.moves.driver.migrate import Migrator
 from omcore.protocol.messages import AskMove
 from omcore.scheduling.driver import drain_plan
 from omcore.scheduling.driver.leaving_job import LeavingJob
-from omcore.types import JobId, Leaving, MoveResult, NodeId, replace
-from tests.scheduling.drainkit import SLEEP, drained, owner, started, states
+from omcore.types import JobId, Leaving, MoveResult, NodeId
+from tests.scheduling.drainkit import drained, owner, started, states
 from tests.support.engines.kit import Engine, attached, meet, pair, spec, until
 
 pytestmark = [pytest.mark.io, pytest.mark.xdist_group("engines")]
@@ -191,16 +191,6 @@ async def test_a_job_that_has_moved_away_keeps_its_home_from_nothing(ash: Engine
     (plan,) = await drained(ash, "ash", "plan")
     assert plan.rows == ()
     assert plan.away == 1
-
-
-async def test_a_job_that_would_hang_without_its_homes_files_keeps_a_node_from_being_safe_to_reboot(
-    ash: Engine, birch: Engine
-) -> None:
-    await pair(ash, birch)
-    job = await attached(birch.client.run(replace(spec(*SLEEP, detach=True), files="home")))
-    views = await drained(ash, "birch", "drain")
-    assert [(row.job, row.state) for row in views[-1].rows] == [(job, Leaving.STAYS)]
-    assert views[-1].rows[0].why == "it works on the files of birch wherever it runs"
 
 
 async def test_a_node_without_another_one_says_so(ash: Engine) -> None:

@@ -427,6 +427,7 @@ class JobManager:
             self.witness,
             self.holder,
             self._old_copies,
+            self._views,
             self._file_grants,
         )
 

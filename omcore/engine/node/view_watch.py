@@ -5,17 +5,20 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import os
 from collections import defaultdict
 
 from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.files.home_mount import view_of
+from omcore.files.home_use import held_by
 from omcore.files.service.control import NodeView
 from omcore.handoff.records import CopyState
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.forced_end import force_end
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.protocol.messages import MOST_CLAIMS, FilesAwaited, GrantsEnded
+from omcore.protocol.messages import MOST_CLAIMS, PATH_CHARS, AskHomeUse, FilesAwaited, GrantsEnded, HomeUse
+from omcore.runtime.handlers import Handlers
 from omcore.shim.view_calls import Standing
 from omcore.types import HomeDoor, JobId, NodeId
 
@@ -37,6 +40,17 @@ class _Guest:
         except (ConnectionRefusedError, ConnectionResetError):
             return Standing(lost="the service for its home's files has ended on its node")
 
+    def use(self, root: int) -> str | None:
+        """Return why a reboot of its home would lose the job, or ""; None if it holds none of that home's files."""
+        try:
+            locks = self.standing().locks
+        except OSError:
+            return "its node cannot tell whether it holds a lock"
+        if locks:
+            return f"it holds a lock on {clean(os.fsdecode(locks[0].path), PATH_CHARS)}"
+        held = held_by(root)
+        return f"it uses {clean(held.passing, PATH_CHARS)}" if held.passing else "" if held.some else None
+
 
 class ViewWatch:
     """Asks this node's views about their guests once a second."""
@@ -47,6 +61,22 @@ class ViewWatch:
         self._looking: set[NodeId] = set()
         self._telling: set[NodeId] = set()
         self._told: set[NodeId] = set()  # homes that know of a wait
+
+    def handlers(self) -> Handlers:
+        return Handlers(nodes={AskHomeUse: self._use})
+
+    async def _use(self, home: NodeId, question: AskHomeUse) -> HomeUse:
+        guests = {guest.job: guest for guest in self._guests.get(home, {}).values() if self._runs(guest)}
+        found = {}
+        for job in question.jobs:
+            copy = self._jobs.copies.get(job)
+            if copy is None or copy.home() != home or self._jobs.records.files(job).home is None:
+                continue
+            if job not in guests:
+                found[job] = "it could not reach these files again" * bool(copy.root_pid())
+            elif (why := await asyncio.to_thread(guests[job].use, copy.root_pid())) is not None:
+                found[job] = why
+        return HomeUse(found)
 
     def follow(self, job: JobId, home: NodeId) -> HomeDoor | None:
         """Watch a job that has a pod here, if it uses a view; return its door."""
@@ -99,6 +129,7 @@ class ViewWatch:
         copy, now = self._jobs.copies[guest.job], self._context.now()
         if not (copy.ending.waits and guest.ran_at):
             guest.ran_at = now
+        self._jobs.usage.awaiting_home[guest.job] = len(standing.waiting)
         copy.awaits_files = max(standing.stalled_s, now - guest.ran_at) >= STALLED_S
         if standing.lost or (copy.awaits_files and copy.ending.killed):
             self._end(guest, standing.lost)

@@ -52,6 +52,9 @@ class IoCounters(msgspec.Struct, frozen=True):
     read_bytes: int
     written_bytes: int
     calls: int
+    write_calls: int = 0
+    disk_read_bytes: int = 0  # what was not in the page cache
+    disk_written_bytes: int = 0  # in whole pages
 
     @property
     def totals(self) -> tuple[int, int]:
@@ -102,7 +105,10 @@ def stat(pid: int) -> Stat | None:
 def io_counters(pid: int) -> IoCounters | None:
     """Read /proc/PID/io; return None if the process is gone or belongs to another user."""
     words = (read_bytes(f"/proc/{pid}/io", 256) or b"").split()
-    return IoCounters(int(words[1]), int(words[3]), int(words[5]) + int(words[7])) if len(words) > 7 else None
+    if len(words) < 12:
+        return None
+    read, written, reads, writes, from_disk, to_disk = map(int, words[1:12:2])
+    return IoCounters(read, written, reads + writes, writes, from_disk, to_disk)
 
 
 def owner(pid: int) -> str:

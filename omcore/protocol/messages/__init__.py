@@ -169,6 +169,8 @@ TABLE = (
     Row(176, leases.OldCopyKilled, WORK, TALK),
     Row(177, leases.FilesAwaited, WORK, JOB),
     Row(178, leases.GrantsEnded, WORK, JOB),
+    Row(196, leases.AskHomeUse, WORK, TALK),
+    Row(197, leases.HomeUse, WORK, TALK),
     # moves
     Row(9, moves.Examine, WORK, TALK, new_work=True),
     Row(10, moves.Examined, WORK, TALK),

@@ -77,3 +77,15 @@ class GrantsEnded(msgspec.Struct, frozen=True):
     """The jobs that wait for their home's files in vain."""
 
     jobs: Annotated[tuple[JobId, ...], msgspec.Meta(max_length=MOST_CLAIMS)]
+
+
+class AskHomeUse(msgspec.Struct, frozen=True):
+    """From a home that is drained to a runner: what would a reboot do to these jobs?  Answered by `HomeUse`."""
+
+    jobs: Annotated[tuple[JobId, ...], msgspec.Meta(max_length=MOST_CLAIMS)]
+
+
+class HomeUse(msgspec.Struct, frozen=True):
+    """The jobs that hold files of their home just now, each with why it would not outlive a reboot of that, or ""."""
+
+    jobs: Annotated[dict[JobId, str], msgspec.Meta(max_length=MOST_CLAIMS)]

@@ -30,6 +30,7 @@ from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
 from omcore.runtime.receipts import new_receipt
 from omcore.scheduling.driver import arrived, job_fates
+from omcore.scheduling.driver.bound_jobs import BoundJobs
 from omcore.scheduling.driver.departed_jobs import Departed, Gone, Stayed
 from omcore.scheduling.driver.drain_plan import EMPTIES, MOVED_SINCE, DrainPlan
 from omcore.scheduling.driver.leaving_job import LeavingJob
@@ -80,7 +81,8 @@ class Draining:
         self._limit: asyncio.Timeout | None = None
         self._departed = Departed(context.paths.state)
         self._departed.load()
-        self._plan = DrainPlan(context, jobs, home_files, at_home, overview, self._departed)
+        self._plan = DrainPlan(context, jobs, at_home, overview, self._departed)
+        self._bound = BoundJobs(jobs, home_files)
 
     def handlers(self) -> Handlers:
         return Handlers(
@@ -161,7 +163,7 @@ class Draining:
             await self._plan.find_places(going)
             for one in self._plan.hold_for_files(going):
                 one.stays(one.why, one.hint)
-            return self._view_of("drain", going, running=False)
+            return self._view_of("drain", [*going, *await self._bound.endangered()], running=False)
         if what not in OPERATIONS:
             raise RemoteProtocolError("an unknown node operation")
         async with self._starting:
@@ -215,6 +217,7 @@ class Draining:
     def _view_of(self, what: str, going: Iterable[LeavingJob], running: bool) -> DrainView:
         number = self._context.cluster.number
         going = list(going)
+        pausing, bound = self._bound.pausing(going) if what in EMPTIES else ((), 0)
         rows = [
             DrainRow(
                 one.job,
@@ -244,6 +247,8 @@ class Draining:
             began_s=max(0.0, self._context.now() - self._began) if what == self._what and self._began else 0.0,
             away=self._jobs.away(),
             networks=sum(home.meta.ties.at_home and home.end is None for home in self._jobs.homes.values()),
+            pausing=pausing[:MOST_ROWS],
+            bound=bound,
         )
 
     # -- the moves
@@ -264,6 +269,8 @@ class Draining:
                 one.stays(one.why or "its move failed repeatedly", one.hint)
         if what in EMPTIES and not self._late:
             await arrived.look(self._context, self._overview, self._going.values())
+        if what == "drain":
+            self._going |= {one.job: one for one in await self._bound.endangered()}
         self._finish()
         if what == "shutdown":
             self._write_stayed()

@@ -10,11 +10,9 @@ from omcore.decisions.config import BalanceConfig
 from omcore.decisions.drain import Leaver, spread
 from omcore.errors import NotMovable, OmError, PeerUnreachable, RemoteProtocolError
 from omcore.handoff.records import CopyState
-from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.monitor.overview import Overview
 from omcore.moves.driver.at_home import AtHome
-from omcore.moves.driver.home_files import HomeFiles
 from omcore.protocol import messages, requests
 from omcore.protocol.requests import CONTROL
 from omcore.runtime.context import Context
@@ -37,18 +35,9 @@ EMPTIES = ("drain", "shutdown")
 class DrainPlan:
     """Selects the jobs of a drain and their destinations, without moving anything."""
 
-    def __init__(
-        self,
-        context: Context,
-        jobs: Jobs,
-        home_files: HomeFiles,
-        at_home: AtHome,
-        overview: Overview,
-        departed: Departed,
-    ) -> None:
+    def __init__(self, context: Context, jobs: Jobs, at_home: AtHome, overview: Overview, departed: Departed) -> None:
         self._context = context
         self._jobs = jobs
-        self._home_files = home_files
         self._at_home = at_home
         self._overview = overview
         self._departed = departed
@@ -72,13 +61,6 @@ class DrainPlan:
                     one.stays(f"it is in the middle of a move ({record.state.value})", "omview ps --stopped")
                 figures = jobs.usage.of(job)
                 one.load = jobs.host.runnable(figures.pid) if figures else 0.0
-                going.append(one)
-        if what in EMPTIES:
-            bound = {job: home for job, home in jobs.homes.items() if home.end is None and self._bound(home)}
-            going = [one for one in going if one.job not in bound]
-            for job, home in bound.items():
-                one = LeavingJob(job, home.meta.name, me)
-                one.stays(f"it works on the files of {self._context.info.name} wherever it runs", "End it first.")
                 going.append(one)
         if what in ("bring", "isolate"):
             going += [
@@ -151,10 +133,6 @@ class DrainPlan:
             if not any(self._context.is_up(one.home) for one in waiting):
                 return
 
-    def _bound(self, home: HomeJob) -> bool:
-        """Return True if a job whose home is here would hang without this machine, even on another node."""
-        return home.meta.files == "home" or self._home_files.rooted(home)
-
     def _owner(self, job: JobId) -> Actor | None:
         account = self._jobs.records.owner(job)
         return None if account is None else self._jobs.permissions.actor(account.uid)
@@ -173,13 +151,14 @@ class DrainPlan:
         number, known = self._context.cluster.number, self._jobs.settings.of
         leavers = [
             Leaver(
-                one.job,
-                one.load,
-                one.rss_bytes,
-                number(one.home),
-                self._goals(one),
-                known(one.job).priority,
-                one.total_s,
+                job=one.job,
+                load=one.load,
+                rss_bytes=one.rss_bytes,
+                home=number(one.home),
+                goals=self._goals(one),
+                priority=known(one.job).priority,
+                total_s=one.total_s,
+                pauses_on=one.served_on if one.drained and one.home == self._context.me else frozenset(),
             )
             for one in waiting
             if one.state is Leaving.WAITS and not one.back and one.plan is not None

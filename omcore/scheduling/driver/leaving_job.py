@@ -34,6 +34,11 @@ class LeavingJob(msgspec.Struct):
     began: bool = False  # a move was started
     unseen: str = ""  # its state, if it left but was not seen running elsewhere
 
+    @property
+    def served_on(self) -> frozenset[int]:
+        """The nodes on which the job would depend on its home's files."""
+        return frozenset(target.node for target in (self.plan.targets if self.plan else ()) if target.needs_home)
+
     def stays(self, why: str, hint: str = "") -> None:
         """Mark the job as staying, with a reason and a hint."""
         self.state, self.why, self.hint, self.dest = Leaving.STAYS, why, hint, None
