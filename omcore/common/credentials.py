@@ -20,6 +20,14 @@ def become(uid: int, gid: int, groups: list[int] | None) -> None:
     os.setresuid(uid, uid, uid)
 
 
+def become_but_for_files(uid: int, gid: int, groups: list[int]) -> None:
+    """Turn this process of root's into a user, except that it opens files as root until it calls `become`."""
+    os.setgroups(groups)
+    os.setresgid(gid, gid, gid)
+    os.setresuid(uid, uid, 0)
+    libc.setfsuid(0)
+
+
 def add_groups(groups: range) -> None:
     """Add supplementary groups to this process; raises OSError unless it is root."""
     os.setgroups([*os.getgroups(), *groups])

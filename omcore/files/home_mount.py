@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import pwd
 import socket
+from pathlib import Path
 
 from omcore.common.paths import Paths
 from omcore.errors import PodError, RemoteProtocolError
 from omcore.files.service.control import FileServer, NodeView
-from omcore.files.service.doors import handover_address
 from omcore.files.service.process import ServerTask, ViewTask
 from omcore.host.criu import Criu
-from omcore.types import Check, HomeDoor
+from omcore.runtime.user_shares import room_for
+from omcore.types import Account, Check, HomeDoor, replace
 
 LEASE = "door-"
 """The name prefix of lease files, which are stored beside the journal.  A grant lasts as long as its lease."""
@@ -21,6 +23,8 @@ CACHES = "home-files"
 CALLS = "calls.sock"
 """The socket in the runtime directory through which a view asks its engine to have the home connect back."""
 _GUEST_HIDE = (".ssh", ".gnupg", ".netrc", ".pgpass", ".docker", ".aws", ".kube")
+_OWN_ENGINE = ".local/state/omview"
+_OF_USERS, _STORES = "file-service", "file-servers"
 
 
 def mount_checks(criu: Criu | None) -> tuple[Check, ...]:
@@ -41,24 +45,66 @@ def check_door(door: HomeDoor) -> None:
         raise RemoteProtocolError("invalid endpoint for home's files")
 
 
-def file_server(paths: Paths, masks: tuple[str, ...]) -> FileServer:
-    """Return this home's server.  It hides the engine's directories, `masks`, and the owner's keys."""
-    home = pwd.getpwuid(os.geteuid()).pw_dir
+def file_server(paths: Paths, masks: tuple[str, ...], owner: Account | None = None) -> FileServer:
+    """Return this home's server for a user (None: the engine's).  It hides `masks`, and that user's keys."""
+    try:
+        home = pwd.getpwuid(owner.uid if owner else os.geteuid()).pw_dir
+    except KeyError:
+        home = "/" if owner else os.path.expanduser("~")
     hide = (*masks, *(os.path.join(home, name) for name in _GUEST_HIDE))
-    return FileServer(ServerTask(str(paths.runtime / "file-server"), str(paths.state / "file-server"), hide))
+    if owner is None:
+        return FileServer(ServerTask(str(paths.runtime / "file-server"), str(paths.state / "file-server"), hide))
+    place, store = paths.runtime / _OF_USERS / f"server-{owner.uid}", paths.state / _STORES / str(owner.uid)
+    return FileServer(ServerTask(str(place), str(store), (*hide, os.path.join(home, _OWN_ENGINE)), owner=owner))
 
 
-def view_of(paths: Paths, endpoint: HomeDoor, cache_bytes: int) -> NodeView:
-    """Return this node's view of the home behind an endpoint."""
-    name = endpoint.door.hex()
-    place, cache = paths.runtime / f"view-{name}", paths.state / CACHES / name
-    return NodeView(ViewTask(str(place), str(cache), cache_bytes, endpoint.door))
+def served_users(paths: Paths) -> list[int]:
+    """Return the users for whom a system engine has ever started a server."""
+    try:
+        return [int(name) for name in os.listdir(paths.state / _STORES) if name.isdecimal()]
+    except FileNotFoundError:
+        return []
 
 
-def pass_to_file_server(door: bytes, connection: socket.socket) -> None:
-    """Pass a connection to the file server, which treats it like any client; raises OSError."""
+def view_of(paths: Paths, endpoint: HomeDoor, cache_bytes: int, owner: Account | None = None) -> NodeView:
+    """Return a user's view of the home behind an endpoint.  A home chooses the door's name, but not the user."""
+    name = endpoint.door.hex() + (f"-{owner.uid}" if owner else "")
+    place = (paths.runtime / _OF_USERS if owner else paths.runtime) / f"view-{name}"
+    task = ViewTask(str(place), str(paths.state / CACHES / name), cache_bytes, endpoint.door)
+    return NodeView(replace(task, owner=owner, engine_place=str(users_calls(paths))) if owner else task)
+
+
+def users_calls(paths: Paths) -> Path:
+    """Return the directory in which a system engine has the socket `CALLS`.  Only its users' views can reach it."""
+    return paths.runtime / _OF_USERS / "engine"
+
+
+def cache_share(view: NodeView, share: float) -> NodeView:
+    """Limit a user's view that does not run yet to their `share` of the disk, less their other caches.  Blocks."""
+    with contextlib.suppress(OSError):
+        view.pid()
+        return view
+    task, caches = view.task, Path(view.task.cache).parent
+    assert task.owner is not None
+    sizes = {str(cache): _size_of(cache) for cache in caches.glob(f"*-{task.owner.uid}")}
+    disk = os.statvfs(caches.parent)
+    room = room_for(sum(sizes.values()), disk.f_bavail * disk.f_frsize, share) + sizes.get(task.cache, 0)
+    return NodeView(replace(task, cache_bytes=max(0, min(task.cache_bytes, room))))
+
+
+def _size_of(cache: Path) -> int:
+    size = 0
+    with contextlib.suppress(OSError), os.scandir(cache) as entries:
+        for entry in entries:
+            with contextlib.suppress(FileNotFoundError):
+                size += entry.stat(follow_symlinks=False).st_blocks * 512
+    return size
+
+
+def pass_to_door(door: bytes, connection: socket.socket) -> None:
+    """Pass a connection to the process behind a door that has no grant, as that of sshfs; raises OSError."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as handover:
-        handover.connect(handover_address(door))
+        handover.connect(f"\0omview-door-{door.hex()}")
         socket.send_fds(handover, [b"!"], [connection.fileno()])
 
 
@@ -73,7 +119,7 @@ def root_of(endpoint: HomeDoor, view: NodeView | None, criu: Criu | None, engine
     if not endpoint.grant:
         raise PodError("home's files cannot be mounted again since the update", "Move the job home first.")
     try:
-        view.admit(endpoint, engine, closed)
+        view.admit(endpoint, CALLS if view.task.owner else engine, closed)
     except OSError as error:
         raise PodError(f"home's files cannot be mounted here: {error.strerror}", "Run there: omview doctor") from error
     return {"view": view.socket, "grant": endpoint.grant, "criu": prefix_of(criu)}

@@ -13,9 +13,12 @@ import sys
 
 import msgspec
 
+from omcore.files.service import owners
 from omcore.files.service.process import ServerTask, ViewTask
 from omcore.files.service.server.main import Server
 from omcore.files.service.view.main import View
+from omcore.files.service.view.mounter import Mounter
+from omcore.users import cgroups
 
 _MOST_FILES = 1 << 20
 
@@ -31,9 +34,21 @@ def main() -> None:
     if os.fork():
         os._exit(0)
     try:
-        service = Server(task) if isinstance(task, ServerTask) else View(task)
+        service = _service(task)
     except OSError as error:
         print(json.dumps({"failed": f"{error.strerror or error} {error.filename or ''}".rstrip()}), flush=True)
         return
     service.run()
     os._exit(0)  # a thread may hang in a dead mount
+
+
+def _service(task: ServerTask | ViewTask) -> Server | View:
+    if task.owner:
+        cgroups.enter(list(task.owner.cgroups), task.owner.uid)
+    mounter = Mounter(task.owner) if isinstance(task, ViewTask) else None
+    if task.owner:
+        task = owners.enter(task, task.owner)
+    if isinstance(task, ServerTask):
+        return Server(task)
+    assert mounter is not None
+    return View(task, mounter)

@@ -103,9 +103,14 @@ def may_mount() -> bool:
     return True
 
 
-def mount(name: str, place: str, most_read: int = MOST_BYTES) -> int:
+def open_device() -> int:
+    """Open the device for one mount, which only this user namespace can make; raises OSError."""
+    return os.open(DEVICE, os.O_RDWR | os.O_CLOEXEC)
+
+
+def mount(name: str, place: str, most_read: int = MOST_BYTES, device: int | None = None) -> int:
     """Mount an empty file system, and return the descriptor on which its requests come; raises OSError."""
-    fd = os.open(DEVICE, os.O_RDWR | os.O_CLOEXEC)
+    fd = open_device() if device is None else device
     options = f"fd={fd},rootmode=40000,user_id={os.getuid()},group_id={os.getgid()},max_read={most_read}"
     try:
         syscalls.mount(name, place, "fuse", syscalls.MS_NOSUID | syscalls.MS_NODEV, options)

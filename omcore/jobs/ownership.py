@@ -14,7 +14,7 @@ from omcore.jobs.network_options import NetworkOptions
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta, valid_job_id
 from omcore.protocol.codec import pack, unpack
-from omcore.types import Account, Actor, Files, JobId, NodeId, RunSpec, replace
+from omcore.types import Account, Actor, JobId, NodeId, RunSpec, replace
 from omcore.users.confinement import FREE, Confinement
 from omcore.users.rules import ROOT, owns
 
@@ -106,18 +106,27 @@ def check_leaves(jobs: JobContext, home: HomeJob, dest: NodeId, lazy: bool) -> N
         raise Refused(f"{NO_LAZY}.", "omview migrate --plain")
 
 
-def check_policy(jobs: JobContext, files: Files) -> None:
-    """Raise `Refused` for `--files home` on a system engine."""
-    if jobs.permissions.system and files == "home":
-        text = f"{jobs.context.info.name} serves all users, and opens their files to no other node"
-        why = "whose root could read and change all that the job's owner may, not only what the job uses"
-        raise Refused(f"{text}, {why}.", "To send the missing files with the job: --files ship")
+def lends_unasked(jobs: JobContext, home: HomeJob, node: NodeId) -> bool:
+    """Return whether `node` may get the files of a job's owner without `--files home`.
+
+    That holds if it may run programs here as that user anyway, and so gains nothing.
+    """
+    context, permissions = jobs.context, jobs.permissions
+    number = context.cluster.number(node)
+    if context.config.share == "look":
+        return False
+    if permissions.system and home.meta.uid == ROOT:
+        return permissions.takes_root(node, number)
+    try:
+        permissions.admit(Actor(home.meta.uid, home.meta.user), context.info.name, node, number, "")
+    except Refused:
+        return False
+    return True
 
 
 def check_request(jobs: JobContext, spec: RunSpec, network: NetworkOptions) -> None:
     """Raise `Refused` for options that need root or the user's own engine."""
     hint = "Run an engine of your own for that: omview serve --daemon"
-    check_policy(jobs, spec.files)
     if network.lazy:
         raise Refused(f"{NO_LAZY}.", hint)
     set_aside = jobs.context.config.job_addresses

@@ -35,7 +35,7 @@ from omcore.jobs.info import About, checked_about
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.names import checked_name
 from omcore.jobs.network_options import NetworkOptions, network_options_for
-from omcore.jobs.ownership import account_for, check_policy, check_request, keep_cgroups
+from omcore.jobs.ownership import account_for, check_request, keep_cgroups
 from omcore.jobs.processors import mode_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.reservations import Reservations
@@ -399,7 +399,6 @@ class JobStarter:
     def _expect_mount(self, door: HomeDoor | None) -> None:
         """Prepare for a guest that starts on its home's files; raises `OmError`."""
         name = self._context.info.name
-        check_policy(self._jobs, "home")
         if door is None:
             raise Refused(f"Home's files were not offered to {name}.", "Start the job again.")
         check_door(door)

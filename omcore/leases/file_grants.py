@@ -9,11 +9,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
 from collections.abc import Callable
-from pathlib import Path
 
-from omcore.files.service.server.grants import stored_grants
 from omcore.files.service.server_calls import Grant
 from omcore.handoff.records import Epoch, How, Journal
 from omcore.jobs.home.home_job import HomeJob
@@ -36,15 +33,13 @@ class FileGrants:
 
     def __init__(self, jobs: Jobs, files: HomeFiles, is_moving: Callable[[JobId], object]) -> None:
         self._jobs, self._context, self._files, self._is_moving = jobs, jobs.context, files, is_moving
+        self._servers = files.servers
         self._fences: dict[tuple[JobId, Epoch], asyncio.Task[bool]] = {}
         self._heard: dict[JobId, tuple[NodeId, float]] = {}  # who has said that a job waits, and when
         self._look_at = 0.0
 
     def handlers(self) -> Handlers:
         return Handlers(nodes={FilesAwaited: self._awaited})
-
-    def _grants(self) -> dict[str, Grant]:
-        return stored_grants(self._files.server().task.store)
 
     # -- fences
 
@@ -56,24 +51,16 @@ class FileGrants:
         lost, node = journal.end is not None and journal.end.how in _GIVEN_UP, _replaced(journal)
         if not (lost or node) or not self._files.has_leases(job):
             return True
-        self._fences[key] = asyncio.create_task(asyncio.to_thread(self._fence, job, journal.epoch, lost, node))
+        self._fences[key] = asyncio.create_task(self._fence(job, journal.epoch, lost, node))
         return False
 
-    def _fence(self, job: JobId, epoch: Epoch, lost: bool, node: NodeId | None) -> bool:
+    async def _fence(self, job: JobId, epoch: Epoch, lost: bool, node: NodeId | None) -> bool:
         try:
-            if lost:
-                self._files.server().fence(job, epoch)
-            else:
-                self._end([grant for grant in self._grants().values() if (grant.job, grant.node) == (job, node)])
+            await (self._servers.fence(job, epoch) if lost else self._servers.fence_node(job, node))
         except OSError as error:
             log.error("not fenced job=%s error=%s", job[:8], error)
             return False
         return True
-
-    def _end(self, grants: list[Grant]) -> None:
-        for grant in grants:
-            Path(grant.lease).unlink(missing_ok=True)
-        self._files.server().review()
 
     # -- grants that nobody needs
 
@@ -89,9 +76,9 @@ class FileGrants:
         """A move ends its own grants, unless it ends in doubt, or its engine ends first."""
         try:
             with contextlib.suppress(OSError):
-                grants = await asyncio.to_thread(self._grants)
-                if unused := [grant for grant in grants.values() if not self._is_used(grant)]:
-                    await asyncio.to_thread(self._end, unused)
+                for given in (await self._servers.grants()).values():
+                    if not self._is_used(given.grant):
+                        await self._servers.end(given)
         finally:
             self._look_at = self._context.now() + LOOK_S
 
@@ -113,14 +100,7 @@ class FileGrants:
         for job in said.grants:
             if (home := self._jobs.homes.get(job)) is not None and home.runner == runner and home.end is None:
                 self._note(job, runner, stalled=job in said.stalled)
-        return GrantsEnded(await asyncio.to_thread(self._ended, said.grants))
-
-    def _ended(self, asked: dict[JobId, str]) -> tuple[JobId, ...]:
-        try:
-            grants = self._grants()
-        except OSError:
-            return ()
-        return tuple(job for job, name in asked.items() if name not in grants or not os.path.exists(grants[name].lease))
+        return GrantsEnded(await self._servers.ended(said.grants))
 
     def _note(self, job: JobId, runner: NodeId | None, stalled: bool = False) -> None:
         if runner is None:

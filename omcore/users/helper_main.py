@@ -126,7 +126,9 @@ def _who(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
 def _pod(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
     """Fork the first process of a pod; its descriptor 1 reports to the engine directly."""
     config = task["pod"]
-    listener, pages, held, log, engine = descriptors
+    listener, pages, held, log, *view, engine = descriptors
+    if view:
+        config["home"]["view"] = f"/proc/self/fd/{view[0]}"
     shim_hears, we_say = os.pipe()
     we_hear, shim_says = os.pipe()
     pid = os.fork()

@@ -64,6 +64,8 @@ STEPS = {
     "files.arrivals:discard": _FREE,
     "files.arrivals:locate": Terms(),
     "files.missing:find_lacking": Terms(),
+    "jobs.runner.lock_gap:check_databases": _FREE,
+    "jobs.runner.lock_gap:deposit": _FREE,
     "files.scratch:measure": Terms(),
     "files.scratch:settle": Terms(_HOUR_S),
     "files.scratch:keep": Terms(_HOUR_S, charged=False),

@@ -252,8 +252,7 @@ class JobManager:
         for home in self.homes.values():
             home.close()
         if self.jobs.going_down:
-            with contextlib.suppress(OSError):
-                await asyncio.to_thread(self.home_files.server().stop)
+            await self.home_files.servers.stop()
         await self.jobs.image_cleanup.close()
         await self.jobs.fork_server.close()
         await asyncio.to_thread(self.jobs.pod_fork_server.close)

@@ -45,18 +45,22 @@ class ViewCaches:
     async def _sweep(self) -> None:
         homes = await asyncio.to_thread(_homes, self._root)
         for name in [name for name, home in homes.items() if home not in self._members]:
-            if name in {door.hex() for door in self._in_use()}:
+            if _door_of(name) in {door.hex() for door in self._in_use()}:
                 self._sweep_at = min(self._sweep_at, self._context.now() + 60.0)
             else:
-                self._noted = {door for door in self._noted if door.hex() != name}
+                self._noted = {door for door in self._noted if door.hex() != _door_of(name)}
                 await asyncio.to_thread(_remove, self._root, name)
+
+
+def _door_of(cache: str) -> str:
+    return cache.partition("-")[0]  # under a system engine, the user follows
 
 
 def _homes(root: Path) -> dict[str, str]:
     found = {}
     with contextlib.suppress(OSError):
         for cache in filter(Path.is_dir, root.iterdir()):
-            note = cache.with_name(cache.name + _HOME)
+            note = cache.with_name(_door_of(cache.name) + _HOME)
             if note.exists():
                 found[cache.name] = note.read_text(errors="replace")
             elif cache.stat().st_mtime < time.time() - SWEEP_S:  # else its first pod may be starting
@@ -67,4 +71,4 @@ def _homes(root: Path) -> dict[str, str]:
 def _remove(root: Path, name: str) -> None:
     shutil.rmtree(root / name, ignore_errors=True)
     with contextlib.suppress(OSError):
-        (root / f"{name}{_HOME}").unlink()
+        (root / f"{_door_of(name)}{_HOME}").unlink()

@@ -10,12 +10,12 @@ from collections import defaultdict
 
 from omcore.common.text import clean
 from omcore.errors import OmError
-from omcore.files.home_mount import view_of
 from omcore.files.home_use import held_by
 from omcore.files.service.control import NodeView
 from omcore.handoff.records import CopyState
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.forced_end import force_end
+from omcore.jobs.runner.home_view import view_for
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.protocol.messages import MOST_CLAIMS, PATH_CHARS, AskHomeUse, FilesAwaited, GrantsEnded, HomeUse
 from omcore.runtime.handlers import Handlers
@@ -58,7 +58,8 @@ class ViewWatch:
     def __init__(self, jobs: Jobs) -> None:
         self._jobs, self._context = jobs, jobs.context
         self._guests: dict[NodeId, dict[str, _Guest]] = defaultdict(dict)  # by home and grant
-        self._looking: set[NodeId] = set()
+        self._looking: set[tuple[NodeId, str]] = set()  # by home and view, since users can stop their own
+        self._waiting: dict[NodeId, dict[str, list[_Guest]]] = defaultdict(dict)  # likewise
         self._telling: set[NodeId] = set()
         self._told: set[NodeId] = set()  # homes that know of a wait
 
@@ -83,7 +84,7 @@ class ViewWatch:
         door = self._jobs.records.files(job).home
         if door is None or not door.grant:
             return None
-        view = view_of(self._context.paths, door, self._context.config.keep_files_bytes)
+        view = view_for(self._jobs, job, door)
         self._guests[home].setdefault(door.grant, _Guest(job, door, view))
         return door
 
@@ -92,24 +93,25 @@ class ViewWatch:
         return {guest.door.door for guests in self._guests.values() for guest in guests.values()}
 
     def tick(self) -> None:
-        """Look at the guests of each home, unless the last look is still under way."""
-        for home in self._guests.keys() - self._looking:
-            self._looking.add(home)
-            self._context.spawn(self._look(home))
+        """Look at the guests of each view, unless the last look is still under way."""
+        views = {(home, guest.view.socket) for home, guests in self._guests.items() for guest in guests.values()}
+        for home, view in views - self._looking:
+            self._looking.add((home, view))
+            self._context.spawn(self._look(home, view))
 
-    async def _look(self, home: NodeId) -> None:
+    async def _look(self, home: NodeId, view: str) -> None:
         try:
             guests = self._guests[home]
-            gone = [guests.pop(grant) for grant, guest in list(guests.items()) if self._copy_of(guest) is None]
-            found = await asyncio.to_thread(_ask, gone, [guest for guest in guests.values() if self._runs(guest)])
-            waiting = [guest for guest, standing in found.items() if self._heed(guest, standing)]
+            own = {grant: guest for grant, guest in guests.items() if guest.view.socket == view}
+            gone = [guests.pop(grant) for grant, guest in own.items() if self._copy_of(guest) is None]
+            found = await asyncio.to_thread(_ask, gone, [guest for guest in own.values() if self._runs(guest)])
+            self._waiting[home][view] = [guest for guest, standing in found.items() if self._heed(guest, standing)]
+            waiting = [guest for some in self._waiting[home].values() for guest in some]
             if (waiting or home in self._told) and home not in self._telling and not self._context.is_lost(home):
                 self._telling.add(home)
                 self._context.spawn(self._tell(home, waiting))
-            if not guests:
-                del self._guests[home]
         finally:
-            self._looking.discard(home)
+            self._looking.discard((home, view))
 
     def _copy_of(self, guest: _Guest) -> LocalCopy | None:
         """Return the copy that has this grant, or may yet use it."""

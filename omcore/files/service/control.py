@@ -11,7 +11,6 @@ import fcntl
 import json
 import os
 import select
-import signal
 import socket
 import subprocess
 from collections.abc import Iterable, Iterator, Sequence
@@ -19,8 +18,9 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.files.service import server_calls
+from omcore.files.service import owners, server_calls
 from omcore.files.service.process import LOG, SOCKET, ServerTask, ViewTask
+from omcore.files.service.server.grants import stored_grants, sync_directory
 from omcore.host.forking.client import standalone
 from omcore.host.linux import syscalls
 from omcore.shim import view_calls
@@ -43,12 +43,32 @@ class FileServer:
         """Create the file `lease`, and serve one copy of a job on `node` for as long as it exists."""
         lease.touch(0o600)
         try:
+            sync_directory(lease.parent)  # else a power cut could end the grant
+            if self.task.owner:
+                self._show(lease)
             door = self._ask(server_calls.Grant(job, epoch, node, str(lease), host, tuple(ports)))[0].door
         except OSError:
             lease.unlink(missing_ok=True)
             raise
         assert door is not None
         return door
+
+    def _show(self, lease: Path) -> None:
+        """Give a lease a second name where a user's server sees it, and remove those of leases that are gone."""
+        owners.make_directory(self.task.store)
+        for entry in os.scandir(self.task.store):
+            with contextlib.suppress(OSError):
+                if (info := entry.stat(follow_symlinks=False)).st_uid == os.geteuid() and info.st_nlink == 1:
+                    os.unlink(entry.path)
+        os.link(lease, Path(self.task.store, lease.name))
+
+    def grants(self) -> dict[str, server_calls.Grant]:
+        """Return the grants by name, whether the server runs or not."""
+        return stored_grants(self.task.store)
+
+    def take_connection(self, connection: socket.socket) -> None:
+        """Have the server treat a connection to a node like one that it has accepted."""
+        self._ask(server_calls.TakeConnection(), [connection.fileno()])
 
     def review(self) -> None:
         """End the grants whose leases are gone, and start a dead server again for the others, as after a reboot."""
@@ -60,19 +80,21 @@ class FileServer:
 
     def stop(self) -> None:
         """Have a running server put all changes on the disk and exit, so that a reboot loses no job."""
-        with contextlib.suppress(ConnectionError), _socket_in(self.task.place) as place:
-            with socket.socket(fileno=syscalls.connect_to(f"/proc/self/fd/{place}")) as caller:
-                pid = caller.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED)
-            with open(os.pidfd_open(pid), "rb", buffering=0) as process:
-                signal.pidfd_send_signal(process.fileno(), signal.SIGTERM)
-                poll = select.poll()
-                poll.register(process, select.POLLIN)
-                poll.poll(_ANSWER_S * 1000)
+        with (
+            contextlib.suppress(ConnectionError),
+            _socket_in(self.task.place) as place,
+            open(os.pidfd_open(_pid_behind(place)), "rb", buffering=0) as process,
+        ):
+            view_calls.exchange(place, server_calls.Stop(), _ANSWER_S, [])
+            poll = select.poll()
+            poll.register(process, select.POLLIN)
+            poll.poll(_ANSWER_S * 1000)
 
-    def deposit_locks(self, job: str, files: list[int]) -> None:
-        """Let a job's next copy take over the flock() and OFD locks of these open files, until it or home runs."""
-        for start in range(0, len(files), view_calls.MOST_DESCRIPTORS):
-            self._ask(server_calls.DepositLocks(job), files[start : start + view_calls.MOST_DESCRIPTORS])
+    def open_socket(self) -> int:
+        """Start the server if it is dead, and return a descriptor with which its owner can call it."""
+        self.review()
+        with _socket_in(self.task.place) as place:
+            return os.dup(place)
 
     def settle_locks(self, job: str) -> None:
         """Close what was deposited, because the job stays at home."""
@@ -83,10 +105,7 @@ class FileServer:
         self, call: server_calls.ServerCall, passed: Sequence[int] = ()
     ) -> tuple[server_calls.ServerReply, list[int]]:
         data, descriptors = _exchange_or_start(self.task, call, list(passed))
-        reply = msgspec.msgpack.decode(data, type=server_calls.ServerReply)
-        if reply.error:
-            raise OSError(reply.error, reply.text)
-        return reply, descriptors
+        return _reply_in(data), descriptors
 
 
 class NodeView:
@@ -123,15 +142,42 @@ class NodeView:
         """Return the view's round trips and sizes."""
         return self._ask(view_calls.Prefetch(()), _ANSWER_S).counts
 
+    def pid(self) -> int:
+        """Return the view's PID."""
+        with _socket_in(self.task.place) as place:
+            return _pid_behind(place)
+
     def _ask(self, call: ViewCall, within_s: float | None) -> Reply:
         with _socket_in(self.task.place) as place:
             return view_calls.ask(place, call, within_s)[0]
 
 
+def deposit_locks(server: int, job: str, files: list[int]) -> None:
+    """Let a job's next copy take over the flock() and OFD locks of these open files, until it or home runs.
+
+    `server` is from `FileServer.open_socket`.
+    """
+    for start in range(0, len(files), view_calls.MOST_DESCRIPTORS):
+        some = files[start : start + view_calls.MOST_DESCRIPTORS]
+        _reply_in(view_calls.exchange(server, server_calls.DepositLocks(job), _ANSWER_S, some)[0])
+
+
+def _reply_in(data: bytes) -> server_calls.ServerReply:
+    reply = msgspec.msgpack.decode(data, type=server_calls.ServerReply)
+    if reply.error:
+        raise OSError(reply.error, reply.text)
+    return reply
+
+
+def _pid_behind(place: int) -> int:
+    with socket.socket(fileno=syscalls.connect_to(f"/proc/self/fd/{place}")) as caller:
+        return caller.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED)
+
+
 @contextlib.contextmanager
 def _socket_in(place: str) -> Iterator[int]:
     try:
-        fd = os.open(os.path.join(place, SOCKET), os.O_PATH)
+        fd = os.open(os.path.join(place, SOCKET), os.O_PATH | os.O_NOFOLLOW)
     except FileNotFoundError:
         raise ConnectionRefusedError(errno.ECONNREFUSED, "the file service has ended") from None
     try:
@@ -147,8 +193,8 @@ def _exchange_or_start(task: ServerTask | ViewTask, call: object, passed: list[i
 
     with contextlib.suppress(ConnectionError):
         return exchange()
-    os.makedirs(task.place, 0o700, exist_ok=True)
-    with open(os.path.join(task.place, "starting"), "wb") as turn:
+    _make_directories(task)
+    with open(_beside(task, "starting"), "wb") as turn:
         fcntl.flock(turn, fcntl.LOCK_EX)
         with contextlib.suppress(ConnectionError):
             return exchange()
@@ -156,8 +202,23 @@ def _exchange_or_start(task: ServerTask | ViewTask, call: object, passed: list[i
         return exchange()
 
 
+def _make_directories(task: ServerTask | ViewTask) -> None:
+    if task.owner is None:
+        os.makedirs(task.place, 0o700, exist_ok=True)
+        return
+    owners.make_directory(task.place)
+    owners.make_directory(task.store if isinstance(task, ServerTask) else task.cache)
+    if isinstance(task, ViewTask):
+        owners.make_directory(task.engine_place, 0o755)
+
+
+def _beside(task: ServerTask | ViewTask, name: str) -> str:
+    """Return the path of a file that the engine writes.  It is never in a directory that another user can change."""
+    return f"{task.place}.{name}" if task.owner else os.path.join(task.place, name)
+
+
 def _start(task: ServerTask | ViewTask) -> None:
-    with open(os.path.join(task.place, LOG), "wb") as log:
+    with open(_beside(task, LOG), "wb") as log:
         pipe = subprocess.PIPE
         process = subprocess.Popen(WORKER, stdin=pipe, stdout=pipe, stderr=log, env={}, cwd="/", start_new_session=True)
     with process:  # it only forks the one that stays

@@ -20,16 +20,12 @@ CALLER_S = 5.0
 _CALL_BACK_S = 30.0
 
 
-def handover_address(door: bytes) -> str:
-    """Return the abstract socket on which a server takes connections for a door from its engine."""
-    return f"\0omview-door-{door.hex()}"
-
-
-def handed_over(engine: socket.socket) -> socket.socket:
+def _handed_over(engine: socket.socket) -> socket.socket:
     """Receive a socket's descriptor over the unix socket `engine`, then close `engine`.  Raises OSError."""
     with engine:
         engine.settimeout(_CALL_BACK_S)
-        if syscalls.peer_uid(engine.fileno()) != os.geteuid() or not (came := socket.recv_fds(engine, 1, 1)[1]):
+        is_engine = syscalls.peer_uid(engine.fileno()) in (0, os.geteuid())
+        if not is_engine or not (came := socket.recv_fds(engine, 1, 1)[1]):
             raise ConnectionError
     connection = socket.socket(fileno=came[0])
     connection.settimeout(CALLER_S)
@@ -44,7 +40,7 @@ def request_call_back(engine: str, door: bytes) -> socket.socket:
         sock.settimeout(CALLER_S)
         sock.connect(f"/proc/self/fd/{file}")
         sock.sendall(door)
-        return handed_over(sock)
+        return _handed_over(sock)
 
 
 def knock(connect: Callable[[], socket.socket], door: bytes, session: bytes, key: bytes) -> SealedConnection | None:

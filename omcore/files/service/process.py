@@ -15,6 +15,7 @@ import msgspec
 
 from omcore.host.linux import syscalls
 from omcore.shim import view_calls
+from omcore.types import Account
 
 SOCKET, LOG = "calls.sock", "log"
 
@@ -26,6 +27,7 @@ class ServerTask(msgspec.Struct, frozen=True, tag=True):
     store: str  # for its secret and its grants
     hide: tuple[str, ...]
     young_s: float = 60.0  # for so long after a change, each open() of a file asks home
+    owner: Account | None = None  # unless that is the engine's user; see `owners.py`
 
 
 class ViewTask(msgspec.Struct, frozen=True, tag=True):
@@ -36,6 +38,8 @@ class ViewTask(msgspec.Struct, frozen=True, tag=True):
     cache_bytes: int
     door: bytes
     most_files: int = 100_000  # beyond that, it forgets all that is not in use
+    owner: Account | None = None  # unless that is the engine's user; see `owners.py`
+    engine_place: str = ""  # with an owner: its working directory, which has the engine's socket
 
 
 def listen(place: str) -> socket.socket:
@@ -66,7 +70,7 @@ Handler = Callable[[socket.socket, bytes, list[int]], tuple[object, list[int]]]
 
 
 def take_calls(listener: socket.socket, handle: Handler) -> None:
-    """Answer each call of our own user in a thread.  The descriptors that `handle` returns are passed and closed."""
+    """Answer each call of our user or root in a thread.  Descriptors that `handle` returns are passed and closed."""
     while True:
         try:
             caller = listener.accept()[0]
@@ -78,7 +82,7 @@ def take_calls(listener: socket.socket, handle: Handler) -> None:
 
 def _answer(caller: socket.socket, handle: Handler) -> None:
     with caller, contextlib.suppress(OSError, msgspec.DecodeError), contextlib.ExitStack() as passed:
-        if syscalls.peer_uid(caller.fileno()) == os.geteuid():
+        if syscalls.peer_uid(caller.fileno()) in (0, os.geteuid()):
             reply, descriptors = handle(caller, *view_calls.receive(caller.fileno(), 5.0))
             for fd in descriptors:
                 passed.callback(os.close, fd)

@@ -41,7 +41,15 @@ class SettleLocks(msgspec.Struct, frozen=True, tag=True):
     job: str
 
 
-ServerCall = Grant | Fence | Review | DepositLocks | SettleLocks
+class TakeConnection(msgspec.Struct, frozen=True, tag=True):
+    """Passes a connection that the engine has made to a node.  The view at its other end proves its key as usual."""
+
+
+class Stop(msgspec.Struct, frozen=True, tag=True):
+    """Has the server put all changes on the disk and exit, as SIGTERM does."""
+
+
+ServerCall = Grant | Fence | Review | DepositLocks | SettleLocks | TakeConnection | Stop
 
 
 class ServerReply(msgspec.Struct, frozen=True):

@@ -157,8 +157,8 @@ class Destination:
             raise PodError("the job has no home")
         self._context.refuse_other_release(home, prepare.source)  # one of the three may have been updated just now
         account = self._jobs.events.arriving(home, prepare, terms)
-        if account is not None and (terms.home or terms.lazy):
-            raise Refused(f"{self._context.info.name} serves all users, and accepts neither --files home nor --lazy.")
+        if account is not None and terms.lazy:
+            raise Refused(f"{self._context.info.name} serves all users, and does not accept --lazy.")
         return account
 
     def _invited(self, session: bytes) -> bool:

@@ -18,7 +18,7 @@ from omcore.files.service.control import NodeView
 from omcore.host.linux.proc import tree
 from omcore.jobs.context import JobContext
 from omcore.shim.view_calls import Standing
-from omcore.types import JobId
+from omcore.types import HomeDoor, JobId
 
 T = TypeVar("T")
 
@@ -26,6 +26,11 @@ PREFETCH_S = 4.0
 """How long a move waits for the job's files.  The rest keeps arriving while it goes on."""
 _KILLED_S = 2.0  # how long the end of a job waits for home after SIGKILL
 _DYING_MS, _LOOK_S = 2000, 0.02
+
+
+def view_for(jobs: JobContext, job: JobId, door: HomeDoor) -> NodeView:
+    """Return the view that a job's owner has of the home behind a door."""
+    return view_of(jobs.context.paths, door, jobs.context.config.keep_files_bytes, jobs.records.owner(job))
 
 
 class HomeView:
@@ -39,7 +44,7 @@ class HomeView:
         """Return None if the job uses no view."""
         if (door := jobs.records.files(job).home) is None or not door.grant:
             return None
-        return cls(view_of(jobs.context.paths, door, jobs.context.config.keep_files_bytes), door.grant)
+        return cls(view_for(jobs, job, door), door.grant)
 
     async def barrier(self) -> Standing:
         """Wait, for as long as home is away, until the job's changes are at home and home's show here."""

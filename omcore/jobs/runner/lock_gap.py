@@ -11,20 +11,19 @@ import fcntl
 import os
 import stat
 from collections.abc import Iterator
-from pathlib import Path
 
 from omcore.capture import processes
 from omcore.capture.compare.databases import LOCKED_BYTES
 from omcore.capture.kinds.descriptors import home_locks
 from omcore.capture.kinds.memory import record_locks
 from omcore.errors import TRANSIENT, CheckpointFailed
-from omcore.files.service.control import FileServer
+from omcore.files.service.control import deposit_locks
 from omcore.host.linux import proc, procfs
 
 _OF_THE_NODE = ("/dev/", "/run/", "/proc/", "/sys/", "/memfd:")
 
 
-def check_databases(images: Path) -> None:
+def check_databases(images: str) -> None:
     """Raise `CheckpointFailed` if the dumped job has locked an SQLite database: another writer would undo its work."""
     directory = os.open(images, os.O_RDONLY | os.O_DIRECTORY)
     try:
@@ -39,8 +38,9 @@ def check_databases(images: Path) -> None:
         raise CheckpointFailed(text, hint, code=TRANSIENT)
 
 
-def deposit(server: FileServer, job: str, root: int) -> None:
-    """Have the server keep a frozen job's locks for its copy.  Blocks; raises CheckpointFailed, OSError."""
+def deposit(frozen: tuple[str, int], server: int) -> None:
+    """Have the server keep the locks of a job with this first process.  Blocks; raises CheckpointFailed, OSError."""
+    job, root = frozen
     with contextlib.ExitStack() as opened:
         files = []
         for pid, fd, link, words in _locks(root):
@@ -55,7 +55,7 @@ def deposit(server: FileServer, job: str, root: int) -> None:
                 shared = record_locks.packed(fcntl.F_RDLCK, *record_locks.range_of(*words[-2:]))
                 fcntl.fcntl(ours, fcntl.F_OFD_SETLK, shared)
                 files.append(ours)
-        server.deposit_locks(job, files)
+        deposit_locks(server, job, files)
 
 
 def _locks(root: int) -> Iterator[tuple[int, int, str, list[str]]]:

@@ -8,14 +8,18 @@ import os
 from pathlib import Path
 
 from omcore.errors import PodError
-from omcore.files.home_mount import CALLS, view_of
+from omcore.files.home_mount import CALLS, cache_share, users_calls
+from omcore.files.service.control import NodeView
 from omcore.handoff.records import Epoch
 from omcore.jobs.context import JobContext
+from omcore.jobs.runner.home_view import view_for
 from omcore.jobs.runner.spool_place import spool_place
 from omcore.pods.control import limits
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import PodSpec, TapSpec
-from omcore.types import Account, JobId, NodeId
+from omcore.types import Account, HomeDoor, JobId, NodeId
+
+_VIEWS = JobId("views")  # they count like one more pod of their user
 
 
 class PodOptions:
@@ -32,6 +36,7 @@ class PodOptions:
         """Return the specification for the pod of this epoch; raises `PodError`."""
         records = self._jobs.records
         files, account = records.files(self._id), records.owner(self._id)
+        calls = users_calls(self._context.paths) if self._jobs.permissions.system else self._context.paths.runtime
         return PodSpec(
             job=self._id,
             directory=records.directory(self._id, epoch),
@@ -42,10 +47,8 @@ class PodOptions:
             store=self._jobs.store_of(account),
             files=files.places,
             home=files.home,
-            view=view_of(self._context.paths, files.home, self._context.config.keep_files_bytes)
-            if files.home
-            else None,
-            call_back=(str(self._context.paths.runtime / CALLS), home is not None and self._jobs.ways.to(home).closed),
+            view=await self._view(files.home) if files.home else None,
+            call_back=(str(calls / CALLS), home is not None and self._jobs.ways.to(home).closed),
             apart=files.apart,
             account=account,
             helper=self._jobs.permissions.helper,
@@ -54,13 +57,27 @@ class PodOptions:
             spool=spool_place() if self.detached or records.about(self._id).detached else "",
         )
 
+    async def _view(self, door: HomeDoor) -> NodeView:
+        view = view_for(self._jobs, self._id, door)
+        if view.task.owner is None:
+            return view
+        try:
+            return await asyncio.to_thread(cache_share, view, self._context.config.user_share)
+        except OSError as error:
+            raise PodError(f"home's files cannot be cached: {error.strerror}", "Run there: omview doctor") from error
+
     async def confine(self, epoch: Epoch, home: NodeId | None, shim: int) -> None:
         """Put the empty pod of a guest into the cgroups that limit its tasks, memory and CPU; raises PodError."""
         config, user = self._context.config, self.user()
+        door = self._jobs.records.files(self._id).home
+        view = view_for(self._jobs, self._id, door) if door else None
 
         def enter() -> None:
             if user is not None:
                 limits.share_cores(self._id, epoch, user, shim)
+                if view is not None:
+                    with contextlib.suppress(OSError):  # its death is the watch's business
+                        limits.share_cores(_VIEWS, Epoch(0, 0), user, view.pid())
             limits.confine(self._id, epoch, config.guest_tasks, config.guest_memory, user, shim)
 
         if home != self._context.me and (user is not None or config.guest_tasks or config.guest_memory):

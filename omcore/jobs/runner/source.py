@@ -17,6 +17,7 @@ from omcore.capture.temp_files.files import RUN
 from omcore.common import faults
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, OmError, TransportError
 from omcore.files.home_mount import file_server
+from omcore.files.service.control import FileServer
 from omcore.handoff import inputs, outputs
 from omcore.handoff.records import CopyState, Epoch
 from omcore.host.linux import freezer
@@ -299,21 +300,26 @@ class Source:
     async def _bridge_locks(self, images: Path, move: Epoch, from_home: bool) -> None:
         if not _has_entries(images / "filelocks.img"):
             return
-        check_databases(images)
+        owner = self._jobs.permissions.as_user(self._jobs.records.owner(self._copy.id))
+        await owner.do(check_databases, str(images))
         pod, at_home = self._copy.pod, self._copy.home() == self._context.me
         if from_home and at_home and pod and not self._copy.part and self._copy.freezes(move):
-            server = file_server(self._context.paths, self._jobs.masks())
-            self._depositing = asyncio.create_task(asyncio.to_thread(deposit, server, self._copy.id, pod.root_pid))
+            server, frozen = self._server(), (self._copy.id, pod.root_pid)
+            self._depositing = asyncio.create_task(
+                asyncio.to_thread(lambda: owner.call(deposit, frozen, server.open_socket()))
+            )
             await asyncio.shield(self._depositing)
+
+    def _server(self) -> FileServer:
+        return file_server(self._context.paths, self._jobs.masks(), self._jobs.records.owner(self._copy.id))
 
     async def take_locks_back(self) -> None:
         """Have the file server drop what it has kept for a move from home that is rolled back."""
         if depositing := self._depositing:
             await asyncio.wait({depositing})
         if depositing or (self.dumping is None and self._copy.home() == self._context.me):  # or an earlier engine's
-            server = file_server(self._context.paths, self._jobs.masks())
             with contextlib.suppress(OSError):  # it also drops them with the job's last grant
-                await asyncio.to_thread(server.settle_locks, self._copy.id)
+                await asyncio.to_thread(self._server().settle_locks, self._copy.id)
         self._depositing = None
 
     async def _look_again(self, move: Epoch) -> None:

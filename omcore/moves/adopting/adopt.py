@@ -39,7 +39,6 @@ from omcore.host.linux.proc import TICKS_PER_S
 from omcore.host.linux.user_name import user_name
 from omcore.jobs.guests import refuse_job
 from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.ownership import check_policy
 from omcore.jobs.registry import Jobs
 from omcore.jobs.start import shown_command
 from omcore.jobs.store import Meta, new_job_id
@@ -226,7 +225,6 @@ class Adoptions:
             raise NotMovable(f"{name} cannot be adopted: {fatal.text}.", fatal.hint, code=fatal.error_code)
 
         async def adopt_checked(look: Look, ancestor: int) -> tuple[HomeJob, MoveResult]:
-            check_policy(self._jobs, files or "check")
             if dest != self._context.me:
                 await self._check_destination(look, dest, files or "check", bool(unasked))
             try:

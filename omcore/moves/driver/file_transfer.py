@@ -22,7 +22,7 @@ from omcore.files.arrivals import IncomingFiles, Parcel, StoreSpec
 from omcore.files.checksums import sum_files
 from omcore.files.home_mount import check_door
 from omcore.files.parcel import MAX_BYTES, check_parcel, parcel_bytes, parcel_digest
-from omcore.jobs.ownership import account_for, check_policy
+from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import PodFiles
 from omcore.moves.driver.preflight import Preflight
@@ -105,7 +105,6 @@ class FileTransfer:
 
     def _offer(self, _: NodeId, offer: OfferHome) -> None:
         """Store the address and key of a home's file server until the move that uses it arrives."""
-        check_policy(self._jobs, "home")
         check_door(offer.door)
         if len(offer.token) != 16:
             raise RemoteProtocolError("invalid endpoint for home's files")

@@ -12,13 +12,12 @@ from omcore.common import build
 from omcore.common.file_server import bounded, deferred
 from omcore.config import move_ports
 from omcore.errors import Refused
-from omcore.files.home_mount import LEASE, file_server
+from omcore.files.home_mount import LEASE
 from omcore.files.missing import find_lacking
-from omcore.files.service.control import FileServer
-from omcore.files.service.server.grants import stored_grants
 from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.ownership import check_policy
+from omcore.jobs.ownership import check_leaves
 from omcore.jobs.registry import Jobs
+from omcore.moves.driver.file_servers import FileServers
 from omcore.preflight.needs import Needs
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Examined, Nothing, OfferHome
@@ -38,11 +37,8 @@ class HomeFiles:
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
         self._context = jobs.context
+        self.servers = FileServers(jobs)
         self._serving = False
-
-    def server(self) -> FileServer:
-        """Return this home's file server."""
-        return file_server(self._context.paths, self._jobs.masks())
 
     async def keep_serving(self) -> None:
         """Start the server again while a job has a grant: its view waits for that after a crash or a reboot."""
@@ -50,16 +46,20 @@ class HomeFiles:
             return
         self._serving = True
         try:
-            while await asyncio.to_thread(self._revive):  # noqa: ASYNC110  # its death makes no event
+            while await self._revive():  # noqa: ASYNC110  # its death makes no event
                 await asyncio.sleep(_REVIVE_S)
         finally:
             self._serving = False
 
-    def _revive(self) -> bool:
-        with contextlib.suppress(OSError):
-            if self._jobs.going_down or not stored_grants((server := self.server()).task.store):
-                return False
-            server.review()
+    async def _revive(self) -> bool:
+        try:
+            users = {grant.user for grant in (await self.servers.grants()).values()}
+        except OSError:
+            return True
+        if self._jobs.going_down or not users:
+            return False
+        for user in users:
+            self.servers.review_soon(user)
         return True
 
     @property
@@ -78,7 +78,6 @@ class HomeFiles:
     def policy(self, home: HomeJob, dest: NodeId, files: Files | None) -> Files:
         """Return a move's `--files` policy; raises `Refused` if a job that mounts home's files would switch away."""
         wanted = files or home.meta.files
-        check_policy(self._jobs, wanted)
         if dest == self._context.me:
             return "check" if wanted == "home" or self.rooted(home) else wanted
         if self.rooted(home):
@@ -120,8 +119,10 @@ class HomeFiles:
     async def _grant(self, home: HomeJob, node: NodeId, lease: Path) -> HomeDoor:
         host, ports = self._context.cluster.host_towards(node), move_ports(self._context.config)
         build.check_files()
+        check_leaves(self._jobs, home, node, lazy=False)
+        server = self.servers.of_job(home.id)
         try:
-            return await asyncio.to_thread(self.server().grant, home.id, home.epoch, node, lease, host, ports)
+            return await asyncio.to_thread(server.grant, home.id, home.epoch, node, lease, host, ports)
         except OSError as error:
             raise Refused(f"Home's files cannot be served: {error.strerror}.", "Run there: omview doctor") from error
 

@@ -19,7 +19,7 @@ from omcore.host.linux import freezer
 from omcore.host.private_criu import note_wanted
 from omcore.host.processor.history import new_history
 from omcore.jobs.network_options import checked_tcp
-from omcore.jobs.ownership import account_for, check_policy
+from omcore.jobs.ownership import account_for
 from omcore.jobs.processors import kinds
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.ahead import has_room
@@ -316,7 +316,6 @@ class Preflight:
         machine = await self._jobs.machine()
         try:
             account = account_for(self._jobs, sender, Actor(needs.uid, needs.user))
-            check_policy(self._jobs, question.files)
         except Refused as no:
             check = Check.refusal("user_refused", no.text.rstrip("."), no.hint)
             return NeedsChecked((check,), self._jobs.room(), ())

@@ -8,12 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import socket
 
 from omcore.errors import OmError, Refused
-from omcore.files.home_mount import CALLS, pass_to_file_server
+from omcore.files.home_mount import CALLS, pass_to_door, users_calls
+from omcore.files.service import owners
+from omcore.files.service.control import FileServer
+from omcore.host.linux import syscalls
 from omcore.jobs.home_networks import check_takes_part
 from omcore.jobs.registry import Jobs
+from omcore.moves.driver.file_servers import FileServers
 from omcore.pods.control.spawn import short_name
 from omcore.pods.home_network import orders
 from omcore.protocol.messages import CallForDoor, Nothing
@@ -35,10 +40,11 @@ class ReverseConnections:
     async def _call(self, sender: NodeId, question: CallForDoor) -> Nothing:
         home = self._jobs.home_of(question.job)
         check_takes_part(home, sender)
+        server = FileServers(self._jobs).of_job(home.id)
         try:
             with await self._jobs.ways.to(sender).call(question.address, question.token) as connection:
                 if question.files:
-                    pass_to_file_server(question.files, connection)
+                    await self._pass_on(server, question, connection)
                 else:
                     await self._jobs.relays.tell(home.meta.uid, orders.Greet(), [connection.fileno()])
         except OSError as error:
@@ -47,6 +53,12 @@ class ReverseConnections:
             raise Refused(text, cluster.opening(sender)) from error
         return Nothing()
 
+    async def _pass_on(self, server: FileServer, question: CallForDoor, connection: socket.socket) -> None:
+        if any(grant.job == question.job for grant in (await asyncio.to_thread(server.grants)).values()):
+            await asyncio.to_thread(server.take_connection, connection)
+        elif not self._jobs.permissions.system:
+            pass_to_door(question.files, connection)
+
     def listen(self) -> None:
         """Start accepting connection requests from mounts of homes' files."""
         if not self._listening:
@@ -54,21 +66,27 @@ class ReverseConnections:
             self._context.spawn(self._listen())
 
     async def _listen(self) -> None:
-        with short_name(self._context.paths.runtime) as place:
+        paths, system = self._context.paths, self._jobs.permissions.system
+        if system:
+            owners.make_directory(str(users_calls(paths)), 0o755)
+        with short_name(users_calls(paths) if system else paths.runtime) as place:
             server = await asyncio.start_unix_server(self._serve_mount, f"{place}/{CALLS}")
+            os.chmod(f"{place}/{CALLS}", 0o666 if system else 0o600)
             with contextlib.closing(server):
                 await asyncio.Event().wait()
 
     async def _serve_mount(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Read an endpoint's name from a mount and reply with a connection to it.  The mount retries on failure."""
         with contextlib.closing(writer), contextlib.suppress(OmError, OSError, EOFError):
-            connection = await self._called(await reader.readexactly(16))
+            user = syscalls.peer_uid(writer.get_extra_info("socket").fileno())
+            connection = await self._called(await reader.readexactly(16), user)
             with connection, writer.get_extra_info("socket").dup() as mount:
                 socket.send_fds(mount, [b"!"], [connection.fileno()])
 
-    async def _called(self, name: bytes) -> socket.socket:
+    async def _called(self, name: bytes, user: int) -> socket.socket:
         for job, copy in self._jobs.copies.items():
             endpoint, home = self._jobs.records.files(job).home, copy.home() or copy.pods.starter
-            if endpoint is not None and endpoint.door == name and home is not None:
+            owner = self._jobs.records.owner(job)
+            if endpoint and endpoint.door == name and home and user == (owner.uid if owner else os.geteuid()):
                 return await self._jobs.ways.to(home).called(job, name)
         raise Refused("No job here uses that endpoint.")

@@ -232,11 +232,13 @@ def _become_user(spec: PodSpec, config: dict[str, Any], sockets: tuple[int, int]
     """Have the helper fork a shim as the job's owner, who then need not be able to read the interpreter."""
     assert spec.account is not None
     assert spec.helper is not None
-    held = os.open(spec.directory / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        sock = spec.helper.begin(spec.account, "pod", [*sockets, held, log], pod=config)
-    finally:
-        os.close(held)  # the shim shares this open file description, so its lock survives
+    with contextlib.ExitStack() as opened:  # the shim shares the open file description, so its lock survives
+        opened.callback(os.close, held := os.open(spec.directory / LOCK, os.O_RDWR | os.O_CREAT, 0o600))
+        passed = [*sockets, held, log]
+        if config["home"]:  # no user can walk to the view's socket
+            opened.callback(os.close, view := os.open(config["home"]["view"], os.O_PATH | os.O_NOFOLLOW))
+            passed.append(view)
+        sock = spec.helper.begin(spec.account, "pod", passed, pod=config)
     with sock:
         sock.settimeout(CREATE_S)
         said = b""

@@ -163,7 +163,6 @@ async def files_go_along_with_a_users_job() -> None:
         os.mkdir("/srv/only-on-ash/cover")
         await until(lambda: not os.listdir("/srv/only-on-ash"))
         await refused(ana.migrate(job, "birch"), "/srv/only-on-ash/tools/cat is not on birch")
-        await refused(ana.migrate(job, "birch", files="home"), "opens their files to no other node")
         await refused(ana.migrate(job, "birch", lazy=True), "CRIU never works as root on a user's image")
         assert (await ana.migrate(job, "birch", files="ship")).ok
         await echoed(b"two\n")

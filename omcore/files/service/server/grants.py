@@ -14,7 +14,7 @@ import msgspec
 from omcore.common import stored
 from omcore.files.service.server_calls import Grant
 
-_MOST_FENCES, _MOST_CLOSED = 10_000, 2000
+_MOST_FENCES, _MOST_CLOSED, _MOST_BYTES = 10_000, 2000, 32 << 20
 _RECORD = "server.json"
 
 
@@ -31,14 +31,16 @@ class Record(msgspec.Struct):
 def stored_grants(store: str) -> dict[str, Grant]:
     """Return a server's grants by name, whether it runs or not; raises OSError."""
     try:
-        return stored.decode(Path(store, _RECORD).read_bytes(), Record).grants
+        with open(os.open(Path(store, _RECORD), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
+            return stored.decode(file.read(_MOST_BYTES) or b"", Record).grants
     except FileNotFoundError:
         return {}
     except stored.Unreadable as error:
         raise OSError(errno.EIO, error.text) from error
 
 
-def _sync(directory: Path) -> None:
+def sync_directory(directory: Path) -> None:
+    """Put the names in a directory on the disk; raises OSError."""
     fd = os.open(directory, os.O_RDONLY)
     try:
         os.fsync(fd)
@@ -49,8 +51,10 @@ def _sync(directory: Path) -> None:
 class Grants:
     """The grants, and the doors that follow from them.  Readers need no lock, since tables are replaced whole."""
 
-    def __init__(self, store: str) -> None:
+    def __init__(self, store: str, linked: bool = False) -> None:
+        """`linked`: the leases are out of reach, and each has a second name in `store`."""
         os.makedirs(store, 0o700, exist_ok=True)
+        self._linked = linked
         self._path, self._lock = Path(store, _RECORD), threading.RLock()
         self.record = stored.read(self._path, Record) or Record(secrets.token_bytes(32))
         self.doors: dict[str, bytes] = {}  # by grant
@@ -59,8 +63,8 @@ class Grants:
     def save(self) -> None:
         """Write the record; raises OSError."""
         with self._lock:
-            stored.replace_file(self._path, stored.encode(self.record), sync=True)
-            _sync(self._path.parent)
+            stored.replace_file(self._path, stored.encode(self.record), sync=True, mode=0o640)
+            sync_directory(self._path.parent)
 
     def close(self, sessions: dict[str, int]) -> None:
         """Record an orderly end; raises OSError.  A view that is away may ask about an earlier one, too."""
@@ -86,7 +90,6 @@ class Grants:
 
     def add(self, grant: Grant) -> tuple[str, bytes, bytes]:
         """Record a grant, and return its name, door and key; raises OSError."""
-        _sync(Path(grant.lease).parent)  # else a power cut could end the grant
         with self._lock:
             if grant.epoch <= self.record.fences.get(grant.job, (-1, 0)):
                 raise OSError(errno.EKEYREVOKED, "that copy of the job was given up")
@@ -105,9 +108,17 @@ class Grants:
             self._keep({name: one for name, one in grants if one.job != job or one.epoch > epoch})
             self.save()
 
+    def _is_leased(self, grant: Grant) -> bool:
+        if not self._linked:
+            return os.path.exists(grant.lease)
+        try:
+            return self._path.with_name(Path(grant.lease).name).stat().st_nlink > 1
+        except OSError:
+            return False
+
     def review(self) -> bool:
         """End the grants whose leases are gone, and return whether there were any."""
-        gone = {name for name, grant in self.record.grants.items() if not os.path.exists(grant.lease)}
+        gone = {name for name, grant in self.record.grants.items() if not self._is_leased(grant)}
         if gone:
             with self._lock:
                 self._keep({name: grant for name, grant in self.record.grants.items() if name not in gone})

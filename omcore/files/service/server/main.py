@@ -41,28 +41,27 @@ class Server:
         syscalls.set_undumpable()  # it holds the keys of the channels
         syscalls.set_name(b"omview-files")
         self._task, self._calls = task, process.listen(task.place)
-        self._grants, self._escrow = Grants(task.store), Escrow()
+        self._grants, self._escrow = Grants(task.store, linked=task.owner is not None), Escrow()
         self._hidden, self._mounts = Hidden((*task.hide, task.place, task.store)), MountTable()
         self._watches, self._callers = watch_budget(), threading.BoundedSemaphore(CALLERS)
         self._lanes: dict[int, Lane] = {}
         self._peers: dict[bytes, Peer] = {}  # by door
-        self._listeners: dict[str | bytes, socket.socket] = {}  # by home's address, or by door
+        self._listeners: dict[str, socket.socket] = {}  # by home's address
+        self._stop = threading.Event()
         self._lock, self._called, self._stopping = threading.RLock(), time.monotonic(), False
         if self._grants.review():
             with contextlib.suppress(OSError):
                 self._grants.save()
-        for name, grant in self._grants.record.grants.items():
-            self._listen_for(self._grants.doors[name])
+        for grant in self._grants.record.grants.values():
             with contextlib.suppress(OSError):  # home may have another address now, and can still call back
                 self._listen_at(grant.host, grant.ports)
 
     def run(self) -> None:
         """Serve until no grant is left, or until SIGTERM."""
-        stop = threading.Event()
-        signal.signal(signal.SIGTERM, lambda *_: in_thread(stop.set))
+        signal.signal(signal.SIGTERM, lambda *_: in_thread(self._stop.set))
         in_thread(process.take_calls, self._calls, self._called_by_engine)
         process.say_ready()
-        while not stop.wait(1.0):
+        while not self._stop.wait(1.0):
             self._mounts.refresh()
             with contextlib.suppress(OSError):
                 self._hidden.refresh()
@@ -93,31 +92,28 @@ class Server:
             if host not in self._listeners:
                 listener = listen_first(host, [*([known[host]] if host in known else []), *ports], CALLERS)
                 self._listeners[host], known[host] = listener, listener.getsockname()[1]
-                in_thread(self._accept, listener, False)
+                in_thread(self._accept, listener)
             return known[host]
 
-    def _listen_for(self, door: bytes) -> None:
-        with self._lock:
-            if door not in self._listeners:
-                self._listeners[door] = socket.create_server(doors.handover_address(door), family=socket.AF_UNIX)
-                in_thread(self._accept, self._listeners[door], True)
-
-    def _accept(self, listener: socket.socket, handed: bool) -> None:
+    def _accept(self, listener: socket.socket) -> None:
         while True:
             try:
                 caller = listener.accept()[0]
             except OSError:
                 time.sleep(0.2)
                 continue
-            if self._callers.acquire(blocking=False):
-                in_thread(self._greet, caller, handed)
-            else:
-                caller.close()
+            self._take(caller)
 
-    def _greet(self, caller: socket.socket, handed: bool) -> None:
+    def _take(self, caller: socket.socket) -> None:
+        if self._callers.acquire(blocking=False):
+            in_thread(self._greet, caller)
+        else:
+            caller.close()
+
+    def _greet(self, caller: socket.socket) -> None:
         """Authenticate a view, and only then attach it to its session.  A node has one view, so a new one ends it."""
         try:
-            caller = doors.handed_over(caller) if handed else caller
+            caller.settimeout(doors.CALLER_S)
             door, name, line = doors.greet(caller, self._grants.key_of)
             with self._lock:
                 if self._stopping or self._grants.key_of(door) is None:
@@ -241,7 +237,6 @@ class Server:
                 self._hidden.refresh()
                 port = self._listen_at(call.host, call.ports)
                 grant, door, key = self._grants.add(call)
-                self._listen_for(door)
                 return ServerReply(door=HomeDoor(call.host, port, door, key, grant)), []
             case server_calls.Fence():
                 try:
@@ -259,4 +254,9 @@ class Server:
                     self._escrow.add(call.job, fd)
             case server_calls.SettleLocks():
                 self._escrow.settle(call.job)
+            case server_calls.TakeConnection():
+                for fd in passed:
+                    self._take(socket.socket(fileno=fd))
+            case server_calls.Stop():
+                self._stop.set()
         return ServerReply(), []

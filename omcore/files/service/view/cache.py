@@ -34,7 +34,8 @@ class Cache:
 
     def __init__(self, directory: str, limit: int) -> None:
         os.makedirs(directory, 0o700, exist_ok=True)
-        os.chmod(directory, 0o700)
+        if os.stat(directory).st_uid == os.geteuid():  # else root's engine keeps it private
+            os.chmod(directory, 0o700)
         self.directory, self.limit = directory, limit
         self.used = self._count = 0
         self._versions: OrderedDict[str, Version] = OrderedDict()

@@ -45,8 +45,8 @@ _decode = msgspec.msgpack.Decoder(view_calls.ViewCall).decode
 class View:
     """A node's view of one home."""
 
-    def __init__(self, task: ViewTask) -> None:
-        self._mounter = mounter.Mounter()
+    def __init__(self, task: ViewTask, mounts: mounter.Mounter) -> None:
+        self._mounter = mounts
         syscalls.set_undumpable()  # it holds the key of the channel
         syscalls.set_name(b"omview-view")
         self._task, self._calls = task, process.listen(task.place)
@@ -80,7 +80,7 @@ class View:
     def _tick(self) -> None:
         self._loop.later(_TICK_S, self._tick)
         now, guests = time.monotonic(), self._guests.by_grant
-        removed = not os.path.exists(self._task.place)
+        removed = not os.path.exists(os.path.join(self._task.place, process.SOCKET))
         for guest in list(guests.values()):
             patience = _REMEMBER_TROUBLE_S if guest.lost or guest.late_error else _IDLE_S
             owed = any(asked.guest is guest for asked in self._link.asked.values())

@@ -2,6 +2,10 @@
 
 A process that waits for a FUSE mount of its own cannot even be killed, so the view never touches them.  It also stays
 in the node's user namespace, from where it may look at the threads of all pods.
+
+Linux mounts only a /dev/fuse that was opened in the mount's user namespace.  So for a user of root's engine, this
+process enters the namespace while it still opens files as root, and lays in a stock.  Nobody can trace it or the view,
+so the user gets mounts, but never the device.
 """
 
 from __future__ import annotations
@@ -13,26 +17,30 @@ import socket
 
 import msgspec
 
+from omcore.common.credentials import become, become_but_for_files
 from omcore.common.writing import write_setting
 from omcore.files.service.process import in_thread
 from omcore.files.service.wire import BLOCK
 from omcore.forwarding import fuse
 from omcore.host.linux import syscalls
 from omcore.shim import view_calls
+from omcore.types import Account
 
 MOUNT, COPY, SYNC, SHRINK, TOUCH = range(5)
 _STAGE = "/tmp"
+_STOCK = 400  # more than the mounts of a view
+_devices: list[int] = []
 
 
 class Mounter:
-    """The view's end.  Create it before any thread."""
+    """The view's end.  Create it before any thread, and before becoming `owner`."""
 
-    def __init__(self) -> None:
+    def __init__(self, owner: Account | None = None) -> None:
         self._orders, theirs = syscalls.socketpair()
         if os.fork() == 0:
             try:
                 os.close(self._orders)
-                _serve(theirs)
+                _serve(theirs, owner)
             finally:
                 os._exit(0)
         os.close(theirs)
@@ -50,16 +58,27 @@ class Mounter:
         return descriptors
 
 
-def _serve(orders: int) -> None:
+def _serve(orders: int, owner: Account | None) -> None:
     os.dup2(os.open("/dev/null", os.O_WRONLY), 1)
     syscalls.set_name(b"omview-mounts")
     refusal, points = 0, list[str]()
     try:
-        _enter()
+        _enter() if owner is None else _enter_as(owner)
     except OSError as error:
         refusal = error.errno or errno.EPERM
     while came := syscalls.receive_fds(orders, 1):
         in_thread(_answer, came[0], points, refusal)
+
+
+def _enter_as(owner: Account) -> None:
+    become_but_for_files(owner.uid, owner.gid, list(owner.groups))
+    try:
+        syscalls.set_undumpable()
+        _enter()
+        _devices.extend(fuse.open_device() for _ in range(_STOCK))
+    finally:
+        become(owner.uid, owner.gid, None)
+        syscalls.set_undumpable()
 
 
 def _enter() -> None:
@@ -87,7 +106,7 @@ def _answer(caller: int, points: list[str], refusal: int) -> None:
 
 def _perform(what: int, path: str, points: list[str]) -> list[int]:
     if what == MOUNT:
-        device = fuse.mount("omview-home", path, BLOCK)
+        device = fuse.mount("omview-home", path, BLOCK, _devices.pop() if _devices else None)
         points.append(path)
         return [device]
     if what == COPY:
