@@ -27,6 +27,8 @@ OTHERS, ONLY_OTHERS = 0x100, 0x200
 """Added at home to a signal that is also, or only, for the job's process groups other than its root's."""
 STOPPED_LIKE_PART = "M"
 """The state letter of a deputy that has stopped itself because its part had stopped."""
+OUTLIVED_S = 300.0
+"""A job that still runs this long after INT, HUP or QUIT from `omview kill` has not taken that as an order to end."""
 STOPPED_ALONE = "A"
 """In place of the state letter "T": a deputy is stopped, and its process group is not."""
 PARENT_SIGNALS = 64

@@ -49,6 +49,7 @@ class EngineConnection:
         self.family: tuple[object, ...] = (False, 0, b"", "", None, None)
         self._told_family: tuple[object, ...] = self.family
         self.awaited = self._told_awaited = ""
+        self.shut_down = False  # as in `Job`
         self.unprotected = self._told_unprotected = ""
 
     def read(self) -> bytes:
@@ -117,9 +118,8 @@ class EngineConnection:
                 if status is not None and not self._told_end and self._all_told(relay):
                     status = status or int(relay.channels.failed)
                     totals = {s.name: s.made for s in relay.streams.values()}
-                    self._waiting += frames.frame(
-                        frames.K_ENDED, frames.pack({"status": status, "totals": totals, "lost": lost, "task": task})
-                    )
+                    end = {"status": status, "totals": totals, "lost": lost, "task": task, "shut_down": self.shut_down}
+                    self._waiting += frames.frame(frames.K_ENDED, frames.pack(end))
                     self._told_end = True
                     continue
                 if not self._waiting:

@@ -174,6 +174,9 @@ class Loop:
         if not self._ends_at:
             self._ends_at = now + _ENDS_S
             if self._job.phase == "running":
+                self._job.shut_down = True
+                self._pod.series.close()
+                self._job.leftovers.tell_all(_TERM)
                 self._job.leftovers.signalled(_TERM)
                 os.kill(-1, _TERM)
         return max(0, int((self._ends_at - now) * 1000)) if self._job.phase == "running" else 0
@@ -267,7 +270,7 @@ class Loop:
                 self._engine.tell_bugs()
                 self._engine.link.tell_history(job.tracer.history)
                 self._engine.link.family = (*job.family.report(job.leftovers.killed), job.leftovers.root_end(job.relay))
-                self._engine.link.awaited = job.leftovers.awaited
+                self._engine.link.awaited, self._engine.link.shut_down = job.leftovers.awaited, job.shut_down
                 self._engine.link.unprotected = job.tracer.recorder.unprotected if job.tracer.recorder else ""
                 quiet = job.phase in ("restored", "restoring") or series.is_open
                 self._blocked = self._engine.link.send(

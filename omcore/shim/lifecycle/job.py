@@ -38,6 +38,7 @@ class Job:
         self.status: int | None = None
         self.last_status: int | None = None  # of a worker whose server still delivers, or of a job that has lost memory
         self.killed = False  # by its user
+        self.shut_down = False  # the shim has told it to end, because the machine goes down
         self.relay: Relay | None = None
         self.own_time = clocks.offset()
         self._began: dict[str, int] = {}  # what each output stream had made when this copy began to run
@@ -110,6 +111,7 @@ class Job:
         for seq, number, others in waiting:
             if seq == self.relay.signals_taken + 1:
                 self.relay.signals_taken = seq
+                self.leftovers.tell_all(others)
                 if self.leftovers.root_status is None:  # else `_signal` reaches all that is left
                     self._other_groups.signal(self.tasks, self.root, number, others)
                 self._signal(number)

@@ -2,7 +2,8 @@
 
 A task of a list lasts as long as its programs in the background, except daemons with a session of their own.  What a
 worker leaves runs as long as its job.  What an adopted program leaves runs to its end, as it would have without omview.
-All other processes get a moment to finish, and are then killed and named.
+So does all of a job that was told to end, since a script dies long before its program has saved its work; whoever has
+set a time for that sends SIGKILL.  All other processes get a moment to finish, and are then killed and named.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ LOOK_MS = 250  # nothing announces that a process has detached itself
 _GRACE_S = 2.0  # for a `tee` or a signal handler to finish; a daemon delays the job's end by as much
 _MOST_NAMES = 5
 _ENDING = (1, 2, 3, 9, 15)
-_SIGPIPE = 13
+_SIGPIPE, _SIGTERM = 13, 15
+_IGNORED = 33  # the field of /proc/PID/stat
 
 
 class Leftovers:
@@ -41,6 +43,18 @@ class Leftovers:
         self._root_end: list[Any] | None = None
         self._until = 0.0
         self._failure = 0  # the wait status of an awaited program that was killed
+        self._told = 0  # the signal by which all processes were told to end
+        self._told_at = 0.0
+
+    @property
+    def told(self) -> int:
+        """The signal by which the job was told to end, or 0.  One that it has outlived had another meaning."""
+        is_outlived = self._told != _SIGTERM and (self._until or time.monotonic()) - self._told_at > frames.OUTLIVED_S
+        return 0 if is_outlived else self._told
+
+    def may_wait(self, status: int) -> bool:
+        """Return whether the job can last for more than a moment after its root has exited with `status`."""
+        return self.of_adopted or bool(self.told) or (self.of_task and os.WIFEXITED(status))
 
     def final_status(self, status: int, found: list[processes.Task]) -> int | None:
         """Return the wait status of the job whose root has exited with `status`, or None if it must not end yet."""
@@ -50,8 +64,10 @@ class Leftovers:
         left = [one for one in found if not processes.is_fork_of_shim(one.pid)]
         waits = self.of_task and os.WIFEXITED(status)
         awaited = [one for one in left if waits and one.sid == os.getsid(0) and (one.ppid == 1 or not one.ended)]
-        if self.of_adopted:
+        if self.of_adopted or self.told == _SIGTERM:
             awaited = left
+        elif told := self.told:  # a shell has its background processes ignore SIGINT and SIGQUIT
+            awaited += [one for one in left if not one.field(_IGNORED) >> told - 1 & 1]
         if awaited and now >= self._until:
             self.awaited = _names(awaited)
         if left and self.outlive and not self._outlived and now >= self._until:
@@ -75,6 +91,11 @@ class Leftovers:
         if self._root_end is None and not in_use:
             self._root_end = [os.waitstatus_to_exitcode(self.root_status), [one.made if one else 0 for one in streams]]
         return self._root_end
+
+    def tell_all(self, number: int) -> None:
+        """Note that every process of the job gets this signal, whatever its process group."""
+        if number in _ENDING and self._told != _SIGTERM:
+            self._told, self._told_at = number, time.monotonic()
 
     def signalled(self, number: int) -> None:
         """Note that the whole job gets this signal.  A task that it cuts short is not done."""

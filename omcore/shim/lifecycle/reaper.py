@@ -162,7 +162,7 @@ class Reaper:
             job.stopped = 0
             if (final := job.leftovers.final_status(status, job.tasks())) is not None:
                 self._finish(final)
-        elif job.phase == "dumping" and (job.leftovers.of_adopted or (job.leftovers.of_task and os.WIFEXITED(status))):
+        elif job.phase == "dumping" and job.leftovers.may_wait(status):
             job.leftovers.root_status = status  # the dump fails, and `reap` comes back to this
         elif job.phase == "dumping":
             self._finish(status)
