@@ -102,7 +102,7 @@ class PartRun(Run):
         self.armed = True
 
     async def _settle(self) -> None:
-        """All faults are taken back, and new lines reach the parent's pipe, or the child's end does."""
+        """All faults are taken back, and new lines or the child's end reach the parent's pipe, or the job is lost."""
         while self.healing:
             await asyncio.wait(self.healing)
         await self._meet()
@@ -110,6 +110,8 @@ class PartRun(Run):
         while (out := self._read("out0")).count(b"\n") < before + 5 and b"status" not in out:
             if time.monotonic() > deadline:
                 raise RuntimeError("the parent hangs")
+            if await self._is_lost():
+                return
             with contextlib.suppress(OmError):
                 async with await self.home.ready() as client:
                     for job in (await client.snapshot()).jobs:
@@ -117,12 +119,22 @@ class PartRun(Run):
                             await client.resolve(job.id, "drop")
             await asyncio.sleep(0.1)
 
+    async def _is_lost(self) -> bool:
+        with contextlib.suppress(OmError):
+            async with await self.home.ready() as client:
+                return any(job.id == self.job and job.state is JobState.LOST for job in (await client.snapshot()).jobs)
+        return False
+
     async def _end(self) -> None:
         os.mknod(self.file("stop"))
-        await self._until(lambda: b"status" in self._read("out0"), SETTLE_S, "the parent hangs")
-        *lines, last = self._read("out0").splitlines()
+        deadline = time.monotonic() + SETTLE_S
+        while not (lost := await self._is_lost()) and b"status" not in self._read("out0"):
+            if time.monotonic() > deadline:
+                raise RuntimeError("the parent hangs")
+            await asyncio.sleep(0.1)
+        *lines, last = self._read("out0").splitlines() + [b"lost"] * lost
         deeds = [line.split()[0] for line in self._read("shared").splitlines()]
-        outcome = {b"status %d" % self.plan.status: "ok", b"status 137": "killed"}.get(last, repr(last))
+        outcome = {b"status %d" % self.plan.status: "ok", b"lost": "killed"}.get(last, repr(last))
         self.result.outcome = outcome
         if outcome not in self.legal:
             self.problem(f"{outcome}, but nothing struck its node")

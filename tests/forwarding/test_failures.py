@@ -84,8 +84,11 @@ async def test_a_death_is_that_of_a_worker(root, ash, birch, victim):
         else:
             os.kill(server if victim == "server" else pod.root_pid, signal.SIGKILL)
         await until(made.listening.done)
-        assert made.status == 1
-        assert BROKEN_POOL in made.rest[-1]
+        if victim == "node":
+            assert (made.status, ash.node.jobs.homes[made.id].state()) == (None, JobState.LOST)
+        else:
+            assert made.status == 1
+            assert BROKEN_POOL in made.rest[-1]
 
 
 @pytest.mark.long
@@ -101,7 +104,7 @@ async def test_a_job_names_the_silent_node_for_which_it_waits(root, ash, birch):
         assert ash.node.jobs.homes[part].state() is JobState.DOUBT
         await ash.client.resolve(part, "drop")
         await until(made.listening.done)
-        assert BROKEN_POOL in made.rest[-1]
+        assert (made.status, home.state()) == (None, JobState.LOST)
         assert f"omview resolve {home.meta.name}/{pid} drop" in made.notices[-1]
 
 

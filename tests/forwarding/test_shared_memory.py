@@ -144,8 +144,12 @@ async def test_lost_memory_ends_the_job_with_a_message(root, ash, birch, sharers
             ours = sorted(one.pid for one in procfs.stats(tree(pod.shim_pid)) if one.name == "omview-server")
             os.kill(ours[int(victim[-1])], signal.SIGKILL)
         await until(made.listening.done)
-        assert made.status == -signal.SIGKILL
-        assert job_memory.LOST in made.rest[0]
+        if victim == "node":
+            assert made.status is None
+            assert "is gone: birch was rebooted" in ash.node.jobs.homes[made.id].view().note
+        else:
+            assert made.status == -signal.SIGKILL
+            assert job_memory.LOST in made.rest[0]
 
 
 @pytest.mark.long

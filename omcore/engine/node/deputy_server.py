@@ -24,6 +24,7 @@ from omcore.jobs.attach import Attach
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
+from omcore.moves.parts import lost_parts
 from omcore.moves.parts.deputy_watch import DeputyWatch
 from omcore.moves.parts.tunnel import Tunnels
 from omcore.protocol import frames, pieces, requests
@@ -137,6 +138,7 @@ class DeputyServer:
             job, offsets = await line.greeting()
             if home := self._jobs.part_known_as(whole, job):
                 line.home, line.watch, line.on_end = home, self._watch, lambda: self._name_killed(home)
+                line.ends_job = lambda: lost_parts.settle(self._jobs, home)
                 line.tell_family()
                 home.streams.on_family.add(line.tell_family)
                 self._watch.stoppers.add((home.id, line.stop))
@@ -148,7 +150,7 @@ class DeputyServer:
             elif self._jobs.is_stored(job):
                 return
             else:  # its part had another home, which is gone: the parent must not wait for ever
-                line.write(requests.JobEnded(None, ""))
+                lost_parts.end_job(self._jobs, whole, "one of its parts has stayed with its former home")
             while True:  # the deputy hangs up when it has read all
                 await line.next()
         self._watch.ask_soon(whole)
@@ -305,6 +307,7 @@ class _PartConnection(_DeputyConnection):
 
     watch: DeputyWatch
     on_end: Callable[[], None] | None = None  # called before the deputy learns of its part's end
+    ends_job: Callable[[], bool] = staticmethod(lambda: False)  # whether that end is the end of the whole job
 
     def tell_family(self) -> None:
         """Tell the deputy whether its part has had a child, and which signals it has sent to its parent."""
@@ -335,7 +338,9 @@ class _PartConnection(_DeputyConnection):
     def write(self, message: object) -> None:
         if self._writer.is_closing() or message == requests.Stopped(signal.SIGSTOP):  # `DeputyWatch` handles that
             return
-        if isinstance(message, requests.JobEnded) and message.text:  # lost or given up: to its parent it was killed
+        if isinstance(message, requests.JobEnded) and self.ends_job():
+            return  # its parent must not continue without it
+        if isinstance(message, requests.JobEnded) and message.text:  # to its parent it was killed
             message = requests.JobEnded(None, "")
         if isinstance(message, requests.JobEnded) and self.on_end:
             self.on_end()

@@ -63,7 +63,7 @@ class DeputyWatch:
                     more = f" and {len(silent[job]) - 1} more" if len(silent[job]) > 1 else ""
                     told = f"{whole.meta.name} waits for {part.meta.name}{more}, because {nodes[0]} does not answer."
                     whole.terminal.tell(
-                        requests.Notice(f"{told} To give a part up: omview resolve {part.meta.name} drop")
+                        requests.Notice(f"{told} To give the job up: omview resolve {part.meta.name} drop")
                     )
         self._waiting = set(silent)
 

@@ -110,15 +110,16 @@ async def test_parts_have_parts_and_the_lock_of_the_job_holds_them(root: Path, a
     assert made.complete("bb") == ["inner 2", "status 43"]
 
 
-@pytest.mark.long
-async def test_the_reboot_of_its_node_is_a_death_by_sigkill(root: Path, ash: Engine, birch: Engine) -> None:
+async def test_the_reboot_of_its_node_ends_its_job_as_lost(root: Path, ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     script = f"cd $1; {sys.executable} -c 'import subprocess as s, sys; print(\"status\", s.call(sys.argv[1:]))' "
     async with job(ash, root, f"{script} {sys.executable} works.py bb; true") as made:
         await ash.client.adopt(tree(await made.works("bb"))[-1], "birch")
         await birch.reboot()
-        await until(lambda: b"status" in made.said)
-    assert made.said.endswith(b"status -9\n")
+        await until((home := ash.node.jobs.homes[made.id]).ended.is_set)
+    assert (made.status, home.view().state_word, home.view().end) == (None, "lost", "lost")
+    assert home.view().note.endswith("is gone: birch was rebooted")
+    assert b"status" not in made.said  # its parent has not continued without it
 
 
 @pytest.mark.long
