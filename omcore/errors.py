@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 # The values of `OmError.code`, beside the codes of checks.  They travel between nodes, and never change.
+NOT_RESERVED = "not_reserved"  # the engine that is to start a job knows of no reservation for it
 HOME_DISK = "home disk"  # the home could not write to its state directory
 TRANSIENT = "transient"  # the obstacle passes, so a move is retried a few times
 OTHER_FILES = "other_files"  # a file was missing or differed at the restore
@@ -10,6 +11,7 @@ FILES_CHANGED = "files_changed"  # since its checkpoint, where the job ran; no o
 AFTER_ROUNDS = "after_rounds"  # the freeze after copying ahead was rolled back
 NEEDS_CRIU = "needs_criu"  # a node lacks a suitable CRIU
 NEEDS_UPDATE = "needs_update"  # two nodes have different releases of omview
+MAY_HAVE_STARTED = "may_have_started"  # a start has failed, but the shim has not refused it
 BUG = "bug"  # an engine or a shim has met an error that nobody foresaw
 
 REPORT_BUG = "This is a bug. Report it with the output of `omview doctor` and the end of that node's engine.log."

@@ -126,6 +126,11 @@ class _NodeLifecycle:
         self._over, self.told = True, min(self.told, time.time())
         self.node.stopping.set()
 
+    def signalled(self) -> None:
+        """Ask the engine to stop after a signal that may have reached its jobs too."""
+        self.node.jobs.jobs.signalled = True
+        self.stop()
+
     def leave(self) -> None:
         """Ask the engine to drain and stop, because all of this user's processes here are about to end."""
         self.all_ends = True
@@ -148,7 +153,7 @@ async def _serve(places: paths.Paths, config: Config, kind: str) -> None:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):  # SIGHUP: the end of a login brings both
         if signal.getsignal(number) is not signal.SIG_IGN:  # nohup
-            loop.add_signal_handler(number, lifecycle.stop)
+            loop.add_signal_handler(number, lifecycle.signalled)
     loop.add_signal_handler(ALL_ENDS, lifecycle.leave)
     try:
         await lifecycle.run()

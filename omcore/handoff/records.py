@@ -80,7 +80,7 @@ class End(msgspec.Struct, frozen=True):
     attested: bool = False
     task: int = 0  # the last task that has started, if the job was a series of them and has never moved
     # "saved", "suspended", "shutdown" or "silence" (its node's), a dead "pod", lack of "memory", a late "write" error,
-    # a second run over its "remains", or ""; see `outcome.py`
+    # a second run over its "remains", a "cancel" that its runner has carried out, or ""; see `outcome.py`
     cause: str = ""
     suspended: str = ""  # a `SuspendReason`
     of_files: bool = False  # `text` says what became of its temporary files

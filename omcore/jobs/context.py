@@ -205,6 +205,8 @@ class JobContext:
         self.probing: dict[Path | None, asyncio.Lock] = defaultdict(asyncio.Lock)  # users can stop their CRIU
         self.probed: set[Path] = set()  # caches of CRIU's kernel probe that a pod was told to fill
         self.going_down = False  # the machine is shutting down
+        self.signalled = False  # the engine was told to stop by a signal, which its jobs may have got too
+        self.closing = False  # the engine stops, and promises nothing more
         self._criu = criu
         self._machine: asyncio.Task[Machine] | None = None
 

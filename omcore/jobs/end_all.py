@@ -29,12 +29,11 @@ async def end_all(jobs: Jobs, farewells: dict[JobId, str]) -> None:
     """
     running = [copy for copy in jobs.copies.values() if _runs(copy)]
     for copy in running:
-        copy.farewell = farewells.get(copy.id, "")
         if copy.ending.waits:
+            copy.farewell = farewells.get(copy.id, "")
             copy.ending.hurry.set()  # its files go to the disk, unless they are home in a moment
             continue
-        if copy.id in farewells:
-            copy.cause = "shutdown"
+        copy.note_shutdown(farewells.get(copy.id, ""))
         if copy.pod is not None:
             taken = copy.pod.counters.signals_taken
             copy.pod.signal(taken + 1, SIGTERM, others=SIGTERM)

@@ -136,6 +136,8 @@ class Reservations:
             raise Refused(f"{name} is too small")
         if self._jobs.going_down or self._context.settings.drain:
             raise Refused(f"{name} is drained")
+        if self._jobs.closing:
+            raise Refused(f"the engine of {name} is stopping")
         if home != self._context.me:
             refuse_guest(self._jobs, asked.job, asked.actor.name)
             account_for(self._jobs, home, asked.actor)

@@ -50,6 +50,7 @@ TIES = "ties"
 PARKS = "parks"
 ABOUT = "about"
 GPUS = "gpus"
+SHUTDOWN = "shutdown"
 INCARNATION = "incarnation"
 GONE = ".gone"
 _JOB_ID = re.compile("[0-9a-f]{32}")
@@ -218,7 +219,8 @@ class HomeStore:
     @bounded
     def save(self, meta: Meta, sync: bool = False) -> None:
         """Write a job's metadata.  Sync it if `sync` is set or the job must survive a power failure."""
-        sync = sync or meta.lasting or meta.checkpoints is not None
+        is_cut_short = bool(meta.cancelled or meta.ending or meta.lost_part)  # its end may come from another node
+        sync = sync or meta.lasting or meta.checkpoints is not None or is_cut_short
         replace_file(self.directory(meta.id) / META, stored.encode(meta), sync=sync)
 
     def meta(self, job: JobId) -> Meta | None:
@@ -352,6 +354,14 @@ class RecordStore:
     def network(self, job: JobId) -> NetworkOptions:
         """Return the job's network options; the defaults if none were written."""
         return self._networks.get(job) or _read_packed(self.root / job / TIES, NetworkOptions, NetworkOptions())
+
+    def write_shutdown(self, job: JobId, farewell: str) -> None:
+        """Note that the job is told to end because this node goes down; raises OSError."""
+        _write_packed(self.root / job / SHUTDOWN, farewell)
+
+    def shutdown(self, job: JobId) -> str | None:
+        """Return the words of `write_shutdown`, or None if the job was not told to end."""
+        return _read_packed(self.root / job / SHUTDOWN, str, None)
 
     def write_parks(self, job: JobId, epoch: Epoch | None) -> None:
         """Note the move whose images home must have on its disk before the copy here is killed; raises OSError."""

@@ -93,7 +93,7 @@ def state_of(job: JobView) -> str:
         return "saved"
     if job.end == "dropped":
         return "cancelled"
-    if job.queue is None and -job.status in _SENT:
+    if job.queue is None and (job.cancelled or -job.status in _SENT):
         return "killed"
     return "cancelled" if job.queue is not None and not job.queue.failed else "failed"
 

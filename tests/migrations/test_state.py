@@ -11,7 +11,9 @@ import pytest
 
 from omcore.errors import Refused
 from omcore.handoff.journal import decode_file, decode_slot, encode_slot
+from omcore.handoff.outcome import EndRecord, outcome_of
 from omcore.handoff.records import Journal
+from omcore.jobs.store import META, HomeStore
 from omcore.monitor import events, history
 from omcore.protocol.codec import pack, unpack
 from omcore.runtime.cluster import KNOWN_FILE, load_known
@@ -60,6 +62,22 @@ def test_the_text_of_an_old_end_gives_its_cause(state_of, status, text, meant):
 def test_the_text_of_an_end_with_a_cause_means_nothing(state_of):
     end = end_in(journal_with(state_of(LATEST), status=SAVED_STATUS, text=f"suspended by the user; {FILES_LOST}"))
     assert (end.cause, end.suspended, end.of_files) == ("", "", False)
+
+
+def test_an_old_job_that_exited_with_0_at_a_shutdown_stays_done(state_of):
+    ends = [end_in(journal_with(state_of(LATEST), status=status, cause="shutdown")) for status in (0, 3)]
+    assert [outcome_of(EndRecord(end=end)).kind for end in ends] == ["done", "interrupted"]
+
+
+@pytest.mark.parametrize(("status", "after_s", "kind"), [(0, 1, "done"), (3, 1, "cancelled"), (3, 999, "failed")])
+def test_an_old_job_that_was_killed_keeps_its_outcome(state_of, status, after_s, kind):
+    homes = HomeStore(state_of(LATEST))
+    job, end = next(
+        (one.id, end) for one in homes.load() if (end := homes.journal(one.id).end) and end.status == status
+    )
+    stored = json.loads((path := homes.root / job / META).read_bytes())
+    path.write_text(json.dumps(stored | {"cancelled": [15, stored["ended"] - after_s]}))
+    assert outcome_of(homes.meta(job).end_record(end, "ash")).kind == kind
 
 
 def test_an_old_alert_about_jobs_or_processes_is_private(state_of):

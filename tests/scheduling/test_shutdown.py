@@ -108,7 +108,9 @@ async def test_what_stays_ends_in_good_order_and_is_told_of_after_the_boot(
     assert {row.dest for row in last.rows if row.job == left} == {1}
 
 
-async def test_what_ended_together_with_the_engines_login_is_told_of_too(birch: Engine) -> None:
+async def test_what_ended_together_with_the_engines_login_is_told_of_too(birch: Engine, root, monkeypatch) -> None:
+    monkeypatch.setattr("omcore.host.linux.systemd.BOOTED", root)
+    monkeypatch.setattr("omcore.host.linux.systemd._ask", lambda *_: "stopping")
     before, with_it = await started(birch), await started(birch)
     for job in (before, with_it):
         told = time.time()

@@ -25,6 +25,12 @@ def ends_programs() -> bool:
     return BOOTED.is_dir() and _ask("is-system-running") in ("stopping", "")
 
 
+def ends_all(of_user: bool) -> bool:
+    """Return whether `ends_programs` holds, or, for a user's process, whether the systemd above it is shutting down."""
+    is_below = of_user and BOOTED.is_dir() and "/user@" in Path("/proc/self/cgroup").read_text()
+    return (is_below and goes_down(user=True)) or ends_programs()
+
+
 def version() -> int:
     """Return the version of systemd; 0 if it is unknown."""
     found = re.match(r"systemd (\d+)", _ask("--version"))

@@ -7,6 +7,7 @@ import signal
 
 from omcore.common.text import clean
 from omcore.handoff.records import End, How
+from omcore.host.linux import systemd
 from omcore.pods.control.events import Ended
 from omcore.protocol.frames import STREAMS
 from omcore.shim.view_calls import Standing
@@ -15,6 +16,12 @@ OUT_OF_MEMORY = {
     -signal.SIGKILL: "the kernel of {} killed it for lack of memory",
     128 + signal.SIGKILL: "the kernel of {} killed one of its processes for lack of memory",  # as a shell reports it
 }
+
+
+def may_be_by_systemd(status: int, engine_is_signalled: bool) -> bool:
+    """Return whether to ask systemd about a job's end.  It signals the jobs of a login together with their engine."""
+    is_terminated = status in (-signal.SIGTERM, -signal.SIGHUP, 128 + signal.SIGTERM)
+    return (engine_is_signalled or is_terminated) and systemd.BOOTED.is_dir()
 
 
 class Ending:
@@ -59,4 +66,5 @@ class Ending:
             cause=cause or ("memory" if self.out_of_memory else "write" if late_error else ""),
             of_files=self.in_farewell,
             killed=clean(killed, 100),
+            signum=signal.SIGTERM * (cause == "shutdown"),
         )

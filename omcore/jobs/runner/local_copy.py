@@ -13,13 +13,13 @@ from pathlib import Path
 from typing import Any
 
 from omcore.common import faults
-from omcore.errors import OmError, PodError
+from omcore.errors import MAY_HAVE_STARTED, OmError, PodError
 from omcore.handoff import inputs, outputs
 from omcore.handoff.messages import Drop, Reclaim
 from omcore.handoff.participant import Participant
 from omcore.handoff.records import AS_DEST, FIRST, CopyState, End, Epoch, Fate, Record, first_record
 from omcore.handoff.source import LATE
-from omcore.host.linux import freezer
+from omcore.host.linux import freezer, systemd
 from omcore.jobs import processors
 from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
@@ -27,7 +27,7 @@ from omcore.jobs.move_log import MoveLog
 from omcore.jobs.network_options import NetworkOptions, checked, network_options_for
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.destination import RESTORE_S, Destination
-from omcore.jobs.runner.ending import OUT_OF_MEMORY, Ending
+from omcore.jobs.runner.ending import OUT_OF_MEMORY, Ending, may_be_by_systemd
 from omcore.jobs.runner.frozen_check import SecondLook
 from omcore.jobs.runner.home_view import HomeView
 from omcore.jobs.runner.interfaces import Part
@@ -153,7 +153,7 @@ class LocalCopy:
     ) -> int:
         """Start a job here under this account (None: the engine's), and return its root PID.
 
-        Raises `PodError` when the program cannot be started.
+        Raises `OmError` only if nothing has run.  A job whose pod fails in its start ends like any whose pod dies.
         """
         record = first_record(self.id, home, token)
         self.pods.starter, self.pod_options.detached = home, spec.detach
@@ -174,13 +174,24 @@ class LocalCopy:
         try:
             spec, history = processors.prepared(self._context, spec)
             pid = await pod.start(spec, first_pid(), history)
-        except PodError:
-            await self.pods.forget(record.pod)
-            self.machine.record = None
-            self._jobs.events.dropped(self.id)
-            raise
+        except OmError as error:
+            if error.code != MAY_HAVE_STARTED:
+                self.beginning, self.machine.record = True, None  # first, or its home would be told of an end
+                await self.pods.forget(record.pod)
+                self._jobs.events.dropped(self.id)
+                raise
+            log.warning("start not confirmed job=%s error=%s", self.id[:8], error.text)
+            if not await pod.back() or pod.phase == "empty":
+                self.pods.kill(record.pod)
+            pid = pod.root_pid
         self.streams.say_hello()
         return pid
+
+    def note_shutdown(self, farewell: str) -> None:
+        """Record that the job is told to end because this node goes down, also for the next engine."""
+        self.cause, self.farewell = "shutdown", farewell
+        with contextlib.suppress(OSError):
+            self._jobs.records.write_shutdown(self.id, farewell)
 
     async def prepare(
         self,
@@ -235,6 +246,8 @@ class LocalCopy:
     async def recover(self, record: Record) -> None:
         """Reconnect to a job that outlived the previous engine.  Its messages are ignored until this is done."""
         self._recovered = False
+        if (farewell := self._jobs.records.shutdown(self.id)) is not None:
+            self.cause, self.farewell = "shutdown", farewell
         early: list[PodEvent] = []  # shim events that arrive before the state machine knows of the pod
         directory = self._jobs.records.directory(self.id, record.pod)
         self._jobs.records.sweep_pods(self.id)
@@ -519,6 +532,8 @@ class LocalCopy:
                 self.streams.output(event)
             case Piece():
                 self.streams.piece(event.data)
+            case TaskSucceeded() if self.cause or self._jobs.signalled:
+                pass  # it may have been cut short; its series closes, and the job's end tells
             case TaskSucceeded():
                 result = TaskDone(self.id, event.task, event.out, event.err)
                 self._context.spawn(report_task(self._jobs, record.authority, result))
@@ -543,16 +558,20 @@ class LocalCopy:
 
     def _ended(self, record: Record, event: Ended) -> None:
         """Report the job's end, once its files are home."""
+        self.cause = self.cause or "shutdown" * event.shut_down
         unexplained = record.end is None and not (self.ending.killed or self.farewell or self.cause)
         if unexplained and event.status in OUT_OF_MEMORY and self._jobs.memory_kills.lately(self._context.now()):
             self.ending.out_of_memory = OUT_OF_MEMORY[event.status].format(self._context.info.name)
         files = self._jobs.records.files(self.id)
-        if record.end is not None or not (files.apart or files.home):
+        ask_systemd = unexplained and may_be_by_systemd(event.status, self._jobs.signalled)
+        if record.end is not None or not (files.apart or files.home or ask_systemd):
             self.feed(inputs.JobExited(record.pod, self._end(event)))
         elif record.pod not in self._last:
-            self._last[record.pod] = self._context.spawn(self._bring_home(record.pod, event))
+            self._last[record.pod] = self._context.spawn(self._bring_home(record.pod, event, ask_systemd))
 
-    async def _bring_home(self, epoch: Epoch, event: Ended) -> None:
+    async def _bring_home(self, epoch: Epoch, event: Ended, ask_systemd: bool) -> None:
+        if ask_systemd and await asyncio.to_thread(systemd.ends_all, of_user=not self._jobs.permissions.system):
+            self.cause = "shutdown"
         self.ending.waits = True
         if view := HomeView.of(self._jobs, self.id):
             self.ending.at_home = await view.last_barrier(self.pod.shim_pid if self.pod else 0, self.ending.hurry)

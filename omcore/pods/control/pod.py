@@ -29,6 +29,7 @@ from omcore.capture.criu_images import MAX_RELAY, RELAY
 from omcore.capture.temp_files.files import LIVE
 from omcore.common.text import clean
 from omcore.errors import (
+    MAY_HAVE_STARTED,
     NEEDS_CRIU,
     CheckpointFailed,
     OmError,
@@ -313,7 +314,8 @@ class Pod:
             self.phase = "ended"
             self.status = ended["status"]
             self.root_pid = 0
-            self._on_event(Ended(ended["status"], ended["totals"], ended["lost"], ended["task"]))
+            shut_down = bool(ended.get("shut_down"))
+            self._on_event(Ended(ended["status"], ended["totals"], ended["lost"], ended["task"], shut_down))
         elif kind == frames.K_TASK_DONE:
             done = frames.unpack(payload)
             self._on_event(TaskSucceeded(done["task"], done["out"], done["err"]))
@@ -401,6 +403,7 @@ class Pod:
         """Start the job's root and return its host PID.  Raises PodError with the reason.
 
         `first` is its PID inside the pod, or 0 for the next free one.  `history` is its processor history, as text.
+        The error has the code `MAY_HAVE_STARTED` unless nothing has run.
         """
         if not run.command:
             raise PodError("there is no command to run")
@@ -432,7 +435,12 @@ class Pod:
                 "descriptors": [*(msgspec.structs.asdict(one) for one in run.descriptors), *_files_of(run)],
             },
         )
-        answer = await self._call(call)
+        try:
+            answer = await self._call(call)
+        except PodError as error:
+            raise PodError(error.text, error.hint, code=MAY_HAVE_STARTED) from error
+        if not answer["ok"] and self.phase != "empty":
+            raise PodError(start_error(answer).text, code=MAY_HAVE_STARTED)
         if not answer["ok"]:
             raise start_error(answer)
         return self.root_pid

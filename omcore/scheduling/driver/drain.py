@@ -10,7 +10,6 @@ import asyncio
 import contextlib
 import logging
 import math
-import signal
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
@@ -335,7 +334,7 @@ class Draining:
         self._departed.stayed += tuple(
             Stayed(job, home.meta.name, me, WITH_LOGIN, "omview service install")
             for job, home in self._jobs.homes.items()
-            if home.runner == me and home.status == -signal.SIGTERM and home.meta.ended > told - 1
+            if home.runner == me and home.end and home.end.cause == "shutdown" and home.meta.ended > told - 1
         )
         self._departed.write()
         name = self._context.info.name

@@ -108,7 +108,7 @@ async def test_a_lost_node_requeues_a_job_unless_it_forbids_that(ash, birch, wor
     await pair(ash, birch)
     for rerun in (True, False):
         await batch(ash, work, f"echo run >>log; {GATE}", on="birch", rerun=rerun)
-    await until(lambda: len(lines(work / "log")) == 2 and not any(h.launching for h in ash.node.jobs.homes.values()))
+    await until(lambda: len(lines(work / "log")) == 2)
     await birch.reboot()
     await until(lambda: len(lines(work / "log")) == 3)
     (work / "go").touch()
