@@ -37,5 +37,5 @@ async def watch(
 
 def has_ended(job: JobView) -> bool:
     """Return True if a job has ended, or is lost and cannot be restored from a checkpoint."""
-    restorable = job.checkpoints is not None and job.checkpoints.age_s is not None
+    restorable = job.checkpoints is not None and job.checkpoints.age_s is not None and not job.timed_out
     return job.state is JobState.ENDED or (job.state is JobState.LOST and not restorable)

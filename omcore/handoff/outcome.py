@@ -24,6 +24,7 @@ dropped, superseded or saved to a file.  It must not run again, because it may b
 CANCELLED, REQUEUED, OUT_OF_TIME = "it was cancelled", "it was requeued", "it has reached its time limit"
 OUT_OF_TIME_STATUS = 124  # as with timeout(1)
 _INTERRUPTING = ("shutdown", "silence", "pod")
+_SHOT = (-signal.SIGKILL, 128 + signal.SIGKILL)  # the second is how a script passes it on
 _FAILING = ("memory", "write", "remains")
 
 
@@ -65,7 +66,7 @@ def outcome_of(record: EndRecord) -> Outcome:
     if end.how is How.SUPERSEDED:
         return Outcome(kind, None, f"{record.runner} has taken it over while this node was away, and runs it now")
     lost = end.how is How.LOST or (bool(record.lost_part) and kind != "taken away")
-    is_shot = kind == "failed" and (end.cause == "memory" or (not end.cause and end.status == -signal.SIGKILL))
+    is_shot = kind == "failed" and (end.cause == "memory" or (not end.cause and end.status in _SHOT))
     return Outcome(
         kind,
         status=None if lost else _status(record, kind),

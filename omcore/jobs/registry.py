@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 from collections import defaultdict, deque
 from collections.abc import Container, Iterator, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from itertools import chain, count
 from pathlib import Path
 from random import Random
@@ -50,6 +50,7 @@ class Queued(Protocol):
     @property
     def ended(self) -> bool: ...
     def view(self) -> JobView: ...
+    def resuming(self, home: HomeJob) -> AbstractAsyncContextManager[None]: ...
 
 
 class Queue(Protocol):

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import shlex
 import time
 from collections.abc import Sequence
 
@@ -13,10 +11,10 @@ from omcore.client import Client
 from omcore.common.text import clean
 from omcore.errors import UsageError
 from omcore.protocol.requests import Restore
-from omcore.types import CheckpointView, ClusterView, JobState, JobView, replace
+from omcore.types import CheckpointView, replace
 from omview.cli.connect import view_with, with_client
 from omview.cli.doubts import cut_time
-from omview.cli.find import find_job
+from omview.cli.find import find_job, find_with_checkpoints
 from omview.cli.output import Cell, Column, as_json, print_json, print_table
 from omview.cli.resolve import ask
 from omview.format import age, freeze, size
@@ -60,7 +58,7 @@ def checkpoints(job: str | None, as_json: bool) -> None:
 
     async def session(client: Client) -> list[CheckpointView]:
         kept = await client.checkpoints()
-        wanted = _find(await view_with(client, job), kept, job).id if job else None
+        wanted = find_with_checkpoints(await view_with(client, job), kept, job).id if job else None
         return [one for one in kept if wanted in (None, one.job)]
 
     found = with_client(session)
@@ -88,15 +86,17 @@ def checkpoints(job: str | None, as_json: bool) -> None:
 @click.option("--dry-run", is_flag=True, help="Show what would be repeated or lost; change nothing.")
 @click.option("--yes", "-y", is_flag=True, help="Do not ask.")
 def restore(job: str, at: str, on: str, as_is: bool, put_back: bool, dry_run: bool, yes: bool) -> None:
-    """Restore a lost JOB from its last checkpoint, and roll its files and output back to that moment.
+    """Restore JOB from its last checkpoint, and roll its files and output back to that moment.
+
+    JOB must be lost, killed from outside or for lack of memory, or out of time. It then gets its time limit again.
 
     If a node that is not responding may still run the job, omview asks first. If the job's home is gone, a node that
-    stores the checkpoint becomes its home. A job that is running or has ended cannot be restored.
+    stores the checkpoint becomes its home.
     """
 
     async def session(client: Client) -> str:
         kept = await client.checkpoints()
-        found = _find(await view_with(client, job), kept, job)
+        found = find_with_checkpoints(await view_with(client, job), kept, job)
         number = number_at([one for one in kept if one.job == found.id], at, time.time()) if at else 0
         request = Restore(found.id, number, on, yes, as_is, put_back=put_back)
         if dry_run or not yes:
@@ -129,18 +129,6 @@ def number_at(kept: Sequence[CheckpointView], word: str, now: float) -> int:
     if not found:
         raise UsageError(f"No checkpoint matches --at {word[:40]}.", "See: omview checkpoints")
     return found[0].number
-
-
-def _find(view: ClusterView, kept: Sequence[CheckpointView], word: str) -> JobView:
-    """Find a job in the view or by its checkpoints, because no node lists a job whose home is gone."""
-    known = {one.job: JobView(one.job, one.name, (), "", 0, 0, 0, JobState.LOST) for one in kept}
-    known |= {job.id: job for job in view.jobs}
-    try:
-        return find_job(replace(view, jobs=tuple(known.values())), word)
-    except UsageError as error:
-        if os.path.isfile(word) and all(job.name != word for job in known.values()):
-            error.hint = f"To continue a job that was saved in that file: omview resume {shlex.quote(word)}"
-        raise
 
 
 def _row(one: CheckpointView) -> list[Cell | str]:

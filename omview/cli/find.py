@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import difflib
 import os
-from collections.abc import Iterable
+import shlex
+from collections.abc import Iterable, Sequence
 
 from omcore.client.waiting import has_ended
 from omcore.errors import UsageError
 from omcore.host.linux.user_name import user_name
 from omcore.language.hostlist import expand
-from omcore.types import ClusterView, JobState, JobView, NodeView, replace
+from omcore.types import CheckpointView, ClusterView, JobState, JobView, NodeView, replace
 from omcore.types.queue import MOST_TASKS
 from omview.model.cluster import node_name as node_name
 
@@ -45,6 +46,18 @@ def find_job(view: ClusterView, word: str) -> JobView:
         raise UsageError(f"There is no job {word!a}.", f"{word} is a node. To list its jobs: omview jobs node={word}")
     names = [job.name for job in jobs if job.name]
     raise UsageError(f"There is no job {ascii(word)}.", _near(word, names) or "omview jobs lists them")
+
+
+def find_with_checkpoints(view: ClusterView, kept: Sequence[CheckpointView], word: str) -> JobView:
+    """Find a job in the view or by its checkpoints: no node lists an ended task or a job without a home."""
+    known = {one.job: JobView(one.job, one.name, (), "", 0, 0, 0, JobState.LOST) for one in kept}
+    known |= {job.id: job for job in view.jobs}
+    try:
+        return find_job(replace(view, jobs=tuple(known.values())), word)
+    except UsageError as error:
+        if os.path.isfile(word) and all(job.name != word for job in known.values()):
+            error.hint = f"To continue a job that was saved in that file: omview resume {shlex.quote(word)}"
+        raise
 
 
 def _newest(ended: list[JobView]) -> list[JobView]:

@@ -12,7 +12,7 @@ from omcore.errors import OmError, UsageError
 from omcore.host.linux.user_name import user_name
 from omcore.types import ClusterView, JobId, JobView, NodeState, NodeView
 from omview.cli.connect import view_with, with_client
-from omview.cli.find import SHORTEST_PREFIX, find_job, find_node, node_name
+from omview.cli.find import SHORTEST_PREFIX, find_job, find_node, find_with_checkpoints, node_name
 
 CHOICES = ("rerun", "salvage", "drop", "off", "takeover", "void", "voided")
 CLEARER = {"source": "rerun", "destination": "salvage"}
@@ -58,6 +58,8 @@ def resolve(job: str, choice: str, word: str, here: bool, yes: bool) -> None:
                 as lost; if NODE comes back with it, it keeps running
       drop      abandon the job; if its node comes back, the job is killed
 
+    For a job that is lost or has ended, drop deletes the checkpoints from which it could be restored.
+
     With off, JOB may be a list, or `all` for all your jobs and tasks on NODE. Tasks are queued again.
 
     If the job is running and its home is permanently gone:
@@ -86,7 +88,12 @@ def resolve(job: str, choice: str, word: str, here: bool, yes: bool) -> None:
         view = await view_with(client, job)
         if choice == "off" and job == "all" and all(one.name != job for one in view.jobs):
             return await _all_off(client, view, find_node(view, word), yes)
-        found = await _find_stopped_copy(client, view, job) if local else _resolvable_id(find_job(view, job), choice)
+        if local:
+            found = await _find_stopped_copy(client, view, job)
+        elif choice == "drop" and all(job not in (one.name, one.id) for one in view.jobs):
+            found = find_with_checkpoints(view, await client.checkpoints(), job).id
+        else:
+            found = _resolvable_id(find_job(view, job), choice)
         seen = next((one for one in view.jobs if one.id == found), None)
         name = seen.name if seen is not None and seen.name else job
         target = find_node(view, word) if choice == "off" else None

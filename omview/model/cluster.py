@@ -246,9 +246,10 @@ def doubtful_jobs(view: ClusterView) -> tuple[JobView, ...]:
 
 
 def restorable_jobs(view: ClusterView) -> tuple[JobView, ...]:
-    """Return the jobs that are lost, or may be, and have a checkpoint."""
+    """Return the jobs that are lost, may be lost or were cut short, and have a checkpoint."""
     saved = (job for job in view.jobs if job.checkpoints and job.checkpoints.age_s is not None)
-    return tuple(job for job in saved if job.state is JobState.LOST or (job.doubt and job.doubt.unheard_s is not None))
+    over = (JobState.LOST, JobState.ENDED)
+    return tuple(job for job in saved if job.state in over or (job.doubt and job.doubt.unheard_s is not None))
 
 
 def doubt_word(doubt: DoubtView) -> str:

@@ -74,8 +74,9 @@ class Keeper:
         if (copy := self._jobs.copies.get(job)) and (record := copy.record):
             found.append(Note(record.token, record.generation, record.authority))
         if home := self._jobs.homes.get(job):
-            book = home.machine.book
-            status = book.end.status if book.end and book.end.how not in (How.LOST, How.SUPERSEDED) else None
+            book, end = home.machine.book, home.end
+            stays = home.checkpoints.stays if home.checkpoints else home.meta.checkpoints is not None
+            status = end.status if end and end.how not in (How.LOST, How.SUPERSEDED) and not stays else None
             found.append(Note(book.token, book.generation, self._context.me, status))
         return max(found, key=lambda one: (one.generation, one.status is not None), default=None)
 
@@ -85,7 +86,7 @@ class Keeper:
         if known is not None and (not _has_authority(sender, by, known) or _ended(by, known)):
             text = f"{self._context.info.name} knows that the job has ended, or has another home."
             raise Refused(text, "See: omview jobs --all")
-        self.write(by.job, Note(by.token, by.generation, sender))
+        self.write(by.job, Note(by.token, by.generation, sender, stays=_stays(by, known)))
 
     def write(self, job: JobId, note: Note) -> None:
         """Store what this node knows of a job's home and generation, if that has changed; raises OSError."""
@@ -164,9 +165,11 @@ class Keeper:
         known = self.known(job)
         if known is None or not _has_authority(sender, by, known):
             return self._standings(sender, [job])
-        status = known.status if _ended(by, known) else news.status
+        status, stays = news.status, news.stays or _stays(by, known)
+        # Only the home can tell what an exit means for the checkpoints.  It may not know of this one yet.
+        noted = known.status if _ended(by, known) and not news.stays else status
         try:
-            self.write(job, Note(by.token, by.generation, sender, status))
+            self.write(job, Note(by.token, by.generation, sender, noted, stays))
         finally:  # even on a full disk, kill an old copy and free the space
             await self._end_older(by)
             old = [one for one in self.store.of(job) if one <= news.last and one not in news.keep]
@@ -339,6 +342,10 @@ def _unchecked(standing: Standing) -> Standing:
 def _has_authority(sender: NodeId, by: Authority, known: Note) -> bool:
     same = (by.generation, sender) == (known.generation, known.home)
     return hmac.compare_digest(by.token, known.token) and (same or by.generation > known.generation)
+
+
+def _stays(by: Authority, known: Note | None) -> bool:
+    return known is not None and known.stays and known.generation == by.generation
 
 
 def _ended(by: Authority, known: Note) -> bool:

@@ -19,6 +19,7 @@ from omcore.handoff.records import End, Epoch, How
 from omcore.jobs.home.doubts import lasting
 from omcore.jobs.home.home_job import TELL_S, HomeJob
 from omcore.jobs.registry import Jobs
+from omcore.jobs.store import Clock
 from omcore.protocol import requests
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import Authority, CheckpointNews, Serial, Standing, Standings, StreamIn
@@ -32,6 +33,8 @@ FIRST_S = 10.0
 """The delay before the first checkpoint; short, so that problems appear while the user is still watching."""
 QUIET_S = 30.0
 """The pause before retrying a node that is up but did not reply, so that each checkpoint need not wait for it."""
+KEPT_S = 7 * 86400.0
+"""The least for which a job that was cut short keeps its record and its checkpoints: longer than a weekend."""
 
 
 class Counted(msgspec.Struct, frozen=True):
@@ -41,6 +44,7 @@ class Counted(msgspec.Struct, frozen=True):
     at: float  # seconds since 1970
     keepers: tuple[NodeId, ...]
     input: InputMark | None = None  # exact, while the one in its description was taken before the freeze
+    ran_s: float | None = None  # of the job's time limit
 
 
 class Ledger(msgspec.Struct, frozen=True):
@@ -84,6 +88,10 @@ class Protected:
         self._quiet: dict[NodeId, float] = {}
         home.checkpoints = self
         home.terminal.on_forget = self.input.add
+        self.attempts = 0  # at a checkpoint, that are over
+        self._last_attempt: int | None = None  # the one that comes before its time limit
+        if self.lost and home.meta.task_of:
+            home.ended.clear()  # its list waits for the restart
 
     def follow(self, policy: CheckpointPolicy | None) -> None:
         """Take over a policy that the user has changed."""
@@ -108,21 +116,37 @@ class Protected:
         return mark if mark.crc is not None else replace(mark, crc=self.input.crc_at(mark.offset))
 
     @property
-    def lost(self) -> bool:
-        """Whether the job is lost, and has a checkpoint to resume from."""
+    def restorable(self) -> bool:
+        """Whether the job was cut short, and has a checkpoint to resume from."""
         outcome = self.home.outcome
-        return outcome is not None and outcome.lost and outcome.restorable and bool(self.ledger.counted)
+        return outcome is not None and outcome.restorable and bool(self.ledger.counted)
+
+    @property
+    def lost(self) -> bool:
+        """Whether it is restorable, and waits for that.  A job that was killed or ran out of time has ended instead."""
+        return self.restorable and self.home.outcome is not None and self.home.outcome.kind == "interrupted"
+
+    @property
+    def stays(self) -> bool:
+        """Whether the journal has an end, and the checkpoints stay all the same."""
+        return self.restorable or bool(self.home.suspended and self.ledger.counted)
+
+    @property
+    def expired(self) -> bool:
+        """Whether the job has ended so long ago that its record and its checkpoints are to go."""
+        kept_s = max(KEPT_S, self._context.config.keep_log_hours * 3600)
+        return self.restorable and not self.lost and time.time() - self.home.meta.ended > kept_s
 
     @property
     def lost_s(self) -> float:
         """For how long the job has certainly not run; 0 if only the user says that its node is off."""
-        proven = self.lost and not (self.home.hopeful or self.ledger.suspects)
+        proven = self.restorable and not (self.home.hopeful or self.ledger.suspects)
         return self._context.now() - self._ended_at if proven else 0.0
 
     @property
     def over(self) -> bool:
         """Whether the job has ended permanently, as far as this home is concerned."""
-        return self.home.given_up and not self.lost
+        return self.home.given_up and not self.stays
 
     def write(self, ledger: Ledger) -> None:
         """Write and sync the home's record of the job's checkpoints, if it has changed; raises OSError."""
@@ -154,15 +178,45 @@ class Protected:
     @property
     def remark(self) -> str:
         age_s = self.view().age_s
-        if age_s is None or not (self.lost or self.home.hearing.silent_s is not None):
+        if age_s is None or not (self.restorable or self.home.hearing.silent_s is not None):
             return "" if self.over else self.trouble
         offer = f"it has a checkpoint of {lasting(age_s)} ago: omview restore {self.home.meta.name}"
-        return f"{self.trouble}; {offer}" if self.lost and self.trouble else offer
+        return f"{self.trouble}; {offer}" if self.restorable and self.trouble else offer
 
     @property
     def needed(self) -> bool:
-        recent = time.time() - self.home.meta.ended < TELL_S
-        return self.lost or (recent and bool(self.ledger.suspects))
+        recent, end = time.time() - self.home.meta.ended < TELL_S, self.home.end
+        # Keepers that are away ask this node's keeper later, so that one must know.
+        untold = self._context.me in self.ledger.keepers and not (end and end.how is How.SUPERSEDED)
+        return self.restorable or untold or (recent and bool(self.ledger.suspects))
+
+    def wind_up(self) -> bool:
+        """Have a last checkpoint taken before the job's time is up; return whether that attempt is over."""
+        if self._last_attempt is None:
+            self._last_attempt, self.due = self.attempts + 1, self._context.now()
+        return self.attempts >= self._last_attempt
+
+    def rewind_clock(self, serial: Serial) -> None:
+        """Put the job's clock back to a checkpoint.  If its time was used up, it gets all of it again."""
+        meta, self._last_attempt = self.home.meta, None
+        if meta.clock is None:
+            return
+        if meta.timed_out:
+            self.write(replace(self.ledger, counted=tuple(replace(one, ran_s=0.0) for one in self.ledger.counted)))
+        (one,) = (one for one in self.ledger.counted if one.serial == serial)
+        ran_s, limit = one.ran_s, meta.clock.limit
+        if ran_s is None:
+            ran_s = min(meta.clock.ran_s, max(0.0, one.at - meta.started))
+        warned = meta.clock.warned and ran_s >= limit.seconds - limit.before_s
+        self.home.write_down(replace(meta, clock=Clock(limit, ran_s, warned=warned), ending=None))
+
+    def discard(self) -> None:
+        """Give up the checkpoints of a job that does not run, so that it never resumes; raises OSError."""
+        waited = self.lost
+        self.write(replace(self.ledger, counted=()))
+        if waited:
+            self.ended()
+        self._context.changed()
 
     def ended(self) -> None:
         self._ended_at = self._context.now()
@@ -195,7 +249,11 @@ class Protected:
         end, ledger = self.home.end, self.ledger
         last = self.by.generation, max(0, ledger.last - (self.taking is not None))
         status = end.status if end is not None and self.over else None
-        return CheckpointNews(self.by, tuple(one.serial for one in ledger.counted), last, status)
+        return CheckpointNews(self.by, tuple(one.serial for one in ledger.counted), last, status, self._knows_end)
+
+    @property
+    def _knows_end(self) -> bool:
+        return self.stays and self.home.end is not None and self.home.end.how is not How.LOST
 
     def tell_soon(self) -> None:
         """Start sending checkpoint updates to the responding nodes that have not acknowledged them."""
@@ -238,12 +296,12 @@ class Protected:
             del self._telling[node]
 
     def give_way(self, later: Standing) -> None:
-        """If the job was given up as lost here, record that another node has since become its home."""
-        if self.lost and self.home.durable:
+        """If the job is not running here, record that another node has since become its home."""
+        if self.stays and not self.home.launching and self.home.durable:
             book, epoch = self.home.machine.book, Epoch(later.generation, 0)
             self.home.reopen(replace(book, owner=later.home, epoch=epoch, end=End(How.SUPERSEDED)))
 
     def close(self, end: End) -> None:
         """Record the final exit status of a lost job."""
-        if self.lost and self.home.durable:
+        if self.restorable and self.home.durable:
             self.home.reopen(replace(self.home.machine.book, end=end))

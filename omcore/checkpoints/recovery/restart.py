@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import random
 from collections.abc import Iterable
+from contextlib import AbstractAsyncContextManager
 from typing import NamedTuple
 
 from omcore.checkpoints.recovery import verdict
@@ -38,6 +39,8 @@ from omcore.types.input_mark import InputMark
 from omcore.types.leases import SILENCE
 
 DISK_S = 10.0
+DRAINED = "drained"
+"""The code of the refusal for a job that only drained nodes could run."""
 LEAP = 2
 """A restart that a user confirmed skips a generation, because the unreachable runner may have used that one."""
 
@@ -92,7 +95,8 @@ class Restarter:
     async def restart(self, job: Protected, request: Restore, unasked: bool = False) -> RestorePlan:
         """Restart a lost job from a checkpoint; on `OmError` the job and its checkpoints are unchanged."""
         wanted = self._context.cluster.find(request.on) if request.on not in ("", "home") else None
-        plan = await self._restart_from_best(job, request, unasked)
+        async with self._in_its_list(job, request):
+            plan = await self._restart_from_best(job, request, unasked)
         if request.dry or wanted in (None, job.home.runner):
             return plan
         try:  # it works on its home's files, and so has resumed there
@@ -101,6 +105,12 @@ class Restarter:
             return replace(plan, text=f"{plan.text} It has not moved: {error.text} {error.hint}".rstrip())
         return replace(plan, text=f"{plan.text} It has moved to {moved.dest}.")
 
+    def _in_its_list(self, job: Protected, request: Restore) -> AbstractAsyncContextManager[None]:
+        """Have a task that has ended count as running again, so that its list does not start it a second time."""
+        entry = self._jobs.queued.get(job.home.meta.task_of)
+        has_ended = job.restorable and not job.lost
+        return entry.resuming(job.home) if entry and has_ended and not request.dry else contextlib.nullcontext()
+
     async def _restart_from_best(self, job: Protected, request: Restore, unasked: bool) -> RestorePlan:
         name = job.home.meta.name
         if job.restarting:
@@ -108,6 +118,8 @@ class Restarter:
         job.restarting = True
         try:
             with refusing_os_errors(self._context):
+                if job.restorable and job.home.end and job.home.end.how is not How.LOST:
+                    await job.tell()  # its runner knows of the end, and would refuse
                 for _ in range(3 * len(job.ledger.counted)):
                     try:
                         return await self._restart(job, request, unasked)
@@ -122,7 +134,7 @@ class Restarter:
         home, context = job.home, self._context
         survey = await self._keeper.survey(home.id, job.ledger.keepers - {home.runner})
         kept = verdict.keepers(survey).get(job.ledger.counted[0].serial, {}) if job.ledger.counted else {}
-        if all(one.prospect == "refused" for one in kept.values()):
+        if all(one.prospect == "refused" or self._is_drained(node) for node, one in kept.items()):
             return "no other node could resume it from its checkpoint"
         with contextlib.suppress(OmError, OSError):
             manifest = self._keeper.entry(job.by, next(iter(kept.values())).serial).manifest
@@ -147,6 +159,7 @@ class Restarter:
         check_whose(self._jobs, manifest, home.meta.uid)
         no_input = not job.input.covers(manifest.taken + manifest.queued, home.terminal.forgotten)
         cost += ", without the input that it got since" if no_input else ""
+        cost += ". It gets its whole time limit again" if home.meta.timed_out else ""
         if request.dry:
             await self._foresee(job, request, choice, manifest, survey)
             return RestorePlan(f"{name} will resume from {cost}.", risk)
@@ -157,14 +170,19 @@ class Restarter:
         if no_input and unasked:
             raise Refused("The input that it got since its checkpoint is gone.", f"omview restore {name}")
         keep = messages.KeepCheckpoint(job.by, manifest, choice.age_s, source)
-        node, session = await self._prepare(
-            job, self._candidates(job, request, manifest, survey), keep, request, unasked
-        )
+        nodes = self._candidates(job, request, manifest, survey)
+        try:
+            node, session = await self._prepare(job, nodes, keep, request, unasked)
+        except Refused as no:
+            is_passed_over = manifest.disk in survey and manifest.disk not in nodes and not request.on
+            if is_passed_over and self._is_drained(manifest.disk) and no.code != FILES_CHANGED:
+                raise self._drained(job, manifest.disk) from no
+            raise
         about = unpack(manifest.about, About)
         about = replace(about, input=counted[choice.serial].input or about.input)
         # An older checkpoint does not say whether an empty input had ended, as that of each detached job has.
         mark = mark_of_image(about, manifest.taken + manifest.queued) if about.input or manifest.taken else None
-        await self._commit(job, book, node, silent, no_input, mark)
+        await self._commit(job, book, node, choice.serial, silent=silent, no_input=no_input, mark=mark)
         files = await self._go(job, node, session)
         job.write(replace(job.ledger, counted=tuple(one for one in job.ledger.counted if one.serial <= choice.serial)))
         there = context.cluster.name(node)
@@ -195,7 +213,9 @@ class Restarter:
         context, home, name = self._context, job.home, job.home.meta.name
         if job.over:
             raise UsageError(f"{name} has ended here, and cannot be restored.", "See: omview jobs --all")
-        if not job.lost and home.hearing.silent_s is None:
+        if home.suspended:
+            raise Refused(f"{name} is suspended, so its checkpoints are not needed.", f"omview resume {name}")
+        if not job.restorable and home.hearing.silent_s is None:
             state = "has an unfinished move" if home.moving else f"runs on {context.cluster.name(home.runner)}"
             raise Refused(f"{name} {state}: only a lost job is restored.", "See: omview jobs")
         keepers = {node for node in job.ledger.keepers if context.cluster.number(node)}
@@ -209,7 +229,7 @@ class Restarter:
         if found.later is not None:
             job.give_way(found.later)
             raise Refused(f"{context.cluster.name(found.later.home)} has taken {name} over.", "See: omview jobs")
-        if found.status is not None:
+        if found.status is not None and not (job.restorable and home.end and home.end.how is not How.LOST):
             how = How.KILLED if found.status < 0 else How.EXITED
             job.close(End(how, found.status, text="its last output may have been lost with its node"))
             raise UsageError(f"{name} has ended, and cannot be restored.", "See: omview jobs --all")
@@ -218,7 +238,28 @@ class Restarter:
             raise PeerUnreachable(text, "Try again in a moment; see: omview ps --stopped")
         return survey, found.silent
 
+    def _is_drained(self, node: NodeId) -> bool:
+        context = self._context
+        info = context.cluster.infos.get(node)
+        return context.settings.drain if node == context.me else info is not None and info.settings.drain
+
     def _candidates(self, job: Protected, request: Restore, manifest: Manifest, survey: verdict.Survey) -> list[NodeId]:
+        """Return the nodes to try, in order.  A drained one may be rebooted at any moment, so it must be named."""
+        nodes, context = self._possible(job, request, manifest, survey), self._context
+        named = context.me if request.on == "home" else request.on and context.cluster.find(request.on)
+        taking = [node for node in nodes if node == named or not self._is_drained(node)]
+        if nodes and not taking:
+            raise self._drained(job, nodes[0])
+        return taking
+
+    def _drained(self, job: Protected, node: NodeId) -> Refused:
+        there = self._context.cluster.name(node)
+        anyway = f"; or: omview restore {job.home.meta.name} --on {there}" if node == self._context.me else ""
+        return Refused(
+            f"{there} is drained, and no other node can run it.", f"omview undrain {there}{anyway}", code=DRAINED
+        )
+
+    def _possible(self, job: Protected, request: Restore, manifest: Manifest, survey: verdict.Survey) -> list[NodeId]:
         context, home = self._context, job.home
         if home.meta.files == "home" or "/" in manifest.volumes:  # any other node would give it its own files
             nearest = (context.me,) if request.on == "home" else (manifest.disk, context.me)
@@ -270,6 +311,8 @@ class Restarter:
         job: Protected,
         was: Journal,
         node: NodeId,
+        serial: Serial,
+        *,
         silent: tuple[NodeId, ...],
         no_input: bool,
         mark: InputMark | None,
@@ -279,11 +322,11 @@ class Restarter:
         if home.end is None and home.hearing.silent_s is not None:
             home.feed(inputs.Attested(home.runner))
         await until(context, lambda: home.durable, DISK_S)
-        if no_input and job.lost:  # a terminal that counts other input cannot stay
+        if no_input and job.lost and not home.meta.task_of:  # a terminal that counts other input cannot stay
             home.ended.set()
             await until(context, lambda: not home.terminal.attached, ASK_S)
         book, ledger = home.machine.book, job.ledger
-        if not (job.lost and home.durable and book.epoch == was.epoch):
+        if not (job.restorable and home.durable and book.epoch == was.epoch):
             raise Refused(f"{home.meta.name} is not lost any more.", "See: omview jobs")
         job.write(replace(ledger, restarts=ledger.restarts + 1, suspects=ledger.suspects | set(silent)))
         job.confirmed.update(silent)
@@ -291,6 +334,7 @@ class Restarter:
         left = tuple(one for one in book.leftovers if one.node != node or one.duty is Duty.DEPOSE)
         self._jobs.events.ended(home.id)  # an old copy loses its way to home's files
         home.continue_input(mark, forget=no_input)
+        job.rewind_clock(serial)
         home.reopen(
             Journal(home.id, epoch.generation, node, epoch, 0, book.token, None, left, epoch, None, book.before)
         )

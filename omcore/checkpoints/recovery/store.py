@@ -41,6 +41,7 @@ class Note(msgspec.Struct, frozen=True):
     generation: int
     home: NodeId
     status: int | None = None  # the exit status, if the job has ended
+    stays: bool = False  # see `CheckpointNews`
 
 
 class StoredCheckpoint(msgspec.Struct, frozen=True):

@@ -10,7 +10,7 @@ from collections import Counter
 from omcore.checkpoints.recovery.calls import ASK_S
 from omcore.checkpoints.recovery.keeper import Keeper
 from omcore.checkpoints.recovery.protected import FIRST_S, QUIET_S, Protected
-from omcore.checkpoints.recovery.restart import Restarter
+from omcore.checkpoints.recovery.restart import DRAINED, Restarter
 from omcore.checkpoints.recovery.restoring import Restorer
 from omcore.checkpoints.recovery.saving import Saver
 from omcore.checkpoints.recovery.store import Note
@@ -18,7 +18,7 @@ from omcore.checkpoints.recovery.takeover import KeeperTakeover, ledger_of
 from omcore.checkpoints.recovery.taking import Taker
 from omcore.common.file_server import Stalled
 from omcore.errors import OmError, PeerUnreachable
-from omcore.handoff.records import How
+from omcore.handoff.outcome import EndRecord, outcome_of
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
@@ -97,15 +97,19 @@ class Supervisor:
             self._context.spawn(self.keeper.sweep())
 
     def _look(self, job: Protected, now: float) -> None:
+        if job.expired:
+            with contextlib.suppress(OSError):  # tried again in a second
+                job.discard()
         job.tell_soon()
         if not job.lost:
             if (now >= job.due or (job.input.pressing and not job.trouble)) and not self.taker.obstacle(job):
                 self.taker.begin(job)
             return
-        automatic = job.policy.restart == "auto" and not job.home.hopeful
+        is_task = bool(job.home.meta.task_of)  # whoever says that its node is off wants its list to get on
+        automatic = job.policy.restart == "auto" and (is_task or not job.home.hopeful)
         if automatic and job.ledger.restarts >= MOST_RESTARTS:
             automatic, job.trouble = False, job.trouble or f"it was restarted {MOST_RESTARTS} times without success"
-        if not automatic or now - job.lost_at > TERMINAL_S:
+        if not is_task and (not automatic or now - job.lost_at > TERMINAL_S):
             job.home.ended.set()
         if automatic and now >= job.retry_at and job.home.durable:
             self._context.spawn(self._restart(job))
@@ -113,10 +117,12 @@ class Supervisor:
     async def _restart(self, job: Protected) -> None:
         began = self._context.now()
         try:
-            await self.restarter.restart(job, Restore(job.home.id), unasked=True)
+            await self.restarter.restart(job, Restore(job.home.id, sure=job.home.hopeful), unasked=True)
         except OmError as error:
             now = self._context.now()
-            if not isinstance(error, PeerUnreachable):  # such as a file system that is not mounted yet
+            if error.code == DRAINED:
+                job.retry_at = now + RETRY_S
+            elif not isinstance(error, PeerUnreachable):  # such as a file system that is not mounted yet
                 job.retry_at = now + min(max(RETRY_S, now - job.lost_at), RETRY_MOST_S)
             elif now - began >= ASK_S:  # a node is up and does not answer
                 job.retry_at = now + min(now - job.lost_at, QUIET_S)
@@ -134,11 +140,14 @@ class Supervisor:
         """Persist exits that the home has not acknowledged; after a reboot this node would only report "no copy"."""
         for job, copy in self._jobs.copies.items():
             record = copy.record
-            if record is None or record.end is None or record.end.how is How.LOST:
+            if record is None or record.end is None or record.end.cause == "suspended":
+                continue
+            if outcome_of(EndRecord(end=record.end)).kind == "interrupted":
                 continue
             if self.keeper.store.of(job) or self._jobs.records.about(job).checkpoints:
                 with contextlib.suppress(OSError, OmError):  # tried again in a second
-                    if (known := self.keeper.known(job)) and known.generation == record.generation:
+                    known = self.keeper.known(job)
+                    if known and known.generation == record.generation and not known.stays:
                         self.keeper.write(job, Note(record.token, record.generation, known.home, record.end.status))
 
     def moved(self, home: HomeJob) -> None:

@@ -14,6 +14,7 @@ from omcore.common import faults
 from omcore.common.file_server import Stalled, stalled
 from omcore.common.text import clean, mib
 from omcore.errors import OmError, PeerUnreachable, Refused
+from omcore.jobs.home.home_job import FINAL
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
 from omcore.keys.passes import Role
@@ -44,6 +45,8 @@ class Taker:
         home = job.home
         if home.end is not None:
             return "is lost" if job.lost else "is suspended" if home.suspended else "has ended"
+        if home.meta.ending or home.meta.cancelled and home.meta.cancelled[0] in FINAL:
+            return "has been told to end"
         if home.moving or self._migrator.running(home.id):
             return "is moving"
         # A dump overwrites where the streams of a restarted copy began; home must have heard that.
@@ -60,6 +63,7 @@ class Taker:
 
     def _done(self, job: Protected, task: asyncio.Task[str]) -> None:
         job.taking, job.due = None, self._context.now() + job.policy.every_s
+        job.attempts += 1
         if task.cancelled():
             return
         try:
@@ -73,6 +77,7 @@ class Taker:
     async def _take(self, job: Protected) -> str:
         context, home, by = self._context, job.home, job.by
         runner, at = home.runner, time.time()
+        ran_s = home.meta.clock.ran_s_at(at) if home.meta.clock else None
         with refusing_os_errors(context):
             await self._enlist(job, runner)
             job.write(replace(job.ledger, last=job.ledger.last + 1, keepers=job.ledger.keepers | {context.me}))
@@ -84,8 +89,10 @@ class Taker:
             # The image lacks the output that home has acknowledged.
             await asyncio.to_thread(home.terminal.sync, dict.fromkeys(home.terminal.logs, 0))
             await asyncio.to_thread(sync_path, self._jobs.homes_store.root)
+            if home.meta.timed_out:  # the image may be of a job that is ending
+                raise Refused(f"{home.meta.name} has reached its time limit meanwhile.", "See: omview checkpoints")
             older, new = job.ledger.counted, Counted(manifest.serial, at, tuple(dict.fromkeys((context.me, runner))))
-            new = replace(new, input=job.mark_at(manifest.taken + manifest.queued))
+            new = replace(new, input=job.mark_at(manifest.taken + manifest.queued), ran_s=ran_s)
             job.write(replace(job.ledger, counted=(new, *older), restarts=0))
             faults.point("checkpoint.counted")
             job.input.forget(manifest.taken)

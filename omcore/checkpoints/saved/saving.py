@@ -207,7 +207,8 @@ class FileSaver:
         sockets = await asyncio.to_thread(read_sockets, pod.root_pid)
         tcp = "keep" if home.meta.ties.own_net else fate_of_connections(*sockets, order.tcp)
         await self._jobs.events.clear_pod(home.id)
-        await pod.dump(images, disk_s(self._context, examined.rss_bytes), tcp, scratch=along, to_file=True)
+        keeps_log = bool(order.suspension and home.meta.checkpoints)  # as in a move, so its checkpoints stay valid
+        await pod.dump(images, disk_s(self._context, examined.rss_bytes), tcp, scratch=along, to_file=not keeps_log)
         await copy.second_look.check(pod.root_pid, order.unasked)
 
     async def _save_files(

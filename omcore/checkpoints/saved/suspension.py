@@ -13,7 +13,7 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
-from omcore.checkpoints.recovery.calls import Once
+from omcore.checkpoints.recovery.calls import Once, refusing_os_errors
 from omcore.checkpoints.recovery.keeper import holds_copy
 from omcore.checkpoints.recovery.protected import Protected
 from omcore.checkpoints.saved import workspace
@@ -91,6 +91,9 @@ class Suspensions:
     async def discard(self, job: JobId) -> None:
         """End a suspended job as SIGKILL would."""
         home = await self._suspended(job)
+        if home.checkpoints:
+            with refusing_os_errors(self._context):
+                home.checkpoints.discard()
         home.reopen(replace(home.machine.book, end=End(How.KILLED, -signal.SIGKILL, text="discarded")))
         await self._written(home)
         await asyncio.to_thread(self.file_of(job).unlink, True)
@@ -109,6 +112,8 @@ class Suspensions:
         return home
 
     async def _resume(self, request: Resume) -> str:
+        if isinstance(job := self._jobs.home_of(request.job).checkpoints, Protected):
+            await job.tell()  # a keeper may have taken it over while this node was away
         home = await self._suspended(request.job)
         name, path = home.meta.name, self.file_of(home.id)
         with (
@@ -157,8 +162,7 @@ class Suspensions:
 
     async def _reopen(self, home: HomeJob, record: Record, label: Label) -> None:
         book = home.machine.book
-        if isinstance(job := home.checkpoints, Protected):  # keepers deleted its checkpoints at the suspension
-            job.write(replace(job.ledger, counted=()))
+        if isinstance(job := home.checkpoints, Protected):
             job.due = self._context.now()
         left = tuple(one for one in book.leftovers if one.node != self._context.me or one.duty is Duty.DEPOSE)
         mark = input_mark(label)

@@ -692,7 +692,8 @@ class HomeJob:
         if self.suspended:
             return JobState.STOPPED
         if (outcome := self.outcome) is not None:
-            return JobState.LOST if outcome.lost else JobState.ENDED
+            resumes = self.checkpoints is not None and self.checkpoints.lost
+            return JobState.LOST if outcome.lost or resumes else JobState.ENDED
         if self.doubt is not None:
             return JobState.DOUBT
         if self.moving:

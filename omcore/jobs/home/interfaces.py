@@ -23,6 +23,14 @@ class Checkpoints(Protocol):
         """Whether the job is lost and can resume from a checkpoint."""
 
     @property
+    def restorable(self) -> bool:
+        """Whether the job can resume from a checkpoint: it is `lost`, was killed from outside, or ran out of time."""
+
+    @property
+    def stays(self) -> bool:
+        """Whether the checkpoints stay although the journal has an end: the job is `restorable`, or suspended."""
+
+    @property
     def needed(self) -> bool:
         """Whether the ended job must not be forgotten yet."""
 
@@ -32,6 +40,12 @@ class Checkpoints(Protocol):
 
     def view(self) -> Protection:
         """Return how well the checkpoints protect the job."""
+
+    def wind_up(self) -> bool:
+        """Have a last checkpoint taken before the job's time is up; return whether that attempt is over."""
+
+    def discard(self) -> None:
+        """Give up the checkpoints of a job that does not run, so that it never resumes; raises OSError."""
 
     def ended(self) -> None:
         """Set `HomeJob.ended` if the end in the journal is also final for attached terminals."""

@@ -134,6 +134,12 @@ class AtHome:
             await self._suspensions.discard(job)
             home.note_cancel(signum)
             return ""
+        if home.checkpoints and home.checkpoints.restorable:
+            if signum != signal.SIGKILL:
+                hint = f"omview restore {home.meta.name}; or, to discard it: omview resolve {home.meta.name} drop"
+                raise Refused(f"{home.meta.name} does not run, but has a checkpoint.", hint)
+            await self._resolver.resolve(job, "drop")
+            return ""
         if home.end is not None:
             raise UsageError(f"{home.meta.name} has ended.")
         if not 1 <= signum <= 64:

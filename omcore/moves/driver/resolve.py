@@ -79,6 +79,12 @@ class Resolver:
             if home.checkpoints.lost or not home.durable:
                 self._not_written(home)
             return f"{home.meta.name} is given up, and its checkpoints are deleted."
+        if choice == "drop" and home.checkpoints and home.checkpoints.restorable:
+            try:
+                home.checkpoints.discard()
+            except OSError:
+                self._not_written(home)
+            return f"The checkpoints of {home.meta.name} are deleted."
         if home.lost_and_parked:
             return await self._parking.settle(home, choice)
         doubt = home.doubt

@@ -161,6 +161,7 @@ class CheckpointNews(msgspec.Struct, frozen=True):
     keep: tuple[Serial, ...]
     last: Serial
     status: int | None = None  # the job has ended: keep nothing
+    stays: bool = False  # home knows how this generation has ended, and the job may still resume
 
 
 class PrepareRestart(msgspec.Struct, frozen=True):

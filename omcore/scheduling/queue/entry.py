@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import signal
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
 from omcore.common.text import clean
@@ -21,7 +21,7 @@ from omcore.language.failures import TAIL_BYTES
 from omcore.language.job_variables import TASK, with_values
 from omcore.language.placeholders import filled
 from omcore.protocol.messages import NextTask, TaskDone
-from omcore.scheduling.queue import batch_store, large_output, series, time_limits
+from omcore.scheduling.queue import batch_store, checkpointed, large_output, series, time_limits
 from omcore.scheduling.queue.outcome import BATCH_REASONS, FAILURES, earlier_run, task_state
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.stalls import with_stalls
@@ -136,9 +136,27 @@ class StoredQueueEntry(Queued):
         self.failures.clear()
         self._choice.failing.try_again(self._context.now())
         if number:
-            return await self._turn(reopened, number, states, "waiting")
-        await self.change(reopened, states)
-        return "failed"
+            state = await self._turn(reopened, number, states, "waiting")
+        else:
+            await self.change(reopened, states)
+            state = "failed"
+        await checkpointed.discard_outdated(self._shared, self.id)
+        return state
+
+    @contextlib.asynccontextmanager
+    async def resuming(self, home: HomeJob) -> AsyncIterator[None]:
+        async with self._lock:
+            task = await checkpointed.failed_task(self._shared, home)
+            settings = replace(self.settings, cancelled=0, ended=0.0)
+            await self._shared.store.turn(settings, task.number, ("failed",), "running")
+            self.settings = settings
+            self._count("failed", "running")
+        self._shared.changed(self)
+        home.in_queue = True
+        try:
+            yield
+        finally:
+            self._context.spawn(self._follow(replace(task, state="running", note="")))
 
     async def _turn(
         self, how: Callable[[Settings], Settings], number: int, states: tuple[TaskState, ...], become: TaskState
@@ -158,6 +176,9 @@ class StoredQueueEntry(Queued):
         if home.suspended:
             home.note_cancel(signum)
             await self._shared.suspensions.discard(home.id)
+        elif home.checkpoints and home.checkpoints.lost:
+            home.note_cancel(signum)
+            home.checkpoints.ended()
         elif home.end is None:
             if self.settings.number:
                 time_limits.kill_later(home, "cancel")
@@ -331,6 +352,8 @@ class StoredQueueEntry(Queued):
         if home.hopeful:  # if the lost node comes back, its copy is killed
             home.feed(inputs.Decision("drop"))
         state = await self._state_after(task, home, outcome)
+        if state != "failed":
+            await self._retry(lambda: checkpointed.discard(home))
         if state == "waiting" and outcome.kind == "interrupted":
             task = replace(task, note=earlier_run(task.node, home.end.cause, bool(home.meta.lost_part)))
         elif earlier:

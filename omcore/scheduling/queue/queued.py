@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import NamedTuple
 
 from omcore.checkpoints.saved.suspension import Suspensions
@@ -97,6 +98,10 @@ class Queued(Waiter):
     async def cancel(self, signum: int) -> None:
         """Cancel the queue entry, so that it starts no more jobs."""
         await self.change(lambda old: replace(old, cancelled=signum))
+
+    def resuming(self, home: HomeJob) -> AbstractAsyncContextManager[None]:
+        """Count a task that has ended as running while its job is restored from a checkpoint; raises `Refused`."""
+        return nullcontext()
 
     def why(self) -> str:
         """Describe what the entry waits for, or which failure has cancelled it; "" if that is not known."""

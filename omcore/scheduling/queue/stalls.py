@@ -1,8 +1,8 @@
-"""Adds to a list's row what it waits for: silent nodes, or its home's disk."""
+"""Adds to a list's row what it waits for: silent nodes, restarts from checkpoints, or its home's disk."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
 
 from omcore.common import file_server
 from omcore.common.text import clean
@@ -13,7 +13,7 @@ from omcore.types.queue import STALLED
 NAMED = 4
 
 
-def with_stalls(view: JobView, tasks: Iterable[HomeJob], disk: str) -> JobView:
+def with_stalls(view: JobView, tasks: Collection[HomeJob], disk: str) -> JobView:
     """Mark a list as stalled if none of its tasks can get on.  `disk` is why the queue cannot be written, or ""."""
     assert view.queue is not None
     if file_server.expired():  # not even the end of a task can be recorded
@@ -27,10 +27,12 @@ def with_stalls(view: JobView, tasks: Iterable[HomeJob], disk: str) -> JobView:
             then = min(filter(None, (then, task.restart_note)), default="")
         elif task.disk_note:
             count, output = count + 1, task.disk_note
+    lost = [_restart(task) for task in tasks if task.checkpoints and task.checkpoints.lost]
+    count += len(lost)
     if not (count or disk):
         return view
     count = min(count, view.queue.running - view.queue.suspended)
-    reasons = (disk or output, _silence(sorted(silent.values()), then))
+    reasons = (disk or output, _silence(sorted(silent.values()), then), *lost[:1])
     return replace(
         view,
         stalled=bool(disk) or count == view.queue.running - view.queue.suspended,
@@ -38,6 +40,11 @@ def with_stalls(view: JobView, tasks: Iterable[HomeJob], disk: str) -> JobView:
         note_about=STALLED,
         queue=replace(view.queue, left_s=None, stalled=max(0, count), silent=tuple(silent)),
     )
+
+
+def _restart(task: HomeJob) -> str:
+    name = task.meta.name
+    return f"{name} waits to resume from its checkpoint: omview restore {name}, or: omview resolve {name} drop"
 
 
 def _silence(nodes: list[str], then: str) -> str:

@@ -1,7 +1,8 @@
 """Ends the jobs whose time is used up, and kills those that ignore the queue's SIGTERM.
 
 The job's home keeps the clock, in the job's metadata, and writes it only when it starts or stops.  So the time during
-which no engine runs at home counts as it began: as run, unless the job was suspended or frozen then.
+which no engine runs at home counts as it began: as run, unless the job was suspended or frozen then.  A restart
+from a checkpoint puts the clock back to that checkpoint.
 """
 
 from __future__ import annotations
@@ -17,6 +18,9 @@ from omcore.jobs.store import Clock, Ending
 from omcore.protocol.frames import ALONE, ONLY_OTHERS
 from omcore.types import replace
 from omcore.types.queue import GRACE_S, Whom
+
+LAST_CHECKPOINT_S = 300.0
+"""The longest that SIGTERM waits for a job's last checkpoint, from which `omview restore` can go on."""
 
 
 def tick(jobs: Jobs) -> None:
@@ -67,6 +71,8 @@ def _count(jobs: Jobs, home: HomeJob, clock: Clock) -> None:
         home.write_down(replace(home.meta, clock=replace(clock, warned=True)))
         send(jobs, home, limit.warning, limit.whom)
     elif ran_s >= limit.seconds:
+        if home.checkpoints and not home.checkpoints.wind_up() and ran_s < limit.seconds + LAST_CHECKPOINT_S:
+            return
         jobs.context.cluster.event("set", home.meta.name, OUT_OF_TIME)
         terminate(jobs, home, "time")
 
