@@ -14,7 +14,10 @@ from omcore.capture.nfs.network_mounts import refresh
 from omcore.common import file_server
 from omcore.common.text import clean
 from omcore.errors import (
+    BUG,
     HOME_DISK,
+    IN_A_MOMENT,
+    NOT_RESERVED,
     NotTrusted,
     OmError,
     PeerUnreachable,
@@ -66,6 +69,8 @@ from omcore.types.leases import ALWAYS
 from omcore.users.confinement import FREE, Confinement, within
 
 LAUNCH_S, RESERVE_S, REPORT_S = 20.0, 5.0, 3.0
+SETTLE_S, GRANTED_S = 5.0, 2.0
+"""How long a stopping engine waits for the starts in progress, and for those that it has promised to other homes."""
 LIFE_COST = 10.0
 """A job's start and end cost the loop about this many times as much as recording it.  Charged up front."""
 COMMAND_CHARS = 2048
@@ -110,9 +115,33 @@ class JobStarter:
         self._promised: set[str] = set()  # the addresses of jobs that are being started
         self._reservations = reservations
         self._place = place
+        self._under_way = 0  # starts that a stop of the engine would leave in doubt
+        self._settled = False
 
     def handlers(self) -> Handlers:
         return Handlers(nodes={Launch: self._launch})
+
+    async def settle(self) -> None:
+        """Before the engine stops, finish the starts in progress.  Nobody could tell later whether they have run."""
+        context, grants = self._context, self._jobs.admission.grants
+        self._jobs.closing = True
+
+        def are_claimed() -> bool:
+            return all(one.home == context.me or job in self._jobs.copies for job, one in grants.items())
+
+        await until(context, are_claimed, GRANTED_S * context.patience())
+        self._settled = True
+        await until(context, lambda: not self._under_way, SETTLE_S * context.patience())
+
+    @contextlib.contextmanager
+    def _starting(self) -> Iterator[None]:
+        if self._settled:
+            raise Refused(f"The engine of {self._context.info.name} is stopping.", IN_A_MOMENT)
+        self._under_way += 1
+        try:
+            yield
+        finally:
+            self._under_way -= 1
 
     def owner(self, actor: Actor) -> Actor:
         """Return the owner of a job that this user starts."""
@@ -149,6 +178,10 @@ class JobStarter:
         if checked.account is not None:
             checked = checked._replace(account=replace(checked.account, cgroups=caller.cgroups))
             spec = replace(spec, limits=within(spec.limits, caller.limits))
+        with self._starting():
+            return await self._place_and_run(spec, actor, checked, granted)
+
+    async def _place_and_run(self, spec: RunSpec, actor: Actor, checked: Checked, granted: Granted | None) -> HomeJob:
         if granted is not None:
             async with self._with_address(checked.network) as network:
                 return await self._run(spec, actor, checked._replace(network=network), granted)
@@ -374,6 +407,13 @@ class JobStarter:
             raise UsageError("That is not the id of a job.")
         if launch.job in self._jobs.copies:  # after any other error, its home would forget the job
             raise PeerUnreachable(f"The first answer of {name} was lost.")
+        if launch.spec.queue and launch.job not in self._jobs.admission.grants:
+            raise Refused(f"Its reservation on {name} has expired.", "Try again.", code=NOT_RESERVED)
+        with self._starting():
+            return await self._take_in(sender, launch)
+
+    async def _take_in(self, sender: NodeId, launch: Launch) -> Launched:
+        name = self._context.info.name
         if sender != self._context.me:
             refuse_guest(self._jobs, launch.job, launch.actor.name if launch.actor else "")
         async with contextlib.AsyncExitStack() as undo:
@@ -411,11 +451,12 @@ class JobStarter:
 def _proves_no_start(error: OmError) -> bool:
     """Return whether this answer to `Launch` means that the job has not started.
 
-    A repeated request can reach the runner's next engine, which may refuse it without a look at its jobs.
+    A repeated request can reach the runner's next engine, which may refuse it without a look at its jobs, or after a
+    reboot has removed all trace of this one.
     """
-    if isinstance(error, PeerUnreachable | RemoteProtocolError):
+    if isinstance(error, PeerUnreachable | RemoteProtocolError) or error.code == BUG:
         return False
-    return not (error.repeated and isinstance(error, NotTrusted))
+    return not (error.repeated and (isinstance(error, NotTrusted) or error.code == NOT_RESERVED))
 
 
 def _has_run(home: HomeJob) -> bool:

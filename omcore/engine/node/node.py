@@ -499,6 +499,7 @@ class Node:
         await file_server.answers(math.inf)  # closing writes files; keep gossiping until that is possible
         self._watching.close()
         self.jobs.queue.stop()
+        await self.jobs.starting.settle()
         await self.jobs.witness.step_down()
         self.jobs.on_runs = None
         self.job_sockets.close()
