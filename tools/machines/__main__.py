@@ -4,7 +4,7 @@ python -m tools.machines [--keep] [SCENE]...    --keep: machines stay as they ar
 python -m tools.machines ssh SITE m1 [COMMAND]  a shell, or a command, on one of them
 python -m tools.machines down                   end them, and forget their disks
 
-Each site (user, service, nfs) has its own two machines, which keep about one core busy.  Sites run side by side.
+Each site (user, files, service, nfs) has its own two machines, which keep about one core busy.  Sites run side by side.
 After an interrupted run of all scenes, the next one sets up new machines and continues with the scene that was cut off.
 Machines keep the omview that they were first started with.  SLOWER=4 is how many times slower their clocks run.
 """
@@ -23,16 +23,27 @@ from functools import partial
 from pathlib import Path
 
 from omcore.common.stored import replace_file
-from tools.machines import directory_scenes, installed, nfs_scenes, qemu, queue_scenes, scenes, service_scenes
+from tools.machines import (
+    conda,
+    directory_scenes,
+    file_scenes,
+    installed,
+    nfs_scenes,
+    qemu,
+    queue_scenes,
+    scenes,
+    service_scenes,
+)
 from tools.machines.ahead_scene import ahead
 
 Scene = Callable[[qemu.Machine, qemu.Machine], None]
 SITES: dict[str, tuple[Scene, ...]] = {
     "user": (*scenes.SCENES, ahead, *queue_scenes.SCENES),
+    "files": file_scenes.SCENES,
     "service": service_scenes.SCENES,
     "nfs": (*nfs_scenes.SCENES, *directory_scenes.SCENES),
 }
-PREPARING = (scenes.joins, service_scenes.service, nfs_scenes.nfs, directory_scenes.readme)
+PREPARING = (scenes.joins, file_scenes.apart, service_scenes.service, nfs_scenes.nfs, directory_scenes.readme)
 """The later scenes of their site need these, and no others."""
 
 
@@ -54,6 +65,7 @@ def main(words: list[str]) -> int:
         raise SystemExit(f"there is no scene {' '.join(sorted(unknown))}; there are: {' '.join(known)}")
     play_site = partial(play, names=names, keep=keep, version=installed.version())
     qemu.build()
+    conda.supply()
     installed.package()
     at_once = min(len(SITES), len(os.sched_getaffinity(0)) + 1)
     with multiprocessing.get_context("fork").Pool(at_once, signal.signal, (signal.SIGINT, signal.SIG_DFL)) as pool:

@@ -54,7 +54,7 @@ def silent(first: Machine, second: Machine) -> None:
     line = "touch began; until test -e {0}; do sleep 1; done; seq 400000; touch printed\n".format
     first.run("touch rest; cat >tasks", text=line("cut") + line("rest"))
     second.run("rm -f began cut printed rest")
-    ana.say("run -d --name night --only m2 -j 1 --each tasks")
+    ana.say("run -d --name night --files check --only m2 -j 1 --each tasks")
     until("the first task runs", lambda: not second.tries("rm began")[0])
     second.run("ip route add blackhole 10.99.0.1", "root")
     try:
@@ -123,7 +123,7 @@ def _restarted(ana: Cluster, name: str) -> Iterator[None]:
     until("all are up", lambda: [node["state"] for node in json.loads(ana.say("nodes --json"))] == ["up"] * 3, 120)
     for machine in (ana.first, ana.second):
         machine.run("rm -f beats last; echo 'echo >>beats; while [ $(uname -n) = m2 ]; do echo >>beats; done' >task")
-    ana.say(f"run -d --name {name} --only m2 --each task")
+    ana.say(f"run -d --name {name} --files check --only m2 --each task")
     until("the task runs", lambda: not ana.second.tries("test -s beats")[0], 120)
     ana.say(f"job {name} only m1,m2")
     until("sleep is delayed", lambda: "omview" in ana.second.run("systemd-inhibit --list"), 120)
