@@ -39,6 +39,7 @@ Compress = Annotated[str, Meta(pattern="^(off|zstd|auto)$")]
 Limit = Annotated[int, Meta(ge=0, le=1 << 50)]
 Rate = Annotated[int, Meta(ge=0, le=1 << 50)]
 FileBytes = Annotated[int, Meta(ge=0, le=1024 * 1024 * MIB)]
+OwnPath = Annotated[str, Meta(pattern=r"^(/[^/\x00]+)+/?$", max_length=300)]
 Invites = Annotated[str, Meta(pattern="^(members|keyholders)$")]
 Share = Annotated[str, Meta(pattern="^(work|look)$")]
 Seconds = Annotated[float, Meta(ge=0.2, le=60)]
@@ -150,6 +151,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     `adopt = "auto"` sends programs."""
     views: Views = "full"
     """System engine: users see others' command lines as /proc shows them, or only their names."""
+    own_paths: Annotated[tuple[OwnPath, ...], Meta(max_length=64)] = ()
+    """Directories that stay each node's own, such as a fast /scratch: guests here and jobs from here use the node's."""
     keep_files_bytes: FileBytes = 4096 * MIB
     """Room for files that came with guests. With 0 none are taken."""
     keep_log_bytes: LogBytes = 256 * MIB
@@ -222,6 +225,7 @@ ALLOWED = {
     "metrics": 'an address with a port, e.g. "127.0.0.1:9633"',
     "gpus": "true or false",
     "views": '"full" or "names"',
+    "own_paths": 'a list of absolute paths, e.g. ["/scratch"]',
     "keep_files_bytes": "a whole number of bytes from 0 up",
     "checkpoint_files": "a whole number of bytes from 0 up",
     "keep_log_hours": "hours from 0.01 to 87600",

@@ -79,6 +79,7 @@ from omcore.types.nodes import (
     Place,
 )
 from omcore.types.past import EventView, NodeThen, PastEvent, PastProgram, PastSeries, PastView, Series
+from omcore.types.places import PlaceTable
 from omcore.types.processes import JobOutput, ProcDelta, ProcSection, ProcView
 from omcore.types.queue import OutputFiles, QueueView, Resources, TaskState, TaskView, TimeLimit
 from omcore.types.saved import SAVED_STATUS, SUSPENDED, SavedView, SuspendReason
@@ -162,6 +163,7 @@ __all__ = [
     "PastView",
     "PeerNet",
     "Place",
+    "PlaceTable",
     "ProcDelta",
     "ProcKey",
     "ProcSection",

@@ -14,8 +14,12 @@ JobId = NewType("JobId", str)
 
 Direction = Literal["in", "out", "err", "tty"]
 
-Files = Literal["check", "ship", "home"]
-"""How a moved job gets its files: "check" compares them, "ship" also copies those that differ, "home" uses home's."""
+Files = Literal["auto", "check", "ship", "home"]
+"""How a job gets its files on another node.
+
+"auto" uses home's, except on disks that the node shares.  "check" uses the node's, and compares them.  "ship" also
+copies those that differ.  "home" uses only home's.
+"""
 
 FILES: tuple[Files, ...] = get_args(Files)
 

@@ -9,6 +9,7 @@ import msgspec
 
 from omcore.errors import NEEDS_CRIU, TRANSIENT
 from omcore.types.ids import Files, JobId
+from omcore.types.places import PlaceTable
 from omcore.types.processes import ProcView
 
 
@@ -256,6 +257,7 @@ class HomeDoor(msgspec.Struct, frozen=True):
     door: bytes
     key: bytes
     grant: str = ""  # under which one copy of a job changes home's files; 0.2.0 stored none: no view serves it
+    table: PlaceTable = PlaceTable()  # what the job gets through it
 
     def __repr__(self) -> str:
         return f"HomeDoor({self.host!r}, {self.port}, ...)"

@@ -17,6 +17,7 @@ from omcore.protocol.codec import MAX_PEER_BYTES, Codec
 from omcore.protocol.messages import (
     calls,
     checkpoints,
+    disks,
     jobs,
     leases,
     members,
@@ -30,6 +31,7 @@ from omcore.protocol.messages import (
 )
 from omcore.protocol.messages.calls import *
 from omcore.protocol.messages.checkpoints import *
+from omcore.protocol.messages.disks import *
 from omcore.protocol.messages.jobs import *
 from omcore.protocol.messages.leases import *
 from omcore.protocol.messages.members import *
@@ -171,6 +173,11 @@ TABLE = (
     Row(178, leases.GrantsEnded, WORK, JOB),
     Row(196, leases.AskHomeUse, WORK, TALK),
     Row(197, leases.HomeUse, WORK, TALK),
+    # which disks a home shares with a node
+    Row(188, disks.AskDisks, WORK, JOB, begins=True, new_work=True),
+    Row(189, disks.DisksTold, WORK, JOB),
+    Row(190, disks.AskMarks, WORK, TALK, begins=True, new_work=True),
+    Row(191, disks.Marks, WORK, TALK),
     # moves
     Row(9, moves.Examine, WORK, TALK, new_work=True),
     Row(10, moves.Examined, WORK, TALK),

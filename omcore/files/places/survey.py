@@ -1,0 +1,242 @@
+"""Looks at this machine's disks, packages and programs.  All of it blocks, but never for long on a dead mount."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import hashlib
+import os
+import pwd
+import secrets
+import shutil
+import stat
+import subprocess
+import threading
+import time
+from pathlib import Path
+
+import msgspec
+
+from omcore.capture.temp_files.files import paths_in, place_of
+from omcore.files.places.table import KERNEL, LOCAL, TEMPORARY, Work
+from omcore.host.linux import procfs, syscalls
+from omcore.protocol.messages.disks import (
+    DIRECTORY,
+    FILE,
+    MOST_MOUNTS,
+    MOST_TOPS,
+    UNUSED,
+    AskMarks,
+    Disk,
+    Disks,
+    Mark,
+    Marks,
+)
+from omcore.types import replace
+from omcore.types.places import is_within
+
+_BOOT = Path("/proc/sys/kernel/random/boot_id")
+_LOOK_S, _RPM_S = 3.0, 20.0
+_LONGEST_PATH, _MOST_NAMED = 300, 64
+_OF_CONTAINERS = ("overlay", "squashfs", "nsfs")  # a machine may have hundreds, and mounts more all the time
+_DPKG, _APK, _PACMAN = "/var/lib/dpkg/status", "/lib/apk/db/installed", "/var/lib/pacman/local"
+_RPM = ("/var/lib/rpm/rpmdb.sqlite", "/var/lib/rpm/Packages", "/var/lib/rpm/Packages.db")
+_KEYS = (".ssh", ".gnupg", ".netrc", ".pgpass", ".docker", ".aws", ".kube")
+_OF_A_PACKAGE = (b"Package:", b"Version:", b"Status:", b"P:", b"V:")
+
+
+class Command(msgspec.Struct, frozen=True):
+    """What a job that starts is to run.  `programs` are names or paths, and `path` is its PATH."""
+
+    directory: str
+    programs: tuple[str, ...] = ()
+    words: tuple[str, ...] = ()
+    path: str = os.defpath
+
+
+class Witnesses(msgspec.Struct, frozen=True):
+    """For each mount point, the directories in which to try to create a file, or the file that was created."""
+
+    paths: dict[str, tuple[str, ...]]
+
+
+def keys(uid: int) -> tuple[str, ...]:
+    """Return the paths of a user's keys, which no other node may read."""
+    return tuple(os.path.join(home_directory(uid), name) for name in _KEYS)
+
+
+def home_directory(uid: int) -> str:
+    """Return a user's home directory, or / if there is none."""
+    try:
+        return os.path.normpath(pwd.getpwuid(uid).pw_dir)
+    except KeyError:
+        return "/"
+
+
+def disks(own_paths: tuple[str, ...], for_root: bool) -> Disks:
+    """Describe this machine, without touching any file system but that of /."""
+    mounts = {one.point: one for one in procfs.mounts() if _counts(one)}
+    nearest = sorted(mounts.values(), key=lambda one: (one.point.count("/"), one.point))[:MOST_MOUNTS]
+    with os.scandir("/") as entries:
+        named = sorted((one for one in entries if one.name.isprintable()), key=lambda one: one.name)[:MOST_TOPS]
+        tops = {one.path: _kind(one, one.path in mounts, for_root) for one in named}
+    found = Disks(
+        boot=_BOOT.read_text().strip(),
+        architecture=os.uname().machine,
+        packages=_packages(),
+        tops=tops,
+        mounts=tuple(Disk(one.point, one.kind, _export(one), "ro" in one.options) for one in nearest),
+        own_paths=tuple(os.path.normpath(path) for path in own_paths),
+    )
+    numbers = [(one.id, one.device, os.fsencode(one.root)) for one in nearest]
+    return replace(found, stamp=_digest(msgspec.msgpack.encode((found, numbers))))
+
+
+def _counts(mount: procfs.Mount) -> bool:
+    if mount.point == "/":
+        return True
+    plain = mount.point.isprintable() and len(mount.point) <= _LONGEST_PATH
+    return plain and mount.kind not in _OF_CONTAINERS and not is_within(mount.point, *KERNEL)
+
+
+def _export(mount: procfs.Mount) -> str:
+    servers = [option for option in mount.super_options if option.startswith("addr=")]
+    if not servers or not mount.kind.startswith("nfs"):
+        return ""
+    return ascii((servers[0], mount.source.partition(":/")[2], mount.root))[: 2 * _LONGEST_PATH]
+
+
+def _kind(entry: os.DirEntry[str], mounted: bool, for_root: bool) -> str:
+    if mounted or entry.path in KERNEL:
+        return DIRECTORY
+    with contextlib.suppress(OSError):
+        if entry.is_symlink():
+            return f"->{os.readlink(entry.path)!a}"[:_LONGEST_PATH]
+        if not entry.is_dir():
+            return FILE
+        info = entry.stat()
+        if not (for_root or info.st_uid or info.st_mode & 0o022):
+            if not info.st_mode & 0o011:
+                return UNUSED
+            with os.scandir(entry.path) as inside:
+                return DIRECTORY if any(inside) else UNUSED
+    return DIRECTORY
+
+
+def _digest(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()[:32]
+
+
+def _packages() -> str:
+    for database in (_DPKG, _APK, _PACMAN, *_RPM):
+        with contextlib.suppress(OSError, subprocess.SubprocessError):
+            if (info := os.stat(database)).st_size:
+                return _listed(database, info.st_mtime_ns)
+    return ""
+
+
+@functools.lru_cache(maxsize=1)
+def _listed(database: str, _changed_ns: int) -> str:
+    if database == _PACMAN:
+        lines = os.listdir(os.fsencode(database))
+    elif database in _RPM:
+        lines = sorted(subprocess.run(["rpm", "-qa"], capture_output=True, timeout=_RPM_S, check=True).stdout.split())
+    else:
+        records = (record.splitlines() for record in Path(database).read_bytes().split(b"\n\n"))
+        lines = [b" ".join(line for line in record if line.startswith(_OF_A_PACKAGE)) for record in records]
+    return _digest(b"\n".join(sorted(lines)))
+
+
+def marks(question: AskMarks) -> Marks:
+    """Look paths up, each in a thread of its own."""
+    found = dict.fromkeys(question.paths, Mark())
+
+    def look(path: str) -> None:
+        try:
+            if os.path.realpath(path) != path:
+                raise FileNotFoundError
+            inside = f"{path}/." if os.path.isdir(path) else path  # an automounter mounts only for a look inside
+            syscalls.revalidate(inside)
+            try:
+                info = os.stat(inside)
+            except PermissionError:
+                info = os.stat(path)
+            found[path] = Mark(info.st_dev, info.st_ino, info.st_ctime_ns, stat.S_ISDIR(info.st_mode))
+        except (OSError, ValueError):
+            del found[path]
+
+    threads = [threading.Thread(target=look, args=(path,), daemon=True) for path in found]
+    for thread in threads:
+        thread.start()
+    deadline = time.monotonic() + _LOOK_S
+    for thread in threads:
+        thread.join(max(0.0, deadline - time.monotonic()))
+    return Marks(found.copy())
+
+
+def leave_witnesses(where: Witnesses) -> Witnesses:
+    """Create, for each mount, an empty file whose name no cache can know and no copy has."""
+    made: dict[str, tuple[str, ...]] = {}
+    for point, directories in where.paths.items():
+        for directory in directories:
+            path = os.path.join(directory, f".omview-proof-{secrets.token_hex(16)}")
+            with contextlib.suppress(OSError):
+                if os.path.realpath(directory) == directory:
+                    os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
+                    made[point] = (path,)
+                    break
+    return Witnesses(made)
+
+
+def remove_witnesses(made: Witnesses) -> None:
+    """Remove the files of `leave_witnesses`."""
+    for (path,) in made.paths.values():
+        with contextlib.suppress(OSError):
+            os.unlink(path)
+
+
+def work_of(command: Command) -> Work:
+    """Find the files that a command starts from: its programs, and what it names in temporary directories."""
+    directory = os.path.realpath(command.directory)
+    path = os.pathsep.join(os.path.join(directory, one) for one in command.path.split(os.pathsep))
+    found = [_files_of(name, directory, path) for name in command.programs if "\0" not in name]
+    programs = tuple(dict.fromkeys(file for files in found for file in files))
+    named = (os.path.join(directory, piece) for word in command.words for piece in paths_in(word) if "/" in piece)
+    temporary = (path for path in dict.fromkeys(map(os.path.normpath, (*programs, *named))) if _is_needed(path))
+    return Work(
+        directory,
+        starts=True,
+        named=tuple(temporary)[:_MOST_NAMED],
+        programs=tuple(file for file in programs if is_within(file, *LOCAL))[:_MOST_NAMED],
+        home_lacks_program=not all(found),
+    )
+
+
+def _files_of(name: str, directory: str, path: str) -> tuple[str, ...]:
+    """Return a program's file, what that links to, and the same for its interpreter; nothing if it is missing."""
+    files: list[str] = []
+    for _ in ("program", "interpreter"):
+        if not (file := shutil.which(os.path.join(directory, name) if "/" in name else name, path=path)):
+            break
+        files += os.path.normpath(file), os.path.realpath(file)
+        try:
+            with open(os.open(file, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC), "rb", buffering=0) as opened:
+                head = (opened.read(256) or b"").partition(b"\n")[0]
+        except OSError:
+            break
+        if not head.startswith(b"#!") or b"\0" in head or not (words := os.fsdecode(head[2:]).split()):
+            break
+        name = words[1] if os.path.basename(words[0]) == "env" and len(words) > 1 else words[0]
+    return tuple(files)
+
+
+def _is_needed(path: str) -> bool:
+    """Return whether a job that names this path needs something that lies in a temporary directory here."""
+    if (place := place_of(path)) not in TEMPORARY or path == place or "\0" in path:
+        return False
+    return os.path.lexists(os.path.join(place, path[len(place) + 1 :].partition("/")[0]))
+
+
+def lacks(programs: tuple[str, ...]) -> bool:
+    """Return whether one of these files of the system is missing here."""
+    return not all(os.path.exists(path) for path in programs if is_within(os.path.normpath(path), *LOCAL))

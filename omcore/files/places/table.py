@@ -1,0 +1,107 @@
+"""The table of places: which parts of a job's root come from its home, and which are the node's."""
+
+from __future__ import annotations
+
+import msgspec
+
+from omcore.files.places.proof import Proof
+from omcore.protocol.messages.disks import FILE, UNUSED
+from omcore.types.places import PlaceTable, is_within
+
+KERNEL = ("/proc", "/sys", "/dev", "/run")
+TEMPORARY = ("/tmp", "/var/tmp")
+SYSTEM = ("/usr", "/etc", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32")
+"""What packages install, apart from /usr/local."""
+LOCAL = (*SYSTEM, "/var", "/opt", "/boot", "/snap")
+"""What a node of a cluster with a shared home keeps for itself."""
+_BY_HAND = "/usr/local"
+_ACCOUNTS = ("/var/lib/sss", "/var/lib/samba/winbindd_privileged")  # where the node's services answer for users
+
+
+class Work(msgspec.Struct, frozen=True):
+    """What the table must know of a job.  No path passes a symbolic link."""
+
+    directory: str
+    starts: bool = False  # else it moves, and its temporary files go along
+    named: tuple[str, ...] = ()  # what it needs in home's temporary directories
+    programs: tuple[str, ...] = ()  # the files of home's system that it starts from
+    home_lacks_program: bool = False
+    gpus: bool = False
+    home_system: bool | None = None  # None: as the machines suggest
+    before: PlaceTable | None = None  # on the node that it leaves
+
+
+def is_proven(proof: Proof, directory: str) -> bool:
+    """Return whether a job may work in the node's directory of this name."""
+    if is_within(directory, *proof.home.own_paths, *proof.node.own_paths):
+        return True
+    return proof.is_shared(directory) and not _is_private(proof, directory)
+
+
+def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTable | None:
+    """Return the job's places on the node; None if all are the node's.  `keys` are the paths that home hides."""
+    home, node, proven = proof.home, proof.node, is_proven(proof, work.directory)
+    own, home_system = (*home.own_paths, *node.own_paths), _has_home_system(proof, work, proven)
+    needed = [path for path in (work.directory, *work.named) if not is_proven(proof, path)]
+
+    def is_temporary_at_home(path: str, place: str) -> bool:
+        if (region := proof.region_of(path)) != place and is_within(region, place):  # a disk that is mounted there
+            in_use = any(is_within(one, region) for one in needed) or any(one.point == region for one in node.mounts)
+            return not proof.is_shared(path) and (in_use or is_temporary_at_home(place, place))
+        if work.before is not None and work.before.is_at_home(place):
+            return not is_proven(proof, place)
+        return work.starts and any(is_within(one, place) and is_within(place, proof.region_of(one)) for one in needed)
+
+    def is_at_home(path: str) -> bool:
+        top = "/".join(path.split("/")[:2])
+        if is_within(path, *KERNEL, *own):
+            return False
+        if place := _temporary(path):
+            return is_temporary_at_home(path, place)
+        if proof.is_shared(path) or is_within(path, *keys, *_ACCOUNTS):
+            return False
+        if path == "/":
+            return not proven
+        if top not in home.tops or (proven and home.tops[top] in (UNUSED, FILE)):
+            return False
+        if is_within(path, *LOCAL) if proven else _is_system(path):
+            return home_system
+        return True
+
+    links = {top for top, kind in home.tops.items() if kind.startswith("->") and node.tops.get(top) == kind}
+    paths = {"/", *home.tops, *node.tops, *proof.regions, *own, *keys, *KERNEL, *TEMPORARY, *_ACCOUNTS, _BY_HAND}
+    chosen: dict[str, bool] = {}
+    for path in sorted((path for path in paths if not is_within(path, *links)), key=lambda path: (len(path), path)):
+        above = max((one for one in chosen if is_within(path, one)), key=len, default=None)
+        if (side := is_at_home(path)) != (None if above is None else chosen[above]):
+            chosen[path] = side
+    if not (at_home := tuple(sorted(path for path, side in chosen.items() if side))):
+        return None
+    table = PlaceTable(at_home, tuple(sorted(chosen.keys() - at_home)), mounts=home.stamp)
+    used = (work.directory, *work.named, *work.programs, "/usr", "/etc", *TEMPORARY)
+    return msgspec.structs.replace(table, independent=not any(map(table.is_at_home, used)))
+
+
+def _has_home_system(proof: Proof, work: Work, proven: bool) -> bool:
+    home, node = proof.home, proof.node
+    if not proven and _is_system(work.directory):
+        return True
+    if home.architecture != node.architecture or work.gpus:  # a card's libraries must match the node's driver
+        return False
+    if work.home_system is not None:
+        return work.home_system
+    return not (proven or work.home_lacks_program or (home.packages and home.packages == node.packages))
+
+
+def _is_system(path: str) -> bool:
+    return is_within(path, *SYSTEM) and not is_within(path, _BY_HAND)
+
+
+def _temporary(path: str) -> str:
+    return next((place for place in TEMPORARY if is_within(path, place)), "")
+
+
+def _is_private(proof: Proof, path: str) -> bool:
+    """A guest from another machine gets empty temporary directories, even if they are on a shared disk."""
+    place = _temporary(path)
+    return bool(place) and proof.home.boot != proof.node.boot and is_within(place, proof.region_of(path))

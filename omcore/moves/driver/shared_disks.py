@@ -1,0 +1,177 @@
+"""Proves which disks a home shares with other nodes, and so finds the places that a job would have on each."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import defaultdict
+
+import msgspec
+
+from omcore.common.text import clean
+from omcore.errors import Refused, RemoteProtocolError
+from omcore.files.home_mount import mount_checks
+from omcore.files.places import proof, survey
+from omcore.files.places.proof import Proof
+from omcore.files.places.table import TEMPORARY, Work, is_proven, table_for
+from omcore.jobs.ownership import account_for, check_policy
+from omcore.jobs.registry import Jobs
+from omcore.language.task_lines import as_typed, programs_of
+from omcore.protocol.messages import AskDisks, AskMarks, Disks, DisksTold, Mark, Marks
+from omcore.runtime.handlers import Handlers
+from omcore.types import Account, Actor, Check, NodeId, PlaceTable, RunSpec, replace
+
+ASK_S = 10.0
+_RETRY_S = 30.0  # how long a proof holds in which a file system has not answered
+_MOST_TRIED = 1000
+_SYSTEM_CRIU = "criu_system"
+_OWN_FILES = "To use that node's own files instead: --files check"
+
+
+class Placement(msgspec.Struct, frozen=True):
+    """Where a job would get its files on a node."""
+
+    table: PlaceTable | None = None  # None: nothing comes from home, and the node needs no view
+    proven: bool = True  # its directory is on a shared disk, or is meant to be the node's own
+    refusal: Check | None = None  # why the node cannot take it
+
+
+class _Known(msgspec.Struct):
+    proof: Proof
+    at: float
+    tried: set[str]  # the jobs' directories that were offered for a witness
+
+
+class SharedDisks:
+    """Both ends of the proof.  It is kept for each node and user until a mount table changes."""
+
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs, self._context = jobs, jobs.context
+        self._disks: dict[NodeId, Disks] = {}
+        self._known: dict[tuple[NodeId, int], _Known] = {}
+        self._turns: dict[tuple[NodeId, int], asyncio.Lock] = defaultdict(asyncio.Lock)
+
+    def handlers(self) -> Handlers:
+        return Handlers(nodes={AskDisks: self._tell, AskMarks: self._look_up})
+
+    async def work_of(self, spec: RunSpec, account: Account | None = None) -> Work:
+        """Return what decides the places of a job that starts."""
+        paths = (word.removeprefix("PATH=") for word in spec.env if word.startswith("PATH="))
+        called = programs_of(as_typed(spec.command)[-1]) if spec.batch and spec.command[-2:-1] == ("-c",) else ()
+        programs = (spec.command[0], *spec.programs, *called)
+        command = survey.Command(spec.cwd, programs, spec.command, next(paths, os.defpath))
+        work = await self._jobs.permissions.as_user(account).do(survey.work_of, command)
+        return replace(work, gpus=bool(spec.queue and spec.queue.gpus))
+
+    async def place(
+        self, node: NodeId, work: Work, actor: Actor | None = None, account: Account | None = None
+    ) -> Placement:
+        """Return the places that a job of this home would have on a node.  Raises `OmError`."""
+        if node == self._context.me:
+            return Placement()
+        found, told = await self._prove(node, work, actor, account)
+        if told.lacks_program:
+            work = replace(work, home_system=True)
+        table, proven = table_for(found, work, survey.keys(_uid(account))), is_proven(found, work.directory)
+        if table is None:
+            return Placement(None, proven)
+        no_view = [one for one in told.no_view if one.code != _SYSTEM_CRIU or table.is_at_home("/usr")]
+        if not (obstacle := self._why_not_served() or next(iter(no_view), None)):
+            return Placement(table, proven)
+        if proven:
+            return Placement()
+        text = f"{clean(work.directory, 200)} is not on a disk that it shares with {self._context.info.name}"
+        hint = f"{clean(obstacle.hint, 200).rstrip('.')}. {_OWN_FILES}"
+        why = clean(obstacle.text, 300)
+        return Placement(table, False, Check.refusal(obstacle.code, f"{text}, and {why[:1].lower()}{why[1:]}", hint))
+
+    async def shared_with(self, node: NodeId) -> tuple[tuple[str, bool], ...]:
+        """Return the mount points of this machine's disks, and whether each is proven on a node.  Raises `OmError`."""
+        found, _ = await self._prove(node, Work(survey.home_directory(_uid(None))), None, None)
+        ours = {one.point for one in found.home.mounts if one.point not in TEMPORARY}
+        return tuple((top, same) for top, same in sorted(found.regions.items()) if same or top in ours)
+
+    def _why_not_served(self) -> Check | None:
+        if self._context.config.share == "look":
+            text = 'its home has share = "look", and so serves files only on request'
+            return Check.refusal("not_served", text, "To serve them: --files home")
+        return self._why_no_policy()
+
+    def _why_no_policy(self) -> Check | None:
+        try:
+            check_policy(self._jobs, "home")
+        except Refused as no:
+            return Check.refusal("not_served", no.text.rstrip("."), "Work in a directory that both nodes share")
+        return None
+
+    # -- the proof, at home
+
+    async def _prove(
+        self, node: NodeId, work: Work, actor: Actor | None, account: Account | None
+    ) -> tuple[Proof, DisksTold]:
+        before = self._disks.get(node)
+        question = AskDisks(before.stamp if before else "", work.programs)
+        told, ours = await asyncio.gather(self._context.ask(node, question, DisksTold, ASK_S), self._own_disks())
+        if (theirs := told.disks or before) is None:
+            raise RemoteProtocolError(f"{self._context.cluster.name(node)} has not described its disks.")
+        self._disks[node], key = theirs, (node, _uid(account))
+        async with self._turns[key]:
+            known, now = self._known.get(key), self._context.now()
+            if (
+                known is None
+                or (known.proof.home.stamp, known.proof.node.stamp) != (ours.stamp, theirs.stamp)
+                or (known.proof.late and now > known.at + _RETRY_S)
+            ):
+                marks = await self._marks(node, proof.tops_of(ours, theirs), actor, account)
+                known = self._known[key] = _Known(proof.begin(ours, theirs, *marks), now, set())
+            is_open = known.proof.region_of(work.directory) in known.proof.open
+            if known.proof.open and (not known.tried or (is_open and work.directory not in known.tried)):
+                known.proof = await self._witness(node, known.proof, work.directory, actor, account)
+                known.tried = {work.directory, *(known.tried if len(known.tried) < _MOST_TRIED else ())}
+            return proof.with_automounts(known.proof, work.directory), told
+
+    async def _marks(
+        self, node: NodeId, paths: tuple[str, ...], actor: Actor | None, account: Account | None
+    ) -> tuple[dict[str, Mark], dict[str, Mark]]:
+        question = AskMarks(paths, actor)
+        ours, theirs = await asyncio.gather(
+            self._jobs.permissions.as_user(account).do(survey.marks, question),
+            self._context.ask(node, question, Marks, ASK_S),
+        )
+        return ours.found, theirs.found
+
+    async def _witness(
+        self, node: NodeId, found: Proof, directory: str, actor: Actor | None, account: Account | None
+    ) -> Proof:
+        owner = self._jobs.permissions.as_user(account)
+        places = survey.Witnesses(proof.witness_places(found, (survey.home_directory(_uid(account)), directory)))
+        made = await owner.do(survey.leave_witnesses, places)
+        if not (files := {top: path for top, (path,) in made.paths.items()}):
+            return found
+        try:
+            return proof.witnessed(found, files, *await self._marks(node, tuple(files.values()), actor, account))
+        finally:
+            await asyncio.shield(owner.do(survey.remove_witnesses, made))
+
+    async def _own_disks(self) -> Disks:
+        for_root = os.geteuid() == 0 and not self._jobs.permissions.system
+        return await asyncio.to_thread(survey.disks, self._context.config.own_paths, for_root)
+
+    # -- the node's answers
+
+    async def _tell(self, _: NodeId, question: AskDisks) -> DisksTold:
+        disks = await self._own_disks()
+        lacks = bool(question.programs) and await asyncio.to_thread(survey.lacks, question.programs)
+        no_view = (*filter(None, [self._why_no_policy()]), *mount_checks(self._jobs.criu))
+        return DisksTold(None if disks.stamp == question.known else disks, lacks, no_view)
+
+    async def _look_up(self, sender: NodeId, question: AskMarks) -> Marks:
+        if self._jobs.permissions.system and question.actor is None:  # for no user: only the mount points
+            points = {one.point for one in (await self._own_disks()).mounts}
+            return await asyncio.to_thread(survey.marks, AskMarks(tuple(points.intersection(question.paths))))
+        account = account_for(self._jobs, sender, question.actor)
+        return await self._jobs.permissions.as_user(account).do(survey.marks, question)
+
+
+def _uid(account: Account | None) -> int:
+    return account.uid if account else os.geteuid()

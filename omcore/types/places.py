@@ -1,0 +1,37 @@
+"""Which parts of a job's file system are its home's, while it runs on another node."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+MOST_PLACES = 1200
+PlacePath = Annotated[str, msgspec.Meta(pattern=r"^/[^\x00]*$", max_length=1000)]
+
+
+def is_within(path: str, *directories: str) -> bool:
+    """Return whether a normalised path is one of these directories, or below one."""
+    return any(one == "/" or path == one or path.startswith(f"{one}/") for one in directories)
+
+
+class PlaceTable(msgspec.Struct, frozen=True):
+    """The places that are home's, and those that are the node's.  The longest that holds a path decides.
+
+    Without any places, all is home's, as with `--files home`.
+    """
+
+    at_home: Annotated[tuple[PlacePath, ...], msgspec.Meta(max_length=MOST_PLACES)] = ()
+    on_node: Annotated[tuple[PlacePath, ...], msgspec.Meta(max_length=MOST_PLACES)] = ()
+    independent: bool = False  # the job needs its home only once it touches a place there
+    mounts: Annotated[str, msgspec.Meta(max_length=64)] = ""  # changes with home's mount table
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether the job has home's whole file system."""
+        return not (self.at_home or self.on_node)
+
+    def is_at_home(self, path: str) -> bool:
+        """Return whether a path without symbolic links is one of home's files."""
+        own = max((len(place) for place in self.on_node if is_within(path, place)), default=0)
+        return not own or any(len(place) > own and is_within(path, place) for place in self.at_home)
