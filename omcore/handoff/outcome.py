@@ -25,6 +25,7 @@ CANCELLED, REQUEUED, OUT_OF_TIME = "it was cancelled", "it was requeued", "it ha
 OUT_OF_TIME_STATUS = 124  # as with timeout(1)
 _INTERRUPTING = ("shutdown", "silence", "pod")
 _SHOT = (-signal.SIGKILL, 128 + signal.SIGKILL)  # the second is how a script passes it on
+_CAUSE_WORDS = {"shutdown": "ended as {} went down", "pod": "its pod was killed"}
 _FAILING = ("memory", "write", "remains")
 
 
@@ -80,7 +81,7 @@ def _kind(record: EndRecord) -> Kind:
     end = record.end
     if end.how is How.SUPERSEDED or end.cause == "saved":
         return "taken away"
-    if record.told == "cancel":
+    if record.told == "cancel" or end.cause == "cancel":
         return "cancelled"
     if end.how is How.DROPPED:
         return "taken away"
@@ -106,6 +107,7 @@ def _status(record: EndRecord, kind: Kind) -> int:
 def _reason(record: EndRecord, kind: Kind, lost: bool) -> str:
     end = record.end
     text = end.text.replace(ITS_NODE, record.runner) if end.how in (How.LOST, How.DROPPED) else end.text
+    text = text or _CAUSE_WORDS.get(end.cause, "").format(record.runner)
     if lost:
         text = ": ".join(filter(None, ("lost", record.lost_part or text)))
     elif end.how is How.DROPPED:

@@ -9,7 +9,7 @@ from omcore.handoff.records import End, How
 from omcore.scheduling.queue.outcome import task_state
 from omcore.types import replace
 
-CAUSES = ("", "saved", "shutdown", "silence", "pod", "memory", "write", "remains")
+CAUSES = ("", "saved", "shutdown", "silence", "pod", "memory", "write", "remains", "cancel")
 ALL = [
     EndRecord(end=End(how, status, cause=cause), runner="birch", told=told, lost_part=part, spoiled=spoiled)
     for how, status, cause, told, part, spoiled in itertools.product(
@@ -33,7 +33,7 @@ def test_only_a_status_of_0_with_nothing_else_on_record_is_done():
 
 def test_a_job_that_was_killed_is_cancelled_and_never_comes_back():
     for record in ALL:
-        if record.told == "cancel" and is_ours(record):
+        if "cancel" in (record.told, record.end.cause) and is_ours(record):
             outcome = outcome_of(record)
             assert (outcome.kind, outcome.restorable) == ("cancelled", False), record
             assert task_state(outcome.kind, runs=1, failures=0, retries=9, may_rerun=True) == "cancelled"
@@ -53,7 +53,7 @@ def test_a_job_that_has_lost_a_part_is_lost():
             outcome = outcome_of(record)
             assert (outcome.lost, outcome.status) == (True, None), record
             assert outcome.reason.startswith("lost: a/7 is gone")
-            assert record.told or outcome.kind == "interrupted"
+            assert record.told or record.end.cause == "cancel" or outcome.kind == "interrupted"
 
 
 def test_a_recorded_cause_decides_whatever_the_status():
@@ -85,8 +85,8 @@ def test_no_text_decides_anything():
             True,
         ),
         (End(How.EXITED, 0), {"told": "requeue"}, "requeued", "ended by SIGTERM: it was requeued", False),
-        (End(How.EXITED, 0, cause="shutdown"), {}, "interrupted", "ended by SIGTERM", True),
-        (End(How.KILLED, -9, cause="pod"), {}, "interrupted", "ended by SIGKILL", True),
+        (End(How.EXITED, 0, cause="shutdown"), {}, "interrupted", "ended by SIGTERM: ended as birch went down", True),
+        (End(How.KILLED, -9, cause="pod"), {}, "interrupted", "ended by SIGKILL: its pod was killed", True),
         (End(How.LOST, text="its node was rebooted"), {}, "interrupted", "lost: birch was rebooted", True),
         (End(How.DROPPED), {}, "taken away", "ended with status 255: given up", False),
     ],

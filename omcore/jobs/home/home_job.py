@@ -38,6 +38,7 @@ from omcore.jobs.store import JOURNAL, JournalFile, Meta
 from omcore.keys.vault import NEW
 from omcore.protocol import requests
 from omcore.protocol.codec import pack
+from omcore.protocol.frames import OUTLIVED_S
 from omcore.protocol.messages import NotOwner, Owner, PieceOut, Progressed, StreamOut
 from omcore.runtime.tasks import logging_errors, origin
 from omcore.types import DoubtView, JobId, JobState, JobView, NodeId, Step, replace
@@ -52,9 +53,8 @@ TELL_S = 7 * 24 * 3600.0
 """How long an ended job is kept only because a former home of it has not come back."""
 WAIT_S = 15.0
 """Report which node a move waits for after this long without progress, and at least three times its forecast."""
-OUTLIVED_S = 300.0
-"""A job that still runs this long after INT, HUP or QUIT from `omview kill` has not taken that as an order to end."""
 FINAL = (signal.SIGTERM, signal.SIGKILL)
+"""The signals of `omview kill` that cancel a job however long it outlives them."""
 PARKED = "parked-"
 CHECK_HOME = "Try again when the disks of its home answer."
 _FROZEN = (Step.FREEZE, Step.SHIP, Step.RESTORE, Step.COMMIT)
@@ -67,6 +67,7 @@ class HomeJob:
         self._jobs = jobs
         self.context = jobs.context
         self.meta = meta
+        self._closed = False  # its directory may be gone, and a late write would bring it back
         directory = jobs.homes_store.directory(meta.id)
         self._file = JournalFile(directory / JOURNAL)
         self.terminal = Terminal(directory, self.context.config.keep_log_bytes, meta.began)
@@ -248,6 +249,8 @@ class HomeJob:
     def write_down(self, meta: Meta) -> None:
         """Save the job's metadata.  Errors are only logged: a full disk must not block the journal's decision."""
         self.meta = meta
+        if self._closed:
+            return
         try:
             deferred(self._jobs.homes_store.save)(meta)
         except OSError as error:
@@ -308,7 +311,8 @@ class HomeJob:
 
     def feed(self, item: inputs.Input) -> None:
         """Feed an input to the state machine and execute its outputs in order."""
-        self._driver.feed(item)
+        if not self._closed:
+            self._driver.feed(item)
 
     def _act(self, action: outputs.Output) -> bool:
         match action:
@@ -680,8 +684,6 @@ class HomeJob:
         elif end.how is How.SUPERSEDED:
             self.note = self.farewell
             self.context.cluster.event("home", self.meta.name, self.note)
-        elif self.launching and end.cause == "pod" and not self.meta.part_of:  # its empty pod was removed
-            self.context.cluster.event("ended", self.meta.name, "did not start")
         elif not (self.meta.part_of or (self.meta.task_of and outcome.kind == "done")):  # its list has one event
             self.note = end.text
             self.context.cluster.event("ended", self.meta.name, outcome.words)
@@ -713,6 +715,7 @@ class HomeJob:
 
     def close(self) -> None:
         """Close the job's files and timers when the engine exits.  The job keeps running."""
+        self._closed = True
         self._driver.close()
         self.terminal.close()
         self._file.close()

@@ -131,8 +131,8 @@ class AtHome:
             if signum != signal.SIGKILL:
                 hint = f"omview resume {home.meta.name}; or, to discard it: omview kill -s KILL {home.meta.name}"
                 raise Refused(f"{home.meta.name} is suspended, and cannot take a signal.", hint)
-            await self._suspensions.discard(job)
             home.note_cancel(signum)
+            await self._suspensions.discard(job)
             return ""
         if home.checkpoints and home.checkpoints.restorable:
             if signum != signal.SIGKILL:

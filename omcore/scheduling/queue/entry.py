@@ -16,6 +16,7 @@ from omcore.handoff.outcome import Outcome
 from omcore.jobs.home.exit_messages import left_behind
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.start import Granted
+from omcore.jobs.waiting import until
 from omcore.language import task_lines
 from omcore.language.failures import TAIL_BYTES
 from omcore.language.job_variables import TASK, with_values
@@ -41,6 +42,7 @@ from omcore.types.leases import ALWAYS
 T = TypeVar("T")
 
 DISK_S = 2.0
+BRIEF_S = 10.0  # for a start to finish, or for the parts of an ended job to be killed
 
 
 class StoredQueueEntry(Queued):
@@ -123,6 +125,8 @@ class StoredQueueEntry(Queued):
             self._cancelled[number] = signum
             if home := self.running.get(number):
                 await self._end(home, signum)
+            else:  # it is being started, and only its job can keep the cancel on disk
+                await until(self._context, lambda: number in self.running or number not in self._cancelled, BRIEF_S)
         await self.conclude()
         return state
 
@@ -354,6 +358,8 @@ class StoredQueueEntry(Queued):
         state = await self._state_after(task, home, outcome)
         if state != "failed":
             await self._retry(lambda: checkpointed.discard(home))
+        if state == "waiting":  # no part of this run may meet the next
+            await until(self._context, lambda: not self._shared.jobs.has_running_parts(home), BRIEF_S)
         if state == "waiting" and outcome.kind == "interrupted":
             task = replace(task, note=earlier_run(task.node, home.end.cause, bool(home.meta.lost_part)))
         elif earlier:
