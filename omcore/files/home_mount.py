@@ -12,6 +12,7 @@ from omcore.common.paths import Paths
 from omcore.errors import PodError, RemoteProtocolError
 from omcore.files.service.control import FileServer, NodeView
 from omcore.files.service.process import ServerTask, ViewTask
+from omcore.forwarding import fuse
 from omcore.host.criu import Criu
 from omcore.runtime.user_shares import room_for
 from omcore.types import Account, Check, HomeDoor, replace
@@ -30,7 +31,7 @@ _OF_USERS, _STORES = "file-service", "file-servers"
 def mount_checks(criu: Criu | None) -> tuple[Check, ...]:
     """Return the reasons why this node cannot mount a home's files."""
     checks = []
-    if not os.access("/dev/fuse", os.R_OK | os.W_OK):
+    if not fuse.may_mount():  # a container can forbid the device whatever its mode
         text = "This node cannot use FUSE: /dev/fuse is missing or not allowed"
         checks.append(Check.refusal("fuse_missing", text, "As root there: modprobe fuse"))
     if criu is not None and not prefix_of(criu):

@@ -82,7 +82,7 @@ class SharedDisks:
             return Placement()
         text = f"{clean(work.directory, 200)} is not on a disk that it shares with {self._context.info.name}"
         hint = f"{clean(obstacle.hint, 200).rstrip('.')}. {_OWN_FILES}"
-        why = clean(obstacle.text, 300)
+        why = clean(obstacle.text, 300).replace("This node", "it", 1)
         return Placement(table, False, Check.refusal(obstacle.code, f"{text}, and {why[:1].lower()}{why[1:]}", hint))
 
     async def shared_with(self, node: NodeId) -> tuple[tuple[str, bool], ...]:
@@ -90,6 +90,11 @@ class SharedDisks:
         found, _ = await self._prove(node, Work(survey.home_directory(_uid(None))), None, None)
         ours = {one.point for one in found.home.mounts if one.point not in TEMPORARY}
         return tuple((top, same) for top, same in sorted(found.regions.items()) if same or top in ours)
+
+    async def why_unserved(self, node: NodeId) -> Check | None:
+        """Return why a node gets none of this home's files by default, if so.  Raises `OmError`."""
+        told = await self._context.ask(node, AskDisks(), DisksTold, ASK_S)
+        return self._why_not_served() or next((one for one in told.no_view if one.code != _SYSTEM_CRIU), None)
 
     def _why_not_served(self) -> Check | None:
         if self._context.config.share == "look":
