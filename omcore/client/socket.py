@@ -176,9 +176,10 @@ class SocketClient(Client):
         shell_command: tuple[str, ...] = (),
         max_fails: int = 0,
         source: str = "",
+        foreground: bool = False,
     ) -> requests.Attached:
         """Queue shell commands as one list; answers when all are on the disk.  After an error none of them runs."""
-        stream = self.open(requests.SubmitList(spec, retries, at_once, shell_command, max_fails, source))
+        stream = self.open(requests.SubmitList(spec, retries, at_once, shell_command, max_fails, source, foreground))
         pieces = _pieces(commands)
         try:
             while not isinstance(item := await anext(stream), requests.Attached):
@@ -212,7 +213,11 @@ class SocketClient(Client):
 def _pieces(commands: Iterable[str]) -> Iterator[bytes]:
     piece = bytearray()
     for number, command in enumerate(commands, 1):
-        if len(data := command.encode()) > LONGEST_COMMAND:
+        try:
+            data = command.encode()
+        except UnicodeEncodeError:
+            raise UsageError(f"Command {number} is not UTF-8. Nothing was queued.", "Put it into a script.") from None
+        if len(data) > LONGEST_COMMAND:
             raise UsageError(f"Command {number} is longer than 128 KiB. Nothing was queued.", "Put it into a script.")
         if not data or b"\0" in data:
             raise UsageError(f"Command {number} is empty, or has a NUL byte. Nothing was queued.", "Remove it.")

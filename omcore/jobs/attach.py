@@ -137,8 +137,10 @@ class Attach:
             return
         job = self._here(request.job, caller.actor)
         sent: list[int] = []
-        for name, log in job.terminal.logs.items():
-            offset = log.kept_from(0, max(0, request.last_bytes))
+        for (name, log), had in zip(job.terminal.logs.items(), request.offsets, strict=True):
+            offset = log.kept_from(had, max(0, request.last_bytes))
+            if had > log.end:  # the job was restored to an earlier point meanwhile
+                await caller.channel.send(requests.Rewound(name, offset))
             while offset < log.end:
                 data = log.read(offset, CHUNK)
                 await caller.channel.send(requests.Output(name, offset, data))
@@ -208,7 +210,8 @@ class Attach:
                     heard.cancel()
             cause, text = job.end.cause if job.end else "", job.with_remark(job.farewell)
             silenced = cause == SILENCE and not (job.checkpoints and job.checkpoints.needed)
-            await line.send(requests.JobEnded(job.status, text, saved=cause == "saved", silenced=silenced))
+            task = job.end.task if job.end else 0
+            await line.send(requests.JobEnded(job.status, text, saved=cause == "saved", silenced=silenced, task=task))
         finally:
             ended.cancel()
             self._sessions.unseat(pid)

@@ -38,8 +38,23 @@ ASSURED_CONNECTIONS = 8
 """Connections that a user gets even beyond `MAX_CONNECTIONS`, until the total is three times that limit."""
 SPARED_BY_JOBS = 16
 """Connections of a user that their jobs cannot take, so that the user can still cancel those."""
-TERMINALS = (requests.Run, requests.Attach, requests.AskLogs, requests.ServeDescriptors, requests.SubmitList)
-TYPED = (requests.Consumed, requests.Input, requests.Resize, requests.SendSignal, requests.CloseOutput, requests.Piece)
+TERMINALS = (
+    requests.Run,
+    requests.Attach,
+    requests.AskLogs,
+    requests.ServeDescriptors,
+    requests.SubmitList,
+    requests.FollowList,
+)
+TYPED = (
+    requests.Consumed,
+    requests.Input,
+    requests.Resize,
+    requests.SendSignal,
+    requests.CloseOutput,
+    requests.Piece,
+    requests.TaskRead,
+)
 """The only messages that may follow a request, which must be one of `TERMINALS`."""
 HELLO_S = 30.0
 """How long a front end may take to greet."""

@@ -10,6 +10,7 @@ from omcore.types.ids import JobId
 
 MOST_TASKS = 1_000_000
 MOST_RETRIES = 100
+MOST_AT_ONCE = 200  # tasks of a list in the foreground
 MOST_RESULT_WORDS = 32  # in one question, so that the answer fits in a message
 MOST_ASKED = 200  # jobs in one `AskAbout`
 MOST_CORES = 1 << 16

@@ -2,24 +2,31 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import stat
 
 from omcore.capture.temp_files.safe_files import Handle, Spot
 
 
-def write_file(path: str, data: bytes) -> None:
-    """Write a file in a directory that the user chose.  Another user's file or link is replaced; raises OSError."""
+def write_file(path: str, data: bytes, private: bool = False) -> None:
+    """Write a file in a directory that the user chose.  Another user's file or link is replaced; raises OSError.
+
+    With `private` only its owner may read it, unless the name is a link or a device, which the user has prepared.
+    """
     directory = os.path.realpath(os.path.dirname(path))
     with Spot(os.path.join(directory, os.path.basename(path)), top=directory) as spot:
         if spot.info() is not None:
             with spot.open() as there:
                 if _is_trusted(there.info):
                     with open(_way_to(there, spot), "wb") as file:
+                        if private and stat.S_ISREG(there.info.st_mode) and there.info.st_mode & 0o077:
+                            with contextlib.suppress(PermissionError):  # root's file, or a disk without modes
+                                os.fchmod(file.fileno(), there.info.st_mode & 0o700)
                         file.write(data)
                     return
             spot.remove()
-        with open(spot.create(mode=0o666), "wb") as file:
+        with open(spot.create(mode=0o600 if private else 0o666), "wb") as file:
             file.write(data)
 
 

@@ -14,8 +14,9 @@ import click
 
 from omcore.client import Client, SocketClient, connect
 from omcore.common.text import clean, lines_of
-from omcore.errors import Refused, UsageError
+from omcore.errors import EngineUnreachable, Refused, UsageError
 from omcore.protocol import requests
+from omcore.protocol.frames import STREAMS
 from omcore.types import JobId, JobState, JobView
 from omcore.types.queue import MOST_TASKS
 from omview.cli import failures
@@ -93,17 +94,15 @@ async def _print_job(client: SocketClient, job: JobView, follow: bool, last: int
     ends: dict[str, int] = {}
     if (explanation := _why_empty(job)) and not await _has_output(client, job.id):
         _say(explanation)
-    stream = client.logs(job.id, follow, last_bytes)
     deliveries = Deliveries()
     targets = {name: deliveries.open(name, fd) for name, fd in (("out", 1), ("err", 2), ("tty", 1))}
     for target in targets.values():
         target.catch_up()
-    async for item in stream:
+    async for item in _output_of(client, job.id, follow, last_bytes):
         if isinstance(item, requests.Output):
             if (skipped := max(0, starts.get(item.stream, 0) - item.offset)) < len(item.data):
                 _mark_gap(ends, item)
                 targets[item.stream].write(item.offset + skipped, item.data[skipped:])
-            stream.send(requests.Consumed(item.stream, item.offset + len(item.data)))
         elif isinstance(item, requests.Rewound):
             ends.pop(item.stream, None)
             targets[item.stream].rewind(item.offset)
@@ -113,6 +112,28 @@ async def _print_job(client: SocketClient, job: JobView, follow: bool, last: int
         _say(f"{job.name}: {job.note}")
     if any(target.differs for target in targets.values()):
         raise Refused(DIFFERS.capitalize(), f"See: omview logs {job.id}")
+
+
+async def _output_of(client: SocketClient, job: JobId, follow: bool, last_bytes: int) -> AsyncIterator[object]:
+    """Yield a job's output.  With `follow`, the engines that replace this one continue where it has stopped."""
+    stream, had = client.logs(job, follow, last_bytes), dict.fromkeys(STREAMS, 0)
+    async with contextlib.AsyncExitStack() as clients:
+        while True:
+            try:
+                async for item in stream:
+                    yield item
+                    if isinstance(item, requests.Output):
+                        had[item.stream] = item.offset + len(item.data)
+                        stream.send(requests.Consumed(item.stream, had[item.stream]))
+                    elif isinstance(item, requests.Rewound):
+                        had[item.stream] = item.offset
+                return
+            except EngineUnreachable:
+                if not follow:
+                    raise
+            await clients.aclose()
+            client = await clients.enter_async_context(await connect())
+            stream = client.open(requests.AskLogs(job, follow, offsets=(had["out"], had["err"], had["tty"])))
 
 
 def _why_empty(job: JobView) -> str:

@@ -21,12 +21,12 @@ from omcore.protocol import requests
 from omcore.types import FILES, SHARE_MEMORY, CheckpointPolicy, ClusterView, Files, RunSpec, replace
 from omcore.types.checkpoints import MOST_KEPT
 from omcore.types.leases import ALWAYS
-from omcore.types.queue import MOST_CORES, MOST_RETRIES, MOST_TASKS, Resources, TimeLimit
+from omcore.types.queue import MOST_AT_ONCE, MOST_CORES, MOST_RETRIES, MOST_TASKS, Resources, TimeLimit
 from omview import net_consent
 from omview.cli.find import find_job
 from omview.cli.list_file import filled_in, read_commands, warnings_for
-from omview.cli.run_each import MOST_AT_ONCE, Rules, run_each
-from omview.cli.run_queue import output_files, prepare, submit, why_no_restart, without_pipes
+from omview.cli.run_each import run_each
+from omview.cli.run_queue import Rules, output_files, prepare, submit, why_no_restart, without_pipes
 from omview.cli.short_help import ShortHelp
 from omview.cli.sizes import long_seconds, seconds, size
 from omview.terminal import courier, descriptors
@@ -254,14 +254,12 @@ def run(
         lines = filled_in(each, command) if command else read_commands(each)
         for warning in () if command else warnings_for(lines):
             _say(warning)
-        rules = Rules(at_once or 0, retries, max_fails or 0, shell_for_lines())
+        rules = Rules(at_once or 0, retries, max_fails or 0, shell_for_lines(), command)
         spec = with_all(make_spec((), name=name, on=on or "best", detach=detach, tty=False))
         passing = descriptors.plan(spec, fds, lines, at_once != 1 and len(lines) > 1, descriptors.named_in(each))
         if detach:
-            asyncio.run(submit(each, lines, _with_descriptors(spec, without_pipes(passing)), rules, command))
+            asyncio.run(submit(each, lines, _with_descriptors(spec, without_pipes(passing)), rules))
             return 0
-        if mem and not queue and spec.on == "best":
-            spec = replace(spec, queue=Resources(mem_bytes=mem))
         status = run_each(each, lines, _with_descriptors(spec, passing), rules, failed, connect_or_start)
         _say(passing.failure_hint() if status == 1 else "")
         return status

@@ -5,17 +5,30 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import click
 
+from omcore.client import SocketClient
 from omcore.engine.launch import connect_or_start
 from omcore.errors import UsageError
 from omcore.language.placeholders import letters_in
+from omcore.language.task_lines import POSIX_SHELL
+from omcore.protocol import requests
 from omcore.types import JobId, OutputFiles, RunSpec, replace
 from omview.cli.connect import first_view, view_of
 from omview.cli.find import find_job, node_name
-from omview.cli.run_each import Rules
 from omview.terminal.descriptors import Passing
+
+
+class Rules(NamedTuple):
+    """How the lines of a list run."""
+
+    at_once: int = 0  # 0: one for each core
+    retries: int = 0
+    max_fails: int = 0
+    shell: tuple[str, ...] = POSIX_SHELL
+    template: tuple[str, ...] = ()  # the command of which each line is an argument
 
 
 def output_files(name: str | None, is_list: bool) -> OutputFiles | None:
@@ -58,24 +71,32 @@ def without_pipes(passing: Passing) -> Passing:
     return Passing([one for one in passing.passed if one.number not in served], passing.refused + refused)
 
 
-async def submit(path: str, lines: Sequence[str], spec: RunSpec, rules: Rules, template: Sequence[str] = ()) -> None:
-    """Queue the commands read from `path` as a task list, and print its id.
+async def queue_list(
+    client: SocketClient, path: str, lines: Sequence[str], spec: RunSpec, rules: Rules
+) -> requests.Attached:
+    """Queue the commands read from `path` as a task list.
 
     The default name is that of the file, or of the template's program.  A file of arguments has no lines to correct.
     """
-    is_file = not template and path != "-" and not path.startswith(("/dev/fd/", "/dev/stdin", "/proc/"))
-    spec = replace(spec, command=tuple(template) or (os.path.basename(path) if is_file else "list",))
-    source = os.path.realpath(path) if is_file else ""  # noqa: ASYNC240  # nothing else runs meanwhile
+    is_file = not rules.template and path != "-" and not path.startswith(("/dev/fd/", "/dev/stdin", "/proc/"))
+    spec = replace(spec, command=rules.template or (os.path.basename(path) if is_file else "list",))
+    source = os.path.realpath(path) if is_file and spec.detach else ""  # noqa: ASYNC240  # nothing else runs meanwhile
+    return await client.submit(
+        spec,
+        lines,
+        rules.retries,
+        rules.at_once,
+        shell_command=rules.shell,
+        max_fails=rules.max_fails,
+        source=source,
+        foreground=not spec.detach,
+    )
+
+
+async def submit(path: str, lines: Sequence[str], spec: RunSpec, rules: Rules) -> None:
+    """Queue a list that outlives this command, and print its id."""
     async with await connect_or_start() as client:
-        made = await client.submit(
-            spec,
-            lines,
-            rules.retries,
-            rules.at_once,
-            shell_command=rules.shell,
-            max_fails=rules.max_fails,
-            source=source,
-        )
+        made = await queue_list(client, path, lines, spec, rules)
     click.echo(made.job)
     if sys.stderr.isatty():
         count = f"{len(lines):,} task{' is' if len(lines) == 1 else 's are'}"

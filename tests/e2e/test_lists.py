@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import uuid
@@ -13,6 +14,7 @@ import pytest
 from omcore.setup.lab.cluster import COMMANDS
 from tests.support.lab.cluster import finish
 from tests.support.lab.making import lab_of_three
+from tools.bench.lab import wait_for
 
 pytestmark = [pytest.mark.criu, pytest.mark.lab]
 long = pytest.mark.long
@@ -185,3 +187,25 @@ def test_a_list_in_the_foreground_continues_when_its_engine_restarts(cluster, pl
     assert finish(work)[0] == 0
     assert sorted(printed) == [f"{number} {word}\n".encode() for number in "12345" for word in ("begins", "ends")]
     assert sorted((place / "ran").read_text().split()) == list("12345")
+
+
+@pytest.mark.parametrize("signum", [signal.SIGKILL, pytest.param(signal.SIGHUP, marks=long)])
+def test_a_list_in_the_foreground_ends_with_its_command(cluster, place, signum):
+    (place / "hung").write_text("trap 'echo hup >>ran; exit' HUP; echo begun | tee -a ran; sleep 600\n" * 3)
+    script = f"cd {place}; echo $$ >pid; exec omview run -j 1 --each hung"
+    with subprocess.Popen(cluster.words("node1", "sh", "-c", script), stdout=subprocess.PIPE) as work:
+        assert work.stdout.readline() == b"begun\n"
+        assert "hung" in cluster.jobs()
+        cluster.on("node1", "kill", f"-{signum}", (place / "pid").read_text().strip())
+    wait_for(lambda: "hung" not in cluster.jobs())
+    assert (place / "ran").read_text().split() == ["begun", "hup"]
+
+
+def test_logs_follows_a_job_through_a_restart_of_the_engine(cluster, place):
+    script = f"echo begins; until test -e {place}/go; do sleep 0.1; done; echo ends"
+    cluster.omview("node1", "run", "-d", "--no-tty", "--name", "followed", "--", "sh", "-c", script)
+    with subprocess.Popen(cluster.words("node1", "omview", "logs", "-f", "followed"), stdout=subprocess.PIPE) as logs:
+        assert logs.stdout.readline() == b"begins\n"
+        assert cluster.omview("node1", "serve", "--restart").returncode == 0
+        (place / "go").touch()
+        assert (logs.stdout.read(), logs.wait()) == (b"ends\n", 0)

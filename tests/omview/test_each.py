@@ -11,9 +11,13 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import Refused, UsageError
-from omcore.types import RunSpec
+from omcore.jobs.start import JobStarter
+from omcore.protocol.messages import NextTask
+from omcore.scheduling.queue import series
+from omcore.types import Resources, RunSpec, replace
 from omview.cli.list_file import filled_in, read_commands
 from omview.cli.run_each import Each
+from omview.cli.run_queue import Rules
 from tests.support.engines.commands import each, run
 from tests.support.engines.kit import Engine, attached, pair, spec, until
 
@@ -28,7 +32,7 @@ async def test_all_run_their_lines_stay_whole_and_failures_are_named(
     await run(ash, work)
     out, err = capfd.readouterr()
     assert sorted(out.split()) == sorted([*(f"{n}x{n}" for n in range(8)), "half"])
-    assert (work.tally.done, work.tally.failed) == (9, ["exit 3", "kill -9 $$"])
+    assert (len(work.tally.done), work.tally.failed) == (9, ["exit 3", "kill -9 $$"])
     assert "omview: exit 3: exit status 3\n" in err
     assert "omview: kill -9 $$: ended by SIGKILL\n" in err
     assert "11 commands in " in work.tally.summary("")
@@ -40,19 +44,69 @@ async def test_never_more_than_the_bound_run_and_input_is_empty(ash: Engine, tmp
     work = each([line] * 5, at_once=2)
     running = asyncio.create_task(run(ash, work))
     await until(lambda: begin.exists() and len(begin.read_text()) == 2)
-    assert (work.tally.running, end.exists()) == (2, False)
+    await until(lambda: work.tally.running == 2)
+    assert (len(begin.read_text()), end.exists()) == (2, False)
     (tmp_path / "go").touch()
     await running
-    assert (work.tally.done, len(begin.read_text())) == (5, 5)
+    assert (len(work.tally.done), len(begin.read_text())) == (5, 5)
 
 
-async def test_what_cannot_start_is_a_failure_and_the_others_go_on(
-    ash: Engine, capfd: pytest.CaptureFixture[str]
-) -> None:
-    work = each(["true", "true"], on="nowhere")
+async def test_j_lines_run_at_once_although_the_cores_are_reserved(ash: Engine, tmp_path: Path) -> None:
+    cores = int(ash.node.jobs.reservations.usage().capacity.cores)
+    await ash.client.start(replace(spec("sleep", "1000", detach=True), queue=Resources(cores)))
+    await until(lambda: ash.node.jobs.reservations.reserved().cores == cores)
+    count = cores + 3
+    work = each([f"cd {tmp_path}; echo >>up; until [ $(wc -l <up) = {count} ]; do sleep 0.01; done"] * count, count)
     await run(ash, work)
-    assert work.tally.failed == ["true", "true"]
-    assert "There is no node 'nowhere'" in capfd.readouterr().err
+    assert len(work.tally.done) == count
+
+
+async def test_short_lines_print_once_and_leave_no_list(ash: Engine, capfd: pytest.CaptureFixture[str]) -> None:
+    work, before = each([f"echo {n}; echo same >&2" for n in range(60)], at_once=1), len(ash.node.jobs.queue.entries)
+    await run(ash, work)
+    out, err = capfd.readouterr()
+    assert (out.split(), err.split()) == ([str(n) for n in range(60)], ["same"] * 60)
+    assert len(ash.node.jobs.queue.entries) == before
+
+
+async def test_a_short_line_is_not_printed_again_when_the_next_is_lost_on_its_way(
+    ash: Engine, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    order_for, lost = series.order_for, []
+
+    def lose_every_third(*arguments):
+        if (order := order_for(*arguments)).task % 3:
+            return order
+        lost.append(order)
+        return NextTask(order.job, order.after)
+
+    monkeypatch.setattr(series, "order_for", lose_every_third)
+    await run(ash, each([f"echo {n}" for n in range(10)], at_once=1))
+    assert lost
+    assert capfd.readouterr().out.split() == [str(n) for n in range(10)]
+
+
+async def test_a_list_for_an_unknown_node_is_refused(ash: Engine) -> None:
+    with pytest.raises(UsageError, match="There is no node 'nowhere'"):
+        await run(ash, each(["true", "true"], on="nowhere"))
+
+
+async def test_a_line_that_no_node_can_start_fails(ash: Engine, capfd: pytest.CaptureFixture[str]) -> None:
+    work = Each(["true", "true"], replace(spec(), cwd="/no/such/place"), Rules(1), "-")
+    await run(ash, work)
+    assert work.tally.bad == {1, 2}
+    assert "/no/such/place" in capfd.readouterr().err
+
+
+async def test_a_bug_in_a_start_fails_the_line_once(
+    ash: Engine, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(JobStarter, "_for_runner", lambda *_: 1 / 0)
+    work = each(["true"])
+    await run(ash, work)
+    assert (work.tally.bad, "omview has a bug (ZeroDivisionError" in capfd.readouterr().err) == ({1}, True)
+    assert caplog.text.count("a task did not start") == 1
+    caplog.clear()
 
 
 async def test_after_an_interrupt_none_begins_and_none_is_forgotten(ash: Engine) -> None:

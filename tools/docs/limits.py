@@ -23,7 +23,7 @@ ROWS = (
     ("a recording", "omview.cli.sim:MOST_RECORDING_BYTES", "bytes", REFUSED),
     ("a list for `run --each`", "omview.cli.list_file:MOST_LINES", "lines", REFUSED),
     ("a list for `run --each`", "omview.cli.list_file:MOST_BYTES", "bytes", REFUSED),
-    ("`run --each -j`", "omview.cli.run_each:MOST_AT_ONCE", "at a time", REFUSED),
+    ("`run --each -j`", "omcore.types.queue:MOST_AT_ONCE", "at a time", REFUSED),
     ("a command in a list that the engine keeps", "omcore.types.queue:LONGEST_COMMAND", "bytes of UTF-8", REFUSED),
     (
         "a user's lists and single jobs in one queue",

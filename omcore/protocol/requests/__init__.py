@@ -165,6 +165,7 @@ TABLE = (
     Row(206, queue.SteerBatch, ANYBODY, ORDER),
     Row(207, queue.AskAbout, ANYBODY, QUESTION, looks=True),
     Row(208, queue.AskWaiting, ANYBODY, QUESTION, looks=True),
+    Row(209, queue.FollowList, OWNER, QUESTION),
     # terminals
     Row(12, terminal.Attach, OWNER, QUESTION),
     Row(13, terminal.AskLogs, OWNER, QUESTION, looks=True),
@@ -229,6 +230,11 @@ ITEMS: dict[int, type] = {
     201: queue.Results,
     203: queue.Submitted,
     205: queue.Batches,
+    210: queue.TaskRuns,
+    211: queue.TaskOutput,
+    212: queue.TaskRead,
+    213: queue.TaskEnded,
+    214: queue.ListState,
     # a terminal, both ways
     20: terminal.Attached,
     21: terminal.Output,

@@ -8,7 +8,7 @@ import msgspec
 
 from omcore.types import JobId, JobView, RunSpec, TaskState, TaskView
 from omcore.types.batches import LONGEST_LABEL, BatchRow, Index, Indexes, Number, Numbers
-from omcore.types.queue import MOST_ASKED, MOST_RESULT_WORDS, MOST_RETRIES, Count, SignalNumber, Whom
+from omcore.types.queue import MOST_ASKED, MOST_AT_ONCE, MOST_RESULT_WORDS, MOST_RETRIES, Count, SignalNumber, Whom
 
 _Offset = Annotated[int, msgspec.Meta(ge=0, le=1 << 60)]
 
@@ -27,6 +27,54 @@ class SubmitList(msgspec.Struct, frozen=True):
     shell: tuple[str, ...] = ()  # with its options; (): /bin/sh
     max_fails: Count = 0  # the waiting tasks are cancelled when this many have failed; 0: never
     source: str = ""  # the file that has the commands
+    foreground: bool = False  # it runs only during `FollowList`, and reserves cores only with `spec.queue`
+
+
+class FollowList(msgspec.Struct, frozen=True):
+    """Run a list in the foreground.  Answers `TaskRuns`, `TaskOutput`, `TaskEnded` and `ListState`.
+
+    The caller may send `SendSignal`, which cancels the list, and must send `TaskRead`.
+    """
+
+    job: JobId
+    unsettled: Annotated[tuple[Count, ...], msgspec.Meta(max_length=100 * MOST_AT_ONCE)] = ()
+    """The tasks whose `TaskEnded` may have been lost with an earlier connection."""
+
+
+class TaskRuns(msgspec.Struct, frozen=True):
+    """A task runs as this job.  The caller attaches to it, and sends `TaskRead` after its `JobEnded`."""
+
+    number: Count
+    job: JobId
+
+
+class TaskOutput(msgspec.Struct, frozen=True):
+    """All output of a short task.  The caller prints it, and sends `TaskRead`.  `TaskRuns` may still follow."""
+
+    number: Count
+    job: JobId
+    out: bytes
+    err: bytes
+
+
+class TaskRead(msgspec.Struct, frozen=True):
+    """The caller has printed all output of this task's run.  With 0 it is done with the list."""
+
+    number: Count
+
+
+class TaskEnded(msgspec.Struct, frozen=True):
+    """The result of a task's run is stored.  Its `node` is empty if it has not started."""
+
+    task: TaskView
+
+
+class ListState(msgspec.Struct, frozen=True):
+    """How a list in the foreground stands.  No `TaskEnded` follows once it has `ended`."""
+
+    running: Count
+    ended: bool
+    note: str  # why nothing runs, or the remarks on an ended list
 
 
 class Waiting(msgspec.Struct, frozen=True):

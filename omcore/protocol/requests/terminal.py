@@ -28,6 +28,7 @@ class AskLogs(msgspec.Struct, frozen=True):
     job: JobId
     follow: bool = False
     last_bytes: int = 0  # only this much of the end of each stream; 0: all
+    offsets: tuple[ByteCount, ByteCount, ByteCount] = (0, 0, 0)  # what the reader has from an earlier engine
 
 
 class ServeDescriptors(msgspec.Struct, frozen=True):
@@ -142,3 +143,4 @@ class JobEnded(msgspec.Struct, frozen=True):
     text: str = ""
     saved: bool = False  # in a file, which `text` names
     silenced: bool = False  # its node has been silent for so long that it may be started again
+    task: int = 0  # of a job that ran several short tasks: the last that has started, whose output it has sent

@@ -160,6 +160,11 @@ class Dispatcher:
             node.name for node in self.allowed(demand, self._look().values()) if not demand.request - capacity(node)
         ]
 
+    def cores_for(self, waiter: Waiter) -> int:
+        """Count the cores of the nodes that a waiter may use now, and on which its last start has not failed."""
+        nodes = self.allowed(waiter.demand, self._look().values())
+        return sum(capacity(node).cores for node in nodes if node.id not in waiter.failures)
+
     async def reserve(self, job: JobId, demand: Demand) -> NodeId | None:
         """Reserve a job's resources on the fastest node that has them free now; return that node, or None."""
         question = Reserve(job, demand.request, demand.actor, demand.wishes.priority)
@@ -173,7 +178,7 @@ class Dispatcher:
             answer = await self._context.ask(node, replace(question, life=self._life), Reserved, ASK_S)
         except OmError as error:
             return Reserved(False, error.text.rstrip("."))
-        self._started[node] += question.request.cores * answer.granted
+        self._started[node] += max(1, question.request.cores) * answer.granted
         return answer
 
     # -- lines
@@ -327,10 +332,11 @@ class Dispatcher:
         line = self._lines.get(demand := self._demand(waiter))
         if not waiter.ready or (not line.reasons if line else self._grouping):
             return ""
+        wanted = demand.request or "a node"
         if line is None:
-            return f"it waits for {demand.request}, behind other jobs of yours"
+            return f"it waits for {wanted}, behind other jobs of yours"
         reasons = [*(why for _, _, why in waiter.failures.values()), *line.reasons]
-        return clean(f"it waits for {demand.request}: {'; '.join(reasons[:3])}{'; …' * (len(reasons) > 3)}", 400)
+        return clean(f"it waits for {wanted}: {'; '.join(reasons[:3])}{'; …' * (len(reasons) > 3)}", 400)
 
 
 def capacity(node: NodeView) -> Resources:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import signal
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
+from omcore.common import faults
 from omcore.common.text import clean
 from omcore.errors import CommandNotExecutable, CommandNotFound, OmError, Refused
 from omcore.handoff import inputs
@@ -22,11 +24,12 @@ from omcore.language.failures import TAIL_BYTES
 from omcore.language.job_variables import TASK, with_values
 from omcore.language.placeholders import filled
 from omcore.protocol.messages import NextTask, TaskDone
+from omcore.runtime.tasks import origin
 from omcore.scheduling.queue import batch_store, checkpointed, large_output, series, time_limits
 from omcore.scheduling.queue.outcome import BATCH_REASONS, FAILURES, earlier_run, task_state
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.stalls import with_stalls
-from omcore.scheduling.queue.store import Chunk, Settings, Summary
+from omcore.scheduling.queue.store import Chunk, Settings, Start, Summary
 from omcore.scheduling.queue.task_choice import LOOKED_AT, TaskChoice
 from omcore.types import (
     JobId,
@@ -39,6 +42,7 @@ from omcore.types import (
 )
 from omcore.types.leases import ALWAYS
 
+log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 DISK_S = 2.0
@@ -47,6 +51,8 @@ BRIEF_S = 10.0  # for a start to finish, or for the parts of an ended job to be 
 
 class StoredQueueEntry(Queued):
     """A queue entry that is stored on disk.  `counts` is updated after each write, under the same lock."""
+
+    keeps_output = True
 
     def __init__(self, shared: Shared, settings: Settings, summary: Summary) -> None:
         super().__init__(shared, settings, summary.counts)
@@ -68,7 +74,7 @@ class StoredQueueEntry(Queued):
         view = super().view()
         assert view.queue is not None
         if not self.ended:
-            limited = f"it runs at most {self.settings.at_once} at a time (-j)"
+            limited = f"it runs at most {self.at_once} at a time (-j)"
             if self.settings.held:
                 limited = f"it is held. To let it continue: omview job {self.name} -j {self.settings.at_once or 'any'}"
             is_limited = self.counts["waiting"] > self._starting and not self.ready
@@ -190,6 +196,23 @@ class StoredQueueEntry(Queued):
             if signum == signal.SIGKILL and home.hearing.silent_s is not None:
                 home.feed(inputs.Decision("drop"))
 
+    # -- what a list in the foreground does differently
+
+    async def see_through(self, task: TaskView, home: HomeJob) -> None:
+        """Wait until the result of a task's job may be recorded."""
+        await home.ended.wait()
+
+    async def hand_over(self, task: TaskView, done: TaskDone) -> bool:
+        """Return whether the result of a short task may be recorded without the end of its job."""
+        return True
+
+    def recorded(self, task: TaskView) -> None:
+        """Note that a run's result is stored and counted."""
+
+    def gives_up(self, error: OmError, node: NodeId) -> bool:
+        """Return whether a task fails because this node could not start it."""
+        return False
+
     # -- tasks
 
     def start(self, job: JobId, node: NodeId) -> Coroutine[Any, Any, None]:
@@ -206,6 +229,25 @@ class StoredQueueEntry(Queued):
                 self._count("waiting", "running")
             finally:
                 self._starting -= 1
+        try:
+            faults.point("task.begun")
+            await self._launch(how, task, node)
+        except OmError:
+            raise
+        except Exception as error:  # a bug, which each further try would meet again
+            log.exception("a task did not start list=%s task=%d", self.id[:8], task.number)
+            if job in shared.jobs.homes:
+                self._context.spawn(self._follow(task))
+            else:
+                await self._fail(task, f"omview has a bug ({origin(error)}), and could not start it")
+
+    async def _fail(self, task: TaskView, why: str) -> None:
+        """Record that a task has failed without a job."""
+        self._shared.series.pop(task.job, None)
+        await self._record(replace(task, state="failed", status=1, note=clean(why, 400)))
+
+    async def _launch(self, how: Start, task: TaskView, node: NodeId) -> None:
+        shared, job, name = self._shared, task.job, task.node
         settings, spec = self.settings, replace(how.spec, name=self.name, task=0)
         if settings.is_list and not (spec.checkpoints and spec.checkpoints.restart == "ask"):
             spec = replace(spec, restart=spec.restart or ALWAYS)
@@ -229,17 +271,18 @@ class StoredQueueEntry(Queued):
             shared.series.pop(job, None)
             await self._not_found(task, spec, error)
             return
-        except OmError:
+        except OmError as error:
             self._unable.add(name)
+            if job not in shared.jobs.homes and self.gives_up(error, node):
+                await self._fail(task, error.text)
+                return
             self._context.spawn(self._follow(task))  # after a timeout, the job may have started anyway
             raise
         self._choice.failing.started(name, spec.programs)
         self._context.spawn(self._follow(task))
 
     def _may_start(self, running: int) -> bool:
-        full = 0 < self.settings.at_once <= running
-        stands = self.settings.held or self.failed_too_often or self.settings.awaited
-        return bool(self.counts["waiting"]) and not (full or stands)
+        return bool(self.counts["waiting"]) and not (0 < self.at_once <= running or self.stands)
 
     async def _choose(self, node: str) -> int:
         """Return the number of the next task for this node, or 0 for the first.  Raises `Refused` if none suits it."""
@@ -282,7 +325,7 @@ class StoredQueueEntry(Queued):
             series.rename(home, self.settings, task)
             if home.id in self._shared.series:
                 task = await self._run_series(task, home)
-            await home.ended.wait()
+            await self.see_through(task, home)
             await self._record_end(task, home)
         else:
             await self._retry(lambda: self._shared.store.delete(self.settings.id))
@@ -311,18 +354,23 @@ class StoredQueueEntry(Queued):
         """Store a task's result and return the next task for its job.  If there is none, nothing is stored."""
         now = time.time()
         task = replace(task, state="done", status=0, took_s=max(0.0, now - task.started))
-        output = [(stream, 0, data) for stream, data in enumerate((done.out, done.err)) if data]
+        output = [(stream, 0, data) for stream, data in enumerate((done.out, done.err)) if data and self.keeps_output]
+        if not await self.hand_over(task, done):
+            return None
         async with self._lock:
             if self.counts["waiting"] <= self._starting or not series.is_untouched(home):
                 return None
             if not self._may_start(self.counts["running"] - 1):
                 return None
             self._choice.failing.ended(task.node, 0, task.took_s, self._context.now())
+            faults.point("task.next.before_write")
             following = await self._shared.store.follow(
                 self.settings.id, task, output, await self._choose(task.node), now
             )
+            faults.point("task.next.after_write")
             self._count("waiting", "done")
-        self.size_bytes += len(done.out) + len(done.err)
+            self.recorded(task)
+        self.size_bytes += sum(len(data) for _, _, data in output)
         self._note_time(task)
         if not self.counts["waiting"]:
             self._shared.changed(self)
@@ -366,7 +414,9 @@ class StoredQueueEntry(Queued):
             task = replace(task, note="; ".join(filter(None, (earlier, task.note))))
         self._note_time(task)
         place = large_output.place_of(self._context.paths.state, self.settings.id, task.number)
-        output = await self._retry(lambda: large_output.keep(home, place, TAIL_BYTES))  # for its last error
+        output: list[Chunk] = []
+        if self.keeps_output:
+            output = await self._retry(lambda: large_output.keep(home, place, TAIL_BYTES))  # for its last error
         if (size := sum(len(data) for _, _, data in output)) and size > self._shared.room_bytes(self.uid):
             task, output, size = (
                 replace(task, note="its output was not kept: your lists have used up their quota"),
@@ -400,10 +450,13 @@ class StoredQueueEntry(Queued):
             async with self._lock:
                 cancelled = self.settings.cancelled or task.number in self._cancelled
                 last = replace(task, state="cancelled") if cancelled and task.state != "done" else task
+                faults.point("task.result.before_write")
                 await self._shared.store.finish(self.settings.id, last, failed, output or ())
+                faults.point("task.result.after_write")
                 self._cancelled.pop(task.number, None)
                 self.last, was_ready = last, self.ready
                 self._count("running", last.state)
+                self.recorded(last)
                 if self.ready and not was_ready:
                     self._shared.changed(self)
 

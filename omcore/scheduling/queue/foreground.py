@@ -25,7 +25,7 @@ class Foreground(Queued):
     def __init__(self, shared: Shared, settings: Settings, how: Start) -> None:
         super().__init__(shared, settings, {"waiting": 1})
         self._how = how
-        self._result: asyncio.Future[HomeJob | OmError | None] = asyncio.get_running_loop().create_future()
+        self._result: asyncio.Future[HomeJob | Exception | None] = asyncio.get_running_loop().create_future()
 
     async def started(self, line: Channel) -> HomeJob | None:
         """Wait until the queued job starts and return it, or None if it was cancelled first.  Raises `OmError`."""
@@ -43,7 +43,7 @@ class Foreground(Queued):
         finally:
             listening.cancel()
             self._shared.remove(self.settings.id)
-        if isinstance(result := self._result.result(), OmError):
+        if isinstance(result := self._result.result(), Exception):
             raise result
         if result is None:
             why = self.why().removeprefix("it") or " was cancelled before it started"
@@ -74,10 +74,12 @@ class Foreground(Queued):
             if not final and (isinstance(error, Refused) or self._shared.dispatcher.has_another(self, granted.node)):
                 raise
             self._finish(error)
+        except Exception as error:  # a bug, which each further try would meet again; the request reports it
+            self._finish(error)
         finally:
             self._starting = 0
 
-    def _finish(self, result: HomeJob | OmError | None) -> None:
+    def _finish(self, result: HomeJob | Exception | None) -> None:
         self.counts.clear()
         self._shared.changed(self)
         if self.settings.cancelled and isinstance(result, HomeJob):

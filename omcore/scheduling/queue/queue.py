@@ -15,6 +15,7 @@ from omcore.errors import Refused, RemoteProtocolError, UsageError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.names import name_of
+from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
 from omcore.jobs.start import JobStarter, shown_command
 from omcore.jobs.store import new_job_id
@@ -33,6 +34,7 @@ from omcore.scheduling.queue.displaced import Displaced
 from omcore.scheduling.queue.entries import Entries
 from omcore.scheduling.queue.entry import StoredQueueEntry
 from omcore.scheduling.queue.foreground import Foreground
+from omcore.scheduling.queue.foreground_list import ForegroundList, reader_of
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.results import KEEP_S, Results
 from omcore.scheduling.queue.store import ROW_BYTES, QueueStore, Settings, Start, Summary
@@ -78,9 +80,16 @@ class Queue:
         self._naming = asyncio.Lock()
         self._tidied = -math.inf
         self._closed = False
+        self._in_foreground: list[ForegroundList] = []
 
     def handlers(self) -> Handlers:
-        return Handlers(front_ends={requests.SubmitList: self._submit, requests.SubmitBatch: self._submit_batch})
+        return Handlers(
+            front_ends={
+                requests.SubmitList: self._submit,
+                requests.FollowList: self._follow,
+                requests.SubmitBatch: self._submit_batch,
+            }
+        )
 
     async def start(self) -> None:
         """Load the queue.  If its database is unreadable, warn, and keep the file and the records of its jobs."""
@@ -93,7 +102,7 @@ class Queue:
         for home in self._jobs.homes.values():
             home.in_queue = home.id in followed
         for settings, summary in found:
-            self._add(entry := StoredQueueEntry(self._shared, settings, summary))
+            entry = self._add_stored(settings, summary)
             if entry.ended or entry.failed_too_often:
                 self._context.spawn(entry.conclude())
 
@@ -152,17 +161,26 @@ class Queue:
         return await waiting.started(line)
 
     async def _submit(self, caller: Caller, request: requests.SubmitList) -> None:
-        spec = replace(request.spec, detach=True, tty=(), queue=request.spec.queue or Resources(1))
-        spec = replace(spec, command=spec.command or ("list",))
-        if spec.ports or spec.net.startswith("own="):
+        spec, in_front = request.spec, request.foreground
+        need = spec.queue or (Resources(mem_bytes=spec.mem_bytes) if in_front else Resources(1))
+        spec = replace(spec, command=spec.command or ("list",), detach=not in_front, tty=(), queue=need)
+        if spec.ports or (spec.net.startswith("own=") and not (in_front and request.at_once == 1)):
             raise UsageError("The tasks of a list cannot share a port or an address.", "Leave that option out.")
         await self._dependencies.check(spec.after)
-        settings = replace(self._accept(caller, spec), is_list=True, retries=request.retries, at_once=request.at_once)
+        settings = self._accept(caller, spec, may_reserve_nothing=in_front)
+        reader = reader_of(caller.channel, spec) if in_front else None
+        settings = replace(settings, is_list=True, retries=request.retries, at_once=request.at_once, reader=reader)
         if len(pack((request.shell, request.source))) > 8192 or any("\0" in word or not word for word in request.shell):
             raise RemoteProtocolError("that is not a shell and the name of a file")
         shell = request.shell or POSIX_SHELL
         settings = replace(settings, shell_command=shell, max_fails=request.max_fails, source=request.source)
-        await self._keep(caller, with_variables(spec, settings.request.cores), settings)
+        await self._keep(caller, with_variables(spec, need.cores or int(in_front and not request.at_once)), settings)
+
+    async def _follow(self, caller: Caller, request: requests.FollowList) -> None:
+        if not isinstance(entry := self.entries.get(request.job), ForegroundList):
+            raise UsageError("The engine does not have this list any more.", "Run its remaining lines again.")
+        check_owner(self._jobs, request.job, caller.actor)
+        await entry.serve(caller.channel, request.unsettled)
 
     async def _submit_batch(self, caller: Caller, request: requests.SubmitBatch) -> requests.Submitted:
         line, need = caller.channel, request.spec.queue or Resources(1)
@@ -193,12 +211,12 @@ class Queue:
             settings = await batch_store.create(self._store, settings, start, tasks)
         finally:
             self._arriving[uid] -= size
-        self._add(StoredQueueEntry(self._shared, settings, Summary({"waiting": len(tasks)}, size)))
+        self._add_stored(settings, Summary({"waiting": len(tasks)}, size))
         return requests.Submitted(settings.number, settings.id, settings.name)
 
-    def _accept(self, caller: Caller, spec: RunSpec) -> Settings:
+    def _accept(self, caller: Caller, spec: RunSpec, may_reserve_nothing: bool = False) -> Settings:
         starter, cluster = self._shared.starter, self._context.cluster
-        if not spec.queue:
+        if spec.queue is None or not (spec.queue or may_reserve_nothing):
             raise UsageError("A queued job must ask for cores, memory or GPUs.")
         if spec.detach and any(one.kind in ("in", "out") for one in spec.descriptors):
             raise UsageError(
@@ -244,7 +262,7 @@ class Queue:
             async with self._naming:
                 settings = replace(settings, name=self._shared.starter.name(spec))
                 await store.save(settings)
-                self._add(StoredQueueEntry(self._shared, settings, Summary({"waiting": count}, size)))
+                self._add_stored(settings, Summary({"waiting": count}, size))
         except BaseException:
             if not self._closed:
                 self._context.spawn(self._delete(settings.id))
@@ -254,6 +272,13 @@ class Queue:
         if settings.is_list:
             self._context.cluster.event("started", settings.name, f"a list of {count:,} task{'s' * (count > 1)}")
         await line.send(requests.Attached(settings.id, -1, (), settings.name, descriptors=True))
+
+    def _add_stored(self, settings: Settings, summary: Summary) -> StoredQueueEntry:
+        entry = (ForegroundList if settings.reader else StoredQueueEntry)(self._shared, settings, summary)
+        if isinstance(entry, ForegroundList):
+            self._in_foreground.append(entry)
+        self._add(entry)
+        return entry
 
     def _add(self, entry: Queued) -> None:
         self.entries.add(entry)
@@ -278,7 +303,7 @@ class Queue:
         return USER_BYTES - self._arriving[uid] - sum(one.size_bytes for one in self.entries.values() if one.uid == uid)
 
     def _ended(self) -> list[Queued]:
-        ended = (one for one in self.entries.ended.values() if one.settings.ended)
+        ended = (one for one in self.entries.ended.values() if one.settings.ended and not one.settings.reader)
         return sorted(ended, key=lambda one: one.settings.ended)
 
     async def _make_space(self, uid: int) -> None:
@@ -294,6 +319,9 @@ class Queue:
         """Requeue displaced jobs and delete old finished entries; called once a second."""
         self.displaced.tick()
         self._dependencies.tick()
+        self._in_foreground = [entry for entry in self._in_foreground if entry.id in self.entries]
+        for in_front in self._in_foreground:
+            in_front.tick(now)
         if now - self._tidied >= TIDY_S:
             self._tidied, newer = now, Counter[tuple[int, bool, bool]]()
             old = []

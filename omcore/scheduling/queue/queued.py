@@ -81,10 +81,20 @@ class Queued(Waiter):
         return 0 < self.settings.max_fails <= self.counts["failed"] - self.settings.earlier_fails
 
     @property
+    def at_once(self) -> int:
+        """How many tasks may run at a time; 0: as many as there is room for."""
+        return self.settings.at_once
+
+    @property
+    def stands(self) -> bool:
+        """Whether no task may start, whatever room there is."""
+        return bool(self.settings.held or self.failed_too_often or self.settings.awaited)
+
+    @property
     def ready(self) -> int:
-        if self.settings.held or self.failed_too_often or self.settings.awaited:
+        if self.stands:
             return 0
-        waiting, most = self.counts["waiting"], self.settings.at_once
+        waiting, most = self.counts["waiting"], self.at_once
         return max(0, (min(waiting, most - self.counts["running"]) if most else waiting) - self._starting)
 
     def next_id(self) -> JobId:

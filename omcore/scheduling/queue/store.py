@@ -44,6 +44,14 @@ _KEY = "(select key from entries where id = ?)"
 _TASK = f"key = {_KEY} and number = ?"
 
 
+class Reader(msgspec.Struct, frozen=True):
+    """The `omview run --each` that waits for a list in the foreground."""
+
+    pid: int  # 0: this engine cannot see it
+    start: int  # of that process, in clock ticks since boot
+    most: int  # tasks whose output it can print at a time
+
+
 class Settings(msgspec.Struct, frozen=True):
     """The settings of a task list or of a single queued job; stored, and also kept in memory."""
 
@@ -76,6 +84,7 @@ class Settings(msgspec.Struct, frozen=True):
     rerun: bool = True  # after the loss of a node
     limit_s: float = 0.0
     late_writes: str = ""  # the warning about the old copy of a task
+    reader: Reader | None = None
 
     @property
     def awaited(self) -> tuple[JobId, ...]:
