@@ -10,6 +10,7 @@ from typing import TypeVar
 
 import msgspec
 
+from omcore.common import raw_text
 from omcore.errors import OmError
 
 log = logging.getLogger(__name__)
@@ -29,9 +30,27 @@ class _Mark(msgspec.Struct):
     format: int = 1  # the first versions wrote no mark
 
 
+def as_json(value: object) -> bytes:
+    """Return a value as indented JSON.  File names in it may have any encoding."""
+    try:
+        data = msgspec.json.encode(value)
+    except UnicodeEncodeError:
+        data = b""
+    if not data or raw_text.IN_UTF8.search(data):
+        data = msgspec.json.encode(raw_text.in_every_string(msgspec.to_builtins(value), raw_text.carried))
+    return msgspec.json.format(data, indent=1)
+
+
+def of_json(data: bytes, kind: type[T]) -> T:
+    """Parse what `as_json` has written; raises as `msgspec.json.decode` does."""
+    if not raw_text.IN_UTF8.search(data):
+        return msgspec.json.decode(data, type=kind)
+    return msgspec.convert(raw_text.in_every_string(msgspec.json.decode(data), raw_text.restored), kind, str_keys=True)
+
+
 def encode(value: object) -> bytes:
     """Return a Struct or dict as JSON with the format version."""
-    return msgspec.json.format(msgspec.json.encode({"format": FORMAT, **msgspec.to_builtins(value)}), indent=1)
+    return as_json({"format": FORMAT, **msgspec.to_builtins(value)})
 
 
 def decode(data: bytes, kind: type[T]) -> T:
@@ -39,7 +58,7 @@ def decode(data: bytes, kind: type[T]) -> T:
     try:
         if msgspec.json.decode(data, type=_Mark).format > FORMAT:
             raise Unreadable(NEWER)
-        return msgspec.json.decode(data, type=kind)
+        return of_json(data, kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise Unreadable(DAMAGED) from error
 

@@ -64,8 +64,10 @@ def spans(piece: str, part: str) -> list[tuple[range, int]]:
     for one in piece.split(","):
         match = _RANGE.fullmatch(one.strip())
         first, last = (match[1], match[2] or match[1]) if match else ("", "")
-        if not match or int(first) > int(last) or int(last) - int(first) >= MOST:
+        if not match or int(first) > int(last):
             raise UsageError(f"[{piece[:40]}] in {part[:60]!r} is not a range.", "For example: [1-4], [01-16], [1,3,7]")
+        if int(last) - int(first) >= MOST:
+            raise UsageError(f"[{piece[:40]}] in {part[:60]!r} has more than {MOST} numbers.")
         width = len(first) if first.startswith("0") else 0
         found.append((range(int(first), int(last) + 1), width))
     return found

@@ -23,6 +23,7 @@ create index if not exists batches_by_user on batches (uid, ended);
 create index if not exists batches_by_end on batches (ended);
 create table if not exists batch_reasons (job text primary key, number integer, reason text);
 create index if not exists reasons_by_number on batch_reasons (number);
+create index if not exists by_array_index on tasks (key, command) where length(command) <= 6;
 """
 _SUBJECTS = """
 alter table tasks add column note_about text default '';

@@ -31,4 +31,7 @@ def without_home(entry: JobView, home: str) -> JobView:
     assert entry.queue is not None
     queue = replace(entry.queue, left_s=None, stalled=entry.queue.running - entry.queue.suspended, silent=())
     note = f"its home {home} is not responding; it continues when the engine there runs again"
+    if not entry.home:
+        ways = f"To end its tasks: omview kill {entry.name}. To keep them: omview resolve {entry.name} takeover"
+        note = f"its home is not in the cluster any more. {ways}"
     return replace(entry, stalled=True, note=note, note_about=STALLED, queue=queue)

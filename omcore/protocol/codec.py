@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any, TypeVar
 
 import msgspec
 
+from omcore.common import raw_text, stored
 from omcore.errors import LocalProtocolError, RemoteProtocolError
-from omcore.protocol import raw_text
 
 PROTO = 2
 """Version of everything between nodes, and between engine and front ends.  It is part of a release.
@@ -35,21 +35,6 @@ T = TypeVar("T")
 _MAYBE_NOT_FINITE = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]|\xca[\x7f\xff][\x80-\xff]")
 """Matches the start of NaN or infinity in MessagePack.  Bytes and text can match too, so a hit needs a full check."""
 _NOT_OF_THAT_SHAPE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
-
-
-_FOREIGN = re.compile(rb"\xf4\x8f[\xbe\xbf]")
-"""How the characters of `raw_text` begin in UTF-8."""
-
-
-def _any_text(value: object, change: Callable[[str], str]) -> object:
-    """Return a copy of a plain value with `change` applied to every string in it."""
-    if isinstance(value, str):
-        return change(value)
-    if isinstance(value, (list, tuple)):
-        return [_any_text(item, change) for item in value]
-    if isinstance(value, dict):
-        return {_any_text(key, change): _any_text(item, change) for key, item in value.items()}
-    return value
 
 
 def _finite(value: object) -> None:
@@ -130,17 +115,19 @@ def pack(value: object) -> bytes:
         data = msgspec.msgpack.encode(value)
     except UnicodeEncodeError:
         data = b""
-    if data and not _FOREIGN.search(data):
+    if data and not raw_text.IN_UTF8.search(data):
         return data
-    return msgspec.msgpack.encode(_any_text(msgspec.to_builtins(value, builtin_types=(bytes,)), raw_text.carried))
+    return msgspec.msgpack.encode(
+        raw_text.in_every_string(msgspec.to_builtins(value, builtin_types=(bytes,)), raw_text.carried)
+    )
 
 
 def unpack(data: bytes | memoryview, kind: type[T]) -> T:
     """Decode the output of `pack`; raises `RemoteProtocolError` if it is not a `kind`."""
     try:
-        if not _FOREIGN.search(data):
+        if not raw_text.IN_UTF8.search(data):
             return _checked(msgspec.msgpack.decode(data, type=kind), data)
-        plain = _any_text(msgspec.msgpack.decode(data), raw_text.restored)
+        plain = raw_text.in_every_string(msgspec.msgpack.decode(data), raw_text.restored)
         return _checked(msgspec.convert(plain, kind), data)
     except _NOT_OF_THAT_SHAPE as error:
         raise RemoteProtocolError(str(error)) from error
@@ -148,12 +135,12 @@ def unpack(data: bytes | memoryview, kind: type[T]) -> T:
 
 def to_json(value: object) -> bytes:
     """Encode a value as indented JSON, for human-readable records."""
-    return msgspec.json.format(msgspec.json.encode(value), indent=1)
+    return stored.as_json(value)
 
 
 def from_json(data: bytes, kind: type[T]) -> T:
     """Decode the output of `to_json`; raises `RemoteProtocolError` if it is not a `kind`."""
     try:
-        return msgspec.json.decode(data, type=kind)
+        return stored.of_json(data, kind)
     except _NOT_OF_THAT_SHAPE as error:
         raise RemoteProtocolError(str(error)) from error

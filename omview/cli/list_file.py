@@ -6,7 +6,7 @@ import contextlib
 import re
 import shlex
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import BinaryIO
 
@@ -37,7 +37,7 @@ def _text_of(path: str, where: str) -> str:
         raise UsageError(f"{path} cannot be read: {error.strerror}.") from error
 
 
-def filled_in(path: str, template: Sequence[str]) -> list[str]:
+def filled_in(path: str, template: Sequence[str], warn: Callable[[str], None]) -> list[str]:
     """Return a command for each line of a file that is not blank.  The line replaces `{}`, or is the last argument."""
     where = "Standard input" if path == "-" else path
     text = _text_of(path, where)
@@ -46,6 +46,8 @@ def filled_in(path: str, template: Sequence[str]) -> list[str]:
         raise UsageError(
             f"{where} has no lines. Nothing was run.", "For example: seq 40 | omview run --each - -- ./sim {}"
         )
+    if padded := next((line for line in lines if line[-1].isspace()), None):
+        warn(f"`{clean(padded[-60:], 200)}` ends with a blank, which stays a part of the argument.")
     words = template if any(SLOT in word for word in template) else (*template, SLOT)
     size = len(text) * sum(word.count(SLOT) for word in words) + len(lines) * len(shlex.join(words))
     if len(lines) > MOST_LINES or size > MOST_BYTES:

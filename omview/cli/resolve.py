@@ -24,6 +24,7 @@ ASKED = {
     "many": "Check that {word} is off or was rebooted. Its tasks will run again, and its other jobs will be marked as "
     "lost. If {word} is only cut off, a task may run twice.",
     "takeover": "{word} becomes the home of {job} permanently. Its saved output and any terminal stay on {home}.",
+    "tasks": "Each running task of {job} becomes a job of its node permanently. The waiting tasks stay at its home.",
     "anyway": "{home} is up and is the home of {job}. {word} becomes its home permanently, and any terminal on {home} "
     "is disconnected from the job.",
     "voided": "Check that the destination of {job} has given up its copy, or is permanently off. Otherwise the job "
@@ -65,7 +66,8 @@ def resolve(job: str, choice: str, word: str, here: bool, yes: bool) -> None:
     If the job is running and its home is permanently gone:
 
     \b
-      takeover  make its current node its home, without freezing it
+      takeover  make its current node its home, without freezing it;
+                of a list, do that for each running task
 
     If its home was permanently lost during a move, run these on the nodes that `omview ps --stopped` lists:
 
@@ -97,6 +99,8 @@ def resolve(job: str, choice: str, word: str, here: bool, yes: bool) -> None:
         seen = next((one for one in view.jobs if one.id == found), None)
         name = seen.name if seen is not None and seen.name else job
         target = find_node(view, word) if choice == "off" else None
+        if choice == "takeover" and seen is not None and seen.queue and seen.queue.is_list:
+            return await _take_over_tasks(client, view, seen, yes)
         if choice == "takeover" and seen is not None:
             return await _take_over(client, view, seen, yes)
         if risky and not yes:
@@ -131,6 +135,26 @@ async def _all_off(client: Client, view: ClusterView, node: NodeView, yes: bool)
             errors.append(f"{job.name}: {error.text}")
     if errors:
         raise OmError(" ".join((*said, *errors)), "See: omview jobs")
+    return "\n".join(said)
+
+
+async def _take_over_tasks(client: Client, view: ClusterView, job: JobView, yes: bool) -> str:
+    """Make each running task of a list a job of its node.  One that fails does not hold up the others."""
+    if any(node.number == job.home and node.state is NodeState.UP for node in view.nodes):
+        raise OmError(f"The home of {job.name} is responding.", "Taking over is for a home that is permanently gone.")
+    tasks = [task for task in view.jobs if task.task_of == job.id and task.node != task.home]
+    if not tasks:
+        raise OmError(f"No task of {job.name} runs on another node.", "See: omview jobs")
+    if not yes:
+        ask(ASKED["tasks"].format(job=job.name))
+    said, errors = [], []
+    for task in tasks:
+        try:
+            said.append(await client.resolve(task.id, "takeover", ""))
+        except OmError as error:
+            errors.append(error)
+    if errors:
+        raise OmError(" ".join((*said, *(error.text for error in errors))), errors[0].hint)
     return "\n".join(said)
 
 

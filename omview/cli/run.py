@@ -16,6 +16,7 @@ from omcore.common.exit_status import end_like
 from omcore.common.text import clean
 from omcore.engine.launch import connect_or_start
 from omcore.errors import CommandNotFound, EngineUnreachable, UsageError
+from omcore.language.home_directory import split_home
 from omcore.language.ports import parse_ports
 from omcore.protocol import requests
 from omcore.types import FILES, SHARE_MEMORY, CheckpointPolicy, ClusterView, Files, RunSpec, replace
@@ -251,7 +252,7 @@ def run(
             raise click.UsageError(
                 "--failed cannot be used with -d; omview retry runs the failed lines of such a list."
             )
-        lines = filled_in(each, command) if command else read_commands(each)
+        lines = filled_in(each, command, _say) if command else read_commands(each)
         for warning in () if command else warnings_for(lines):
             _say(warning)
         rules = Rules(at_once or 0, retries, max_fails or 0, shell_for_lines(), command)
@@ -260,7 +261,9 @@ def run(
         if detach:
             asyncio.run(submit(each, lines, _with_descriptors(spec, without_pipes(passing)), rules))
             return 0
-        status = run_each(each, lines, _with_descriptors(spec, passing), rules, failed, connect_or_start)
+        status = run_each(
+            each, lines, _with_descriptors(spec, passing), rules, "".join(split_home(failed)), connect_or_start
+        )
         _say(passing.failure_hint() if status == 1 else "")
         return status
     if at_once or failed:

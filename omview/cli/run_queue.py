@@ -12,6 +12,7 @@ import click
 from omcore.client import SocketClient
 from omcore.engine.launch import connect_or_start
 from omcore.errors import UsageError
+from omcore.language.home_directory import split_home
 from omcore.language.placeholders import letters_in
 from omcore.language.task_lines import POSIX_SHELL
 from omcore.protocol import requests
@@ -37,7 +38,8 @@ def output_files(name: str | None, is_list: bool) -> OutputFiles | None:
         raise click.UsageError("--output needs the name of a file.")
     if name and is_list and "a" not in letters_in(name) and name != os.devnull:
         raise UsageError("All tasks would overwrite the same file.", "Put %a, the task's number, into --output.")
-    return OutputFiles(name) if name else None
+    home, rest = split_home(name or "")
+    return OutputFiles(home.replace("%", "%%") + rest) if name else None
 
 
 async def prepare(after: Sequence[str]) -> tuple[JobId, ...]:

@@ -167,6 +167,11 @@ class Host:
             await self.do("spawn", [*self._preload, "omview", "serve"], "/dev/null", LOG, LOG)
         await (await self.ready()).close()
 
+    async def restart(self) -> None:
+        """Replace its engine in good order."""
+        await self.do("call", [*self._preload, "omview", "serve", "--restart"])
+        await self.serve()
+
     async def give_own_clocks(self, library: Path) -> None:
         """Restart its engine with `still_clocks.c`, as all that `serve` starts later."""
         self._paused = library.with_name(f"paused-{self.name}")
@@ -319,15 +324,27 @@ class ChaosLab:
     """Three hosts whose engines ask us at every fault point; one in a process, whose environment names its door."""
 
     def __init__(
-        self, cached: bool = False, hosts: int = 3, settings: tuple[str, ...] = (), own_clocks: bool = False
+        self,
+        cached: bool = False,
+        hosts: int = 3,
+        settings: tuple[str, ...] = (),
+        own_clocks: bool = False,
+        own_disks: bool = False,
     ) -> None:
-        """With `cached`, the hosts see `shared`/cached as on NFS.  With `own_clocks`, they can be `paused`."""
+        """With `cached`, the hosts see `shared`/cached as on NFS.  With `own_clocks`, they can be `paused`.
+
+        With `own_disks`, each has a disk of its own at `own`.
+        """
         self._count, self._settings, self._own_clocks = hosts, settings, own_clocks
         self.name = f"chaos-{uuid.uuid4().hex[:8]}"
         self.shared = Path(tempfile.mkdtemp(prefix=".omview-chaos-", dir=Path.home()))
         self._cached = str(self.shared / "cached") if cached else ""
         if cached:
             os.mkdir(self._cached)
+        self.own = self.shared / "own"
+        self._own_disks = [str(self.own)] * own_disks
+        if own_disks:
+            self.own.mkdir()
         self.here = HERE
         self.hosts: dict[str, Host] = {}
         self.on_hit: OnHit | None = None
@@ -342,7 +359,7 @@ class ChaosLab:
         try:
             self.lazy = self._pipes.enter_context(wide_pipes()) == ""
             options = {"memory_bytes": MEMORY, "settings": self._settings, "cached": self._cached, "varied": True}
-            status = await asyncio.to_thread(lab.up, self.name, self._count, **options)
+            status = await asyncio.to_thread(lab.up, self.name, self._count, own=self._own_disks, **options)
             for one in status.hosts:
                 host = self.hosts[one.name] = Host(one, status.holder, status.rootless, self.name)
                 await host.start()

@@ -209,3 +209,21 @@ def test_logs_follows_a_job_through_a_restart_of_the_engine(cluster, place):
         assert cluster.omview("node1", "serve", "--restart").returncode == 0
         (place / "go").touch()
         assert (logs.stdout.read(), logs.wait()) == (b"ends\n", 0)
+
+
+def test_work_runs_in_a_directory_whose_name_is_not_utf8_also_after_a_restart(cluster, place, typed):
+    there = "cd $'caf\\xe9'"
+    gate = "omview run -d --name latin --on node2 -- sh -c 'until [ -e go ]; do sleep 0.1; done; echo 4'"
+    script = "omview run -- echo 1; omview run -q -- echo 2; echo 'echo 3' >l; omview run --each l"
+    said = typed(f"mkdir $'caf\\xe9'; {there}; {script}; omview wait $(omview run -d --each l) >&2; {gate} >&2")
+    assert (said.returncode, said.stdout) == (0, "1\n2\n3\n"), said.stderr
+    assert cluster.omview("node1", "serve", "--restart").returncode == 0
+    said = typed(f"{there}; touch go; omview wait latin >&2; omview logs latin; omview logs l; omview retry l >&2")
+    assert (said.stdout, "bug" in said.stderr) == ("4\n3\n", False), said.stderr
+    assert cluster.omview("node2", "tasks", "l").returncode == 0
+
+
+def test_a_tilde_in_the_name_of_an_output_file_is_the_home_directory(typed):
+    said = typed("HOME=$PWD/100% omview run --output=~/logs/x -- echo hi; cat 100%/logs/x; ls")
+    assert said.stdout == "hi\n100%\n", said.stderr
+    assert "There is no home directory '~nobody-here'" in typed("omview run --output=~nobody-here/x -- true").stderr

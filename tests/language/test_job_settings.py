@@ -57,7 +57,7 @@ def test_names_fold_into_a_list_that_means_them(names: str, text: str) -> None:
         ("", "missing"),
         ("a,,b", "missing"),
         ("a b", "not a valid node name"),
-        ("n[1-99999]", "not a range"),
+        ("n[1-4097]", "more than 4096"),
         ("n[1-999]m[1-999]", "more than 4096"),
         ("x" * 500, "400 characters"),
     ],

@@ -176,6 +176,7 @@ async def test_a_reader_that_leaves_is_no_internal_error(ash: Engine, monkeypatc
 def test_each_line_of_a_template_is_one_argument_that_stays_text(tmp_path: Path, template, before) -> None:
     values = ["1", " two  words ", "$(touch x); `id` 'a\" \\", "# no comment", "*", "~", "{}", "=ls", "grün"]
     (tmp_path / "values").write_text("\n \n".join(values))
-    commands = filled_in(str(tmp_path / "values"), template)
+    commands = filled_in(str(tmp_path / "values"), template, (warnings := []).append)
+    assert warnings == ["` two  words ` ends with a blank, which stays a part of the argument."]
     printed = subprocess.check_output(["bash", "-c", "\n".join(commands)], cwd=tmp_path, text=True)
     assert printed == "".join(f"{before}{value}|" for value in values)

@@ -24,6 +24,7 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.forced_end import force_end
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
+from omcore.jobs.waiting import until
 from omcore.types import Choice, DoubtView, JobId, JobState, JobView, JobWishes, NodeId, NodeState, replace
 from omcore.types.queue import STALLED
 
@@ -32,6 +33,10 @@ log = logging.getLogger(__name__)
 ANSWER_S = 10.0
 ANYWAY = "anyway"
 """Forces a takeover although the home is responding."""
+
+
+def _has_ended(record: Record | None) -> bool:
+    return record is not None and record.state is CopyState.ENDED
 
 
 class Takeovers:
@@ -79,6 +84,8 @@ class Takeovers:
                 True,
                 f"its home {home} is not responding; it is frozen on {me} for want of a witness",
             )
+        if not cluster.number(record.authority):
+            text = text.replace(f"its home {home} is not responding", "its home is not in the cluster any more")
         meaning = f"{me} becomes its home permanently: what it prints from now on is kept there, its terminal is there"
         doubt = DoubtView(
             text,
@@ -122,12 +129,22 @@ class Takeovers:
         record = self._jobs.copies[job].record if self.holds(job) else None
         return record is not None and self._is_orphan(record) and self._jobs.records.files(job).home is not None
 
-    def kill(self, job: JobId, signum: int) -> None:
+    def has_no_home(self, job: JobId) -> bool:
+        """Return whether the home of a guest here has been removed from the cluster."""
+        record = self._jobs.copies[job].record if self.holds(job) else None
+        return record is not None and self._is_orphan(record) and not self._context.cluster.number(record.authority)
+
+    async def kill(self, job: JobId, signum: int) -> None:
         """Kill such a guest; raises `OmError`.  Its home numbers all other signals, and learns of the end later."""
         name = self._jobs.records.about(job).name or job[:8]
         if signum != signal.SIGKILL:
             raise Refused(f"The home of {name} is not responding.", f"To end it anyway: omview kill -s KILL {name}")
-        if not force_end(self._jobs.copies[job]):
+        copy = self._jobs.copies[job]
+        was_running = force_end(copy)
+        if self.has_no_home(job):  # nobody else will ever take its end
+            await until(self._context, lambda: _has_ended(copy.record), ANSWER_S)
+            await self.take_over(job, anyway=False)
+        elif not was_running:
             raise UsageError(f"{name} has ended.")
 
     async def take_over(self, job: JobId, anyway: bool, unasked: bool = False) -> str:
@@ -144,7 +161,7 @@ class Takeovers:
             raise Refused(
                 f"{name} is moving: only a job that runs here can be taken over.", "Wait until its move is over."
             )
-        if self._jobs.records.files(job).home is not None:
+        if self._jobs.records.files(job).home is not None and not (_has_ended(record) and self.has_no_home(job)):
             hint = f"It continues when {home} is back. To end it, run on {me}: omview kill -s KILL {name}"
             raise Refused(f"{name} works on the files of {home}: without them it cannot run.", hint)
         if not anyway and not self._silent(record.authority):

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeGuard
 
 from omcore.errors import PeerUnreachable, Refused, RemoteProtocolError, UsageError
 from omcore.handoff.records import How
 from omcore.jobs.ownership import check_holder
 from omcore.jobs.registry import Jobs
+from omcore.language.signals import ENDING
 from omcore.moves.driver.at_home import AtHome
 from omcore.moves.driver.takeover import Takeovers
 from omcore.protocol import messages, requests
@@ -79,12 +80,14 @@ class ToHome:
     async def say(self, request: Any, actor: Actor) -> object | None:
         """Have a request about a job carried out at its home, here or elsewhere.  Raises `OmError`."""
         context = self._context
-        if isinstance(request, requests.Signal) and self._takeovers.can_only_be_killed(request.job):
-            check_holder(self._jobs, request.job, actor)
-            self._takeovers.kill(request.job, request.signum)
-            return None
+        if self._ends_orphan(request):
+            return await self._end_orphan(request, actor)
         takes = isinstance(request, requests.Resolve) and request.choice == "takeover"
-        home = self._runs_at(request.job) if takes else self._home_of(request.job)
+        ends = isinstance(request, requests.Signal) and request.signum in ENDING and self._has_no_home(request.job)
+        if ends and self._view(request.job).queue:
+            await self._end_tasks(request, actor)
+            return None
+        home = self._runs_at(request.job) if takes or ends else self._home_of(request.job)
         if home == context.me:
             return await self._at_home.obey(request, actor)
         if context.gossip.state(context.cluster.number(home), context.now()) is NodeState.LOST:
@@ -110,7 +113,41 @@ class ToHome:
         ours = self._jobs.homes.get(job)
         if ours is not None and (ours.end is None or ours.end.how is not How.SUPERSEDED):
             return self._context.me
-        return self._context.cluster.numbers[self._view(job).home]
+        view = self._view(job)
+        if (home := self._context.cluster.numbers.get(view.home)) is None:
+            hint = f"To end it: omview kill {view.name}. To keep it: omview resolve {view.name} takeover"
+            raise Refused(f"The home of {view.name} is not in the cluster any more.", hint)
+        return home
+
+    def _has_no_home(self, job: JobId) -> bool:
+        """Return whether a job's or list's home has been removed from the cluster."""
+        is_ours = job in self._jobs.queued or job in self._jobs.homes
+        return not is_ours and self._view(job).home not in self._context.cluster.numbers
+
+    def _ends_orphan(self, request: object) -> TypeGuard[requests.Signal]:
+        """Return whether this is a signal for a guest here that no home can pass on."""
+        if not isinstance(request, requests.Signal):
+            return False
+        homeless = request.signum in ENDING and self._takeovers.has_no_home(request.job)
+        return homeless or self._takeovers.can_only_be_killed(request.job)
+
+    async def _end_orphan(self, request: requests.Signal, actor: Actor) -> object | None:
+        check_holder(self._jobs, request.job, actor)
+        if self._takeovers.can_only_be_killed(request.job):
+            await self._takeovers.kill(request.job, request.signum)
+            return None
+        await self._takeovers.take_over(request.job, anyway=False)
+        if (home := self._jobs.homes.get(request.job)) and home.ended.is_set():
+            return None
+        return await self._at_home.obey(request, actor)
+
+    async def _end_tasks(self, request: requests.Signal, actor: Actor) -> None:
+        """End what is left of a list without a home.  A task that refuses does not spare the others."""
+        tasks = [view.id for view in self._known.jobs() if view.task_of == request.job]
+        orders = (self.say(replace(request, job=task), actor) for task in tasks)
+        for answer in await asyncio.gather(*orders, return_exceptions=True):
+            if isinstance(answer, BaseException):
+                raise answer
 
     def home_name(self, job: JobId) -> str:
         """Return the name of a job's home; raises `UsageError` for an unknown job."""
@@ -120,7 +157,10 @@ class ToHome:
         """Return the job's runner, the only node that can take it over."""
         if self._takeovers.holds(job):
             return self._context.me
-        return self._context.cluster.numbers[self._view(job).node]
+        view = self._view(job)
+        if (runner := self._context.cluster.numbers.get(view.node)) is None:
+            raise Refused(f"The node of {view.name} is not in the cluster any more.", "See: omview jobs")
+        return runner
 
     def _view(self, job: JobId) -> JobView:
         for view in self._known.jobs():
@@ -135,6 +175,9 @@ class ToHome:
             raise RemoteProtocolError("that is not a request for a job's home")
         cluster = self._context.cluster
         actor = self._permissions.admitted(question.actor, sender, cluster)
+        if self._ends_orphan(request):
+            await self._end_orphan(request, actor)
+            return messages.Forwarded(b"")
         self._at_home.check(request, actor)
         if isinstance(request, requests.CorrectTasks):  # it would let another node choose what runs here
             raise Refused("The commands of a list can be changed only at its home.", f"Run this on {cluster.me.name}.")

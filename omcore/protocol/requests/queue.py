@@ -94,6 +94,7 @@ class AskTasks(msgspec.Struct, frozen=True):
 class Tasks(msgspec.Struct, frozen=True):
     """One page of a list's tasks; empty after the last.  Answers `AskTasks`."""
 
+    names_files: ClassVar[bool] = True
     found: tuple[TaskView, ...]
     source: str = ""  # as in `SubmitList`
 
@@ -176,6 +177,7 @@ class AskBatches(msgspec.Struct, frozen=True):
     labels: Annotated[tuple[str, ...], msgspec.Meta(max_length=1000)] = ()  # (): any
     unended: bool = False
     since: float = 0.0  # leaves out the jobs that had ended by then, in seconds since 1970
+    indexes: Annotated[tuple[Index, ...], msgspec.Meta(max_length=10_000)] = ()  # only these tasks of arrays; (): all
 
 
 class Batches(msgspec.Struct, frozen=True):

@@ -16,10 +16,11 @@ from omcore.types import JobId, TaskState, replace
 from omcore.types.batches import BatchRow, Reason
 
 PAGE_ROWS = 500
+_IS_INDEX = "length(command) <= 6"  # SQLite uses `by_array_index` only if the query has its condition
 _TASKS = """
 select tasks.number, command, state, coalesce(reason, ''), status, node, tasks.job, runs, started, took_s
 from tasks left join batch_reasons on batch_reasons.job = tasks.job and state = 'failed'
-where key = ? and tasks.number > ?"""
+where key = ?"""
 
 
 @transaction
@@ -47,9 +48,10 @@ def tasks_of(
     _: QueueStore, db: sqlite3.Connection, entry: JobId, index: int | None
 ) -> list[tuple[int, TaskState, JobId]]:
     """Return number, state and job of the task with this index, or with None of all."""
-    query = "select number, state, job from tasks join entries using (key) where id = ?1"
-    query += " and (?2 is null or command = ?2)"
-    return db.execute(query, (entry, None if index is None else str(index))).fetchall()
+    query = "select number, state, job from tasks join entries using (key) where id = ?"
+    if index is None:
+        return db.execute(query, (entry,)).fetchall()
+    return db.execute(f"{query} and {_IS_INDEX} and command = ?", (entry, str(index))).fetchall()
 
 
 @transaction
@@ -72,15 +74,22 @@ def matching(_: QueueStore, db: sqlite3.Connection, uid: int, asked: AskBatches)
 
 
 @transaction
-def rows(_: QueueStore, db: sqlite3.Connection, numbers: Sequence[int], after: int, unended: bool) -> list[BatchRow]:
+def rows(
+    _: QueueStore, db: sqlite3.Connection, numbers: Sequence[int], after: int, asked: AskBatches
+) -> list[BatchRow]:
     """Return up to `PAGE_ROWS` tasks of these batch jobs.  Of the first job, only those beyond the task `after`."""
     found: list[BatchRow] = []
     of_entry = "select key, settings from batches join entries on id = entry where number = ?"
-    of_tasks = _TASKS + " and +state in ('waiting', 'running')" * unended + " order by tasks.number limit ?"
+    of_tasks, order = _TASKS + " and +state in ('waiting', 'running')" * asked.unended, "tasks.number"
+    indexes = [json.dumps(list(map(str, asked.indexes)))] if asked.indexes else []
+    if indexes:  # the unary plus keeps SQLite from going through the array in its order
+        of_tasks, order = f"{of_tasks} and {_IS_INDEX} and command in (select value from json_each(?))", f"+{order}"
+    of_tasks += f" and {order} > ? order by {order} limit ?"
     for number in numbers:
         for key, data in db.execute(of_entry, (number,)).fetchall():
             settings = unpack(data, Settings)
-            found += (_row(settings, *task) for task in db.execute(of_tasks, (key, after, PAGE_ROWS - len(found))))
+            tasks = db.execute(of_tasks, (key, *indexes, after, PAGE_ROWS - len(found)))
+            found += (_row(settings, *task) for task in tasks)
         if len(found) == PAGE_ROWS:
             break
         after = 0

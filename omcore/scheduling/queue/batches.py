@@ -42,7 +42,7 @@ class Batches:
         numbers = await batch_store.matching(self._store, self._shared.starter.owner(caller.actor).uid, asked)
         at = after = 0
         while at < len(numbers):
-            rows = await batch_store.rows(self._store, numbers[at : at + PAGE_ROWS], after, asked.unended)
+            rows = await batch_store.rows(self._store, numbers[at : at + PAGE_ROWS], after, asked)
             if len(rows) == PAGE_ROWS:
                 at, after = bisect.bisect_left(numbers, rows[-1].number), rows[-1].task
             else:
@@ -76,6 +76,8 @@ class Batches:
         if order.action == "cancel":
             await entry.cancel_task(tasks[0][0], signal.SIGTERM)
         elif order.action == "requeue":
+            if not entry.settings.rerun:
+                raise UsageError(f"Batch job {name} was submitted with --no-requeue.", "Submit it again.")
             for number, state, run in tasks:
                 await self._requeue(entry, number, state, run)
         else:

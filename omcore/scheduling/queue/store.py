@@ -211,7 +211,7 @@ class QueueStore:
     ) -> None:
         """Write an entry's settings, and set all its tasks in `states` to `become`."""
         _write(db, settings)
-        change = f"update tasks set state = ?, runs = 0, failures = 0 where key = {_KEY} and state = ?"
+        change = f"update tasks set state = ?, {_afresh(settings)} where key = {_KEY} and state = ?"
         db.executemany(change, ((become, settings.id, state) for state in states))
 
     @transaction
@@ -226,7 +226,7 @@ class QueueStore:
         """Like `save`, for one task.  Return its former state; if that is not among `states`, nothing is written."""
         if (state := _task(db, settings.id, number).state) in states:
             _write(db, settings)
-            change = f"update tasks set state = ?, runs = 0, failures = 0 where {_TASK}"
+            change = f"update tasks set state = ?, {_afresh(settings)} where {_TASK}"
             db.execute(change, (become, settings.id, number))
         return state
 
@@ -294,6 +294,11 @@ class QueueStore:
         """Return the offset at which each of a task's output streams ends."""
         query = f"select stream, max(offset + length(data)) from output where {_TASK} group by stream"
         return dict(db.execute(query, (entry, number)))
+
+
+def _afresh(settings: Settings) -> str:
+    """Return the assignments that give a task all its tries back.  A batch job still counts its runs, as in Slurm."""
+    return "failures = runs" if settings.number else "runs = 0, failures = 0"
 
 
 def _with_error(db: sqlite3.Connection, entry: JobId, task: TaskView) -> TaskView:

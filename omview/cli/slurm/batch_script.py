@@ -20,6 +20,10 @@ def check(script: bytes) -> None:
         raise UsageError(f"The batch script is larger than {LONGEST >> 10} KiB.", "Let a short script call it.")
     if b"\r\n" in script:
         raise UsageError("Batch script contains DOS line breaks.", "Remove them: sed -i 's/\\r$//' SCRIPT")
+    if b"\r" in script.partition(b"\n")[0]:
+        raise UsageError(
+            "Batch script has only carriage returns as line breaks.", "Replace them: sed -i 's/\\r/\\n/g' SCRIPT"
+        )
 
 
 def option_words(script: bytes) -> list[str]:

@@ -23,6 +23,7 @@ _STATES = {
 }
 _FAILURES = {"time": "TIMEOUT", "node": "NODE_FAIL"}
 _REASONS = {"PENDING": "Resources", "FAILED": "NonZeroExitCode", "TIMEOUT": "TimeLimit", "NODE_FAIL": "NodeDown"}
+_MOST_INDEXES = 10_000  # in one question
 UNENDED = frozenset(("PENDING", "RUNNING"))
 LETTERS = {
     "PENDING": "PD",
@@ -48,7 +49,7 @@ class Job:
         self.index: int | None = None if row["index"] < 0 else row["index"]
         self.task = "" if self.index is None else str(self.index)  # squeue puts several in one line
         self.own_id: str = row["job"] or row["entry"]  # for omview's commands
-        self.name: str = row["label"]
+        self.name: str = _as_text(row["label"])
         self.state = _FAILURES.get(row["reason"], "FAILED") if row["state"] == "failed" else _STATES[row["state"]]
         self.reason = _reason(row, self.state)
         self.status: int = row["status"] or 0
@@ -69,6 +70,14 @@ class Job:
         return f"{self.number}_{self.task}" if self.task.isdecimal() else f"{self.number}_[{self.task}]"
 
 
+def _as_text(name: str) -> str:
+    if name.isascii() and name.isprintable():
+        return name
+    from omcore.common.text import clean  # late, because tools call these commands often
+
+    return clean(name, 10 * len(name))
+
+
 def _reason(row: dict[str, Any], state: str) -> str:
     if row["reason"] == "dependency":
         return "Dependency" if state == "PENDING" else "DependencyNeverSatisfied"
@@ -78,8 +87,13 @@ def _reason(row: dict[str, Any], state: str) -> str:
 def find(ids: dict[int, set[int] | None], names: list[str], unended: bool = False, since: float = 0.0) -> list[Job]:
     """Return the jobs that meet all conditions, by number.  `ids` is what `values.job_ids` returns."""
     labels = [values.label(name) for name in names]
-    pages = engine.ask("AskBatches", {"numbers": list(ids), "labels": labels, "unended": unended, "since": since})
-    jobs = (Job(row) for page in pages for row in page["rows"])
+    whole = [number for number, wanted in ids.items() if wanted is None or len(wanted) > _MOST_INDEXES]
+    parts = [([number], sorted(ids[number] or ())) for number in ids.keys() - whole]
+    jobs: list[Job] = []
+    for numbers, indexes in parts if parts and not whole else [(whole, []), *parts]:
+        asked = {"numbers": numbers, "labels": labels, "unended": unended, "since": since, "indexes": indexes}
+        jobs += (Job(row) for page in engine.ask("AskBatches", asked) for row in page["rows"])
+    jobs.sort(key=lambda job: job.number)
     return [job for job in jobs if (wanted := ids.get(job.number)) is None or job.index in wanted]
 
 

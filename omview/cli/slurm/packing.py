@@ -48,7 +48,7 @@ def _integer(value: int) -> bytes:
 def _utf8(text: str) -> bytes:
     if text.isascii():
         return text.encode()
-    from omcore.protocol.raw_text import carried
+    from omcore.common.raw_text import carried
 
     return carried(text).encode()
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 
 from omcore.errors import OmError, UsageError
+from omcore.language.home_directory import split_home
 from omview.cli.slurm import file_names, inherited, needs, submission, values
 from omview.cli.slurm.options import Given, Options, unsupported
 from omview.own_slurm import in_own_job
@@ -28,7 +29,7 @@ def main(words: list[str]) -> int:
     given = OPTIONS.parse(words)
     count = _count_tasks(given)
     try:
-        os.chdir(given.get("chdir", "."))
+        os.chdir("".join(split_home(given.get("chdir", "."))))
         outputs = _open_outputs(given, count)
     except OSError as error:
         raise OmError(f"{error.filename}: {error.strerror}") from error
@@ -77,7 +78,8 @@ def _open_outputs(given: Given, count: int) -> list[tuple[int, int]]:
             return otherwise
         if "%s" in pattern or "%J" in pattern:
             raise unsupported(f"srun --{option}={pattern}, because steps have no numbers")
-        name = os.devnull if pattern.lower() == "none" else file_names.for_step(pattern, _letters(rank))
+        home, rest = split_home(pattern)
+        name = os.devnull if pattern.lower() == "none" else home + file_names.for_step(rest, _letters(rank))
         if name not in opened:
             opened[name] = os.open(name, flags, 0o666)
         return opened[name]

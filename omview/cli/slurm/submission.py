@@ -1,7 +1,8 @@
-"""Turns a call of `sbatch` into the fields of the queue's `SubmitBatch`.  Pure."""
+"""Turns a call of `sbatch` into the fields of the queue's `SubmitBatch`."""
 
 from __future__ import annotations
 
+from omcore.language.home_directory import split_home
 from omview.cli.slurm import file_names, values
 from omview.cli.slurm.needs import Needs
 from omview.cli.slurm.options import Given, unsupported
@@ -33,7 +34,7 @@ def request(given: Given, name: str, script: bytes, needs: Needs, caller: Caller
         raise unsupported(f"a --job-name of more than {LONGEST_NAME} characters")
     indexes, at_once = _array(given)
     after = _dependencies(given)
-    directory = given.get("chdir")
+    directory = "".join(split_home(given.get("chdir")))
     env = _exported(given, caller.env) | _fixed_variables(given, name, needs, indexes, caller)
     rules = {"only": given.get("nodelist"), "not": given.get("exclude")}
     spec = {
@@ -91,7 +92,10 @@ def _dependencies(given: Given) -> dict[str, list[int]]:
 
 def _output(given: Given, is_array: bool, name: str, user: str) -> dict[str, object]:
     def path(pattern: str) -> str:
-        return "/dev/null" if pattern.lower() == "none" else file_names.for_queue(pattern, is_array, name, user)
+        if pattern.lower() == "none":
+            return "/dev/null"
+        home, rest = split_home(pattern)
+        return home.replace("%", "%%") + file_names.for_queue(rest, is_array, name, user)
 
     usual = "slurm-%A_%a.out" if is_array else "slurm-%j.out"
     return {"out": path(given.get("output") or usual), "err": path(given.get("error")), "append": appends(given)}

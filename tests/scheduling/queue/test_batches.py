@@ -59,6 +59,30 @@ async def test_a_long_array_comes_in_pages(ash, work):
     rows = await batch_rows(ash, numbers=(2, 3, 4))
     assert [(row.number, row.index) for row in rows] == [(n, i) for n in (2, 3) for i in range(749)] + [(4, -1)]
     assert {(row.state, row.reason) for row in rows} == {("waiting", "dependency")}
+    chosen = await batch_rows(ash, numbers=(2, 3, 4), indexes=(*range(700, 100, -1), 9999))
+    assert [(row.number, row.index) for row in chosen] == [(n, i) for n in (2, 3) for i in range(101, 701)]
+
+
+async def test_the_work_for_one_index_does_not_grow_with_its_array(ash, work):
+    gate = await batch(ash, work, GATE)
+    made = await batch(ash, work, "true", indexes=tuple(range(20_000)), after_ok=(gate.number,))
+    steps = []
+    ash.node.jobs.queue._store.connection().set_progress_handler(lambda: steps.append(1), 1000)
+    await ash.client.steer_batch(SteerBatch(made.number, "cancel", 19_000))
+    rows = await batch_rows(ash, numbers=(made.number,), indexes=(19_000,))
+    assert ([row.state for row in rows], len(steps) < 5) == (["cancelled"], True)
+
+
+async def test_a_requeue_counts_as_a_restart_and_is_refused_with_no_requeue(ash, work):
+    made = await batch(ash, work, "echo $RESTARTS >>counts", variables=("RESTARTS=%r",))
+    for _ in range(2):
+        await wait(ash, made.job)
+        await ash.client.steer_batch(SteerBatch(made.number, "requeue"))
+    await wait(ash, made.job)
+    assert lines(work / "counts") == ["0", "1", "2"]
+    once = await batch(ash, work, GATE, rerun=False)
+    with pytest.raises(UsageError, match="was submitted with --no-requeue"):
+        await ash.client.steer_batch(SteerBatch(once.number, "requeue"))
 
 
 async def test_the_script_and_the_output_go_along_with_a_move(ash, birch, work):
