@@ -166,6 +166,7 @@ class LocalCopy:
                 await self.pods.address(pod, self._jobs.addresses.answer)
                 await self.network.join(pod, home)
                 self._jobs.records.write(record)
+                faults.point("start.recorded")
             except (OmError, OSError):
                 await self.pods.forget(record.pod)
                 raise
