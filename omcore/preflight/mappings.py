@@ -19,6 +19,14 @@ from omcore.preflight.shared_memory import Key, Shared, memory_key
 _NO_DEVICES = re.compile(r"/dev/(null|zero|full|random|urandom|tty|console|ptmx|pts/.*|shm/.*)$", re.DOTALL)
 _IN_MEMORY = ("/dev/shm/", "/memfd:", "/SYSV", "/dev/zero")
 _OF_THE_PROGRAM = ("[heap]", "[stack]")
+_VDSO = "[vdso]"
+
+
+def _has_unmapped_vdso(pid: int) -> bool:
+    """Look again at a process without a vDSO.  In execve() it has none yet, but no auxiliary vector either."""
+    has_begun = any(procfs.read(pid, "auxv"))
+    its, ours = ([one.path for one in procfs.maps(each)] for each in (pid, os.getpid()))
+    return has_begun and bool(its) and _VDSO not in its and _VDSO in ours and any(procfs.read(pid, "auxv"))
 
 
 class Mappings:
@@ -46,6 +54,8 @@ class Mappings:
                 words.setdefault(one.flags, one.path)
                 if one.key and one.permissions[:3] != "--x":  # code that cannot be read gets one from the kernel
                     self._found.hold("protection_key", who)
+        if first and _VDSO not in kinds and _has_unmapped_vdso(pid):
+            self._found.hold("no_vdso", who)
         for kind in sorted(kinds):
             self._found.hold(f"map {kind}", who)
         for word, path in {word: path for line, path in words.items() for word in line.split()}.items():

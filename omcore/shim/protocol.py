@@ -109,6 +109,7 @@ class RestoreCall(CriuCall, ImagesCall):
     last_copy: bool
     free_bytes: int
     rehearsal: bool
+    stand_ins: bool
     destination: str
 
 

@@ -124,7 +124,7 @@ async def _signal(client: Client, view: ClusterView, job: JobView, task: int | N
     "--checkpoint",
     callback=seconds,
     metavar="EVERY",
-    help="From now on, take a checkpoint at this interval (10m), as `omview run --checkpoint` does.",
+    help="Take a checkpoint now, and then at this interval (10m), as `omview run --checkpoint` does.",
 )
 @as_json
 def settings(job: str, words: tuple[str, ...], checkpoint: float, as_json: bool) -> None:
@@ -156,13 +156,23 @@ def settings(job: str, words: tuple[str, ...], checkpoint: float, as_json: bool)
     async def session(client: Client) -> str:
         found = find_job(await view_of(client, job, by_name=not words), job)
         if words:
-            return await client.set_job(found.id, words)
+            said = await client.set_job(found.id, words)
+            is_first = checkpoint and not found.suspended and not (found.checkpoints and found.checkpoints.age_s)
+            return f"{said}. {await _first_checkpoint(client, found)}" if is_first else said
         ports = (*(f"port {port.word}" for port in found.ports), *(f"home-port {port}" for port in found.home_ports))
         of_list = found.queue.settings if found.queue else ()
         said = ", ".join((*found.wishes.words, *ports, *of_list)) or "nothing is set, so it may run on any node"
         return f"{found.name or found.id[:SHORT_ID]}: {said}" + (", locked" if found.locked else "")
 
     click.echo(clean((with_client if words else patiently)(session), 1000))
+
+
+async def _first_checkpoint(client: Client, job: JobView) -> str:
+    try:
+        return await client.checkpoint(job.id)
+    except OmError as error:
+        text = f"{job.name} is not protected yet; omview keeps trying. {error.text}"
+        raise type(error)(text, error.hint, code=error.code) from error
 
 
 def _lock(words: tuple[str, ...], locked: bool) -> None:

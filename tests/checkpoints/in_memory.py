@@ -155,6 +155,10 @@ class Scene:
         return {name: sorted(number for _, number in entries) for name, entries in stores.items() if entries}
 
 
+async def _rehearse(jobs, copy, images, epoch):
+    await copy.pod.when_rehearsed(images)
+
+
 @contextlib.asynccontextmanager
 async def scene_in(root):
     with (
@@ -165,6 +169,7 @@ async def scene_in(root):
         patch.setattr(procfs, "pids", lambda: [process.pid])
         patch.setattr("omcore.checkpoints.saved.tmp_files.choose", lambda job: ([], 0))
         patch.setattr("omcore.checkpoints.recovery.archive.SPARE_BYTES", 0)  # a container's /dev/shm is that small
+        patch.setattr("omcore.checkpoints.recovery.trial._rehearse", _rehearse)
         async with Nodes(root) as nodes:
             yield Scene(nodes, Path(work), process.pid)
 

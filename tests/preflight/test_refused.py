@@ -51,6 +51,11 @@ while os.dup(0) < 36: pass""",
     "address_space": """
 import resource
 resource.setrlimit(resource.RLIMIT_AS, (int(open("/proc/self/statm").read().split()[0]) * 4096, -1))""",
+    "no_vdso": """
+(line,) = (line for line in open("/proc/self/maps") if "[vdso]" in line)
+first, last = (int(word, 16) for word in line.split()[0].split("-"))
+libc.munmap(ctypes.c_void_p(first), ctypes.c_size_t(last - first))
+os.write(1, b"up\\n"); libc.pause()""",
     "other_process": "f = os.pidfd_open(os.getppid())",
     "process_directory": "f = os.open(f'/proc/{os.getppid()}', 0)",
     "packet_pipe": "f = os.pipe2(os.O_DIRECT)",

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 
+from omcore.capture.compare import stand_ins
 from omcore.capture.temp_files.files import SEMAPHORES, SERVED
 from omcore.host.linux import procfs, syscalls
 
@@ -213,7 +214,9 @@ def _terminal_name(one: Difference, _: Surroundings) -> bool:
 
 def _left_out_of_rehearsal(one: Difference, around: Surroundings) -> bool:
     in_named_pipe = one.fact in ("unread bytes", "capacity") and one.old.get("file", "").startswith("/")
-    return around.rehearsal and (one.fact == "locks" or in_named_pipe)
+    return around.rehearsal and (
+        one.fact == "locks" or in_named_pipe or stand_ins.explain(one.fact, one.after, one.new.get("file", ""))
+    )
 
 
 def _session(one: Difference, around: Surroundings) -> bool:

@@ -55,6 +55,7 @@ class Ledger(msgspec.Struct, frozen=True):
     keepers: frozenset[NodeId] = frozenset()  # all that may have one, and so could take the job over
     suspects: frozenset[NodeId] = frozenset()  # a person said that they are off: an old copy may run there
     restarts: int = 0  # since the last checkpoint
+    shown: bool = False  # one has been restored in a rehearsal
 
 
 @bounded

@@ -77,7 +77,11 @@ class Prospects:
             return Prospect(kind, f"{no.text} {no.hint}".rstrip(". "))
         if not look.trying and (failed := self.failed.get((entry.manifest.job, entry.manifest.serial))):
             return failed
-        return Prospect("warning", IF_LOST + changed) if changed and look.running else Prospect()
+        if entry.manifest.trial == "failed" and not look.trying:
+            return Prospect("refused", trial_failure(entry.manifest))
+        warnings = [IF_LOST + changed] if changed and look.running else []
+        warnings += [not_shown(entry.manifest)] if entry.manifest.trial != "passed" and not look.trying else []
+        return Prospect("warning", "; ".join(warnings)) if warnings else Prospect()
 
     async def check_node(
         self, manifest: Manifest, home: NodeId, owner: UserRunner, look: Look, unasked: bool = False
@@ -137,6 +141,17 @@ class Prospects:
                     await owner.do(rollback.check, self.files_of(entry, look, str(images), home))
             finally:
                 await asyncio.to_thread(shutil.rmtree, images, True)
+
+
+def trial_failure(manifest: Manifest) -> str:
+    """Say why the rehearsal of a checkpoint has failed."""
+    return f"a trial restore has failed: {clean(manifest.trial_note, 300)}"
+
+
+def not_shown(manifest: Manifest) -> str:
+    """Say that a checkpoint was not rehearsed, and why."""
+    why = clean(manifest.trial_note, 300) or "an earlier release has taken it"
+    return f"it was not shown that the checkpoint can be restored: {why}"
 
 
 def list_of(manifest: Manifest) -> SavedFiles:

@@ -197,7 +197,7 @@ class Restorer:
             await self._end(session)
         if pod := session.copy.pod:
             self._jobs.events.kept_both(by.job, pod.told)
-        accepted = "".join(f"Note: {clean(one, 300)}. " for one in pod.told[-1:]) if pod and session.files.as_is else ""
+        accepted = "".join(f"Note: {clean(one, 300)}. " for one in pod.told[-1:]) if pod else ""
         return Said(
             (accepted + report(outcome, f"on {here} in {clean(str(aside), 300)}")).rstrip(),
             tuple(clean(path, 1000) for path in outcome.changed[:MOST_NAMED]),

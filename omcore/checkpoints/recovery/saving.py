@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from omcore.capture.temp_files.files import RUN, place_of
-from omcore.checkpoints.recovery import archive
+from omcore.checkpoints.recovery import archive, trial
 from omcore.checkpoints.recovery.calls import Once
 from omcore.checkpoints.recovery.files import open_files
 from omcore.checkpoints.recovery.files.open_files import Found, Saving
@@ -103,6 +103,10 @@ class Saver:
             if manifest.base is None:
                 await asyncio.to_thread((place / archive.BASE).unlink, True)
             faults.point("checkpoint.packed")
+            if order.shown:
+                manifest = replace(manifest, trial="passed")
+            else:
+                manifest = await trial.tried(self._jobs, owner, manifest, place, examined.rss_bytes)
             entry = StoredCheckpoint(
                 manifest, at, await self._keeper.prospects.ever(StoredCheckpoint(manifest, at), home, owner)
             )

@@ -10,10 +10,11 @@ from omcore.checkpoints.recovery.calls import ask_long, refusing_os_errors
 from omcore.checkpoints.recovery.keeper import Keeper
 from omcore.checkpoints.recovery.owners import trusted
 from omcore.checkpoints.recovery.protected import QUIET_S, Counted, Protected
+from omcore.checkpoints.recovery.restart_checks import not_shown, trial_failure
 from omcore.common import faults
 from omcore.common.file_server import Stalled, stalled
 from omcore.common.text import clean, mib
-from omcore.errors import OmError, PeerUnreachable, Refused
+from omcore.errors import CheckpointFailed, OmError, PeerUnreachable, Refused
 from omcore.jobs.home.home_job import FINAL
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
@@ -27,6 +28,7 @@ from omcore.types import NodeId, replace
 KEEPERS = 3  # including the home and the runner
 ASKED = 5  # other nodes for one checkpoint
 RETRY_S = 60.0
+TRIAL_FAILED = "trial_failed"
 
 
 class Taker:
@@ -69,9 +71,12 @@ class Taker:
         try:
             task.result()
         except OmError as error:
-            job.due = min(job.due, self._context.now() + RETRY_S)
-            if not self.obstacle(job):
-                job.fail("no new checkpoint", error)
+            if error.code == TRIAL_FAILED:
+                job.fail("it is not protected", error)
+            else:
+                job.due = min(job.due, self._context.now() + RETRY_S)
+                if not self.obstacle(job):
+                    job.fail("no new checkpoint", error)
         self._context.changed()
 
     async def _take(self, job: Protected) -> str:
@@ -81,7 +86,7 @@ class Taker:
         with refusing_os_errors(context):
             await self._enlist(job, runner)
             job.write(replace(job.ledger, last=job.ledger.last + 1, keepers=job.ledger.keepers | {context.me}))
-            take = TakeCheckpoint(by, job.ledger.last, job.about(), compression.known())
+            take = TakeCheckpoint(by, job.ledger.last, job.about(), compression.known(), shown=job.ledger.shown)
             manifest = await ask_long(context, runner, take, Manifest)
             if (manifest.job, manifest.serial, manifest.about) != (by.job, (by.generation, take.number), take.about):
                 raise Refused(f"{context.cluster.name(runner)} answers with another checkpoint.")
@@ -93,15 +98,20 @@ class Taker:
                 raise Refused(f"{home.meta.name} has reached its time limit meanwhile.", "See: omview checkpoints")
             older, new = job.ledger.counted, Counted(manifest.serial, at, tuple(dict.fromkeys((context.me, runner))))
             new = replace(new, input=job.mark_at(manifest.taken + manifest.queued), ran_s=ran_s)
-            job.write(replace(job.ledger, counted=(new, *older), restarts=0))
+            job.write(replace(job.ledger, counted=(new, *older), restarts=0, shown=manifest.trial == "passed"))
             faults.point("checkpoint.counted")
             job.input.forget(manifest.taken)
-            job.trouble = ""
+            job.trouble = job.trouble if manifest.trial == "failed" else ""
             new, refusal = await self._spread(job, manifest, new)
             job.write(replace(job.ledger, counted=_worth_keeping((new, *older), job.policy.keep)))
+        if manifest.trial == "failed":
+            text = f"Checkpoint {take.number} is stored, but {trial_failure(manifest)}."
+            raise CheckpointFailed(text, f"See: omview logs --criu {home.meta.name}", code=TRIAL_FAILED)
         names = ", ".join(map(context.cluster.name, new.keepers))
         size = mib(manifest.size_bytes) + (" of changes" if manifest.base else "")
         text = f"{home.meta.name} was frozen for {manifest.freeze_s:.2f} s; {size} kept on {names}."
+        if manifest.trial != "passed":
+            text += f" Note: {not_shown(manifest)}."
         if warning := self._warning(job, manifest, new, refusal):
             text += f" {warning}"
         return text

@@ -649,12 +649,13 @@ class Pod:
         """
         return await self._restore(images, timeout, verify=verify, last_copy=last_copy, free_bytes=free_bytes)
 
-    async def rehearse(self, images: Path, timeout: float, destination: str = "") -> None:
+    async def rehearse(self, images: Path, timeout: float, destination: str = "", stand_ins: bool = False) -> None:
         """Restore a job, compare it with the original, and empty the pod again.  Raises CheckpointFailed.
 
         `destination`: the kind of processor that the copy must fit.
+        `stand_ins`: the original runs, so the copy gets neither its files nor the names of its sockets.
         """
-        await self._restore(images, timeout, rehearsal=True, destination=destination)
+        await self._restore(images, timeout, rehearsal=True, stand_ins=stand_ins, destination=destination)
 
     async def _restore(
         self,
@@ -665,6 +666,7 @@ class Pod:
         last_copy: bool = False,
         free_bytes: int = 0,
         rehearsal: bool = False,
+        stand_ins: bool = False,
         destination: str = "",
     ) -> float:
         try:
@@ -686,6 +688,7 @@ class Pod:
             last_copy=last_copy,
             free_bytes=free_bytes,
             rehearsal=rehearsal,
+            stand_ins=stand_ins,
             destination=destination,
         )
         answer = await self._checked_call(call)

@@ -85,6 +85,14 @@ ROWS = (
         io("can_move_agrees", "the_most_memory_files_move_and_more_are_refused"),
     ),
     refused(
+        "no_vdso",
+        "a process that has unmapped its vDSO, as Valgrind does",
+        "{owner} has unmapped its vDSO, as Valgrind does, and could not be restored",
+        WITHOUT,
+        refusal("no_vdso"),
+        never=True,
+    ),
+    refused(
         "address_space",
         "a process that has used up its address space (`ulimit -v`)",
         "{owner} has used all of its {thing} of address space, and saving it takes a little more",

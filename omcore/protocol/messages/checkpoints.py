@@ -62,6 +62,8 @@ class Manifest(msgspec.Struct, frozen=True):
     base: Base | None = None  # None: the archive is whole
     files: bytes = b""  # see `omcore.checkpoints.recovery.files.saved_files.summary`
     queued: _Count = 0  # input beyond `taken` that is in the image too; 0 also in an older checkpoint
+    trial: str = ""  # "passed": it or an earlier one of the job was restored in a rehearsal; "failed"; "": not shown
+    trial_note: Annotated[str, msgspec.Meta(max_length=400)] = ""  # why it has not passed
 
     @property
     def whole(self) -> Base:
@@ -129,6 +131,7 @@ class TakeCheckpoint(msgspec.Struct, frozen=True):
     about: bytes
     zstd: bool  # home can unpack that
     changes: bool = True  # unused: every home knows archives with a base
+    shown: bool = False  # an earlier checkpoint has passed its rehearsal, so this one needs none
 
 
 class KeepCheckpoint(msgspec.Struct, frozen=True):

@@ -7,7 +7,7 @@ import sys
 import termios
 
 from omcore.capture import criu_images, failures, processes
-from omcore.capture.compare import fingerprint, rehearsal
+from omcore.capture.compare import fingerprint, rehearsal, stand_ins
 from omcore.capture.compare.check import Comparison
 from omcore.capture.failures import Refused
 from omcore.capture.kind import WholeJob
@@ -46,6 +46,8 @@ if TYPE_CHECKING:
     from omcore.forwarding.server import Server
     from omcore.shim.protocol import Call, RestoreCall
     from omcore.shim.trapped.calls import TrappedCalls
+
+NOT_COMPARED = "the job has resumed without being compared with its original, because an early release has saved it"
 
 
 def load_worker_code() -> tuple[type[Server], type[TrappedCalls]]:
@@ -116,7 +118,9 @@ class Restorer:
     def _prepare(self, restore: Transaction, images: int) -> dict[str, Any]:
         """Put the job's files in place and prepare its images; return the entries of relay.img."""
         call, job, hardening = self._call, self._job, self._hardening
-        if hardening.home:
+        if call.get("stand_ins"):
+            self._put_in_stand_ins(images)
+        elif hardening.home:
             hardening.home.barrier(arriving=True)  # the job has run elsewhere since this pod was made
         saved = criu_images.read_relay(images)
         if arrival := self._arrival(saved):
@@ -150,6 +154,14 @@ class Restorer:
             self._until_restored.on_rollback("its network", lambda: pod_interface.narrow(False))
             pod_interface.narrow(True)
         return saved
+
+    def _put_in_stand_ins(self, images: int) -> None:
+        inherited = [word.partition("]:")[2] for word in self._call["argv"] if word.startswith("fd[")]
+        try:
+            stand_ins.put_in(images, self._hardening.apart, inherited)
+        except (OSError, ValueError, LookupError) as error:
+            raise Refused(f"a trial restore is not possible, because {error}") from error
+        confirm(self._call, "stand_ins")
 
     def _kill_copy(self) -> None:
         """Kill everything in the pod.  A CRIU that we trace would stop once more on its way out."""
@@ -324,6 +336,8 @@ class Restorer:
         self._compare(comparison, found)
         if original or not saved["has_fingerprint"]:  # only a migration says so, of an old release's file
             confirm(call, "compare")
+        if not (original or saved["has_fingerprint"]):
+            self._told.append(NOT_COMPARED)
         if comparison.has_all_memory:
             confirm(call, "verify")
         vdso.give(criu_images.rows(saved.get("vdso", []), vdso.SAVED), call["last_copy"])

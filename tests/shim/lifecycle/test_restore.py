@@ -21,7 +21,7 @@ class Copy:
         rig.job.phase = "restoring"
         papers = processes.credentials(processes.tasks())
         self.saved = {"processor": "", "root": self.pid, "pids": [self.pid], "stopped": 0, "papers": papers}
-        self.differences = ""
+        self.differences, self.original = "", "its fingerprint"
         self._images = images
 
     def finish(self, status=0, **fields):
@@ -31,7 +31,7 @@ class Copy:
         criu = self.rig.space.start("sh", "-c", f"exit {status}").pid
         pod.restorer._call = call
         work = pod.criu.begin(call, criu, os.open(".", os.O_RDONLY, dir_fd=self._images))
-        work.saved, work.original = self.saved, "its fingerprint"
+        work.saved, work.original = self.saved, self.original
         work.undo.on_rollback("its streams", pod.job.forget)
         return self.rig.criu_ends()
 
@@ -52,6 +52,12 @@ def copy(rig, image_dir, monkeypatch):
 def test_a_sound_copy_waits_to_be_resumed(rig, copy):
     assert copy.finish()["ok"]
     assert rig.job.phase == "restored"
+
+
+def test_a_copy_that_cannot_be_compared_because_of_its_age_says_so(copy, monkeypatch):
+    monkeypatch.setattr(restore.fingerprint, "read", lambda _: None)
+    copy.original, copy.saved["has_fingerprint"] = None, False
+    assert copy.finish()["told"] == [restore.NOT_COMPARED]
 
 
 def test_a_trial_leaves_the_pod_empty(rig, copy):

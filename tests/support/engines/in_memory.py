@@ -47,7 +47,7 @@ class Pod:
         self.root_pid, self.phase, self.counters = root_pid, phase, Counters()
         self.memory = b""
         self.relay = {"taken": 0, "queue": b"", "streams": {}, "eof_at": None}
-        self.when_frozen = _nothing
+        self.when_frozen = self.when_rehearsed = _nothing
 
     async def quick_images(self):
         raise OSError("this pod has no directory for images")
@@ -181,7 +181,7 @@ class Node:
         )
         context.nodes, context.calls = self._nodes, SimpleNamespace(ask=self._ask)
         context.sample = LoadSample(mem_total_bytes=8 * GIB)
-        host = SimpleNamespace(swap_free=lambda: 0, active_cache=lambda: 0)
+        host = SimpleNamespace(swap_free=lambda: 0, active_cache=lambda: 0, memory_used=lambda: 0)
         self.jobs = _Jobs(context, Permissions(False), host, paths.images, Criu(("criu",), (4, 2)), _Events(self))
         self.jobs.queued = _Queue()
 
