@@ -28,6 +28,7 @@ from omcore.preflight import (
 )
 from omcore.preflight.descriptors import Descriptors
 from omcore.preflight.file_numbers.compared_numbers import compared_files
+from omcore.preflight.file_numbers.moments import momentary_files
 from omcore.preflight.job_facts import Findings, Held, Task
 from omcore.preflight.mappings import Mappings
 from omcore.preflight.outsiders import Members
@@ -119,7 +120,7 @@ class _Examination:
         self._outside_proc_directories()
         self._mapped_files()
         memory_files.note_excess(found, pids)
-        found.compared = compared_files(pids)
+        found.compared = compared_files(pids) + momentary_files(pids, found.databases, found.worker)
         found.sockets = SocketReader(self._descriptors.sockets, self._members).read()
         for _ in range(_SOCKET_LOOKS):
             # A server may have accepted a connection, or forked for it, after we had listed its descriptors.

@@ -63,6 +63,8 @@ class ComparedFile(msgspec.Struct, frozen=True):
     path: str
     device: int
     inode: int
+    passing: bool = False  # it will probably be done with them in a moment
+    faint: bool = False  # the sign is weak, and counts only where a view of home's files changes them
 
 
 class Held(msgspec.Struct, frozen=True):

@@ -19,6 +19,7 @@ from omcore.jobs.context import JobContext
 from omcore.jobs.move_terms import MoveTerms
 from omcore.preflight import process_state
 from omcore.preflight.file_numbers import changed_numbers
+from omcore.preflight.file_numbers.moments import is_in_stat
 from omcore.preflight.findings import namespaces
 from omcore.preflight.inventory import CLOSED
 from omcore.preflight.needs import Needs
@@ -55,7 +56,7 @@ def outline(root: int) -> Outline | None:
     """
     pids = proc.tree(root)
     descriptors = list(procfs.descriptors(pids))
-    if not all(link.startswith(_STREAMS) for _, _, link in descriptors):
+    if not all(link.startswith(_STREAMS) for _, _, link in descriptors) or any(map(is_in_stat, pids)):
         return None
     found: set[object] = {*descriptors, *pids}
     with contextlib.suppress(OSError):
@@ -150,5 +151,8 @@ async def lost_numbers(
     question = CheckNeeds(asked, "", "home" if terms.home else "check", source=context.me, places=places)
     answer = await context.ask(dest, question, NeedsChecked, _ASK_S)
     found = (check for check in answer.checks if check.code == changed_numbers.CODE)
-    losses = [Check.warning(one.code, clean(one.text, 400), clean(one.hint, 400), loss=True) for one in found]
-    return losses_of(losses, False, terms.unasked)
+    losses = [
+        replace(one, fatal=False, loss=True, text=clean(one.text, 400), hint=clean(one.hint, 400)) for one in found
+    ]
+    losses_of([one for one in losses if one.transient], False, terms.patient)
+    return losses_of(losses, False, terms.unasked or terms.wholesale)

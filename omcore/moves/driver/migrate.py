@@ -24,7 +24,15 @@ from omcore.moves.driver.file_parcels import NO_PARCEL, Parcels
 from omcore.moves.driver.forecast import Target, crowding, forecast, plan_targets
 from omcore.moves.driver.home_files import HomeFiles
 from omcore.moves.driver.move_times import MoveTimes
-from omcore.moves.driver.node_checks import ASK_S, LOOKS, PASSING, NodeChecks, Route, without_transient_files
+from omcore.moves.driver.node_checks import (
+    ASK_S,
+    LOOKS,
+    PASSING,
+    NodeChecks,
+    Route,
+    is_mid_walk,
+    without_transient_files,
+)
 from omcore.moves.driver.options import HAS_GPUS, check_options, is_lazy
 from omcore.moves.driver.past_times import NOTHING, PastTimes
 from omcore.moves.driver.queue import Queue
@@ -60,6 +68,7 @@ log = logging.getLogger(__name__)
 AT_WORK = 2  # moves typically active at once; any others wait for a freeze slot
 ASK_STALE_S = 2.0
 MOST_FREEZE_S = 600.0
+_WHOLESALE = ("drain", "expel", "bring", "isolate")
 _WAIT_FOR_IT = "Wait until it responds again: omview nodes"
 LAZY_AT_HOME = "a job cannot move lazily with home's files as its root", "omview migrate --plain"
 
@@ -222,11 +231,15 @@ class Migrator:
             user=home.meta.user,
             may_crowd=by not in NEED_CORES,
             unasked=by in BY_ITSELF,
+            wholesale=by in _WHOLESALE or request.undrain,
             allow_unknown=request.allow_unknown,
         )
         dest = self._context.me if request.to == "home" else self._context.cluster.find(request.to)
+        left = reversed(range(tries))
         return await with_retries(
-            lambda pace: self._move(request, home, dest, by, replace(terms, pace=pace), max_freeze_s),
+            lambda pace: self._move(
+                request, home, dest, by, replace(terms, pace=pace, patient=next(left) > 0), max_freeze_s
+            ),
             request.files or home.meta.files,
             terms.pace,
             tries,
@@ -268,6 +281,8 @@ class Migrator:
                 times = MoveTimes(examined, terms, parcel.lacking_bytes, self._crowd(source, dest, examined), learned)
                 ahead = outlook(examined, answer, name(dest), learned, terms.pace.rate)
                 terms = replace(terms, ahead=None if most_s else times.rounds(ahead))  # before a shutdown, haste counts
+                if terms.ahead or is_mid_walk(answer.checks):  # another try would cost much, or meet the same
+                    terms = replace(terms, patient=False)
                 progress.forecast_s, progress.forecast_total_s = times.seconds(ahead if terms.ahead else PLAIN)
                 self._context.changed()
                 self._jobs.events.give_lease(home.id, dest)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from omcore.capture.temp_files.files import PLACES
-from omcore.common.text import clean, mib
+from omcore.common.text import mib
 from omcore.errors import NotMovable, Refused, RemoteProtocolError
 from omcore.files import scratch
 from omcore.handoff.records import MOST_RSS_BYTES
@@ -19,11 +19,12 @@ from omcore.jobs.registry import Jobs
 from omcore.moves.driver.file_parcels import NO_PARCEL, Parcel, Parcels
 from omcore.moves.driver.home_files import HomeFiles
 from omcore.moves.driver.reachability import Reachability
+from omcore.moves.driver.retry import MOST_TRIES
 from omcore.pods.control.pod import Scratch
 from omcore.preflight.compatibility import way_back
+from omcore.preflight.file_numbers import changed_numbers
 from omcore.preflight.needs import Needs, copied_databases, still
 from omcore.preflight.obstacles import first_obstacle
-from omcore.preflight.table import row_of
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
 from omcore.protocol.requests import Migrate
@@ -32,6 +33,7 @@ from omcore.types import Check, Files, NodeId, replace
 
 ASK_S = 10.0
 LOOKS = 3  # checks of files that appear, vanish or grow, before a move is refused
+WALK_S, _WALK_LOOK_S = 2.0, 0.05  # how long a move waits, in all its tries, for the end of a walk
 PASSING = ("file_missing", "file_size")
 _TMPDIR = "Start it with TMPDIR on a disk that both nodes share."
 
@@ -68,7 +70,8 @@ class NodeChecks:
         """Run preflight on both nodes, then ship any missing files while the job still runs."""
         name, unasked = self._context.cluster.name(dest), progress.by in BY_ITSELF
         before: Needs | None = None
-        for _ in range(LOOKS):
+        looks, until = 0, self._context.now() + WALK_S / (MOST_TRIES if unasked or terms.wholesale else 1)
+        while True:
             examined = await self.examine(home, terms.tcp, terms.lazy, may_stream=not terms.park)
             examined, before = without_transient_files(examined, before)
             fatal = first_obstacle(examined.checks, request.allow_unknown, unasked)
@@ -80,7 +83,11 @@ class NodeChecks:
             route = Route(home.runner, dest, files, places)
             answer, checks = await self.check_destination(examined, terms, route, ASK_S)
             fatal = first_obstacle(checks, unasked=unasked)
-            if fatal is None or fatal.code not in PASSING:
+            if fatal is None and terms.wholesale:
+                fatal = next((check for check in checks if check.code == changed_numbers.CODE), None)
+            if is_mid_walk(checks) and not any(check.fatal for check in checks) and self._context.now() < until:
+                await asyncio.sleep(_WALK_LOOK_S)
+            elif fatal is None or fatal.code not in PASSING or (looks := looks + 1) == LOOKS:
                 break  # else the file may have been renamed or deleted between the checks
         if fatal is not None:
             raise Refused(f"{home.meta.name} cannot move to {name}: {fatal.text}.", fatal.hint, code=fatal.error_code)
@@ -130,8 +137,6 @@ class NodeChecks:
             self._check_home_reachable(route.dest, files, network, route.source if terms.park else None),
         )
         answer = replace(answer, checks=(*answer.checks, *no_way_back(self._context, route.source, route.dest)))
-        if files == "home":
-            answer = replace(answer, checks=(*answer.checks, *_renumbered_databases(unpack(examined.needs, Needs))))
         return answer, (*closed, *answer.checks, *_left_behind(examined, answer))
 
     async def _check_home_reachable(
@@ -164,11 +169,9 @@ def _left_behind(examined: Examined, answer: NeedsChecked) -> Iterator[Check]:
     yield from copied_databases(needs, (*examined.apart, *(answer.apart or ())), over_home=False)
 
 
-def _renumbered_databases(needs: Needs) -> Iterator[Check]:
-    """Yield a loss for each database among home's files: SQLite would not know it again by its new device number."""
-    row = row_of("file_numbers")
-    for path in needs.databases:
-        yield Check.warning(row.code, row.text.format(owner=needs.name, thing=clean(path, 200)), row.hint, loss=True)
+def is_mid_walk(checks: Iterable[Check]) -> bool:
+    """Return whether a move would lose file numbers that it would probably not lose a moment later."""
+    return any(check.code == changed_numbers.CODE and check.transient for check in checks)
 
 
 def no_way_back(context: Context, source: NodeId | None, dest: NodeId) -> tuple[Check, ...]:

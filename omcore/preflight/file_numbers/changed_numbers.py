@@ -26,17 +26,22 @@ class Arrival(msgspec.Struct, frozen=True):
 
 
 def samples(files: Iterable[ComparedFile]) -> tuple[ComparedFile, ...]:
-    """Return one file for each file system and scratch directory; the others there fare alike."""
+    """Return one file for each kind of sign, file system and scratch directory; the others there fare alike."""
     ordered = sorted(files, key=lambda file: file.path, reverse=True)  # the last one wins: the top of a tree
-    return tuple({(file.device, place_of(file.path)): file for file in ordered}.values())[:_MOST_FILES]
+    kinds = {(file.faint, file.passing, file.device, place_of(file.path) or ""): file for file in ordered}
+    return tuple(kinds[kind] for kind in sorted(kinds))[:_MOST_FILES]
 
 
 def check(arrival: Arrival) -> tuple[Check, ...]:
     """Return a loss for each file whose numbers would change.  Blocking; run it as the job's user."""
-    row, files = row_of(CODE), arrival.files[:_MOST_FILES]
-    changed = [one for one in files if arrival.over_home or place_of(one.path) in arrival.along or not _is_same(one)]
-    texts = (row.text.format(owner=clean(one.owner, 40), thing=clean(one.path, 200)) for one in changed[:_SHOWN])
-    return tuple(Check.warning(row.code, text, row.hint, loss=True) for text in texts)
+    row, losses = row_of(CODE), dict[tuple[str, int], Check]()
+    for one in arrival.files[:_MOST_FILES]:
+        copied = place_of(one.path) in arrival.along
+        if (arrival.over_home and not copied) or (not one.faint and (copied or not _is_same(one))):
+            text = row.text.format(owner=clean(one.owner, 40), thing=clean(one.path, 200))
+            loss = Check(False, False, row.code, text, row.hint, loss=True, transient=one.passing)
+            losses.setdefault((one.owner, one.device), loss)
+    return tuple(losses.values())[:_SHOWN]
 
 
 def _is_same(file: ComparedFile) -> bool:

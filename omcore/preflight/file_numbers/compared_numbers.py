@@ -68,14 +68,17 @@ def compared_files(pids: Iterable[int]) -> list[ComparedFile]:
         with contextlib.suppress(OSError):  # it has ended, or may not be read
             if files := _compared(pid):
                 owner = f"{clean(procfs.stat(pid).name, 40)} {pid}"
-                found += [ComparedFile(owner, one.path, one.info.st_dev, one.info.st_ino) for one in files]
+                found += [
+                    ComparedFile(owner, path, info.st_dev, info.st_ino, passing=st.S_ISDIR(info.st_mode))
+                    for _, path, info in files
+                ]
     return found
 
 
 def _compared(pid: int) -> list[_Open]:
     program, cwd = f"/proc/{pid}/exe", f"/proc/{pid}/cwd"
     name = os.path.basename(os.readlink(program).removesuffix(procfs.DELETED))
-    held = list(_held(pid))
+    held = list(held_files(pid))
     directories = [one for one in held if st.S_ISDIR(one.info.st_mode)]
     files = [one for one in held if st.S_ISREG(one.info.st_mode)]
     if name in _ARCHIVERS and not directories:  # it unpacks here, and checks its directories and links at the end
@@ -89,7 +92,8 @@ def _compared(pid: int) -> list[_Open]:
     return directories + files
 
 
-def _held(pid: int) -> Iterator[_Open]:
+def held_files(pid: int) -> Iterator[_Open]:
+    """Yield a process's open files and directories that have names, apart from its standard streams."""
     for _, fd, path in procfs.descriptors([pid]):
         if fd > 2 and path.startswith("/") and not f"{path}/".startswith(("/proc/", "/sys/")):
             with contextlib.suppress(OSError):  # closed meanwhile

@@ -1,0 +1,91 @@
+"""Home's files get another device number in each move, so a job moves when it is not comparing any."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.lab.making import lab_of_three
+
+pytestmark = [
+    pytest.mark.lab,
+    pytest.mark.criu,
+    pytest.mark.slow,
+    pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="no FUSE"),
+]
+
+JOB = """
+import os, select, sqlite3, sys, time
+os.chdir(sys.argv[1])
+for line in sys.stdin: exec(line); print('done', flush=True)
+"""
+
+
+@pytest.fixture(scope="module")
+def hosts(shared):
+    yield from lab_of_three(shared)
+
+
+class Job:
+    def __init__(self, hosts, name, *options):
+        self.name, self.place = name, hosts.shared / name
+        self.place.mkdir()
+        command = ("--", sys.executable, "-ISc", JOB, str(self.place))
+        self.process = hosts.start(
+            "node1", "--name", name, "--files", "home", *options, *command, stdin=subprocess.PIPE
+        )
+
+    def begin(self, line):
+        self.process.stdin.write(f"{line}\n".encode())
+        self.process.stdin.flush()
+
+    def do(self, line):
+        self.begin(line)
+        assert self.process.stdout.readline() == b"done\n"
+
+    def end(self):
+        self.process.communicate(timeout=30)
+        assert self.process.returncode == 0
+
+
+def test_an_open_database_is_a_loss_on_every_way(hosts):
+    job = Job(hosts, "base")
+    job.do("base = sqlite3.connect('base'); base.execute('create table t (x)')")
+    for node in ("node2", "node3", "home"):
+        assert "/base by its device and inode numbers" in hosts.migrate(job.name, node)["losses"][0]
+    job.do("base.close()")
+    assert not hosts.migrate(job.name, "node2").get("losses")
+    job.end()
+
+
+@pytest.mark.long
+def test_a_drain_leaves_a_job_with_an_open_directory_until_it_has_closed_that(hosts):
+    job = Job(hosts, "walks", "--on", "node3")
+    job.do("os.mkdir('tree'); before = os.lstat('tree'); top = os.open('tree', os.O_RDONLY)")
+    drained = hosts.omview("node1", "drain", "node3")
+    hosts.omview("node1", "undrain", "node3")
+    assert "inode numbers" in drained.stdout + drained.stderr
+    job.do("assert os.path.samestat(before, os.fstat(top))")
+    job.begin("time.sleep(1.5); assert os.path.samestat(before, os.fstat(top)); os.close(top)")
+    assert not hosts.migrate(job.name, "node2").get("losses")
+    job.end()
+
+
+@pytest.mark.long
+def test_a_move_by_hand_changes_the_device_under_a_walk_and_says_so(hosts):
+    job = Job(hosts, "fails")
+    job.do("os.mkdir('tree'); before = os.lstat('tree'); top = os.open('tree', os.O_RDONLY)")
+    assert "/tree by its device and inode numbers" in hosts.migrate(job.name, "node2")["losses"][0]
+    job.do("after = os.fstat(top); assert after.st_ino == before.st_ino and after.st_dev != before.st_dev")
+    job.end()
+
+
+@pytest.mark.long
+def test_a_freeze_at_the_return_of_stat_is_a_loss(hosts):
+    job = Job(hosts, "same")
+    job.do("for n in range(39): os.symlink('./' * 2000 + f'{n + 1}' * (n < 38), f'{n}')")  # a stat() takes long
+    job.begin("while not select.select([0], [], [], 0)[0]: os.stat('0')")
+    assert "/same by its device and inode numbers" in hosts.migrate(job.name, "node2")["losses"][0]
+    hosts.omview("node1", "kill", "-s", "KILL", job.name)
+    job.process.communicate(timeout=30)
