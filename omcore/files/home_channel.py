@@ -13,20 +13,17 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import select
 import socket
 import struct
 import time
-from select import POLLIN, POLLOUT
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 HELLO, DATA, ACK, PING, BYE, GONE = range(1, 7)
 TO_HOME, TO_GUEST = 0, 1
-WINDOW = 8 << 20
-"""The limit on unacknowledged bytes in each direction; reading pauses beyond it."""
-_UNCONFIRMED = WINDOW // 4  # confirming each message would double the packets and the wake-ups
+_UNCONFIRMED = 2 << 20  # confirming each message would double the packets and the wake-ups
+_AT_ONCE = 1 << 18  # bytes that are sealed or read in one go: they stay in the processor's cache
 CHUNK = 64 << 10
 PING_S, DEAD_S = 5.0, 20.0
 _HEADER = struct.Struct(">IB")
@@ -81,7 +78,7 @@ class SealedConnection:
     def take(self) -> list[tuple[int, bytes]]:
         """Return the complete frames received so far.  Raises Broken at end of file or on an invalid frame."""
         try:
-            data = self.sock.recv(1 << 18)
+            data = self.sock.recv(_AT_ONCE)
         except BlockingIOError:
             return []
         except OSError as error:
@@ -111,36 +108,33 @@ class SealedConnection:
 
 
 class Session:
-    """Relays bytes to and from one local descriptor exactly once, across reconnections."""
+    """Carries bytes both ways exactly once, across reconnections.  Its owner polls `line`, and nothing here blocks."""
 
-    def __init__(self, name: bytes, local: socket.socket) -> None:
+    def __init__(self, name: bytes) -> None:
         self.name = name
-        self.local = local
-        local.setblocking(False)
-        self.kept = bytearray()  # read here, not yet confirmed by the other end
+        self.kept = bytearray()  # to be sent, or not yet confirmed by the other end
         self.base = 0  # offset of kept[0]
         self.sent = 0  # offset up to which data was sent on this connection
         self.received = 0
         self.confirmed = 0
-        self.waiting = bytearray()  # received, but not yet written to the local end
+        self.waiting = bytearray()  # received, for the owner to take
         self.line: SealedConnection | None = None
         self.greeted = False
-        self.over = False
-        self.gone = False  # the other end does not know this session
-        self._wake_reader, self._wake_writer = socket.socketpair()
-        self._next: list[SealedConnection | None] = []
+        self.over = False  # the other end has ended this session, or does not know it
 
-    def attach(self, line: SealedConnection | None) -> None:
-        """Hand the session a new connection from another thread; None ends the session."""
-        self._next.append(line)
-        with contextlib.suppress(OSError):  # it has ended
-            self._wake_writer.send(b"!")
+    @property
+    def has_more(self) -> bool:
+        """Whether `tell` should be called as soon as the connection takes more."""
+        unsent = self.greeted and self.sent < self.base + len(self.kept)
+        return self.line is not None and (unsent or bool(self.line.out))
 
     def close(self) -> None:
-        """Close all descriptors of a session that has ended."""
+        """End the session.  If the other end does not hear that, it finds out when it connects again."""
+        if self.line is not None:
+            self.line.put(BYE)
+            with contextlib.suppress(Broken):
+                self.line.flush()
         self.drop()
-        for sock in (self.local, self._wake_reader, self._wake_writer):
-            sock.close()
 
     def begin(self, line: SealedConnection) -> None:
         """Resume the session on this connection."""
@@ -160,73 +154,10 @@ class Session:
             self.line.sock.close()
             self.line = None
 
-    def run(self, until_disconnected: bool = False) -> None:
-        """Relay bytes until the session ends; with `until_disconnected`, also return when the connection is lost."""
-        while not self.over and not self.gone:
-            if until_disconnected and self.line is None:
-                return
-            self._turn()
-        if self.line is not None:
-            if self.over:
-                self.line.put(BYE)
-            try:
-                self.line.sock.settimeout(2.0)
-                self.line.flush()
-            except (Broken, OSError):
-                pass
-            self.drop()
-
-    def _turn(self) -> None:
-        poll, line = select.poll(), self.line
-        poll.register(self._wake_reader, POLLIN)
-        if local := (POLLIN if len(self.kept) < WINDOW else 0) | (POLLOUT if self.waiting else 0):
-            poll.register(self.local, local)
-        reading = POLLIN if len(self.waiting) < WINDOW else 0
-        if line is not None and (reading or line.out):
-            poll.register(line.sock, reading | (POLLOUT if line.out else 0))
-        ready = {fd: mask if mask <= POLLIN | POLLOUT else POLLIN | POLLOUT for fd, mask in poll.poll(1000)}
-        if self._wake_reader.fileno() in ready:
-            self._wake_reader.recv(64)
-            while self._next:
-                fresh = self._next.pop(0)
-                if fresh is None:
-                    self.over = True
-                else:
-                    self.begin(fresh)
-            return
-        mask = ready.get(self.local.fileno(), 0) & local
-        if mask & POLLOUT:
-            self._to_local()
-        if mask & POLLIN:
-            self._from_local()
-        if line is not None and self.line is line:
-            try:
-                if ready.get(line.sock.fileno(), 0) & reading:
-                    for kind, plain in line.take():
-                        self._heard(kind, plain)
-                self._tell(line)
-            except Broken:
-                self.drop()
-
-    def _to_local(self) -> None:
-        try:
-            del self.waiting[: self.local.send(memoryview(self.waiting)[: 1 << 20])]
-        except BlockingIOError:
-            return
-        except OSError:
-            self.over = True
-
-    def _from_local(self) -> None:
-        try:
-            data = self.local.recv(min(1 << 18, WINDOW))
-        except BlockingIOError:
-            return
-        except OSError:
-            data = b""
-        if data:
-            self.kept += data
-        else:
-            self.over = True
+    def hear(self) -> None:
+        """Add what has arrived to `waiting`.  Raises Broken."""
+        for kind, plain in self.line.take() if self.line else ():
+            self._heard(kind, plain)
 
     def _heard(self, kind: int, plain: bytes) -> None:
         if kind == HELLO:
@@ -236,13 +167,10 @@ class Session:
         elif kind == DATA:
             self.waiting += plain
             self.received += len(plain)
-            self._to_local()
         elif kind == ACK:
             self._confirm(OFFSET.unpack(plain)[0])
-        elif kind == BYE:
+        elif kind in (BYE, GONE):
             self.over = True
-        elif kind == GONE:
-            self.gone = True
 
     def _confirm(self, offset: int) -> None:
         if not self.base <= offset <= self.base + len(self.kept):
@@ -250,14 +178,17 @@ class Session:
         del self.kept[: offset - self.base]
         self.base = offset
 
-    def _tell(self, line: SealedConnection) -> None:
+    def tell(self) -> None:
+        """Send some of `kept`, and what else is due.  Call it at least once a second.  Raises Broken."""
+        if (line := self.line) is None:
+            return
         now = time.monotonic()
         if now - line.heard > DEAD_S:
             raise Broken
         if self.greeted:
-            while len(line.out) < 1 << 20 and (size := min(CHUNK, self.base + len(self.kept) - self.sent)) > 0:
+            while len(line.out) < _AT_ONCE and (size := min(CHUNK, self.base + len(self.kept) - self.sent)) > 0:
                 start = self.sent - self.base
-                line.put(DATA, bytes(self.kept[start : start + size]))
+                line.put(DATA, memoryview(self.kept)[start : start + size])
                 self.sent += size
             if self.received - self.confirmed >= (1 if now - line.told > PING_S else _UNCONFIRMED):
                 line.put(ACK, OFFSET.pack(self.received))

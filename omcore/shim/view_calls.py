@@ -48,6 +48,7 @@ class Barrier(msgspec.Struct, frozen=True, tag=True):
 
     grant: str
     arriving: bool = False  # the job has run elsewhere, and what it wrote there may not be on home's disk yet
+    outward: bool = False  # only the first half, which is all that a message from the job needs
 
 
 class AskStanding(msgspec.Struct, frozen=True, tag=True):
@@ -150,6 +151,12 @@ def receive(fd: int, within_s: float | None) -> tuple[bytes, list[int]]:
     return _exactly(fd, size, within_s), syscalls.receive_fds(fd, MOST_DESCRIPTORS) if passes else []
 
 
+def body_of(data: bytes) -> bytes | None:
+    """Return what `receive` would, if these bytes are one whole message without descriptors."""
+    body = data[_HEAD.size :]
+    return body if data[: _HEAD.size] == _HEAD.pack(len(body), False) else None
+
+
 def _exactly(fd: int, size: int, within_s: float | None) -> bytes:
     data, poll = b"", select.poll()
     poll.register(fd, select.POLLIN)
@@ -175,7 +182,12 @@ def exchange(socket: int, call: object, within_s: float | None, passed: list[int
 def ask(socket: int, call: ViewCall, within_s: float | None) -> tuple[Reply, list[int]]:
     """Call a view.  Raises ConnectionError if it is dead, TimeoutError, or the OSError with which it refuses."""
     data, descriptors = exchange(socket, call, within_s, [])
+    return reply_of(data), descriptors
+
+
+def reply_of(data: bytes) -> Reply:
+    """Decode a view's reply; raises the OSError with which it refuses."""
     reply = msgspec.msgpack.decode(data, type=Reply)
     if reply.error:
         raise OSError(reply.error, reply.text)
-    return reply, descriptors
+    return reply

@@ -5,6 +5,7 @@ import errno
 import os
 import random
 import secrets
+import select
 import socket
 import threading
 
@@ -15,7 +16,7 @@ from omcore.files import home_channel
 from omcore.files.home_channel import Session
 from omcore.files.service import doors, wire
 from omcore.files.service.control import FileServer
-from omcore.files.service.process import ServerTask, in_thread
+from omcore.files.service.process import ServerTask
 
 pytestmark = pytest.mark.io
 
@@ -69,34 +70,32 @@ class Caller:
     """A session with a server, through a relay."""
 
     def __init__(self, door, key=b""):
-        self.door, self.relay, self.buffer = door, Relay(door.port), bytearray()
-        self.end, theirs = socket.socketpair()
-        self.end.settimeout(10)
-        self.session = Session(secrets.token_bytes(16), theirs)
-        in_thread(self._carry, key)
+        self.door, self.relay, self._key = door, Relay(door.port), key
+        self.session = Session(secrets.token_bytes(16))
 
-    def _carry(self, key):
-        def connect():
-            return socket.create_connection(self.relay.address)
-
-        while not self.session.over and not self.session.gone:
-            if line := doors.knock(connect, self.door.door, self.session.name, key or self.door.key):
-                self.session.begin(line)
-                self.session.run(until_disconnected=True)
-            if key:
-                break
-        self.session.close()
+    def _turn(self):
+        """Return False if there is no connection.  With a key of its own, it tries only once."""
+        session, connect = self.session, lambda: socket.create_connection(self.relay.address)
+        if session.line is None:
+            if not (line := doors.knock(connect, self.door.door, session.name, self._key or self.door.key)):
+                return False
+            session.begin(line)
+        try:
+            session.tell()
+            assert select.select([session.line.sock], [], [], 10)[0]
+            session.hear()
+        except home_channel.Broken:
+            session.drop()
+        return session.line is not None
 
     def ask(self, call, grant=""):
         """Return the answer, or None if the session has ended."""
         volume = call.place.key[0] if hasattr(call, "place") else 0
-        with contextlib.suppress(ConnectionError):
-            self.end.sendall(wire.frame(wire.Request(1, volume, grant, call)))
-            while data := self.end.recv(1 << 16):
-                self.buffer += data
-                for body in wire.unframe(self.buffer):
-                    if isinstance(news := msgspec.msgpack.decode(body, type=wire.News), wire.Answer):
-                        return news
+        self.session.kept += wire.frame(wire.Request(1, volume, grant, call))
+        while not self.session.over and (self._turn() or not self._key):
+            for body in wire.unframe(self.session.waiting):
+                if isinstance(news := msgspec.msgpack.decode(body, type=wire.News), wire.Answer):
+                    return news
         return None
 
     def place(self, path):
@@ -120,7 +119,7 @@ def server(tmp_path):
 def caller(server, tmp_path):
     made = Caller(server.grant("job", (0, 1), "node", tmp_path / "lease", "127.0.0.1"))
     yield made
-    made.end.close()
+    made.session.close()
 
 
 def test_requests_come_once_and_in_order_over_broken_connections(caller, tmp_path):
@@ -180,8 +179,7 @@ def test_odd_requests_are_answered_and_show_no_secret(caller, tmp_path):
 
 
 def test_a_session_that_claims_the_impossible_is_cut() -> None:
-    ours, _ = socket.socketpair()
-    session = Session(b"s" * 16, ours)
+    session = Session(b"s" * 16)
     with pytest.raises(home_channel.Broken):
         session._confirm(1)
     session.kept += b"abc"

@@ -33,7 +33,7 @@ def test_a_message_that_is_too_long_is_refused_by_its_header():
 
 def test_the_largest_answers_fit_into_a_message():
     most = wire.NO_END
-    facts = wire.Facts((most,) * 3, *[most] * 10, True, True, None)
+    facts = wire.Facts(*[most] * 9, (most,) * 3, most, True, True, None)
     link = wire.Entry(bytes(wire.LONGEST_NAME), msgspec.structs.replace(facts, target=bytes(4096)), most, 1, most)
     others = (wire.Entry(bytes(255), facts, most, 1, most),) * (wire.MOST_NAMES - wire.MOST_BORROWED)
     assert len(wire.frame(wire.Answer(entries=(link,) * wire.MOST_BORROWED))) < wire.MOST_FRAME

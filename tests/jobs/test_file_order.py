@@ -19,13 +19,13 @@ class SlowHome:
     def __init__(self):
         self.begun = asyncio.Queue()
 
-    async def barrier(self):
+    async def barrier(self, outward):
         self.begun.put_nowait(ends := asyncio.Event())
         await ends.wait()
 
 
 async def test_a_message_that_comes_during_a_barrier_waits_for_the_next():
-    gate, view, delivered = Gate(), SlowHome(), asyncio.Queue()
+    gate, view, delivered = Gate(outward=True), SlowHome(), asyncio.Queue()
     gate.put(view, lambda: delivered.put_nowait(1))
     gate.put(view, lambda: delivered.put_nowait(2))
     first = await view.begun.get()
@@ -39,7 +39,7 @@ async def test_a_message_that_comes_during_a_barrier_waits_for_the_next():
 
 
 async def test_a_message_that_needs_no_barrier_does_not_overtake_and_few_wait():
-    gate, view, delivered = Gate(), SlowHome(), []
+    gate, view, delivered = Gate(outward=True), SlowHome(), []
     for number in range(MOST_WAITING + 5):
         gate.put(view, lambda number=number: delivered.append(number))
     gate.put(None, lambda: delivered.append("last"))

@@ -9,6 +9,8 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
+from omcore.host.linux.file_calls import Attributes
+
 BLOCK = 1 << 20
 MOST_FRAME = 8 << 20
 LONGEST_NAME = 1024
@@ -17,6 +19,8 @@ MOST_NAMES = 4096
 MOST_BORROWED = 1400
 """So many names fit into one message even if all are symbolic links of the greatest length."""
 SMALL, MOST_FETCHED = 256 << 10, 4 << 20
+WINDOW = 48 << 20
+"""The `cost` of the unanswered requests about one volume.  The server takes several windows, so a few may hang."""
 NO_END = (1 << 63) - 1
 FENCED = errno.EKEYREVOKED
 GONE, ATTRIBUTES, CONTENT = range(3)
@@ -39,19 +43,10 @@ class Message(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The compact form of all that travels."""
 
 
-class Facts(Message, frozen=True):
+class Facts(Attributes, frozen=True, array_like=True):
     """What home says about a file."""
 
     key: Key
-    mode: int
-    links: int
-    uid: int
-    gid: int
-    size: int
-    blocks: int
-    atime: int
-    mtime: int
-    ctime: int
     may: int  # what access() allows
     old: bool  # it has not changed of late
     has_attributes: bool
@@ -99,9 +94,14 @@ class Hello(Call, frozen=True):
 
 
 class Barrier(Call, frozen=True):
-    """Answered after all recalls of earlier changes; with `mounts`, by home's mount points."""
+    """Answered after all recalls of earlier changes; with `mounts`, by home's mount points.
+
+    The answer's numbers are the volumes that it has left out, because they hang.  With `alone`, it is about the
+    request's volume only, however long that takes.
+    """
 
     mounts: bool = False
+    alone: bool = False
 
 
 class List(Call, frozen=True):
@@ -340,6 +340,7 @@ class Answer(Message, frozen=True, tag=True):
     complete: bool = False  # the entries are all that the directory has
     data: bytes = b""
     numbers: tuple[int, ...] = ()
+    needs_barrier: bool = False  # with a lock: its last holder's changes on other volumes may not be recalled yet
 
 
 class Recall(Message, frozen=True, tag=True):
@@ -378,6 +379,17 @@ def unframe(buffer: bytearray) -> Iterator[bytearray]:
         body = buffer[4:end]
         del buffer[:end]
         yield body
+
+
+def cost(call: Call) -> int:
+    """Return about how much memory a request and its answer may take."""
+    if isinstance(call, Read):
+        return call.size + 1024
+    if isinstance(call, Write):
+        return 2 * len(call.data) + 1024
+    if isinstance(call, Fetch):
+        return MOST_FETCHED
+    return BLOCK if isinstance(call, List | Scan | SetAttribute) else 1 << 12
 
 
 def batches(names: Iterable[bytes]) -> list[tuple[bytes, ...]]:

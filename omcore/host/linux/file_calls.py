@@ -5,7 +5,8 @@ from __future__ import annotations
 import ctypes
 import struct
 from collections.abc import Iterator
-from typing import NamedTuple
+
+import msgspec
 
 from omcore.common.libc import checked, libc
 from omcore.host.linux.call_numbers import NATIVE
@@ -16,13 +17,13 @@ _HERE, _CLONE_FS = -100, 0x200
 _AS_IT_IS, _DONT_SYNC = 0x100 | 0x800 | 0x1000, 0x4000  # follow no link, start no automounter, allow an empty name
 _WANTED, _HAS_BIRTH, _AUTOMOUNT = 0x1FFF, 0x800, 0x1000
 _STATX, _DIRENT = struct.Struct("=I4xQIIIH2xQQQ8x" + "qI4x" * 4 + "8xQQ"), struct.Struct("=QqHB")
+_Buffer = ctypes.c_char * 256
+_LATEST = (1 << 63) - 1
 
 
-class Status(NamedTuple):
-    """What statx(2) tells.  Times are nanoseconds; `birth` is 0 where the file system keeps none."""
+class Attributes(msgspec.Struct, frozen=True, gc=False):
+    """What stat(2) tells of a file on any machine.  Times are nanoseconds, and fit into 64 bits."""
 
-    identity: tuple[int, int]  # device and inode
-    mount: int
     mode: int
     links: int
     uid: int
@@ -30,23 +31,32 @@ class Status(NamedTuple):
     size: int
     blocks: int
     atime: int
-    birth: int
-    ctime: int
     mtime: int
+    ctime: int
+
+    def attributes(self) -> tuple[int, int, int, int, int, int, int, int, int]:
+        """Return just these fields, in their order."""
+        return self.mode, self.links, self.uid, self.gid, self.size, self.blocks, self.atime, self.mtime, self.ctime
+
+
+class Status(Attributes, frozen=True):
+    """What statx(2) tells.  `birth` is 0 where the file system keeps none."""
+
+    identity: tuple[int, int]  # device and inode
+    mount: int
+    birth: int
     automounts: bool
 
 
 def status(fd: int, name: bytes = b"", cached: bool = False) -> Status:
     """Describe a name in a directory, or the descriptor itself.  With `cached`, no file server is asked."""
-    buffer = ctypes.create_string_buffer(256)
+    buffer = _Buffer()
     checked(libc.statx(fd, name, _AS_IT_IS | (_DONT_SYNC if cached else 0), _WANTED, buffer))
     known, marks, links, uid, gid, mode, inode, size, blocks, *times, device, mount = _STATX.unpack_from(buffer)
-    atime, birth, ctime, mtime = (times[at] * 10**9 + times[at + 1] for at in (0, 2, 4, 6))
-    birth = birth if known & _HAS_BIRTH else 0
-    automounts = bool(marks & _AUTOMOUNT)
+    atime, birth, ctime, mtime = [times[at] * 10**9 + times[at + 1] for at in (0, 2, 4, 6)]
+    if abs(atime) | abs(ctime) | abs(mtime) > _LATEST:
+        atime, ctime, mtime = (max(-_LATEST, min(_LATEST, one)) for one in (atime, ctime, mtime))
     return Status(
-        identity=(device, inode),
-        mount=mount,
         mode=mode,
         links=links,
         uid=uid,
@@ -54,10 +64,12 @@ def status(fd: int, name: bytes = b"", cached: bool = False) -> Status:
         size=size,
         blocks=blocks,
         atime=atime,
-        birth=birth,
-        ctime=ctime,
         mtime=mtime,
-        automounts=automounts,
+        ctime=ctime,
+        identity=(device, inode),
+        mount=mount,
+        birth=birth if known & _HAS_BIRTH else 0,
+        automounts=bool(marks & _AUTOMOUNT),
     )
 
 

@@ -18,7 +18,9 @@ MOST_WAITING = 1024
 class Gate:
     """Passes messages on in their order, each after a barrier that began after it came.  Many share one barrier."""
 
-    def __init__(self) -> None:
+    def __init__(self, outward: bool) -> None:
+        """`outward`: the messages leave the pod."""
+        self._outward = outward
         self._waiting: deque[Callable[[], object]] = deque()
         self._work: asyncio.Task[None] | None = None
 
@@ -39,7 +41,7 @@ class Gate:
 
     async def _pass_on(self, view: HomeView) -> None:
         while count := len(self._waiting):
-            await view.barrier()  # trouble ends the job, whose last words must still get out
+            await view.barrier(self._outward)  # trouble ends the job, whose last words must still get out
             for deliver in [self._waiting.popleft() for _ in range(count)]:
                 deliver()
 

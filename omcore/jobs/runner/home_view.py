@@ -7,6 +7,7 @@ import concurrent.futures
 import contextlib
 import os
 import select
+import socket
 import threading
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -46,24 +47,43 @@ class HomeView:
             return None
         return cls(view_for(jobs, job, door), door.grant)
 
-    async def barrier(self) -> Standing:
-        """Wait, for as long as home is away, until the job's changes are at home and home's show here."""
+    async def barrier(self, outward: bool = False) -> Standing:
+        """Wait, however long it takes, until the job's changes are at home and, unless `outward`, home's show here."""
+        loop, readable = asyncio.get_running_loop(), asyncio.Event()
         try:
-            return await _in_own_thread(partial(self._view.barrier, self._grant, None))
+            while (call := self._begin_barrier(outward)) is None:  # noqa: ASYNC110  # a full backlog makes no event
+                await asyncio.sleep(_LOOK_S)
+            with call:
+                loop.add_reader(call, readable.set)
+                try:
+                    await readable.wait()
+                finally:
+                    loop.remove_reader(call)
+                return self._view.end_barrier(call)
         except OSError as error:
             return Standing(lost=f"its home's files cannot be reached: {error.strerror}")
 
-    def blocking_barrier(self, given_up: Callable[[], bool]) -> None:
-        """Make a barrier for a thread, which leaves it soon after it is `given_up`.  Raises OSError."""
-        result = _begin(partial(self._view.barrier, self._grant, None))
-        while not concurrent.futures.wait([result], _LOOK_S).done:
-            if given_up():
-                raise ConnectionAbortedError
-        result.result()
+    def _begin_barrier(self, outward: bool) -> socket.socket | None:
+        try:
+            return self._view.begin_barrier(self._grant, outward)
+        except BlockingIOError:
+            return None
 
-    async def is_right(self) -> bool:
+    def blocking_barrier(self, outward: bool, given_up: Callable[[], bool]) -> None:
+        """Make a barrier for a thread, which leaves it soon after it is `given_up`.  Raises OSError."""
+        poll, call = select.poll(), None
+        with contextlib.ExitStack() as opened:
+            while not given_up():
+                if call is None and (call := self._begin_barrier(outward)):
+                    poll.register(opened.enter_context(call), select.POLLIN)
+                if poll.poll(_LOOK_S * 1000) and call:
+                    self._view.end_barrier(call)
+                    return
+        raise ConnectionAbortedError
+
+    async def is_right(self, outward: bool = False) -> bool:
         """Make a barrier, and return whether all that the job has written has arrived."""
-        standing = await self.barrier()
+        standing = await self.barrier(outward)
         return not (standing.lost or standing.late_error)
 
     async def last_barrier(self, shim: int, hurry: asyncio.Event) -> Standing:
@@ -99,10 +119,6 @@ def _await_exits(shim: int) -> None:
 
 
 async def _in_own_thread(call: Callable[[], T]) -> T:
-    return await asyncio.wrap_future(_begin(call))
-
-
-def _begin(call: Callable[[], T]) -> concurrent.futures.Future[T]:
     """A wait for an absent home must neither use up the engine's pool of threads nor delay its exit."""
     result = concurrent.futures.Future[T]()
     result.set_running_or_notify_cancel()
@@ -114,4 +130,4 @@ def _begin(call: Callable[[], T]) -> concurrent.futures.Future[T]:
             result.set_exception(error)
 
     threading.Thread(target=run, daemon=True).start()
-    return result
+    return await asyncio.wrap_future(result)

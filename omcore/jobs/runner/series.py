@@ -17,7 +17,7 @@ from omcore.types import NodeId, replace
 
 async def report_task(jobs: JobContext, home: NodeId, result: TaskDone) -> None:
     """Report a task's success once its files are at home.  Otherwise the series closes, and the job's end says why."""
-    if (view := HomeView.of(jobs, result.job)) is None or await view.is_right():
+    if (view := HomeView.of(jobs, result.job)) is None or await view.is_right(outward=True):
         jobs.context.post(home, result)
 
 

@@ -65,7 +65,7 @@ class RunnerStreams:
         self._copies_ahead = copies_ahead
         self._copy = copy
         self._jobs, self._context = jobs, jobs.context
-        self._out, self._in = Gate(), Gate()
+        self._out, self._in = Gate(outward=True), Gate(outward=False)
         self._view: tuple[Pod | None, HomeView | None] = None, None
         self._relay = OutRelay(dict.fromkeys(STREAMS, 0))
         self._welcome = True  # home knows our stream offsets

@@ -82,20 +82,20 @@ class CallRelay:
             if not data:
                 raise Broken
             self.passed += 1
-            self._await_files()
+            self._await_files(outward=True)
             send(seal(DATA, data))
 
     def _from_far(self) -> None:
         receive, unseal, send = self._line.sock.recv, self._line.unseal, self._local.sendall
         for _ in _ROUND:
             if pieces := [data for kind, data in unseal(receive(_READ)) if kind == DATA]:
-                self._await_files()
+                self._await_files(outward=False)
             for data in pieces:
                 send(data)
 
-    def _await_files(self) -> None:
+    def _await_files(self, outward: bool) -> None:
         if self._view:
-            self._view.blocking_barrier(lambda: self._closed)
+            self._view.blocking_barrier(outward, lambda: self._closed)
 
     def tick(self, patience: float) -> None:
         """Close the relay if the peer has timed out."""

@@ -41,7 +41,7 @@ class Tunnel:
         user: int | None,
         view: HomeView | None,
     ) -> None:
-        self._view, self._out, self._in = view, Gate(), Gate()
+        self._view, self._out, self._in = view, Gate(outward=True), Gate(outward=False)
         self._ends = ends
         self.user = user
         self._sock = sock

@@ -5,19 +5,23 @@ import errno
 import fcntl
 import mmap
 import os
+import select
 import signal
 import socket
 import struct
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
+from omcore.common.libc import libc
 from omcore.files.service import wire
 from omcore.forwarding import fuse
 from omcore.host.linux import syscalls
-from tests.support.scenes.file_service import BASE, Node, age, is_locked, main, sh, signal_server
+from omcore.shim import view_calls
+from tests.support.scenes.file_service import BASE, SERVER, Node, age, is_locked, main, sh, signal_server
 
 TRAPS = {}
 
@@ -97,6 +101,54 @@ def a_dead_mount_stops_only_those_who_enter_it(home, a, b):
     finally:
         os.close(device)
     assert stuck.wait() == 1
+
+
+@contextlib.contextmanager
+def stalling_mount(home):
+    """Mount a view of `home/disk` on `home/net`, as a network file system would be, and yield what stalls it."""
+    sh("mkdir disk net", home)
+    nfs = Node(f"nfs-{home.name}")
+    syscalls.mount(str(nfs(home / "disk")), str(home / "net"), flags=syscalls.MS_BIND)
+    pid = nfs.view.pid()
+
+    def stall():
+        nfs.barrier()
+        sh("touch disk/. disk/*", home)  # so that the kernel has to ask
+        nfs.barrier()
+        os.kill(pid, signal.SIGSTOP)
+
+    try:
+        yield stall, lambda: (os.kill(pid, signal.SIGCONT), nfs.barrier())
+    finally:
+        os.kill(pid, signal.SIGCONT)
+        syscalls.unmount(str(home / "net"))
+
+
+def waiting(node, script, where):
+    """Start a script, and return it when it waits for home."""
+    job = subprocess.Popen(["sh", "-c", script], cwd=where, stdout=-1, text=True)
+    while job.pid not in node.view.standing(node.door.grant).waiting:
+        assert job.poll() is None
+    return job
+
+
+@scene
+def a_mount_that_dies_after_a_loan_stops_only_its_users_and_shows_nothing_stale(home, a, b):
+    with stalling_mount(home) as (stall, revive):
+        sh("echo old >disk/f; echo old >disk/g; echo 1 >f", home)
+        age()
+        node = Node("borrower")
+        assert sh("cat net/f net/g; : >net/made", node(home)) == "old\nold\n"
+        SERVER.grant("other", (0, 1), "borrower", BASE / "lease-other", "127.0.0.1")
+        stall()
+        sh("echo new >disk/f; echo new >disk/n; mv disk/n disk/g; echo 2 >f", home)
+        node.barrier()
+        assert sh("cat f; echo 3 >f", node(home)) == "2\n"
+        readers = [waiting(node, f"read x <net/{name}; echo $x", node(home)) for name in "fg"]
+        node.barrier(), SERVER.fence("other", (0, 1))
+        assert (home / "f").read_text() == "3\n"
+        revive()
+        assert [reader.communicate()[0] for reader in readers] == ["new\n"] * 2
 
 
 @scene
@@ -346,6 +398,68 @@ def a_name_that_is_made_while_it_is_looked_up_does_not_look_deleted(home, a, b):
     assert [fd for fd in opened if os.readlink(f"/proc/self/fd/{fd}").endswith("(deleted)")] == []
     for fd in opened:
         os.close(fd)
+
+
+@scene
+def nothing_is_done_under_a_lock_on_a_directory_however_short(home, a, b):
+    (home / "input").touch()
+    lock = "import fcntl, os; log = os.open('log', os.O_WRONLY | os.O_CREAT); d = os.open('.', 0); "
+    for name, work in {
+        "command": ["flock", ".", "touch", "made"],
+        "shell": ["sh", "-ec", "exec 9<.; flock 9; exec cat input"],
+        "listed": [
+            sys.executable,
+            "-ISc",
+            f"{lock} os.listdir(d); os.write(log, b''); fcntl.flock(d, 2); os.mkdir('made')",
+        ],
+        "write": [sys.executable, "-ISc", f"{lock} os.open('input', 0); fcntl.flock(d, 2); os.write(log, b'x')"],
+    }.items():
+        node = Node(name)
+        assert subprocess.run(work, cwd=node(home), capture_output=True).returncode, name
+        assert "has locked the directory" in node.barrier().lost, name
+    assert (sorted(os.listdir(home)), (home / "log").read_text()) == (["input", "log"], "")
+    sh("exec 9<.; flock 9; flock -u 9", home), sh("exec 9<.; touch made; find . -exec touch {} +", a(home))
+    assert not a.barrier().lost
+
+
+@scene
+def a_lock_orders_the_files_of_another_mount(home, a, b):
+    with stalling_mount(home) as (_, show):
+        sh("touch lock; echo old >disk/f", home)
+        age()
+        node = Node("locker")
+        for number in range(3):
+            assert sh("flock lock cat net/f", node(home)) == (home / "disk/f").read_text()
+            sh(f"echo {number} >disk/f", home), age(), show()
+
+
+@scene
+def a_message_that_leaves_costs_a_trip_only_after_a_change(home, a, b):
+    def outward():
+        a.ask(lambda grant: view_calls.Barrier(grant, outward=True))
+
+    with a(home / "f").open("wb", 0) as file:
+        with server_stopped():
+            outward()
+            file.write(b"x")
+            call = a.view.begin_barrier(a.door.grant, outward=True)
+            a.view.counts()
+            assert not select.select([call], [], [], 0)[0]
+        with call:
+            a.view.end_barrier(call)
+        assert (home / "f").read_text() == "x"
+
+
+@scene
+def a_disk_can_be_unmounted_when_the_last_job_that_used_it_has_ended(home, a, b):
+    syscalls.mount("disk", str(home), "tmpfs")
+    node = Node("unmounting")
+    sh("mkdir d; echo 1 >d/f; cat d/f; flock d/f true", node(home))
+    assert libc.umount(bytes(home))
+    (BASE / "lease-unmounting").unlink()
+    while libc.umount(bytes(home)):
+        time.sleep(0.02)
+    assert os.listdir(home) == []
 
 
 @scene

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import os
 import select
 import threading
@@ -11,6 +12,8 @@ import time
 import traceback
 from collections import deque
 from collections.abc import Callable
+
+import msgspec
 
 from omcore.files.service import wire
 from omcore.files.service.process import in_thread
@@ -22,7 +25,7 @@ from omcore.files.service.server.peer import Peer
 from omcore.files.service.server.tree import Tree
 from omcore.host.linux import file_calls, syscalls
 
-_SYNC_S, _COMPARE_S = 5.0, 1.0
+_SYNC_S, _COMPARE_S, _HANGS_S = 5.0, 1.0, 2.0
 
 
 def needs_grant(call: wire.Call) -> bool:
@@ -41,18 +44,32 @@ class Lane:
         self._locks = Locks(escrow)
         self._operations = Operations(tree, self.loans, self._locks)
         self._work: deque[Callable[[], object]] = deque()
-        self._wake, self._waker = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._working, self._began = threading.Lock(), float("inf")
         self._dirty: dict[Peer, int] = {}  # the last change of each that is not on the disk
         self._syncing = threading.Lock()
         self._mounts, self._compared, self._next_compare, self._next_sync = tree.mounts.version, 0.0, 0.0, 0.0
-        self.has_changed = False  # a node has asked for a change, so a fence must wait for this lane
+        self.has_changed = False  # a node has asked for a change
+        self.jobs: dict[str, str] = {}  # by grant: those whose fence must wait for this lane
         in_thread(self._run)
 
     def post(self, work: Callable[[], object]) -> None:
         """Do something in the lane's thread, after all that was posted before."""
         self._work.append(work)
-        with contextlib.suppress(BlockingIOError):
-            os.write(self._waker, b"!")
+        os.eventfd_write(self._wake, 1)
+
+    def is_quiet(self) -> bool:
+        """From any thread: return whether all changes so far have been recalled, and all requests answered."""
+        if not self._working.acquire(blocking=False):
+            return False
+        try:
+            return not self._work and self._mounts == self._tree.mounts.version and self.loans.is_quiet()
+        finally:
+            self._working.release()
+
+    def hangs(self) -> bool:
+        """From any thread: return whether one piece of work takes so long that the mount may be dead."""
+        return time.monotonic() - self._began > _HANGS_S
 
     def _run(self) -> None:
         file_calls.own_umask()
@@ -60,20 +77,24 @@ class Lane:
         for fd in {self._wake, self.loans.inotify} - {-1}:
             poll.register(fd, select.POLLIN)
         while True:
-            if not self._work:
-                poll.poll(1000 * _COMPARE_S)
-                with contextlib.suppress(BlockingIOError):
-                    os.read(self._wake, 1 << 16)
-            try:
-                work = self._work.popleft() if self._work else None
+            if not self._work and any(fd == self._wake for fd, _ in poll.poll(1000 * _COMPARE_S)):
+                os.eventfd_read(self._wake)
+            with self._working:
+                self._began = time.monotonic()
                 try:
-                    self.loans.drain()
-                finally:
-                    if work:
-                        work()
-                self._tick(time.monotonic())
-            except Exception:
-                traceback.print_exc()
+                    self._turn()
+                except Exception:
+                    traceback.print_exc()
+                self._began = float("inf")
+
+    def _turn(self) -> None:
+        work = self._work.popleft() if self._work else None
+        try:
+            self.loans.drain()
+        finally:
+            if work:
+                work()
+        self._tick(time.monotonic())
 
     def _tick(self, now: float) -> None:
         self._tree.trim()
@@ -102,8 +123,8 @@ class Lane:
         """Put all changes on the disk, and return whether that has worked."""
         return not self.has_changed or not _sync(self._tree.any_directory())
 
-    def serve(self, peer: Peer, request: wire.Request) -> None:
-        """Carry out a request, and answer it."""
+    def serve(self, peer: Peer, request: wire.Request, others_are_quiet: Callable[[], bool]) -> None:
+        """Carry out a request, and answer it.  `others_are_quiet` tells of the peer's other lanes."""
         if peer.ended:
             return
         try:
@@ -121,6 +142,8 @@ class Lane:
             if (place := getattr(request.call, "place", None)) and place.key[0] != self._volume:
                 raise wire.failure(errno.EXDEV)
             answer = self._operations.perform(peer, request, job or "")
+            if isinstance(call := request.call, wire.Lock) and call.kind != fcntl.F_UNLCK and not others_are_quiet():
+                answer = msgspec.structs.replace(answer, needs_barrier=True)
         except OSError as error:
             answer = wire.Answer(error=error.errno or errno.EIO)
         except (ValueError, OverflowError):
@@ -137,12 +160,15 @@ class Lane:
 
     def review(self) -> None:
         """Close the files and release the locks of the grants that have ended."""
+        ended = [grant for grant in list(self.jobs) if grant not in self._grants.doors]
         doors = self._grants.doors
         for (peer, handle), opened in list(self._operations.opened.items()):
             if opened.grant and opened.grant not in doors:
                 with contextlib.suppress(OSError):
                     self._operations.close(peer, handle)
         self._locks.release_all_but(doors)
+        for grant in ended:
+            del self.jobs[grant]
 
     def forget(self, peer: Peer) -> None:
         """Drop all that a peer has had."""

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import os
 import struct
+import termios
 import threading
 from collections import Counter
 from collections.abc import Iterable, Iterator
@@ -54,7 +56,6 @@ class Loan:
     def __init__(self, peer: Peer, place: Place, item: Item) -> None:
         self.peer, self.place, self.item = peer, place, item
         self.names: dict[bytes, Item] = {}
-        self.blind = item.watch < 0  # something in it is not watched
 
 
 class Loans:
@@ -65,6 +66,7 @@ class Loans:
         self._items: dict[Key, Item] = {}
         self._watched: dict[int, Item] = {}
         self._loans: dict[Key, dict[Peer, Loan]] = {}
+        self._blind: set[Loan] = set()  # something in them is not watched
         self._acting: tuple[Peer, Key] | None = None
         self.borrowers: Counter[Peer] = Counter()
         try:
@@ -124,11 +126,11 @@ class Loans:
     def directory(self, peer: Peer, place: Place) -> tuple[Loan, Handle]:
         """Begin or continue the loan of a directory."""
         handle = self._tree.directory(place)
-        if peer not in self.borrowers:
-            file_calls.status(handle.fd)  # a mount that is dead must stop us before the peer's barriers depend on it
         if (loan := self._loans.get(place.key, {}).get(peer)) is None:
             loan = Loan(peer, place, self.take(peer, handle))
             self._loans.setdefault(place.key, {})[peer] = loan
+            if loan.item.watch < 0 and not self._tree.is_hidden(handle):
+                self._blind.add(loan)
         loan.place = place
         return loan, handle
 
@@ -142,7 +144,8 @@ class Loans:
         finally:
             self.forget_name(loan, name)
         loan.names[name] = item
-        loan.blind |= inside and item.watch < 0
+        if inside and item.watch < 0:
+            self._blind.add(loan)
         facts = None
         try:
             facts = self._tree.facts_in(directory, name)
@@ -180,6 +183,7 @@ class Loans:
             for name in list(loan.names):
                 self.forget_name(loan, name)
             self.release(peer, loan.item)
+            self._blind.discard(loan)
             if not self._loans[key]:
                 del self._loans[key]
                 self._tree.drop(key)
@@ -213,6 +217,12 @@ class Loans:
         if name in loan.names:
             self.forget_name(loan, name)
             loan.peer.send(Recall(GONE, loan.place.key, name))
+
+    def is_quiet(self) -> bool:
+        """Return whether neither `drain` nor `compare` could find anything."""
+        if self._blind or any(item.watch < 0 for key in self._tree.files if (item := self._items.get(key))):
+            return False
+        return self.inotify < 0 or not any(fcntl.ioctl(self.inotify, termios.FIONREAD, bytes(4)))
 
     def drain(self) -> None:
         """Recall all that inotify has reported."""
@@ -260,7 +270,7 @@ class Loans:
 
     def compare(self, everything: bool, between_requests: bool = True) -> None:
         """Recall the differences in what is not watched, or in everything."""
-        for loan in [loan for loans in self._loans.values() for loan in loans.values() if everything or loan.blind]:
+        for loan in [one for loans in self._loans.values() for one in loans.values()] if everything else [*self._blind]:
             self._compare(loan, everything or loan.item.watch < 0)
             if between_requests:
                 self._tree.trim()

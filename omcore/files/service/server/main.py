@@ -18,6 +18,7 @@ from omcore.common.listen import listen_first
 from omcore.files.home_channel import GONE, Broken
 from omcore.files.service import doors, process, server_calls, wire
 from omcore.files.service.process import ServerTask, in_thread
+from omcore.files.service.server.barriers import Barriers
 from omcore.files.service.server.grants import Grants
 from omcore.files.service.server.hidden import Hidden, MountTable
 from omcore.files.service.server.lane import Lane, needs_grant
@@ -44,6 +45,7 @@ class Server:
         self._grants, self._escrow = Grants(task.store, linked=task.owner is not None), Escrow()
         self._hidden, self._mounts = Hidden((*task.hide, task.place, task.store)), MountTable()
         self._watches, self._callers = watch_budget(), threading.BoundedSemaphore(CALLERS)
+        self._barriers = Barriers()
         self._lanes: dict[int, Lane] = {}
         self._peers: dict[bytes, Peer] = {}  # by door
         self._listeners: dict[str, socket.socket] = {}  # by home's address
@@ -78,7 +80,7 @@ class Server:
         """Put all on the disk and record that, so that home's reboot loses no job."""
         with self._lock:
             self._stopping = True
-            closed = {peer.session.name.hex(): peer.admitted for peer in self._peers.values()}
+            closed = {peer.name.hex(): peer.admitted for peer in self._peers.values()}
         results: list[bool] = []
         with contextlib.suppress(OSError):
             self._in_lanes(self._changed_lanes(), lambda lane: results.append(lane.finish()))
@@ -119,7 +121,7 @@ class Server:
                 if self._stopping or self._grants.key_of(door) is None:
                     raise Broken
                 peer = self._peers.get(door)
-                if peer is None or peer.ended or peer.session.name != name:
+                if peer is None or peer.ended or peer.name != name:
                     if line.hello:
                         line.put(GONE)
                         line.flush()
@@ -128,7 +130,7 @@ class Server:
                         self._end(peer)
                     peer = self._peers[door] = Peer(door, name)
                     in_thread(self._serve, peer)
-            peer.session.attach(line)
+            peer.attach(line)
         except (Broken, OSError):
             caller.close()
         finally:
@@ -157,13 +159,15 @@ class Server:
             if isinstance(request.call, wire.Hello):
                 peer.answer(request, self._welcome(request.call))
             elif isinstance(request.call, wire.Barrier):
-                self._barrier(peer, request, request.call.mounts)
+                self._barrier(peer, request, request.call)
             elif request.volume in self._lanes or len(self._lanes) < _MOST_LANES:
                 if (lane := self._lanes.get(request.volume)) is None:
                     lane = Lane(request.volume, self._tree(), self._grants, self._escrow, self._watches)
                     self._lanes[request.volume] = lane
-                lane.has_changed |= needs_grant(request.call)
-                lane.post(partial(lane.serve, peer, request))
+                if needs_grant(request.call) and (job := self._grants.job_of(peer.door, request.grant)):
+                    lane.has_changed, lane.jobs[request.grant] = True, job
+                peer.volumes.add(request.volume)
+                lane.post(partial(lane.serve, peer, request, partial(self._are_others_quiet, peer, request.volume)))
             else:
                 peer.answer(request, wire.Answer(error=errno.EMFILE))
 
@@ -178,23 +182,15 @@ class Server:
         boot = procfs.read_file("/proc/sys/kernel/random/boot_id")
         return wire.Answer(facts=facts, data=boot, numbers=(os.geteuid(), os.getegid(), done))
 
-    def _barrier(self, peer: Peer, request: wire.Request, mounts: bool) -> None:
+    def _barrier(self, peer: Peer, request: wire.Request, call: wire.Barrier) -> None:
         self._mounts.refresh()
-        answer = wire.Answer(data=b"\0".join(self._mounts.points(self._hidden)) if mounts else b"")
-        lanes = [lane for lane in self._lanes.values() if peer in lane.loans.borrowers]
-        asked, left, counting = time.monotonic(), set(lanes), threading.Lock()
+        lanes = {volume: self._lanes[volume] for volume in peer.volumes if volume == request.volume or not call.alone}
+        self._barriers.begin(
+            peer, request, lanes, b"\0".join(self._mounts.points(self._hidden)) if call.mounts else b""
+        )
 
-        def passed(lane: Lane) -> None:
-            lane.compare(asked)
-            with counting:
-                left.remove(lane)
-                if not left:
-                    peer.answer(request, answer)
-
-        for lane in lanes:
-            lane.post(partial(passed, lane))
-        if not lanes:
-            peer.answer(request, answer)
+    def _are_others_quiet(self, peer: Peer, volume: int) -> bool:
+        return all(self._lanes[other].is_quiet() for other in list(peer.volumes) if other != volume)
 
     def _changed_lanes(self) -> list[Lane]:
         with self._lock:
@@ -244,7 +240,8 @@ class Server:
                 finally:
                     self._withdraw()
                 self._escrow.settle(call.job)
-                self._in_lanes(self._changed_lanes(), Lane.review)
+                used = [lane for lane in self._changed_lanes() if call.job in list(lane.jobs.values())]
+                self._in_lanes(used, Lane.review)
             case server_calls.Review():
                 if self._grants.review():
                     self._withdraw()

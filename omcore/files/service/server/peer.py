@@ -3,104 +3,105 @@
 from __future__ import annotations
 
 import contextlib
-import socket
+import os
+import select
 import threading
-from collections import deque
 from collections.abc import Callable
 
 import msgspec
 
-from omcore.files.home_channel import Session
+from omcore.files.home_channel import Broken, SealedConnection, Session
 from omcore.files.service import wire
-from omcore.files.service.process import in_thread
 
-_MOST_OWED = 128 << 20
-"""Requests are not read while they and their answers may take more memory than this."""
+_MOST_OWED = 5 * wire.WINDOW
+"""No request is begun while those before it and their answers may take more memory than this."""
 _decode = msgspec.msgpack.Decoder(wire.Request).decode
 
 
-def _cost(request: wire.Request) -> int:
-    match request.call:
-        case wire.Read(size=size):
-            return size + 1024
-        case wire.Write(data=data):
-            return 2 * len(data) + 1024
-        case wire.Fetch():
-            return wire.MOST_FETCHED
-        case wire.List() | wire.Scan() | wire.SetAttribute():
-            return wire.BLOCK
-    return 1 << 14
-
-
 class Peer:
-    """A session with a view.  Sending never blocks, so a slow node delays no other."""
+    """A session with a view.  Any thread may send, and that never blocks, so a slow node delays no other."""
 
     def __init__(self, door: bytes, name: bytes) -> None:
-        self._socket, theirs = socket.socketpair()
-        self.door, self.session = door, Session(name, theirs)
+        self.door, self.name = door, name
         self.admitted = 0  # the last request that may have been carried out
+        self.volumes: set[int] = set()  # that it has asked about
         self.ended = False
-        self._owed = 0
-        self._out: deque[memoryview] = deque()
-        self._changed = threading.Condition()
+        self._session, self._lock = Session(name), threading.Lock()
+        self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._attached: list[SealedConnection] = []
+        self._owed, self._is_writing = 0, False
+
+    def attach(self, line: SealedConnection) -> None:
+        """Continue the session on a new connection.  Raises Broken if it has ended."""
+        with self._lock:
+            if self.ended:
+                raise Broken
+            self._attached.append(line)
+            os.eventfd_write(self._wake, 1)
 
     def run(self, dispatch: Callable[[Peer, wire.Request], None]) -> None:
         """Pass on requests until the session ends, or a request is invalid."""
-        in_thread(self._relay)
-        in_thread(self._write)
-        buffer = bytearray()
+        session = self._session
         with contextlib.suppress(OSError, ValueError, msgspec.DecodeError):
-            while data := self._socket.recv(1 << 18):
-                buffer += data
-                for body in wire.unframe(buffer):
+            while not self.ended and not session.over:
+                self._turn()
+                bodies = wire.unframe(session.waiting)
+                while not self._is_full() and not self.ended and (body := next(bodies, None)) is not None:
                     request = _decode(body)
-                    with self._changed:
-                        self._changed.wait_for(lambda: self._owed < _MOST_OWED or self.ended)
-                        self._owed += _cost(request)
-                    if not self.ended:
-                        dispatch(self, request)
-        self.end()
-        with self._changed:
-            self._socket.close()
+                    with self._lock:
+                        self._owed += wire.cost(request.call)
+                    dispatch(self, request)
+        with self._lock:
+            self.ended = True
+            session.close()
+            for line in self._attached:
+                line.sock.close()
+            os.close(self._wake)
 
-    def _relay(self) -> None:
-        with contextlib.closing(self.session):
-            self.session.run()
+    def _is_full(self) -> bool:
+        return self._owed + len(self._session.kept) >= _MOST_OWED
+
+    def _turn(self) -> None:
+        session, poll = self._session, select.poll()
+        poll.register(self._wake, select.POLLIN)
+        with self._lock:
+            self._is_writing, reads = session.has_more, len(session.waiting) <= wire.MOST_FRAME
+            if session.line and (reads or self._is_writing):
+                poll.register(session.line.sock, reads * select.POLLIN | self._is_writing * select.POLLOUT)
+        ready = dict(poll.poll(1000))
+        with self._lock:
+            if ready.pop(self._wake, 0):
+                os.eventfd_read(self._wake)
+            while self._attached:
+                session.begin(self._attached.pop(0))
+            try:
+                if reads and any(events != select.POLLOUT for events in ready.values()):
+                    session.hear()
+                session.tell()
+            except Broken:
+                session.drop()
 
     def end(self) -> None:
         """End the session.  No request of it is begun any more."""
-        with self._changed:
-            self.ended = True
-            self._changed.notify_all()
-            with contextlib.suppress(OSError):
-                self._socket.shutdown(socket.SHUT_RDWR)
-        self.session.attach(None)
+        with self._lock:
+            if not self.ended:
+                self.ended = True
+                os.eventfd_write(self._wake, 1)
 
     def answer(self, request: wire.Request, answer: wire.Answer) -> None:
         """Answer a request."""
-        self.send(msgspec.structs.replace(answer, serial=request.serial), paid=_cost(request))
+        self.send(msgspec.structs.replace(answer, serial=request.serial), paid=wire.cost(request.call))
 
     def send(self, news: wire.News, paid: int = 0) -> None:
         """Send something, after all that was sent before."""
-        data = memoryview(wire.frame(news))
-        with self._changed:
-            if not self._out and not self.ended:
-                with contextlib.suppress(OSError):
-                    data = data[self._socket.send(data, socket.MSG_DONTWAIT) :]
-            if data and not self.ended:
-                self._out.append(data)
-            if data or self._owed >= _MOST_OWED:
-                self._changed.notify_all()
-            self._owed += len(data) - paid
-
-    def _write(self) -> None:
-        with contextlib.suppress(OSError):
-            while True:
-                with self._changed:
-                    self._changed.wait_for(lambda: self._out or self.ended)
-                if self.ended:
-                    return
-                self._socket.sendall(self._out[0])
-                with self._changed:
-                    self._owed -= len(self._out.popleft())
-                    self._changed.notify_all()
+        data, session = wire.frame(news), self._session
+        with self._lock:
+            if self.ended:
+                return
+            was_full = self._is_full()
+            self._owed -= paid
+            session.kept += data
+            with contextlib.suppress(Broken):  # `run` finds that too
+                session.tell()
+            if was_full or (session.has_more and not self._is_writing):
+                os.eventfd_write(self._wake, 1)

@@ -188,25 +188,8 @@ class Tree:
             may = sum(bit for bit in (os.R_OK, os.W_OK, os.X_OK) if os.access(path, bit))
             with contextlib.suppress(OSError):
                 has_attributes = any(name.startswith(SERVED_ATTRIBUTES) for name in os.listxattr(path))
-        times = (max(-NO_END, min(NO_END, one)) for one in (found.atime, found.mtime, found.ctime))
-        atime, mtime, ctime = times
-        old = time.time_ns() - ctime > self._young_ns
-        return Facts(
-            key=key,
-            mode=found.mode,
-            links=found.links,
-            uid=found.uid,
-            gid=found.gid,
-            size=found.size,
-            blocks=found.blocks,
-            atime=atime,
-            mtime=mtime,
-            ctime=ctime,
-            may=may,
-            old=old,
-            has_attributes=has_attributes,
-            target=target,
-        )
+        old = time.time_ns() - found.ctime > self._young_ns
+        return Facts(*found.attributes(), key=key, may=may, old=old, has_attributes=has_attributes, target=target)
 
     def add(self, handle: Handle) -> None:
         """Make an open file reachable by its key."""

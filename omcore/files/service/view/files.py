@@ -8,7 +8,7 @@ import itertools
 import os
 import re
 import struct
-from collections import deque
+from collections import Counter, defaultdict, deque
 from functools import partial
 
 from omcore.files.service import wire
@@ -40,7 +40,7 @@ class Files:
     """The open files of a view."""
 
     def __init__(
-        self, loop: Loop, link: Link, nodes: Nodes, names: Names, guests: Guests, cache: Cache, locks: Locks
+        self, loop: Loop, link: Link, nodes: Nodes, *, names: Names, guests: Guests, cache: Cache, locks: Locks
     ) -> None:
         self._loop, self._link, self._nodes, self._names = loop, link, nodes, names
         self._guests, self._cache, self._locks = guests, cache, locks
@@ -48,7 +48,8 @@ class Files:
         self.handles: dict[int, Handle] = {}
         self.syncing = 0  # barriers that wait for mapped pages
         self._numbers = itertools.count(1)
-        self._behind, self._writes = 0, deque[Future[wire.Answer]]()
+        self._behind = Counter[int]()  # by volume, as are the unanswered writes
+        self._writes = defaultdict[int, deque[Future[wire.Answer]]](deque)
         self._unpinned: list[Handle] = []
         self._overdue: list[Handle] = []  # at the next turn
 
@@ -71,9 +72,13 @@ class Files:
         node.handles = tuple(other for other in node.handles if other is not handle)
         node.running -= handle.executes
         node.contested &= bool(node.handles)
+        had_locks = node in self._locks.held
         self._locks.closed(handle)
         if handle.at_home:
             closed = self._link.ask(node.volume, wire.Close(handle.number))
+            if had_locks or handle.flags & os.O_ACCMODE:  # others can tell that it is open, so barriers wait for it
+                closed.guest = handle.guest or self._guests.of(handle.thread)
+                closed.is_owed = True
             if handle.last_write is not None:
                 closed.then(partial(self._note_error, handle, closed))
         if handle.content is not None:
@@ -136,7 +141,7 @@ class Files:
         handle = self._add(node, flags, call.thread)
         call.undo.append(partial(self._close, handle))
         try:
-            if not retried and (node.frozen is not None or node.gone > self._nodes.name_notices.done):
+            if not retried and (node.frozen is not None or node.gone in self._nodes.name_notices.due):
                 raise failure(errno.ESTALE)
             await self._open(handle, bool(flags & _EXECUTES), retried)
         except OSError as error:
@@ -194,7 +199,7 @@ class Files:
     def _opened(self, handle: Handle) -> bytes:
         """Writes go past the kernel's pages where they can, because it would split an appended line between two."""
         node, access = handle.node, handle.flags & os.O_ACCMODE
-        kept = node.outdated <= self._nodes.page_notices.done and node not in self._nodes.written
+        kept = node.outdated not in self._nodes.page_notices.due and node not in self._nodes.written
         if access == os.O_RDWR and node.twin is None:
             node.twin, kept = Twin(self._cache), False
         direct = access == os.O_WRONLY or (access and handle.flags & os.O_APPEND)
@@ -283,12 +288,12 @@ class Files:
             self._nodes.drop_pages(node)
         else:
             node.paged = True
-        if direct and node.outdated > self._nodes.page_notices.done:
-            await self._nodes.page_notices.settled()
+        if direct and node.outdated in self._nodes.page_notices.due:
+            await self._nodes.page_notices.settled(node.volume)
         if flags & os.O_DSYNC or written.done:
             await written
-        while self._behind > _MOST_BEHIND and not (mapped and self.syncing):
-            await finished([self._writes[0]])
+        while self._behind[node.volume] > _MOST_BEHIND and not (mapped and self.syncing):
+            await finished([self._writes[node.volume][0]])
         return struct.pack("<I4x", size)
 
     def _send_begun(self, handle: Handle, only: bytes | None = None) -> None:
@@ -305,15 +310,15 @@ class Files:
         node.writes, node.sure = node.writes + 1, False
         self._nodes.new_content(node)
         self._nodes.written.add(node)
-        self._behind += cost
+        self._behind[node.volume] += cost
         written = handle.last_write = self._link.ask(node.volume, write, handle.guest)
-        self._writes.append(written)
+        (writes := self._writes[node.volume]).append(written)
 
         def answered() -> None:
             node.writes -= 1
-            self._behind -= cost
-            while self._writes and self._writes[0].done:
-                self._writes.popleft()
+            self._behind[node.volume] -= cost
+            while writes and writes[0].done:
+                writes.popleft()
             self._note_error(handle, written)
             self._nodes.new_content(node)
             if written.error is None:
@@ -335,6 +340,7 @@ class Files:
 
     async def flush(self, call: Call) -> bytes:
         self._send_begun(handle := self._handle(call))
+        await self._before_unlock(handle)
         unlocked = self._locks.flushed(handle, struct.unpack_from("<16xQ", call.body)[0])
         await finished(work for work in (handle.last_write, unlocked) if work is not None)
         if handle.error:
@@ -351,8 +357,16 @@ class Files:
         return b""
 
     async def release(self, call: Call) -> bytes:
-        self._close(self._handle(call))
+        await self._before_unlock(handle := self._handle(call))
+        self._close(handle)
         return b""
+
+    async def _before_unlock(self, handle: Handle) -> None:
+        """Keep a lock until its job's writes to other volumes are at home: no lane waits for another."""
+        if holders := self._locks.held.get(handle.node):
+            guests, volume = [holder.guest for holder in holders.values()], handle.node.volume
+            asked = self._link.asked.values()
+            await finished(one for one in asked if one.changes and one.volume != volume and one.guest in guests)
 
     async def fallocate(self, call: Call) -> bytes:
         number, offset, size, mode = struct.unpack_from("<QqqI", call.body)
@@ -376,4 +390,5 @@ class Files:
         await self._pin(handle := self._handle(call))
         if not handle.at_home:
             raise failure(errno.ENOLCK)
+        await self._before_unlock(handle)
         return await self._locks.lock(call, handle, self._guests.acting(call.thread))

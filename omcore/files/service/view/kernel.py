@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import queue
 import struct
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from functools import partial
+from typing import Any
 
 from omcore.files.service.process import in_thread
 from omcore.files.service.view.loop import Future, Loop
@@ -72,32 +74,47 @@ class Call:
         self.undo: list[Callable[[], object]] = []
 
 
+Handler = Callable[[Call], Coroutine[Any, Any, bytes]]
+
+
 class Notifier:
-    """A thread for notices that may block.  Each gets a number, by which one can tell whether it has been sent."""
+    """Sends notices that may block, from a thread for each volume: they wait for its requests, which may hang."""
 
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
-        self._queue: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
-        self._posted = self.done = 0
-        in_thread(self._run)
+        self._queues: dict[int, queue.SimpleQueue[tuple[int, Callable[[], object]]]] = {}
+        self._last: dict[int, int] = {}  # by volume
+        self._numbers = itertools.count(1)
+        self.due: set[int] = set()  # the numbers of the notices that the kernel has not had yet
 
-    def _run(self) -> None:
+    def _run(self, volume: int) -> None:
         while True:
-            self._queue.get()()
-            self.done += 1
+            number, notice = self._queues[volume].get()
+            notice()
+            self.due.discard(number)
 
-    def post(self, notice: Callable[[], object]) -> int:
+    def post(self, volume: int, notice: Callable[[], object]) -> int:
         """Queue a notice, and return its number."""
-        self._posted += 1
-        self._queue.put(notice)
-        return self._posted
+        if volume not in self._queues:
+            self._queues[volume] = queue.SimpleQueue()
+            in_thread(self._run, volume)
+        self._last[volume] = number = next(self._numbers)
+        self.due.add(number)
+        self._queues[volume].put((number, notice))
+        return number
 
-    async def settled(self) -> None:
-        """Wait until the kernel has had all notices so far."""
-        if self.done < self._posted:
-            future: Future[None] = Future()
-            self.post(partial(self._loop.post, lambda: future.give(None)))
-            await future
+    def settled(self, volume: int) -> Future[None]:
+        """Return what is done when the kernel has had all notices so far about a volume."""
+        future: Future[None] = Future()
+        if self._last.get(volume) in self.due:
+            self._queues[volume].put((0, partial(self._loop.post, lambda: future.give(None))))
+        else:
+            future.give(None)
+        return future
+
+    def unsettled(self) -> list[int]:
+        """Return the volumes with notices that are due."""
+        return [volume for volume, last in self._last.items() if last in self.due]
 
 
 def close(mount: Mount) -> None:

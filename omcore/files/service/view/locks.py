@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import struct
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 
 from omcore.files.service import wire
 from omcore.files.service.ranges import Range, with_range
@@ -35,6 +35,8 @@ class Holder:
 class Locks:
     """All holders, by their file, and by their handle for flock() or else by their owner."""
 
+    barrier: Callable[[], Awaitable[object]]
+
     def __init__(self, loop: Loop, link: Link, nodes: Nodes) -> None:
         self._loop, self._link, self._nodes = loop, link, nodes
         self.held: dict[Node, dict[tuple[bool, int], Holder]] = {}
@@ -52,7 +54,7 @@ class Locks:
         had_guard = alone and any(holder.ranges for holder in self.held.get(node, {}).values())
         if kind == fcntl.F_UNLCK and node.twin and not alone:  # mapped changes belong under the lock
             self._nodes.drop_pages(node)
-            await self._nodes.page_notices.settled()
+            await self._nodes.page_notices.settled(node.volume)
         while True:
             holder = Holder(guest, pid, wanted.owner, alone)
             if not test:  # before home is asked, since the owner may close the file meanwhile
@@ -78,7 +80,7 @@ class Locks:
         holder.pid = pid or holder.pid  # an unlock names nobody
         holder.ranges = with_range(holder.ranges, kind, start, end)
         if kind != fcntl.F_UNLCK:
-            await self._see_last_holder(node, had_guard)
+            await self._see_last_holder(node, had_guard, answer.needs_barrier)
         return b""
 
     def _check_database(self, handle: Handle, owner: int, guest: Guest) -> None:
@@ -93,12 +95,15 @@ class Locks:
             guest.lose(f"it has opened the SQLite database {path} again since its move, and could have lost commits")
             raise wire.failure(errno.EIO)
 
-    async def _see_last_holder(self, node: Node, had_guard: bool) -> None:
+    async def _see_last_holder(self, node: Node, had_guard: bool, needs_barrier: bool) -> None:
         if not node.facts.old and not had_guard and not node.running:  # a write through a mapping recalls nothing
             self._nodes.new_content(node)
             self._nodes.drop_pages(node)
-        await self._nodes.page_notices.settled()
-        await self._nodes.name_notices.settled()
+        notifiers = self._nodes.page_notices, self._nodes.name_notices
+        if needs_barrier or any(volume != node.volume for notices in notifiers for volume in notices.unsettled()):
+            await self.barrier()
+        for notices in notifiers:
+            await notices.settled(node.volume)
 
     def flushed(self, handle: Handle, owner: int) -> Future[wire.Answer] | None:
         """Release the locks of a process that closes any descriptor of the file."""

@@ -111,7 +111,7 @@ class Loop:
         self._timers: list[tuple[float, int, Callable[[], object]]] = []
         self._serials = itertools.count()
         self._posted: deque[Callable[[], object]] = deque()
-        self._wake, self._waker = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self.watch(self._wake, self._woken)
         self.stopped = False
 
@@ -136,11 +136,19 @@ class Loop:
         self.later(delay_s, lambda: future.give(None))
         return future
 
+    async def within(self, delay_s: float, futures: list[Future[Any]]) -> bool:
+        """Wait for all of these, but no longer than this, and return whether they are done."""
+        if not (all_done := spawn(finished(futures))).done:
+            either = Future[None]()
+            for event in (all_done, self.sleep(delay_s)):
+                event.then(lambda: None if either.done else either.give(None))
+            await either
+        return all_done.done
+
     def post(self, work: Callable[[], object]) -> None:
         """From any thread: have the loop do something."""
         self._posted.append(work)
-        with contextlib.suppress(BlockingIOError):
-            os.write(self._waker, b"!")
+        os.eventfd_write(self._wake, 1)
 
     def blocking(self, work: Callable[[], T]) -> Future[T]:
         """Do something that may block in a thread."""
@@ -159,7 +167,7 @@ class Loop:
         return future
 
     def _woken(self) -> None:
-        os.read(self._wake, 1 << 16)
+        os.eventfd_read(self._wake)
         while self._posted:
             guarded(self._posted.popleft())
 

@@ -6,25 +6,21 @@ import contextlib
 import errno
 import gc
 import os
-import queue
-import socket
 import struct
 import time
-from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any
-
-import msgspec
 
 from omcore.files.service import process, wire
-from omcore.files.service.process import ViewTask, in_thread
+from omcore.files.service.process import ViewTask
 from omcore.files.service.view import kernel, mounter
+from omcore.files.service.view.barriers import Barriers
 from omcore.files.service.view.cache import Cache
 from omcore.files.service.view.directory_locks import DirectoryLocks
 from omcore.files.service.view.files import Files
 from omcore.files.service.view.guests import Guest, Guests, is_killed
-from omcore.files.service.view.kernel import Call, Mount
+from omcore.files.service.view.kernel import Call, Handler, Mount
 from omcore.files.service.view.link import Link
+from omcore.files.service.view.local_calls import LocalCalls
 from omcore.files.service.view.locks import Locks
 from omcore.files.service.view.loop import Future, Loop, finished, spawn
 from omcore.files.service.view.names import Names
@@ -35,11 +31,10 @@ from omcore.host.linux import syscalls
 from omcore.shim import view_calls
 from omcore.shim.view_calls import Counts, Reply, Standing
 
-_IDLE_S, _REMEMBER_TROUBLE_S, _TICK_S, _WATCH_S = 60.0, 3600.0, 2.0, 0.1
+_IDLE_S, _AWAIT_POD_S, _REMEMBER_TROUBLE_S, _TICK_S, _WATCH_S = 10.0, 60.0, 3600.0, 2.0, 0.1
 _MOST_MOUNTS, _FIND_MOUNTS_S = 200, 3.0
 _MOST_QUEUED = 10_000  # more than can have been queued when a barrier begins
 _CLEANING_UP = (fuse.RELEASE, fuse.RELEASEDIR, fuse.FLUSH)
-_decode = msgspec.msgpack.Decoder(view_calls.ViewCall).decode
 
 
 class View:
@@ -55,16 +50,17 @@ class View:
         link, nodes, guests = Link(loop, task.door), Nodes(loop, cache), Guests(loop)
         self._link, self._nodes, self._guests = link, nodes, guests
         self._names, self._locks = names, locks = Names(loop, link, nodes, guests), Locks(loop, link, nodes)
-        self._files = files = Files(loop, link, nodes, names, guests, cache, locks)
-        self._recovery = Recovery(link, nodes, names, files, locks, guests, cache=task.cache)
+        self._files = files = Files(loop, link, nodes, names=names, guests=guests, cache=cache, locks=locks)
+        self._recovery = Recovery(link, nodes, names=names, files=files, locks=locks, guests=guests, cache=task.cache)
+        self._barriers = barriers = Barriers(loop, link, nodes, files, self._recovery)
+        barriers.serve_all, barriers.sync = self._serve_all, lambda mount: self._order(mounter.SYNC, mount.path)
+        locks.barrier = barriers.full
         link.recalled, link.secured, link.begun = self._recalled, self._recovery.secured, self._recovery.begin
         nodes.endangered, nodes.renamed = files.endangered, self._renamed
-        self._handlers = _handlers(names, files)
-        directories = DirectoryLocks(loop, nodes, names, guests)
-        self._handlers |= {fuse.OPENDIR: directories.opendir, fuse.RELEASEDIR: directories.releasedir}
+        self._directories = DirectoryLocks(loop, nodes, names, guests)
+        self._handlers = _handlers(names, files, self._directories)
         self._mounts: list[Mount] = []
         self._waiting: dict[tuple[Mount, int], Call] = {}
-        self._following: set[Future[Any]] = set()  # the search for new names of directories
         self._mounting: Future[None] | None = None
         self._shrinking = self._watching = False
         self._shrink_at, self._used = task.most_files, time.monotonic()
@@ -72,7 +68,7 @@ class View:
     def run(self) -> None:
         """Serve until no pod has needed the view for a while."""
         gc.set_threshold(50_000)
-        in_thread(process.take_calls, self._calls, self._called)
+        LocalCalls(self._loop, self._calls, self._perform)
         process.say_ready()
         self._tick()
         self._loop.run()
@@ -81,10 +77,10 @@ class View:
         self._loop.later(_TICK_S, self._tick)
         now, guests = time.monotonic(), self._guests.by_grant
         removed = not os.path.exists(os.path.join(self._task.place, process.SOCKET))
+        owed = {asked.guest for asked in self._link.asked.values()}
         for guest in list(guests.values()):
-            patience = _REMEMBER_TROUBLE_S if guest.lost or guest.late_error else _IDLE_S
-            owed = any(asked.guest is guest for asked in self._link.asked.values())
-            if not guest.pods and (removed or guest.abandoned or (not owed and now > guest.used + patience)):
+            patience = _REMEMBER_TROUBLE_S if guest.lost or guest.late_error or guest in owed else _AWAIT_POD_S
+            if not guest.pods and (removed or guest.abandoned or now > guest.used + patience):
                 del guests[guest.grant]
         self._recovery.remember()
         self._loop.stopped = not guests and (removed or now > self._used + _IDLE_S)
@@ -115,6 +111,10 @@ class View:
             if operation not in _CLEANING_UP and self._is_lost(request.thread):
                 mount.reply(request.unique, error=errno.EIO)
                 return
+            if self._directories.open:
+                handler = partial(self._directories.unless_locked, handler)
+            if self._barriers.behind:
+                handler = partial(self._barriers.when_caught_up, handler)
             work = spawn(handler(call))
             if not work.done:
                 self._waiting[mount, request.unique] = call
@@ -173,7 +173,7 @@ class View:
     async def _shrink(self) -> None:
         self._shrinking = True
         try:
-            await self._order(mounter.SHRINK)
+            await self._loop.within(_FIND_MOUNTS_S, [self._order(mounter.SHRINK)])
             self._serve_all()
             for returned in self._nodes.sweep([asked.call for asked in self._link.asked.values()]):
                 self._link.ask(returned.key[0], returned)
@@ -192,7 +192,7 @@ class View:
 
     def _renamed(self, directory: Node) -> None:
         """Show the kernel a directory's new name, for the sake of getcwd()."""
-        self._follow(self._order(mounter.TOUCH, b"/" + b"/".join(directory.path())))
+        self._barriers.follow(directory.volume, self._order(mounter.TOUCH, b"/" + b"/".join(directory.path())))
 
     def _recalled(self, recall: wire.Recall) -> None:
         """A directory that has lost its name may be a job's working directory, and have another one beside it."""
@@ -200,42 +200,19 @@ class View:
         child = parent.listing.children.get(recall.name) if parent and parent.listing else None
         self._nodes.recalled(recall)
         if parent and child and child.is_directory and child.known:
-            self._follow(self._names.borrow(parent))
-
-    def _follow(self, work: Future[Any]) -> None:
-        self._following.add(work)
-        work.then(partial(self._following.discard, work))
-
-    async def _barrier(self, mounts: bool = False) -> wire.Answer:
-        self._serve_all()  # close() returns before its release is read
-        nodes = (handle.node for handle in self._files.handles.values())
-        if mapped := {mount for node in nodes if node.twin for mount in node.known}:
-            self._files.syncing += 1
-            await finished([self._order(mounter.SYNC, mount.path) for mount in mapped])
-            self._serve_all()
-            self._files.syncing -= 1
-        owed = [asked for asked in self._link.asked.values() if asked.changes or isinstance(asked.call, wire.Close)]
-        answer = await self._link.ask(0, wire.Barrier(mounts))
-        await finished(owed)
-        await self._recovery.compared
-        for _ in ("listings", "lookups"):
-            await finished(self._following)
-        for node in list(self._nodes.written):
-            self._nodes.drop_pages(node)
-        self._nodes.written = {node for node in self._nodes.written if node.writes}
-        await self._nodes.page_notices.settled()
-        await self._nodes.name_notices.settled()
-        return answer
+            self._barriers.follow(parent.volume, self._names.borrow(parent))
 
     async def _mount(self, points: list[bytes], before: Future[None] | None) -> None:
         """Give each of home's mounts one here, so that inode numbers are exact and cannot collide."""
         await finished([before] if before else [])
         points = sorted({b"/", *filter(None, points)})[:_MOST_MOUNTS]
         found = [spawn(self._names.resolve(point)) for point in points]
-        await self._patiently(found)
+        await self._loop.within(_FIND_MOUNTS_S, found)  # some may lie below a dead mount
         made = []
         for point, result in zip(points, found, strict=True):
             if result.done and result.error is None and (top := result.result()).is_directory and not top.mounted:
+                if any(above.volume in self._barriers.behind for above in top.above()):
+                    continue
                 try:
                     (device,) = await self._order(mounter.MOUNT, point)
                 except OSError:
@@ -247,35 +224,13 @@ class View:
                 self._loop.watch(device, partial(self._serve, mount))
                 made.append(point)
         # Until its first stat, a mount's top belongs to root, whom no pod knows, and nothing can be made in it.
-        await self._patiently([self._order(mounter.TOUCH, point) for point in made])
-
-    async def _patiently(self, work: list[Future[Any]]) -> None:
-        """Wait for all of this, but not for long: some may lie below a dead mount."""
-        patience = Future[None]()
-        for event in (spawn(finished(work)), self._loop.sleep(_FIND_MOUNTS_S)):
-            event.then(lambda: None if patience.done else patience.give(None))
-        await patience
-
-    def _called(self, caller: socket.socket, data: bytes, _: list[int]) -> tuple[Reply, list[int]]:
-        """In a thread: have the loop carry out a call."""
-        call, results = _decode(data), queue.SimpleQueue[Future[tuple[Reply, list[int]]]]()
-        pid = struct.unpack("iII", caller.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
-
-        def begin() -> None:
-            work = spawn(self._perform(call, pid))
-            work.then(partial(results.put, work))
-
-        self._loop.post(begin)
-        try:
-            return results.get().result()
-        except OSError as error:
-            return Reply(error.errno or errno.EIO, error.strerror or str(error)), []
+        await self._loop.within(_FIND_MOUNTS_S, [self._order(mounter.TOUCH, point) for point in made])
 
     async def _perform(self, call: view_calls.ViewCall, pid: int) -> tuple[Reply, list[int]]:
         self._used, passed = time.monotonic(), []
         if isinstance(call, view_calls.Prefetch):
             if call.paths:
-                await self._barrier()
+                await self._barriers.full()
             for start in range(0, len(call.paths), 64):
                 await finished([spawn(self._files.prefetch(path)) for path in call.paths[start : start + 64]])
             return Reply(counts=self._counts()), []
@@ -287,14 +242,14 @@ class View:
         match call:
             case view_calls.Attach():
                 self._guests.attach(guest, pid)
-                points = (await self._barrier(mounts=True)).data.split(b"\0")
+                points = (await self._barriers.full(guest, mounts=True)).data.split(b"\0")
                 self._mounting = spawn(self._mount(points, self._mounting))
                 await self._mounting
                 passed = await self._order(mounter.COPY)
             case view_calls.Barrier():
                 if call.arriving:
                     self._recovery.inherit(guest)
-                await self._barrier()
+                await (self._barriers.outward(guest) if call.outward else self._barriers.full(guest))
             case view_calls.OfferLocks():
                 await self._locks.offer(guest, call.to_home)
             case view_calls.SettleLocks():
@@ -326,12 +281,13 @@ class View:
         return Counts(link.trips, link.requests, link.fetched_bytes, self._cache.used, len(self._nodes.by_number))
 
 
-def _handlers(names: Names, files: Files) -> dict[int, Callable[[Call], Coroutine[Any, Any, bytes]]]:
+def _handlers(names: Names, files: Files, directories: DirectoryLocks) -> dict[int, Handler]:
     return {
         fuse.LOOKUP: names.lookup, fuse.GETATTR: names.getattr, fuse.SETATTR: names.setattr, fuse.ACCESS: names.access,
         fuse.READLINK: names.readlink, fuse.STATFS: names.statfs, fuse.MKDIR: names.mkdir, fuse.MKNOD: names.mknod,
         fuse.SYMLINK: names.symlink, fuse.LINK: names.link, fuse.UNLINK: names.remove, fuse.RMDIR: names.remove,
-        fuse.RENAME: names.rename, fuse.RENAME2: names.rename, fuse.READDIR: names.readdir,
+        fuse.RENAME: names.rename, fuse.RENAME2: names.rename, fuse.OPENDIR: directories.opendir,
+        fuse.READDIR: directories.readdir, fuse.RELEASEDIR: directories.releasedir,
         fuse.FSYNCDIR: names.fsyncdir, fuse.GETXATTR: names.getxattr,
         fuse.LISTXATTR: names.getxattr, fuse.SETXATTR: names.setxattr, fuse.REMOVEXATTR: names.setxattr,
         fuse.OPEN: files.open, fuse.CREATE: files.create, fuse.TMPFILE: files.create, fuse.READ: files.read,

@@ -22,12 +22,13 @@ from omcore.common.writing import write_setting
 from omcore.files.service.process import in_thread
 from omcore.files.service.wire import BLOCK
 from omcore.forwarding import fuse
-from omcore.host.linux import syscalls
+from omcore.host.linux import file_calls, syscalls
 from omcore.shim import view_calls
 from omcore.types import Account
 
 MOUNT, COPY, SYNC, SHRINK, TOUCH = range(5)
 _STAGE = "/tmp"
+_MOST_TOUCHES = 100
 _STOCK = 400  # more than the mounts of a view
 _devices: list[int] = []
 
@@ -112,7 +113,9 @@ def _perform(what: int, path: str, points: list[str]) -> list[int]:
     if what == COPY:
         return [syscalls.copy_mounts(path)]
     if what == TOUCH:
-        os.lstat(path)
+        for _ in range(_MOST_TOUCHES):  # the kernel keeps no answer that a recall has overtaken
+            if os.lstat(path).st_mode == file_calls.status(-1, os.fsencode(path), cached=True).mode:
+                break
     elif what == SYNC:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:

@@ -123,6 +123,8 @@ class Names:
         if node.frozen is not None:
             raise failure(errno.ESTALE)
         if os.getuid():  # the job can only name the group that it sees on every file, as `cp -p` and `sed -i` do
+            if valid & _GID and node.facts.gid != self._nodes.home_ids[1]:
+                raise failure(errno.EPERM)  # it may mean to keep the file's true group, or to change it
             uid, gid = self._nodes.home_ids[0], -1
         if valid & _MODE:
             self._nodes.endangered(node)  # afterwards home may refuse to open it

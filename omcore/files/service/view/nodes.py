@@ -7,7 +7,7 @@ import itertools
 import os
 import stat
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 
 import msgspec
@@ -91,6 +91,16 @@ class Node:
             node = way[0]
             names.append(way[1])
         return tuple(reversed(names))
+
+    def above(self) -> Iterator[Node]:
+        """Yield the directories of its `path`, upwards."""
+        node = self
+        for _ in self.path():
+            yield (node := (node.names[-1] if node.names else node.last or (node,))[0])
+
+    def lost_names(self) -> int:
+        """Return a number that grows whenever it, or a directory above it, is recalled by name."""
+        return self.gone + sum(directory.gone for directory in self.above())
 
     def shown(self) -> str:
         """Return its path for a message."""
@@ -190,7 +200,17 @@ class Nodes:
         if node.paged:
             node.paged = False
             for mount in node.known:
-                node.outdated = self.page_notices.post(partial(mount.drop_pages, node.number))
+                node.outdated = self.page_notices.post(node.volume, partial(mount.drop_pages, node.number))
+
+    def withdraw(self, volume: int) -> None:
+        """Make the kernel ask before it uses any file of a volume."""
+        for node in self.by_key.values():
+            if node.known and node.volume == volume:
+                for mount in node.known:
+                    mount.drop_attributes(node.number)
+                node.paged |= node.facts.target is not None
+                if not node.running:
+                    self.drop_pages(node)
 
     def new_content(self, node: Node) -> None:
         """Stop reading the cached version of a file that has changed."""
@@ -262,7 +282,7 @@ class Nodes:
     def tell_gone(self, directory: Node, name: bytes) -> int:
         """Have the kernel forget a name soon, and return the number of that notice."""
         notices = [partial(mount.drop_name, directory.number, name) for mount in directory.known]
-        return max(map(self.name_notices.post, notices), default=0)
+        return max((self.name_notices.post(directory.volume, notice) for notice in notices), default=0)
 
     def release(self, node: Node) -> None:
         """Drop a node if nothing keeps it.  A borrowed directory waits for the next sweep."""

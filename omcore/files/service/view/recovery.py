@@ -20,7 +20,7 @@ from omcore.files.service.view.names import Names
 from omcore.files.service.view.nodes import Handle, Node, Nodes
 
 _MOST_REMEMBERED = 2000
-_ALL_VOLUMES = 0
+_ALL_VOLUMES = 1
 """No mount has this number, and a lane without a directory syncs all file systems."""
 
 
@@ -37,18 +37,19 @@ class Recovery:
     """Opens files again, repeats what is unanswered, and compares all that was borrowed."""
 
     def __init__(
-        self, link: Link, nodes: Nodes, names: Names, files: Files, locks: Locks, guests: Guests, cache: str
+        self, link: Link, nodes: Nodes, *, names: Names, files: Files, locks: Locks, guests: Guests, cache: str
     ) -> None:
         self._link, self._nodes, self._names = link, nodes, names
         self._files, self._locks, self._guests = files, locks, guests
         self._session = self._boot = b""
         self._notes, self._noted = Path(cache, "directories"), list[wire.Place]()
-        self.compared: Future[None] = Future()
+        self.resumed: Future[None] = Future()
+        self.comparing: list[tuple[int, Future[None]]] = []  # with their volumes
 
     def begin(self) -> None:
         """Recover with a new session."""
-        if self.compared.done:
-            self.compared = Future()
+        if self.resumed.done:
+            self.resumed = Future()
         spawn(self._recover(self._link.session))
 
     def inherit(self, guest: Guest) -> None:
@@ -79,9 +80,10 @@ class Recovery:
         for guest in self._guests.by_grant.values():
             for volume in list(guest.unsafe):
                 self._link.ask(volume, wire.Secure(), guest)
-        await (self._warm_up() if first else self._compare())
-        if self._link.session == session:
-            self.compared.give(None)
+        self.comparing = comparing = self._warm_up() if first else self._compare()
+        self.resumed.give(None)
+        await finished(work for _, work in comparing)
+        comparing.clear()
 
     def _judge(self, rebooted: bool, done: int) -> None:
         """`done` is the last request that the old server has begun, if it has ended in order, and else -1."""
@@ -112,13 +114,13 @@ class Recovery:
             if handle.guest is not None:
                 handle.guest.lose(f"{node.shown()} was open, and is gone since its home's file server has restarted")
 
-    async def _compare(self) -> None:
+    def _compare(self) -> list[tuple[int, Future[None]]]:
         nodes = list(self._nodes.by_key.values())
         for node in nodes:
             if stat.S_ISREG(node.facts.mode) and not node.facts.old and not node.running:
                 self._nodes.outdate(node, wire.CONTENT)
             self._nodes.doubt(node)
-        await finished([spawn(self._compare_directory(node)) for node in nodes if node.listing])
+        return [(node.volume, spawn(self._compare_directory(node))) for node in nodes if node.listing]
 
     async def _compare_directory(self, directory: Node) -> None:
         listing = self._nodes.listing(directory)
@@ -129,8 +131,8 @@ class Recovery:
             for name in list(listing.children):
                 self._nodes.unbind(directory, name)
 
-    async def _warm_up(self) -> None:
-        """Borrow in one batch what the last view has used.  Only the root's volume is awaited: another may be dead."""
+    def _warm_up(self) -> list[tuple[int, Future[None]]]:
+        """Borrow in one batch what the last view has used."""
         places: list[wire.Place] = []
         with contextlib.suppress(OSError, msgspec.DecodeError):
             places = msgspec.msgpack.decode(self._notes.read_bytes(), type=list[wire.Place])
@@ -138,8 +140,7 @@ class Recovery:
         async def borrow(place: wire.Place) -> None:
             self._names.listed(await self._link.ask(place.key[0], wire.List(place)))
 
-        coming = [(place.key[0], spawn(borrow(place))) for place in places[:_MOST_REMEMBERED]]
-        await finished(listed for volume, listed in coming if volume == self._nodes.root.volume)
+        return [(place.key[0], spawn(borrow(place))) for place in places[:_MOST_REMEMBERED]]
 
     def remember(self) -> None:
         """Leave the borrowed directories for the next view."""
