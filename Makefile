@@ -213,12 +213,13 @@ $(CLIENTS): tests/slurm/clients.txt | venv
 fuzz: venv
 	@$(BIN)/python -m tools.checks.fuzz
 
-# Real moves while engines, shims, criu, links, memory and disks fail: SEEDS=500 LABS=3
+# Real moves while engines, shims, criu, links, memory and disks fail: SEEDS=500 NIGHTS=30 LABS=3
 chaos: venv apt criu
 	@$(BIN)/python -m tools.checks.chaos --runs $(or $(SEEDS),500) --labs $(or $(LABS),3)
 	@$(BIN)/python -m tests.chaos.power
 	@$(BIN)/python -m tests.chaos.lists
 	@$(BIN)/python -m tests.chaos.silence
+	@$(BIN)/python -m tests.chaos.night --labs $(or $(LABS),3) $$(seq 0 $$(($(or $(NIGHTS),30) - 1)))
 
 # Make screenshots/*.svg from the real app in a lab: SHOTS="node drain"
 screenshots: venv apt criu

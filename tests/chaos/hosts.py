@@ -218,8 +218,9 @@ class Host:
     def stopped(self) -> Iterator[None]:
         """Stop all its processes for the block, while its clocks run on."""
         found: set[psutil.Process] = set()
+        roots = psutil.Process(self.init), psutil.Process(self._agent_pid())  # `serve` starts engines below the agent
         try:
-            while more := set(psutil.Process(self.init).children(recursive=True)) - found:
+            while more := {process for root in roots for process in root.children(recursive=True)} - found:
                 found |= more
                 for process in more:
                     with contextlib.suppress(psutil.NoSuchProcess):

@@ -146,9 +146,9 @@ def test_a_suspended_job_counts_as_running(sh):
 def test_names_stay_text_and_a_tilde_is_the_home_directory(sh):
     name = r"$(printf '\033[2Ja\n9|b')"
     job = sh(f"""HOME=$PWD/100% sbatch --parsable -W -J "{name}" -a 1-3 -o '~/logs/%a' --wrap 'echo hi'""").strip()
-    assert sh("cat 100%/logs/2; ls") == "hi\n100%\n"
-    assert sh(f"sacct -nP -o jobid,jobname -j {job}_2") == f"{job}_2|\\x1b[2Ja\\n9|b\n"
-    assert sh(f"squeue -h -t all -o %j -j {job}_3") == "\\x1b[2Ja\\n9|b\n"
+    assert sh("cat 100%/logs/2; ls") == "hi\n100%"
+    assert sh(f"sacct -nP -o jobid,jobname -j {job}_2") == f"{job}_2|\\x1b[2Ja\\n9|b"
+    assert sh(f"squeue -h -t all -o %j -j {job}_3") == "\\x1b[2Ja\\n9|b"
     assert "carriage returns" in sh(r"printf '#!/bin/sh\recho a\r' | sbatch", 1)
 
 

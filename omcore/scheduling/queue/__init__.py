@@ -11,5 +11,5 @@ A task runs once, because these steps reach the disk in this order (`entry.py`):
 4. the task's result and output, before the job may be forgotten.
 
 At startup the engine looks up the job of each running task.  If that job is unknown, the task is queued again.
-Short tasks share a job (`series.py`).
+Short tasks share a job (`series.py`).  A list in the foreground has a reader (`foreground_list.py`).
 """
