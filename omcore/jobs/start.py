@@ -240,6 +240,7 @@ class JobStarter:
             entry=entry,
             detached=spec.detach,
             restarts=spec.restart == ALWAYS,
+            trapped=bool(spec.remains_since_ns),
             limits=spec.limits if account else (),
             clock=Clock(spec.time, since=time.time()) if spec.time else None,
             output=clean(spec.output.out, 300) if spec.output else "",

@@ -36,7 +36,7 @@ from omcore.keys.private_files import sync_path
 from omcore.migrations.meta import upgrade
 from omcore.pods.control.spawn import is_alive
 from omcore.protocol.codec import pack, unpack
-from omcore.types import Account, CheckpointPolicy, Files, HomeDoor, JobId, JobWishes, Resources, TimeLimit
+from omcore.types import Account, CheckpointPolicy, Files, HomeDoor, JobId, JobWishes, NodeId, Resources, TimeLimit
 from omcore.types.input_mark import InputMark
 from omcore.types.leases import Lease
 
@@ -125,6 +125,8 @@ class Meta(msgspec.Struct, frozen=True):
     late_writes: str = ""  # the warning about an old copy
     lost_part: str = ""  # as in `EndRecord`, and so is the next
     spoiled: str = ""
+    restarted: dict[NodeId, float] = {}  # when it last began to restart in place of a copy on that node
+    trapped: bool = False  # its calls on files are, although it may have no checkpoints
 
     def end_record(self, end: End, runner: str) -> EndRecord:
         """Return all that is recorded about the job's end, given the one in its journal."""

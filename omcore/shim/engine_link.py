@@ -50,6 +50,7 @@ class EngineConnection:
         self._told_family: tuple[object, ...] = self.family
         self.awaited = self._told_awaited = ""
         self.shut_down = False  # as in `Job`
+        self.remains = ""  # why a second run that has ended is not done
         self.unprotected = self._told_unprotected = ""
 
     def read(self) -> bytes:
@@ -119,7 +120,7 @@ class EngineConnection:
                     status = status or int(relay.channels.failed)
                     totals = {s.name: s.made for s in relay.streams.values()}
                     end = {"status": status, "totals": totals, "lost": lost, "task": task, "shut_down": self.shut_down}
-                    self._waiting += frames.frame(frames.K_ENDED, frames.pack(end))
+                    self._waiting += frames.frame(frames.K_ENDED, frames.pack(end | {"remains": self.remains}))
                     self._told_end = True
                     continue
                 if not self._waiting:

@@ -2,10 +2,12 @@
 
 The engine writes the deadline into the pod's lock file, so that it arrives even while the shim's main loop hangs on a
 file server.  That loop freezes the job exactly.  If it fails to, a thread stops the job with a plain SIGSTOP.
+The shim notes in the same file since when the job stands, so that an old copy can be shown to have done no harm.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import time
 
@@ -23,7 +25,7 @@ NONE, EXPIRED, OBSOLETE, FOREVER = 0, 1, 2, 1 << 62
 LOOK_S, GRACE_S = 0.5, 1.5
 """The deadline is read this often.  The main loop has this long to freeze the job."""
 _WAIT_S = 0.05
-_OFFSET, _BYTES = 8, 8
+_OFFSET, _STANDS_AT, _BYTES = 8, 16, 8
 
 
 def now_ns() -> int:
@@ -38,8 +40,17 @@ def write_deadline(lock: int, deadline_ns: int) -> None:
 
 def read_deadline(lock: int) -> int:
     """Return the deadline in a pod's open lock file, or `NONE`."""
+    return _read(lock, _OFFSET)
+
+
+def read_standstill(lock: int) -> int:
+    """Return since when the job of a pod's open lock file has stood for want of a lease; 0 if it may be running."""
+    return _read(lock, _STANDS_AT)
+
+
+def _read(lock: int, offset: int) -> int:
     before = None
-    while (data := os.pread(lock, _BYTES, _OFFSET)) != before:  # a read may see half of a write
+    while (data := os.pread(lock, _BYTES, offset)) != before:  # a read may see half of a write
         before = data
     return int.from_bytes(data, "little")
 
@@ -51,6 +62,7 @@ class Lease:
         self._lock, self._stands = lock, stands
         self.guarded = False  # the job has a lease, although that may be `FOREVER`
         self.stopped_plainly = False
+        self._noted = False
 
     def begin(self) -> None:
         """Guard the job from now on, if it has a lease.  Call this before it runs."""
@@ -74,20 +86,30 @@ class Lease:
         return self.guarded and self.overdue_s() >= 0
 
     def wait(self) -> None:
-        """Block until the job may run."""
+        """Block until the job, which must be stopped or yet to start, may run."""
         self.begin()
         pause = 0.001
         while self.expired:
+            self._note_standstill(True)
             time.sleep(pause := min(2 * pause, _WAIT_S))
+        self._note_standstill(False)
+
+    def _note_standstill(self, stands: bool) -> None:
+        if stands != self._noted:
+            self._noted = stands
+            with contextlib.suppress(OSError):  # its page is there, since it holds the deadline
+                write_all(self._lock, (now_ns() * stands).to_bytes(_BYTES, "little"), _STANDS_AT)
 
     def stop_plainly(self) -> None:
         """Stop all other processes of the pod in a way that they may notice."""
         self.stopped_plainly = True
         _signal_all(SIGSTOP)
+        self._note_standstill(True)
 
     def continue_plainly(self, stays_stopped: bool) -> None:
         """Undo `stop_plainly`.  `stays_stopped`: its user had stopped the job before."""
         self.stopped_plainly = False
+        self._note_standstill(False)
         if not stays_stopped:
             _signal_all(SIGCONT)
 

@@ -255,3 +255,4 @@ class RunSpec(msgspec.Struct, frozen=True):
     after: tuple[JobId, ...] = ()  # with `queue`: it waits until these have succeeded, and is cancelled if one fails
     script: bytes = b""  # the job finds it as the executable file `omcore.types.batches.SCRIPT`
     restart: str = ""  # "always": also when its node is silent, see `omcore.leases`; "" is that for a queued list
+    remains_since_ns: int = 0  # set by the queue: it fails if it adds to a file that has changed since then

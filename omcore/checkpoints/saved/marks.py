@@ -13,6 +13,7 @@ import shlex
 import time
 from pathlib import Path
 
+from omcore.checkpoints.recovery.files.undo.log import prune_within
 from omcore.checkpoints.saved.file_format import SavedFile
 from omcore.common.text import clean
 from omcore.errors import Refused
@@ -24,6 +25,18 @@ _TRIES, _PAUSE_S = 40, 0.05  # FILE.marking exists for one read and one unlink
 def mark_of(path: Path) -> Path:
     """Return the path of FILE.resumed for a saved job's FILE."""
     return path.with_name(path.name + ".resumed")
+
+
+def logs_of(path: Path) -> Path:
+    """Return the directory for the undo log of a job that was saved to FILE and has kept running."""
+    return path.with_name(path.name + ".undo")
+
+
+def prune_logs(path: Path, keep_newest: bool) -> None:
+    """Delete the undo logs of earlier files of this name; without `keep_newest`, that of the present one too."""
+    prune_within(str(logs_of(path)), keep_newest)
+    with contextlib.suppress(OSError):
+        logs_of(path).rmdir()
 
 
 def resumed(saved: SavedFile) -> str:

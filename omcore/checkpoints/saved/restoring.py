@@ -169,6 +169,7 @@ class FileRestorer:
             undo.pop_all()
         if not job.files.records:
             await asyncio.to_thread(rollback.end_log, job.files)
+            await asyncio.to_thread(marks.prune_logs, job.saved.path, keep_newest=True)
         for copy, own in zip(copies, records, strict=True):
             await copy.run_restored(own)
         for own in records[1:]:
@@ -231,7 +232,7 @@ def _lay_out(saved: SavedFile, images: Path, mounted: set[str]) -> SavedFiles:
 
 def _ours_and_slurms(saved: Path, listed: SavedFiles) -> tuple[str, ...]:
     """Return omview's and Slurm's files near the job, which could be taken for its own if it listed their directory."""
-    found = {str(saved), str(marks.mark_of(saved)), f"{saved}.set-aside"}
+    found = {str(saved), str(marks.mark_of(saved)), f"{saved}.set-aside", str(marks.logs_of(saved))}
     for directory in map(Path, listed.searched):
         found.update(str(path.parent) for path in directory.glob("*/job.omview"))
         found.update(str(path) for pattern in ("slurm-*.out", "slurm-*.omview") for path in directory.glob(pattern))

@@ -23,7 +23,7 @@ from omcore.checkpoints.recovery.saving import disk_s, lasting_needs
 from omcore.checkpoints.saved import file_format, libraries, parts, tmp_files, workspace
 from omcore.checkpoints.saved.file_format import Label, SavedPart, images_of
 from omcore.checkpoints.saved.gathering import SETTLE_S, Gathering
-from omcore.checkpoints.saved.marks import mark_of, remove_earlier
+from omcore.checkpoints.saved.marks import logs_of, mark_of, prune_logs, remove_earlier
 from omcore.checkpoints.saved.order import Order
 from omcore.checkpoints.saved.restoring import FileRestorer
 from omcore.common.paths import host_tag, is_tmpfs
@@ -164,14 +164,15 @@ class FileSaver:
         async with contextlib.AsyncExitStack() as always, contextlib.AsyncExitStack() as frozen:
             images = await always.enter_async_context(workspace.images_in(order.path.parent, self._context.paths.state))
             fd, stack = always.enter_context(workspace.opened(images)), always.enter_context(contextlib.ExitStack())
-            ours = tuple(map(str, (images, order.path, mark_of(order.path))))
+            ours = tuple(map(str, (images, order.path, mark_of(order.path), logs_of(order.path))))
             along = replace(scratch_files, others=(*scratch_files.others, *ours))
             for number, piece in reversed(list(enumerate(pieces))):
                 frozen.push_async_callback(piece.copy.let_go, piece.copy.machine.held.pod, "frozen")
                 await self._dump(order, piece, images_of(images, number), Scratch(piece.apart) if number else along)
             files = await self._save_files(pieces, images, scratch_files.since, ours)
-            if request.undo_logs and not pieces[1:]:
-                files = replace(files, undo_log=await job.pod.record((), files.job.most_bytes, request.undo_logs))
+            if (logs := request.undo_logs or _own_logs(order)) and not pieces[1:]:
+                order.home.write_down(replace(order.home.meta, trapped=True))
+                files = replace(files, undo_log=await job.pod.record((), files.job.most_bytes, logs))
             if order.unasked:
                 await asyncio.to_thread(_check_alone, files, images, len(pieces))
             label = await asyncio.to_thread(self._label, order, job.examined, files, fd)
@@ -195,6 +196,7 @@ class FileSaver:
             if not request.keep_running:
                 _check_frozen(pieces)
             size = await asyncio.to_thread(_commit, whole, order.path, label.key)
+            await asyncio.to_thread(prune_logs, order.path, keep_newest=request.keep_running)
             if not request.keep_running:
                 frozen.pop_all()
                 await self._end(order, pieces, label)
@@ -286,6 +288,11 @@ class FileSaver:
             await piece.copy.pods.buried()
         for part in pieces[1:]:
             part.home.terminal.abandon()
+
+
+def _own_logs(order: Order) -> str:
+    """Return where a job that keeps running is to record its changes.  The log of one with checkpoints is theirs."""
+    return str(logs_of(order.path)) if order.wish.keep_running and not order.home.meta.checkpoints else ""
 
 
 def _library_bytes(pieces: list[Piece]) -> int:

@@ -57,13 +57,14 @@ class Ending:
         if self.at_home.lost and not (self.killed or farewell or cause):
             return End(How.LOST, 255, totals, self.at_home.lost, task=event.task)
         how, late_error = How.KILLED if event.status < 0 else How.EXITED, self.at_home.late_error
+        failures = {"memory": self.out_of_memory, "write": late_error, "remains": event.remains}
         return End(
             how,
             event.status or int(bool(late_error or self.at_home.lost)),
             totals,
-            "; ".join(filter(None, (self.out_of_memory, late_error, farewell))),
+            "; ".join(filter(None, (*failures.values(), farewell))),
             task=event.task,
-            cause=cause or ("memory" if self.out_of_memory else "write" if late_error else ""),
+            cause=cause or next((name for name, text in failures.items() if text), ""),
             of_files=self.in_farewell,
             killed=clean(killed, 100),
             signum=signal.SIGTERM * (cause == "shutdown"),

@@ -12,7 +12,7 @@ HAS_GPUS = "it has reserved GPUs of its node", "Wait until it has ended."
 
 def is_lazy(home: HomeJob, asked: bool | None) -> bool:
     """Return whether a move is lazy.  A job with checkpoints is traced, which rules that out, so it moves plainly."""
-    return (home.meta.ties.lazy if asked is None else asked) and not home.meta.checkpoints
+    return (home.meta.ties.lazy if asked is None else asked) and not (home.meta.checkpoints or home.meta.trapped)
 
 
 def check_options(jobs: Jobs, home: HomeJob, terms: MoveTerms) -> None:

@@ -83,6 +83,9 @@ class Parts:
         if whole.meta.checkpoints:
             text = f"{name} has checkpoints, which hold its processes on one node only"
             return Check.refusal("checkpoints", text, "Move all of the job.")
+        if whole.meta.trapped:
+            text = f"{name} runs a second time or has an undo log, which holds its processes on one node"
+            return Check.refusal("checkpoints", text, "Move all of the job.")
         if len(self._jobs.parts_of(whole.id)) >= MOST_PARTS:
             return Check.refusal("parts", f"{name} has {MOST_PARTS} parts", "Wait until one has ended.")
         try:

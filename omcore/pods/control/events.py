@@ -56,6 +56,7 @@ class Ended(msgspec.Struct, frozen=True):
     lost: bool = False  # it was killed because a part of its memory never came
     task: int = 0  # the last task of a series that has started in this pod
     shut_down: bool = False  # its shim has told it to end, because the machine goes down
+    remains: str = ""  # why it is not done as the second run of a task, whatever its status
 
 
 class TaskSucceeded(msgspec.Struct, frozen=True):

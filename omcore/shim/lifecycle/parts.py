@@ -71,7 +71,8 @@ class Parts:
         if self._job.tracer.recorder and self._job.tracer.deputy_files:
             raise Refused("its job seeks in its output file through its deputy", "Move all of the job.")
         if self._job.tracer.recorder:
-            raise Refused("its job has checkpoints, which hold its processes on one node only", "Move all of the job.")
+            why = "as for checkpoints or a second run, which holds its processes on one node"
+            raise Refused(f"its job's calls on files are watched, {why}", "Move all of the job.")
         if self._job.forwarder.pid:
             hint = "Move all of that part. One that is started with OMVIEW_TMP=copy can have parts of its own."
             raise Refused("it belongs to a worker that has left its own job", hint)

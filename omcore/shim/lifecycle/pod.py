@@ -35,6 +35,7 @@ from omcore.shim.namespaces import Hardening, Host
 from omcore.shim.processor.tracer import Tracer
 from omcore.shim.safeguards import confirm
 from omcore.shim.stdio import Relay
+from omcore.shim.undo_log.remains import Remains
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -62,7 +63,7 @@ class Pod:
         self.files = files = UsedFiles(engine, host, hardening)
         self.freezer = freezer = Freezer(job, hardening.userns, lock)
         self.parts = Parts(job, engine, criu, freezer, files, host, hardening)
-        self._recording = recording = Recording(job, engine, freezer, hardening.apart)
+        self.recording = recording = Recording(job, engine, freezer, hardening.apart)
         self.dumper = Dumper(job, engine, criu, freezer, files, self.parts, recording, hardening)
         self.restorer = Restorer(job, engine, criu, freezer, files, recording, hardening, kind)
         self.reaper: Reaper = Reaper(job, engine, criu, freezer, self.parts, self.dumper, self.restorer)
@@ -154,7 +155,8 @@ class Pod:
             self.job.tracer.begin(history_of(run["processor"]) or History(self._kind))
         if self._kind and history_of(run["processor"]):
             confirm(call, "run.processor")
-        stopped = self.job.tracer.wanted or run["checkpoints"]
+        since_ns = run.get("remains_since_ns", 0)
+        stopped = self.job.tracer.wanted or run["checkpoints"] or bool(since_ns)
         pid = 0 if stopped else exec.launch_task(run, relay, self._launcher)
         if not pid:
             pid, number, step, subject = exec.start_job(run, relay, self._hardening, stopped)
@@ -169,7 +171,10 @@ class Pod:
         self.job.relay, self.job.root, self.job.phase, self.job.status = relay, pid, "running", None
         self.job.leftovers = Leftovers(of_task=run["batch"])
         if run["checkpoints"]:
-            self._recording.trap([])
+            self.recording.trap([])
+        if since_ns:
+            self.recording.watch(Remains(since_ns))
+            confirm(call, "run.remains_since_ns")
         if stopped:
             self.freezer.wake_new_job()
         self.engine.succeed(call)

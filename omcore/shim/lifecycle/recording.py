@@ -15,6 +15,7 @@ from omcore.shim.lifecycle.job import Job
 from omcore.shim.trapped import deputy_files
 from omcore.shim.undo_log import journal, recorder, records
 from omcore.shim.undo_log.recorder import Recorder
+from omcore.shim.undo_log.remains import Remains
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 
 ENTRY = "undo_log"
 """The entry of relay.img."""
+_REMAINS = "remains"
 
 
 class Recording:
@@ -32,15 +34,28 @@ class Recording:
     def __init__(self, job: Job, engine: Engine, freezer: Freezer, apart: list[str]) -> None:
         self._job, self._engine, self._freezer, self._apart = job, engine, freezer, apart
         self._room = 0
+        self._remains: Remains | None = None
 
     def trap(self, temporary: list[str]) -> Recorder | None:
         """Trap the file calls of the stopped job, unless that is done or impossible."""
         tracer, pids = self._job.tracer, [task.pid for task in self._job.tasks() if not task.ended]
         if tracer.recorder is None and not self._job.forwarder.pid and recorder.can_trap(pids):
             further = tracer.deputy_files.conditions() if tracer.deputy_files else {}
-            tracer.recorder = Recorder(self._apart, temporary, further)
+            tracer.recorder = Recorder(self._apart, temporary, further, lambda: self._freezer.lease.expired)
             tracer.recorder.install(pids)
         return tracer.recorder
+
+    def watch(self, remains: Remains) -> None:
+        """Have the stopped job judged as the second run of a task."""
+        self._remains = remains
+        if found := self.trap([]):
+            found.watch(remains)
+        else:
+            remains.miss("its node cannot trap calls on files")
+
+    def verdict(self) -> str:
+        """Return why a second run that has ended cannot count as done, or ""."""
+        return self._remains.verdict() if self._remains and self._job.status is not None else ""
 
     def record(self, call: RecordCall) -> None:
         """Begin a segment for the checkpoint that the job is frozen for, and tell the engine where it is."""
@@ -82,15 +97,16 @@ class Recording:
 
     def save(self, dump: Transaction, moves: bool) -> dict[str, Any]:
         """Return the entries of relay.img for the frozen job.  If it `moves`, its next pod continues the log."""
+        watched = {_REMAINS: self._remains.save()} if self._remains else {}
         if (found := self._job.tracer.recorder) is None:
-            return {}
+            return watched
         entry: dict[str, Any] = {"temporary": found.existing_temporary(), "disks": [*found.disks.values()], "log": None}
         if moves and (last := found.journal):
             dump.on_rollback("its undo log", lambda: found.note(records.STAYS))
             found.note(records.LEAVES)
             generation, number, count = last.segment
             entry["log"] = [last.directory, [generation, number, count + 1], records.name_of(last.segment), self._room]
-        return {ENTRY: entry}
+        return {ENTRY: entry, **watched}
 
     def load(self, restore: Transaction, saved: dict[str, Any]) -> None:
         """Trap the file calls of a restored copy if its original had the trap."""
@@ -99,9 +115,11 @@ class Recording:
             self._job.tracer.deputy_files = deputy_files.DeputyFiles(self._job.relay, files)
         if ENTRY in saved or files:
             self.trap(list(map(str, saved.get(ENTRY, {}).get("temporary", ()))))
+        if _REMAINS in saved:
+            self.watch(Remains.load(saved[_REMAINS]))
 
     def _forget(self) -> None:
-        self._job.tracer.deputy_files = None
+        self._job.tracer.deputy_files = self._remains = None
         if found := self._job.tracer.recorder:
             self._job.tracer.recorder = None
             found.ready.close()

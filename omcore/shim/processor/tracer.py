@@ -263,7 +263,9 @@ class Tracer:
             elif event == _TRAPPED and self.trapped:
                 self._enters(thread, self.trapped.enters(thread, self._holding))
             elif event == _TRAPPED and self.recorder:
-                verdict = self.deputy_files.enters(thread, self._holding) if self.deputy_files else None
+                verdict = self.recorder.intercepts(thread)
+                if verdict is None and self.deputy_files:
+                    verdict = self.deputy_files.enters(thread, self._holding)
                 self._enters(thread, self.recorder.enters(thread) if verdict is None else verdict)
             elif event:
                 self._event(thread, event)

@@ -14,6 +14,8 @@ TRACE, NOTIFY, _ALLOW = 0x7FF00000, 0x7FC00000, 0x7FFF0000
 _LOAD, _AND, _IF_EQUAL, _IF_ABOVE, _IF_AT_LEAST, _RETURN = 0x20, 0x54, 0x15, 0x25, 0x35, 0x06
 _NUMBER_AT, _MACHINE_AT, _ARGUMENTS_AT = 0, 4, 16
 _AUDIT_ARCH_X86_64, _NO_CALL = 0xC000003E, 0xFFFFFFFF
+OF_I386 = 1
+"""What the tracer finds as the message of a stop, if the call has the numbers of 32-bit programs."""
 _SET_FILTER, _ALL_THREADS, _KEEP_SPECULATION, _LISTENER = 1, 1 | 16, 4, 8
 _KILLABLE_WAIT = 32 if kernel.VERSION >= (5, 19) else 0
 LISTENING = _ALL_THREADS | _KEEP_SPECULATION | _LISTENER | _KILLABLE_WAIT
@@ -43,17 +45,27 @@ def on_descriptors(fds: list[int]) -> table.Condition:
     return [[table.within(0, *one)] for one in ranges]
 
 
-def for_calls(action: int, rows: dict[str, table.Condition]) -> bytes:
+def for_calls(
+    action: int, rows: dict[str, table.Condition], of_i386: dict[int, table.Condition] | None = None
+) -> bytes:
     """Return the instructions of a filter that traps these calls, and those that are newer than our list."""
     allow = (_RETURN, 0, 0, _ALLOW)
-    steps = [(_LOAD, 0, 0, _MACHINE_AT), (_IF_EQUAL, 1, 0, _AUDIT_ARCH_X86_64), allow, (_LOAD, 0, 0, _NUMBER_AT)]
-    for name, cases in rows.items():
-        rule = [*(step for tests in cases for step in _if_all(tests, action)), allow]
-        steps += [(_IF_EQUAL, 0, len(rule), X86_64[name]), *rule]
+    foreign = [*_rules(of_i386 or {}, action | OF_I386), allow]
+    steps = [(_LOAD, 0, 0, _MACHINE_AT), (_IF_EQUAL, len(foreign), 0, _AUDIT_ARCH_X86_64), *foreign]
+    steps += _rules({X86_64[name]: cases for name, cases in rows.items()}, action)
     for known in X86_64_RANGES:
         steps += [(_IF_AT_LEAST, 0, 2, known.start), (_IF_AT_LEAST, 1, 0, known.stop), allow]
     steps += [(_IF_EQUAL, 0, 1, _NO_CALL), allow, (_RETURN, 0, 0, action)]
     return b"".join(_STEP.pack(*step) for step in steps)
+
+
+def _rules(rows: dict[int, table.Condition], action: int) -> list[Step]:
+    """Return instructions that decide about these calls, and go on with the number of any other."""
+    steps = [(_LOAD, 0, 0, _NUMBER_AT)]
+    for number, cases in rows.items():
+        rule = [*(step for tests in cases for step in _if_all(tests, action)), (_RETURN, 0, 0, _ALLOW)]
+        steps += [(_IF_EQUAL, 0, len(rule), number), *rule]
+    return steps
 
 
 def _if_all(tests: list[table.Test], action: int) -> list[Step]:

@@ -14,7 +14,7 @@ from omcore.capture import processes
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.call_numbers import X86_64
 from omcore.protocol import pieces
-from omcore.shim.trapped import call_filter, table
+from omcore.shim.trapped import call_filter, file_calls, table
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, WAITS, Caller
 
 TYPE_CHECKING = False
@@ -62,7 +62,7 @@ class DeputyFiles:
         if not caller.name:
             return None
         if (fd := self._links.get(caller.file(0))) is None:
-            return None if caller.name == "ftruncate" else RUNS
+            return None if caller.name in file_calls.TRAPPED else RUNS
         if holding:  # the engine's connection is not served meanwhile
             caller.postpone()
             return IS_POSTPONED

@@ -3,6 +3,7 @@
 Writes are not trapped.  But the job cannot change the size of a file that it has closed without a trapped call.  So the
 size is noted soon after the file is closed, and compared at the next such call, or by the restart.  While the job has a
 file open, its store is touched at each beat: a restart then knows until when a change can be the job's.
+Who appends to it meanwhile is for `open_logs.py` to tell.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from omcore.capture import processes
 from omcore.host.linux import procfs, syscalls
 from omcore.shim.undo_log import records
 from omcore.shim.undo_log.journal import Journal
+from omcore.shim.undo_log.open_logs import OpenLogs
 from omcore.shim.undo_log.records import ABSENT, Record
 
 TYPE_CHECKING = False
@@ -23,6 +25,7 @@ if TYPE_CHECKING:
 
 BEAT_S = 2.0
 _SOON_S = 0.01
+_LOGS_S = 0.1
 _IDLE_PER_LOOK = 50  # the looks take at most one part in so many of a core
 
 
@@ -37,6 +40,8 @@ class OtherWriters:
         self._resting: dict[str, int] = {}  # the sizes that the log has
         self._wait_s = self._least_s = _SOON_S
         self._look_at = self._beat_at = time.monotonic() + BEAT_S
+        self._logs, self._logs_at = OpenLogs(self._open), 0.0
+        journal.add(*(Record(records.STIRS, path, store=journal.store_of(path)) for path in self._logs.paths))
 
     def before(self, path: str) -> list[Record]:
         """Return what must be recorded before the job changes a file again."""
@@ -51,6 +56,7 @@ class OtherWriters:
         """Note that the job may have a file open."""
         self._closed.pop(path, None)
         self._open.add(path)
+        self._logs.opened(path)
         self._wait_s = self._least_s
         self._look_at = min(self._look_at, time.monotonic() + self._wait_s)
 
@@ -70,18 +76,29 @@ class OtherWriters:
             self._least_s = max(_SOON_S, _IDLE_PER_LOOK * (time.monotonic() - now))
             self._wait_s = max(self._least_s, min(2 * self._wait_s, BEAT_S))
             self._look_at = now + self._wait_s
+        if self._logs.paths and now >= self._logs_at:
+            self._look_at_logs()
         if now >= self._beat_at:
             self.beat()
             self._beat_at = now + BEAT_S
-        return int((min(self._look_at, self._beat_at) - now) * 1000) + 1
+        due = min(self._look_at, self._beat_at, self._logs_at if self._logs.paths else self._beat_at)
+        return int((due - now) * 1000) + 1
 
     def beat(self) -> None:
         """Record the files that are closed, and that the job is alive."""
+        self._look_at_logs()
         for store in set(map(self._journal.store_of, (*self._open, *self._closed))):
             os.utime(store)
         closed, self._closed = self._closed, {}
         self._journal.add(*closed.values())
         self._resting |= {path: record.size for path, record in closed.items()}
+
+    def _look_at_logs(self) -> None:
+        began = time.monotonic()
+        if shared := self._logs.look():
+            self._journal.add(*(Record(records.SHARED, path) for path in shared))
+            self._journal.flush()
+        self._logs_at = began + max(_LOGS_S, _IDLE_PER_LOOK * (time.monotonic() - began))
 
     def _look(self) -> None:
         closed = self._open

@@ -30,7 +30,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from omcore.shim.undo_log.remains import Remains
+
 MOST_TEMPORARY = 500
+NO_TRAP = "one of its programs cannot be trapped"
 _NAMES = {X86_64[name]: name for name in file_calls.TRAPPED}
 _CONDITIONS = {name: condition for name, (_, condition) in file_calls.TRAPPED.items()}
 _NO_FILES = ("/proc/", "/sys/", "/dev/")
@@ -55,23 +58,37 @@ class _Open:
 class Recorder:
     """The trap of one job.  `apart` are the pod's own temporary directories, which are in its images anyway."""
 
-    def __init__(self, apart: list[str], temporary: list[str], further: dict[str, table.Condition]) -> None:
-        """`further` calls are trapped for somebody else, because a job can have only one filter of ours."""
-        self._conditions = further | _CONDITIONS
+    def __init__(
+        self,
+        apart: list[str],
+        temporary: list[str],
+        further: dict[str, table.Condition],
+        must_wait: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """`further` calls are trapped for somebody else, because a job can have only one filter of ours.
+
+        While `must_wait` is true, no trapped call runs.
+        """
+        self._conditions = further | {name: further.get(name, []) + ours for name, ours in _CONDITIONS.items()}
+        self._must_wait = must_wait
+        self.remains: Remains | None = None  # of a task's first run
         self.ready = select.epoll()  # readable when `serve` has work
         self.temporary = dict.fromkeys(temporary)  # what the job has made or written in /tmp and the like
         self.unprotected = ""  # says which file a restart could not put back
         self.disks: dict[int, str] = {}  # a directory on each file system that the job has written to
-        self._debugged = Debugged(call_filter.for_calls(call_filter.NOTIFY, self._conditions), self.ready)
+        self._debugged = Debugged(self._filter(call_filter.NOTIFY), self.ready)
         self._apart = apart
         self._given_up: set[int] = set()  # to a debugger
         self._running: dict[int, tuple[Caller, FileCall, list[Record], range]] = {}  # by thread
         self._open: _Open | None = None
         self._is_everywhere = False
 
+    def _filter(self, action: int) -> bytes:
+        return call_filter.for_calls(action, self._conditions, file_calls.OF_I386)
+
     def install(self, pids: list[int]) -> None:
         """Give the stopped processes the filter.  They must be traced from then on, even if this has failed."""
-        code = call_filter.for_calls(call_filter.TRACE, self._conditions)
+        code = self._filter(call_filter.TRACE)
         os.makedirs(processes.TRAP_NOTE, exist_ok=True)
         try:
             for pid in pids:
@@ -81,6 +98,12 @@ class Recorder:
             failures.log(f"its file calls cannot be trapped: {error}")
         else:
             self._is_everywhere = True
+
+    def watch(self, remains: Remains) -> None:
+        """Have the calls of the stopped job judged as those of a second run."""
+        self.remains = remains
+        if not self._is_everywhere:
+            remains.miss(NO_TRAP)
 
     # -- segments; the job is stopped
 
@@ -100,7 +123,7 @@ class Recorder:
         self._open = _Open(journal, set(filter(self._counts, open_for_writing())))
         self._running.clear()
         if not self._is_everywhere or any(map(_is_32_bit, pids)):
-            self._note_gap("one of its programs cannot be trapped")
+            self._note_gap(NO_TRAP)
         if rings.used(pids):
             self._note_gap("it uses io_uring")
 
@@ -115,6 +138,16 @@ class Recorder:
         self._guarded(write)
 
     # -- for the tracer
+
+    def intercepts(self, thread: int) -> int | None:
+        """Handle a trapped call that nobody may decode or run, like `enters`; None for any other."""
+        if self._must_wait():
+            Caller(thread, {}).postpone()
+            return IS_POSTPONED
+        if ptrace.message(thread) == call_filter.OF_I386:
+            self._note_gap("it has made a system call of 32-bit programs")
+            return RUNS
+        return None
 
     def enters(self, thread: int) -> int:
         """Handle a thread in front of a trapped call; raises SeizeError or OSError if it has been killed."""
@@ -131,10 +164,13 @@ class Recorder:
                 self._note_temporary(call)
             if call is None or not self._counts(call.path):
                 return RUNS
+            if self.remains:
+                self.remains.before(call)
             self._running[thread] = (caller, call, *self._record(call))
         except Exception as error:
             if getattr(error, "errno", 0) not in _FAILS_TOO:
                 self._give_up(error)
+                self._note_gap("one of its calls could not be read")
             return RUNS
         return RUNS_TO_ITS_END
 
@@ -147,6 +183,8 @@ class Recorder:
         if succeeded:
             self._note_disk(os.path.dirname(call.path))
             self._note_temporary(call)
+            if self.remains:
+                self.remains.after(call)
         self._guarded(lambda now: _finish(now, call, made, indexes, succeeded))
         if succeeded and self._open:
             for record in (one for one in made if one.kind == records.UNPROTECTED):
@@ -157,7 +195,7 @@ class Recorder:
     def executed(self, thread: int) -> None:
         """Note that a thread runs another program."""
         if self._open and _is_32_bit(thread):
-            self._note_gap("one of its programs cannot be trapped")
+            self._note_gap(NO_TRAP)
 
     def ended(self, thread: int) -> None:
         """Forget a thread that has ended."""
@@ -192,7 +230,9 @@ class Recorder:
             return file_calls.decode(caller)
         except PermissionError:  # the user may run its program, but not read it
             self._note_gap("one of its programs cannot be read")
-            return None
+        except file_calls.NotUnderstood:
+            self._note_gap(f"it has called {caller.name} with a flag that omview does not follow")
+        return None
 
     def _counts(self, path: str) -> bool:
         if place := place_of(path):
@@ -247,6 +287,8 @@ class Recorder:
             now.journal.add(Record(records.GAP, other=why))
             now.journal.flush()
 
+        if self.remains:
+            self.remains.miss(why)
         if self._open and why not in self._open.gaps:
             self._guarded(write)
 

@@ -35,8 +35,8 @@ CHANGES = (MADE, REMOVED, RENAMED, SWAPPED, GROWN, WRITTEN, MODE, UNPROTECTED)
 FAILED = "failed"  # `size`: the index of a record whose call has changed nothing
 # Who writes a file.
 RESTS = "rests"  # the job has closed it with this size, and will record its next change
-STIRS = "stirs"  # that next change
-SHARED = "shared"  # it has changed while the job had it closed
+STIRS = "stirs"  # that next change, or that the job has the file open as a segment begins
+SHARED = "shared"  # another program has written to it
 # Whether the log is complete.
 BEGINS = "begins"  # `other`: the segment before
 LEAVES = "leaves"  # the job is frozen for a move, and another segment follows unless it `STAYS`

@@ -4,6 +4,7 @@ import os
 import random
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,7 @@ from omcore.checkpoints.recovery.restart_checks import list_of
 from omcore.errors import CheckpointFailed, UsageError
 from omcore.shim.undo_log import records
 from omcore.types import replace
-from tests.checkpoints.recovery.kit import aside, listed, power_failure, refused
+from tests.checkpoints.recovery.kit import aside, listed, power_failure, refused, without_a_log
 from tests.support import savedkit
 from tests.support.engines.kit import pair, until
 from tests.support.recoverykit import Job, power_off
@@ -31,6 +32,12 @@ import ctypes
 def put(path, text="", mode="w"):
     with open(path, mode) as file:
         file.write(text)
+def call(*words):
+    return ctypes.CDLL(None).syscall(*(ctypes.c_long(one) if isinstance(one, int) else one for one in words))
+def bump(file):
+    import mmap
+    with mmap.mmap(file.fileno(), 1) as memory:
+        memory[0] += 1
 def sh(script):
     return os.system(script)
 def swap(first, second):
@@ -215,6 +222,91 @@ async def test_it_asks_about_a_file_that_another_program_has_written_too(ash, wo
     assert (work / "own").read_text() == "a"
 
 
+@pytest.mark.parametrize("when", ["opened before the checkpoint", "opened after it", "after the crash"])
+async def test_it_asks_before_it_cuts_an_open_log_to_which_another_program_has_appended(ash, work, when):
+    job = await Job.start(ash, work, TOOLS + "put('rows', 'a')", restart="ask")
+    if when == "opened after it":
+        await job.checkpoint()
+    await job.do("(log := open('rows', 'ab', 0)).write(b'')")
+    if when != "opened after it":
+        await job.checkpoint()
+    await job.do("log.write(b'b')")
+    if when == "after the crash":
+        await power_failure(job)
+        shell(work, f"touch -d 'last minute' {log_of(job)}/*; printf N >>rows")
+    else:
+        await until(lambda: shell(work, "printf N >>rows") or records.SHARED in (one.kind for one in recorded(job)))
+        await job.do("log.write(b'c')")
+        await power_failure(job)
+    rows = (work / "rows").read_text()
+    await refused(job, f"job and another program have both changed {work}/rows since")
+    await job.restore(as_is=True)
+    assert (work / "rows").read_text() == rows
+
+
+async def test_a_log_that_the_job_writes_through_several_descriptors_is_its_own(ash, work):
+    job = await Job.start(ash, work, TOOLS + "log = open('rows', 'ab', 0); log.write(b'a')", restart="ask")
+    await job.checkpoint()
+    await job.do("[(log.write(b'b'), sh('(echo c; sleep 0.05; echo d) >>rows; sleep 0.1')) for _ in range(5)]")
+    await job.do("len([log.write(b'e') for _ in range(200_000)])")
+    await power_failure(job)
+    await job.restore()
+    assert (work / "rows").read_text() == "a"
+
+
+async def test_what_is_overwritten_through_a_descriptor_for_appending_is_undone(ash, work):
+    shell(work, "for name in early late placed listed; do echo 0 >$name; done")
+    job = await Job.start(ash, work, TOOLS + "early = open('early', 'a+b')", restart="ask")
+    await job.checkpoint()
+    before = contents(work)
+    await job.do("bump(early), bump(open('late', 'a+b'))")
+    await job.do("call(328, (one := open('placed', 'a')).fileno(), (ctypes.c_char_p * 2)(b'X', 1), 1, 0, 0, 32)")
+    rights = bytes.fromhex("02000000 01000400ffffffff 04000000ffffffff 20000000ffffffff")
+    await job.do(f"call(188, b'listed', b'system.posix_acl_access', {rights!r}, {len(rights)}, 0)")
+    assert [(work / name).read_text() for name in ("early", "late")] == ["1\n", "1\n"]
+    await power_failure(job)
+    await job.restore()
+    assert contents(work) == before
+
+
+I386_UNLINK = (
+    "(code := __import__('mmap').mmap(-1, 64, prot=7)).write(bytes.fromhex('53 b80a000000 31db cd80 5b c3')), "
+    "ctypes.CFUNCTYPE(None)(ctypes.addressof(ctypes.c_char.from_buffer(code)))()"
+)
+
+
+@pytest.mark.parametrize(
+    ("escape", "why"),
+    [
+        ("call(316, -100, b'a', -100, b'b', 4)", "it has called renameat2 with a flag"),
+        ("call(437, -100, b'/a', bytes([1] + [0] * 15 + [16] + [0] * 7), 24)", "it has called openat2 with a flag"),
+        (I386_UNLINK, "it has made a system call of 32-bit programs"),
+    ],
+    ids=["whiteout", "in a root", "int 0x80"],
+)
+async def test_after_a_call_that_is_not_understood_it_asks_although_nothing_nearby_has_changed(ash, work, escape, why):
+    if escape == I386_UNLINK and not runs_plainly(escape):
+        pytest.skip("this kernel runs no 32-bit code")
+    job = await Job.start(ash, work, TOOLS, restart="ask")
+    await job.checkpoint()
+    await job.do(escape)
+    await power_failure(job)
+    await refused(job, f"cannot tell which files the job has changed since the checkpoint: {why}")
+    await job.restore(as_is=True)
+
+
+def runs_plainly(code):
+    return not subprocess.run([sys.executable, "-c", f"import ctypes; {code}"], check=False).returncode
+
+
+async def test_without_a_log_it_asks_about_a_file_that_is_not_nearby(ash, work):
+    (work / "run").mkdir()
+    job = await without_a_log(ash, work / "run", TOOLS)
+    await job.do("put('../rows', 'a', 'a')")
+    await power_failure(job)
+    assert (await refused(job, "it has no undo log here")).endswith("--as-is")
+
+
 async def test_a_file_that_is_too_large_to_protect_is_named_at_once(ash, work):
     ash.config = replace(ash.config, checkpoint_files=1 << 20)
     await ash.again()
@@ -314,6 +406,19 @@ async def test_a_save_can_have_a_log_as_under_batch(ash, work):
         job = await savedkit.resume(ash, place / "job", again=True, records=neighbour == "one")
         assert ((work / "log").read_text(), (work / "new").exists(), (work / "one").exists()) == ("a", False, True)
     assert not list(place.glob(f"{records.PREFIX}*"))
+
+
+async def test_a_save_that_keeps_the_job_running_begins_a_log_beside_its_file(ash, work):
+    for name in ("run", "tables", "saves"):
+        (work / name).mkdir()
+    job = await savedkit.start(ash, work / "run", TOOLS)
+    for row in "ab":
+        await savedkit.save(job, work / "saves/job", keep_running=True)
+        await job.do(f"put('../tables/rows', '{row}', 'a')")
+    assert len(list(work.glob("saves/job.undo/*/*"))) == 1
+    await savedkit.kill(job)
+    await savedkit.resume(ash, work / "saves/job")
+    assert ((work / "tables/rows").read_text(), (work / "saves/job.undo").exists()) == ("a", False)
 
 
 def draw(chance, count):

@@ -238,7 +238,7 @@ class Planner:
             raise Refused(f"{name} is no longer a regular file.", self._restart.after("Move it away"))
         if file.use != "absent":
             yield from self._mode(file, os.stat(now).st_mode, asked=False)
-        if file.use == "appends" and (file.common or writer):
+        if file.use == "appends" and (file.common or writer or file.path in self._restart.spared):
             return
         if writer:
             raise Refused(f"Process {writer} has {name} open for writing.", self._restart.after("End that process"))

@@ -56,6 +56,7 @@ class Restart(msgspec.Struct, frozen=True):
     recorded: bool = False  # an undo log has all that the job has done to its files
     gap: str = ""  # why its log may not
     undone: frozenset[str] = frozenset()  # the names that the log answers for
+    spared: frozenset[str] = frozenset()  # open logs to which others have appended too
 
     def with_option(self, option: str = "") -> str:
         """Return the command that tries again, with the options given so far and this one."""

@@ -60,6 +60,7 @@ def foresee(question: Foresight) -> str:
     planner = Planner(_with_log(question.restart, undo), _untouched(question.saved, undo))
     try:
         planner.plan()
+        _ask_without_log(question.restart, undo)
     except BlockingIOError as error:
         text = f"{clean(str(error.filename), 200)} cannot be checked while a program has a lease on it."
         raise Refused(text, "Try again when it has given up the lease.") from error
@@ -69,11 +70,28 @@ def foresee(question: Foresight) -> str:
 def check(restart: Restart) -> str:
     """Raise if the job's files cannot be rolled back to the checkpoint; else say what differs.  Change nothing."""
     undo = UndoPlan(restart, saved := _list_of(restart))
+    note = check_known(restart, saved, undo)
+    _ask_without_log(restart, undo)
+    return note
+
+
+def check_known(restart: Restart, saved: SavedFiles, undo: UndoPlan) -> str:
+    """Do `check` for the files that the image or the log names."""
     hidden = (*restart.hidden, *filter(place_of, undo.touched))
     tmp = TmpPlanner(replace(restart, hidden=hidden), _untouched(saved, undo))
     planner = Planner(_with_log(restart, undo), tmp.rest)
     planner.plan()
     return " ".join(filter(None, (undo.note, *planner.notes, tmp.plan().note)))
+
+
+def _ask_without_log(restart: Restart, undo: UndoPlan) -> None:
+    """Refuse a job that has run on without a complete log, unless the user has decided."""
+    if undo.is_complete or restart.rested or restart.running or restart.as_is or restart.put_back:
+        return
+    why = clean(undo.contents.gap, 100) if undo.contents else "it has no undo log here"
+    text = f"omview cannot tell which files the job has changed since {restart.image}: {why}."
+    step = "Put back what it would add to a second time, except the files that it had open"
+    raise Refused(text, f"{step}; then: {restart.with_option('--as-is')}")
 
 
 def carry_out(restart: Restart) -> Outcome:
@@ -101,7 +119,7 @@ def carry_out(restart: Restart) -> Outcome:
 
 def _with_log(restart: Restart, undo: UndoPlan) -> Restart:
     gap = undo.contents.gap if undo.contents else ""
-    return replace(restart, recorded=undo.is_complete, gap=clean(gap, 100), undone=undo.touched)
+    return replace(restart, recorded=undo.is_complete, gap=clean(gap, 100), undone=undo.touched, spared=undo.spared)
 
 
 def _untouched(saved: SavedFiles, undo: UndoPlan) -> SavedFiles:

@@ -15,6 +15,7 @@ from omcore.checkpoints.recovery.files import open_files, rollback
 from omcore.checkpoints.recovery.files.inodes import born_ns
 from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.recovery.files.saved_files import LIST, SavedFiles
+from omcore.checkpoints.recovery.files.undo.plan import UndoPlan
 from omcore.errors import Refused
 from omcore.protocol.codec import pack, unpack
 from omcore.shim.lifecycle.recording import ENTRY
@@ -140,7 +141,8 @@ class Files:
         return replace(usual, **{"at_ns": self.at_ns, "began_ns": self.began_ns} | options)
 
     def check(self, **options):
-        return rollback.check(self.restart(**options))
+        restart = self.restart(**options)
+        return rollback.check_known(restart, self.saved, UndoPlan(restart, self.saved))
 
     def roll_back(self, **options):
         return rollback.carry_out(self.restart(**options))

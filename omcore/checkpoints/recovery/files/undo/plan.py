@@ -36,6 +36,7 @@ class UndoPlan:
         self.progress = log.progress(self.directory) if self.contents else None
         self.entries: list[Entry] = []  # to be undone, the last one first
         self.touched: frozenset[str] = frozenset()  # the names that the log answers for
+        self.spared: frozenset[str] = frozenset()  # what the user wants to keep, since others have changed it too
         self.doubt = ""  # says what the user must decide
         self.note = ""  # and what stays as it is after that
         if self.contents:
@@ -60,7 +61,8 @@ class UndoPlan:
         shared = self._shared(entries, here, stores)
         lost = self._lost(waiting) | {path: "is on another disk" for path in elsewhere if not place_of(path)}
         self._ask([path for path in shared if _CACHE not in path], lost)
-        left = _with_other_names(set() if self._restart.put_back else set(shared), waiting)
+        self.spared = frozenset(() if self._restart.put_back else shared)
+        left = _with_other_names(set(self.spared), waiting)
         self.entries = [one for one in reversed(waiting) if left.isdisjoint(one.record.paths)]
 
     def _check_progress(self) -> None:
@@ -87,7 +89,9 @@ class UndoPlan:
 
     def _shared(self, entries: list[Entry], changes: list[Entry], stores: set[str]) -> list[str]:
         """Return the job's files that another program has changed as well."""
-        history = _History(entries, {one.position for one in changes})
+        history = _History(entries, {one.position for one in changes}, self._grown_logs())
+        stirred = {record.store for _, record in entries if record.kind == records.STIRS}
+        stores = stores | set(filter(os.path.isdir, stirred))
         beats = _last_beats(stores | {f"{self.directory}/{records.name_of(one.position[0])}" for one in entries[-1:]})
         is_settled = self.progress is None and not self._restart.running  # else our steps or the job change the files
         busy = {} if self._restart.running else writers(history.first)
@@ -100,6 +104,16 @@ class UndoPlan:
             if is_noticed or (is_settled and history.has_changed_since(path, info, beats)):
                 found.append(path)
         return found
+
+    def _grown_logs(self) -> list[str]:
+        """Return the files that the job had open for appending, and that `file_plan.py` would cut back."""
+        if self._restart.rested:
+            return []
+        logs = [file for file in self._saved.files if file.use == "appends" and not file.common]
+        refresh(file.path for file in logs)
+        grown = [file.path for file in logs if (info := look(file.path)) and info.st_size > file.size]
+        busy = {} if self._restart.running else writers(grown)
+        return [path for path in grown if path not in busy]
 
     def _lost(self, waiting: list[Entry]) -> dict[str, str]:
         """Return the files whose old content the log does not have, and why."""
@@ -138,10 +152,11 @@ class UndoPlan:
 class _History:
     """What a log says about who has written each of the files that the job has changed."""
 
-    def __init__(self, entries: list[Entry], changes: set[log.Position]) -> None:
-        self.first: dict[str, Record] = {}
+    def __init__(self, entries: list[Entry], changes: set[log.Position], logs: list[str]) -> None:
+        """`logs` were open for appending when the log began."""
+        self.first = {path: Record(records.GROWN, path) for path in logs}
         self.shared: set[str] = set()
-        self._last: dict[str, Record] = {}
+        self._last = dict(self.first)
         for position, record in entries:
             if position in changes and record.kind != records.MODE:
                 self._note_change(record)
