@@ -10,6 +10,8 @@ Such work runs under a lease with two grantors: its home, and a *witness*, which
 4. Once the witness has revoked, the home does so by journaling the job as lost (`home.py`).  The queue or the job's
    checkpoints then restart it, and the old copy is killed when its node returns.
 5. A witness may instead release a lease, which then never expires.  It does so when it stops, and for a takeover.
+6. A paused machine may not count the pause, and then its leases seem to hold.  So a runner believes a revocation at
+   once, and the home tells it as soon as it returns.  Work beside which an old copy has run fails (`old_copies.py`).
 
 So a home that is off freezes nothing, and a runner that is cut off freezes before anybody restarts its work.
 

@@ -22,6 +22,7 @@ from omcore.protocol.messages import (
     Claim,
     LeasesReleased,
     LeasesRenewed,
+    LeasesRevoked,
     RenewAtWitness,
     RenewLeases,
 )
@@ -33,14 +34,21 @@ from omcore.types.leases import Lease
 ASK_S = 3.0
 FREEZE_S = deadlines.GRACE_S + 2 * deadlines.LOOK_S
 """By then every pod has stopped a job whose lease has expired."""
+REMEMBERED = 1000
+"""How many copies that have ended are kept in mind.  One on a paused machine can end before its home is heard."""
 
 
 class Held:
     """The lease of one guest.  `found` is its record while its pod has not answered a new engine."""
 
-    def __init__(self, job: JobId, home: NodeId, lease: Lease, directory: Path, found: Record | None = None) -> None:
-        self.job, self.home, self.lease, self.directory, self.found = job, home, lease, directory, found
+    def __init__(self, jobs: Jobs, job: JobId, home: NodeId, lease: Lease, directory: Path) -> None:
+        self.job, self.home, self.lease, self.directory = job, home, lease, directory
+        about = jobs.records.about(job)
+        self.name, self.task_of = about.name, about.task_of
+        self.is_served = jobs.records.files(job).home is not None  # it works on its home's files
+        self.found: Record | None = None
         self.deadline_ns = deadlines.EXPIRED
+        self.ended_ns = 0
         self.spent = 0
 
     @property
@@ -54,23 +62,33 @@ class Held:
         with contextlib.suppress(FileNotFoundError), open(self.directory / LOCK, "r+b") as lock:  # its pod may be gone
             deadlines.write_deadline(lock.fileno(), deadline_ns)
 
+    def stands_since_ns(self) -> int:
+        """Return since when the job has certainly not run; 0 if it may be running."""
+        with contextlib.suppress(OSError), open(self.directory / LOCK, "rb") as lock:
+            return self.ended_ns or deadlines.read_standstill(lock.fileno())
+        return self.ended_ns
+
     def until(self, lease: Lease, asked_ns: int) -> int:
         """Return the deadline that a grant of these terms gives."""
         return asked_ns + int(rules.holds_s(lease) * 1e9) if lease.witness else deadlines.FOREVER
 
 
 class Holder:
-    """The leases of this node's guests.  `on_obsolete` gets a frozen copy that its home has replaced or given up."""
+    """The leases of this node's guests.
 
-    def __init__(self, jobs: Jobs, on_obsolete: Callable[[LocalCopy, NodeId], None]) -> None:
+    `on_obsolete` gets each that its home has replaced or given up, with its copy unless that is gone.
+    """
+
+    def __init__(self, jobs: Jobs, on_obsolete: Callable[[Held, LocalCopy | None], None]) -> None:
         self._jobs, self._context, self._on_obsolete = jobs, jobs.context, on_obsolete
         self._held: dict[JobId, Held] = {}
+        self._ended: dict[JobId, Held] = {}  # oldest first
         self._due: dict[tuple[NodeId, NodeId], float] = defaultdict(float)  # by home and grantor
         self._unanswered: set[NodeId] = set()
         self.sleep = SleepWatch(self._freeze_all)
 
     def handlers(self) -> Handlers:
-        return Handlers(nodes={LeasesReleased: self._released})
+        return Handlers(nodes={LeasesReleased: self._released, LeasesRevoked: self._revoked})
 
     def is_frozen(self, job: JobId) -> bool:
         """Return whether a guest is frozen for want of a lease."""
@@ -84,7 +102,8 @@ class Holder:
             lease = self._jobs.records.about(record.job).lease
             if lease is not None and record.authority != self._context.me and record.state is not CopyState.GONE:
                 directory = self._jobs.records.directory(record.job, record.pod)
-                held = self._held[record.job] = Held(record.job, record.authority, lease, directory, record)
+                held = self._held[record.job] = Held(self._jobs, record.job, record.authority, lease, directory)
+                held.found = record
                 with contextlib.suppress(OSError), open(directory / LOCK, "rb") as lock:
                     held.deadline_ns = max(deadlines.read_deadline(lock.fileno()), deadlines.EXPIRED)
 
@@ -96,8 +115,8 @@ class Holder:
             return
         held = self._held.get(job)
         if held is None or held.lease != lease:
-            held = self._held[job] = Held(job, home, lease, directory)
-        held.directory = directory
+            held = self._held[job] = Held(self._jobs, job, home, lease, directory)
+        held.directory, held.ended_ns = directory, 0
         held.set(held.deadline_ns if lease.witness else deadlines.FOREVER)
         if held.expired:
             await self._ask_home(home, [held])
@@ -127,7 +146,7 @@ class Holder:
 
     def tick(self, now: float) -> None:
         """Ask the grantors whose turn it is; called once a second."""
-        self._held = {job: held for job, held in self._held.items() if self._is_here(job)}
+        self._note_ends()
         groups: dict[tuple[NodeId, NodeId], list[Held]] = defaultdict(list)
         for held in self._held.values():
             for grantor in filter(None, (held.home, held.lease.witness)):
@@ -138,6 +157,27 @@ class Holder:
                 self._context.spawn(self._renew(*key, group))
         if groups:
             self.sleep.begin()
+
+    def _note_ends(self) -> None:
+        for job, held in tuple(self._held.items()):
+            if self._has_ended(held):
+                held.ended_ns = held.ended_ns or deadlines.now_ns()
+            if not self._is_here(job):
+                self._ended[job] = self._held.pop(job)
+        for job in tuple(self._ended)[:-REMEMBERED]:
+            del self._ended[job]
+
+    def _has_ended(self, held: Held) -> bool:
+        if not self._is_here(held.job):
+            return True
+        copy = self._jobs.copies[held.job]
+        return bool(copy.pod and copy.pod.phase == "ended") or bool(copy.record and copy.record.end)
+
+    def _is_settled(self, held: Held) -> bool:
+        """Return whether a copy runs or has ended here.  One that moves is left to the move protocol."""
+        copy = self._jobs.copies.get(held.job)
+        record = copy and (copy.record or held.found)
+        return record is not None and record.state in (CopyState.RUNNING, CopyState.ENDED) and record.move is None
 
     def _is_here(self, job: JobId) -> bool:
         copy = self._jobs.copies.get(job)
@@ -170,6 +210,7 @@ class Holder:
     async def _ask_home(self, home: NodeId, group: list[Held]) -> None:
         asked = [(held, held.lease) for held in group]
         claims = tuple(Claim(held.job, held.lease.number, held.spent) for held in group)
+        settled = {held.job for held in group if self._is_settled(held)}  # of a copy that arrives, an answer is stale
         asked_ns = deadlines.now_ns()
         try:
             answer = await self._context.ask(home, RenewLeases(claims), LeasesRenewed, ASK_S)
@@ -178,7 +219,8 @@ class Holder:
             return
         for held in self._unchanged(asked):
             if held.job in answer.obsolete:
-                self._obsolete(held)
+                if held.job in settled and not self._has_ended(held):  # an end makes any copy obsolete
+                    self._obsolete(held)
             elif (lease := answer.granted.get(held.job)) == held.lease:
                 self._extend(held, held.until(held.lease, asked_ns), asked_ns)
             elif lease is not None and lease.number > held.lease.number:
@@ -202,6 +244,17 @@ class Holder:
             if (held.home, held.lease.witness) == (told.home, witness):
                 self._heed(held, Promises(told.revoked, told.released))
 
+    async def _revoked(self, home: NodeId, told: LeasesRevoked) -> None:
+        self._note_ends()
+        for claim in told.claims:
+            held = self._held.get(claim.job) or self._ended.get(claim.job)
+            if held is None or held.home != home or held.lease.number > claim.number:
+                continue
+            if held.job in self._held:
+                self._obsolete(held)
+            else:
+                self._on_obsolete(self._ended.pop(held.job), None)
+
     def _heed(self, held: Held, promises: Promises) -> bool:
         """Act on a witness's revocation or release; return whether it has done neither."""
         said = promises.for_runner(held.lease.number)
@@ -209,6 +262,9 @@ class Holder:
             held.spent = max(promises.revoked, promises.released)
         if said == "free":
             held.set(deadlines.FOREVER)
+        elif said == "refused" and not held.expired:  # our clock may have stood still; only the home can grant now
+            held.set(deadlines.now_ns())
+            self._due[held.home, held.home] = 0.0
         return said == "granted"
 
     def _unchanged(self, asked: list[tuple[Held, Lease]]) -> list[Held]:
@@ -229,12 +285,10 @@ class Holder:
                 self._due[held.home, held.home] = 0.0
 
     def _obsolete(self, held: Held) -> None:
-        """Have a frozen copy killed.  One that runs or moves is left to the move protocol, which knows more."""
-        copy = self._jobs.copies.get(held.job)
-        record = copy and (copy.record or held.found)
-        if copy and record and held.expired and record.state is CopyState.RUNNING and record.move is None:
+        """Have a copy killed, whatever our clock says of its lease."""
+        if self._is_settled(held):
             del self._held[held.job]
-            self._on_obsolete(copy, held.home)
+            self._on_obsolete(held, self._jobs.copies[held.job])
             held.set(deadlines.OBSOLETE)  # a frozen pod does not answer a new engine, which thus cannot kill it
 
     async def _freeze_all(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import time
 from collections import defaultdict
@@ -19,7 +20,15 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta, valid_job_id
 from omcore.keys.passes import Role
 from omcore.keys.private_files import sync_path
-from omcore.protocol.messages import Claim, LeasesRenewed, RenewLeases, RevokeLeases
+from omcore.protocol.messages import (
+    MOST_CLAIMS,
+    Claim,
+    LeasesRenewed,
+    LeasesRevoked,
+    Nothing,
+    RenewLeases,
+    RevokeLeases,
+)
 from omcore.runtime.handlers import Handlers
 from omcore.runtime.node_views import node_views
 from omcore.types import JobId, NodeId, replace
@@ -27,6 +36,7 @@ from omcore.types.leases import Lease
 
 ASK_S, AGAIN_S = 5.0, 2.0
 LOOK_S = 1.0
+TELL_S, MOST_TRIES = 2.0, 30  # a runner of another release never answers
 
 
 class HomeLeases:
@@ -38,6 +48,7 @@ class HomeLeases:
         self._granted_at: dict[NodeId, float] = defaultdict(lambda: began)
         self._revoked: dict[JobId, tuple[Lease, ...]] = {}  # until the job's journal says so
         self._ask_at: dict[NodeId, float] = defaultdict(float)
+        self._untold: dict[NodeId, list[Claim]] = defaultdict(list)  # revoked leases of runners that are still silent
         self._number = 0
         self._able: tuple[float, list[NodeId]] = (-LOOK_S, [])
 
@@ -59,15 +70,18 @@ class HomeLeases:
     def give(self, home: HomeJob, runner: NodeId) -> None:
         """Store the terms for a job that is to move to `runner`, or to restart there; raises `PodError`."""
         try:
-            self._store(home, self.with_lease(home.meta, runner).leases)
+            meta = self.with_lease(home.meta, runner)
+            if home.end is not None and meta.restarts:
+                meta = replace(meta, restarted={**meta.restarted, home.runner: time.time()})
+            self._store(home, meta)
         except OSError as error:
             text = f"The job cannot be recorded in {self._context.paths.state}: {error.strerror}."
             raise PodError(text, file_server.hint(), code=HOME_DISK) from error
 
-    def _store(self, home: HomeJob, leases: tuple[Lease, ...]) -> None:
-        if leases != home.meta.leases:
+    def _store(self, home: HomeJob, meta: Meta) -> None:
+        if meta != home.meta:
             store = self._jobs.homes_store
-            store.save(meta := replace(home.meta, leases=leases), sync=True)
+            store.save(meta, sync=True)
             file_server.bounded(sync_path)(store.root / home.id)
             home.meta = meta
 
@@ -111,7 +125,7 @@ class HomeLeases:
             if witness != used.witness or claim.spent >= used.number:
                 kept += (self._new(runner, witness, above=max(used.number, claim.spent)),)
         with contextlib.suppress(OSError):  # the old terms hold meanwhile
-            self._store(home, kept)
+            self._store(home, replace(home.meta, leases=kept))
         return home.leases_on(runner)[-1]
 
     # -- revocations
@@ -123,6 +137,8 @@ class HomeLeases:
             if home.meta.leases and home.end is None and home.leases_on(home.runner):
                 away[home.runner].append(home)
         self._revoked = {job: leases for job, leases in self._revoked.items() if not self._is_over(job)}
+        for runner in [runner for runner in self._untold if not self._context.is_lost(runner)]:
+            self._context.spawn(self._tell(runner, self._untold.pop(runner)))
         for runner, homes in away.items():
             wait_s = max(one.wait_s for home in homes for one in home.leases_on(runner))
             if now - self._granted_at[runner] < wait_s:
@@ -131,6 +147,19 @@ class HomeLeases:
             elif now >= self._ask_at[runner]:
                 self._ask_at[runner] = float("inf")
                 self._context.spawn(self._revoke(runner, homes, wait_s))
+
+    async def _tell(self, runner: NodeId, claims: list[Claim]) -> None:
+        """Tell a runner that has returned, which might not ask for another ten seconds."""
+        for _ in range(MOST_TRIES):
+            if self._context.is_lost(runner):
+                self._untold[runner] += claims
+                return
+            with contextlib.suppress(OmError):
+                while claims:
+                    await self._context.ask(runner, LeasesRevoked(tuple(claims[:MOST_CLAIMS])), Nothing, TELL_S)
+                    del claims[:MOST_CLAIMS]
+                return
+            await asyncio.sleep(LOOK_S)
 
     def _is_over(self, job: JobId) -> bool:
         return job not in self._jobs.homes or self._jobs.homes[job].given_up
@@ -170,6 +199,7 @@ class HomeLeases:
         home.restart_note = _note(obstacle, wait_s)
         if not obstacle:
             self._revoked[home.id] = leases  # for good: a sync that has failed may yet have reached the disk
+            self._untold[home.runner].append(Claim(home.id, leases[-1].number))
             home.feed(inputs.Revoked(home.runner, f"{ITS_NODE} was silent for {lasting(wait_s)}"))
 
 

@@ -1,13 +1,17 @@
-"""Kills the frozen copy of a job that has restarted elsewhere, and warns its owner about late writes.
+"""Kills the old copy of a job that has restarted elsewhere, and tells its home what that copy may have written.
 
-A freeze does not stop the kernel: what the copy had written to a network file may reach the server only now.
+A copy on a machine that was paused runs again before it can learn of the restart.  And a freeze does not stop the
+kernel: what the copy had written to a network file may reach the server only now.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
-from collections.abc import Awaitable, Callable
+import time
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any
 
 from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.common.text import clean
@@ -15,45 +19,82 @@ from omcore.errors import OmError
 from omcore.host.linux import procfs
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.leases.holder import Held
+from omcore.protocol import requests
 from omcore.protocol.messages import MOST_FILES, PATH_CHARS, Nothing, OldCopyKilled
 from omcore.runtime.handlers import Handlers
-from omcore.types import JobId, NodeId
+from omcore.shim.lease import now_ns
+from omcore.types import NodeId, replace
+from omcore.types.leases import OldCopy
 
-ASK_S = 20.0
+ASK_S, AGAIN_S, TRIES = 5.0, 1.0, 600
 
 
 class OldCopies:
-    """`discard` kills a copy without reporting an end.  `remark` adds a text to a job or list of this home."""
+    """`discard` kills a copy without reporting an end.  `of_task` passes an old copy to its list, if that is here."""
 
     def __init__(
         self,
         jobs: Jobs,
-        discard: Callable[[LocalCopy], Awaitable[None]],
-        remark: Callable[[JobId, str], Awaitable[None]],
+        discard: Callable[[LocalCopy], Coroutine[Any, Any, None]],
+        of_task: Callable[[OldCopy], Awaitable[None]],
     ) -> None:
-        self._jobs, self._context, self._discard, self._remark = jobs, jobs.context, discard, remark
+        self._jobs, self._context, self._discard, self._of_task = jobs, jobs.context, discard, of_task
 
     def handlers(self) -> Handlers:
-        return Handlers(nodes={OldCopyKilled: self._warn})
+        return Handlers(nodes={OldCopyKilled: self._judge})
 
-    def kill(self, copy: LocalCopy, home: NodeId) -> None:
-        """Kill an obsolete copy, and tell its home which network files it had open for writing."""
-        about = self._jobs.records.about(copy.id)
-        files = _written(procfs.family(copy.pod.shim_pid)[1:], NetworkMounts()) if copy.pod else []
-        copy.beginning, copy.machine.record = True, None  # at once, or the death of its pod would count as its end
-        named = (*(clean(path, PATH_CHARS) for path in files[:MOST_FILES]), *["…"] * (len(files) > MOST_FILES))
-        self._context.cluster.event("ended", about.name, "its frozen copy was killed: it was lost, or has restarted")
-        self._context.spawn(self._kill(copy, home, OldCopyKilled(about.task_of or copy.id, about.name, named)))
+    # -- on the old copy's node
 
-    async def _kill(self, copy: LocalCopy, home: NodeId, news: OldCopyKilled) -> None:
-        if news.files:  # first, because the copy's exit waits for the file server
+    def end(self, held: Held, copy: LocalCopy | None) -> None:
+        """Kill an obsolete `copy`, or with None take note of one that is gone, and tell its home."""
+        shim = copy.pod.shim_pid if copy and copy.pod else 0
+        if not (held.is_served and not _has_network_mounts(shim)):  # else the home's file server has refused it
+            files = _written(procfs.family(shim)[1:], NetworkMounts()) if shim else []
+            named = (*(clean(path, PATH_CHARS) for path in files[:MOST_FILES]), *["…"] * (len(files) > MOST_FILES))
+            news = OldCopyKilled(held.task_of or held.job, held.name, named, copy=held.job)
+            self._context.spawn(self._tell(held.home, news, held.stands_since_ns() or now_ns()))
+        if copy:
+            copy.beginning, copy.machine.record = True, None  # at once, or its pod's death would count as its end
+            self._context.cluster.event("ended", held.name, "its old copy was killed: it was lost, or has restarted")
+            self._context.spawn(self._discard(copy))
+
+    async def _tell(self, home: NodeId, news: OldCopyKilled, ran_until_ns: int) -> None:
+        for _ in range(TRIES):
             with contextlib.suppress(OmError):
-                await self._context.ask(home, news, Nothing, ASK_S)
-        await self._discard(copy)
+                still_s = max(0.0, (now_ns() - ran_until_ns) / 1e9)
+                await self._context.ask(home, replace(news, still_s=still_s), Nothing, ASK_S)
+                return
+            await asyncio.sleep(AGAIN_S)
 
-    async def _warn(self, sender: NodeId, news: OldCopyKilled) -> None:
-        node, files = self._context.cluster.name(sender), ", ".join(clean(path, PATH_CHARS) for path in news.files)
-        await self._remark(news.job, f"the old copy of {clean(news.name, 64)} on {node} may have written late: {files}")
+    # -- at its home
+
+    async def _judge(self, sender: NodeId, news: OldCopyKilled) -> None:
+        """Have the run that has replaced an old copy count as failed, if that copy may have written beside it."""
+        old = OldCopy(
+            job=news.copy or news.job,
+            entry=news.job,
+            name=clean(news.name, 64),
+            node=self._context.cluster.name(sender),
+            ran_until=0.0 if news.still_s is None else time.time() - news.still_s,
+            files=tuple(clean(path, PATH_CHARS) for path in news.files),
+        )
+        if (home := self._jobs.homes.get(old.job)) is not None:
+            restarted = home.meta.restarted.get(sender)
+            if text := clean(old.harm(restarted), 400):
+                home.write_down(replace(home.meta, spoiled=text) if restarted else replace(home.meta, late_writes=text))
+                home.terminal.tell(requests.Notice(text))
+        await self._of_task(old)
+        self._context.changed()
+
+
+def _has_network_mounts(shim: int) -> bool:
+    """Return whether a pod sees a disk of this node that other nodes share; for 0, whether any pod may have."""
+    ours = NetworkMounts()
+    shared = {mount.device for mount in procfs.mounts() if ours.kind_at(mount.point)}
+    with contextlib.suppress(OSError):
+        shared &= {mount.device for mount in procfs.mounts(shim or "self")}
+    return bool(shared)
 
 
 def _written(pids: list[int], mounts: NetworkMounts) -> list[str]:

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import msgspec
 
-from omcore.types.ids import NodeId
+from omcore.types.ids import JobId, NodeId
 
 ALWAYS = "always"
 """The value of `RunSpec.restart` for work that starts again when its node has been silent for long enough."""
@@ -27,3 +27,21 @@ class Lease(msgspec.Struct, frozen=True):
     number: Number  # later terms have a higher one
     wait_s: Wait  # of silence, before a grantor may revoke it
     witness: NodeId = NodeId("")  # "": it never expires, and cannot be revoked
+
+
+class OldCopy(msgspec.Struct, frozen=True, kw_only=True):
+    """What a home has learned about a copy that was still there after its work had been given up."""
+
+    job: JobId
+    entry: JobId  # the list of which it was a task, or the job itself
+    name: str
+    node: str
+    ran_until: float  # by the home's clock, in seconds since 1970
+    files: tuple[str, ...] = ()  # on a network; its kernel may have written to them late
+
+    def harm(self, restarted: float | None) -> str:
+        """Return what it may have done to the run that began at `restarted`, or to a later one; "" if nothing."""
+        subject, files = f"the old copy of {self.name} on {self.node}", ", ".join(self.files)
+        if restarted is not None and self.ran_until >= restarted:
+            return f"{subject} has run after the restart, and may have written to {files or 'the same files'}"
+        return files and f"{subject} may have written late: {files}"

@@ -30,7 +30,7 @@ class Scene:
         self.ash.configure(restart_after_s=WAIT_S)
         self.obsolete = []
         self.leases = HomeLeases(self.ash.jobs, self._why_not)
-        self.holder = Holder(self.birch.jobs, lambda copy, home: self.obsolete.append(copy.id))
+        self.holder = Holder(self.birch.jobs, lambda held, copy: self.obsolete.append(held.job))
         self.ash.handlers.add(self.leases)
         self.birch.handlers.add(self.holder)
         self.start_witness()
@@ -93,6 +93,19 @@ async def test_a_silent_runner_freezes_before_its_job_is_lost_and_kills_the_copy
     assert scene.home.restart_note == "it restarts elsewhere after 20 s of silence"
     await scene.after(0.1 * WAIT_S)
     assert (scene.home.end.how, scene.home.end.cause) == (How.LOST, SILENCE)
+    scene.cut()
+    await scene.after(1)
+    assert (scene.obsolete, scene.deadline) == ([scene.job], deadlines.OBSOLETE)
+
+
+async def test_a_runner_whose_clock_has_stood_still_kills_the_copy_before_its_next_renewal(scene, monkeypatch):
+    await scene.start()
+    paused = deadlines.now_ns()
+    monkeypatch.setattr(deadlines, "now_ns", lambda: paused)
+    monkeypatch.setattr(scene.holder, "tick", lambda now: None)
+    scene.cut(scene.ash, scene.cedar)
+    await scene.after(WAIT_S)
+    assert (scene.home.end.cause, scene.may_run) == (SILENCE, True)
     scene.cut()
     await scene.after(1)
     assert (scene.obsolete, scene.deadline) == ([scene.job], deadlines.OBSOLETE)
@@ -170,11 +183,11 @@ async def test_a_home_grants_only_the_terms_that_it_gave_to_that_node(scene):
     assert (stranger.granted, stranger.obsolete) == ({}, (scene.job,))
 
 
-async def test_a_copy_that_still_runs_is_not_killed_for_its_lease(scene):
+async def test_a_copy_that_its_home_has_given_up_is_killed_although_its_lease_holds(scene):
     await scene.start()
     await end(scene.home, How.DROPPED)
     await scene.after(1)
-    assert (scene.obsolete, scene.may_run) == ([], True)
+    assert (scene.obsolete, scene.may_run) == ([scene.job], False)
 
 
 async def test_a_witness_that_stops_frees_the_job_for_good(scene):

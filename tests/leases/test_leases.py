@@ -10,6 +10,7 @@ import pytest
 from omcore.errors import Refused
 from omcore.host.linux import procfs
 from omcore.leases import witness
+from omcore.shim import lease
 from omcore.types import CheckpointPolicy, replace
 from tests.support.engines.kit import pair, spec, until
 from tests.support.queuekit import GATE, lines, row, submit, tasks, wait
@@ -92,7 +93,7 @@ async def test_a_task_freezes_without_its_grantors_and_resumes_unnoticed(three, 
 @pytest.mark.parametrize("update", [False, pytest.param(True, marks=pytest.mark.long)])
 async def test_a_revoked_task_runs_elsewhere_and_its_old_copy_never_resumes(three, work, update):
     ash, birch, cedar = three
-    job, pid = await counting(ash, birch, work)
+    job, pid = await counting(ash, birch, work, retries=1)
     await witnessed(cedar)
     await ash.client.set_job(job, ("only", "any"))
     with cut(birch, ash, cedar):
@@ -108,7 +109,7 @@ async def test_a_revoked_task_runs_elsewhere_and_its_old_copy_never_resumes(thre
     await until(lambda: procfs.state(pid) in "XZ" and not birch.node.jobs.copies)
     assert lines(work / "log") == before
     note = "an earlier run on birch was interrupted by the silence of that node"
-    assert [(task.runs, task.note) for task in await tasks(ash, job)] == [(2, note)]
+    assert [(task.runs, task.state, task.note) for task in await tasks(ash, job)] == [(2, "done", note)]
 
 
 @pytest.mark.long
@@ -261,6 +262,70 @@ async def test_late_writes_are_named_beside_the_list(three, work, monkeypatch):
         hasten(ash, cedar)
         await until(lambda: row(ash, job).queue.waiting)
     await until(lambda: f"the old copy of sweep.1 on birch may have written late: {work}/log" in row(ash, job).note)
+
+
+def keeps_its_lease(runner):
+    """Give a runner's jobs the deadline that they seem to have after a pause in which its clocks stood still."""
+    for held in runner.node.jobs.holder._held.values():
+        held.set(lease.now_ns() + 600 * 10**9)
+
+
+async def test_a_copy_whose_clock_stood_still_freezes_as_soon_as_its_witness_refuses(three, work):
+    ash, birch, cedar = three
+    job, pid = await counting(ash, birch, work)
+    await witnessed(cedar)
+    with cut(birch, ash):
+        with cut(birch, cedar):
+            await until(lambda: procfs.state(pid) == "t")
+            keeps_its_lease(birch)
+            await counts(work)
+            hasten(ash, cedar)
+            await until(lambda: row(ash, job).queue.waiting)
+        await until(lambda: procfs.state(pid) == "t")
+
+
+@pytest.mark.parametrize("old_copy", ["runs", "has ended"])
+async def test_a_task_is_not_done_if_its_old_copy_has_run_beside_it(three, work, old_copy):
+    ash, birch, cedar = three
+    line = "mkdir first && until test -e stop; do echo x >>log; sleep 0.05; done; true"
+    job = await submit(ash, work, [line], wishes=("only", "birch"))
+    await counts(work)
+    await witnessed(cedar)
+    await ash.client.set_job(job, ("only", "any"))
+    (held,) = birch.node.jobs.holder._held.values()
+    with cut(birch, ash, cedar):
+        await until(held.stands_since_ns)
+        keeps_its_lease(birch)
+        hasten(ash, cedar)
+        assert (await wait(ash, job)).status == 0
+        if old_copy == "has ended":
+            (work / "stop").touch()
+            await until(lambda: held.ended_ns)
+    await until(lambda: row(ash, job).status == 1)
+    await until(lambda: not birch.node.jobs.copies)
+    assert "old copy of sweep.1 on birch has run after the restart" in (await tasks(ash, job, "failed"))[0].note
+
+
+@pytest.mark.parametrize("paused", [True, pytest.param(False, marks=pytest.mark.long)])
+async def test_a_restarted_job_fails_only_if_its_old_copy_has_run_beside_it(three, work, paused):
+    ash, birch, cedar = three
+    run = spec(sys.executable, "-S", "-c", NOTICES.replace("log.write", "len"), on="birch", detach=True)
+    run = replace(run, name="sim", cwd=str(work), checkpoints=CheckpointPolicy(600), restart="always")
+    job = (await ash.client.start(run)).job
+    await until((work / "log").exists)
+    await ash.client.checkpoint(job)
+    await witnessed(cedar)
+    pid, home = birch.node.jobs.copies[job].root_pid(), ash.node.jobs.homes[job]
+    with cut(birch, ash, cedar):
+        await until(lambda: procfs.state(pid) == "t")
+        if paused:
+            keeps_its_lease(birch)
+        hasten(ash, cedar)
+        await until(lambda: home.end is None and home.runner != birch.node.me)
+    await until(lambda: procfs.state(pid) in "XZ" and not birch.node.jobs.copies and bool(home.meta.spoiled) == paused)
+    (work / "go").touch()
+    ended = await wait(ash, job)
+    assert (ended.status, "old copy of sim on birch has run after the restart" in ended.note) == (int(paused), paused)
 
 
 class _Network:

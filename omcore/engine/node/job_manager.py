@@ -162,8 +162,8 @@ class JobManager:
         self.queue = Queue(jobs, self.job_settings, self.starting, self.suspensions, self.migrator)
         self.leases = HomeLeases(jobs, self.recovery.why_no_restart)
         self.witness = Witness(context)
-        self._old_copies = OldCopies(jobs, self.recovery.keeper.discard, self.queue.warn)
-        self.holder = Holder(jobs, self._old_copies.kill)
+        self._old_copies = OldCopies(jobs, self.recovery.keeper.discard, self.queue.judge_old_copy)
+        self.holder = Holder(jobs, self._old_copies.end)
         self.at_home = AtHome(
             jobs,
             self.job_settings,

@@ -315,7 +315,8 @@ class Pod:
             self.status = ended["status"]
             self.root_pid = 0
             shut_down = bool(ended.get("shut_down"))
-            self._on_event(Ended(ended["status"], ended["totals"], ended["lost"], ended["task"], shut_down))
+            event = Ended(ended["status"], ended["totals"], ended["lost"], ended["task"], shut_down)
+            self._on_event(msgspec.structs.replace(event, remains=clean(str(ended.get("remains", "")), 300)))
         elif kind == frames.K_TASK_DONE:
             done = frames.unpack(payload)
             self._on_event(TaskSucceeded(done["task"], done["out"], done["err"]))
@@ -428,6 +429,7 @@ class Pod:
                 "batch": run.batch,
                 "programs": run.programs,
                 "checkpoints": run.checkpoints is not None,
+                "remains_since_ns": run.remains_since_ns,
                 "processor": history,
                 "ignored": run.ignored,
                 "blocked": run.blocked,

@@ -171,6 +171,7 @@ TABLE = (
     Row(176, leases.OldCopyKilled, WORK, TALK),
     Row(177, leases.FilesAwaited, WORK, JOB),
     Row(178, leases.GrantsEnded, WORK, JOB),
+    Row(169, leases.LeasesRevoked, WORK, JOB),
     Row(196, leases.AskHomeUse, WORK, TALK),
     Row(197, leases.HomeUse, WORK, TALK),
     # which disks a home shares with a node

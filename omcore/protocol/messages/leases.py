@@ -58,12 +58,20 @@ class LeasesReleased(msgspec.Struct, frozen=True):
     released: Number
 
 
+class LeasesRevoked(msgspec.Struct, frozen=True):
+    """From a home to a runner that has returned: each lease up to these is revoked.  Answered by `Nothing`."""
+
+    claims: Annotated[tuple[Claim, ...], msgspec.Meta(max_length=MOST_CLAIMS)]
+
+
 class OldCopyKilled(msgspec.Struct, frozen=True):
-    """From a runner that has returned: its obsolete copy had these network files open.  Answered by `Nothing`."""
+    """From a runner that has returned: what its obsolete copy may have done.  Answered by `Nothing`."""
 
     job: JobId  # or the list of which it was a task
     name: Annotated[str, msgspec.Meta(max_length=100)]
-    files: Annotated[tuple[str, ...], msgspec.Meta(max_length=MOST_FILES + 1)]
+    files: Annotated[tuple[str, ...], msgspec.Meta(max_length=MOST_FILES + 1)]  # on a network, and open for writing
+    copy: JobId = JobId("")
+    still_s: Annotated[float, msgspec.Meta(ge=0, le=1e10)] | None = None  # for how long it has not run
 
 
 class FilesAwaited(msgspec.Struct, frozen=True):

@@ -25,7 +25,7 @@ from omcore.language.job_variables import TASK, with_values
 from omcore.language.placeholders import filled
 from omcore.protocol.messages import NextTask, TaskDone
 from omcore.runtime.tasks import origin
-from omcore.scheduling.queue import batch_store, checkpointed, large_output, series, time_limits
+from omcore.scheduling.queue import batch_store, checkpointed, large_output, second_runs, series, time_limits
 from omcore.scheduling.queue.outcome import BATCH_REASONS, FAILURES, earlier_run, task_state
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.stalls import with_stalls
@@ -168,6 +168,13 @@ class StoredQueueEntry(Queued):
         finally:
             self._context.spawn(self._follow(replace(task, state="running", note="")))
 
+    async def withdraw_success(self, number: int, note: str) -> bool:
+        """Let a task that is done count as failed; return whether it was done."""
+        async with self._lock:
+            if was_done := await self._shared.store.withdraw_success(self.settings.id, number, note):
+                self._count("done", "failed")
+        return was_done
+
     async def _turn(
         self, how: Callable[[Settings], Settings], number: int, states: tuple[TaskState, ...], become: TaskState
     ) -> TaskState:
@@ -249,6 +256,7 @@ class StoredQueueEntry(Queued):
     async def _launch(self, how: Start, task: TaskView, node: NodeId) -> None:
         shared, job, name = self._shared, task.job, task.node
         settings, spec = self.settings, replace(how.spec, name=self.name, task=0)
+        spec = replace(spec, remains_since_ns=second_runs.remains_since_ns(settings, task))
         if settings.is_list and not (spec.checkpoints and spec.checkpoints.restart == "ask"):
             spec = replace(spec, restart=spec.restart or ALWAYS)
         values = {"r": task.runs - 1}
@@ -260,7 +268,7 @@ class StoredQueueEntry(Queued):
         elif settings.is_list:
             spec = task_lines.spec_of(spec, settings.shell_command, task.number, task.command)
             spec = replace(spec, name=series.name_of(self.name, task), programs=self._programs(task))
-            if self._short and self.counts["waiting"] and series.is_possible(shared.jobs, spec):
+            if self._short and task.runs == 1 and self.counts["waiting"] and series.is_possible(shared.jobs, spec):
                 spec, shared.series[job] = replace(spec, task=task.number), series.Series(node)
         self._unable.discard(name)
         granted = Granted(job, node, settings.wishes, settings.id, tuple(values.items()))
@@ -367,6 +375,8 @@ class StoredQueueEntry(Queued):
             following = await self._shared.store.follow(
                 self.settings.id, task, output, await self._choose(task.node), now
             )
+            if following is None:
+                return None
             faults.point("task.next.after_write")
             self._count("waiting", "done")
             self.recorded(task)
@@ -393,13 +403,18 @@ class StoredQueueEntry(Queued):
             await self._put_back(task)
             return
         took_s = max(0.0, home.meta.ended - task.started)
-        note = clean("; ".join(filter(None, (outcome.reason, killed := left_behind(home.end)))), 400)
+        has_met = outcome.kind == "failed" and (home.end.cause == "remains" or bool(home.meta.spoiled))
+        step = second_runs.next_step(self.name, task.number) * has_met
+        note = clean("; ".join(filter(None, (outcome.reason, killed := left_behind(home.end), step))), 400)
+        if outcome.lost and home.meta.leases:
+            await self._retry(lambda: self.change(lambda old: second_runs.with_replaced(old, home.id, task.number)))
         if killed and not self.settings.killed:
             await self._retry(lambda: self.change(lambda old: replace(old, killed=f"task {task.number}: {killed}")))
         earlier = task.note.partition("; ")[0]  # kept only after an interrupted run
         task = replace(task, status=home.status, node=self._context.cluster.name(home.runner), took_s=took_s, note=note)
         task = replace(task, note_about="files" if home.end.of_files else "")
-        if outcome.kind in ("done", "failed") and not (self.settings.cancelled or task.number in self._cancelled):
+        is_cancelled = self.settings.cancelled or task.number in self._cancelled
+        if outcome.kind in ("done", "failed") and not (is_cancelled or has_met):
             self._judge_node(task)
         if home.hopeful:  # if the lost node comes back, its copy is killed
             home.feed(inputs.Decision("drop"))

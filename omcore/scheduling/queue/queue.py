@@ -10,7 +10,6 @@ from collections import Counter
 from collections.abc import AsyncIterator
 
 from omcore.checkpoints.saved.suspension import Suspensions
-from omcore.common.text import clean
 from omcore.errors import Refused, RemoteProtocolError, UsageError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.job_settings import JobSettings
@@ -26,7 +25,7 @@ from omcore.protocol import requests
 from omcore.protocol.codec import pack
 from omcore.protocol.messages import NextTask, TaskDone
 from omcore.runtime.handlers import Caller, Handlers
-from omcore.scheduling.queue import batch_store, limits, orders
+from omcore.scheduling.queue import batch_store, limits, orders, second_runs
 from omcore.scheduling.queue.batches import Batches
 from omcore.scheduling.queue.dependencies import Dependencies
 from omcore.scheduling.queue.dispatch import Demand, Dispatcher
@@ -39,6 +38,7 @@ from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.results import KEEP_S, Results
 from omcore.scheduling.queue.store import ROW_BYTES, QueueStore, Settings, Start, Summary
 from omcore.types import JobId, NodeId, Resources, RunSpec, replace
+from omcore.types.leases import OldCopy
 from omcore.users.rules import ROOT
 
 KEEP_ENDED, TIDY_S = 50, 60.0
@@ -123,15 +123,10 @@ class Queue:
         """Carry out a request about a queue entry."""
         return await orders.obey(self._shared, self.entries[job], order)
 
-    async def warn(self, job: JobId, text: str) -> None:
-        """Add a warning about late writes to the row of a list or job; raises `Refused`."""
-        if job in self.entries:
-            both = clean("; ".join(filter(None, (self.entries[job].settings.late_writes, text))), 400)
-            await self.entries[job].change(lambda old: replace(old, late_writes=both))
-        elif home := self._jobs.homes.get(job):
-            home.write_down(replace(home.meta, late_writes=clean(text, 400)))
-            home.terminal.tell(requests.Notice(text))
-        self._context.changed()
+    async def judge_old_copy(self, old: OldCopy) -> None:
+        """Pass what is known of a task's old copy to its list; raises `Refused`."""
+        if isinstance(entry := self.entries.get(old.entry), StoredQueueEntry):
+            await second_runs.judge_old_copy(self._shared, entry, old)
 
     def task_done(self, sender: NodeId, result: TaskDone) -> None:
         """Pass a task's result to its series.  If that is over, let the job end, which brings the result again."""

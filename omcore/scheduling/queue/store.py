@@ -85,6 +85,7 @@ class Settings(msgspec.Struct, frozen=True):
     limit_s: float = 0.0
     late_writes: str = ""  # the warning about the old copy of a task
     reader: Reader | None = None
+    replaced: dict[JobId, int] = {}  # lost jobs whose copies may still exist, and the numbers of their tasks
 
     @property
     def awaited(self) -> tuple[JobId, ...]:
@@ -257,10 +258,23 @@ class QueueStore:
         _finish(db, entry, task, failed, output)
 
     @transaction
+    def withdraw_success(self, db: sqlite3.Connection, entry: JobId, number: int, note: str) -> bool:
+        """Let a task that is done count as failed, with its output; return whether it was done."""
+        change = f"update tasks set state = 'failed', status = 1, note = ? where {_TASK} and state = 'done'"
+        return bool(db.execute(change, (note, entry, number)).rowcount)
+
+    @transaction
     def follow(
         self, db: sqlite3.Connection, entry: JobId, done: TaskView, output: Sequence[Chunk], number: int, now: float
-    ) -> TaskView:
-        """Store the result of a task, and pass its job on to another one as `begin` does."""
+    ) -> TaskView | None:
+        """Store the result of a task, and pass its job on to another one as `begin` does.
+
+        Nothing is stored if that one has run before, since a second run needs a job of its own.
+        """
+        query = f"select number, runs from tasks where key = {_KEY} and state = 'waiting' and number >= ?"
+        number, runs = db.execute(f"{query} order by number limit 1", (entry, number)).fetchone()
+        if runs:
+            return None
         _finish(db, entry, replace(done, job=JobId("")), False, output)
         return _begin(db, entry, number, done.job, done.node, now)
 

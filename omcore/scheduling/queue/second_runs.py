@@ -1,0 +1,59 @@
+"""Keeps the second run of an interrupted task from counting as done if the first may have spoiled it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from omcore.common.text import clean
+from omcore.errors import IN_A_MOMENT, Refused
+from omcore.scheduling.queue.queued import Shared
+from omcore.scheduling.queue.store import Settings
+from omcore.types import JobId, TaskView, replace
+from omcore.types.leases import OldCopy
+
+if TYPE_CHECKING:
+    from omcore.scheduling.queue.entry import StoredQueueEntry
+
+MOST_REPLACED = 1000
+
+
+def remains_since_ns(settings: Settings, task: TaskView) -> int:
+    """Return `RunSpec.remains_since_ns` for a run.  With retries a task is repeatable, and so is a batch job."""
+    is_watched = task.runs > 1 and not (settings.retries or settings.number)
+    return int(settings.submitted * 1e9) if is_watched else 0
+
+
+def with_replaced(settings: Settings, job: JobId, number: int) -> Settings:
+    """Remember which task a lost job has run, for the day on which its node returns."""
+    return replace(settings, replaced=dict([*settings.replaced.items(), (job, number)][-MOST_REPLACED:]))
+
+
+def next_step(name: str, number: int) -> str:
+    """Return what to do about a task whose runs have met."""
+    return f"put its files right, then: omview retry {name}.{number}"
+
+
+async def judge_old_copy(shared: Shared, entry: StoredQueueEntry, old: OldCopy) -> None:
+    """Fail the task beside which an old copy may have written.  Raises `Refused` while it starts or ends."""
+    number = entry.settings.replaced.get(old.job, 0)
+    found = await shared.store.tasks(entry.id, number - 1, None, 1) if number else []
+    task = next((one for one in found if one.state in ("running", "done") and one.job != old.job), None)
+    if number:  # the copy may have been given further tasks since it got its name
+        old = replace(old, name=f"{entry.name}.{number}")
+    if not (text := old.harm(task.started if task else None)):
+        return
+    if task and not await _fail(shared, entry, task, text):
+        raise Refused(f"{old.name} is starting or ending.", IN_A_MOMENT)
+    if text not in (before := entry.settings.late_writes):
+        both = clean("; ".join(filter(None, (before, text))), 400)
+        await entry.change(lambda settings: replace(settings, late_writes=both))
+
+
+async def _fail(shared: Shared, entry: StoredQueueEntry, task: TaskView, why: str) -> bool:
+    if task.state == "done":
+        note = "; ".join(filter(None, (task.note, why, next_step(entry.name, task.number))))
+        return await entry.withdraw_success(task.number, clean(note, 400))
+    if (home := shared.jobs.homes.get(task.job)) is None or home.end is not None:
+        return False
+    home.write_down(replace(home.meta, spoiled=clean(why, 400)))
+    return True
