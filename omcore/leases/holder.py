@@ -176,7 +176,7 @@ class Holder:
     def _is_settled(self, held: Held) -> bool:
         """Return whether a copy runs or has ended here.  One that moves is left to the move protocol."""
         copy = self._jobs.copies.get(held.job)
-        record = copy and (copy.record or held.found)
+        record = (copy.record or held.found) if copy else None
         return record is not None and record.state in (CopyState.RUNNING, CopyState.ENDED) and record.move is None
 
     def _is_here(self, job: JobId) -> bool:
