@@ -58,7 +58,7 @@ async def test_each_process_gets_the_signal_once_whatever_its_group(ash, birch, 
     (work / "stop").touch()
     ended = await wait(ash, job)
     assert [noted(work, name) for name in names] == [[signal.SIGUSR1, signal.SIGTERM]] * 2
-    assert (ended.status, ended.cancelled) == (0, False)
+    assert (ended.status, ended.cancelled) == (-signal.SIGTERM, True)
 
 
 async def test_a_task_under_timeout_gets_sigterm(ash, work):
@@ -66,8 +66,9 @@ async def test_a_task_under_timeout_gets_sigterm(ash, work):
     job = await queuekit.submit(ash, work, [f"cd . && timeout 2h {NOTER} task >log"])
     await until((work / "task.pid").exists)
     await ash.client.signal(job, signal.SIGTERM)
+    await until(lambda: signal.SIGTERM in noted(work, "task"))
+    (work / "stop").touch()
     assert (await wait(ash, job)).cancelled
-    assert signal.SIGTERM in noted(work, "task")
 
 
 @pytest.mark.criu

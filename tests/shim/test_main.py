@@ -85,7 +85,7 @@ def test_at_a_shutdown_without_an_engine_the_job_is_terminated_and_the_pod_ends(
     shim.turn(number=signal.SIGURG)
     until(lambda: shim.turn() or rig.job.phase == "ended")
     shim.turn()
-    assert rig.job.status == -signal.SIGTERM
+    assert (rig.job.status, rig.job.shut_down) == (-signal.SIGTERM, True)
     assert shim.loop._over
 
 

@@ -104,7 +104,7 @@ async def test_a_cancel_ends_a_job_that_ignores_sigterm_or_exits_with_0(ash, wor
     await ash.client.steer_batch(SteerBatch(1, "cancel"))
     await ash.revive()
     rows = await batch_until(ash, "cancelled", "cancelled", "cancelled")
-    assert [row.status for row in rows] == [-signal.SIGKILL, 0, None]
+    assert [row.status for row in rows] == [-signal.SIGKILL, -signal.SIGTERM, None]
     await ash.client.steer_batch(SteerBatch(1, "cancel"))
     with pytest.raises(UsageError, match="no batch job 2"):
         await ash.client.steer_batch(SteerBatch(2, "cancel"))

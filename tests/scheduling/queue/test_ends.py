@@ -109,6 +109,22 @@ async def test_the_next_engine_knows_that_a_task_was_told_to_end_for_a_shutdown(
     assert lines(work / "log") == ["run", "run"]
 
 
+async def test_a_short_task_that_exits_with_0_at_a_shutdown_is_not_done(ash, work, monkeypatch):
+    monkeypatch.setattr("omcore.scheduling.queue.series.SHORT_S", 60.0)
+    next_task, told = Pod.next_task, []
+
+    async def telling(pod, after, task, *more):
+        if task and not told:
+            told.append(task)
+            next(copy for copy in ash.node.jobs.copies.values() if copy.pod is pod).note_shutdown("")
+        return await next_task(pod, after, task, *more)
+
+    monkeypatch.setattr(Pod, "next_task", telling)
+    job = await submit(ash, work, ["true"] * 12, at_once=1)
+    assert (await wait(ash, job)).status == 0
+    assert [task.runs for task in await tasks(ash, job) if task.runs > 1] == [2]
+
+
 async def test_a_task_that_systemd_ends_with_its_engine_runs_again(ash, work, monkeypatch):
     job = await submit(ash, work, [QUITS])
     await began(work)
@@ -200,14 +216,14 @@ async def test_a_task_whose_engine_dies_before_it_starts_the_program_runs_later(
     assert ((await wait(ash, job)).status, lines(work / "log")) == (0, ["run"])
 
 
-@pytest.mark.parametrize(("on", "restarts"), [("ash", "ash"), ("birch", "birch"), ("birch", "ash")])
-async def test_an_orderly_restart_finishes_the_start_in_progress(ash, birch, work, held_start, on, restarts):
+@pytest.mark.parametrize("on", ["ash", "birch"])
+async def test_an_orderly_restart_finishes_the_start_in_progress(ash, birch, work, held_start, on):
     await pair(ash, birch)
     await batch(ash, work, "echo run >>log", on=on, rerun=False)
     await until(held_start[0].is_set)
-    node = (engine := ash if restarts == "ash" else birch).node
+    node = (engine := ash if on == "ash" else birch).node
     reviving = asyncio.create_task(engine.revive())
-    await until(lambda: node.jobs.queue._closed)
+    await until(lambda: node.jobs.starting._settled or reviving.done())
     held_start[1].set()
     await reviving
     assert [row.runs for row in await batch_until(ash, "done")] == [1]
