@@ -249,7 +249,7 @@ def _stall(seed: int) -> Plan:
 
 
 def _part(seed: int) -> Plan:
-    """Faults that must cost nothing, and the reboot of the part's node, which must cost only the part."""
+    """Faults that must cost nothing, and the reboot of the part's node, which ends the job as lost."""
     dice = Random(f"part of {seed}")
     a, b, c = dice.sample(("node1", "node2", "node3"), 3)
     home, source, dest, third = dice.choice(((a, b, c, a), (a, a, b, c), (a, b, a, c)))
