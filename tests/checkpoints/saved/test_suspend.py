@@ -125,9 +125,8 @@ async def test_a_job_with_checkpoints_gets_new_ones_afterwards(ash, work):
     await job.checkpoint()
     await job.do("(n := n + 1)")
     await ash.client.suspend(Suspend(job.id))
-    await until(lambda: not ash.node.jobs.recovery.keeper.store.of(job.id))
     await ash.client.resume(Resume(job.id))
-    await until(lambda: job.protected.ledger.counted and not job.protected.taking)
+    await until(lambda: len(job.protected.ledger.counted) == 2 and not job.protected.taking)
     await ash.reboot()
     await job.back(2)
     assert await job.do("n") == "42"
