@@ -7,9 +7,14 @@ import os
 import pwd
 import socket
 from pathlib import Path
+from typing import Any
+
+import msgspec
 
 from omcore.common.paths import Paths
 from omcore.errors import PodError, RemoteProtocolError
+from omcore.files.places.names import node_names
+from omcore.files.places.survey import KEYS
 from omcore.files.service.control import FileServer, NodeView
 from omcore.files.service.process import ServerTask, ViewTask
 from omcore.forwarding import fuse
@@ -23,7 +28,6 @@ CACHES = "home-files"
 """The directory in the state directory that has the cache of each view."""
 CALLS = "calls.sock"
 """The socket in the runtime directory through which a view asks its engine to have the home connect back."""
-_GUEST_HIDE = (".ssh", ".gnupg", ".netrc", ".pgpass", ".docker", ".aws", ".kube")
 _OWN_ENGINE = ".local/state/omview"
 _OF_USERS, _STORES = "file-service", "file-servers"
 
@@ -52,7 +56,7 @@ def file_server(paths: Paths, masks: tuple[str, ...], owner: Account | None = No
         home = pwd.getpwuid(owner.uid if owner else os.geteuid()).pw_dir
     except KeyError:
         home = "/" if owner else os.path.expanduser("~")
-    hide = (*masks, *(os.path.join(home, name) for name in _GUEST_HIDE))
+    hide = (*masks, *(os.path.join(home, name) for name in KEYS))
     if owner is None:
         return FileServer(ServerTask(str(paths.runtime / "file-server"), str(paths.state / "file-server"), hide))
     place, store = paths.runtime / _OF_USERS / f"server-{owner.uid}", paths.state / _STORES / str(owner.uid)
@@ -109,13 +113,14 @@ def pass_to_door(door: bytes, connection: socket.socket) -> None:
         socket.send_fds(handover, [b"!"], [connection.fileno()])
 
 
-def root_of(endpoint: HomeDoor, view: NodeView | None, criu: Criu | None, engine: str, closed: bool) -> dict[str, str]:
+def root_of(endpoint: HomeDoor, view: NodeView | None, criu: Criu | None, engine: str, closed: bool) -> dict[str, Any]:
     """Start the view, and return the parameters with which the shim mounts it as its root; raises `PodError`.
 
     `engine` is the socket on which the view can request a connection from the home.  It tries that first if the
     home's port is known to be `closed`.
     """
-    if view is None or criu is None or not prefix_of(criu):
+    table, prefix = endpoint.table, prefix_of(criu) if criu else ""
+    if view is None or (criu and not prefix and table.is_at_home("/usr")):
         raise PodError("home's files cannot be mounted here", "Run there: omview doctor --fix")
     if not endpoint.grant:
         raise PodError("home's files cannot be mounted again since the update", "Move the job home first.")
@@ -123,7 +128,10 @@ def root_of(endpoint: HomeDoor, view: NodeView | None, criu: Criu | None, engine
         view.admit(endpoint, CALLS if view.task.owner else engine, closed)
     except OSError as error:
         raise PodError(f"home's files cannot be mounted here: {error.strerror}", "Run there: omview doctor") from error
-    return {"view": view.socket, "grant": endpoint.grant, "criu": prefix_of(criu)}
+    etc = table.is_at_home("/etc")
+    names = node_names(view.task.owner) if etc and not table.is_whole else {}
+    places = msgspec.structs.asdict(table)
+    return {"view": view.socket, "grant": endpoint.grant, "criu": prefix, "etc": etc, "names": names, **places}
 
 
 def prefix_of(criu: Criu) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-from typing import NamedTuple
 
 from omcore.capture.nfs.network_mounts import mount_at
 from omcore.capture.temp_files.files import place_of
@@ -14,15 +13,8 @@ SOURCE = "omview-home"
 _DELETED = " (deleted)"
 
 
-class Held(NamedTuple):
-    """Whether a job holds any of its home's files, and one that a reboot of the home would erase."""
-
-    some: bool = False
-    passing: str = ""
-
-
-def held_by(root: int) -> Held:
-    """Look at the open files, working directories and programs of a process and its descendants."""
+def passing_file(root: int) -> str:
+    """Return a file, directory or program of a process tree that a reboot of its home would erase, or ""."""
     paths: list[str] = []
     with contextlib.suppress(OSError):  # it has ended
         mounts, pids = procfs.mounts(root), procfs.family(root)
@@ -32,7 +24,7 @@ def held_by(root: int) -> Held:
                 paths += [path] * (procfs.fdinfo(pid, fd).get("mnt_id") in served)
         for path in _places(pids):
             paths += [path] * bool((mount := mount_at(path, mounts)) and mount.source == SOURCE)
-    return Held(bool(paths), next((path for path in paths if path.endswith(_DELETED) or place_of(path)), ""))
+    return next((path for path in paths if path.endswith(_DELETED) or place_of(path)), "")
 
 
 def _places(pids: list[int]) -> list[str]:

@@ -30,7 +30,7 @@ from omcore.errors import Refused
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
 from omcore.preflight.needs import Needs
-from omcore.types import replace
+from omcore.types import PlaceTable, replace
 from omcore.users import cgroups
 
 MOST_OTHERS = 2000
@@ -81,6 +81,17 @@ def places() -> dict[str, str]:
 def apart(home: dict[str, str]) -> tuple[str, ...]:
     """Return the scratch directories, such as /tmp, that this node does not share with a job's `home`."""
     return tuple(place for place, ours in places().items() if home.get(place, ours) != ours)
+
+
+def private(places: tuple[str, ...], table: PlaceTable | None) -> tuple[str, ...]:
+    """Return those scratch directories that a pod with this table does not get from its home."""
+    return tuple(place for place in places if place.startswith("/dev/") or not (table and table.is_at_home(place)))
+
+
+def on_node(needs: Needs, table: PlaceTable) -> Needs:
+    """Return a job's needs without the files that it gets from its home."""
+    files = tuple(file for file in needs.files if not table.is_at_home(file.path))
+    return replace(needs, files=files, directories=tuple(one for one in needs.directories if not table.is_at_home(one)))
 
 
 def place_below(path: str) -> str:

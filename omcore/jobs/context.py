@@ -39,7 +39,7 @@ from omcore.runtime.context import Context
 from omcore.transfer.dial_direction import Ways
 from omcore.transfer.transfers import Transfers
 from omcore.transfer.workers import ForkServer
-from omcore.types import Account, HomeDoor, JobId, Machine, NodeId
+from omcore.types import Account, HomeDoor, JobId, Machine, NodeId, RunSpec
 from omcore.users.permissions import Permissions
 
 
@@ -72,7 +72,7 @@ class JobEvents(Protocol):
         """Store the lease, if any, of a job that is to move to `runner` or to restart there; raises `PodError`."""
         ...
 
-    async def serve_files(self, job: JobId, runner: NodeId) -> HomeDoor:
+    async def serve_files(self, job: JobId, runner: NodeId, spec: RunSpec) -> HomeDoor | None:
         """Serve this home's files to a job that is to start on `runner`; raises `OmError`."""
         ...
 

@@ -13,7 +13,7 @@ from omcore.jobs.info import About, checked_about
 from omcore.jobs.network_options import NetworkOptions, checked, checked_tcp
 from omcore.pods.control.pod import Scratch
 from omcore.protocol.codec import unpack
-from omcore.types import PACE, Pace, replace
+from omcore.types import PACE, Pace, PlaceTable, replace
 
 MOST_AHEAD_S = 86400.0
 LEAST_RATE, MOST_RATE = 64 * 1024, 1 << 50  # bytes a second
@@ -34,6 +34,7 @@ class MoveTerms(msgspec.Struct, frozen=True):
     tcp: str = "refuse"
     parcel: bytes = b""  # digest of the shipped files; b"" if there are none
     home: bytes = b""  # token of the endpoint for home's files, if they become the job's root
+    table: PlaceTable | None = None  # what it gets through that endpoint
     pace: Pace = PACE
     lazy: bool = False
     park: bool = False  # home's disk has its images before its copy at the source is killed

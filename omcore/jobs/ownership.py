@@ -106,7 +106,7 @@ def check_leaves(jobs: JobContext, home: HomeJob, dest: NodeId, lazy: bool) -> N
         raise Refused(f"{NO_LAZY}.", "omview migrate --plain")
 
 
-def lends_unasked(jobs: JobContext, home: HomeJob, node: NodeId) -> bool:
+def lends_unasked(jobs: JobContext, owner: Actor, node: NodeId) -> bool:
     """Return whether `node` may get the files of a job's owner without `--files home`.
 
     That holds if it may run programs here as that user anyway, and so gains nothing.
@@ -115,10 +115,10 @@ def lends_unasked(jobs: JobContext, home: HomeJob, node: NodeId) -> bool:
     number = context.cluster.number(node)
     if context.config.share == "look":
         return False
-    if permissions.system and home.meta.uid == ROOT:
+    if permissions.system and owner.uid == ROOT:
         return permissions.takes_root(node, number)
     try:
-        permissions.admit(Actor(home.meta.uid, home.meta.user), context.info.name, node, number, "")
+        permissions.admit(owner, context.info.name, node, number, "")
     except Refused:
         return False
     return True

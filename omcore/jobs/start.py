@@ -287,7 +287,7 @@ class JobStarter:
                 await self._start_here(home.id, spec, runner, token, account)
             else:
                 places = await asyncio.to_thread(scratch.places)
-                door = await self._jobs.events.serve_files(home.id, runner) if spec.files == "home" else None
+                door = await self._jobs.events.serve_files(home.id, runner, spec)
                 launch = Launch(home.id, token, spec, actor, pack(home.about(to=runner)), places, door)
                 await self._launch_at(home, runner, launch)
         except PeerUnreachable as error:
@@ -425,7 +425,7 @@ class JobStarter:
             # On a system engine the shim checks this as the user, so that hidden directories are not revealed.
             elif not self._jobs.permissions.system and not await asyncio.to_thread(_is_directory, launch.spec.cwd):
                 directory = clean(launch.spec.cwd, 300)
-                hint = "To work on the files of its home: omview run --files home"
+                hint = "To work on the files of its home, leave --files out."
                 raise UsageError(f"{name} has no directory {directory}.", hint, missing=directory)
             about = checked_about(unpack(launch.about, About)) if launch.about else About()
             try:
@@ -443,8 +443,8 @@ class JobStarter:
         if door is None:
             raise Refused(f"Home's files were not offered to {name}.", "Start the job again.")
         check_door(door)
-        for check in mount_checks(self._jobs.criu):
-            text = f"A job with --files home cannot start on {name}. {check.text}."
+        for check in mount_checks(self._jobs.criu if door.table.is_at_home("/usr") else None):
+            text = f"A job on its home's files cannot start on {name}. {check.text}."
             raise Refused(text, check.hint, code=check.error_code)
         self._jobs.events.mounts_home()
 
@@ -472,8 +472,8 @@ def _is_directory(path: str) -> bool:
 def _apart(launch: Launch) -> tuple[str, ...]:
     """Return the job's private scratch directories: not those with its cwd or an existing file it names."""
     named = [launch.spec.cwd, *(word for word in launch.spec.command if word.startswith("/") and os.path.lexists(word))]
-    if launch.home is not None:  # a file of this node says nothing about the job's, and /tmp is home's
-        return tuple(place for place in scratch.apart(launch.places) if place.startswith("/dev/"))
+    if launch.home or launch.spec.files == "auto":  # a file of this node says nothing about the job's
+        return scratch.private(scratch.apart(launch.places), launch.home.table if launch.home else None)
     return tuple(place for place in scratch.apart(launch.places) if place not in map(scratch.place_below, named))
 
 

@@ -1,7 +1,8 @@
 """Home's file system as the root of a pod: what the job opens at the destination are home's own files.
 
 The node's view (`omcore.files.service`) hands the pod a copy of its mounts.  It runs outside the pod, where the job
-cannot see or stop it.  The pod's /proc, /dev, /sys and /run are mounted over home's, and this node's CRIU below /run.
+cannot see or stop it.  The places of the job's table that are the node's are mounted over home's; without a table
+these are /proc, /dev, /sys and /run.  This node's CRIU appears below /run.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import os
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.descriptors import home_locks
 from omcore.host.linux import syscalls
-from omcore.shim import held_locks, view_calls
+from omcore.shim import held_locks, mixed_root, view_calls
 from omcore.shim.file_mounts import read_only
 
 TYPE_CHECKING = False
@@ -25,44 +26,43 @@ if TYPE_CHECKING:
 
 CRIU = "/run/omview/criu"
 """Where the pod finds this node's CRIU."""
-_STAGE = "/tmp"  # a directory that every system has; what is on it is out of sight a moment later
-_OWN = ("proc", "dev", "sys", "run")
+_OWN = ["/proc", "/dev", "/sys", "/run"]
 _ANSWER_S = 20.0
 _RELEASED = "Try again when it has released the lock."
 
 
 class HomeRoot:
-    """Mounts home's file system, by `config["home"]`: {"view": socket, "grant": name, "criu": prefix}."""
+    """Mounts home's file system, by `config["home"]`, which `omcore.files.home_mount.root_of` makes."""
 
     def __init__(self, home: dict[str, Any]) -> None:
         """Call it before the pod's masks hide the view's socket."""
         codecs.lookup("ascii")  # a later import would read home's files, which may hold another Python
         self._criu, self._grant = home["criu"], home["grant"]
+        self._at_home, self._on_node = home["at_home"] or ["/"], home["on_node"] or _OWN
+        self._attach = view_calls.Attach(self._grant, home["independent"], home["mounts"])
         self.view = os.open(home["view"], os.O_PATH | os.O_CLOEXEC)
 
-    def become(self) -> None:
-        """In the pod's first process: mount home's files, add the pod's own directories, and change the root."""
-        criu = os.open(self._criu, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-        _, (mounts,) = view_calls.ask(self.view, view_calls.Attach(self._grant), _ANSWER_S)
-        syscalls.attach_mounts(mounts, _STAGE)
-        os.close(mounts)
-        for name in _OWN:
-            os.stat(f"{_STAGE}/{name}/.")  # a clearer error than mount's for a missing directory
-        os.makedirs(CRIU, 0o755)
-        os.chmod(os.path.dirname(CRIU), 0o755)
-        syscalls.mount(f"/proc/self/fd/{criu}", CRIU, flags=syscalls.MS_BIND | syscalls.MS_REC)
-        read_only(CRIU)
-        os.close(criu)
-        flags = syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC
-        syscalls.mount("proc", f"{_STAGE}/proc", "proc", flags)
-        for name in _OWN[1:]:
-            syscalls.mount(f"/{name}", f"{_STAGE}/{name}", flags=syscalls.MS_BIND | syscalls.MS_REC)
-        os.chdir(_STAGE)
-        syscalls.pivot_root()
-        os.chdir("/")
+    def become(self, private: list[str]) -> None:
+        """In the pod's first process: change to the new root.  `private` are the pod's own temporary directories."""
+        if self._criu:
+            os.makedirs(CRIU, 0o755)
+            os.chmod(os.path.dirname(CRIU), 0o755)
+            syscalls.mount(self._criu, CRIU, flags=syscalls.MS_BIND | syscalls.MS_REC)
+            read_only(CRIU)
+        _, (mounts,) = view_calls.ask(self.view, self._attach, _ANSWER_S)
+        try:
+            mixed_root.enter(mounts, list(self._at_home), list(self._on_node), private)
+        finally:
+            os.close(mounts)
+
+    def begin(self) -> None:
+        """Tell the view that the pod is set up, so that what follows is the job's use of home's files."""
+        view_calls.ask(self.view, view_calls.Begin(self._grant), _ANSWER_S)
 
     def inside(self, argv: list[str]) -> list[str]:
         """Rewrite CRIU's command line for the paths that CRIU has under the new root."""
+        if not self._criu:
+            return argv
         return [CRIU + word[len(self._criu) :] if word.startswith(self._criu + "/") else word for word in argv]
 
     def barrier(self, arriving: bool = False) -> view_calls.Standing:

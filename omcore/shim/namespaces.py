@@ -115,7 +115,7 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     core = resource.getrlimit(resource.RLIMIT_CORE)
     resource.setrlimit(resource.RLIMIT_CORE, (0, core[1]))
     userns = uid != 0
-    covers = ssh_config.included() if userns and not config["home"] else {}
+    covers = ssh_config.included() if userns and not (config["home"] and config["home"]["etc"]) else {}
     if userns:
         syscalls.unshare(syscalls.CLONE_NEWUSER)
         if config["maps"]:
@@ -153,13 +153,16 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     files.mount()
     confirm(config, "files")
     if home:
-        home.become()
+        home.become(config["apart"])
+        covers |= config["home"]["names"]
         confirm(config, "home")
     if at_home:
         covers |= {f"/etc/{name}": content for name, content in at_home["names"].items()}
         confirm(config, "tap")
     if covers:
         cover(covers)
+    if home:
+        home.begin()
     if userns:
         for name in _NESTED:
             _write(f"/proc/sys/user/max_{name}_namespaces", "0")

@@ -41,6 +41,14 @@ class Attach(msgspec.Struct, frozen=True, tag=True):
     """Asks for a copy of the mounts.  The caller and its descendants change files under this grant from now on."""
 
     grant: str
+    independent: bool = False  # these two: see `omcore.types.PlaceTable`
+    mounts: str = ""
+
+
+class Begin(msgspec.Struct, frozen=True, tag=True):
+    """Says that the caller has built its pod's root."""
+
+    grant: str
 
 
 class Barrier(msgspec.Struct, frozen=True, tag=True):
@@ -86,7 +94,7 @@ class Abandon(msgspec.Struct, frozen=True, tag=True):
     grant: str
 
 
-ViewCall = Admit | Attach | Barrier | AskStanding | Prefetch | OfferLocks | SettleLocks | Abandon
+ViewCall = Admit | Attach | Begin | Barrier | AskStanding | Prefetch | OfferLocks | SettleLocks | Abandon
 
 
 class HeldLock(msgspec.Struct, frozen=True):
@@ -112,6 +120,7 @@ class Standing(msgspec.Struct, frozen=True):
     waiting: tuple[int, ...] = ()  # the threads that wait for home, by the node's numbers; they cannot be stopped
     locks: tuple[HeldLock, ...] = ()
     view_stalled_s: float = 0.0  # as `stalled_s`, of anybody's request, such as the engine's before a move
+    unused: bool = False  # it has touched none of home's places: it neither waits for home, nor can it be lost
 
 
 class Counts(msgspec.Struct, frozen=True):

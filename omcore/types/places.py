@@ -31,6 +31,11 @@ class PlaceTable(msgspec.Struct, frozen=True):
         """Whether the job has home's whole file system."""
         return not (self.at_home or self.on_node)
 
+    def serves_as(self, other: PlaceTable) -> bool:
+        """Return whether the same files are home's in both tables."""
+        places = ("/", *self.at_home, *self.on_node, *other.at_home, *other.on_node)
+        return all(self.is_at_home(place) == other.is_at_home(place) for place in places)
+
     def is_at_home(self, path: str) -> bool:
         """Return whether a path without symbolic links is one of home's files."""
         own = max((len(place) for place in self.on_node if is_within(path, place)), default=0)

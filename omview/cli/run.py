@@ -127,7 +127,7 @@ class _Run(ShortHelp):
 @click.option(
     "--files",
     type=click.Choice(FILES),
-    default="check",
+    default="auto",
     show_default=True,
     help="On another node, require the same files (check), copy them (ship), or access them at the job's home (home).",
 )

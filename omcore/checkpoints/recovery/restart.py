@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import random
 from collections.abc import Iterable
@@ -28,13 +29,15 @@ from omcore.jobs.info import About
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
 from omcore.jobs.waiting import until
+from omcore.moves.driver.destination_places import Mover, work_of
 from omcore.moves.driver.migrate import Migrator
+from omcore.preflight.needs import Needs
 from omcore.protocol import messages
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Kept, Manifest, Said, Serial
 from omcore.protocol.requests import Migrate, Restore
 from omcore.runtime.context import Context
-from omcore.types import NodeId, RestorePlan, replace
+from omcore.types import Files, NodeId, PlaceTable, RestorePlan, replace
 from omcore.types.input_mark import InputMark
 from omcore.types.leases import SILENCE
 
@@ -97,10 +100,12 @@ class Restarter:
         wanted = self._context.cluster.find(request.on) if request.on not in ("", "home") else None
         async with self._in_its_list(job, request):
             plan = await self._restart_from_best(job, request, unasked)
-        if request.dry or wanted in (None, job.home.runner):
+        if request.dry or (onward := wanted or self._better_than_home(job, request)) in (None, job.home.runner):
             return plan
-        try:  # it works on its home's files, and so has resumed there
-            moved = await self._migrator.migrate(Migrate(job.home.id, request.on, files="home"), by="you")
+        try:  # it gets files from its home, which has put them back and resumed it
+            files: Files = "auto" if job.home.meta.files == "auto" else "home"
+            move = Migrate(job.home.id, str(self._context.cluster.number(onward)), files=files)
+            moved = await self._migrator.migrate(move, by="you" if wanted else "balancer")
         except OmError as error:
             return replace(plan, text=f"{plan.text} It has not moved: {error.text} {error.hint}".rstrip())
         return replace(plan, text=f"{plan.text} It has moved to {moved.dest}.")
@@ -110,6 +115,16 @@ class Restarter:
         entry = self._jobs.queued.get(job.home.meta.task_of)
         has_ended = job.restorable and not job.lost
         return entry.resuming(job.home) if entry and has_ended and not request.dry else contextlib.nullcontext()
+
+    def _better_than_home(self, job: Protected, request: Restore) -> NodeId | None:
+        """Return a node for a job that has resumed at its home although it should not run there."""
+        context, home = self._context, job.home
+        if request.on or home.runner != context.me or home.meta.locked or home.meta.files not in ("auto", "home"):
+            return None
+        if not (context.settings.drain or self._settings.why_not(home, context.me)):
+            return None
+        others = sorted({*self._keeper.workers()} - {context.me} - context.lost())
+        return next((node for node in others if not self._settings.why_not(home, node)), None)
 
     async def _restart_from_best(self, job: Protected, request: Restore, unasked: bool) -> RestorePlan:
         name = job.home.meta.name
@@ -170,7 +185,8 @@ class Restarter:
         if no_input and unasked:
             raise Refused("The input that it got since its checkpoint is gone.", f"omview restore {name}")
         keep = messages.KeepCheckpoint(job.by, manifest, choice.age_s, source)
-        nodes = self._candidates(job, request, manifest, survey)
+        tables = await self._with_places(job, self._candidates(job, request, manifest, survey), manifest)
+        nodes = list(tables)
         try:
             node, session = await self._prepare(job, nodes, keep, request, unasked)
         except Refused as no:
@@ -183,7 +199,7 @@ class Restarter:
         # An older checkpoint does not say whether an empty input had ended, as that of each detached job has.
         mark = mark_of_image(about, manifest.taken + manifest.queued) if about.input or manifest.taken else None
         await self._commit(job, book, node, choice.serial, silent=silent, no_input=no_input, mark=mark)
-        files = await self._go(job, node, session)
+        files = await self._go(job, node, session, tables[node])
         job.write(replace(job.ledger, counted=tuple(one for one in job.ledger.counted if one.serial <= choice.serial)))
         there = context.cluster.name(node)
         context.audit.note("restored", job=home.id, node=there, checkpoint=choice.serial[1], proven=not doubtful)
@@ -195,7 +211,7 @@ class Restarter:
         self, job: Protected, request: Restore, choice: Choice, manifest: Manifest, survey: verdict.Survey
     ) -> None:
         """Raise `Refused` early if all candidate runners store the checkpoint and say that they cannot restore it."""
-        nodes = self._candidates(job, request, manifest, survey)
+        nodes = list(await self._with_places(job, self._candidates(job, request, manifest, survey), manifest))
         if not nodes or not choice.keepers.keys() >= set(nodes):
             return
         look = messages.Look(as_is=request.as_is, put_back=request.put_back, trying=True, lost_s=job.lost_s)
@@ -277,6 +293,32 @@ class Restarter:
         wished = [node for node in nodes if not (home.meta.locked or self._settings.why_not(home, node))]
         return [node for node in nodes if node in survey and (node in wished or node == home.runner)]
 
+    async def _with_places(
+        self, job: Protected, nodes: list[NodeId], manifest: Manifest
+    ) -> dict[NodeId, PlaceTable | None]:
+        """Return the nodes to try, with the job's table on each.
+
+        Only home can undo what the job has done to home's files.  So it takes the turn of each node that would get some
+        of them, and such a node comes last, if the job can do without them.
+        """
+        context, meta, files = self._context, job.home.meta, self._migrator.home_files
+        if meta.files != "auto":
+            return dict.fromkeys(nodes)
+        owner, account = files.owner(job.home)
+        mover = Mover(unpack(manifest.needs, Needs), owner, account, meta.cwd, away=manifest.disk != context.me)
+        work = await asyncio.to_thread(work_of, mover)
+        first: dict[NodeId, PlaceTable | None] = {}
+        last: dict[NodeId, PlaceTable | None] = {}
+        for node in nodes:
+            try:
+                table = (await files.disks.place(node, work, owner, account)).table
+            except OmError:
+                table = PlaceTable()
+            first[context.me if table else node] = None
+            if table and table.independent:
+                last[node] = table
+        return first | last
+
     async def _prepare(
         self, job: Protected, nodes: list[NodeId], keep: messages.KeepCheckpoint, request: Restore, unasked: bool
     ) -> tuple[NodeId, str]:
@@ -339,7 +381,7 @@ class Restarter:
             Journal(home.id, epoch.generation, node, epoch, 0, book.token, None, left, epoch, None, book.before)
         )
 
-    async def _go(self, job: Protected, node: NodeId, session: str) -> str:
+    async def _go(self, job: Protected, node: NodeId, session: str, table: PlaceTable | None) -> str:
         context, home = self._context, job.home
         with home.relaunching():
             try:
@@ -348,7 +390,8 @@ class Restarter:
                         f"{context.info.name} could not record the restart.", file_server.hint("Is its disk full?")
                     )
                 faults.point("restart.committed")
-                order = messages.RestartNow(job.by, session, home.machine.book.before, bool(job.ledger.suspects))
+                door = await self._migrator.home_files.serve(home, node, table) if table else None
+                order = messages.RestartNow(job.by, session, home.machine.book.before, bool(job.ledger.suspects), door)
                 said = await ask_long(context, node, order, Said)
             except OmError:
                 # It may run all the same.  Only its node's "no copy" makes it lost again.

@@ -27,6 +27,7 @@ from omcore.checkpoints.recovery.store import open_archives
 from omcore.common import faults
 from omcore.common.text import clean
 from omcore.errors import FILES_CHANGED, CopyDiffers, ImageRefused, OmError, PodError, Refused, WrongProcessor
+from omcore.files.home_mount import check_door
 from omcore.handoff.records import FORMER, CopyState, Epoch, Record
 from omcore.jobs.guests import refuse_guest
 from omcore.jobs.info import About
@@ -39,7 +40,7 @@ from omcore.pods.control.pod import Pod
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Authority, Look, Manifest, PrepareRestart, RestartNow, Said
 from omcore.runtime.handlers import Handlers
-from omcore.types import JobId, NodeId, replace
+from omcore.types import HomeDoor, JobId, NodeId, replace
 from omcore.users.run_as import UserRunner
 
 SESSION_S = 10.0
@@ -177,7 +178,7 @@ class Restorer:
         try:
             with refusing_os_errors(self._context):
                 self._keeper.obey(home, by)
-                await self._make_pod(session, record)
+                await self._make_pod(session, record, order.home)
                 aside = await asyncio.to_thread(aside_of, self._jobs, session.owner) / f"{by.job[:8]}-{by.generation}"
                 files = replace(session.files, aside=str(aside))
                 outcome = await session.owner.do(rollback.carry_out, files)
@@ -219,11 +220,14 @@ class Restorer:
             again = session.files.with_option("--as-is")
             raise CopyDiffers(error.text, f"To resume with that difference: {again}") from error
 
-    async def _make_pod(self, session: Session, record: Record) -> None:
+    async def _make_pod(self, session: Session, record: Record, door: HomeDoor | None) -> None:
+        if door:
+            check_door(door)
+            self._jobs.events.mounts_home()
         records, manifest = self._jobs.records, session.manifest
         apart = () if session.home == self._context.me else tuple(one for one in PLACES if one in manifest.apart)
         records.write_about(record.job, replace(session.about, noted=time.time()))
-        records.write_files(record.job, PodFiles(apart=apart))
+        records.write_files(record.job, PodFiles(home=door, apart=apart))
         (records.root / record.job / MARK).touch()
         session.copy.pods.starter = session.home
         await session.copy.prepare(record, session.owner.account, checked(unpack(manifest.ties, NetworkOptions)))

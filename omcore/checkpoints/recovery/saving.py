@@ -22,9 +22,10 @@ from omcore.checkpoints.recovery.keeper import Keeper
 from omcore.checkpoints.recovery.owners import about_of, check_whose, needs_disk, new_images, stops
 from omcore.checkpoints.recovery.store import StoredCheckpoint, open_archives
 from omcore.common import faults
-from omcore.errors import CheckpointFailed, NotMovable, OmError
+from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, NotMovable, OmError
 from omcore.files import scratch
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.home_view import needs_home
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.runner.source import DUMP_S
 from omcore.moves.driver.preflight import Preflight
@@ -147,8 +148,8 @@ class Saver:
         self, home: NodeId, order: TakeCheckpoint, examined: Examined, images: Images, owner: UserRunner, since_ns: int
     ) -> tuple[Manifest, float]:
         job, records = order.by.job, self._jobs.records
-        seen = records.files(job)
-        copied = copied_databases(unpack(examined.needs, Needs), seen.apart, seen.home is not None)
+        seen, over_home = records.files(job), await needs_home(self._jobs, job)
+        copied = copied_databases(unpack(examined.needs, Needs), seen.apart, over_home)
         if fatal := next((check for check in (*examined.checks, *copied) if stops(self._jobs, check, owner)), None):
             raise NotMovable(f"{fatal.text}.", fatal.hint, code=fatal.error_code)
         if examined.rss_bytes > SMALL and not images.disk_bytes:
@@ -157,7 +158,7 @@ class Saver:
         copy, pod = self._running(job, home)
         network, seen = records.network(job), records.files(job)
         tcp = "keep" if network.own_net else fate
-        saving = Saving(pod.root_pid, seen.apart, self._context.config.checkpoint_files, seen.home is None, since_ns)
+        saving = Saving(pod.root_pid, seen.apart, self._context.config.checkpoint_files, not over_home, since_ns)
         saving = replace(saving, slack_ns=int(AGE_SLACK_S * 1e9))
         serial = order.by.generation, order.number
         own = images._replace(fd=os.dup(images.fd))  # the freeze may outlive this call
@@ -165,6 +166,8 @@ class Saver:
         freezing = copy.checkpoint = asyncio.create_task(self._freeze(copy, pod, tcp, saving, own, owner, serial))
         freezing.add_done_callback(lambda _: os.close(own.fd))
         cut = await asyncio.shield(freezing)
+        if not over_home and await needs_home(self._jobs, job):
+            raise NotMovable("It has just begun to use its home's files.", IN_A_MOMENT, code=TRANSIENT)
         files = cut.files
         listed = await owner.do(open_files.finish, files, os.dup(images.fd))
         manifest = Manifest(
@@ -178,8 +181,8 @@ class Saver:
             about=order.about,
             ties=pack(network),
             needs=pack(lasting_needs(scratch.elsewhere(unpack(examined.needs, Needs), (*seen.apart, RUN)), files)),
-            disk=home if seen.home else self._context.me,
-            volumes=files.volumes | ({"/": ""} if seen.home else {}),
+            disk=home if over_home else self._context.me,
+            volumes=files.volumes | ({"/": ""} if over_home else {}),
             working=files.working,
             apart=seen.apart,
             taken=cut.taken,

@@ -88,7 +88,7 @@ from omcore.runtime.tasks import tick_each
 from omcore.scheduling.queue import time_limits
 from omcore.scheduling.queue.eviction import Evictions
 from omcore.scheduling.queue.queue import Queue
-from omcore.types import Account, HomeDoor, JobId, JobWishes, NodeId
+from omcore.types import Account, HomeDoor, JobId, JobWishes, NodeId, RunSpec
 from omcore.users.permissions import Permissions
 
 log = logging.getLogger(__name__)
@@ -407,6 +407,7 @@ class JobManager:
             self.networks,
             self.reverse_connections,
             self.preflight,
+            self.home_files.disks,
             self.shipping,
             self.parking,
             self.scratch_home,
@@ -467,8 +468,8 @@ class JobManager:
     def arriving(self, home: NodeId, prepare: handoff.Prepare, terms: MoveTerms) -> Account | None:
         return self.reservations.admit_move(home, prepare, terms)
 
-    async def serve_files(self, job: JobId, runner: NodeId) -> HomeDoor:
-        return await self.home_files.serve_start(self.homes[job], runner)
+    async def serve_files(self, job: JobId, runner: NodeId, spec: RunSpec) -> HomeDoor | None:
+        return await self.home_files.serve_start(self.homes[job], runner, spec)
 
     def home_offer(self, job: JobId, token: bytes) -> OfferHome:
         return self.shipping.offered(job, token)

@@ -10,7 +10,7 @@ from collections import defaultdict
 
 from omcore.common.text import clean
 from omcore.errors import OmError
-from omcore.files.home_use import held_by
+from omcore.files.home_use import passing_file
 from omcore.files.service.control import NodeView
 from omcore.handoff.records import CopyState
 from omcore.jobs.registry import Jobs
@@ -41,15 +41,16 @@ class _Guest:
             return Standing(lost="the service for its home's files has ended on its node")
 
     def use(self, root: int) -> str | None:
-        """Return why a reboot of its home would lose the job, or ""; None if it holds none of that home's files."""
+        """Return why a reboot of its home would lose the job, or ""; None if it has touched no file there."""
         try:
-            locks = self.standing().locks
+            standing = self.standing()
         except OSError:
             return "its node cannot tell whether it holds a lock"
-        if locks:
+        if standing.unused:
+            return None
+        if locks := standing.locks:
             return f"it holds a lock on {clean(os.fsdecode(locks[0].path), PATH_CHARS)}"
-        held = held_by(root)
-        return f"it uses {clean(held.passing, PATH_CHARS)}" if held.passing else "" if held.some else None
+        return f"it uses {clean(path, PATH_CHARS)}" if (path := passing_file(root)) else ""
 
 
 class ViewWatch:
@@ -126,7 +127,7 @@ class ViewWatch:
 
     def _heed(self, guest: _Guest, standing: Standing) -> bool:
         """Act on a guest's standing, and return whether anything waits for its home."""
-        if not self._runs(guest):
+        if standing.unused or not self._runs(guest):
             return False
         copy, now = self._jobs.copies[guest.job], self._context.now()
         if not (copy.ending.waits and guest.ran_at):

@@ -41,7 +41,7 @@ _LONGEST_PATH, _MOST_NAMED = 300, 64
 _OF_CONTAINERS = ("overlay", "squashfs", "nsfs")  # a machine may have hundreds, and mounts more all the time
 _DPKG, _APK, _PACMAN = "/var/lib/dpkg/status", "/lib/apk/db/installed", "/var/lib/pacman/local"
 _RPM = ("/var/lib/rpm/rpmdb.sqlite", "/var/lib/rpm/Packages", "/var/lib/rpm/Packages.db")
-_KEYS = (".ssh", ".gnupg", ".netrc", ".pgpass", ".docker", ".aws", ".kube")
+KEYS = (".ssh", ".gnupg", ".netrc", ".pgpass", ".docker", ".aws", ".kube")
 _OF_A_PACKAGE = (b"Package:", b"Version:", b"Status:", b"P:", b"V:")
 
 
@@ -62,7 +62,7 @@ class Witnesses(msgspec.Struct, frozen=True):
 
 def keys(uid: int) -> tuple[str, ...]:
     """Return the paths of a user's keys, which no other node may read."""
-    return tuple(os.path.join(home_directory(uid), name) for name in _KEYS)
+    return tuple(os.path.join(home_directory(uid), name) for name in KEYS)
 
 
 def home_directory(uid: int) -> str:
@@ -228,6 +228,11 @@ def _files_of(name: str, directory: str, path: str) -> tuple[str, ...]:
             break
         name = words[1] if os.path.basename(words[0]) == "env" and len(words) > 1 else words[0]
     return tuple(files)
+
+
+def needed_places(line: str) -> set[str]:
+    """Return the temporary directories in which a line of a shell names something that exists.  It hardly blocks."""
+    return {place_of(path) for path in map(os.path.normpath, paths_in(line)) if _is_needed(path)}
 
 
 def _is_needed(path: str) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from omcore.files.places.proof import Proof
-from omcore.protocol.messages.disks import FILE, UNUSED
+from omcore.protocol.messages.disks import DIRECTORY, FILE, UNUSED
 from omcore.types.places import PlaceTable, is_within
 
 KERNEL = ("/proc", "/sys", "/dev", "/run")
@@ -62,7 +62,9 @@ def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTabl
             return False
         if path == "/":
             return not proven
-        if top not in home.tops or (proven and home.tops[top] in (UNUSED, FILE)):
+        if top not in home.tops and not _is_system(path):
+            return not proven and node.tops.get(top) != DIRECTORY
+        if proven and home.tops.get(top) in (UNUSED, FILE):
             return False
         if is_within(path, *LOCAL) if proven else _is_system(path):
             return home_system

@@ -148,7 +148,7 @@ async def lost_numbers(
         return ()
     asked = pack(replace(needs, files=(), directories=(), ports=(), datagrams=(), machine=None))
     places = dict.fromkeys(along, "")
-    question = CheckNeeds(asked, "", "home" if terms.home else "check", source=context.me, places=places)
+    question = CheckNeeds(asked, source=context.me, places=places, table=terms.table)
     answer = await context.ask(dest, question, NeedsChecked, _ASK_S)
     found = (check for check in answer.checks if check.code == changed_numbers.CODE)
     losses = [

@@ -86,6 +86,18 @@ class HomeView:
         standing = await self.barrier(outward)
         return not (standing.lost or standing.late_error)
 
+    async def is_unused(self) -> bool:
+        """Return whether the job is known to have touched none of its home's places."""
+        try:
+            return (await asyncio.to_thread(self._view.standing, self._grant)).unused
+        except OSError:
+            return False
+
+    async def give_up(self) -> None:
+        """Have the job lost, and not kept waiting, if it touches its home's places from now on."""
+        with contextlib.suppress(OSError):
+            await asyncio.to_thread(self._view.abandon, self._grant)
+
     async def last_barrier(self, shim: int, hurry: asyncio.Event) -> Standing:
         """Wait until the files of an ended job are written and closed at home, or only briefly once `hurry` is set."""
 
@@ -107,6 +119,12 @@ class HomeView:
         """Bring files into this node's cache.  A failure costs only time."""
         with contextlib.suppress(OSError):
             await _in_own_thread(partial(self._view.prefetch, map(os.fsdecode, paths), PREFETCH_S))
+
+
+async def needs_home(jobs: JobContext, job: JobId) -> bool:
+    """Return whether a guest works on its home's files, or has touched one."""
+    view = HomeView.of(jobs, job)
+    return jobs.records.files(job).home is not None and not (view and await view.is_unused())
 
 
 def _await_exits(shim: int) -> None:

@@ -19,6 +19,7 @@ from omcore.capture.kinds.memory import record_locks
 from omcore.errors import TRANSIENT, CheckpointFailed
 from omcore.files.service.control import deposit_locks
 from omcore.host.linux import proc, procfs
+from omcore.types import PlaceTable
 
 _OF_THE_NODE = ("/dev/", "/run/", "/proc/", "/sys/", "/memfd:")
 
@@ -38,12 +39,23 @@ def check_databases(images: str) -> None:
         raise CheckpointFailed(text, hint, code=TRANSIENT)
 
 
-def deposit(frozen: tuple[str, int], server: int) -> None:
+def has_served_file(frozen: tuple[int, list[PlaceTable]]) -> bool:
+    """Return whether the job with this first process has a file open that is its home's by one of these tables."""
+    root, tables = frozen
+    links = (link for _, _, link in procfs.descriptors(proc.tree(root)))
+    return not root or any(_is_served(link, table) for link in links for table in tables)
+
+
+def _is_served(link: str, table: PlaceTable) -> bool:
+    return link.startswith("/") and not link.startswith(_OF_THE_NODE) and table.is_at_home(link)
+
+
+def deposit(frozen: tuple[str, int, PlaceTable], server: int) -> None:
     """Have the server keep the locks of a job with this first process.  Blocks; raises CheckpointFailed, OSError."""
-    job, root = frozen
+    job, root, table = frozen
     with contextlib.ExitStack() as opened:
         files = []
-        for pid, fd, link, words in _locks(root):
+        for pid, fd, link, words in _locks(root, table):
             if stat.S_ISDIR(os.stat(f"/proc/{pid}/fd/{fd}").st_mode):
                 text = f"it has locked the directory {link}, which on another node would keep nobody out"
                 raise CheckpointFailed(text, "Try again when it has released the lock.")
@@ -58,7 +70,7 @@ def deposit(frozen: tuple[str, int], server: int) -> None:
         deposit_locks(server, job, files)
 
 
-def _locks(root: int) -> Iterator[tuple[int, int, str, list[str]]]:
+def _locks(root: int, table: PlaceTable) -> Iterator[tuple[int, int, str, list[str]]]:
     for pid, fd, link in procfs.descriptors(proc.tree(root)):
-        if link.startswith("/") and not link.startswith(_OF_THE_NODE):
+        if _is_served(link, table):
             yield from ((pid, fd, link, value.split()) for name, value in procfs.fdinfo_rows(pid, fd) if name == "lock")

@@ -27,7 +27,7 @@ from omcore.jobs.runner.ahead import CopyAhead
 from omcore.jobs.runner.frozen_check import Frozen, check_written_files, lost_numbers
 from omcore.jobs.runner.held_part import HeldPart
 from omcore.jobs.runner.interfaces import JobCopy
-from omcore.jobs.runner.lock_gap import check_databases, deposit
+from omcore.jobs.runner.lock_gap import check_databases, deposit, has_served_file
 from omcore.jobs.runner.move_steps import failure_of
 from omcore.jobs.runner.rehearsal import rehearse
 from omcore.pods.control.pod import DumpReport, Pod, Scratch
@@ -35,7 +35,7 @@ from omcore.preflight.findings import read_sockets
 from omcore.preflight.preflight import fate_of_connections
 from omcore.protocol.messages import Progressed
 from omcore.transfer.stream import ImageSender
-from omcore.types import Step, replace
+from omcore.types import PlaceTable, Step, replace
 
 log = logging.getLogger(__name__)
 
@@ -198,7 +198,7 @@ class Source:
             return await self._copy.part.save(images, within_s, scratch)
         if not terms.lazy:
             ahead, verify = terms.ahead is not None, terms.pace.verify
-            return await pod.dump(images, within_s, tcp, "", scratch, ahead, verify, hand_over=all(self._served()))
+            return await pod.dump(images, within_s, tcp, "", scratch, ahead, verify, hand_over=self._hands_over())
         await pod.before_freeze()
         cgroup = self._copy.pods.cgroup = await asyncio.to_thread(
             freezer.freeze, pod.shim_pid, pod.root_pid, self._copy.id
@@ -214,9 +214,15 @@ class Source:
             raise CheckpointFailed(text, "Move it with --plain.")
         return report
 
-    def _served(self) -> tuple[bool, bool]:
-        """Return whether the job uses its home's file service here, and whether it will at the destination."""
-        return self._jobs.records.files(self._copy.id).home is not None, bool(self._terms.home)
+    def _tables(self) -> list[PlaceTable]:
+        """Return the job's table here and that at the destination, as far as it gets anything from its home."""
+        door = self._jobs.records.files(self._copy.id).home
+        return [table for table in (door.table if door else None, self._terms.table) if table]
+
+    def _hands_over(self) -> bool:
+        """Return whether home can keep the job's locks, because the same files are home's on both nodes."""
+        tables = self._tables()
+        return len(tables) == 2 and tables[0].serves_as(tables[1])
 
     async def _stream(self, pod: Pod | None, images: Path, within_s: float, scratch: Scratch | None) -> DumpReport:
         """Dump the job straight into the image stream."""
@@ -238,7 +244,7 @@ class Source:
                     ahead,
                     verify,
                     streamed=True,
-                    hand_over=all(self._served()),
+                    hand_over=self._hands_over(),
                 )
             await serving
         except CheckpointFailed as error:
@@ -266,8 +272,8 @@ class Source:
         try:
             if self._sender is None:
                 raise CheckpointFailed("the image stream is not open")
-            if any(served := self._served()) and not all(served):
-                await self._bridge_locks(directory, action.epoch, from_home=served[1])
+            if self._tables() and not self._hands_over():
+                await self._bridge_locks(directory, action.epoch)
             names = sorted(path.name for path in directory.iterdir() if path.name.endswith(".img"))
             sent, _ = await asyncio.gather(self._sender.go(names), self._look_again(action.epoch))
             if not self._copy.freezes(action.epoch):
@@ -297,14 +303,17 @@ class Source:
             if self._copy.part and self._copy.part.gone and record is not None and record.state is CopyState.SEALED:
                 self._copy.only_images(record.pod)
 
-    async def _bridge_locks(self, images: Path, move: Epoch, from_home: bool) -> None:
+    async def _bridge_locks(self, images: Path, move: Epoch) -> None:
         if not _has_entries(images / "filelocks.img"):
             return
         owner = self._jobs.permissions.as_user(self._jobs.records.owner(self._copy.id))
+        root = self._copy.part.pid if self._copy.part else self._copy.pod.root_pid if self._copy.pod else 0
+        if not await owner.do(has_served_file, (root, self._tables())):
+            return  # its locks are on shared disks
         await owner.do(check_databases, str(images))
         pod, at_home = self._copy.pod, self._copy.home() == self._context.me
-        if from_home and at_home and pod and not self._copy.part and self._copy.freezes(move):
-            server, frozen = self._server(), (self._copy.id, pod.root_pid)
+        if (table := self._terms.table) and at_home and pod and not self._copy.part and self._copy.freezes(move):
+            server, frozen = self._server(), (self._copy.id, pod.root_pid, table)
             self._depositing = asyncio.create_task(
                 asyncio.to_thread(lambda: owner.call(deposit, frozen, server.open_socket()))
             )

@@ -46,6 +46,7 @@ from omcore.moves.adopting import ancestors
 from omcore.moves.adopting.cgroup_hold import CgroupHold
 from omcore.moves.adopting.hold import Hold, Look
 from omcore.moves.adopting.ptrace_hold import PtraceHold
+from omcore.moves.driver.destination_places import Mover, ask_with_places
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.node_checks import no_way_back
 from omcore.moves.driver.preflight import Preflight
@@ -55,7 +56,7 @@ from omcore.preflight.survey import group_path, machine_spaces
 from omcore.protocol.codec import pack as pack_wire
 from omcore.protocol.messages import CheckNeeds, Examined, NeedsChecked
 from omcore.protocol.requests import Migrate
-from omcore.types import Account, Check, Files, JobId, JobWishes, MovePlan, MoveResult, NodeId, replace
+from omcore.types import Account, Actor, Check, Files, JobId, JobWishes, MovePlan, MoveResult, NodeId, replace
 from omcore.users.accounts import account_of_process
 from omcore.users.run_as import DUMP_S
 
@@ -169,7 +170,11 @@ class Adoptions:
         name = self._context.cluster.name(dest)
         places = await asyncio.to_thread(scratch.places)
         question = CheckNeeds(pack_wire(look.looked.needs), "", files, source=self._context.me, places=places)
-        answer = await self._context.ask_for_user(dest, question, NeedsChecked, ASK_S)
+        uid, ask = look.standing.uids[0], self._context.ask_for_user
+        mover = Mover(look.looked.needs, Actor(uid, user_name(uid)), look.account, look.standing.cwd)
+        answer, _ = await ask_with_places(
+            self._migrator.home_files.disks, dest, mover, question, lambda asked: ask(dest, asked, NeedsChecked, ASK_S)
+        )
         fatal = first_obstacle((*answer.checks, *no_way_back(self._context, None, dest)), unasked=unasked)
         if fatal is not None:
             raise Refused(
@@ -226,9 +231,10 @@ class Adoptions:
 
         async def adopt_checked(look: Look, ancestor: int) -> tuple[HomeJob, MoveResult]:
             if dest != self._context.me:
-                await self._check_destination(look, dest, files or "check", bool(unasked))
+                await self._check_destination(look, dest, files or "auto", bool(unasked))
+            lasting = files if files in ("check", "ship") else "auto"  # all of home's files are for this move only
             try:
-                return await self._adopt(look, ancestor, files or "check", unasked, allow_unknown)
+                return await self._adopt(look, ancestor, lasting, unasked, allow_unknown)
             except OSError as error:
                 text = f"{_name(look.standing)} cannot be adopted: {error.strerror or error}."
                 raise PodError(text, "It keeps running unchanged.") from error

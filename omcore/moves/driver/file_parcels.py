@@ -23,7 +23,7 @@ from omcore.protocol.messages import (
     TakeFiles,
 )
 from omcore.runtime.context import Context
-from omcore.types import Actor, Check, NodeId, ShippedFile
+from omcore.types import Actor, Check, NodeId, PlaceTable, ShippedFile
 
 ASK_S = 70.0
 """Time allowed for reading and hashing two gigabytes from a slow disk, on either node."""
@@ -35,6 +35,7 @@ class Parcel(msgspec.Struct, frozen=True):
 
     digest: bytes = b""  # of the whole parcel, what is there already included; b"": none is needed
     lacking_bytes: int = 0
+    table: PlaceTable | None = None  # what the job gets from its home
     home_token: bytes = b""  # token of the endpoint for home's files, if they become the job's root
     checks: tuple[Check, ...] = ()  # how much goes along, and what the job cannot do there
 

@@ -1,4 +1,4 @@
-"""Serves home's file system as the root of remote jobs, and chooses the file policy of a move."""
+"""Serves home's files to its jobs on other nodes, and chooses the file policy of a move."""
 
 from __future__ import annotations
 
@@ -11,17 +11,19 @@ from pathlib import Path
 from omcore.common import build
 from omcore.common.file_server import bounded, deferred
 from omcore.config import move_ports
-from omcore.errors import Refused
+from omcore.errors import PeerUnreachable, Refused
+from omcore.files import scratch
 from omcore.files.home_mount import LEASE
 from omcore.files.missing import find_lacking
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_leaves
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.file_servers import FileServers
+from omcore.moves.driver.shared_disks import SharedDisks
 from omcore.preflight.needs import Needs
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Examined, Nothing, OfferHome
-from omcore.types import Files, HomeDoor, JobId, NodeId
+from omcore.types import Account, Actor, Files, HomeDoor, JobId, NodeId, PlaceTable, RunSpec, replace
 
 ASK_S, _REVIVE_S = 10.0, 5.0
 
@@ -38,6 +40,7 @@ class HomeFiles:
         self._jobs = jobs
         self._context = jobs.context
         self.servers = FileServers(jobs)
+        self.disks = SharedDisks(jobs)
         self._serving = False
 
     async def keep_serving(self) -> None:
@@ -72,49 +75,70 @@ class HomeFiles:
         return bool(self._leases(job))
 
     def rooted(self, home: HomeJob) -> bool:
-        """Return whether the job runs on another node with its home's file system as its root."""
+        """Return whether the job runs on another node and has a view of its home's files there."""
         return home.runner != self._context.me and bool(self._leases(home.id))
 
     def policy(self, home: HomeJob, dest: NodeId, files: Files | None) -> Files:
         """Return a move's `--files` policy; raises `Refused` if a job that mounts home's files would switch away."""
         wanted = files or home.meta.files
         if dest == self._context.me:
-            return "check" if wanted == "home" or self.rooted(home) else wanted
-        if self.rooted(home):
-            if files in ("check", "ship"):
+            return "check" if wanted in ("auto", "home") or self.rooted(home) else wanted
+        if self.rooted(home) and wanted in ("check", "ship"):
+            if files:
                 text = f"{home.meta.name} works on the files of its home: it cannot run with other files."
                 raise Refused(text, "Move it home first, or leave --files out.")
-            return "home"
+            return "auto"  # it keeps the places that it has
         return wanted
 
-    async def offer(self, home: HomeJob, dest: NodeId, examined: Examined) -> bytes:
+    def owner(self, home: HomeJob) -> tuple[Actor, Account | None]:
+        """Return a job's owner, and the account under which their paths are looked at here."""
+        actor = Actor(home.meta.uid, home.meta.user)
+        return actor, self._jobs.permissions.account(actor, home.meta.gid if home.meta.gid >= 0 else None)
+
+    async def offer(self, home: HomeJob, dest: NodeId, examined: Examined, table: PlaceTable) -> bytes:
         """Serve home's files to `dest`, and return the token by which the move names the server.  Raises `OmError`."""
         needs = unpack(examined.needs, Needs)
         if home.runner == self._context.me and self._jobs.records.files(home.id).names:
             text = f"{home.meta.name} uses saved copies of files that have changed at its home."
             raise Refused(text, "Let it finish there, or move it with --files ship.")
-        if home.runner != self._context.me and not self.rooted(home):
-            # What it has open there must be what it will have open here.
-            lacking = await asyncio.to_thread(find_lacking, needs)
+        served = tuple(file for file in needs.files if table.is_at_home(file.path))
+        if home.runner != self._context.me:  # what it has open there must be what it will have open here
+            asked = replace(needs, files=served, left_out=0)
+            asked = scratch.on_node(asked, examined.table) if examined.table else asked
+            lacking = await self._jobs.permissions.as_user(self.owner(home)[1]).do(find_lacking, asked)
             if lacking.paths or any(check.fatal for check in lacking.checks):
                 text = f"The files of {home.meta.name} on its current node differ from those at its home."
                 raise Refused(text, "Move it home first.")
         token = secrets.token_bytes(16)
         lease = self._directory(home.id) / f"{LEASE}{token.hex()}"
-        endpoint = await self._grant(home, dest, lease)
+        endpoint = replace(await self._grant(home, dest, lease), table=table)
         with contextlib.ExitStack() as unless_taken:
             unless_taken.callback(_revoke, lease)
-            offer = OfferHome(home.id, token, endpoint, tuple(os.fsencode(file.path) for file in needs.files))
+            offer = OfferHome(home.id, token, endpoint, tuple(os.fsencode(file.path) for file in served))
             await self._context.ask(dest, offer, Nothing, ASK_S)
             unless_taken.pop_all()
         self._context.spawn(self.keep_serving())
         return token
 
-    async def serve_start(self, home: HomeJob, runner: NodeId) -> HomeDoor:
+    async def serve_start(self, home: HomeJob, runner: NodeId, spec: RunSpec) -> HomeDoor | None:
+        """Return the door of a job that starts on `runner`; None if it gets nothing from here.  Raises `OmError`."""
+        if spec.files != "auto":
+            return await self.serve(home, runner, PlaceTable()) if spec.files == "home" else None
+        (actor, account), name = self.owner(home), self._context.cluster.name(runner)
+        work = await self.disks.work_of(spec, account)
+        try:
+            placement = await self.disks.place(runner, work, actor, account)
+        except PeerUnreachable as error:  # its caller would take that for a start that may have happened
+            raise Refused(error.text, error.hint, code=error.code) from error
+        if no := placement.refusal:
+            raise Refused(f"The job cannot start on {name}: {no.text}.", no.hint, code=no.error_code)
+        return await self.serve(home, runner, placement.table) if placement.table else None
+
+    async def serve(self, home: HomeJob, runner: NodeId, table: PlaceTable) -> HomeDoor:
         """Serve home's files to a job that begins on `runner`, until it ends or leaves.  Raises `OmError`."""
         endpoint = await self._grant(home, runner, self._directory(home.id) / f"{LEASE}{secrets.token_hex(16)}")
         self._context.spawn(self.keep_serving())
-        return endpoint
+        return replace(endpoint, table=table)
 
     async def _grant(self, home: HomeJob, node: NodeId, lease: Path) -> HomeDoor:
         host, ports = self._context.cluster.host_towards(node), move_ports(self._context.config)

@@ -19,6 +19,7 @@ from omcore.jobs.ownership import check_leaves
 from omcore.jobs.registry import Jobs
 from omcore.language.node_settings import how_to_open
 from omcore.moves.driver.ahead import PLAIN, Outlook, in_a_drain, outlook
+from omcore.moves.driver.destination_places import dependence
 from omcore.moves.driver.family_turns import wait_for_family
 from omcore.moves.driver.file_parcels import NO_PARCEL, Parcels
 from omcore.moves.driver.forecast import Target, crowding, forecast, plan_targets
@@ -70,7 +71,6 @@ ASK_STALE_S = 2.0
 MOST_FREEZE_S = 600.0
 _WHOLESALE = ("drain", "expel", "bring", "isolate")
 _WAIT_FOR_IT = "Wait until it responds again: omview nodes"
-LAZY_AT_HOME = "a job cannot move lazily with home's files as its root", "omview migrate --plain"
 
 
 class Migrator:
@@ -86,6 +86,11 @@ class Migrator:
         self._queue = Queue(jobs.context.cpu)
         self._past_times = PastTimes()
         self._tickets = 0
+
+    @property
+    def home_files(self) -> HomeFiles:
+        """What serves this home's files to the jobs that it moves."""
+        return self._home_files
 
     def moves(self, now: float) -> tuple[MoveView, ...]:
         """Return moves of jobs whose home is here: the open ones, then the ended ones, the latest first."""
@@ -168,7 +173,7 @@ class Migrator:
         parcels: Parcels | None = None,
     ) -> Target:
         """Forecast a move to the node `view`.  `home` is the job whose settings apply, if there is one."""
-        files: Files = self._policy(home, view, wanted) if home else "check"
+        files: Files = self._policy(home, view, wanted) if home else "auto"
         lazy, unwished = terms.lazy, self._settings.why_not(home, view.id) if home else ""
         here, at_home = view is source, view.id == self._context.me
         checks: tuple[Check, ...] = ()
@@ -192,8 +197,11 @@ class Migrator:
             # Ask even a stale node, but with a shorter timeout, because the user is waiting.
             patience = ASK_S if view.state is NodeState.UP else ASK_STALE_S
             try:
-                route = Route(source.id if source else None, view.id, files, await asyncio.to_thread(scratch.places))
-                answer, checks = await self._checks.check_destination(examined, terms, route, patience)
+                places = await asyncio.to_thread(scratch.places)
+                route = Route(source.id if source else None, view.id, files, places, home)
+                answer, checks, table = await self._checks.check_destination(examined, terms, route, patience)
+                if not at_home:
+                    checks = (*checks, dependence(table, self._context.info.name))
                 ahead = outlook(examined, answer, view.name, learned)
                 if not (answer.apart or examined.apart):
                     examined = replace(examined, scratch_bytes=0, scratch_files=0)
@@ -204,8 +212,6 @@ class Migrator:
                 code = NEEDS_UPDATE if error.code == NEEDS_UPDATE else code
         if reason:
             checks = (Check.refusal(code, reason, hint),)
-        elif lazy and files == "home" and not here:
-            checks = (Check.refusal("lazy", *LAZY_AT_HOME), *checks)
         fatal = next((check for check in checks if check.fatal), None)
         if fatal is not None:
             reason, hint = fatal.text, fatal.hint
@@ -264,8 +270,6 @@ class Migrator:
             async with self._queue.turn(progress, home.meta.uid):
                 began = self._context.now()
                 policy = self._home_files.policy(home, dest, request.files)
-                if lazy and policy == "home":
-                    raise Refused(f"{home.meta.name}: {LAZY_AT_HOME[0]}.", LAZY_AT_HOME[1])
                 examined, answer, parcel, taken = await self._checks.prepare(
                     request, home, dest, terms, policy, progress
                 )
@@ -289,7 +293,7 @@ class Migrator:
                 terms = replace(
                     terms, parcel=parcel.digest, home=parcel.home_token, about=home.about(to=dest), scratch=taken.how
                 )
-                terms = replace(terms, ships=policy == "ship")
+                terms = replace(terms, ships=policy == "ship", table=parcel.table)
                 if examined.short_of_memory or answer.short_of_memory:
                     terms = replace(terms, streamed_bytes=examined.streamed_bytes)
                 size = examined.rss_bytes + taken.size

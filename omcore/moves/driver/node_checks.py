@@ -16,6 +16,7 @@ from omcore.jobs.home.progress import BY_ITSELF, MoveProgress
 from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.network_options import NetworkOptions
 from omcore.jobs.registry import Jobs
+from omcore.moves.driver.destination_places import Mover, ask_with_places
 from omcore.moves.driver.file_parcels import NO_PARCEL, Parcel, Parcels
 from omcore.moves.driver.home_files import HomeFiles
 from omcore.moves.driver.reachability import Reachability
@@ -29,12 +30,13 @@ from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
 from omcore.protocol.requests import Migrate
 from omcore.runtime.context import Context
-from omcore.types import Check, Files, NodeId, replace
+from omcore.types import Actor, Check, Files, NodeId, PlaceTable, replace
 
 ASK_S = 10.0
 LOOKS = 3  # checks of files that appear, vanish or grow, before a move is refused
 WALK_S, _WALK_LOOK_S = 2.0, 0.05  # how long a move waits, in all its tries, for the end of a walk
 PASSING = ("file_missing", "file_size")
+LAZY_AT_HOME = "a job cannot move lazily while it works on its home's files", "omview migrate --plain"
 _TMPDIR = "Start it with TMPDIR on a disk that both nodes share."
 
 
@@ -53,6 +55,15 @@ class Route(NamedTuple):
     dest: NodeId
     files: Files
     places: dict[str, str]  # scratch directories for the destination to compare with its own
+    job: HomeJob | None = None  # or that of the process; None: a process of this node that is in no job
+
+
+class Verdict(NamedTuple):
+    """A destination's answer, its checks together with home's, and the places that would be home's there."""
+
+    answer: NeedsChecked
+    checks: tuple[Check, ...]
+    table: PlaceTable | None
 
 
 class NodeChecks:
@@ -80,8 +91,8 @@ class NodeChecks:
             places = await asyncio.to_thread(scratch.places)
             if home.meta.part_of:  # its files stay its own until they return to its job, wherever that is by then
                 places |= dict.fromkeys(examined.apart, "")
-            route = Route(home.runner, dest, files, places)
-            answer, checks = await self.check_destination(examined, terms, route, ASK_S)
+            route = Route(home.runner, dest, files, places, home)
+            answer, checks, table = await self.check_destination(examined, terms, route, ASK_S)
             fatal = first_obstacle(checks, unasked=unasked)
             if fatal is None and terms.wholesale:
                 fatal = next((check for check in checks if check.code == changed_numbers.CODE), None)
@@ -94,8 +105,8 @@ class NodeChecks:
         taken = await self._taken(home, terms, examined, answer, name)
         examined = replace(examined, scratch_bytes=taken.size, scratch_files=taken.files)
         parcel = NO_PARCEL
-        if files == "home":
-            parcel = Parcel(home_token=await self._home_files.offer(home, dest, examined))
+        if table is not None:
+            parcel = Parcel(home_token=await self._home_files.offer(home, dest, examined, table), table=table)
         elif answer.lacking:
             parcel = await Parcels(self._context, home, examined).send(dest, answer.lacking, progress)
         return examined, answer, parcel, taken
@@ -117,10 +128,8 @@ class NodeChecks:
             raise RemoteProtocolError(f"{name} reported an impossible size: {examined.rss_bytes} bytes.")
         return examined
 
-    async def check_destination(
-        self, examined: Examined, terms: MoveTerms, route: Route, within_s: float
-    ) -> tuple[NeedsChecked, tuple[Check, ...]]:
-        """Ask a destination whether it can run the job.  Return its answer, and its checks together with home's."""
+    async def check_destination(self, examined: Examined, terms: MoveTerms, route: Route, within_s: float) -> Verdict:
+        """Ask a destination whether it can run the job."""
         network, files = terms.ties, route.files
         question = CheckNeeds(
             examined.needs,
@@ -132,18 +141,33 @@ class NodeChecks:
             network.at_home,
             examined.streamed_bytes,
         )
-        answer, closed = await asyncio.gather(
-            self._context.ask(route.dest, question, NeedsChecked, within_s),
-            self._check_home_reachable(route.dest, files, network, route.source if terms.park else None),
+        answer, table = await ask_with_places(
+            self._home_files.disks,
+            route.dest,
+            self._mover(examined, route),
+            question,
+            lambda asked: self._context.ask(route.dest, asked, NeedsChecked, within_s),
         )
+        closed = await self._check_home_reachable(
+            route.dest, bool(table), network, route.source if terms.park else None
+        )
+        if terms.lazy and table and not table.independent:
+            closed = (Check.refusal("lazy", *LAZY_AT_HOME), *closed)
         answer = replace(answer, checks=(*answer.checks, *no_way_back(self._context, route.source, route.dest)))
-        return answer, (*closed, *answer.checks, *_left_behind(examined, answer))
+        return Verdict(answer, (*closed, *answer.checks, *_left_behind(examined, answer)), table)
+
+    def _mover(self, examined: Examined, route: Route) -> Mover:
+        needs, away = unpack(examined.needs, Needs), route.source not in (None, self._context.me)
+        if route.job is None:
+            owner = Actor(needs.uid, needs.user)
+            return Mover(needs, owner, self._jobs.permissions.account(owner, needs.gid))
+        return Mover(needs, *self._home_files.owner(route.job), route.job.meta.cwd, away, examined.table)
 
     async def _check_home_reachable(
-        self, dest: NodeId, files: Files, network: NetworkOptions, parks: NodeId | None
+        self, dest: NodeId, served: bool, network: NetworkOptions, parks: NodeId | None
     ) -> tuple[Check, ...]:
         """Check that `dest` can reach home's files or network, and that the source can park images here."""
-        closed = await self._reachability.why_no_stream(dest) if files == "home" or network.at_home else ()
+        closed = await self._reachability.why_no_stream(dest) if served or network.at_home else ()
         if parks not in (None, dest) and self._context.me != dest:
             closed += await self._reachability.why_no_stream(parks)
         return closed

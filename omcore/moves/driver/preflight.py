@@ -38,7 +38,7 @@ from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, Figures, NeedsChecked
 from omcore.protocol.messages.moves import Counts
 from omcore.runtime.handlers import Handlers
-from omcore.types import Account, Actor, Check, JobId, Machine, Movable, NodeId, replace
+from omcore.types import Account, Actor, Check, JobId, Machine, Movable, NodeId, PlaceTable, replace
 
 SYSTEM_V_S = 2.0
 EXAMINE_AGAIN_S = 10.0
@@ -272,7 +272,8 @@ class Preflight:
             reason, hint = "it holds a file lock or has a named pipe open", "omview migrate --plain"
         if reason:
             checks = (Check.refusal("lazy", f"its memory cannot follow: {reason}", hint), *checks)
-        apart, found = self._jobs.records.files(job).apart, scratch.Measured()
+        files, found = self._jobs.records.files(job), scratch.Measured()
+        apart = files.apart
         if question.since and not looked.needs.worker:  # a worker takes no files along
             about, owner = scratch.Question(copy.root_pid(), apart, question.since), self._jobs.records.owner(job)
             found = await self._jobs.permissions.as_user(owner).do(scratch.measure, about)
@@ -294,6 +295,7 @@ class Preflight:
             streamed_bytes=streamed,
             short_of_memory=self._is_short(size),
             counts=looked.counts,
+            table=files.home.table if files.home else None,
         )
 
     def _is_short(self, rss_bytes: int) -> bool:
@@ -322,10 +324,12 @@ class Preflight:
         if question.source is None and machine.criu < needs.criu:  # of a saved file or checkpoint: no node may have it
             await asyncio.to_thread(note_wanted, self._context.paths.criu, needs.criu[:4])
         apart = await asyncio.to_thread(scratch.apart, question.places)
-        if question.files == "home":
-            apart = tuple(place for place in apart if place.startswith("/dev/"))  # the others are home's then
+        table = PlaceTable() if question.files == "home" else question.table
+        apart = scratch.private(apart, table)
         along = (*apart, RUN) if question.places else apart  # a pod's own /run always goes along
         needs, lacking = scratch.elsewhere(needs, along), Lacking()
+        if question.table:
+            needs = scratch.on_node(needs, question.table)
         if question.files == "ship":
             lacking = await self._jobs.permissions.as_user(account).do(find_lacking, needs)
         elif question.files == "home":
@@ -337,9 +341,7 @@ class Preflight:
         )
         checks = (*closed, *checks, *lacking.checks, *(tun_checks(account) if question.home_net else ()))
         if needs.compared and question.source is not None:  # an image has its own record of these files
-            arrival = changed_numbers.Arrival(
-                needs.compared, PLACES if needs.worker else along, question.files == "home"
-            )
+            arrival = changed_numbers.Arrival(needs.compared, PLACES if needs.worker else along, table)
             checks += await self._jobs.permissions.as_user(account).do(changed_numbers.check, arrival)
         size, room = needs.rss_bytes, self._jobs.room()
         ahead = has_room(self._jobs, size, copies=1)

@@ -9,12 +9,12 @@ from collections import defaultdict
 import msgspec
 
 from omcore.common.text import clean
-from omcore.errors import Refused, RemoteProtocolError
+from omcore.errors import RemoteProtocolError
 from omcore.files.home_mount import mount_checks
 from omcore.files.places import proof, survey
 from omcore.files.places.proof import Proof
 from omcore.files.places.table import TEMPORARY, Work, is_proven, table_for
-from omcore.jobs.ownership import account_for, check_policy
+from omcore.jobs.ownership import account_for, lends_unasked
 from omcore.jobs.registry import Jobs
 from omcore.language.task_lines import as_typed, programs_of
 from omcore.protocol.messages import AskDisks, AskMarks, Disks, DisksTold, Mark, Marks
@@ -76,14 +76,14 @@ class SharedDisks:
         if table is None:
             return Placement(None, proven)
         no_view = [one for one in told.no_view if one.code != _SYSTEM_CRIU or table.is_at_home("/usr")]
-        if not (obstacle := self._why_not_served() or next(iter(no_view), None)):
+        if not (obstacle := self._why_not_served(node, actor) or next(iter(no_view), None)):
             return Placement(table, proven)
         if proven:
             return Placement()
         text = f"{clean(work.directory, 200)} is not on a disk that it shares with {self._context.info.name}"
         hint = f"{clean(obstacle.hint, 200).rstrip('.')}. {_OWN_FILES}"
-        why = clean(obstacle.text, 300).replace("This node", "it", 1)
-        return Placement(table, False, Check.refusal(obstacle.code, f"{text}, and {why[:1].lower()}{why[1:]}", hint))
+        why = clean(obstacle.text, 300).replace("This node", "it", 1).replace("The CRIU of this node", "its CRIU", 1)
+        return Placement(table, False, Check.refusal(obstacle.code, f"{text}, and {why}", hint))
 
     async def shared_with(self, node: NodeId) -> tuple[tuple[str, bool], ...]:
         """Return the mount points of this machine's disks, and whether each is proven on a node.  Raises `OmError`."""
@@ -94,20 +94,17 @@ class SharedDisks:
     async def why_unserved(self, node: NodeId) -> Check | None:
         """Return why a node gets none of this home's files by default, if so.  Raises `OmError`."""
         told = await self._context.ask(node, AskDisks(), DisksTold, ASK_S)
-        return self._why_not_served() or next((one for one in told.no_view if one.code != _SYSTEM_CRIU), None)
+        return self._why_not_served(node) or next((one for one in told.no_view if one.code != _SYSTEM_CRIU), None)
 
-    def _why_not_served(self) -> Check | None:
+    def _why_not_served(self, node: NodeId, owner: Actor | None = None) -> Check | None:
         if self._context.config.share == "look":
-            text = 'its home has share = "look", and so serves files only on request'
-            return Check.refusal("not_served", text, "To serve them: --files home")
-        return self._why_no_policy()
-
-    def _why_no_policy(self) -> Check | None:
-        try:
-            check_policy(self._jobs, "home")
-        except Refused as no:
-            return Check.refusal("not_served", no.text.rstrip("."), "Work in a directory that both nodes share")
-        return None
+            why = 'has share = "look"'
+        elif owner is not None and not lends_unasked(self._jobs, owner, node):
+            why = "takes no jobs from it"
+        else:
+            return None
+        text = f"{self._context.info.name} {why}, and so serves its files only on request"
+        return Check.refusal("not_served", text, "To serve them: --files home")
 
     # -- the proof, at home
 
@@ -167,8 +164,7 @@ class SharedDisks:
     async def _tell(self, _: NodeId, question: AskDisks) -> DisksTold:
         disks = await self._own_disks()
         lacks = bool(question.programs) and await asyncio.to_thread(survey.lacks, question.programs)
-        no_view = (*filter(None, [self._why_no_policy()]), *mount_checks(self._jobs.criu))
-        return DisksTold(None if disks.stamp == question.known else disks, lacks, no_view)
+        return DisksTold(None if disks.stamp == question.known else disks, lacks, mount_checks(self._jobs.criu))
 
     async def _look_up(self, sender: NodeId, question: AskMarks) -> Marks:
         if self._jobs.permissions.system and question.actor is None:  # for no user: only the mount points

@@ -22,6 +22,7 @@ from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.network_options import NetworkOptions
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.forced_end import force_end
+from omcore.jobs.runner.home_view import HomeView, needs_home
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
 from omcore.jobs.waiting import until
@@ -76,7 +77,7 @@ class Takeovers:
         stalled = ended or copy.ending.waits
         if not stalled and copy.pod is not None and copy.pod.output_waits:
             stalled, text = True, f"its home {home} is not responding; it waits on {me} until its output is taken"
-        rooted = self._jobs.records.files(copy.id).home is not None
+        rooted = self._needs_home(copy.id)
         if rooted and not ended and (copy.awaits_files or copy.ending.waits):
             stalled, text = True, f"its home {home} is not responding; it waits on {me} for the files of its home"
         if not ended and self._jobs.events.is_frozen(copy.id):
@@ -117,6 +118,11 @@ class Takeovers:
             note_about=STALLED if stalled else "",
         )
 
+    def _needs_home(self, job: JobId) -> bool:
+        """Return whether a guest worked on its home's files at the latest look."""
+        door = self._jobs.records.files(job).home
+        return door is not None and (not door.table.independent or job in self._jobs.usage.awaiting_home)
+
     def holds(self, job: JobId) -> bool:
         """Return whether the job runs here, or has ended here without its home acknowledging that."""
         copy = self._jobs.copies.get(job)
@@ -127,7 +133,7 @@ class Takeovers:
     def can_only_be_killed(self, job: JobId) -> bool:
         """Return whether a guest here uses the files of a home that is not responding, so nobody can take it over."""
         record = self._jobs.copies[job].record if self.holds(job) else None
-        return record is not None and self._is_orphan(record) and self._jobs.records.files(job).home is not None
+        return record is not None and self._is_orphan(record) and self._needs_home(job)
 
     def has_no_home(self, job: JobId) -> bool:
         """Return whether the home of a guest here has been removed from the cluster."""
@@ -161,13 +167,15 @@ class Takeovers:
             raise Refused(
                 f"{name} is moving: only a job that runs here can be taken over.", "Wait until its move is over."
             )
-        if self._jobs.records.files(job).home is not None and not (_has_ended(record) and self.has_no_home(job)):
+        if await needs_home(self._jobs, job) and not (_has_ended(record) and self.has_no_home(job)):
             hint = f"It continues when {home} is back. To end it, run on {me}: omview kill -s KILL {name}"
             raise Refused(f"{name} works on the files of {home}: without them it cannot run.", hint)
         if not anyway and not self._silent(record.authority):
             text = f"{home} is responding, and is still the home of {name}."
             raise Refused(text, "Taking over is for a home that is permanently gone.")
         await self._jobs.events.end_lease(job, confirmed=not unasked)
+        if view := HomeView.of(self._jobs, job):
+            await view.give_up()
         answer = self._asked.setdefault(job, asyncio.get_running_loop().create_future())
         copy.feed(TakeOver())
         try:

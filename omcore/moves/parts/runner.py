@@ -144,7 +144,7 @@ class PartRunner:
         seen = inspection.seen
         assert seen is not None
         load = self._jobs.host.runnable_below(pid) / self._context.sample.cores
-        apart = self._jobs.records.files(question.job).apart
+        files = self._jobs.records.files(question.job)
         examined = Examined(
             seen.movable,
             inspection.checks,
@@ -152,7 +152,8 @@ class PartRunner:
             seen.rss_bytes,
             load,
             seen.tasks,
-            apart=apart,
+            apart=files.apart,
+            table=files.home.table if files.home else None,
             streamed_bytes=seen.streamed_bytes,
             counts=seen.counts,
         )
@@ -221,7 +222,9 @@ class PartRunner:
         records = self._jobs.records
         records.write_network(order.part, records.network(order.job))
         records.write_owner(order.part, records.owner(order.job))
-        records.write_files(order.part, replace(records.files(order.job), home=order.home))
+        files = records.files(order.job)
+        door = replace(order.home, table=files.home.table) if order.home and files.home else None
+        records.write_files(order.part, replace(files, home=door))
         leaver.write_down()
         copy = self._jobs.copies[order.part] = LocalCopy(self._jobs, order.part)
         copy.begin_as_part(first_record(order.part, home, order.token), leaver)

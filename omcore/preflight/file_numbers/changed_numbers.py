@@ -11,7 +11,7 @@ from omcore.capture.temp_files.files import place_of
 from omcore.common.text import clean
 from omcore.preflight.job_facts import ComparedFile
 from omcore.preflight.table import row_of
-from omcore.types import Check
+from omcore.types import Check, PlaceTable
 
 CODE = "file_numbers"
 _MOST_FILES, _SHOWN = 16, 4
@@ -22,7 +22,7 @@ class Arrival(msgspec.Struct, frozen=True):
 
     files: tuple[ComparedFile, ...]
     along: tuple[str, ...]  # the scratch directories that it would see as a copy or through a mount
-    over_home: bool  # it would see its home's files through a mount
+    table: PlaceTable | None  # where it would see its home's files through a mount
 
 
 def samples(files: Iterable[ComparedFile]) -> tuple[ComparedFile, ...]:
@@ -37,7 +37,8 @@ def check(arrival: Arrival) -> tuple[Check, ...]:
     row, losses = row_of(CODE), dict[tuple[str, int], Check]()
     for one in arrival.files[:_MOST_FILES]:
         copied = place_of(one.path) in arrival.along
-        if (arrival.over_home and not copied) or (not one.faint and (copied or not _is_same(one))):
+        served = arrival.table is not None and arrival.table.is_at_home(one.path)
+        if (served and not copied) or (not one.faint and (copied or not _is_same(one))):
             text = row.text.format(owner=clean(one.owner, 40), thing=clean(one.path, 200))
             loss = Check(False, False, row.code, text, row.hint, loss=True, transient=one.passing)
             losses.setdefault((one.owner, one.device), loss)

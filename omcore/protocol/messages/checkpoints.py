@@ -6,7 +6,7 @@ from typing import Annotated, ClassVar
 
 import msgspec
 
-from omcore.types import Actor, JobId, NodeId
+from omcore.types import Actor, HomeDoor, JobId, NodeId
 
 _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 60)]
 _Generation = Annotated[int, msgspec.Meta(ge=0, le=1 << 20)]
@@ -186,6 +186,7 @@ class RestartNow(msgspec.Struct, frozen=True):
     session: str
     before: tuple[NodeId, ...]  # its former homes
     unproven: bool  # unused: only the user has confirmed that the old copy is gone
+    home: HomeDoor | None = None  # for the places that are its home's
 
 
 class CheckpointOrder(msgspec.Struct, frozen=True):

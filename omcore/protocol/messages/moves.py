@@ -19,6 +19,7 @@ from omcore.types import (
     Movable,
     MoveChoice,
     NodeId,
+    PlaceTable,
     ShippedFile,
     StoppedCopy,
 )
@@ -74,6 +75,7 @@ class Examined(msgspec.Struct, frozen=True):
     streamed_bytes: int = 0  # 0: the move cannot be streamed
     short_of_memory: bool = False  # for whole images
     counts: Counts = Counts()
+    table: PlaceTable | None = None  # of its pod, if anything there is its home's
 
 
 class CheckNeeds(msgspec.Struct, frozen=True):
@@ -90,6 +92,7 @@ class CheckNeeds(msgspec.Struct, frozen=True):
     places: dict[str, str] = {}  # for scratch files, at home: see `omcore.files.scratch`
     home_net: bool = False  # its network lives at its home
     streamed_bytes: int = 0  # as in `Examined`
+    table: PlaceTable | None = None  # the places that would be its home's, and need no check
 
 
 class NeedsChecked(msgspec.Struct, frozen=True):

@@ -344,6 +344,7 @@ class StoredQueueEntry(Queued):
 
     async def _run_series(self, task: TaskView, home: HomeJob) -> TaskView:
         """Give a job one task after the other for as long as it takes them, and return its last."""
+        may_follow = series.followers_of(home, task)
         async for done in self._shared.series[home.id].results(home):
             try:
                 following = await self._pass_on(task, home, done) if done.task == task.number else None
@@ -354,6 +355,9 @@ class StoredQueueEntry(Queued):
                 break
             self.running[following.number] = self.running.pop(task.number)
             series.rename(home, self.settings, task := following)
+            if not may_follow(task):  # the job's end queues it again
+                self._context.post(home.runner, NextTask(home.id, done.task))
+                break
             self._context.post(home.runner, series.order_for(home, self.settings, done, task, self._programs(task)))
         del self._shared.series[home.id]
         return task

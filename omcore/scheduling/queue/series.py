@@ -12,9 +12,10 @@ listed, or a command that was meant for one task could reach a later one.  After
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 
 from omcore.errors import UsageError
+from omcore.files.places.survey import needed_places
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.names import LONGEST
 from omcore.jobs.network_options import network_options_for
@@ -78,6 +79,14 @@ def is_untouched(home: HomeJob) -> bool:
     """Return whether nothing has happened to this job that concerns only its present task."""
     terminal = home.terminal
     return not (home.end or home.moving or terminal.attached or terminal.signal_seq or terminal.signalled)
+
+
+def followers_of(home: HomeJob, first: TaskView) -> Callable[[TaskView], bool]:
+    """Return a test for whether this job has the temporary files that a further task names."""
+    if home.runner == home.context.me or home.meta.files != "auto":
+        return lambda _: True
+    served = needed_places(first.command)
+    return lambda task: needed_places(task.command) <= served
 
 
 def rename(home: HomeJob, entry: Settings, task: TaskView) -> None:

@@ -190,5 +190,5 @@ async def files_go_unasked_only_to_trusted_nodes():
     cluster = system_cluster(ash={"homes": ("2",)}, birch={}, cedar={})
     async with cluster as (ash, birch, cedar), shell(ash, ANA, on="") as ana:
         jobs = ash.node.jobs
-        assert lends_unasked(jobs.jobs, jobs.homes[ana.job], birch.node.me)
-        assert not lends_unasked(jobs.jobs, jobs.homes[ana.job], cedar.node.me)
+        assert lends_unasked(jobs.jobs, jobs.home_files.owner(jobs.homes[ana.job])[0], birch.node.me)
+        assert not lends_unasked(jobs.jobs, jobs.home_files.owner(jobs.homes[ana.job])[0], cedar.node.me)

@@ -22,6 +22,7 @@ class Guest:
         self.grant = grant
         self.late_error = self.lost = ""
         self.pods, self.abandoned, self.used = 0, False, time.monotonic()
+        self.attached = self.unused = False  # see `first_use.py`
         self.last_restored = 0  # its handles up to this number were opened by its restore
         self.unsafe: dict[int, int] = {}  # by volume, its last change that a power cut at home could undo
 

@@ -17,6 +17,7 @@ from omcore.files.service.view.barriers import Barriers
 from omcore.files.service.view.cache import Cache
 from omcore.files.service.view.directory_locks import DirectoryLocks
 from omcore.files.service.view.files import Files
+from omcore.files.service.view.first_use import FirstUse
 from omcore.files.service.view.guests import Guest, Guests, is_killed
 from omcore.files.service.view.kernel import Call, Handler, Mount
 from omcore.files.service.view.link import Link
@@ -59,7 +60,9 @@ class View:
         nodes.endangered, nodes.renamed = files.endangered, self._renamed
         self._directories = DirectoryLocks(loop, nodes, names, guests)
         self._handlers = _handlers(names, files, self._directories)
+        self._first_use = FirstUse(loop, link, guests, barriers, self._recovery)
         self._mounts: list[Mount] = []
+        self._mounted = ""  # the stamp of home's mount table for which they were made
         self._waiting: dict[tuple[Mount, int], Call] = {}
         self._mounting: Future[None] | None = None
         self._shrinking = self._watching = False
@@ -108,6 +111,7 @@ class View:
     def _begin(self, mount: Mount, request: fuse.Request) -> None:
         call, operation = Call(mount, request), request.operation
         if handler := self._handlers.get(operation):
+            handler = self._first_use.guard(handler, request.thread)
             if operation not in _CLEANING_UP and self._is_lost(request.thread):
                 mount.reply(request.unique, error=errno.EIO)
                 return
@@ -241,15 +245,16 @@ class View:
         guest.used = self._used
         match call:
             case view_calls.Attach():
-                self._guests.attach(guest, pid)
-                points = (await self._barriers.full(guest, mounts=True)).data.split(b"\0")
-                self._mounting = spawn(self._mount(points, self._mounting))
-                await self._mounting
-                passed = await self._order(mounter.COPY)
+                passed = await self._attach(guest, pid, call)
+            case view_calls.Begin():
+                self._first_use.begin(pid)
             case view_calls.Barrier():
                 if call.arriving:
                     self._recovery.inherit(guest)
-                await (self._barriers.outward(guest) if call.outward else self._barriers.full(guest))
+                if guest.unused:
+                    await self._first_use.spare_barrier(call.outward)
+                else:
+                    await (self._barriers.outward(guest) if call.outward else self._barriers.full(guest))
             case view_calls.OfferLocks():
                 await self._locks.offer(guest, call.to_home)
             case view_calls.SettleLocks():
@@ -261,7 +266,21 @@ class View:
                 guest.lose("it was given up")
         return Reply(standing=self._standing(guest), counts=self._counts()), passed
 
+    async def _attach(self, guest: Guest, pid: int, call: view_calls.Attach) -> list[int]:
+        self._first_use.attach(guest, pid, call.independent)
+        self._guests.attach(guest, pid)
+        if guest.unused and call.mounts and call.mounts == self._mounted:
+            await self._first_use.spare_barrier(outward=False)
+        else:
+            points = (await self._barriers.full(guest, mounts=True)).data.split(b"\0")
+            self._mounting = spawn(self._mount(points, self._mounting))
+            await self._mounting
+            self._mounted = call.mounts
+        return await self._order(mounter.COPY)
+
     def _standing(self, guest: Guest) -> Standing:
+        if guest.unused:
+            return Standing(unused=True)
         calls = [
             call for call in self._waiting.values() if call.request.operation != fuse.SETLKW or not self._link.ready
         ]

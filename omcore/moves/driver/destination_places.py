@@ -1,0 +1,86 @@
+"""Finds the places that a moving job will have, and asks its destination about the files that are the node's."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple
+
+from omcore.common.text import clean
+from omcore.files.places.survey import home_directory
+from omcore.files.places.table import TEMPORARY, Work
+from omcore.moves.driver.shared_disks import SharedDisks
+from omcore.preflight.needs import Needs
+from omcore.protocol.messages import CheckNeeds, NeedsChecked
+from omcore.types import Account, Actor, Check, NodeId, PlaceTable, replace
+from omcore.types.places import is_within
+
+_OF_FILES = ("file_", "cwd_")  # begin the codes of a comparison that has failed
+_SHOWN = 3
+
+
+class Mover(NamedTuple):
+    """A job or a process that is to move."""
+
+    needs: Needs
+    owner: Actor
+    account: Account | None
+    began_in: str = ""  # its first working directory
+    away: bool = False  # it runs on another node than its home
+    table: PlaceTable | None = None  # of its pod there
+
+
+async def ask_with_places(
+    disks: SharedDisks,
+    dest: NodeId,
+    mover: Mover,
+    question: CheckNeeds,
+    ask: Callable[[CheckNeeds], Awaitable[NeedsChecked]],
+) -> tuple[NeedsChecked, PlaceTable | None]:
+    """Return a destination's answer, and the job's table there; None if it gets nothing from its home."""
+
+    async def attempt(table: PlaceTable | None) -> NeedsChecked:
+        return await ask(replace(question, files="check", table=table))
+
+    if question.files == "home" or (question.files == "auto" and mover.table and mover.table.is_whole):
+        return await ask(replace(question, files="home")), PlaceTable()
+    if question.files != "auto":
+        return await ask(question), None
+    work = await asyncio.to_thread(work_of, mover)
+    first = await disks.place(dest, work, mover.owner, mover.account)
+    if first.refusal:
+        return NeedsChecked((first.refusal,), 0), None
+    answer = await attempt(first.table)
+    if _files_differ(answer) and not work.home_system:
+        second = await disks.place(dest, replace(work, home_system=True), mover.owner, mover.account)
+        if second.table not in (None, first.table) and not second.refusal:
+            again = await attempt(second.table)
+            return (answer, first.table) if _files_differ(again) else (again, second.table)
+    return answer, first.table
+
+
+def dependence(table: PlaceTable | None, home: str) -> Check:
+    """Say whether a job with this table would need its home for files."""
+    if table is None:
+        return Check.passed("own_files", f"It would not depend on {home} for files")
+    if not table.independent:
+        return Check.passed("home_files", f"It would use the files of {home}, and pause while {home} is away")
+    places = ", ".join(clean(path, 60) for path in table.at_home[:_SHOWN]) + ", …" * (len(table.at_home) > _SHOWN)
+    return Check.passed("own_files", f"It would depend on {home} only if it uses {places}")
+
+
+def _files_differ(answer: NeedsChecked) -> bool:
+    return any(check.fatal and check.code.startswith(_OF_FILES) for check in answer.checks)
+
+
+def work_of(mover: Mover) -> Work:
+    """Return what decides the places of a job that has run already.  Blocks."""
+    needs, before = mover.needs, mover.table
+    first = mover.began_in if mover.began_in in needs.directories else next(iter(needs.directories), "")
+    if not first or is_within(first, *TEMPORARY, "/dev/shm", "/run"):  # such a directory goes along with the job
+        first = os.path.realpath(home_directory(mover.owner.uid))
+    named = tuple({*needs.directories, *(os.path.dirname(file.path) for file in needs.files)})
+    # It keeps the system from which it has loaded its libraries, for as long as those fit.
+    home_system = bool(before and before.is_at_home("/usr")) if mover.away else None
+    return Work(first, named=named, home_system=home_system, before=before)

@@ -1,0 +1,109 @@
+"""Builds a pod's root from home's places and the node's, as `omcore.files.places.table` has chosen them.
+
+The root of one side serves if the other's top directories fit into it.  Else a small file system takes the entries of
+both.  No mount point is ever created on a real disk.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+
+from omcore.host.linux import syscalls
+from omcore.shim.file_mounts import read_only
+
+_STAGE = "/tmp"
+_PRIVATE = ("/tmp/", "/var/tmp/")
+
+
+class _Entry:
+    """A copy of what one side has at a path: mounts, or a symbolic link."""
+
+    def __init__(self, path: str) -> None:
+        self.mode = os.lstat(path).st_mode
+        self.target = os.readlink(path) if stat.S_ISLNK(self.mode) else ""
+        self.mounts = -1 if self.target else syscalls.copy_mounts(path)
+
+    def create(self, path: str) -> None:
+        if self.target:
+            os.symlink(self.target, path)
+            return
+        if stat.S_ISDIR(self.mode):
+            os.makedirs(path)
+        else:
+            os.mknod(path)
+        syscalls.attach_mounts(self.mounts, path)
+
+    def close(self) -> None:
+        if not self.target:
+            os.close(self.mounts)
+
+
+def enter(home: int, at_home: list[str], on_node: list[str], private: list[str]) -> None:
+    """Change the root.  `home` has the view's mounts, and `private` are the pod's own temporary directories."""
+    root_at_home = "/" in at_home
+    tops = [path for path in (on_node if root_at_home else at_home) if os.path.dirname(path) == "/"]
+    fits = all(map(_is_directory, tops))
+    syscalls.attach_mounts(home, _STAGE)
+    fits = fits and all(_is_directory(_STAGE + top) for top in tops)
+    entries = _copies(_STAGE, at_home, on_node if root_at_home and not fits else None)
+    syscalls.unmount(_STAGE)
+    entries |= _copies("", on_node, None if root_at_home or fits else at_home)
+    try:
+        _change_root(entries, fits)
+        for path in sorted(entries, key=len):
+            if path != "/" and (fits or os.path.dirname(path) != "/"):
+                _place(entries[path], path, private)
+    finally:
+        for entry in entries.values():
+            entry.close()
+
+
+def _is_directory(path: str) -> bool:
+    return not os.path.islink(path) and os.path.isdir(path)
+
+
+def _copies(root: str, places: list[str], but: list[str] | None) -> dict[str, _Entry]:
+    """Copy one side's places, and with `but` all its other top entries too.
+
+    A place that is missing is left out.  So is a stale or private mount, which the job could not use either.
+    """
+    found = {"/": _Entry(f"{root}/")} if "/" in places else {}
+    tops = set() if but is None else {f"/{name}" for name in os.listdir(f"{root}/")}.difference(but)
+    for path in {*places, *tops} - {"/"}:
+        try:
+            found[path] = _Entry(root + path)
+        except OSError as error:
+            if root and path in places and not isinstance(error, FileNotFoundError | PermissionError):
+                raise  # the node's directory of that name would show instead
+    return found
+
+
+def _change_root(entries: dict[str, _Entry], fits: bool) -> None:
+    if fits:
+        syscalls.attach_mounts(entries["/"].mounts, _STAGE)
+    else:
+        options = f"mode={stat.S_IMODE(entries['/'].mode):o},size=4m"  # CRIU compares the mode
+        syscalls.mount("omview-root", _STAGE, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, options)
+        for path, entry in entries.items():
+            if path != "/" and os.path.dirname(path) == "/":
+                entry.create(_STAGE + path)
+    os.chdir(_STAGE)
+    syscalls.pivot_root()
+    os.chdir("/")
+    if not fits:
+        read_only("/")
+
+
+def _place(entry: _Entry, path: str, private: list[str]) -> None:
+    if entry.target:
+        return
+    if os.path.lexists(path):
+        if os.path.isdir(path) == stat.S_ISDIR(entry.mode):
+            with contextlib.suppress(FileNotFoundError):  # a link to nothing
+                syscalls.attach_mounts(entry.mounts, os.path.realpath(path))
+    elif path.startswith(tuple(place for place in _PRIVATE if place[:-1] in private)):
+        usual = os.umask(0o022)
+        entry.create(path)
+        os.umask(usual)

@@ -1,0 +1,161 @@
+"""Which mounts of two machines count as the same, and which places of a job are its home's."""
+
+import os
+
+import pytest
+
+from omcore.files.places import proof, survey
+from omcore.files.places.table import Work, is_proven, table_for
+from omcore.protocol.messages.disks import DIRECTORY, UNUSED, AskMarks, Disk, Disks, Mark
+from omcore.types import PlaceTable, replace
+
+TOPS = dict.fromkeys("/proc /sys /dev /run /tmp /usr /etc /var /opt /home /scratch".split(), DIRECTORY)
+TOPS |= {"/bin": "->'usr/bin'", "/root": UNUSED}
+NFS = Disk("/home", "nfs4", "server:/home")
+TOP = Mark(1, 2, 3)
+ANN = "/home/ann"
+
+
+def machine(boot, *mounts, **fields):
+    return replace(Disks(boot, "x86_64", "same", TOPS, (Disk("/", "ext4"), *mounts)), **fields)
+
+
+def begun(home, node, /, **on_node):
+    """The machines were installed from one image, so all numbers are equal unless a test says otherwise."""
+    marks = dict.fromkeys(proof.tops_of(home, node), TOP)
+    return proof.begin(home, node, marks, marks | {f"/{top}": mark for top, mark in on_node.items()})
+
+
+def laptop(**node):
+    return begun(machine("a"), machine("b", **node))
+
+
+def cluster(**node):
+    return begun(machine("a", NFS), machine("b", NFS, **node))
+
+
+def at_home(found, work, *paths, keys=()):
+    table = table_for(found, work, keys)
+    return [path for path in paths if table and table.is_at_home(path)]
+
+
+def test_equal_numbers_prove_a_disk_only_on_one_kernel():
+    assert not laptop().is_shared(ANN)
+    assert begun(machine("a"), machine("a")).is_shared(ANN)
+    own = Disk("/home", "tmpfs")
+    assert not begun(machine("a", own), machine("a", own), home=Mark(9, 2, 3)).is_shared(ANN)
+
+
+@pytest.mark.parametrize(
+    ("there", "mark"),
+    [
+        (Disk("/home", "nfs4", "other:/home"), TOP),
+        (NFS, Mark(1, 2, 4)),
+        (NFS, Mark(1, 5, 3)),
+        (NFS, None),
+        (replace(NFS, read_only=True), TOP),
+    ],
+)
+def test_without_a_witness_the_server_the_export_and_the_top_must_be_equal(there, mark):
+    assert cluster().is_shared(ANN)
+    assert not begun(machine("a", NFS), machine("b", there), home=mark).is_shared(ANN)
+
+
+@pytest.mark.parametrize(("seen", "shared"), [(Mark(7, 50), True), (Mark(7, 51), False), (None, False)])
+def test_a_witness_decides_between_an_exporter_and_its_client(seen, shared):
+    found = begun(machine("a"), machine("b", NFS))
+    assert not found.is_shared(ANN)
+    assert proof.witness_places(found, [f"{ANN}/work"]) == {"/home": ("/home", ANN, f"{ANN}/work")}
+    file = f"{ANN}/witness"
+    found = proof.witnessed(found, {"/home": file}, {file: Mark(1, 50)}, {file: seen} if seen else {})
+    assert (found.is_shared("/home/bob"), found.is_shared("/scratch"), found.open) == (shared, False, set())
+
+
+def test_a_witness_that_the_node_does_not_find_refutes_an_equal_export():
+    assert not proof.witnessed(cluster(), {"/home": "/home/w"}, {"/home/w": TOP}, {}).is_shared(ANN)
+
+
+def test_the_job_s_directory_proves_an_automounted_tree():
+    mounts = Disk("/home", "autofs"), Disk(ANN, "nfs4", "server:/ann")
+    found = begun(machine("a", *mounts), machine("b", *mounts))
+    assert not proof.with_automounts(found, "/scratch").is_shared("/home/bob")
+    assert proof.with_automounts(found, ANN).is_shared("/home/bob")
+
+
+def test_on_one_disk_nothing_comes_from_home():
+    assert table_for(begun(machine("a"), machine("a")), Work(ANN)) is None
+
+
+def test_a_laptop_s_job_gets_all_but_the_node_s_own_places():
+    paths = (ANN, "/opt/x", "/var/x", "/usr/local/bin", "/usr/bin", "/etc", "/tmp/x", "/var/tmp/x", "/dev/shm", "/fast")
+    found, keys = laptop(tops=TOPS | {"/fast": DIRECTORY}), (f"{ANN}/.ssh",)
+    assert at_home(found, Work(ANN), *paths, "/var/lib/sss/pipes", *keys, keys=keys) == list(paths[:4])
+    assert not table_for(found, Work(ANN)).independent
+
+
+@pytest.mark.parametrize(
+    ("node", "work", "home_s"),
+    [
+        ({"packages": "other"}, Work(ANN), True),
+        ({"packages": "other", "architecture": "aarch64"}, Work(ANN), False),
+        ({"packages": "other"}, Work(ANN, gpus=True), False),
+        ({"packages": "other"}, Work(ANN, home_lacks_program=True), False),
+        ({}, Work(ANN, home_system=True), True),
+        ({}, Work("/usr/src/app"), True),
+    ],
+)
+def test_the_system_is_home_s_where_the_node_s_will_not_do(node, work, home_s):
+    assert at_home(laptop(**node), work, "/usr/lib", "/etc") == ["/usr/lib", "/etc"] * home_s
+
+
+def test_with_a_shared_home_only_unproven_data_is_home_s_and_the_job_is_independent():
+    table = table_for(cluster(packages="other"), Work(ANN, starts=True))
+    assert (table.at_home, table.on_node, table.independent) == (("/scratch",), ("/",), True)
+
+
+def test_with_a_shared_home_a_missing_program_brings_home_s_system():
+    table = table_for(cluster(), Work(ANN, home_system=True))
+    assert (table.at_home, table.independent) == (("/etc", "/opt", "/scratch", "/usr", "/var"), False)
+    assert not table.is_at_home("/var/tmp/x")
+
+
+def test_own_paths_of_either_machine_stay_the_node_s():
+    assert table_for(cluster(own_paths=("/scratch",)), Work(ANN)) is None
+    found = begun(machine("a", own_paths=("/scratch/fast",)), machine("b"))
+    assert at_home(found, Work(ANN), "/scratch/slow", "/scratch/fast/x") == ["/scratch/slow"]
+    assert is_proven(found, "/scratch/fast/x")
+
+
+def test_tmp_is_home_s_only_for_a_job_that_starts_with_a_file_there_and_then_stays_so():
+    named = Work(ANN, named=("/tmp/kernel.json",))
+    assert not at_home(cluster(), named, "/tmp")
+    table = table_for(cluster(), replace(named, starts=True))
+    assert (table.is_at_home("/tmp/x"), table.is_at_home("/var/tmp/x"), table.independent) == (True, False, False)
+    assert at_home(cluster(), Work(ANN, before=table), "/tmp")
+    assert at_home(cluster(), Work("/tmp/work", starts=True), "/tmp")
+
+
+def test_a_table_without_places_is_all_of_home():
+    assert PlaceTable().is_at_home("/tmp/x")
+    assert not PlaceTable().serves_as(PlaceTable(("/",), ("/tmp",)))
+    assert not PlaceTable(("/data",), ("/",)).is_at_home("/database")
+
+
+@pytest.mark.io
+def test_a_witness_is_found_and_removed_and_no_link_leads_to_a_mark(tmp_path):
+    (tmp_path / "link").symlink_to(tmp_path)
+    made = survey.leave_witnesses(survey.Witnesses({"/": (str(tmp_path / "missing"), str(tmp_path))}))
+    (file,) = made.paths["/"]
+    found = survey.marks(AskMarks((file, str(tmp_path / "link"), "/\0"))).found
+    assert {path: mark.inode for path, mark in found.items()} == {file: os.stat(file).st_ino}
+    survey.remove_witnesses(made)
+    assert os.listdir(tmp_path) == ["link"]
+
+
+@pytest.mark.io
+def test_a_script_starts_from_its_interpreter_too(tmp_path):
+    (script := tmp_path / "tool").write_text("#!/usr/bin/env sh\n")
+    script.chmod(0o755)
+    work = survey.work_of(survey.Command(str(tmp_path), ("./tool",), path="/bin"))
+    assert (work.programs[0], work.home_lacks_program) == ("/bin/sh", False)
+    assert survey.work_of(survey.Command(str(tmp_path), ("./other",))).home_lacks_program
