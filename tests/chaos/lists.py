@@ -68,7 +68,8 @@ async def play(lab, seed):
         task = "echo {0} {1} $(uname -n) >>{2}; cat; sleep 0.{3}; echo {1}; {4}".format
         lines = (task(name, n, log, n % 3, ending if seed % 2 else ":") for n in range(1, TASKS + 1))
         async with await lab.hosts[name].ready() as client:
-            lists[name] = (await client.submit(RunSpec((), "/", ("PATH=/usr/bin:/bin",)), lines)).job
+            run = RunSpec((), "/", ("PATH=/usr/bin:/bin",))
+            lists[name] = (await client.submit(run, lines, retries=1)).job  # the log is to show each run
     for step in range(FAULTS):
         await until("tasks run", lambda step=step: len(runs_in(log)) > step * 2 * TASKS / (FAULTS + 1), WAIT_S)
         for name, job in lists.items():

@@ -189,16 +189,23 @@ class Night:
 
     async def _compare(self):
         async with asyncio.timeout(WAIT_S), await self.home.ready() as client:
+            was_paused = any(line.endswith(" stop") for line in self.story)
             for number, job in enumerate(self.jobs):
-                await self.home.sees(lambda view, job=job: any(one.id == job and one.status == 0 for one in view.jobs))
+                await self.home.sees(
+                    lambda view, job=job: any(one.id == job and one.status is not None for one in view.jobs)
+                )
+                if (ended := await client.wait(job)).status:
+                    assert (was_paused, "old copy" in ended.note) == (True, True), (ended, self.story)
+                    continue
                 said = [item.data async for item in client.logs(job, False) if isinstance(item, requests.Output)]
                 log = (self.work / str(number) / "log").read_bytes()
                 assert log == b"".join(b"%d\n" % line for line in range(log.count(b"\n"))), self.story
                 assert b"".join(said) == log, self.story
-            assert (await client.wait(self.list)).status == 0, self.story
+            await client.wait(self.list)
             tasks = await tasks_of(self.home, self.list)
             for task in tasks:
                 assert (await client.task_output(self.list, task.number)).streams[0] == (0, b"%d\n" % task.number), task
+                assert task.state == "done" or (was_paused and "old copy" in task.note), (task, self.story)
                 assert (task.runs > 1) == ("silence" in task.note), task
         assert len(tasks) == TASKS
         return sum(task.runs > 1 for task in tasks)

@@ -270,7 +270,9 @@ def test_a_task_that_has_restarted_gets_no_line_from_its_first_node(site):
     finally:
         site.sh("ip link set eth0 up", "node2")
     eventually(lambda: not site.sh("pgrep -f 'n=[0]; while' || true", "node2"))
-    site.sh("touch twice.stop; omview wait twice")
+    site.sh("touch twice.stop; ! omview wait twice")
+    (task,) = json.loads(site.sh("omview tasks twice --json; true"))
+    assert ("it has added to" in task["note"], "old copy" in task["note"]) == (True, False)
     lines = site.sh("cat twice").split()
     assert lines == sorted(lines)
 

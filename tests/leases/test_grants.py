@@ -11,7 +11,7 @@ from omcore.leases.home import HomeLeases
 from omcore.leases.sleep import SleepWatch
 from omcore.leases.witness import Witness
 from omcore.pods.control.spawn import LOCK
-from omcore.protocol.messages import Claim, RenewAtWitness, RenewLeases, RevokeLeases
+from omcore.protocol.messages import Claim, LeasesRevoked, RenewAtWitness, RenewLeases, RevokeLeases
 from omcore.shim import lease as deadlines
 from omcore.types import NodeId
 from omcore.types.leases import SILENCE
@@ -109,6 +109,14 @@ async def test_a_runner_whose_clock_has_stood_still_kills_the_copy_before_its_ne
     scene.cut()
     await scene.after(1)
     assert (scene.obsolete, scene.deadline) == ([scene.job], deadlines.OBSOLETE)
+
+
+async def test_only_the_home_can_say_that_a_lease_is_revoked_and_not_of_a_later_one(scene):
+    await scene.start()
+    number = scene.home.meta.leases[-1].number
+    for sender, revoked in ((scene.cedar, number), (scene.ash, number - 1)):
+        await scene.holder._revoked(sender.id, LeasesRevoked((Claim(scene.job, revoked),)))
+    assert (scene.obsolete, scene.may_run) == ([], True)
 
 
 @pytest.mark.parametrize("silent", ["ash", "cedar"])

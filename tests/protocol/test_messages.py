@@ -82,6 +82,7 @@ def no_nan() -> None:
         InputMark,
         Lease,
         TimeLimit,
+        messages.Claim,
         messages.FindResults,
         messages.LeasesReleased,
         messages.MemoryUse,

@@ -67,11 +67,12 @@ def test_a_checkpoint_of_a_release_is_restored(mixed, commit, node):
         assert mixed.omview(each, "serve", "--daemon").returncode == 0
     wait_until_updated(mixed)
     mixed.until("sim", state="lost")
-    assert "node1" in json.loads(mixed.omview("node1", "checkpoints", "--json").stdout)[0]["goes_on"]
+    listed, has_log = json.loads(mixed.omview("node1", "checkpoints", "--json").stdout)[0], commit == LATEST
+    assert "node1" in listed["goes_on"] if has_log else "it has no undo log" in listed["why_not"]
 
     (work / "input").write_text("news")
     # That release kept nothing to compare a file's content with.
-    doubt, options = ("may have changed", ["--as-is"]) if commit == SECOND else ("has other content", [])
+    doubt, options = "may have changed" if commit == SECOND else "has other content", [] if has_log else ["--as-is"]
     assert f"input {doubt}" in mixed.omview("node1", "restore", "--yes", "sim").stderr
     (work / "input").write_text("data")
     said = mixed.omview("node1", "restore", "--yes", "--at", number, "--on", node, *options, "sim")

@@ -75,12 +75,18 @@ class Thread:
 def trap(**answers):
     """A recorder, or the trapped calls of a worker, with these answers and otherwise no wishes."""
     names = "leaves", "gives_up", "wants_stop", "speeds_up", "restart", "enters"
-    return SimpleNamespace(**{name: lambda *_, name=name: answers.get(name, False) for name in names})
+    methods = {name: lambda *_, name=name: answers.get(name, False) for name in names}
+    return SimpleNamespace(**methods, intercepts=lambda _: answers.get("intercepts"))
 
 
 @pytest.fixture
 def thread(space, monkeypatch):
     return Thread(space, monkeypatch)
+
+
+def test_a_call_that_the_recorder_holds_back_does_not_run(thread):
+    thread.tracer.recorder = trap(intercepts=IS_POSTPONED)
+    assert thread.after(TRAPPED) == ""
 
 
 def test_an_end_and_a_stop_of_an_untraced_child_are_left_to_the_reaper(thread):

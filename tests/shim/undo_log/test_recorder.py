@@ -63,6 +63,12 @@ def test_a_change_is_recorded_before_it_is_made(job, call, result, kinds):
     assert [record.kind for record in job.recorded()] == kinds
 
 
+def test_a_call_is_held_back_while_the_job_must_wait(job):
+    recorder = Recorder([], [], {}, must_wait=lambda: True)
+    with recorder.ready:
+        assert recorder.intercepts(job.trap.at("open", "old", os.O_WRONLY).thread) == IS_POSTPONED
+
+
 @pytest.mark.parametrize(
     "call", [("open", "/dev/null", os.O_WRONLY), ("mkdir", "../own/new"), ("mkdir", ".omview-undo/x"), ("ftruncate", 0)]
 )
