@@ -218,7 +218,8 @@ class _Transient:
 
 _BAD_SIZE = r"File (\S+) has bad size (\d+) \(expect (\d+)\)"
 _BAD_BUILD = r"File (\S+) has bad build-ID"
-_MISSING = r"Can't open file (\S+) on restore|Can't open (?:file )?(\S+): No such file|Can't open vma|Can't open cwd"
+_MISSING = r"Can't open (?:file )?(\S+)(?: on restore)?: No such file"
+_UNOPENED = r"Can't open file (\S+) on restore(?:: (.+))?|Can't open vma|Can't open cwd"
 _MEANINGS: tuple[tuple[str, Explain], ...] = (
     (r"io_uring", _words("the job uses io_uring, which cannot be moved", "Many programs can be told not to use it.")),
     (
@@ -286,10 +287,18 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
         r"File (\S+) has bad mode",
         _words("the file /{0} has other permissions there", "Give it the same permissions."),
     ),
+    (_MISSING, _words("the file /{0} is missing there", SAME_FILES)),
     (
-        _MISSING,
+        r"Can't open file (\S+) on restore: Permission denied",
+        _words(
+            "the job has /{0} open, but may not open it again there",
+            "Give the file the permissions that it had, or try again when the job has closed it.",
+        ),
+    ),
+    (
+        _UNOPENED,
         lambda match: (
-            f"the file /{name} is missing there" if (name := match[1] or match[2]) else "a file is missing there",
+            f"the file /{match[1]} cannot be opened there: {match[2]}" if match[2] else "a file cannot be opened there",
             SAME_FILES,
         ),
     ),
@@ -359,7 +368,7 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
 
 def code_of(log: str) -> str:
     """Return the error code `OTHER_FILES` if a CRIU log reports a missing or different file, else ""."""
-    of_files = "|".join((_BAD_SIZE, _BAD_BUILD, _MISSING))
+    of_files = "|".join((_BAD_SIZE, _BAD_BUILD, _MISSING, _UNOPENED))
     return OTHER_FILES if any(re.search(of_files, error) for error in last_errors(log)) else ""
 
 

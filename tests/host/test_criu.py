@@ -34,7 +34,9 @@ CRIU = Criu(("/x/criu",), (4, 2, 1))
             "Error (criu/files-reg.c:2): Can't open file tmp/app.log on restore: No such file or directory",
             "/tmp/app.log is missing",
         ),
-        ("Error (criu/mem.c:1): `- Can't open vma", "missing"),
+        ("Error (criu/mem.c:1): `- Can't open vma", "cannot be opened"),
+        ("Error (criu/files-reg.c:2): Can't open file a/b on restore: Permission denied", "/a/b open, but may not"),
+        ("Error (criu/files-reg.c:2): Can't open file a/b on restore: Stale file handle", "there: Stale file handle"),
         (
             "Error (criu/proc_parse.c:1): Can't open mapped [/dev/shm/sem.x (deleted)]: No such file or directory",
             "memory",
