@@ -32,13 +32,17 @@ def scene(function):
     SCENES[function.__name__] = function
 
 
+def view_for(name, door, cache_bytes=64 << 20, cache="", most_files=100_000):
+    return NodeView(
+        ViewTask(f"{BASE}/view-{name}", f"{BASE}/cache-{cache or name}", cache_bytes, door.door, most_files)
+    )
+
+
 class Node:
     def __init__(self, name, job="", cache_bytes=64 << 20, cache="", most_files=100_000):
         self.job, self.root = job or name, f"/mnt/{name}"
         self.door = SERVER.grant(self.job, (0, 1), name, BASE / f"lease-{name}", "127.0.0.1")
-        self.view = NodeView(
-            ViewTask(f"{BASE}/view-{name}", f"{BASE}/cache-{cache or name}", cache_bytes, self.door.door, most_files)
-        )
+        self.view = view_for(name, self.door, cache_bytes, cache, most_files)
         self.view.admit(self.door)
         _, (mounts,) = view_calls.ask(os.open(self.view.socket, os.O_PATH), view_calls.Attach(self.door.grant), 10)
         os.mkdir(self.root)
@@ -54,18 +58,30 @@ class Node:
         return self.view.barrier(self.door.grant, 10)
 
 
+def eventually(condition):
+    """Wait for something of which no event tells.  The scene's alarm ends a wait in vain."""
+    while not condition():
+        time.sleep(0.01)
+
+
 def age():
-    time.sleep(YOUNG_S * 1.2)
+    """Wait until all files that exist are old."""
+    (mark := BASE / "mark").touch()
+    eventually(lambda: time.time() > mark.stat().st_ctime + YOUNG_S)
 
 
 def sh(text, where):
     return subprocess.run(["sh", "-ec", text], cwd=where, capture_output=True, text=True, check=True).stdout
 
 
-def signal_server(number):
+def server_pid():
     with socket.socket(socket.AF_UNIX) as caller:
         caller.connect(f"{SERVER.task.place}/{SOCKET}")
-        os.kill(caller.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED), number)
+        return caller.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED)
+
+
+def signal_server(number):
+    os.kill(server_pid(), number)
 
 
 def is_locked(path):
@@ -324,7 +340,7 @@ def a_new_server_continues_unless_a_crash_may_have_lost_a_write(home, a, b):
     assert ("crashed" in writer.barrier().lost, reader.barrier().lost) == (True, "")
 
 
-def main(names, scenes=SCENES):
+def main(names, scenes=SCENES, most_s=60):
     uid, gid = os.getuid(), os.getgid()
     syscalls.unshare(syscalls.CLONE_NEWUSER | syscalls.CLONE_NEWNS | syscalls.CLONE_NEWPID)
     for name, text in (("setgroups", "deny"), ("uid_map", f"{uid} {uid} 1"), ("gid_map", f"{gid} {gid} 1")):
@@ -338,7 +354,7 @@ def main(names, scenes=SCENES):
     signal.signal(signal.SIGALRM, lambda *_: os._exit(1))
     nodes = Node("a"), Node("b")
     for name in names or scenes:
-        signal.alarm(20)
+        signal.alarm(most_s)
         (home := BASE / name).mkdir()
         try:
             scenes[name](home, *nodes)

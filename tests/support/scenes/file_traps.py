@@ -11,7 +11,6 @@ import socket
 import struct
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -21,7 +20,7 @@ from omcore.files.service import wire
 from omcore.forwarding import fuse
 from omcore.host.linux import syscalls
 from omcore.shim import view_calls
-from tests.support.scenes.file_service import BASE, SERVER, Node, age, is_locked, main, sh, signal_server
+from tests.support.scenes.file_service import BASE, SERVER, Node, age, eventually, is_locked, main, sh, signal_server
 
 TRAPS = {}
 
@@ -457,9 +456,42 @@ def a_disk_can_be_unmounted_when_the_last_job_that_used_it_has_ended(home, a, b)
     sh("mkdir d; echo 1 >d/f; cat d/f; flock d/f true", node(home))
     assert libc.umount(bytes(home))
     (BASE / "lease-unmounting").unlink()
-    while libc.umount(bytes(home)):
-        time.sleep(0.02)
+    eventually(lambda: not libc.umount(bytes(home)))
     assert os.listdir(home) == []
+
+
+@scene
+def a_name_that_was_missing_shows_whoever_makes_it(home, a, b):
+    sh("mkdir 1 2 3 4", home)
+    age()
+    names = [f"{directory}/{name}" for directory in "1234" for name in "fg"]
+    assert not any(a(home / name).exists() for name in names * 2)
+    sh("echo 1 >1/f; mkdir 2/f; echo 4 >4/f", home)
+    sh("echo 4 >>4/f", a(home))
+    with a(home / "3/f").open("w") as file:
+        (home / "3/g").touch(), a.barrier()
+        assert os.readlink(f"/proc/self/fd/{file.fileno()}").endswith("3/f")
+    assert [name for name in names if a(home / name).exists()] == ["1/f", "2/f", "3/f", "3/g", "4/f"]
+    assert (home / "4/f").read_text() == "4\n4\n"
+
+
+CROSSING = """
+import fcntl, sys
+file, mine = open("f", "r+"), int(sys.argv[1]); fcntl.lockf(file, fcntl.LOCK_EX, 1, mine); print(flush=True); input()
+try: fcntl.lockf(file, fcntl.LOCK_EX, 1, 1 - mine)
+except OSError as error: sys.exit(error.errno)
+"""
+
+
+@scene
+def a_deadlock_within_a_node_fails_one_call(home, a, b):
+    (home / "f").touch()
+    jobs = [subprocess.Popen([sys.executable, "-ISc", CROSSING, n], cwd=a(home), stdin=-1, stdout=-1) for n in "01"]
+    for job in jobs:
+        job.stdout.readline()
+    for job in jobs:
+        os.write(job.stdin.fileno(), b"\n")
+    assert sorted(job.wait() for job in jobs) == [0, errno.EDEADLK]
 
 
 @scene

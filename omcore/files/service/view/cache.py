@@ -65,6 +65,10 @@ class Cache:
         """Return whether a block is stored.  It may yet turn out to be damaged."""
         return name in self._versions and block in self._versions[name].blocks
 
+    def count(self, name: str) -> int:
+        """Return how many blocks of a version are stored."""
+        return len(self._versions[name].blocks) if name in self._versions else 0
+
     def read(self, name: str, block: int, start: int, size: int) -> bytes | None:
         """Return exactly these bytes of a block, or None."""
         if (version := self._versions.get(name)) is None or block not in version.blocks:

@@ -31,6 +31,8 @@ _EXECUTES, _FROM_MAPPING = 0x20, 1
 _MOST_BEHIND, _LEAST_WRITE, _STREAMING = 16 << 20, 1024, 64 << 10
 _REST_S = 5.0
 _LIBRARY = re.compile(rb"\.so(\.\d+)*$")
+_ONLY_LOADED = re.compile(rb"(\.so(\.\d+)*|\.so\.cache|\.pyc)$")
+"""Closing such a file is no request.  A reader's fcntl() lock on it ends with its last descriptor, not its first."""
 _PIN_S = 0.05
 """A cached file that stays open for so long is opened at home too, so that it can be followed to any new name."""
 _OPENED = struct.Struct("<QI4x")
@@ -203,7 +205,9 @@ class Files:
         if access == os.O_RDWR and node.twin is None:
             node.twin, kept = Twin(self._cache), False
         direct = access == os.O_WRONLY or (access and handle.flags & os.O_APPEND)
-        return _OPENED.pack(handle.number, (fuse.KEEP_CACHE if kept else 0) | (fuse.DIRECT_IO if direct else 0))
+        quiet = not access and node.last and _ONLY_LOADED.search(node.last[1]) and node not in self._locks.held
+        flags = (fuse.KEEP_CACHE if kept else 0) | (fuse.DIRECT_IO if direct else 0) | (fuse.NO_FLUSH if quiet else 0)
+        return _OPENED.pack(handle.number, flags)
 
     async def prefetch(self, path: bytes) -> None:
         """Bring a file into the cache, and its name with it."""

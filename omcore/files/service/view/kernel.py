@@ -23,6 +23,7 @@ _FLOCK, _CHECK_CACHE, _PARALLEL, _MAX_PAGES, _CACHE_LINKS, _MORE = (1 << n for n
 _WANTED = _ASYNC_READ | _POSIX_LOCKS | _TRUNCATING_OPEN | _BIG_WRITES | _DONT_MASK
 _WANTED |= _FLOCK | _CHECK_CACHE | _PARALLEL | _MAX_PAGES | _CACHE_LINKS | _MORE
 _MAP_DIRECT = 1 << 4  # since Linux 6.6; before, a file that is open for appending cannot be mapped as shared
+_HAS_EXPIRY, _ONLY_EXPIRE = 1 << 3, 1  # since Linux 6.5
 _buffer = memoryview(bytearray(BLOCK + 8192))
 
 
@@ -32,10 +33,12 @@ class Mount(fuse.Device):
     def __init__(self, fd: int, volume: int, top: int, path: bytes) -> None:
         super().__init__(fd, _buffer)
         self.volume, self.top, self.path = volume, top, path
+        self.can_expire = False
 
     def welcome(self, request: fuse.Request) -> None:
         """Answer FUSE_INIT."""
         offered, more = struct.unpack_from("<12xII", request.body + bytes(4))
+        self.can_expire = bool(offered & _MORE and more & _HAS_EXPIRY)
         more = more & _MAP_DIRECT if offered & _MORE else 0
         limits = 1024, 768, BLOCK, 1, BLOCK // 4096
         self.reply(request.unique, struct.pack("<4I2H2IH2xI28x", 7, 31, BLOCK, offered & _WANTED, *limits, more))
@@ -57,9 +60,10 @@ class Mount(fuse.Device):
         """Make the kernel ask for a file's attributes again."""
         self.notify(_CHANGED, struct.pack("<Qqq", self.number(node), -1, 0))
 
-    def drop_name(self, directory: int, name: bytes) -> None:
-        """Make the kernel forget a name.  It waits for the view, so use a `Notifier`."""
-        self.notify(_NAME_GONE, struct.pack("<QII", self.number(directory), len(name), 0) + name + b"\0")
+    def drop_name(self, directory: int, name: bytes, only_expire: bool = False) -> None:
+        """Make the kernel forget a name, or only ask about it again.  It waits for the view, so use a `Notifier`."""
+        head = struct.pack("<QII", self.number(directory), len(name), _ONLY_EXPIRE if only_expire else 0)
+        self.notify(_NAME_GONE, head + name + b"\0")
 
 
 class Call:

@@ -40,6 +40,7 @@ class Locks:
     def __init__(self, loop: Loop, link: Link, nodes: Nodes) -> None:
         self._loop, self._link, self._nodes = loop, link, nodes
         self.held: dict[Node, dict[tuple[bool, int], Holder]] = {}
+        self._waits: dict[Call, tuple[Node, wire.Lock]] = {}  # between two tries
 
     async def lock(self, call: Call, handle: Handle, guest: Guest) -> bytes:
         """Take, release or test a lock.  A wait is a series of tries, which any signal ends."""
@@ -69,7 +70,7 @@ class Locks:
                     holder.ranges = []  # a conversion that fails has released the lock
                 if call.request.operation != fuse.SETLKW:
                     raise
-            await self._loop.sleep(pause)
+            await self._wait(call, node, wanted, pause)
             pause = min(_LONGEST_PAUSE_S, 2 * pause)
             if call.interrupted or call.abandoned:
                 raise wire.failure(errno.EINTR)
@@ -82,6 +83,28 @@ class Locks:
         if kind != fcntl.F_UNLCK:
             await self._see_last_holder(node, had_guard, answer.needs_barrier)
         return b""
+
+    async def _wait(self, call: Call, node: Node, wanted: wire.Lock, pause_s: float) -> None:
+        """Raise EDEADLK, as the kernel would, if those who have the lock on this node wait for its owner."""
+        seen, waits = set[int](), [] if wanted.owner is None else [(node, wanted)]
+        while waits:
+            for owner in self._in_the_way(*waits.pop()) - seen:
+                if owner == wanted.owner:
+                    raise wire.failure(errno.EDEADLK)
+                seen.add(owner)
+                waits += [wait for wait in self._waits.values() if wait[1].owner == owner]
+        self._waits[call] = node, wanted
+        await self._loop.sleep(pause_s)
+        del self._waits[call]
+
+    def _in_the_way(self, node: Node, wanted: wire.Lock) -> set[int]:
+        return {
+            holder.owner
+            for holder in self.held.get(node, {}).values()
+            if holder.owner is not None and holder.owner != wanted.owner
+            for kind, start, end in holder.ranges
+            if start <= wanted.end and wanted.start <= end and fcntl.F_WRLCK in (kind, wanted.kind)
+        }
 
     def _check_database(self, handle: Handle, owner: int, guest: Guest) -> None:
         """Stop a process that uses a database through connections from before and after its move at once.

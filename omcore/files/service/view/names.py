@@ -104,7 +104,12 @@ class Names:
 
     async def lookup(self, call: Call) -> bytes:
         directory, name = self._nodes.of(call), call.body[:-1]
-        node = await self.find(directory, name, call.thread in self.retrying)
+        try:
+            node = await self.find(directory, name, call.thread in self.retrying)
+        except FileNotFoundError:
+            if (absence := self._nodes.absence(call.mount, directory, name)) is None:
+                raise
+            return absence
         reply = self._nodes.entry(call, node, (directory, name) in node.names)
         if stat.S_ISFIFO(node.facts.mode) and not node.ours and await is_opening(self._loop, call.thread):
             raise failure(errno.EOPNOTSUPP)  # its other end may be on another machine, and both would wait for ever

@@ -21,6 +21,7 @@ from omcore.files.service.view.twin import Twin
 from omcore.files.service.wire import Entry, Facts, Key, Place, Stamp
 from omcore.forwarding import fuse
 
+_MOST_MISSING = 256
 _ATTRIBUTES, _ENTRY = struct.Struct("<3Q3q10I"), struct.Struct("<4Q8x")
 
 
@@ -43,6 +44,7 @@ class Listing:
         self.children: dict[bytes, Node] = {}
         self.entries: list[tuple[bytes, int, int, int]] | None = None  # all of them, as readdir() tells them
         self.undecided: set[bytes] = set()  # among the entries, but not lent
+        self.missing: set[tuple[Mount, bytes]] = set()  # names whose absence the kernel may remember
         self.asking: Future[None] | None = None
         self.tried = self.large = False
         self.misses = 0
@@ -192,8 +194,14 @@ class Nodes:
     def doubt(self, node: Node) -> None:
         """Have a file's facts asked for again."""
         node.sure, node.reach = False, wire.NO_END
+        self._have_kernel_ask(node)
+
+    def _have_kernel_ask(self, node: Node) -> None:
         for mount in node.known:
             mount.drop_attributes(node.number)
+        while node.listing and node.listing.missing:
+            mount, name = node.listing.missing.pop()
+            self.name_notices.post(node.volume, partial(mount.drop_name, node.number, name, only_expire=True))
 
     def drop_pages(self, node: Node) -> None:
         """Have the kernel drop a file's pages soon."""
@@ -206,8 +214,7 @@ class Nodes:
         """Make the kernel ask before it uses any file of a volume."""
         for node in self.by_key.values():
             if node.known and node.volume == volume:
-                for mount in node.known:
-                    mount.drop_attributes(node.number)
+                self._have_kernel_ask(node)
                 node.paged |= node.facts.target is not None
                 if not node.running:
                     self.drop_pages(node)
@@ -332,6 +339,15 @@ class Nodes:
         call.undo.append(partial(self.forget, call.mount, node, 1))
         lasts = lent and not (stat.S_ISFIFO(node.facts.mode) and not node.ours)
         return _ENTRY.pack(node.number, 0, fuse.FOR_EVER if lasts else 0, 0) + self.attributes(call.mount, node)
+
+    def absence(self, mount: Mount, directory: Node, name: bytes) -> bytes | None:
+        """Return the answer to a lookup with which the kernel remembers that a name is missing, if it may."""
+        listing, facts = self.listing(directory), directory.facts
+        is_lent = listing.entries is not None and name not in listing.undecided and directory.sure
+        if not (mount.can_expire and is_lent and facts.old and facts.watched and len(listing.missing) < _MOST_MISSING):
+            return None
+        listing.missing.add((mount, name))
+        return _ENTRY.pack(0, 0, fuse.FOR_EVER, 0) + bytes(_ATTRIBUTES.size)
 
     def attributes(self, mount: Mount, node: Node, least_size: int = 0) -> bytes:
         """Return a file's facts in the kernel's form."""

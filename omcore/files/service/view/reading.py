@@ -35,7 +35,7 @@ class Reading:
 
     def is_cached(self, content: Content) -> bool:
         """Return whether all of a file is on the node's disk."""
-        return all(self._cache.has(content.name, block) for block in content.blocks)
+        return self._cache.count(content.name) >= len(content.blocks)
 
     def fetch_small(self, node: Node) -> Future[None]:
         """Get a small file.  Siblings of its kind come along: a few at the first miss in a directory, then many."""
@@ -86,7 +86,7 @@ class Reading:
             del self._coming[key]
             if asked.error is None and (facts := (answer := asked.result()).facts):
                 self._nodes.learn(facts)
-                if facts.stamp == content.stamp and handle.node.content is content:
+                if facts.stamp == content.stamp and handle.node.content is content and block in content.blocks:
                     self._keep(content, block, answer.data)
 
         asked.then(came)

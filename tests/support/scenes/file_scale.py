@@ -1,0 +1,69 @@
+"""Scenes of the file service with many nodes, tasks and files.  They run like those of `file_service.py`."""
+
+import os
+import subprocess
+import sys
+
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import tree
+from omcore.shim import view_calls
+from tests.support.scenes.file_service import BASE, SERVER, Node, age, main, server_pid, sh, view_for
+
+SCALE = {}
+FILES = int(os.environ.get("OMVIEW_TEST_FILES", "30000"))
+
+
+def scene(function):
+    SCALE[function.__name__] = function
+
+
+@scene
+def eight_nodes_that_start_a_hundred_tasks_fetch_each_file_once(home, a, b):
+    sh("for n in $(seq 60); do seq $n 999 >$n.py; done; head -c 3M /dev/urandom >big; cp /bin/cksum .", home)
+    age()
+    work, nodes = "./cksum big *.py", [Node(f"node{number}") for number in range(8)]
+    gate, opener = os.pipe()
+    words = ["sh", "-c", f"read go; {work}"]
+    tasks = [subprocess.Popen(words, cwd=nodes[n % 8](home), stdin=gate, stdout=-1, text=True) for n in range(100)]
+    os.close(opener)
+    SERVER.grant("meanwhile", (0, 1), "ninth", BASE / "lease-ninth", "127.0.0.1")  # all that an engine does for a task
+    assert {task.communicate()[0] for task in tasks} == {sh(work, home)}
+    size = sum(path.stat().st_size for path in home.iterdir())
+    assert [node.view.counts().fetched_bytes for node in nodes] == [size] * 8
+
+
+@scene
+def memory_stays_level_in_a_large_tree(home, a, b):
+    """Without a limit, each file would take about a kilobyte on either side."""
+    for number in range(FILES):
+        if not number % 100:
+            (directory := home / f"{number * 3 // FILES}/{number}").mkdir(parents=True)
+        os.mknod(f"{directory}/{number}")
+    age()
+    node, sizes = Node("walker", most_files=FILES // 20), []
+    for third in "012":
+        assert sh(f"find {third} -type f", node(home)).count("\n") >= FILES // 3 - 100
+        node.barrier()
+        sizes.append([procfs.bytes_in(procfs.status(pid), "RssAnon") for pid in (node.view.pid(), server_pid())])
+    grown = [last - first for first, last in zip(sizes[0], sizes[-1], strict=True)]
+    assert max(grown) < FILES * 100, sizes
+
+
+@scene
+def the_service_ends_after_its_last_job(home, a, b):
+    """It comes last.  This process is the pod of `a` and `b`, so their views stay."""
+    door = SERVER.grant("last", (0, 1), "last", BASE / "lease-last", "127.0.0.1")
+    (view := view_for("last", door)).admit(door)
+    if not (pod := os.fork()):
+        view_calls.ask(os.open(view.socket, os.O_PATH), view_calls.Attach(door.grant), 10)
+        os._exit(0)
+    os.waitpid(pod, 0)
+    pids = [server_pid(), *tree(view.pid())]
+    view.abandon(door.grant)
+    for lease in BASE.glob("lease-*"):
+        lease.unlink()
+    assert [os.waitpid(pid, 0)[1] for pid in pids] == [0, 0, 0]
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:], SCALE, most_s=200)
