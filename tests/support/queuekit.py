@@ -43,6 +43,14 @@ async def tasks(at, job, state=None):
     return [task async for task in at.client.tasks(job, state)]
 
 
+async def runs_through(at, job):
+    """Wait for a list whose tasks count their runs in a file.  Only a second run may fail, and only for that."""
+    await wait(at, job)
+    return all(
+        task.state == "done" or (task.runs > 1 and "it has added to" in task.note) for task in await tasks(at, job)
+    )
+
+
 async def output(at, job, number):
     """Both streams, whole."""
     data, more = [b"", b""], True

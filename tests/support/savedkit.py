@@ -34,4 +34,4 @@ async def kill(job):
 
 
 def contents(directory):
-    return {path.name: path.read_bytes() for path in directory.iterdir()}
+    return {path.name: path.read_bytes() for path in directory.iterdir() if path.suffix != ".undo"}

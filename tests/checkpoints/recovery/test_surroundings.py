@@ -165,7 +165,8 @@ async def test_the_temporary_names_of_deleted_files_on_nfs_may_come_and_go(ash, 
     await (way := Unrecorded(ash, work)).start("names = os.listdir()")
     shell(work, "rm link_remap.* .nfs*; touch link_remap.15")
     await way.stop()
-    await way.resume()
+    assert "link_remap" not in (await way.refusal()).text
+    await way.resume(as_is=True)
     assert tree(work) == {"link_remap.15": ""}
 
 

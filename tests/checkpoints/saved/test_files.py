@@ -62,12 +62,13 @@ async def test_files_go_back_to_the_save_of_a_job_that_kept_running(ash, work):
     assert [path.read_text() for path in (work / "job.set-aside").rglob("log")] == ["lost "]
 
 
-async def test_a_neighbours_log_is_named_if_the_job_has_run_since_and_stays_as_it_is(ash, work):
+async def test_a_neighbours_log_is_named_if_the_job_has_run_without_a_log_and_stays_as_it_is(ash, work):
     (work / "neighbour.log").write_text("one\n")
     await save(await start(ash, work), work / "ended")
     await save(job := await start(ash, work), work / "job", keep_running=True)
     await kill(job)
     (work / "neighbour.log").write_text("one\ntwo\n")
+    shutil.rmtree(work / "job.undo")
     with pytest.raises(Refused, match=r"neighbour\.log has grown"):
         await resume(ash, work / "job")
     assert await (await resume(ash, work / "job", as_is=True)).do("1 + 1") == "2"
@@ -187,7 +188,9 @@ async def test_of_two_engines_only_one_resumes_a_file(ash, birch, work):
     results = await asyncio.gather(*(resume(one, work / "job") for one in (ash, birch)), return_exceptions=True)
     (refusal,) = (one for one in results if not isinstance(one, Job))
     assert "resumed already" in refusal.text
-    assert await (await resume(ash, work / "job", again=True)).do("1 + 1") == "2"
+    with pytest.raises(Refused, match="cannot tell which files the job has changed since the save"):
+        await resume(ash, work / "job", again=True)
+    assert await (await resume(ash, work / "job", again=True, as_is=True)).do("1 + 1") == "2"
 
 
 @pytest.mark.parametrize(

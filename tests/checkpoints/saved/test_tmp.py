@@ -2,6 +2,7 @@
 
 import os
 import secrets
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -93,11 +94,12 @@ async def test_an_older_file_does_not_meet_what_the_job_did_later(ash, work, nam
     with (top / "in-use").open("w"):
         await resume(ash, work / "job")
     assert contents(top) == {"a": b"1", "b": b"2", "in-use": b""}
-    assert set_aside(work) == {"b": b"3", "c": b"1"}
+    assert set_aside(work) == {"b": b"3"}
 
 
 async def test_the_user_decides_about_a_directory_that_others_may_share(ash, work, name):
     await run_on_after_a_save(ash, work, top := name(), mode=0o755)
+    shutil.rmtree(work / "job.undo")
     with pytest.raises(Refused, match="another program may have written"):
         await resume(ash, work / "job")
     await resume(ash, work / "job", put_back=True)

@@ -15,7 +15,7 @@ from omcore.protocol.requests import SteerBatch
 from omcore.types import JobState, OutputFiles, TimeLimit
 from tests.support.engines.faults import lose
 from tests.support.engines.kit import pair, until
-from tests.support.queuekit import GATE, batch, batch_until, lines, queue, row, submit, tasks, wait
+from tests.support.queuekit import GATE, batch, batch_until, lines, queue, row, runs_through, submit, tasks, wait
 from tests.support.recoverykit import Job
 
 pytestmark = pytest.mark.criu
@@ -105,7 +105,7 @@ async def test_the_next_engine_knows_that_a_task_was_told_to_end_for_a_shutdown(
     ending.cancel()
     await ash.revive()
     (work / "go").touch()
-    assert (await wait(ash, job)).status == 0
+    assert await runs_through(ash, job)
     assert lines(work / "log") == ["run", "run"]
 
 
@@ -184,7 +184,7 @@ async def test_a_task_whose_shim_is_killed_runs_again(ash, work):
     os.kill(shim_of(ash), signal.SIGKILL)
     await began(work, 2)
     (work / "go").touch()
-    assert (await wait(ash, job)).status == 0
+    assert await runs_through(ash, job)
 
 
 @pytest.mark.parametrize("how", ["reboot", pytest.param("shutdown", marks=long)])
@@ -200,9 +200,9 @@ async def test_a_task_that_loses_a_part_runs_again(ash, birch, work, how):
     await ash.client.move_part(task.job, int(lines(work / "pid")[0]), "birch")
     (work / "go").touch()
     await (birch.reboot() if how == "reboot" else birch.node.drain.end_all())
-    assert (await wait(ash, job)).status == 0
+    assert await runs_through(ash, job)
     assert lines(work / "log") == ["run", "run", "after"]
-    assert (await tasks(ash, job))[0].note == "an earlier run on ash was interrupted by the loss of a part"
+    assert (await tasks(ash, job))[0].note.startswith("an earlier run on ash was interrupted by the loss of a part; ")
 
 
 # -- starts

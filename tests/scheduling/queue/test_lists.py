@@ -8,7 +8,18 @@ from omcore.client.metrics import render
 from omcore.errors import Refused, UsageError
 from omcore.protocol.codec import CHUNK
 from tests.support.engines.kit import pair, until
-from tests.support.queuekit import GATE, lines, nothing_is_reserved, output, row, submit, tasks, wait, waits
+from tests.support.queuekit import (
+    GATE,
+    lines,
+    nothing_is_reserved,
+    output,
+    row,
+    runs_through,
+    submit,
+    tasks,
+    wait,
+    waits,
+)
 
 pytestmark = pytest.mark.criu
 long = pytest.mark.long
@@ -45,7 +56,7 @@ async def test_only_the_tasks_that_died_with_the_home_run_again(ash, birch, work
     ash.node.jobs.queue.stop()  # a real power failure leaves no time to start more
     await getattr(ash, failure)()
     (work / "go").touch()
-    assert (await wait(birch, job)).status == 0
+    assert await runs_through(birch, job)
     assert sorted(map(int, lines(work / "ended"))) == list(range(1, 11))
     assert len(lines(work / "began")) == sum(task.runs for task in await tasks(birch, job)) == 10 + again
     assert [int((await output(birch, job, n))[0]) for n in range(1, 11)] == list(range(1, 11))

@@ -14,7 +14,7 @@ from omview.cli.doubts import say_doubts
 from omview.cli.wait import _obstacle
 from omview.widgets.glance.list_lines import _counts
 from tests.support.engines.kit import pair, spec, until
-from tests.support.queuekit import GATE, lines, output, row, submit, tasks, wait
+from tests.support.queuekit import GATE, lines, output, row, runs_through, submit, tasks, wait
 
 pytestmark = pytest.mark.criu
 
@@ -41,9 +41,9 @@ async def test_a_list_names_its_silent_node_and_one_command_frees_all(ash, birch
     assert (row(ash, job).stalled, row(ash, single).state_word) == (False, "lost")
     (work / "go").touch()
     await birch.reboot()
-    assert (await wait(ash, job)).status == 0
+    assert await runs_through(ash, job)
     again = "an earlier run on birch was interrupted by a reboot or another failure"
-    assert [(task.runs, task.note) for task in await tasks(ash, job)] == [(2, again)] * 2
+    assert [(task.runs, task.note.partition("; ")[0]) for task in await tasks(ash, job)] == [(2, again)] * 2
 
 
 async def test_a_runner_shows_the_list_of_a_silent_home_and_advises_no_takeover(ash, birch, work):

@@ -90,7 +90,6 @@ class NearbyFiles:
             return
         keep = restart.with_option("--as-is")
         text = f"{self.changed}, and omview has no record of who did that{restart.gap and f': {restart.gap}'}."
-        text += "" if restart.recorded else " It cannot tell about files elsewhere."
         if lacking := [change.path for change in changes if not change.steps]:
             both = replace(restart, put_back=True).with_option("--as-is")
             then = f"undo the rest: {both}" if len(lacking) < len(changes) else f"resume: {keep}"

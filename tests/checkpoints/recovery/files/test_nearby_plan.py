@@ -32,7 +32,6 @@ def test_a_change_is_named_and_then_kept_or_undone_as_the_user_says(files, chang
     later = tree(files.work)
     assert files.refusal() == (
         f"{change} since the checkpoint, and omview has no record of who did that. "
-        "It cannot tell about files elsewhere. "
         "If the job did all that, undo it: omview restore JOB --put-back; or keep it: omview restore JOB --as-is"
     )
     files.roll_back(as_is=True)
