@@ -158,7 +158,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     keep_log_bytes: LogBytes = 256 * MIB
     """How much output of each job is kept for `omview logs`: its end and, above 1 MiB, its beginning."""
     keep_log_hours: Annotated[float, Meta(ge=0.01, le=87600)] = 24.0
-    """How long a user's last 50 jobs, and 50 lines of `run --each`, are kept. Detached jobs stay at least 30 days."""
+    """How long a user's last 50 jobs are kept. Detached jobs stay at least 30 days."""
     checkpoint_files: FileBytes = 256 * MIB
     """Maximum size of the files open for writing that a checkpoint copies; above it, no checkpoint is taken."""
     users: Users = ()

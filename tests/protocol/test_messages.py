@@ -90,6 +90,7 @@ def no_nan() -> None:
         messages.RevokeLeases,
         requests.AskBatches,
         requests.AskResults,
+        requests.FollowList,
         requests.Input,
         requests.SteerBatch,
         requests.SubmitBatch,
@@ -104,6 +105,11 @@ def no_nan() -> None:
         requests.SubmitList,
         requests.AskTasks,
         requests.AskTaskOutput,
+        requests.AskLogs,
+        requests.ListState,
+        requests.TaskOutput,
+        requests.TaskRead,
+        requests.TaskRuns,
     ):
         fields, numbers = inspect.type_info(kind).fields, (inspect.IntType, inspect.FloatType, inspect.TupleType)
         counts = {field.name: bounded(field.type) for field in fields if isinstance(field.type, numbers)}

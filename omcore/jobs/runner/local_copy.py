@@ -185,6 +185,7 @@ class LocalCopy:
             if not await pod.back() or pod.phase == "empty":
                 self.pods.kill(record.pod)
             pid = pod.root_pid
+        faults.point("start.answered")
         self.streams.say_hello()
         return pid
 

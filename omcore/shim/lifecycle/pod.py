@@ -9,6 +9,7 @@ from omcore.capture import processes
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.proc_view import deputy_looks
 from omcore.capture.temp_files.files import DEPUTY
+from omcore.common import faults
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.net import pod_interface, tap
 from omcore.host.processor.history import History, history_of
@@ -130,6 +131,7 @@ class Pod:
         if run["task"]:
             self.series.open(run)
         self._run(call, run)
+        faults.point("start.running")
 
     def _next(self, call: NextCall) -> None:
         awaited = self.series.awaits_task_after(call["after"])

@@ -17,7 +17,7 @@ LONG_S = LEASE_S + 8
 OUTAGES = ("off", "off", "pause", "pause", "cut")
 OTHERS = ("engine", "shim", "restart", "drain", "migrate", "part", "suspend", "kill")
 POINTS = (
-    *("task.begun", "home.start.before_sync", "home.start.after_sync", "start.launching", "start.recorded"),
+    *("task.begun", "home.start.before_sync", "home.start.after_sync", "start.recorded"),
     *("start.running", "start.answered", "source.ended.before_record", "source.ended.after_record"),
     *("source.ended.before_send", "home.ended.before_sync", "home.ended.after_sync", "home.ended_ack.before_send"),
     *("task.result.before_write", "task.result.after_write", "task.next.before_write", "task.next.after_write"),

@@ -34,7 +34,7 @@ class Work:
         return said.out.strip()
 
     async def run(self, *words: str, name: str = "") -> None:
-        await self.submit("omview", "run", "-d", "--no-tty", "--name", name or self.name, *self.site.files, *words)
+        await self.submit("omview", "run", "-d", "--no-tty", "--name", name or self.name, *words)
 
     async def found(self, name: str = "") -> JobView | None:
         job = await self.site.job(self.home, name or self.name)
@@ -214,10 +214,7 @@ class Parent(Work):
 
     async def start(self) -> None:
         self.children = [Task(f"{self.name}c{n}", 4, reruns=False) for n in (1, 2)]
-        starts = (
-            f"omview run -dq --name {one.name} {' '.join(self.site.files)} -- {one.command} || exit 9; sleep 6"
-            for one in self.children
-        )
+        starts = (f"omview run -dq --name {one.name} -- {one.command} || exit 9; sleep 6" for one in self.children)
         script = f"{'; '.join(starts)}; omview wait {' '.join(one.name for one in self.children)}"
         await self.run("--on", self.rng.choice(list(self.site.lab.hosts)), "--", "sh", "-c", script)
 
@@ -249,7 +246,7 @@ class Adopted(Work):
         self.task = Task(self.name, 30, reruns=False)
         script = f"{self.task.command} >{self.name}.out 2>&1 & pid=$!; sleep 1"
         self.command = await self.site.begin(
-            self.home, f"{script}; omview migrate {' '.join(self.site.files)} $pid {self.rng.choice(GUESTS)}; wait $pid"
+            self.home, f"{script}; omview migrate $pid {self.rng.choice(GUESTS)}; wait $pid"
         )
 
     async def judge(self) -> None:
@@ -263,9 +260,7 @@ class Foreground(Work):
     async def start(self) -> None:
         self.tasks = [Task(f"{self.name}.{n}", self.rng.choice((0, 0, 0, 5))) for n in range(1, 25)]
         path = self.write_list(task.command for task in self.tasks)
-        self.command = await self.site.begin(
-            self.home, f"exec omview run -j 2 {' '.join(self.site.files)} --each {path}"
-        )
+        self.command = await self.site.begin(self.home, f"exec omview run -j 2 --each {path}")
 
     async def judge(self) -> None:
         said, failed = await self.command, read(self.site.path(self.home, f"{self.name}.txt.failed")).splitlines()

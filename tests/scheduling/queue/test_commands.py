@@ -2,6 +2,8 @@
 
 import json
 import os
+import shlex
+import sys
 import time
 import uuid
 
@@ -86,3 +88,22 @@ def test_a_guest_yields_to_the_owner_but_not_to_its_own_load(site, owner):
     site.type("bob", f"kill {pid}", "node2")
     soon(lambda: state() == "running")
     site.type("ana", "omview kill guest; omview wait guest || :")
+
+
+FOLLOW = """
+import asyncio, sys
+from omcore.client import connect
+from omcore.protocol.requests import FollowList
+async def main():
+    print(await anext((await connect()).open(FollowList(sys.argv[1]))))
+asyncio.run(main())
+"""
+
+
+def test_a_user_cannot_follow_another_users_list_in_the_foreground(site):
+    site.type("ana", "cd; echo 'sleep 600' >private; (setsid omview run --each private </dev/null >/dev/null 2>&1 &)")
+    soon(lambda: site.json("ana", "omview jobs name=private"))
+    job = site.json("ana", "omview jobs name=private")[0]["id"]
+    said = site.type("bob", f"{sys.executable} -c {shlex.quote(FOLLOW)} {job} 2>&1 || :")
+    site.type("ana", "omview kill private")
+    assert "not yours" in said
