@@ -18,6 +18,7 @@ from omcore.jobs.guests import refuse_guest, refuse_move
 from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.oom_scores import OomScores
 from omcore.jobs.store import valid_job_id
 from omcore.preflight.room import to_arrive
 from omcore.protocol.messages import Reserve, Reserved, RoomFree, Unreserve
@@ -37,6 +38,7 @@ class Reservations:
         self._claims: dict[JobId, Claim | None] = {}
         self._memory = UnreservedMemory(lambda: jobs.host.memory_used() - jobs.host.active_cache())
         self._measured = -math.inf, 0
+        self._scores = OomScores(jobs)
         self._calling = False
         self._lives: dict[NodeId, int] = {}
 
@@ -61,6 +63,9 @@ class Reservations:
     def reserved(self) -> Resources:
         """Return the total reserved by the jobs on this node."""
         return sum((claim.request for claim in self.claims().values()), Resources())
+
+    def _memory_of_each(self) -> dict[JobId, int]:
+        return {job: claim.request.mem_bytes for job, claim in self.claims().items() if claim.request.mem_bytes}
 
     def promised_bytes(self, but: JobId) -> int:
         """Return the memory that looks free in the load sample, but is promised to jobs other than this one."""
@@ -165,6 +170,8 @@ class Reservations:
         if grant is None or (grant.home, grant.claim.request) != (home, spec.queue) or self._jobs.going_down:
             raise Refused(f"Its reservation on {self._context.info.name} has expired.", "Try again.")
         self._grant(job, home, grant.claim)
+        if spec.queue.mem_bytes:
+            spec = self._scores.for_start(job, spec, spec.queue.mem_bytes, self._memory_of_each())
         if not grant.claim.gpus:
             return spec
         self._jobs.records.write_gpus(job, grant.claim.gpus)
@@ -205,8 +212,9 @@ class Reservations:
         self._call_soon()
 
     def tick(self, now: float) -> None:
-        """Once a second, expire grants and offer free resources to waiting homes."""
+        """Once a second, expire grants, adjust OOM scores, and offer free resources to waiting homes."""
         self.admission.expire(now)
+        self._scores.tick(self._memory_of_each())
         free_cores = self._context.sample.cores - self.reserved().cores if self.admission.wants else 0
         if free_cores > 0 or not all(want.request.cores for want in self.admission.wants.values()):
             self._call_soon()

@@ -252,6 +252,15 @@ def test_job_sends_the_settings_and_shows_them(client: FakeClient, omview: Omvie
     assert omview("job", "worker").out.startswith("worker: nothing is set")
 
 
+def test_job_fails_if_the_first_checkpoint_does(client: FakeClient, omview: Omview) -> None:
+    async def checkpoint(job):
+        raise NotMovable("It uses a GPU.", "Let it save its own state.")
+
+    client.checkpoint = checkpoint
+    said = omview("job", "worker", "--checkpoint", "10m")
+    assert (said.code, "worker is not protected yet; omview keeps trying. It uses a GPU." in said.err) == (1, True)
+
+
 def test_the_app_opens_as_its_options_say(omview: Omview, monkeypatch: pytest.MonkeyPatch) -> None:
     opened: list[tuple[object, ...]] = []
     monkeypatch.setattr("omview.cli.open_app.open_app", lambda *how: opened.append(how))
