@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from typing import Protocol
 
 from omcore.common.text import clean
 from omcore.errors import IN_A_MOMENT, Refused
@@ -11,10 +12,19 @@ from omcore.scheduling.queue.store import Settings
 from omcore.types import JobId, TaskView, replace
 from omcore.types.leases import OldCopy
 
-if TYPE_CHECKING:
-    from omcore.scheduling.queue.entry import StoredQueueEntry
-
 MOST_REPLACED = 1000
+
+
+class TaskList(Protocol):
+    """What is needed of a stored queue entry."""
+
+    settings: Settings
+
+    async def change(self, how: Callable[[Settings], Settings]) -> None:
+        """Save changed settings."""
+
+    async def withdraw_success(self, number: int, note: str) -> bool:
+        """Let a task that is done count as failed; return whether it was done."""
 
 
 def remains_since_ns(settings: Settings, task: TaskView) -> int:
@@ -33,13 +43,13 @@ def next_step(name: str, number: int) -> str:
     return f"put its files right, then: omview retry {name}.{number}"
 
 
-async def judge_old_copy(shared: Shared, entry: StoredQueueEntry, old: OldCopy) -> None:
+async def judge_old_copy(shared: Shared, entry: TaskList, old: OldCopy) -> None:
     """Fail the task beside which an old copy may have written.  Raises `Refused` while it starts or ends."""
     number = entry.settings.replaced.get(old.job, 0)
-    found = await shared.store.tasks(entry.id, number - 1, None, 1) if number else []
+    found = await shared.store.tasks(entry.settings.id, number - 1, None, 1) if number else []
     task = next((one for one in found if one.state in ("running", "done") and one.job != old.job), None)
     if number:  # the copy may have been given further tasks since it got its name
-        old = replace(old, name=f"{entry.name}.{number}")
+        old = replace(old, name=f"{entry.settings.name}.{number}")
     if not (text := old.harm(task.started if task else None)):
         return
     if task and not await _fail(shared, entry, task, text):
@@ -49,9 +59,9 @@ async def judge_old_copy(shared: Shared, entry: StoredQueueEntry, old: OldCopy) 
         await entry.change(lambda settings: replace(settings, late_writes=both))
 
 
-async def _fail(shared: Shared, entry: StoredQueueEntry, task: TaskView, why: str) -> bool:
+async def _fail(shared: Shared, entry: TaskList, task: TaskView, why: str) -> bool:
     if task.state == "done":
-        note = "; ".join(filter(None, (task.note, why, next_step(entry.name, task.number))))
+        note = "; ".join(filter(None, (task.note, why, next_step(entry.settings.name, task.number))))
         return await entry.withdraw_success(task.number, clean(note, 400))
     if (home := shared.jobs.homes.get(task.job)) is None or home.end is not None:
         return False

@@ -125,7 +125,7 @@ async def test_a_save_in_tmp_does_not_hold_the_one_before(ash, work):
         for name in "ab":
             await save(job, Path(place, name), keep_running=True)
         saves = contents(Path(place))
-    assert saves["b"].count(f"{place}/a".encode()) == 0
+    assert saves["b"].count(f"{place}/a".encode()) == saves["b"].count(f"{place}/a.undo/".encode()) == 1  # its log
 
 
 def build_library(path, number):

@@ -112,6 +112,7 @@ async def test_a_directory_that_has_become_a_file_is_put_back(ash, work, name):
     await save(job, work / "job", keep_running=True)
     await job.do("os.rename('sub', 'moved'), put('sub', 'file')")
     await kill(job)
+    shutil.rmtree(work / "job.undo")
     with pytest.raises(Refused):
         await resume(ash, work / "job")
     await resume(ash, work / "job", put_back=True)
