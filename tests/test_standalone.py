@@ -126,7 +126,6 @@ async def test_an_engine_of_another_build_is_told_to_restart_by_the_holder(other
     ("program", "decode", "key"),
     [
         ("adoption.replace_program", frames.unpack, "problem"),
-        ("files.checksum_worker", json.loads, "failed"),
         ("files.home_worker", json.loads, "failed"),
     ],
 )

@@ -1,6 +1,6 @@
-"""Plans where a parcel's files are mounted inside a pod.
+"""Plans where a job's saved copies of files are mounted inside a pod.
 
-A shipped file is mounted over an existing file of the same name.  If there is none, the directory is covered by a small
+A copy is mounted over an existing file of the same name.  If there is none, the directory is covered by a small
 tmpfs that shows its old entries plus the new name.  A cover is read-only, because anything written to it would be lost
 with the pod.  The shim does the mounting (`shim/file_mounts.py`).  Run this as the job's owner, since it examines
 paths that a peer supplies.
@@ -10,31 +10,31 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 import msgspec
 
 from omcore.common.text import clean
 from omcore.errors import Refused
 from omcore.host.linux.removable import is_on_disks
-from omcore.types import Check, ShippedFile
+from omcore.types import ShippedFile
 
 MAX_ENTRIES = 4096
 """The most entries that a covered directory may have; each one costs a mount."""
 _NOWHERE = ("/proc", "/sys", "/dev", "/run")  # each pod has its own
 _FOR_ALL = ("/tmp", "/var/tmp")
-_COPY = "Copy it there yourself, or let the job work on home's files: omview migrate --files home"
+_COPY = "Put it there yourself, or let the job finish where it is."
 
 
 class Places(msgspec.Struct, frozen=True):
-    """The mounts for shipped files: a tmpfs on each of `covers`, outermost first, then (source, target) `binds`."""
+    """The mounts for saved copies: a tmpfs on each of `covers`, outermost first, then (source, target) `binds`."""
 
     covers: tuple[str, ...] = ()
     binds: tuple[tuple[str, str], ...] = ()  # the source is a name in the store
 
 
 def place(files: Iterable[ShippedFile], working: Iterable[str], hidden: Iterable[str]) -> Places:
-    """Plan the mounts that put shipped files at their paths in a pod.  Raises `Refused` if one is impossible.
+    """Plan the mounts that put saved copies at their paths in a pod.  Raises `Refused` if one is impossible.
 
     `working`: directories the job works in; `hidden`: what no job may see.
     """
@@ -57,14 +57,6 @@ def place(files: Iterable[ShippedFile], working: Iterable[str], hidden: Iterable
             covers.add(_coverable(parent, name, working))
         binds.append((file.name, target))
     return Places(tuple(sorted(covers, key=lambda path: (path.count("/"), path))), tuple(sorted(binds)))
-
-
-def losses(places: Places) -> Iterator[Check]:
-    """Yield a warning for each writable directory that the tmpfs for shipped files makes read-only."""
-    for path in places.covers:
-        if os.access(path, os.W_OK, effective_ids=True):
-            text = f"No new files can be made in {clean(path, 200)} there while its files are mounted in it"
-            yield Check.warning("directory_covered", text)
 
 
 def _coverable(parent: str, name: str, working: Iterable[str]) -> str:

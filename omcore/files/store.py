@@ -1,6 +1,6 @@
-"""A content-addressed store for files shipped with guests, so that no file is sent twice.
+"""A content-addressed store for the saved copies that jobs have mounted (`copies.py`).
 
-Each owner has a directory, mode 0700, hidden from all pods.  Blocking: call it in a thread.  Files are hashed on
+It has mode 0700, and is hidden from all pods.  Blocking: call it in a thread.  Files are hashed on
 arrival and before each use, because a disk may corrupt them and the owner can write to the store.
 """
 
@@ -19,9 +19,8 @@ from pathlib import Path
 from omcore.common.paths import make_private
 from omcore.common.text import clean, mib
 from omcore.errors import Refused, TransportError
-from omcore.files.parcel import DIGEST_BYTES, PERSON, parcel_bytes
+from omcore.files.copies import DIGEST_BYTES, PERSON, size_of
 from omcore.host.linux import syscalls
-from omcore.runtime.user_shares import room_for
 from omcore.types import ShippedFile
 
 _COMING = "coming-"
@@ -32,11 +31,9 @@ _FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
 
 class FileStore:
-    """One owner's shipped files, at most `max_bytes` apart from those in use.  Created when the first file arrives."""
+    """Saved copies, at most `max_bytes` apart from those in use.  Created when the first file arrives."""
 
-    def __init__(self, directory: Path, max_bytes: int, share: float = 1.0) -> None:
-        """Set up the store; `share` is the fraction that it may use of the disk space that others have left."""
-        self._share = share
+    def __init__(self, directory: Path, max_bytes: int) -> None:
         self.directory = directory
         self.max_bytes = max_bytes
 
@@ -47,6 +44,15 @@ class FileStore:
     def holds(self, file: ShippedFile) -> bool:
         """Return whether the store has a file with this name, size and mode; the content is not checked."""
         return _matches(self.path(file), file)
+
+    def describe(self, binds: Iterable[tuple[str, str]]) -> tuple[ShippedFile, ...]:
+        """Return the stored files behind a pod's mounts, from their names and paths.  Missing ones are left out."""
+        found = []
+        for name, path in binds:
+            with contextlib.suppress(OSError):
+                info = os.lstat(self.directory / name)
+                found.append(ShippedFile(path, info.st_size, stat.S_IMODE(info.st_mode), name.partition("-")[0]))
+        return tuple(found)
 
     def lacking(self, files: Iterable[ShippedFile]) -> tuple[ShippedFile, ...]:
         """Return the files that must be sent, one per stored name, and delete damaged local copies."""
@@ -63,7 +69,7 @@ class FileStore:
     def make_room(self, files: Collection[ShippedFile], keep: Collection[str]) -> None:
         """Delete what was used longest ago until `files` fit; never the names in `keep`. Raises `Refused`."""
         make_private(self.directory)
-        coming = parcel_bytes(files)
+        coming = size_of(files)
         if coming > self.max_bytes:
             raise Refused(
                 f"{mib(coming)} of files would come along; {mib(self.max_bytes)} are kept at most.",
@@ -85,7 +91,7 @@ class FileStore:
             text = f"{mib(coming)} of files would come along; guests here use the {mib(self.max_bytes)}."
             raise Refused(text, "Its limit is keep_files_bytes in its config.")
         disk = os.statvfs(self.directory)
-        if coming > (free := max(0, room_for(total, disk.f_bavail * disk.f_frsize, self._share))):
+        if coming > (free := disk.f_bavail * disk.f_frsize):
             raise Refused(
                 f"{mib(coming)} of files would come along; {self.directory} has room for {mib(free)}.",
                 "Free some disk space there.",

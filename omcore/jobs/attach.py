@@ -110,7 +110,7 @@ class Attach:
             requests.Attached(job.id, job.terminal.typed, job.meta.tty, job.meta.name, descriptors=True, node=node)
         )
         if request.spec.checkpoints:
-            disk = self._context.info.name if job.meta.files in ("auto", "home") else node
+            disk = self._context.info.name if job.meta.files != "check" else node
             notice = await asyncio.to_thread(start_notice, request.spec.cwd, disk)
             await line.send(requests.Notice(notice, routine=True))
         if not request.spec.detach:

@@ -98,8 +98,8 @@ class JobEvents(Protocol):
         """Prepare for a pod whose root is its home's file system: that home may have to connect to this node."""
         ...
 
-    async def unpack(self, parcel: bytes, account: Account | None) -> PodFiles:
-        """Return the shipped files that a move's digest refers to; raises `Refused`."""
+    async def unpack(self, digest: bytes) -> PodFiles:
+        """Return the saved copies that a move's digest refers to; raises `Refused`."""
         ...
 
     def scratch(self, job: JobId, terms: Scratch | None) -> Scratch | None:
@@ -255,7 +255,7 @@ class JobContext:
         return max(0, self.context.sample.mem_total_bytes - self.host.memory_used())
 
     def store_of(self, account: Account | None) -> Path:
-        """Return the directory of the files shipped with this account's jobs; None is the engine's account."""
+        """Return the store of the copies that this account's jobs have mounted; None is the engine's account."""
         paths = self.context.paths
         return paths.state / "files" if account is None else paths.data / "files" / str(account.uid)
 

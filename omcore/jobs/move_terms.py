@@ -32,7 +32,7 @@ class MoveTerms(msgspec.Struct, frozen=True):
 
     ties: NetworkOptions = msgspec.field(default_factory=NetworkOptions)
     tcp: str = "refuse"
-    parcel: bytes = b""  # digest of the shipped files; b"" if there are none
+    parcel: bytes = b""  # digest of its saved copies of files; b"" if there are none
     home: bytes = b""  # token of the endpoint for home's files, if they become the job's root
     table: PlaceTable | None = None  # what it gets through that endpoint
     pace: Pace = PACE
@@ -47,7 +47,6 @@ class MoveTerms(msgspec.Struct, frozen=True):
     wholesale: bool = False  # a drain or the like has chosen the job, so file numbers must not change under it
     patient: bool = False  # it is tried again if the freeze meets a loss that passes
     allow_unknown: bool = False  # it may hold what preflight does not know
-    ships: bool = False  # `--files ship`: what the job writes must be the same file on both nodes
     streamed_bytes: int = 0  # of its memory that no image holds, in a streamed move: see `preflight/room.py`
 
 

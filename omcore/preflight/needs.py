@@ -56,7 +56,7 @@ _PRIVATE = ("/proc/", "/sys/", "/dev/")  # each pod has its own
 _MACHINE_BYTES = 14000  # of `Needs.machine`, and what else is not in lists
 _OF_MACHINES = ("cpu", "cpu_differs", "cpu_one_way", ON_REQUEST, "kernel_older", *FATAL_KERNEL)
 _GROUPS = "Give the user the same groups here, or let the job work on home's files: omview migrate --files home"
-_SHIP = "Take it along: omview migrate --files ship; if the job writes it, --files home. Or install it here."
+_USE_HOME = "Let it use its home's files: omview migrate --files home. Or install it here."
 _MAKE = "Make it the same here, or let the job work on home's files: omview migrate --files home"
 _TYPE = 0o170000  # of a mode; S_IFMT() raises for a number that is none
 
@@ -155,14 +155,14 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
     )
 
 
-def copied_databases(needs: Needs, apart: tuple[str, ...], over_home: bool) -> Iterator[Check]:
+def copied_databases(needs: Needs, apart: tuple[str, ...]) -> Iterator[Check]:
     """Refuse each SQLite database that would get another inode number.
 
-    `apart`: the scratch directories that are copied.  `over_home`: the job would see its home's files through a mount.
+    `apart`: the scratch directories that are copied.
     """
     row = row_of("sqlite_copy")
     for path in needs.databases:
-        if over_home or place_of(path) in (*apart, RUN):
+        if place_of(path) in (*apart, RUN):
             text = row.text.format(owner=needs.name, thing=clean(path, 200))
             yield Check.refusal(row.code, text, row.hint, row.transient)
 
@@ -279,7 +279,7 @@ def _differs(file: NeededFile, root: str) -> Check | None:
         return _link_differs(file, root)
     s = _stat(root, file.path)
     name = clean(file.path, 200)
-    hint = _SHIP if file.mode < 0 or file.mode & _TYPE == st.S_IFREG else _MAKE
+    hint = _USE_HOME if file.mode < 0 or file.mode & _TYPE == st.S_IFREG else _MAKE
     if _is_denied(root, file.path, os.W_OK if file.inode else os.R_OK):
         text = f"{name} cannot be {'written' if file.inode else 'read'} here: permission denied"
         return Check.refusal("file_missing" if s is None else "file_mode", text, _GROUPS)
@@ -290,9 +290,9 @@ def _differs(file: NeededFile, root: str) -> Check | None:
         return Check.refusal("file_mode", text, hint)
     if file.size >= 0 and s.st_size != file.size:
         text = f"{name} has another size here: {s.st_size}, not {file.size} bytes"
-        return Check.refusal("file_size", text, _SHIP)
+        return Check.refusal("file_size", text, _USE_HOME)
     if file.build_id and build_id(root + file.path, s) not in ("", file.build_id):
-        return Check.refusal("file_build", f"{name} is another build here", _SHIP)
+        return Check.refusal("file_build", f"{name} is another build here", _USE_HOME)
     return None
 
 

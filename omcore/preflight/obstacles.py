@@ -17,8 +17,6 @@ TMP_COPIED = "tmp_copied"
 """The code of the warning that a part gets a copy of /tmp unasked.  It prevents automatic moves too."""
 UNTRAPPED = "untrapped"
 """The code of the warning that a worker's calls cannot be trapped.  It prevents automatic moves too."""
-WRITTEN = "file_written"
-"""The code of the refusal that a file which the job writes is another one at the destination."""
 
 
 def named_after_move(checks: Iterable[Check]) -> tuple[Check, ...]:

@@ -1,4 +1,4 @@
-"""Bind-mounts a job's shipped files in its pod: over files of the same name, or in directories covered by a tmpfs.
+"""Bind-mounts a job's saved copies in its pod: over files of the same name, or in directories covered by a tmpfs.
 
 `omcore.files.placement` decides which and where.  Contents are opened before the masks hide the store.  These
 mounts come after all others, so that covered directories show those too.
@@ -20,7 +20,7 @@ _KEPT = syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC  # the same 
 
 
 class ShippedFiles:
-    """The shipped files of a job, from `config["files"]`: {"store", "covers", "binds"}; empty for most jobs."""
+    """The saved copies of a job, from `config["files"]`: {"store", "covers", "binds"}; empty for most jobs."""
 
     def __init__(self, files: dict[str, Any]) -> None:
         self._covers: list[str] = files["covers"]
@@ -29,21 +29,32 @@ class ShippedFiles:
         for name, target in files["binds"]:
             fd = os.open(os.path.join(store, name), os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
             self._binds.append((fd, target))
-        self.old = OldLibraries(self._binds)
-        self._binds = [(fd, target) for fd, target in self._binds if target not in self.old.files]
+        self._detached: dict[int, int] = {}
+        self.old = OldLibraries([])
+
+    def detach(self) -> None:
+        """Prepare for a change of the root, after which the store is in no mount of this pod."""
+        self._detached = {fd: syscalls.copy_mounts(f"/proc/self/fd/{fd}") for fd, _ in self._binds}
 
     def mount(self) -> None:
-        """Mount each shipped file at its path, read-only; raises OSError."""
+        """Mount each copy at its path, read-only; raises OSError."""
+        self.old = OldLibraries(self._binds)
+        self._binds = [(fd, target) for fd, target in self._binds if target not in self.old.files]
         targets = {target for _, target in self._binds}
         for path in self._covers:
             _cover(path, targets)
         for fd, target in self._binds:
             _make_place(target, self._covers)
-            syscalls.mount(f"/proc/self/fd/{fd}", target, flags=syscalls.MS_BIND)
+            if fd in self._detached:
+                syscalls.attach_mounts(self._detached[fd], target)
+            else:
+                syscalls.mount(f"/proc/self/fd/{fd}", target, flags=syscalls.MS_BIND)
             read_only(target)
             os.close(fd)
         for path in self._covers:
             read_only(path)
+        for mount in self._detached.values():
+            os.close(mount)
 
 
 def _cover(path: str, targets: set[str]) -> None:

@@ -150,12 +150,13 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     if config["apart"]:
         scratch.give(config["apart"], config["kept"])
         confirm(config, "apart")
-    files.mount()
-    confirm(config, "files")
     if home:
+        files.detach()
         home.become(config["apart"])
         covers |= config["home"]["names"]
         confirm(config, "home")
+    files.mount()
+    confirm(config, "files")
     if at_home:
         covers |= {f"/etc/{name}": content for name, content in at_home["names"].items()}
         confirm(config, "tap")

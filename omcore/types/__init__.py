@@ -21,7 +21,7 @@ from omcore.types.balance import (
 from omcore.types.changed_copy import replace
 from omcore.types.checkpoints import CheckpointPolicy, CheckpointView, Protection, Restart, RestorePlan
 from omcore.types.cluster import ClusterView
-from omcore.types.ids import FILES, Account, Actor, Direction, Files, JobId, NodeId, ProcKey
+from omcore.types.ids import BY_PLACES, FILES, Account, Actor, Direction, Files, JobId, NodeId, ProcKey
 from omcore.types.jobs import (
     SHARE_MEMORY,
     Choice,
@@ -113,6 +113,7 @@ __all__ = [
     "Drop",
     "Dropped",
     "EventView",
+    "BY_PLACES",
     "FILES",
     "Files",
     "Forecast",

@@ -236,12 +236,12 @@ class MovePlan(msgspec.Struct, frozen=True):
 
 
 class ShippedFile(msgspec.Struct, frozen=True):
-    """One file shipped with a job: its path, size, mode and digest."""
+    """A saved copy of a file, which goes along with its job: its path, size, mode and digest."""
 
     path: str
     size: int
     mode: int  # permission bits
-    digest: str  # of its content, see `omcore.files.parcel`
+    digest: str  # of its content, see `omcore.files.copies`
 
     @property
     def name(self) -> str:

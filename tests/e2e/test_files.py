@@ -1,4 +1,4 @@
-"""Files that a destination lacks: named beforehand, or taken along into the pod there."""
+"""Files that a destination lacks: named beforehand, or served from home."""
 
 from __future__ import annotations
 
@@ -16,26 +16,21 @@ from tests.support.lab.cluster import Cluster, counted, finish
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
 
-def test_what_is_missing_is_named_with_the_fix_or_goes_along_once(cluster: Cluster, distribution: str) -> None:
+def test_what_is_missing_is_named_with_the_fix_or_fetched_beforehand(cluster, served):
     job = reader(cluster, "brings")
-    refused(cluster.omview("node1", "migrate", "brings", "node2"), f"{PLACE}/", "is not on node2", "--files ship")
+    checked = cluster.omview("node1", "migrate", "brings", "node2", "--files", "check")
+    refused(checked, f"{PLACE}/", "is not on node2", "--files home")
     asked = cluster.omview("node1", "can-move", "brings", "--to", "node2", "--files", "ship")
     assert "of files go along" in asked.stdout
-    assert cluster.omview("node1", "can-move", "brings", "--to", "node2").returncode == 1
-    first = moved(cluster, "brings", "node2", "--files", "ship")
-    assert first > 3_000_000
+    assert moved(cluster, "brings", "node2", "--files", "ship") > 3_000_000
     assert cluster.on("node2", "test", "-e", PLACE).returncode == 1  # it is in the pod alone
-    # Node2 hands it on from what it was given, and keeps it: back there nothing is sent.
-    assert moved(cluster, "brings", "node3", "--files", "ship") == first
-    assert moved(cluster, "brings", "node2", "--files", "ship") == 0
-    refused(cluster.omview("node1", "migrate", "brings", "node3"), f"{PLACE}/", "--files ship")
     assert moved(cluster, "brings", "home") == 0
     ended(cluster, "brings", job)
     assert cluster.leftovers() == []
 
 
 @pytest.mark.long
-def test_a_job_started_so_takes_its_files_along_each_time(cluster: Cluster, distribution: str) -> None:
+def test_a_job_started_so_takes_its_files_along_each_time(cluster: Cluster, served: str) -> None:
     job = reader(cluster, "takes", "--files", "ship")
     moved(cluster, "takes", "node2")
     # The engine there ends without warning, the job goes on, and its files are still where they were.
@@ -47,11 +42,10 @@ def test_a_job_started_so_takes_its_files_along_each_time(cluster: Cluster, dist
 
 
 @pytest.mark.long
-def test_another_version_in_its_place_is_hidden_by_ours(cluster: Cluster, distribution: str) -> None:
+def test_another_version_in_its_place_is_hidden_by_ours(cluster: Cluster, served: str) -> None:
     make = f"mkdir {PLACE} && head -c 3000000 /dev/zero > {PLACE}/data && cp /bin/sh {PLACE}/python"
     assert cluster.on("node2", "sh", "-c", make).returncode == 0
     job = reader(cluster, "other")
-    refused(cluster.omview("node1", "migrate", "other", "node2"), f"{PLACE}/", "--files ship")
     assert moved(cluster, "other", "node2", "--files", "ship") >= 3_000_000  # the data, too: equal by size alone
     assert cluster.on("node2", "cmp", f"{PLACE}/python", "/bin/sh").returncode == 0  # untouched outside
     moved(cluster, "other", "home")
@@ -59,18 +53,17 @@ def test_another_version_in_its_place_is_hidden_by_ours(cluster: Cluster, distri
 
 
 @pytest.mark.long
-def test_what_is_open_for_writing_does_not_exist_twice(cluster: Cluster, distribution: str) -> None:
+def test_what_is_open_for_writing_stays_at_home(cluster, served):
     log, stop = f"{PLACE}/log", cluster.shared / "stop-writer"
     stop.unlink(missing_ok=True)
-    script = f"exec 3>>{log}; while ! test -e {stop}; do echo line >&3; sleep 0.05; done; exit 6"
+    script = f"exec 3>>{log}; while ! test -e {stop}; do sleep 0.05; done; echo last >&3; exit 6"
     job = cluster.start("node1", "--name", "writer", "--files", "ship", "--", "sh", "-c", script)
     cluster.until("writer", state="running")
-    refused(cluster.omview("node1", "migrate", "writer", "node2"), log, "open for writing")
     assert cluster.on("node2", "sh", "-c", f"mkdir {PLACE} && touch {log}").returncode == 0
-    refused(cluster.omview("node1", "migrate", "writer", "node2"), log, "open for writing")
-    assert cluster.on("node2", "cat", log).stdout == ""
+    moved(cluster, "writer", "node2")
     cluster.stop("writer")
     assert finish(job)[0] == 6
+    assert [cluster.on(node, "cat", log).stdout for node in ("node1", "node2")] == ["last\n", ""]
 
 
 @pytest.mark.long
@@ -80,7 +73,7 @@ def test_on_a_shared_file_system_a_log_is_the_same_file(cluster: Cluster) -> Non
     script = f"exec 3>>{log}; n=0; while ! test -e {stop}; do echo $n >&3; n=$((n+1)); sleep 0.02; done; exit 6"
     job = cluster.start("node1", "--name", "logger", "--files", "ship", "--", "sh", "-c", script)
     cluster.until("logger", state="running")
-    assert moved(cluster, "logger", "node2") == 0
+    moved(cluster, "logger", "node2")
     cluster.stop("logger")
     assert finish(job)[0] == 6
     counted(log.read_bytes(), 1)
@@ -127,7 +120,7 @@ def test_home_s_files_are_the_guest_s_wherever_it_is(cluster: Cluster, served: s
         log = cluster.on("node1", "cat", f"{PLACE}/log").stdout
         assert log == "".join(f"{n + 1}\n" for n in range(number + 1))
         assert cluster.on("node2", "test", "-e", PLACE).returncode == 1
-    refused(cluster.omview("node1", "migrate", "rooted", "node3", "--files", "ship"), "files of its home")
+    refused(cluster.omview("node1", "migrate", "rooted", "node3", "--files", "check"), "files of its home")
     # Home's engine ends without warning; what the job does with home's files does not notice.
     cluster.restart("node1")
     cluster.until("rooted", state="running")

@@ -1,12 +1,15 @@
 """Home's files get another device number in each move, so a job moves when it is not comparing any."""
 
+import contextlib
 import os
+import sqlite3
 import subprocess
 import sys
 
 import pytest
 
 from tests.support.lab.making import lab_of_three
+from tests.support.lab.netkit import eventually
 
 pytestmark = [
     pytest.mark.lab,
@@ -89,3 +92,30 @@ def test_a_freeze_at_the_return_of_stat_is_a_loss(hosts):
     assert "/same by its device and inode numbers" in hosts.migrate(job.name, "node2")["losses"][0]
     hosts.omview("node1", "kill", "-s", "KILL", job.name)
     job.process.communicate(timeout=30)
+
+
+@pytest.mark.long
+def test_a_job_with_an_open_database_gets_a_checkpoint_and_resumes_from_it(hosts):
+    place = hosts.shared / "restarts"
+    place.mkdir()
+    program = """
+import os, sqlite3, sys, time
+os.chdir(sys.argv[1])
+base = sqlite3.connect('base', isolation_level=None)
+base.executescript('pragma journal_mode = wal; create table t (x); insert into t values (1)')
+open('begun', 'w').close()
+while not os.path.exists('../go'): time.sleep(0.1)
+base.execute('insert into t values (2)')
+base.close()
+"""
+    options = ("--detach", "--name", "restarts", "--files", "home", "--on", "node2", "--checkpoint", "1h")
+    assert hosts.omview("node1", "run", *options, "--", sys.executable, "-ISc", program, str(place)).returncode == 0
+    eventually((place / "begun").exists)
+    taken = hosts.omview("node1", "checkpoint", "restarts")
+    assert taken.returncode == 0, taken.stderr
+    hosts.on("node2", "sh", "-c", "kill -KILL $(pgrep -x --ns $$ --nslist net omview-view)")
+    eventually(lambda: hosts.jobs()["restarts"]["node"] == "node1" and hosts.jobs()["restarts"]["state"] == "running")
+    (hosts.shared / "go").touch()
+    assert hosts.omview("node1", "wait", "restarts").returncode == 0
+    with contextlib.closing(sqlite3.connect(place / "base")) as base:
+        assert base.execute("select x from t").fetchall() == [(1,), (2,)]

@@ -1,123 +1,29 @@
-"""The two ends of a parcel on real files: what is read at a source, kept at a destination, and where it is put."""
+"""Saved copies on real files: what a store keeps, and where it is put."""
 
 from __future__ import annotations
 
 import hashlib
 import os
-import shutil
-import socket
 import stat
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from omcore.errors import Refused, TransportError
-from omcore.files.checksums import sum_files
 from omcore.files.home_mount import mount_checks
-from omcore.files.missing import find_lacking
-from omcore.files.parcel import MAX_FILES
-from omcore.files.placement import MAX_ENTRIES, losses, place
+from omcore.files.missing import has_all
+from omcore.files.placement import MAX_ENTRIES, place
 from omcore.files.store import FileStore, in_place
 from omcore.host.criu import Criu
 from omcore.preflight.needs import NeededFile, Needs
-from omcore.types import Account, ShippedFile, replace
+from omcore.types import ShippedFile, replace
 
 pytestmark = pytest.mark.io
-
-SHELL = os.path.realpath("/bin/sh")
-ordinary = pytest.mark.skipif(os.geteuid() != 0, reason="becomes another user")
 
 
 def shipped(path: str | Path, content: bytes, mode: int = 0o644) -> ShippedFile:
     digest = hashlib.blake2b(content, digest_size=28, person=b"omview-file").hexdigest()
     return ShippedFile(str(path), len(content), mode, digest)
-
-
-# ---- source
-
-
-@pytest.fixture
-def tree(tmp_path: Path) -> Path:
-    (tmp_path / "bin").mkdir()
-    (tmp_path / "bin/tool").write_bytes(b"program")
-    (tmp_path / "bin/tool").chmod(0o755)
-    (tmp_path / "secret").write_bytes(b"secret")
-    return tmp_path
-
-
-async def test_a_file_is_what_it_is(tree: Path) -> None:
-    assert await sum_files(str(tree), ["/bin/tool"]) == (shipped("/bin/tool", b"program", 0o755),)
-
-
-def _link(tree: Path) -> str:
-    (tree / "bin/link").symlink_to("/etc/passwd")
-    return "/bin/link"
-
-
-def _link_on_the_way(tree: Path) -> str:
-    (tree / "etc").symlink_to("/etc")
-    return "/etc/passwd"
-
-
-def _fifo(tree: Path) -> str:
-    os.mkfifo(tree / "fifo")
-    return "/fifo"
-
-
-def _socket(tree: Path) -> str:
-    with socket.socket(socket.AF_UNIX) as sock:
-        sock.bind(str(tree / "socket"))
-    return "/socket"
-
-
-def _setuid(tree: Path) -> str:
-    (tree / "bin/tool").chmod(0o4755)
-    return "/bin/tool"
-
-
-def _huge(tree: Path) -> str:
-    (tree / "huge").touch()
-    os.truncate(tree / "huge", 2**40)
-    return "/huge"
-
-
-@pytest.mark.parametrize(
-    ("make", "words"),
-    [
-        (_link, "not a regular file"),
-        (_link_on_the_way, "cannot be read"),
-        (_fifo, "not a regular file"),
-        (_socket, "not a regular file"),
-        (_setuid, "setuid"),
-        (_huge, "size limit"),
-        (lambda _: "/bin", "not a regular file"),
-        (lambda _: "/gone", "cannot be read"),
-        (lambda _: "/bin/../secret", "absolute path"),
-        (lambda _: "secret", "absolute path"),
-    ],
-)
-async def test_what_does_not_travel(tree: Path, make: Callable[[Path], str], words: str) -> None:
-    with pytest.raises(Refused, match=words):
-        await sum_files(str(tree), ["/bin/tool", make(tree)])
-
-
-async def test_a_device_is_not_even_opened() -> None:
-    with pytest.raises(Refused, match="not a regular file"):
-        await sum_files("/", ["/dev/null"])
-
-
-async def test_too_many_files_are_not_read(tree: Path) -> None:
-    with pytest.raises(Refused, match=str(MAX_FILES)):
-        await sum_files(str(tree), ["/bin/tool"] * (MAX_FILES + 1))
-
-
-@ordinary
-async def test_they_are_read_as_their_owner_and_not_as_root() -> None:
-    other = Account(61234, 61234)
-    assert await sum_files("/", [SHELL], other)
-    with pytest.raises(Refused, match="Permission denied"):
-        await sum_files("/", ["/etc/shadow"], other)
 
 
 # ---- the store
@@ -136,13 +42,6 @@ def arrive(store: FileStore, *files: tuple[ShippedFile, bytes]) -> None:
         (directory / file.name).write_bytes(content)
         (directory / file.name).chmod(0o600)
     store.take(directory, [file for file, _ in files])
-
-
-def test_a_users_files_leave_disk_for_others(tmp_path: Path) -> None:
-    half = ShippedFile("/big", shutil.disk_usage(tmp_path).free // 2, 0o644, "0" * 56)
-    FileStore(tmp_path / "ana", 1 << 60, share=0.75).make_room([half], ())
-    with pytest.raises(Refused, match="has room for"):
-        FileStore(tmp_path / "bob", 1 << 60, share=0.25).make_room([half], ())
 
 
 def test_what_came_once_need_not_come_again(store: FileStore) -> None:
@@ -234,7 +133,6 @@ def test_a_namesake_is_mounted_over_and_a_missing_one_needs_a_cover(tmp_path: Pa
     found = place([here, gone], ("/",), ())
     assert found.covers == (f"{tmp_path}/lib",)
     assert (gone.name, f"{tmp_path}/lib/deep/er/gone") in found.binds
-    assert [check.code for check in losses(found)] == ["directory_covered"]
 
 
 def test_a_link_in_its_place_is_hidden_and_not_followed(tmp_path: Path) -> None:
@@ -277,27 +175,23 @@ def needs(*files: NeededFile) -> Needs:
     return Needs("x", os.uname().machine, 0, 0, "root", 0, (), files, ())
 
 
-def test_what_differs_goes_along_and_what_is_written_must_be_the_same_file(tmp_path: Path) -> None:
+def test_what_is_read_must_be_equal_and_what_is_written_the_same_file(tmp_path):
     path = tmp_path / "file"
     path.write_bytes(b"here!")
     info = path.stat()
     same = NeededFile(str(path), 5, info.st_mode, mtime_ns=info.st_mtime_ns)
     written = NeededFile(str(path), -1, info.st_mode, "", info.st_ino, info.st_mtime_ns)
-    assert find_lacking(needs(same, written)).paths == ()
-    assert find_lacking(needs(same, written)).checks == ()
-    for other in (replace(same, size=6), replace(same, mode=stat.S_IFREG | 0o600), replace(same, mtime_ns=1)):
-        assert find_lacking(needs(other)).paths == (str(path),)
+    assert has_all(needs(same, written))
     for other in (
+        replace(same, size=6),
+        replace(same, mode=stat.S_IFREG | 0o600),
+        replace(same, mtime_ns=1),
         replace(written, inode=info.st_ino + 1),
         replace(written, mtime_ns=info.st_mtime_ns + 1),
         replace(written, path=f"{path}-gone"),
+        NeededFile(f"{path}-gone", -1, stat.S_IFDIR | 0o755),
     ):
-        found = find_lacking(needs(other))
-        assert found.paths == ()
-        assert [(check.code, check.fatal) for check in found.checks] == [("file_written", True)]
-    directory = find_lacking(needs(NeededFile(f"{path}-gone", -1, stat.S_IFDIR | 0o755)))
-    assert directory.paths == ()
-    assert directory.checks[0].fatal
+        assert not has_all(needs(other))
 
 
 def test_what_a_node_needs_to_mount_a_home_s_files() -> None:

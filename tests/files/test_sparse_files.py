@@ -5,7 +5,7 @@ import hashlib
 import pytest
 
 from omcore.checkpoints.saved.file_format import checksum
-from omcore.files.parcel import DIGEST_BYTES, PERSON
+from omcore.files.copies import DIGEST_BYTES, PERSON
 from omcore.files.store import FileStore
 from omcore.types import ShippedFile
 

@@ -9,9 +9,7 @@ import sys
 
 import pytest
 
-from omcore.capture.temp_files.files import place_of
 from omcore.errors import OmError
-from omcore.files import missing
 from omcore.host.linux.proc import tree
 from omcore.jobs.runner import frozen_check
 from omcore.jobs.store import new_job_id
@@ -182,35 +180,6 @@ async def test_only_the_move_itself_allows_a_late_unknown(ash, birch, work, monk
     with contextlib.nullcontext() if allowed else pytest.raises(OmError, match="does not know"):
         await ash.client.migrate(job.id, "birch", allow_unknown=allowed)
     assert job.runs_on(ash, birch) == ["birch" if allowed else "ash"]
-
-
-@pytest.mark.parametrize("same", [False, True], ids=["another", "the same"])
-async def test_a_file_opened_late_for_writing_must_be_the_same_under_ship(ash, birch, work, monkeypatch, same):
-    if place_of(str(work)):
-        pytest.skip("the home directory is in a place whose files go along")
-    await pair(ash, birch)
-    log = work / "log"
-    job, step = await waiting(ash, work, "pass", "kept.append(open('log', 'a'))")
-    log.touch()
-
-    def on_another_disk(file, same_file=missing.same_file):
-        ours = log.rename(work / "ours")
-        log.touch()
-        try:
-            return same_file(file)
-        finally:
-            ours.rename(log)
-
-    async def and_check(pod):
-        await step(pod)
-        if not same:
-            monkeypatch.setattr(missing, "same_file", on_another_disk)
-
-    once_before_the_dump(monkeypatch, and_check)
-    with contextlib.nullcontext() if same else pytest.raises(OmError, match="log is open for writing"):
-        await ash.client.migrate(job.id, "birch", files="ship")
-    assert await job.do("os.write(kept[0].fileno(), b'on')") == "2"
-    assert log.read_text() == "on"
 
 
 WATCHER = f"""

@@ -13,7 +13,6 @@ from omcore.checkpoints.recovery.files.nearby import Nearby
 from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles
 from omcore.checkpoints.recovery.files.spares import Spares
 from omcore.errors import Refused
-from omcore.files import checksum_worker
 from omcore.preflight.connections import stdin_at_eof
 from omcore.preflight.findings import examine
 
@@ -55,12 +54,6 @@ def test_leased_code_is_refused_without_being_read(tmp_path, through, key):
 def test_a_leased_input_is_not_opened(tmp_path):
     with holder(tmp_path / "input") as pid:
         assert not stdin_at_eof(pid)
-
-
-def test_a_leased_file_is_not_shipped(tmp_path):
-    checksum_worker._leased.cache_clear()
-    with holder(tmp_path / "input"), pytest.raises(checksum_worker.Unfit, match="under a lease"):
-        checksum_worker.summed("/", os.path.realpath(tmp_path / "input"), 1 << 20)
 
 
 def test_a_checkpoint_does_not_read_a_neighbours_leased_file(tmp_path):

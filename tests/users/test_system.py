@@ -34,10 +34,6 @@ def test_a_node_of_all_users_is_emptied_and_filled_again() -> None:
     in_own_world(SCENES, "a_node_of_all_users_is_emptied_and_filled_again")
 
 
-def test_files_go_along_with_a_users_job_into_a_store_of_his_own() -> None:
-    in_own_world(SCENES, "files_go_along_with_a_users_job", "/srv", limited=True, cover="/srv/only-on-ash")
-
-
 @pytest.mark.long
 def test_an_engine_that_starts_anew_finds_its_users_jobs() -> None:
     in_own_world(SCENES, "an_engine_that_starts_anew_finds_its_users_jobs", limited=True)

@@ -44,7 +44,8 @@ FATES = {
     Fate.CHANGED: ("Changed", "These differ after a move. The balancer moves such a job.", "after the move"),
     Fate.LOST: (
         "Lost",
-        "`can-move` answers yes with a loss. You can move such a job, and so can a drain; the balancer does not.",
+        "`can-move` answers yes with a loss. You can move such a job, and the balancer does not."
+        " A drain does, unless the loss is `file_numbers`.",
         "what `can-move` says",
     ),
     Fate.UNSEEN: (

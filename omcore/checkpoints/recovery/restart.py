@@ -37,7 +37,7 @@ from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Kept, Manifest, Said, Serial
 from omcore.protocol.requests import Migrate, Restore
 from omcore.runtime.context import Context
-from omcore.types import Files, NodeId, PlaceTable, RestorePlan, replace
+from omcore.types import BY_PLACES, Files, NodeId, PlaceTable, RestorePlan, replace
 from omcore.types.input_mark import InputMark
 from omcore.types.leases import SILENCE
 
@@ -103,7 +103,7 @@ class Restarter:
         if request.dry or (onward := wanted or self._better_than_home(job, request)) in (None, job.home.runner):
             return plan
         try:  # it gets files from its home, which has put them back and resumed it
-            files: Files = "auto" if job.home.meta.files == "auto" else "home"
+            files: Files = job.home.meta.files if job.home.meta.files in BY_PLACES else "home"
             move = Migrate(job.home.id, str(self._context.cluster.number(onward)), files=files)
             moved = await self._migrator.migrate(move, by="you" if wanted else "balancer")
         except OmError as error:
@@ -119,7 +119,7 @@ class Restarter:
     def _better_than_home(self, job: Protected, request: Restore) -> NodeId | None:
         """Return a node for a job that has resumed at its home although it should not run there."""
         context, home = self._context, job.home
-        if request.on or home.runner != context.me or home.meta.locked or home.meta.files not in ("auto", "home"):
+        if request.on or home.runner != context.me or home.meta.locked or home.meta.files == "check":
             return None
         if not (context.settings.drain or self._settings.why_not(home, context.me)):
             return None
@@ -302,7 +302,7 @@ class Restarter:
         of them, and such a node comes last, if the job can do without them.
         """
         context, meta, files = self._context, job.home.meta, self._migrator.home_files
-        if meta.files != "auto":
+        if meta.files not in BY_PLACES:
             return dict.fromkeys(nodes)
         owner, account = files.owner(job.home)
         mover = Mover(unpack(manifest.needs, Needs), owner, account, meta.cwd, away=manifest.disk != context.me)

@@ -149,7 +149,7 @@ class Saver:
     ) -> tuple[Manifest, float]:
         job, records = order.by.job, self._jobs.records
         seen, over_home = records.files(job), await needs_home(self._jobs, job)
-        copied = copied_databases(unpack(examined.needs, Needs), seen.apart, over_home)
+        copied = copied_databases(unpack(examined.needs, Needs), seen.apart)
         if fatal := next((check for check in (*examined.checks, *copied) if stops(self._jobs, check, owner)), None):
             raise NotMovable(f"{fatal.text}.", fatal.hint, code=fatal.error_code)
         if examined.rss_bytes > SMALL and not images.disk_bytes:

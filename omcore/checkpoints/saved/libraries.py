@@ -1,6 +1,6 @@
 """The programs and libraries in a saved job's file, which let it outlive a system update.  Blocking.
 
-Those that have changed since are mounted in the job's pod, as `--files ship` does after a move.
+Those that have changed since are mounted in the job's pod, and go along with its moves.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from omcore.checkpoints.recovery.files.saved_files import open_unnoticed
 from omcore.checkpoints.recovery.files.spares import SYSTEM
 from omcore.checkpoints.saved.file_format import Member, SavedFile, checksum
 from omcore.errors import Refused
-from omcore.files.parcel import DIGEST_BYTES, PERSON, check_path
+from omcore.files.copies import DIGEST_BYTES, PERSON, check_path
 from omcore.files.placement import place
 from omcore.files.store import FileStore
 from omcore.types import ShippedFile
@@ -67,7 +67,7 @@ def _is_in_place(saved: SavedFile, member: Member) -> bool:
 
 
 def unpack_into(store: FileStore, saved: SavedFile, files: dict[ShippedFile, Member], in_use: Iterable[str]) -> None:
-    """Extract these libraries of a saved job into the store of shipped files; raises OSError or `OmError`."""
+    """Extract these libraries of a saved job into the store of saved copies; raises OSError or `OmError`."""
     if not (lacking := store.lacking(files)):
         return
     store.make_room(lacking, {*in_use, *(file.name for file in files)})

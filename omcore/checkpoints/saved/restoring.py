@@ -35,7 +35,7 @@ from omcore.jobs.store import Meta, PodFiles, new_job_id
 from omcore.moves.driver.preflight import Preflight
 from omcore.preflight.needs import Needs
 from omcore.protocol.codec import pack, unpack
-from omcore.types import Files, JobId, ShippedFile, replace
+from omcore.types import JobId, ShippedFile, replace
 
 
 class Choices(NamedTuple):
@@ -54,10 +54,6 @@ class Unpacked(NamedTuple):
     files: Restart
     libraries: dict[ShippedFile, Member]  # that have changed here
     note: str = ""  # what the user should know before it resumes
-
-    def policy(self, files: Files) -> Files:
-        """Return the job's `--files` from now on.  Saved libraries go along, but not in place of home's files."""
-        return "ship" if self.libraries and files != "home" else files
 
 
 class FileRestorer:

@@ -101,7 +101,7 @@ class FileSaver:
     async def _examine(self, order: Order, home: HomeJob) -> Piece:
         question = Examine(home.id, order.tcp)
         examined = await with_looks(lambda: self._preflight.examine(question, self._context.me))
-        checks = (*examined.checks, *copied_databases(unpack(examined.needs, Needs), PLACES, False))
+        checks = (*examined.checks, *copied_databases(unpack(examined.needs, Needs), PLACES))
         if obstacle := first_obstacle((one for one in checks if one.code not in IN_MEMORY), unasked=order.unasked):
             can_close = obstacle.code == "tcp_established" and not obstacle.transient
             hint = "To close its connections, add: --tcp close" if can_close else obstacle.hint

@@ -127,14 +127,11 @@ class Suspensions:
                     return f"{name} can resume. Nothing was changed. {unpacked.note}".rstrip()
                 node = self._choose(home, request.on, view_of(saved.label, 0).memory_bytes)
                 record = await self._next_record(home)
-                meta = replace(home.meta, files=unpacked.policy(home.meta.files))
                 note = await self._restorer.restore(
-                    unpacked, meta, record, lambda: self._reopen(home, record, saved.label)
+                    unpacked, home.meta, record, lambda: self._reopen(home, record, saved.label)
                 )
         with contextlib.suppress(OSError):  # it is then deleted with the job's directory
             await asyncio.to_thread(path.unlink)
-        if unpacked.libraries:
-            home.write_down(replace(home.meta, files=meta.files))
         self._context.audit.note("resumed", job=home.id, program=name)
         self._context.cluster.event("back", name, f"resumed on {self._context.info.name} after being suspended")
         home.terminal.tell(Notice(f"{name} has resumed", routine=True))

@@ -52,7 +52,8 @@ from omcore.leases.old_copies import OldCopies
 from omcore.leases.witness import Witness
 from omcore.moves.adopting.adopt import Adoptions
 from omcore.moves.driver.at_home import AtHome
-from omcore.moves.driver.file_transfer import FileTransfer
+from omcore.moves.driver.files.offers import HomeOffers
+from omcore.moves.driver.files.saved_copies import SavedCopies
 from omcore.moves.driver.home_files import HomeFiles
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.parked_images import ParkedImages
@@ -134,7 +135,7 @@ class JobManager:
         self.home_files = HomeFiles(jobs)
         self.reverse_connections = ReverseConnections(jobs)
         self.preflight = Preflight(jobs, reachability)
-        self.shipping = FileTransfer(jobs, self.preflight)
+        self.offers, self._saved_copies = HomeOffers(jobs), SavedCopies(jobs)
         self.migrator = Migrator(jobs, self.job_settings, self.home_files, reachability)
         self._file_grants = FileGrants(jobs, self.home_files, self.migrator.running)
         self._views = ViewWatch(jobs)
@@ -408,7 +409,8 @@ class JobManager:
             self.reverse_connections,
             self.preflight,
             self.home_files.disks,
-            self.shipping,
+            self.offers,
+            self._saved_copies,
             self.parking,
             self.scratch_home,
             self.stopped,
@@ -472,13 +474,13 @@ class JobManager:
         return await self.home_files.serve_start(self.homes[job], runner, spec)
 
     def home_offer(self, job: JobId, token: bytes) -> OfferHome:
-        return self.shipping.offered(job, token)
+        return self.offers.offered(job, token)
 
     def mounts_home(self) -> None:
         self.reverse_connections.listen()
 
-    async def unpack(self, parcel: bytes, account: Account | None) -> PodFiles:
-        return await self.shipping.unpack(parcel, account)
+    async def unpack(self, digest: bytes) -> PodFiles:
+        return await self._saved_copies.unpack(digest)
 
     def scratch(self, job: JobId, terms: Scratch | None) -> Scratch | None:
         return self.preflight.leaving(job, terms)

@@ -36,11 +36,6 @@ def _replacer(text: str) -> None:
         os.write(1, frames.pack({"problem": text}))
 
 
-def _checksums(text: str) -> None:
-    sys.stdin.buffer.readline()
-    print(json.dumps({"failed": ["A file", f"cannot be read ({text})"]}))
-
-
 def _home_files(text: str) -> None:
     sys.stdin.buffer.readline()
     print(json.dumps({"failed": text}))
@@ -50,7 +45,6 @@ def _home_files(text: str) -> None:
 REFUSALS: dict[str, Callable[[str], None]] = {
     "adoption.holder": _holder,
     "adoption.replace_program": _replacer,
-    "files.checksum_worker": _checksums,
     "files.home_worker": _home_files,
     "shim.fork_server": _pod_server,
     "shim.main": _shim,

@@ -81,7 +81,7 @@ class Destination:
             self._jobs.records.write_owner(self._copy.id, account)
             about = replace(terms.about, noted=time.time(), moves=terms.about.moves + 1)
             self._jobs.records.write_about(self._copy.id, about)
-            files = await self._take_files(terms, account)
+            files = await self._take_files(terms)
             if not self._invited(action.session):
                 return
             self._jobs.records.write_files(self._copy.id, files)
@@ -165,14 +165,12 @@ class Destination:
         """Return whether the home's request to receive the job in this session is still valid."""
         return self._copy.record is not None and self._copy.record.session == session
 
-    async def _take_files(self, terms: MoveTerms, account: Account | None) -> PodFiles:
-        """Return where the shipped files, or home's, must appear in each pod of the job on this node."""
-        files = PodFiles()
+    async def _take_files(self, terms: MoveTerms) -> PodFiles:
+        """Return where its saved copies and home's files must appear in each pod of the job on this node."""
+        files = await self._jobs.events.unpack(terms.parcel) if terms.parcel else PodFiles()
         if terms.home:
             self._jobs.events.mounts_home()
-            files = PodFiles(home=self._jobs.events.home_offer(self._copy.id, terms.home).door)
-        elif terms.parcel:
-            files = await self._jobs.events.unpack(terms.parcel, account)
+            files = replace(files, home=self._jobs.events.home_offer(self._copy.id, terms.home).door)
         if terms.scratch:
             files = replace(files, apart=terms.scratch.elsewhere)
         return files

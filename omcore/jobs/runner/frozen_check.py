@@ -11,7 +11,6 @@ import os
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from omcore.capture.temp_files.files import place_of
 from omcore.common.text import clean
 from omcore.errors import TRANSIENT, CheckpointFailed
 from omcore.host.linux import proc, procfs
@@ -23,7 +22,7 @@ from omcore.preflight.file_numbers.moments import is_in_stat
 from omcore.preflight.findings import namespaces
 from omcore.preflight.inventory import CLOSED
 from omcore.preflight.needs import Needs
-from omcore.preflight.obstacles import WRITTEN, first_obstacle
+from omcore.preflight.obstacles import first_obstacle
 from omcore.preflight.steps import Look, Seen, look
 from omcore.protocol.codec import pack
 from omcore.protocol.messages import CheckNeeds, NeedsChecked
@@ -123,18 +122,6 @@ def losses_of(checks: Sequence[Check], allow_unknown: bool, unasked: bool) -> tu
         # The code of the check would prevent the second try of a move that was copied ahead.
         raise CheckpointFailed(found.text, found.hint, code=TRANSIENT if found.transient else "")
     return tuple(check for check in checks if check.loss)
-
-
-async def check_written_files(context: Context, dest: NodeId, needs: Needs, along: tuple[str, ...]) -> None:
-    """Raise OmError if a file that the frozen job writes is another one on `dest`, and is not in the places `along`."""
-    written = tuple(file for file in needs.files if file.inode and place_of(file.path) not in along)
-    if not written:
-        return
-    asked = replace(needs, files=written, directories=(), ports=(), datagrams=(), machine=None)
-    answer = await context.ask(dest, CheckNeeds(pack(asked), "", "ship", source=context.me), NeedsChecked, _ASK_S)
-    if found := next((check for check in answer.checks if check.code == WRITTEN), None):
-        text = f"it cannot move to {context.cluster.name(dest)}: {clean(found.text, 400)}"
-        raise CheckpointFailed(text, clean(found.hint, 400), code=WRITTEN)
 
 
 async def lost_numbers(

@@ -13,7 +13,6 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from omcore.capture.temp_files.files import RUN
 from omcore.common import faults
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, OmError, TransportError
 from omcore.files.home_mount import file_server
@@ -24,7 +23,7 @@ from omcore.host.linux import freezer
 from omcore.jobs.context import JobContext
 from omcore.jobs.move_terms import MoveTerms, terms_of
 from omcore.jobs.runner.ahead import CopyAhead
-from omcore.jobs.runner.frozen_check import Frozen, check_written_files, lost_numbers
+from omcore.jobs.runner.frozen_check import Frozen, lost_numbers
 from omcore.jobs.runner.held_part import HeldPart
 from omcore.jobs.runner.interfaces import JobCopy
 from omcore.jobs.runner.lock_gap import check_databases, deposit, has_served_file
@@ -338,9 +337,6 @@ class Source:
     async def _settle(self, move: Epoch, frozen: Frozen) -> None:
         """Have the destination check the frozen job's files, and tell home what the job loses."""
         copy, losses = self._copy, frozen.losses
-        if self._terms.ships and frozen.needs and copy.record and copy.record.peer and copy.freezes(move):
-            along = (*self._apart, *self._jobs.records.files(copy.id).apart, RUN)
-            await check_written_files(self._context, copy.record.peer, frozen.needs, along)
         if frozen.needs and copy.record and copy.record.peer and copy.freezes(move):
             losses += await lost_numbers(self._context, copy.record.peer, frozen.needs, self._apart, self._terms)
         if losses and copy.freezes(move) and (home := copy.home()) is not None:

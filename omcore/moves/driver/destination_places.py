@@ -13,7 +13,7 @@ from omcore.files.places.table import TEMPORARY, Work
 from omcore.moves.driver.shared_disks import SharedDisks
 from omcore.preflight.needs import Needs
 from omcore.protocol.messages import CheckNeeds, NeedsChecked
-from omcore.types import Account, Actor, Check, NodeId, PlaceTable, replace
+from omcore.types import BY_PLACES, Account, Actor, Check, NodeId, PlaceTable, replace
 from omcore.types.places import is_within
 
 _OF_FILES = ("file_", "cwd_")  # begin the codes of a comparison that has failed
@@ -43,11 +43,13 @@ async def ask_with_places(
     async def attempt(table: PlaceTable | None) -> NeedsChecked:
         return await ask(replace(question, files="check", table=table))
 
-    if question.files == "home" or (question.files == "auto" and mover.table and mover.table.is_whole):
+    if question.files == "home" or (question.files in BY_PLACES and mover.table and mover.table.is_whole):
         return await ask(replace(question, files="home")), PlaceTable()
-    if question.files != "auto":
+    if question.files not in BY_PLACES:
         return await ask(question), None
     work = await asyncio.to_thread(work_of, mover)
+    if question.files == "ship" and not mover.away:
+        work = replace(work, home_system=True)
     first = await disks.place(dest, work, mover.owner, mover.account)
     if first.refusal:
         return NeedsChecked((first.refusal,), 0), None

@@ -14,7 +14,7 @@ from omcore.config import move_ports
 from omcore.errors import PeerUnreachable, Refused
 from omcore.files import scratch
 from omcore.files.home_mount import LEASE
-from omcore.files.missing import find_lacking
+from omcore.files.missing import has_all
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_leaves
 from omcore.jobs.registry import Jobs
@@ -23,7 +23,7 @@ from omcore.moves.driver.shared_disks import SharedDisks
 from omcore.preflight.needs import Needs
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Examined, Nothing, OfferHome
-from omcore.types import Account, Actor, Files, HomeDoor, JobId, NodeId, PlaceTable, RunSpec, replace
+from omcore.types import BY_PLACES, Account, Actor, Files, HomeDoor, JobId, NodeId, PlaceTable, RunSpec, replace
 
 ASK_S, _REVIVE_S = 10.0, 5.0
 
@@ -82,8 +82,8 @@ class HomeFiles:
         """Return a move's `--files` policy; raises `Refused` if a job that mounts home's files would switch away."""
         wanted = files or home.meta.files
         if dest == self._context.me:
-            return "check" if wanted in ("auto", "home") or self.rooted(home) else wanted
-        if self.rooted(home) and wanted in ("check", "ship"):
+            return "check"
+        if self.rooted(home) and wanted == "check":
             if files:
                 text = f"{home.meta.name} works on the files of its home: it cannot run with other files."
                 raise Refused(text, "Move it home first, or leave --files out.")
@@ -98,15 +98,11 @@ class HomeFiles:
     async def offer(self, home: HomeJob, dest: NodeId, examined: Examined, table: PlaceTable) -> bytes:
         """Serve home's files to `dest`, and return the token by which the move names the server.  Raises `OmError`."""
         needs = unpack(examined.needs, Needs)
-        if home.runner == self._context.me and self._jobs.records.files(home.id).names:
-            text = f"{home.meta.name} uses saved copies of files that have changed at its home."
-            raise Refused(text, "Let it finish there, or move it with --files ship.")
         served = tuple(file for file in needs.files if table.is_at_home(file.path))
         if home.runner != self._context.me:  # what it has open there must be what it will have open here
             asked = replace(needs, files=served, left_out=0)
             asked = scratch.on_node(asked, examined.table) if examined.table else asked
-            lacking = await self._jobs.permissions.as_user(self.owner(home)[1]).do(find_lacking, asked)
-            if lacking.paths or any(check.fatal for check in lacking.checks):
+            if not await self._jobs.permissions.as_user(self.owner(home)[1]).do(has_all, asked):
                 text = f"The files of {home.meta.name} on its current node differ from those at its home."
                 raise Refused(text, "Move it home first.")
         token = secrets.token_bytes(16)
@@ -122,10 +118,12 @@ class HomeFiles:
 
     async def serve_start(self, home: HomeJob, runner: NodeId, spec: RunSpec) -> HomeDoor | None:
         """Return the door of a job that starts on `runner`; None if it gets nothing from here.  Raises `OmError`."""
-        if spec.files != "auto":
+        if spec.files not in BY_PLACES:
             return await self.serve(home, runner, PlaceTable()) if spec.files == "home" else None
         (actor, account), name = self.owner(home), self._context.cluster.name(runner)
         work = await self.disks.work_of(spec, account)
+        if spec.files == "ship":
+            work = replace(work, home_system=True)
         try:
             placement = await self.disks.place(runner, work, actor, account)
         except PeerUnreachable as error:  # its caller would take that for a start that may have happened

@@ -7,6 +7,7 @@ import contextlib
 import logging
 from collections.abc import Iterator
 
+from omcore.common.text import mib
 from omcore.errors import NEEDS_UPDATE, REPORT_BUG, NotMovable, OmError, PeerUnreachable, Refused
 from omcore.files import scratch
 from omcore.jobs.home.home_job import CHECK_HOME, HomeJob
@@ -21,7 +22,7 @@ from omcore.language.node_settings import how_to_open
 from omcore.moves.driver.ahead import PLAIN, Outlook, in_a_drain, outlook
 from omcore.moves.driver.destination_places import dependence
 from omcore.moves.driver.family_turns import wait_for_family
-from omcore.moves.driver.file_parcels import NO_PARCEL, Parcels
+from omcore.moves.driver.files.offers import served_bytes
 from omcore.moves.driver.forecast import Target, crowding, forecast, plan_targets
 from omcore.moves.driver.home_files import HomeFiles
 from omcore.moves.driver.move_times import MoveTimes
@@ -30,6 +31,7 @@ from omcore.moves.driver.node_checks import (
     LOOKS,
     PASSING,
     NodeChecks,
+    Provided,
     Route,
     is_mid_walk,
     without_transient_files,
@@ -121,9 +123,8 @@ class Migrator:
         before: Needs | None = None
         for _ in range(LOOKS):
             examined, before = without_transient_files(in_a_drain(examined) if drains else examined, before)
-            parcels = Parcels(self._context, home, examined)
             targets = await asyncio.gather(
-                *(self._target(examined, terms, view, source, home, choice.files, parcels) for view in views)
+                *(self._target(examined, terms, view, source, home, choice.files) for view in views)
             )
             if not any(check.code in PASSING for target in targets for check in target.forecast.checks):
                 break
@@ -170,7 +171,6 @@ class Migrator:
         source: NodeView | None,
         home: HomeJob | None,
         wanted: Files | None = None,
-        parcels: Parcels | None = None,
     ) -> Target:
         """Forecast a move to the node `view`.  `home` is the job whose settings apply, if there is one."""
         files: Files = self._policy(home, view, wanted) if home else "auto"
@@ -178,7 +178,7 @@ class Migrator:
         here, at_home = view is source, view.id == self._context.me
         checks: tuple[Check, ...] = ()
         reason, hint, code = "", "", "no_answer"
-        parcel, ahead = NO_PARCEL, PLAIN
+        size, ahead = 0, PLAIN
         learned = self._past_times.of((source.id, view.id, lazy), self._context.now()) if source else NOTHING
         if view.state is NodeState.LOST and not here:
             code = "lost"
@@ -205,8 +205,9 @@ class Migrator:
                 ahead = outlook(examined, answer, view.name, learned)
                 if not (answer.apart or examined.apart):
                     examined = replace(examined, scratch_bytes=0, scratch_files=0)
-                if parcels is not None and answer.lacking and not any(check.fatal for check in checks):
-                    parcel = await parcels.look(view.id, answer.lacking)
+                if files == "ship" and table and (size := served_bytes(examined, table)):
+                    text = f"Up to {mib(size)} of files go along first, while it runs"
+                    checks = (*checks, Check.passed("files_along", text))
             except OmError as error:
                 reason, hint = error.text, error.hint
                 code = NEEDS_UPDATE if error.code == NEEDS_UPDATE else code
@@ -215,8 +216,7 @@ class Migrator:
         fatal = next((check for check in checks if check.fatal), None)
         if fatal is not None:
             reason, hint = fatal.text, fatal.hint
-        checks = (*checks, *parcel.checks)
-        size, others = parcel.lacking_bytes, self._others()
+        others = self._others()
         return forecast(view, source, examined, here, at_home, reason, hint, checks, size, learned, others, lazy, ahead)
 
     async def migrate(
@@ -265,12 +265,12 @@ class Migrator:
         progress = MoveProgress(str(self._tickets), job, home.meta.name, home.meta.user, source, dest, by, started)
         self._tracks.add(progress)
         self._context.changed()
-        parcel, name = NO_PARCEL, self._context.cluster.name
+        provided, name = Provided(), self._context.cluster.name
         try:
             async with self._queue.turn(progress, home.meta.uid):
                 began = self._context.now()
                 policy = self._home_files.policy(home, dest, request.files)
-                examined, answer, parcel, taken = await self._checks.prepare(
+                examined, answer, provided, taken = await self._checks.prepare(
                     request, home, dest, terms, policy, progress
                 )
                 examined = in_a_drain(examined) if by == "drain" else examined
@@ -282,7 +282,7 @@ class Migrator:
                     raise Refused(f"{home.meta.name} has just moved to {name(home.runner)}.", "Try again.")
                 progress.cpu_s = min(max(0.0, examined.cpu_s), AGE_MOST_S)
                 learned = self._past_times.of((source, dest, lazy), self._context.now())
-                times = MoveTimes(examined, terms, parcel.lacking_bytes, self._crowd(source, dest, examined), learned)
+                times = MoveTimes(examined, terms, provided.fetched_bytes, self._crowd(source, dest, examined), learned)
                 ahead = outlook(examined, answer, name(dest), learned, terms.pace.rate)
                 terms = replace(terms, ahead=None if most_s else times.rounds(ahead))  # before a shutdown, haste counts
                 if terms.ahead or is_mid_walk(answer.checks):  # another try would cost much, or meet the same
@@ -291,9 +291,9 @@ class Migrator:
                 self._context.changed()
                 self._jobs.events.give_lease(home.id, dest)
                 terms = replace(
-                    terms, parcel=parcel.digest, home=parcel.home_token, about=home.about(to=dest), scratch=taken.how
+                    terms, parcel=provided.copies, home=provided.token, about=home.about(to=dest), scratch=taken.how
                 )
-                terms = replace(terms, ships=policy == "ship", table=parcel.table)
+                terms = replace(terms, table=provided.table)
                 if examined.short_of_memory or answer.short_of_memory:
                     terms = replace(terms, streamed_bytes=examined.streamed_bytes)
                 size = examined.rss_bytes + taken.size
@@ -306,7 +306,7 @@ class Migrator:
                 self._refuse(progress, home, error)
             raise
         finally:
-            self._settle_files(progress, home, parcel.home_token)
+            self._settle_files(progress, home, provided.token)
         ended = self._context.now()
         total = ended - started
         if not (times.rate or park) and progress.freeze_s:
@@ -324,7 +324,7 @@ class Migrator:
             progress.bytes_sent,
             forecast_freeze_s=progress.forecast_s,
             forecast_total_s=progress.forecast_total_s,
-            files_bytes=parcel.lacking_bytes,
+            files_bytes=provided.fetched_bytes,
             ahead=progress.ahead,
             verified=terms.pace.verify,
             losses=tuple(check.text for check in losses),

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from omcore.capture.temp_files.files import PLACES
 from omcore.common.text import mib
-from omcore.errors import NotMovable, Refused, RemoteProtocolError
+from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError
 from omcore.files import scratch
 from omcore.handoff.records import MOST_RSS_BYTES
 from omcore.jobs.home.home_job import HomeJob
@@ -17,7 +18,8 @@ from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.network_options import NetworkOptions
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.destination_places import Mover, ask_with_places
-from omcore.moves.driver.file_parcels import NO_PARCEL, Parcel, Parcels
+from omcore.moves.driver.files.offers import await_fetch, served_bytes
+from omcore.moves.driver.files.saved_copies import send_along
 from omcore.moves.driver.home_files import HomeFiles
 from omcore.moves.driver.reachability import Reachability
 from omcore.moves.driver.retry import MOST_TRIES
@@ -27,7 +29,7 @@ from omcore.preflight.file_numbers import changed_numbers
 from omcore.preflight.needs import Needs, copied_databases, still
 from omcore.preflight.obstacles import first_obstacle
 from omcore.protocol.codec import pack, unpack
-from omcore.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
+from omcore.protocol.messages import CheckNeeds, Examine, Examined, FetchFiles, NeedsChecked
 from omcore.protocol.requests import Migrate
 from omcore.runtime.context import Context
 from omcore.types import Actor, Check, Files, NodeId, PlaceTable, replace
@@ -46,6 +48,15 @@ class Taken(NamedTuple):
     how: Scratch
     size: int = 0
     files: int = 0
+
+
+class Provided(NamedTuple):
+    """What a destination was given of a job's files before its move."""
+
+    table: PlaceTable | None = None  # what the job gets from its home
+    token: bytes = b""  # names the offer of that
+    fetched_bytes: int = 0
+    copies: bytes = b""  # the digest of its saved copies
 
 
 class Route(NamedTuple):
@@ -77,8 +88,8 @@ class NodeChecks:
 
     async def prepare(
         self, request: Migrate, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, progress: MoveProgress
-    ) -> tuple[Examined, NeedsChecked, Parcel, Taken]:
-        """Run preflight on both nodes, then ship any missing files while the job still runs."""
+    ) -> tuple[Examined, NeedsChecked, Provided, Taken]:
+        """Run preflight on both nodes, then provide the job's files there while the job still runs."""
         name, unasked = self._context.cluster.name(dest), progress.by in BY_ITSELF
         before: Needs | None = None
         looks, until = 0, self._context.now() + WALK_S / (MOST_TRIES if unasked or terms.wholesale else 1)
@@ -104,12 +115,16 @@ class NodeChecks:
             raise Refused(f"{home.meta.name} cannot move to {name}: {fatal.text}.", fatal.hint, code=fatal.error_code)
         taken = await self._taken(home, terms, examined, answer, name)
         examined = replace(examined, scratch_bytes=taken.size, scratch_files=taken.files)
-        parcel = NO_PARCEL
-        if table is not None:
-            parcel = Parcel(home_token=await self._home_files.offer(home, dest, examined, table), table=table)
-        elif answer.lacking:
-            parcel = await Parcels(self._context, home, examined).send(dest, answer.lacking, progress)
-        return examined, answer, parcel, taken
+        copies = await send_along(self._jobs, home, dest, examined.copies, table) if examined.copies else b""
+        if table is None:
+            return examined, answer, Provided(copies=copies), taken
+        token = await self._home_files.offer(home, dest, examined, table)
+        fetched = 0
+        if files == "ship":
+            question, size = FetchFiles(home.id, token, self._home_files.owner(home)[0]), served_bytes(examined, table)
+            with contextlib.suppress(OmError):  # it costs only time, and the move must still withdraw its offer
+                fetched = await await_fetch(self._context, dest, question, size, progress)
+        return examined, answer, Provided(table, token, fetched, copies), taken
 
     async def examine(
         self,
@@ -126,6 +141,10 @@ class NodeChecks:
         examined = await self._context.ask(home.runner, question, Examined, ASK_S)
         if not (0 <= examined.rss_bytes <= MOST_RSS_BYTES and 0 <= examined.scratch_bytes <= MOST_RSS_BYTES):
             raise RemoteProtocolError(f"{name} reported an impossible size: {examined.rss_bytes} bytes.")
+        if examined.copies:  # they go along, so no node's files at their paths matter
+            needs, mounted = unpack(examined.needs, Needs), {file.path for file in examined.copies}
+            files = tuple(file for file in needs.files if file.path not in mounted)
+            examined = replace(examined, needs=pack(replace(needs, files=files)))
         return examined
 
     async def check_destination(self, examined: Examined, terms: MoveTerms, route: Route, within_s: float) -> Verdict:
@@ -190,7 +209,7 @@ class NodeChecks:
 def _left_behind(examined: Examined, answer: NeedsChecked) -> Iterator[Check]:
     """Yield checks for what the job cannot take along.  Only its home has the results of both nodes."""
     needs = unpack(examined.needs, Needs)
-    yield from copied_databases(needs, (*examined.apart, *(answer.apart or ())), over_home=False)
+    yield from copied_databases(needs, (*examined.apart, *(answer.apart or ())))
 
 
 def is_mid_walk(checks: Iterable[Check]) -> bool:

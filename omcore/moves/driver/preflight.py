@@ -14,7 +14,6 @@ from omcore.common.text import clean
 from omcore.errors import NotMovable, PodError, Refused
 from omcore.files import scratch
 from omcore.files.home_mount import mount_checks
-from omcore.files.missing import Lacking, find_lacking
 from omcore.host.linux import freezer
 from omcore.host.private_criu import note_wanted
 from omcore.host.processor.history import new_history
@@ -26,6 +25,7 @@ from omcore.jobs.runner.ahead import has_room
 from omcore.jobs.runner.frozen_check import outline
 from omcore.jobs.runner.interfaces import Part
 from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.moves.driver.files.saved_copies import copies_of
 from omcore.moves.driver.reachability import Reachability
 from omcore.pods.control.pod import Scratch
 from omcore.pods.home_network.requirements import tun_checks
@@ -46,8 +46,6 @@ HELD_BACK_S = 60.0
 """Interval for rechecking a job that the balancer may not move; it may have closed a socket."""
 LOOK_LATEST_S = 5.0
 """A newly arrived job is checked once no move is active, or after this time at the latest."""
-LOOKS_KEPT = 4
-"""Checks per job whose file lists are kept: a move may ship files that the job has closed since an earlier check."""
 
 
 class PreflightResult(msgspec.Struct):
@@ -78,7 +76,6 @@ class Preflight:
         self._reachability = reachability
         self._context = jobs.context
         self._looked: dict[JobId, PreflightResult] = {}
-        self._paths: dict[JobId, list[set[str]]] = {}  # of files that may leave this node, and no others
         self._beside: dict[JobId, tuple[str, ...]] = {}  # scratch files that programs beside a job use
         self._looking: set[JobId] = set()
         self._leavers: dict[JobId, tuple[Part, ...]] = {}  # the latest always stays, to show that there was one
@@ -132,7 +129,6 @@ class Preflight:
     def forget(self, job: JobId) -> None:
         """Forget what was found about a job that has left."""
         self._looked.pop(job, None)
-        self._paths.pop(job, None)
         self._beside.pop(job, None)
         self._leavers.pop(job, None)
 
@@ -166,8 +162,6 @@ class Preflight:
                 if copy is not None and not glance:
                     copy.second_look.note(before, looked.checks)
             if job in self._jobs.copies:
-                paths = {file.path for file in looked.needs.files}
-                self._paths[job] = [paths, *self._paths.get(job, ())][:LOOKS_KEPT]
                 disturbed = parting or self._leavers.get(job) != leavers
                 if tcp in ("", self._jobs.records.network(job).tcp) and not disturbed:
                     self._looked[job] = looked
@@ -295,6 +289,7 @@ class Preflight:
             streamed_bytes=streamed,
             short_of_memory=self._is_short(size),
             counts=looked.counts,
+            copies=await asyncio.to_thread(copies_of, self._jobs, job) if files.names else (),
             table=files.home.table if files.home else None,
         )
 
@@ -305,10 +300,6 @@ class Preflight:
     def leaving(self, job: JobId, terms: Scratch | None) -> Scratch | None:
         """Add to a move's `terms` the scratch files that must stay on this node because other programs use them."""
         return replace(terms, others=self._beside.get(job, ())) if terms else None
-
-    def paths_of(self, job: JobId) -> set[str]:
-        """Return the paths that a job here had open or mapped in any of the last few checks."""
-        return set().union(*self._paths.get(job, ()))
 
     # -- incoming jobs
 
@@ -327,19 +318,16 @@ class Preflight:
         table = PlaceTable() if question.files == "home" else question.table
         apart = scratch.private(apart, table)
         along = (*apart, RUN) if question.places else apart  # a pod's own /run always goes along
-        needs, lacking = scratch.elsewhere(needs, along), Lacking()
+        needs, no_view = scratch.elsewhere(needs, along), tuple[Check, ...]()
         if question.table:
             needs = scratch.on_node(needs, question.table)
-        if question.files == "ship":
-            lacking = await self._jobs.permissions.as_user(account).do(find_lacking, needs)
-        elif question.files == "home":
-            needs = replace(needs, files=(), directories=(), left_out=0)
-            lacking = Lacking((), mount_checks(self._jobs.criu))
+        if question.files == "home":
+            needs, no_view = replace(needs, files=(), directories=(), left_out=0), mount_checks(self._jobs.criu)
         checks, closed = await asyncio.gather(
             asyncio.to_thread(self._check_needs, needs, machine, question, account),
             self._reachability.why_no_stream(question.source or self._context.me),
         )
-        checks = (*closed, *checks, *lacking.checks, *(tun_checks(account) if question.home_net else ()))
+        checks = (*closed, *checks, *no_view, *(tun_checks(account) if question.home_net else ()))
         if needs.compared and question.source is not None:  # an image has its own record of these files
             arrival = changed_numbers.Arrival(needs.compared, PLACES if needs.worker else along, table)
             checks += await self._jobs.permissions.as_user(account).do(changed_numbers.check, arrival)
@@ -347,12 +335,12 @@ class Preflight:
         ahead = has_room(self._jobs, size, copies=1)
         if question.streamed_bytes:  # up to half of the pages may come again in the freeze
             ahead |= to_arrive(size, question.streamed_bytes) + size // 2 + SPARE_BYTES <= room
-        return NeedsChecked(checks, room, lacking.paths, apart, ahead=ahead, short_of_memory=self._is_short(size))
+        return NeedsChecked(checks, room, (), apart, ahead=ahead, short_of_memory=self._is_short(size))
 
     def _check_needs(
         self, needs: Needs, machine: Machine, asked: CheckNeeds, account: Account | None
     ) -> tuple[Check, ...]:
-        address, lazy, files = asked.address, asked.lazy, asked.files == "check"
+        address, lazy, files = asked.address, asked.lazy, asked.files != "home"
         reason, hint = freezer.why_not_fetch() if lazy else ("", "")
         if reason:
             return (Check.refusal("lazy", f"A job cannot move lazily to {self._context.info.name}: {reason}", hint),)

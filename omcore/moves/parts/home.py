@@ -26,7 +26,7 @@ from omcore.moves.parts.deputy_watch import DeputyWatch
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import MOST_PARTS, BeginPart, ExaminePart, PartBegun, PartExamined
 from omcore.protocol.requests import Migrate, MovePart
-from omcore.types import Check, Files, JobId, MovePlan, MoveResult, Pace, PlaceTable, replace
+from omcore.types import BY_PLACES, Check, Files, JobId, MovePlan, MoveResult, Pace, PlaceTable, replace
 
 ASK_S = 20.0
 
@@ -100,7 +100,7 @@ class Parts:
         return able and self._files_of(job) != "home"
 
     def _files_of(self, job: HomeJob) -> Files:
-        return "home" if self._home_files.rooted(job) and job.meta.files != "auto" else job.meta.files
+        return "home" if self._home_files.rooted(job) and job.meta.files not in BY_PLACES else job.meta.files
 
     async def plan(self, job: JobId, pid: int) -> MovePlan:
         """Return what would happen if a process left its job; touches nothing."""
@@ -134,7 +134,7 @@ class Parts:
             raise Refused(f"{whole.meta.name} stays together.", f"omview job {whole.meta.name} together off")
         if not valid_job_id(name) or self._jobs.is_stored(name):
             raise UsageError("That part cannot be started twice.")
-        if self._home_files.rooted(whole) and request.files not in (None, "auto", "home"):
+        if self._home_files.rooted(whole) and request.files == "check":
             text = f"{whole.meta.name} works on the files of its home: its processes cannot run with other files."
             raise Refused(text, "Move it home first, or leave --files out.")
         part, token = self._create_part(whole, name, request.files)

@@ -26,9 +26,12 @@ class Arrival(msgspec.Struct, frozen=True):
 
 
 def samples(files: Iterable[ComparedFile]) -> tuple[ComparedFile, ...]:
-    """Return one file for each kind of sign, file system and scratch directory; the others there fare alike."""
+    """Return one file for each kind of sign, file system and top directory; the others there fare alike."""
     ordered = sorted(files, key=lambda file: file.path, reverse=True)  # the last one wins: the top of a tree
-    kinds = {(file.faint, file.passing, file.device, place_of(file.path) or ""): file for file in ordered}
+    kinds = {
+        (file.faint, file.passing, file.device, place_of(file.path) or file.path.split("/")[1]): file
+        for file in ordered
+    }
     return tuple(kinds[kind] for kind in sorted(kinds))[:_MOST_FILES]
 
 

@@ -300,7 +300,7 @@ ROWS = (
     ),
     refused(
         "sqlite_copy",
-        "an SQLite database that is open for writing in `/tmp`, or in a checkpoint with `--files home`",
+        "an SQLite database that is open for writing in `/tmp`",
         "{owner} has the SQLite database {thing} open, and SQLite would take it for another file on the next node",
         "It can move when it has closed the database. Keep that on a disk that the nodes share, for example by TMPDIR.",
         "tests/e2e/test_scratch.py::test_a_job_stays_while_it_has_an_sqlite_database_open",

@@ -190,6 +190,7 @@ TABLE = (
     Row(23, moves.FilesDoor, WORK, TALK),
     Row(30, moves.SendFiles, WORK, TALK),
     Row(31, moves.FilesSent, WORK, TALK),
+    Row(137, moves.FetchFiles, WORK, TALK, begins=True, new_work=True),
     Row(43, moves.OfferHome, WORK, TALK, begins=True, new_work=True),
     Row(42, moves.Progressed, WORK, JOB),
     Row(56, moves.AskStopped, ALL, TALK),

@@ -60,6 +60,7 @@ class Counts(msgspec.Struct, frozen=True):
 class Examined(msgspec.Struct, frozen=True):
     """A runner's report on whether a job can move; `needs` is a packed `preflight.Needs`.  Answers `Examine`."""
 
+    names_files: ClassVar[bool] = True
     movable: Movable
     checks: tuple[Check, ...]
     needs: bytes
@@ -76,6 +77,7 @@ class Examined(msgspec.Struct, frozen=True):
     short_of_memory: bool = False  # for whole images
     counts: Counts = Counts()
     table: PlaceTable | None = None  # of its pod, if anything there is its home's
+    copies: tuple[ShippedFile, ...] = ()  # the saved copies that are mounted in its pod
 
 
 class CheckNeeds(msgspec.Struct, frozen=True):
@@ -110,7 +112,7 @@ class NeedsChecked(msgspec.Struct, frozen=True):
 
 
 class SumFiles(msgspec.Struct, frozen=True):
-    """Asks a job's runner for the size, mode and digest of these files."""
+    """Reserved: no engine of this release sends or answers it."""
 
     names_files: ClassVar[bool] = True
     job: JobId
@@ -118,14 +120,14 @@ class SumFiles(msgspec.Struct, frozen=True):
 
 
 class FilesSummed(msgspec.Struct, frozen=True):
-    """The size, mode and digest of each requested file of a job.  Answers `SumFiles`."""
+    """Reserved, as `SumFiles` is."""
 
     names_files: ClassVar[bool] = True
     files: tuple[ShippedFile, ...]
 
 
 class TakeFiles(msgspec.Struct, frozen=True):
-    """Asks a destination which of a job's shipped files it lacks.
+    """Asks a destination which of a job's saved copies it lacks.
 
     If any are missing and `source` is set, the destination opens an endpoint for that node to send them to.
     """
@@ -136,6 +138,8 @@ class TakeFiles(msgspec.Struct, frozen=True):
     working: tuple[str, ...]  # directories the job works in
     source: NodeId | None = None
     actor: Actor | None = None  # whose job it is
+    served: tuple[str, ...] = ()  # the paths at which the job will see its home's files
+    covers: tuple[str, ...] = ()  # the directories of home's that lack one of those
 
 
 class FilesDoor(msgspec.Struct, frozen=True):
@@ -158,6 +162,14 @@ class OfferHome(msgspec.Struct, frozen=True):
     token: bytes  # by which the move names it
     door: HomeDoor
     paths: tuple[bytes, ...] = ()  # what the job has open or mapped, to be fetched before its freeze
+
+
+class FetchFiles(msgspec.Struct, frozen=True):
+    """Has a destination cache the files of an `OfferHome`.  Repeat it until the `FilesSent` is finished."""
+
+    job: JobId
+    token: bytes
+    actor: Actor
 
 
 class SendFiles(msgspec.Struct, frozen=True):

@@ -25,7 +25,7 @@ from omcore.language.task_lines import command_of
 from omcore.protocol.frames import SERIES_S
 from omcore.protocol.messages import NextTask, TaskDone
 from omcore.scheduling.queue.store import Settings
-from omcore.types import NodeId, RunSpec, TaskView, replace
+from omcore.types import BY_PLACES, NodeId, RunSpec, TaskView, replace
 
 SHORT_S = SERIES_S / 3
 """A list gets series while its latest task has succeeded within this time."""
@@ -83,7 +83,7 @@ def is_untouched(home: HomeJob) -> bool:
 
 def followers_of(home: HomeJob, first: TaskView) -> Callable[[TaskView], bool]:
     """Return a test for whether this job has the temporary files that a further task names."""
-    if home.runner == home.context.me or home.meta.files != "auto":
+    if home.runner == home.context.me or home.meta.files not in BY_PLACES:
         return lambda _: True
     served = needed_places(first.command)
     return lambda task: needed_places(task.command) <= served

@@ -91,9 +91,7 @@ async def _travel(client: SocketClient, at: int, ways: list[Way], megabytes: int
 async def _probe(client: SocketClient, megabytes: int) -> AsyncIterator[JobId]:
     command = ("/bin/sh", "-c", PROBE, str((megabytes << 20) * 3 // 4))
     path = f"PATH={os.environ.get('PATH', os.defpath)}"
-    stream = client.run(
-        RunSpec(command, "/", (path,), f"tune-{os.getpid()}-{megabytes}", files="ship", wishes=("max-moves", "0"))
-    )
+    stream = client.run(RunSpec(command, "/", (path,), f"tune-{os.getpid()}-{megabytes}", wishes=("max-moves", "0")))
     job = (await anext(stream)).job
     try:
         async for item in stream:

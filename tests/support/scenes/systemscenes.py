@@ -7,7 +7,6 @@ import errno
 import os
 import re
 import resource
-import shutil
 import stat
 import subprocess
 import sys
@@ -137,46 +136,6 @@ def take(path: Path) -> tuple[str, int]:
     said = path.read_text(), path.stat().st_uid
     path.unlink()
     return said
-
-
-async def files_go_along_with_a_users_job() -> None:
-    async with system_engines() as (ash, birch):
-        os.mkdir("/srv/only-on-ash/tools")
-        shutil.copy("/bin/cat", "/srv/only-on-ash/tools/cat")
-        ana = await as_user(ash, ANA)
-        stream = ana.run(job_spec("exec /srv/only-on-ash/tools/cat"))
-        job = await attached(stream)
-        typed = 0
-
-        async def echoed(word: bytes) -> None:
-            nonlocal typed
-            stream.send(requests.Input(typed, word))
-            typed += len(word)
-            async for item in stream:
-                if isinstance(item, requests.Output):
-                    assert item.data == word
-                    stream.send(requests.Consumed(item.stream, item.offset + len(item.data)))
-                    return
-            raise AssertionError("it has ended")
-
-        await echoed(b"one\n")
-        os.mkdir("/srv/only-on-ash/cover")
-        await until(lambda: not os.listdir("/srv/only-on-ash"))
-        await refused(ana.migrate(job, "birch"), "/srv/only-on-ash/tools/cat is not on birch")
-        await refused(ana.migrate(job, "birch", lazy=True), "CRIU never works as root on a user's image")
-        assert (await ana.migrate(job, "birch", files="ship")).ok
-        await echoed(b"two\n")
-        store = birch.places.data / "files" / str(ANA)
-        info = store.stat()
-        assert (info.st_uid, stat.S_IMODE(info.st_mode)) == (ANA, 0o700)
-        assert as_child(credentials(BOB), lambda: os.listdir(store)) == errno.EACCES
-        assert as_child(credentials(ANA), lambda: expect(len(os.listdir(store)) == 1)) == 0
-        root = birch.node.jobs.copies[job].root_pid()
-        assert as_child(credentials(ANA), lambda: os.stat(f"/proc/{root}/root/srv/only-on-ash/tools/cat")) == 0
-        assert as_child(credentials(ANA), lambda: expect(not os.listdir(f"/proc/{root}/root{store.parent}"))) == 0
-        assert (await ana.migrate(job, "home", files="ship")).ok  # where it is not any more, either
-        await echoed(b"three\n")
-        await ana.close()
 
 
 async def attacks_on_a_users_job() -> None:

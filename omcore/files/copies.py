@@ -1,18 +1,18 @@
-"""Validates and identifies parcels: bundles of files shipped to a destination that lacks them.  Pure."""
+"""Validates and identifies a job's saved copies of files, which are mounted at their paths in its pod.  Pure."""
 
 from __future__ import annotations
 
 import hashlib
 import posixpath
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from omcore.errors import RemoteProtocolError
 from omcore.types import ShippedFile
 
 MAX_FILES = 512
 MAX_BYTES = 2 * 2**30
-"""The most bytes that one move ships; a destination may accept less (`keep_files_bytes`)."""
+"""The most bytes of copies that one move takes along; a destination may accept less (`keep_files_bytes`)."""
 DIGEST_BYTES = 28
 """BLAKE2b-224 is short enough that digest plus mode is a valid file name in an image stream."""
 PERSON = b"omview-file"
@@ -29,36 +29,40 @@ def check_path(path: str) -> None:
     except UnicodeEncodeError:
         raw = b"\0"
     if not plain or path == "/" or b"\0" in raw or len(raw) > _PATH_BYTES:
-        raise RemoteProtocolError("a parcel with an invalid path")
+        raise RemoteProtocolError("saved copies with an invalid path")
 
 
-def check_parcel(files: Iterable[ShippedFile], max_bytes: int = MAX_BYTES) -> tuple[ShippedFile, ...]:
-    """Validate and return a peer's file list; raises `RemoteProtocolError` if it is malformed or too large."""
+def check_files(files: Iterable[ShippedFile], covers: Collection[str] = ()) -> tuple[ShippedFile, ...]:
+    """Validate and return a peer's list of copies; raises `RemoteProtocolError` if it is malformed or too large."""
     files = tuple(files)
     if not 0 < len(files) <= MAX_FILES:
-        raise RemoteProtocolError(f"a parcel of {len(files)} files; at most {MAX_FILES} travel")
+        raise RemoteProtocolError(f"saved copies of {len(files)} files; at most {MAX_FILES} travel")
     for file in files:
         check_path(file.path)
         if not _DIGEST.fullmatch(file.digest):
-            raise RemoteProtocolError("a parcel with an invalid digest")
+            raise RemoteProtocolError("saved copies with an invalid digest")
         if file.size < 0 or file.mode & ~0o777:
-            raise RemoteProtocolError("a parcel with an impossible size or mode")
+            raise RemoteProtocolError("saved copies with an impossible size or mode")
     if len({file.path for file in files}) != len(files):
-        raise RemoteProtocolError("a parcel that names a path twice")
+        raise RemoteProtocolError("saved copies that name a path twice")
     sizes = {file.digest: file.size for file in files}
     if any(sizes[file.digest] != file.size for file in files):
-        raise RemoteProtocolError("a parcel with two sizes of one content")
-    if (total := parcel_bytes(files)) > max_bytes:
-        raise RemoteProtocolError(f"a parcel of {total} bytes; at most {max_bytes} are taken")
+        raise RemoteProtocolError("saved copies with two sizes of one content")
+    if (total := size_of(files)) > MAX_BYTES:
+        raise RemoteProtocolError(f"saved copies of {total} bytes; at most {MAX_BYTES} are taken")
+    for cover in covers:
+        check_path(cover)
+        if not any(file.path.startswith(f"{cover}/") for file in files):
+            raise RemoteProtocolError("saved copies with a directory that holds none")
     return files
 
 
-def parcel_bytes(files: Iterable[ShippedFile]) -> int:
+def size_of(files: Iterable[ShippedFile]) -> int:
     """Return the bytes to be sent if the destination has none of these files."""
     return sum({file.name: file.size for file in files}.values())
 
 
-def parcel_digest(files: Iterable[ShippedFile]) -> bytes:
+def digest_of(files: Iterable[ShippedFile]) -> bytes:
     """Return a digest that identifies these files together with their paths."""
     total = hashlib.blake2b(digest_size=DIGEST_BYTES, person=b"omview-parcel")
     for file in sorted(files, key=lambda file: file.path):

@@ -1,4 +1,4 @@
-"""Parcels between real engines: what a hostile or broken peer asks is refused before anything is written."""
+"""Saved copies and offers between real engines: a broken peer's request is refused before anything is written."""
 
 from __future__ import annotations
 
@@ -10,20 +10,17 @@ from typing import Any
 
 import pytest
 
-from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError, TransportError, UsageError
-from omcore.moves.driver.file_transfer import COMING_MOST, REMEMBERED
+from omcore.errors import NotMovable, Refused, RemoteProtocolError, TransportError, UsageError
+from omcore.moves.driver.files.offers import REMEMBERED
+from omcore.moves.driver.files.saved_copies import COMING_MOST
 from omcore.protocol.messages import (
-    Examine,
-    Examined,
     FilesDoor,
     FilesSent,
-    FilesSummed,
     Launch,
     Launched,
     Nothing,
     OfferHome,
     SendFiles,
-    SumFiles,
     TakeFiles,
 )
 from omcore.transfer.stream import ImageReceiver, ImageSender, Ticket
@@ -100,7 +97,7 @@ async def test_the_right_content_is_kept_and_asked_for_only_once(ash: Engine, bi
     opened = await door(ash, birch, TOOL)
     assert opened.lacking == (TOOL.name,)
     await send(root, opened, TOOL.name, CONTENT)
-    assert await door(ash, birch, TOOL) == FilesDoor(checks=opened.checks)
+    assert await door(ash, birch, TOOL) == FilesDoor()
     assert kept(birch) == [TOOL.name]
 
 
@@ -149,7 +146,7 @@ async def test_only_so_many_doors_and_none_where_no_files_are_taken(ash: Engine,
     with pytest.raises(Refused, match=str(COMING_MOST)):
         await door(ash, birch, TOOL, job=JobId("f" * 32))
     birch.node.context.config = replace_config(birch, keep_files_bytes=0)
-    with pytest.raises(Refused, match="takes no files"):
+    with pytest.raises(Refused, match="takes no saved copies"):
         await door(ash, birch, TOOL, job=JobId("e" * 32))
     assert [name for name in kept(birch) if name.endswith(".img")] == []
 
@@ -183,51 +180,26 @@ async def test_a_job_that_wants_home_s_files_does_not_start_without_a_proper_doo
 async def test_a_door_serves_only_the_job_and_the_move_that_name_it(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     await ask(ash, birch, OfferHome(JOB, b"t" * 16, ENDPOINT), Nothing)
-    shipping = birch.node.jobs.shipping
-    assert shipping.offered(JOB, b"t" * 16).door == ENDPOINT
+    offers = birch.node.jobs.offers
+    assert offers.offered(JOB, b"t" * 16).door == ENDPOINT
     assert "k" * 32 not in repr(ENDPOINT)
     for job, token in ((JobId("6" * 32), b"t" * 16), (JOB, b"u" * 16)):
         with pytest.raises(Refused):
-            shipping.offered(job, token)
+            offers.offered(job, token)
     for number in range(REMEMBERED):
         await ask(ash, birch, OfferHome(JOB, b"%016d" % number, ENDPOINT), Nothing)
     with pytest.raises(Refused):
-        shipping.offered(JOB, b"t" * 16)
+        offers.offered(JOB, b"t" * 16)
 
 
-async def test_a_source_tells_and_sends_only_files_of_the_job_and_only_to_its_home(
-    ash: Engine, birch: Engine, cedar: Engine
-) -> None:
+async def test_a_source_sends_only_the_copies_of_the_job_and_only_for_its_home(ash, birch, cedar):
     await meet(ash, birch, cedar)
     stream = ash.client.run(spec("sleep", "1000", on="birch", detach=True))
     job = (await anext(stream)).job
     await until(lambda: birch.node.jobs.copies[job].root_pid())
-    await ask(ash, birch, Examine(job), Examined)
-    sleep = next(
-        path for path in birch.node.jobs.preflight.paths_of(job) if path.endswith("/sleep") or "coreutils" in path
-    )
-    told: FilesSummed = await ask(ash, birch, SumFiles(job, (sleep,)), FilesSummed)
-    assert told.files[0].path == sleep
-    with pytest.raises(UsageError):
-        await ask(ash, birch, SumFiles(job, (sleep, "/etc/shadow")), FilesSummed)
-    with pytest.raises(NotMovable):
-        await ask(cedar, birch, SumFiles(job, (sleep,)), FilesSummed)
-    order = SendFiles(job, (replace(told.files[0], path="/etc/shadow"),), "127.0.0.1:9", bytes(48))
-    with pytest.raises(UsageError):
+    order = SendFiles(job, (TOOL,), "127.0.0.1:9", bytes(48))
+    with pytest.raises(UsageError, match="does not belong"):
         await ask(ash, birch, order, FilesSent)
     with pytest.raises(NotMovable):
-        await ask(cedar, birch, replace_struct(order, files=told.files), FilesSent)
-    with pytest.raises(OmError, match="127.0.0.1:9"):
-        await until_sent(ash, birch, replace_struct(order, files=told.files))
+        await ask(cedar, birch, order, FilesSent)
     await ash.client.signal(job, 9)
-
-
-async def until_sent(ash: Engine, birch: Engine, order: SendFiles) -> None:
-    while not (await ask(ash, birch, order, FilesSent)).finished:
-        pass
-
-
-def replace_struct(message: Any, **changes: Any) -> Any:
-    import msgspec
-
-    return msgspec.structs.replace(message, **changes)

@@ -1,4 +1,4 @@
-"""What a parcel may hold: plain paths, honest names, bounds; everything else is refused whole."""
+"""What a list of saved copies may hold: plain paths, honest names, bounds; everything else is refused whole."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as some
 
 from omcore.errors import RemoteProtocolError
-from omcore.files.parcel import MAX_BYTES, MAX_FILES, check_parcel, check_path, parcel_bytes, parcel_digest
+from omcore.files.copies import MAX_BYTES, MAX_FILES, check_files, check_path, digest_of, size_of
 from omcore.transfer.image_files import check_name
 from omcore.types import ShippedFile, replace
 
@@ -17,12 +17,12 @@ TOOL = ShippedFile("/opt/tool/bin/tool", 70_000, 0o755, "ab" * 28)
 DATA = ShippedFile("/opt/tool/data", 5, 0o644, "cd" * 28)
 
 
-def test_a_parcel_as_it_should_be() -> None:
-    assert check_parcel([TOOL, DATA]) == (TOOL, DATA)
-    assert parcel_bytes([TOOL, DATA, replace(TOOL, path="/again")]) == 70_005
-    assert parcel_digest([TOOL, DATA]) == parcel_digest([DATA, TOOL])
+def test_a_proper_list_is_taken_and_has_one_digest() -> None:
+    assert check_files([TOOL, DATA]) == (TOOL, DATA)
+    assert size_of([TOOL, DATA, replace(TOOL, path="/again")]) == 70_005
+    assert digest_of([TOOL, DATA]) == digest_of([DATA, TOOL])
     others = [[TOOL], [TOOL, replace(DATA, path="/opt/tool/date")], [TOOL, replace(DATA, mode=0o600)]]
-    assert parcel_digest([TOOL, DATA]) not in {parcel_digest(other) for other in others}
+    assert digest_of([TOOL, DATA]) not in {digest_of(other) for other in others}
 
 
 def test_a_name_is_one_that_an_image_stream_carries() -> None:
@@ -39,7 +39,7 @@ def test_a_name_is_one_that_an_image_stream_carries() -> None:
 )  # fmt: skip
 def test_tricks_in_paths(path: str) -> None:
     with pytest.raises(RemoteProtocolError):
-        check_parcel([replace(TOOL, path=path)])
+        check_files([replace(TOOL, path=path)])
 
 
 @given(some.text(max_size=40))
@@ -62,7 +62,14 @@ def test_what_is_taken_for_a_path_is_plain(path: str) -> None:
 )  # fmt: skip
 def test_impossible_fields(wrong: dict[str, object]) -> None:
     with pytest.raises(RemoteProtocolError):
-        check_parcel([DATA, replace(TOOL, **wrong)])  # type: ignore[arg-type]
+        check_files([DATA, replace(TOOL, **wrong)])  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize("cover", ["/", "/etc", "/opt/../opt", "/opt/tool/bin/tool"])
+def test_only_a_directory_above_a_copy_is_covered(cover):
+    assert check_files([TOOL], ["/opt/tool"])
+    with pytest.raises(RemoteProtocolError):
+        check_files([TOOL], [cover])
 
 
 def test_too_many_too_much_twice_and_none() -> None:
@@ -70,4 +77,4 @@ def test_too_many_too_much_twice_and_none() -> None:
     big = [replace(TOOL, path=f"/opt/{n}", size=MAX_BYTES // 2, digest=f"{n:056x}") for n in range(3)]
     for files in ([], many, big, [TOOL, TOOL], [DATA, replace(DATA, path="/opt/two", size=6)]):
         with pytest.raises(RemoteProtocolError):
-            check_parcel(files)
+            check_files(files)
