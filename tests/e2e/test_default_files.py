@@ -1,0 +1,195 @@
+"""With default settings a job sees its home's files, on hosts that have separate disks under the same paths."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from tests.support.lab.making import lab_of_three
+from tests.support.lab.netkit import eventually
+
+pytestmark = [
+    pytest.mark.lab,
+    pytest.mark.criu,
+    pytest.mark.timeout(240),
+    pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="home's files need /dev/fuse"),
+]
+
+
+class Site:
+    """Each host has its own `disk`, `fast` (in `own_paths`), `system` (below /usr) and /tmp."""
+
+    def __init__(self, cluster, disk, fast, system):
+        self.cluster, self.shared, self.disk, self.fast, self.system = cluster, cluster.shared, disk, fast, system
+
+    def sh(self, script, node="node1", cwd=None):
+        done = self.cluster.on(node, "sh", "-ec", f"cd {cwd or self.disk}; {script}")
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def copied(self, name, old, new):
+        for node, text in (("node1", new), ("node2", old), ("node3", old)):
+            self.sh(f"echo '{text}' >{name}", node)
+
+    def waiting(self, name, before, after, options="", cwd=None):
+        """Start a job that waits between two scripts."""
+        script = f"{before}; echo ready; until test -e {self.shared}/go-{name}; do sleep 0.1; done; {after}"
+        self.sh(f"omview run -d --name {name} {options} -- sh -c '{script}'", cwd=cwd)
+        eventually(lambda: "ready" in self.sh(f"omview logs {name}"))
+
+    def finish(self, name):
+        (self.shared / f"go-{name}").touch()
+        return self.sh(f"omview wait {name} >/dev/null; omview logs {name}").split()[1:]
+
+    def requests(self, node):
+        """How many requests the node's view has sent to home."""
+        script = (
+            "import glob; from omcore.files.service.control import NodeView, ViewTask;"
+            "(place,) = glob.glob('/run/omview-lab/**/view-*', recursive=True);"
+            "print(NodeView(ViewTask(place, '', 0, b'')).counts().requests)"
+        )
+        return int(self.sh(f'{sys.executable} -c "{script}"', node))
+
+
+@pytest.fixture(scope="module")
+def site(shared):
+    disk, fast = shared / "disk-default", shared / "fast-default"
+    system = Path(tempfile.mkdtemp(prefix="omview-test-", dir="/usr/share")) if os.geteuid() == 0 else None
+    try:
+        own, settings = (disk, fast, *filter(None, [system])), (f'own_paths = ["{fast}"]',)
+        for cluster in lab_of_three(shared, own=own, settings=settings):
+            yield Site(cluster, disk, fast, system)
+    finally:
+        if system:
+            shutil.rmtree(system)
+
+
+def test_a_job_on_a_shared_disk_sends_home_no_request_until_it_touches_a_place_there(site):
+    (site.shared / "sweep").mkdir()
+    (site.shared / "way").write_text(str(site.disk))
+    site.waiting("stays", "true", "true", "--on node2", site.shared)
+    site.waiting("apart", "true", "echo x >>$(cat way)/late", "--on node2", site.shared)
+    before = site.requests("node2")
+    site.sh("seq 4 | omview run --only node2 --each - -- sh -c 'echo {} >sweep/{}'", cwd=site.shared)
+    site.cluster.migrate("apart", "node3")
+    assert site.requests("node2") == before
+    site.finish("stays")
+    site.finish("apart")
+    assert site.sh("cat late") == "x\n"
+
+
+def test_a_start_elsewhere_runs_the_script_as_it_is_at_home_unless_the_user_chooses_the_node_s_disk(site):
+    site.copied("say.sh", "echo old", "echo new")
+    assert site.sh("omview run --on node2 -- sh say.sh") == "new\n"
+    assert site.sh("omview run --on node2 --files check -- sh say.sh") == "old\n"
+
+
+def test_all_results_of_a_list_are_at_home_and_come_from_the_edited_input(site):
+    site.copied("rate", "1", "2")
+    site.sh("seq 4 | omview run --only node2,node3 --each - -- sh -c 'cat rate >out-{}'")
+    assert site.sh("cat out-*") == "2\n" * 4
+
+
+def test_a_job_keeps_its_open_file_and_its_tmp_over_two_other_nodes_and_back_home(site):
+    site.waiting("tour", "exec 3>>steps; echo 1 >&3; echo kept >/tmp/tour", "echo 2 >&3; cat /tmp/tour")
+    for node in ("node2", "node3", "node1", "node2"):
+        site.cluster.migrate("tour", node)
+    site.sh("echo changed >/tmp/other")
+    assert site.finish("tour") == ["kept"]
+    assert site.sh("cat steps") == "1\n2\n"
+
+
+def test_a_job_in_a_shared_directory_keeps_its_file_on_a_disk_of_its_home(site):
+    site.waiting("half", f"seq 5 >{site.disk}/n", f"seq 5 >>{site.disk}/n; wc -l <{site.disk}/n", cwd=site.shared)
+    site.cluster.migrate("half", "node2")
+    assert site.finish("half") == ["10"]
+
+
+def test_own_paths_stay_the_node_s(site):
+    site.sh(f"omview run --on node2 -- touch {site.fast}/mine")
+    assert (site.sh(f"ls {site.fast}"), site.sh(f"ls {site.fast}", "node2")) == ("", "mine\n")
+
+
+def test_a_start_gets_the_temporary_files_that_it_names_and_a_directory_there(site):
+    site.sh("mkdir /tmp/in; echo key >/tmp/in/kernel.json; echo secret >/tmp/unnamed")
+    assert site.sh("omview run --on node2 -- sh -c 'cat ${0#*=}' --file=/tmp/in/kernel.json") == "key\n"
+    assert site.sh("omview run --on node2 -- cp kernel.json copy; cat copy", cwd="/tmp/in") == "key\n"
+    assert site.sh("omview run --on node2 -- ls /tmp") == ""
+
+
+def test_a_venv_that_only_home_has_works(site):
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", site.shared / "venv"], check=True)
+    site.sh(f"cp -a {site.shared}/venv .; echo 'N = 7' >$(echo venv/lib/*/site-packages)/only_here.py")
+    assert site.sh("omview run --on node2 -- venv/bin/python -c 'import only_here; print(only_here.N)'") == "7\n"
+
+
+def test_a_program_in_usr_that_only_home_has_starts_and_moves(site):
+    if site.system is None:
+        pytest.skip("only root can make a directory in /usr")
+    site.sh(f"cp /bin/sleep {site.system}/nap; cp /bin/ls {site.system}/list")
+    assert site.sh(f"omview run --on node2 -- ls {site.system}", cwd=site.shared) == ""
+    assert site.sh(f"omview run --on node2 -- {site.system}/list {site.system}", cwd=site.shared) == "list\nnap\n"
+    site.sh(f"omview run -d --name nap -- {site.system}/nap 600", cwd=site.shared)
+    site.cluster.migrate("nap", "node2"), site.cluster.migrate("nap", "node3")
+    site.sh("omview kill nap")
+
+
+def test_a_disk_that_is_mounted_later_is_not_taken_for_shared(site):
+    (later := site.shared / "later").mkdir()
+    (later / "file").write_text("home\n")
+    assert site.sh("omview run --on node3 -- cat file", cwd=later) == "home\n"
+    site.sh(f"mount -t tmpfs later {later}; echo node >{later}/file", "node3")
+    try:
+        assert site.sh("omview run --on node3 -- cat file", cwd=later) == "home\n"
+    finally:
+        site.sh(f"umount -l {later}", "node3")
+
+
+def test_a_network_disk_is_proven_and_used_directly(site):
+    if (mounted := site.cluster.mounted) is None:
+        pytest.skip("needs libfuse")
+    said = site.sh("omview run --on node2 -- stat -c %d .", cwd=mounted)
+    assert said == site.sh("stat -c %d .", "node2", mounted)
+    assert not list(mounted.glob(".omview-proof-*"))
+
+
+def test_a_node_without_fuse_takes_only_work_in_a_shared_directory(site):
+    site.sh("mount --bind /dev/fuse /dev/fuse; mount -o remount,bind,nodev /dev/fuse", "node3")
+    try:
+        assert site.sh("omview run --on node3 -- echo fine", cwd=site.shared) == "fine\n"
+        assert "--files check" in " ".join(site.sh("! omview run --on node3 -- true 2>&1").split())
+        site.sh("omview run --on node3 --files check -- true")
+    finally:
+        site.sh("umount -l /dev/fuse", "node3")
+
+
+def test_an_adopted_program_keeps_the_default_after_one_move_with_all_of_home_s_files(site):
+    pid = site.sh("setsid sleep 600 </dev/null >/dev/null 2>&1 & echo $!", cwd=site.shared).strip()
+    site.sh(f"omview migrate {pid} node2 --files home; omview migrate sleep home")
+    assert "own_files" in site.sh("omview can-move sleep --json")
+    site.sh("omview kill sleep")
+
+
+def test_a_lost_job_restarts_on_another_node_with_its_home_s_files(site):
+    site.waiting("saved", "exec 3>>journal; echo 1 >&3", "echo 2 >&3", "--on node2 --checkpoint 1h")
+    site.sh("omview checkpoint saved; omview job saved only node3")
+    site.sh("kill -KILL $(pgrep -x --ns $$ --nslist net omview-pod)", "node2")
+    eventually(lambda: site.cluster.jobs()["saved"]["node"] == "node3")
+    site.finish("saved")
+    assert site.sh("cat journal") == "1\n2\n"
+
+
+def test_a_job_that_has_touched_nothing_at_home_is_taken_over_and_ends_without_it(site):
+    site.waiting("free", "true", "echo done >free-result", "--on node2", site.shared)
+    site.waiting("bound", f"echo x >{site.disk}/bound", "true", "--on node2", site.shared)
+    site.cluster.doors.pop("node1").close()
+    subprocess.run([sys.executable, "-m", "omview", "lab", "off", "--name", site.cluster.name, "node1"], check=True)
+    eventually(lambda: site.cluster.omview("node2", "resolve", "free", "takeover", "--yes").returncode == 0)
+    assert "works on the files" in site.cluster.omview("node2", "resolve", "bound", "takeover", "--yes").stderr
+    (site.shared / "go-free").touch()
+    site.sh("omview wait free", "node2")
+    assert (site.shared / "free-result").read_text() == "done\n"
