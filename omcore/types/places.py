@@ -7,7 +7,7 @@ from typing import Annotated
 import msgspec
 
 MOST_PLACES = 1200
-PlacePath = Annotated[str, msgspec.Meta(pattern=r"^/[^\x00]*$", max_length=1000)]
+PlacePath = Annotated[str, msgspec.Meta(max_length=1000)]
 
 
 def is_within(path: str, *directories: str) -> bool:
