@@ -22,10 +22,11 @@ from omcore.protocol import requests
 from omcore.types import JobId, TaskView
 from omview import format as fmt
 from omview.cli import progress
-from omview.terminal.courier import Connect, Courier
+from omview.terminal.courier import RECONNECT_S, Connect, Courier
 from omview.terminal.whole_lines import WholeLines
 
 PER_CONNECTION = 24  # tasks, each with up to two of the 64 requests that the engine allows
+QUIET_TRIES = 4  # to reach an engine, before the user is told
 SAME_OUTPUT_S = 5.0
 """How long output is held back that may be that of the job's previous task.  Such a job has ended, or is about to."""
 
@@ -90,16 +91,29 @@ class ListReader:
             self._stream.send(requests.SendSignal(signal.SIGTERM))
 
     async def follow(self, job: JobId, connect: Connect) -> None:
-        """Return when the list has ended.  Raises `OmError`, such as that of `connect` if the engine stays away."""
+        """Return when the list has ended.  Raises `OmError`."""
         try:
             while True:
-                async with await connect() as client:
+                async with await self._engine(connect) as client:
                     with contextlib.suppress(EngineUnreachable):
                         await self._follow_with(client, job, connect)
                         return
         finally:
             self.tally.bad.update(self._runs)
             progress.show()
+
+    async def _engine(self, connect: Connect) -> SocketClient:
+        """Wait for an engine until ^C.  Giving up earlier would count lines as failed that go on and succeed."""
+        tries = 0
+        while True:
+            try:
+                return await connect()
+            except EngineUnreachable:
+                if self.stopping:
+                    raise
+            if (tries := tries + 1) == QUIET_TRIES:
+                say("the engine is gone. The list continues when one runs: omview serve --daemon")
+            await asyncio.sleep(RECONNECT_S)
 
     async def _follow_with(self, client: SocketClient, job: JobId, connect: Connect) -> None:
         stream = self._stream = client.open(requests.FollowList(job, tuple(self._runs)))

@@ -242,6 +242,15 @@ class Host:
             finally:
                 os.pwrite(file.fileno(), struct.pack("q", before + time.monotonic_ns() - began), 0)
 
+    def cpu_s(self) -> float:
+        """The CPU time of its processes so far, with that of the ended ones."""
+        total = 0.0
+        for root in psutil.Process(self.init), psutil.Process(self._agent_pid()):
+            for process in (root, *root.children(recursive=True)):
+                with contextlib.suppress(psutil.NoSuchProcess):
+                    total += sum(process.cpu_times()[:4])
+        return total
+
     def fill(self, place: str, free: int | None) -> None:
         """Leave so many bytes free on one of its tmpfs; None: as many as ever."""
         for again in range(9, -1, -1):  # it may grow between our look and our word

@@ -176,12 +176,18 @@ def test_small_traps_are_explained(cluster, typed):
     assert typed("omview logs -n 2 last").stdout == "4\n5\n"
 
 
-def test_a_list_in_the_foreground_continues_when_its_engine_restarts(cluster, place):
+@pytest.mark.parametrize("at_once", [True, False])
+def test_a_list_in_the_foreground_continues_when_its_engine_restarts(cluster, place, at_once):
     line = "echo {0} >>ran; echo {0} begins; until test -e go; do sleep 0.1; done; echo {0} ends\n"
     (place / "list").write_text("".join(map(line.format, "12345")))
     work = cluster.start("node1", "-j", "3", "--each", "list", cwd=place)
     begun = [work.stdout.readline() for _ in range(3)]
-    assert cluster.omview("node1", "serve", "--restart").returncode == 0
+    if at_once:
+        assert cluster.omview("node1", "serve", "--restart").returncode == 0
+    else:
+        assert cluster.omview("node1", "serve", "--stop").returncode == 0
+        assert any(b"the engine is gone" in line for line in work.stderr)
+        assert cluster.omview("node1", "serve", "--daemon").returncode == 0
     (place / "go").touch()
     printed = [*begun, *work.stdout]
     assert finish(work)[0] == 0

@@ -39,6 +39,7 @@ async def play(seeds: list[int], verbose: bool) -> int:
 def report(night: Night, seed: int, took_s: float, verbose: bool) -> None:
     site = night.site
     words = f"{'separate' if site.separate else 'shared'} disks, {site.tasks} tasks, {site.runs} runs, {took_s:.0f} s"
+    words += f", {night.cpu_s:.0f} s of CPU"
     words += "".join(f"; nothing reached {point}" for point in night.events.missed)
     lines = [f"{'FAILED ' * bool(site.faults)}night {seed}: {words}"]
     if site.faults:

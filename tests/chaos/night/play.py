@@ -27,8 +27,13 @@ class Night:
         self.site = Site(lab, seed, separate=bool(seed % 2), verbose=verbose)
         self.events = Events(self.site)
         self._lab, self._seed = lab, seed
+        self._cpu_before_s = sum(host.cpu_s() for host in lab.hosts.values())
         self._work: list[work.Work] = []
         self._logged = {path: len(read(path)) for host in lab.hosts.values() for path in host.logs()}
+
+    @property
+    def cpu_s(self) -> float:
+        return sum(host.cpu_s() for host in self._lab.hosts.values()) - self._cpu_before_s
 
     async def play(self) -> None:
         site = self.site
