@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from omcore.forwarding import fuse
 from omcore.host.linux import kernel
 from tests.generated.as_user import ANY_USER, run_as
 from tests.support.adoptkit import CAN_ADOPT
@@ -45,6 +46,7 @@ SHORT = {
     ("opened_links", "saved"),
     ("peek_offsets", "saved"),
     ("epoll", "streamed"),
+    ("opened_links", "separate"),
 }
 """These run with the short tests."""
 IN_A_FROZEN_CGROUP = {
@@ -67,6 +69,7 @@ RETURNED = ("abandoned_connection", "deleted_files", "closed_listener")
 """After its first move the worker returns to its job's node for a file in /tmp, and keeps that open."""
 REFUSED = {
     "plain": OF_WHOLE_JOBS,
+    "separate": OF_WHOLE_JOBS,
     "streamed": OF_WHOLE_JOBS | dict.fromkeys(("leases", "unnamed_file_and_idle_pipe"), "not_streamed:"),
     "part": {
         **dict.fromkeys(WITH_TERMINALS, "terminal:"),
@@ -102,6 +105,8 @@ BY_CHANCE = {("timers_that_run_out", "adoption"): "one of its timers has just ex
 
 def case(scene: str, way: str):
     marks = [pytest.mark.skipif(not POSSIBLE.get(scene, True), reason="not on this machine, or not for this user")]
+    if way == "separate":
+        marks.append(pytest.mark.skipif(not fuse.may_mount(), reason="home's files need /dev/fuse"))
     if way == "adoption" and ROOT and scene in IN_A_FROZEN_CGROUP:
         marks.append(pytest.mark.xfail(reason=IN_A_FROZEN_CGROUP[scene]))
     return pytest.param(scene, way, marks=marks if (scene, way) in SHORT else [*marks, pytest.mark.long])

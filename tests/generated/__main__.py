@@ -38,6 +38,7 @@ def case_of(seed, asked):
     """Every fifth seed gives a case of resumes, unless the options ask for something else."""
     events = [one for one in asked.events if one != "resumes"]
     narrowed = events or asked.topics or asked.suspend or asked.freeze or asked.sharing or asked.streamed or asked.adopt
+    narrowed = narrowed or asked.separate
     if {*asked.events} == {"resumes"} or (seed % 5 == 0 and ("resumes" in asked.events or not narrowed)):
         return resumes.draw(seed)
     steps = draw(seed, asked.topics, events)
@@ -66,6 +67,7 @@ def options():
     add("--sharing", action="store_true", help="children inherit all memory and leave with --share-memory")
     add("--streamed", action="store_true", help="large jobs, no room for their images, and all memory verified")
     add("--adopt", action="store_true", help="the program starts without omview, and is adopted at its first event")
+    add("--separate", action="store_true", help="the program works on a disk that only its home has")
     add("--replay", type=case, action="append", metavar="STEPS", help="run these steps, as a failure prints them")
     add("--show", action="store_true", help="print the steps of the seeds, and run nothing")
     add("--shrink", type=float, default=120, metavar="SECONDS", help="for each new kind of finding; 0: do not")
@@ -114,7 +116,7 @@ def main():
     os.chdir("/")
     minutes = asked.minutes or (float("inf") if asked.seeds or asked.replay else 1)
     print(f"omview of {Path(omcore.__file__).parents[1]}, as {pwd.getpwuid(os.getuid()).pw_name}", flush=True)
-    with nullcontext() if os.getuid() else wide_pipes(), Hosts(asked.streamed) as hosts:
+    with nullcontext() if os.getuid() else wide_pipes(), Hosts(asked.streamed, own=asked.separate) as hosts:
         campaign, end = Campaign(hosts, asked.patience, asked.shrink), time.monotonic() + 60 * minutes
         try:
             for label, steps in itertools.takewhile(lambda _: time.monotonic() < end, cases):

@@ -49,13 +49,15 @@ class Plain:
         self.options = {step[1] for step in steps if step[0] == "start"}
         self.name = f"case{next(_numbers)}"
         self.directory, self.tmp = hosts.directory / self.name, f"/tmp/{self.name}"
+        self.work = (hosts.own or hosts.directory) / self.name / "work"
         self.answers, self.ending, self.events = {}, {}, []
         self.stuck, self.lost, self.errors = "", False, ""
         self._in_file = bool(self.options & {"file", "append"})
         self._output, self._status, self._next = b"", None, 0
 
     def run(self):
-        (self.directory / "work").mkdir(parents=True)
+        self.directory.mkdir()
+        self.hosts.at_home(self.work).mkdir(parents=True)
         self._start()
         try:
             while self._next < len(self.steps):
@@ -83,7 +85,7 @@ class Plain:
         named = [ARGUMENT] if any(step[1:2] == ("read_argument",) for step in self.steps) else []
         inherited = str(int("descriptor" in self.options))
         parent = [sys.executable, "-S", "-E", "-c", PARENT, "leads"] if "adopted" in self.options else []
-        return [*parent, sys.executable, "-S", "-E", MAIN, str(self.directory / "work"), self.tmp, inherited, *named]
+        return [*parent, sys.executable, "-S", "-E", MAIN, str(self.work), self.tmp, inherited, *named]
 
     def happen(self, number, step, pid):
         """Nothing happens to a plain run."""
@@ -95,17 +97,17 @@ class Plain:
             (self.directory / name).touch()
 
         def prepare():
-            os.chdir(self.directory / "work")
+            os.chdir(self.work)
             os.environ.update(environment(self.steps))
             os.dup2(orders, 0)
             appending = os.O_APPEND if "append" in self.options else 0
-            os.dup2(os.open("../output", os.O_WRONLY | appending) if self._in_file else output, 1)
-            os.dup2(terminal if "terminal" in self.options else os.open("../errors", os.O_WRONLY), 2)
+            os.dup2(os.open(self.directory / "output", os.O_WRONLY | appending) if self._in_file else output, 1)
+            os.dup2(terminal if "terminal" in self.options else os.open(self.directory / "errors", os.O_WRONLY), 2)
             if "terminal" in self.options:
                 fcntl.ioctl(2, termios.TIOCSCTTY, 0)
             os.closerange(3, 1024)
             if "descriptor" in self.options:
-                os.set_inheritable(os.open("../third", os.O_WRONLY), True)
+                os.set_inheritable(os.open(self.directory / "third", os.O_WRONLY), True)
             for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM):
                 signal.signal(number, signal.SIG_DFL)
             if "nohup" in self.options:
@@ -161,7 +163,9 @@ class Plain:
 
     def _note_ending(self):
         self.ending = {"status": self._status, "descriptor 3 content": content(self.directory / "third")}
-        self.ending |= described(self.directory / "work", "work")
+        self.ending |= described(self.hosts.at_home(self.work), "work")
+        for node in NODES[1:] if self.hosts.own else ():
+            self.ending[f"files on {node}'s own disk"] = os.listdir(self.hosts.at(node, self.hosts.own))
         self.ending |= described(self.hosts.at_home(self.tmp), "tmp")
         self.ending["beside tmp"] = [one.suffix for one in self.hosts.at_home("/tmp").glob(f"{self.name}.*")]
         if self._in_file or not any(step[0] == "restart" for step in self.steps):  # a pipe gets lines again
@@ -179,6 +183,7 @@ class Plain:
 
     def _clear(self):
         self._end()
+        remove_tree(self.hosts.at_home(self.work.parent))
         remove_tree(self.directory)
         for path in self.hosts.at_home("/tmp").glob(f"{self.name}*"):
             remove_tree(path)

@@ -29,6 +29,18 @@ def test_jobs_do_what_plain_runs_do(who):
     assert int(moves[-3]) > 0, said
 
 
+@pytest.mark.criu
+@pytest.mark.lab
+@pytest.mark.skipif(not fuse.may_mount(), reason="home's files need /dev/fuse")
+@pytest.mark.parametrize(
+    ("who", "seeds"), [("root", "1-2"), *(pytest.param(who, "101-112", marks=pytest.mark.long) for who in SEEDS)]
+)
+def test_they_do_so_on_a_disk_that_only_their_home_has(who, seeds):
+    status, said = generate("--separate", "--seeds", seeds, "--shrink", "0", *being(who))
+    assert status == 0, said
+    assert re.search(r"^  move.* [1-9]\d* +\d+ +\d+$", said, re.MULTILINE), said
+
+
 WAYS = {
     "plain": ("move", "--events", "moves"),
     "streamed": ("move verified", "--events", "moves", "--streamed"),

@@ -19,6 +19,7 @@ from types import ModuleType
 from unittest import mock
 
 from omcore.errors import CheckpointFailed, MigrationError, NotMovable, OmError, Refused
+from omcore.files.places.proof import Proof
 from omcore.host.linux import procfs
 from omcore.moves.driver.preflight import Preflight
 from omcore.pods.control.events import Ended, Output
@@ -30,7 +31,8 @@ from tests.support.engines.kit import Engine, attached
 from tests.support.pods import kit
 from tests.support.scenes.parent import PARENT
 
-NAMES = ("plain", "streamed", "part", "adoption", "saved")
+NAMES = ("plain", "streamed", "part", "adoption", "saved", "separate")
+"""The last is a plain move between nodes that share no disk."""
 FAULT = "the test has made this move fail"
 _PORT_IS_TAKEN = ("Address already in use", "socket back: Cannot assign requested address")
 
@@ -72,6 +74,8 @@ class Way:
                 stack.enter_context(mock.patch.object(Preflight, "_is_short", return_value=True))
                 stack.enter_context(mock.patch("omcore.preflight.room._LEAST_STREAMED", 0))
                 stack.enter_context(mock.patch("omcore.preflight.steps.streamed_bytes", _at_least_a_byte))
+            if self.name == "separate":  # both engines are on this machine, so the proof has to be made to fail
+                stack.enter_context(mock.patch.object(Proof, "is_shared", return_value=False))
             yield
 
     async def start(self, command, tty=()):
