@@ -168,26 +168,34 @@ class JobStarter:
         return Checked(network, wishes or self._settings.wishes((*spec.wishes, *together)), account)
 
     async def run(
-        self, spec: RunSpec, actor: Actor, gid: int, caller: Confinement = FREE, granted: Granted | None = None
+        self,
+        spec: RunSpec,
+        actor: Actor,
+        gid: int,
+        caller: Confinement = FREE,
+        granted: Granted | None = None,
+        avoided: frozenset[NodeId] = frozenset(),
     ) -> HomeJob:
         """Start a job of this user whose home is here: where it is granted, or on `spec.on`, which may be "best".
 
-        `gid` is the caller's group, as reported by the kernel.  Raises `OmError`.
+        `gid` is the caller's group, as reported by the kernel.  The best node is none of `avoided`.  Raises `OmError`.
         """
         checked = self.check(spec, actor, gid, granted.wishes if granted else None)
         if checked.account is not None:
             checked = checked._replace(account=replace(checked.account, cgroups=caller.cgroups))
             spec = replace(spec, limits=within(spec.limits, caller.limits))
         with self._starting():
-            return await self._place_and_run(spec, actor, checked, granted)
+            return await self._place_and_run(spec, actor, checked, granted, avoided)
 
-    async def _place_and_run(self, spec: RunSpec, actor: Actor, checked: Checked, granted: Granted | None) -> HomeJob:
+    async def _place_and_run(
+        self, spec: RunSpec, actor: Actor, checked: Checked, granted: Granted | None, avoided: frozenset[NodeId]
+    ) -> HomeJob:
         if granted is not None:
             async with self._with_address(checked.network) as network:
                 return await self._run(spec, actor, checked._replace(network=network), granted)
         if spec.on == "best" and spec.mem_bytes > 0:
             spec = replace(spec, queue=Resources(mem_bytes=spec.mem_bytes))
-        granted = await self._choose(spec, self.owner(actor), checked.wishes)
+        granted = await self._choose(spec, self.owner(actor), checked.wishes, avoided)
         try:
             async with self._with_address(checked.network) as network:
                 spec = replace(spec, name=self.name(spec))
@@ -197,9 +205,10 @@ class JobStarter:
                 self._context.post(granted.node, Unreserve(granted.job))
             raise
 
-    async def _choose(self, spec: RunSpec, actor: Actor, wishes: JobWishes) -> Granted:
+    async def _choose(self, spec: RunSpec, actor: Actor, wishes: JobWishes, avoided: frozenset[NodeId]) -> Granted:
         """Choose the node for a job that is not queued, and reserve its memory; raises `OmError` if none accepts it."""
-        job, left = new_job_id(), wishes
+        never = (wishes.never, *(str(self._context.cluster.number(node)) for node in avoided))
+        job, left = new_job_id(), replace(wishes, never=",".join(filter(None, never)))
         while (node := self._place(spec.on, spec.mem_bytes, left)) in self._context.cluster.infos and spec.queue:
             with contextlib.suppress(PeerUnreachable):
                 question = Reserve(job, spec.queue, actor, wishes.priority)

@@ -7,6 +7,7 @@ from omcore.host.sensors.job_usage import JobMeter
 from omcore.jobs.known_settings import KnownSettings
 from omcore.protocol.messages import Figures
 from omcore.types import JobId, Movable, replace
+from omcore.types.balance import FileUse
 from omcore.types.jobs import Staying
 
 _IDLE_LOAD = 0.01  # the shim of a sleeping job still answers its engine
@@ -25,6 +26,7 @@ class UsageMeter:
         self.staying: dict[JobId, tuple[Staying, ...]] = {}
         self.awaiting_home: dict[JobId, int] = {}
         """For each guest that uses its home's files: how many of its threads waited for those at the last look."""
+        self.file_use: dict[JobId, FileUse] = {}
         self.resting: dict[JobId, int] = {}
         """The roots of the jobs that slept when they were last measured."""
 
@@ -73,10 +75,14 @@ class UsageMeter:
 
     def all(self) -> tuple[Figures, ...]:
         """Return the latest metrics of all jobs on this node."""
-        return tuple(
-            replace(one, staying=self.staying[job]) if job in self.staying else one
-            for job, one in self._figures.items()
-        )
+        return tuple(map(self._completed, self._figures.values()))
+
+    def _completed(self, figures: Figures) -> Figures:
+        job = figures.job
+        if not (job in self.staying or job in self.file_use or job in self.awaiting_home):
+            return figures
+        staying, needs_home = self.staying.get(job, ()), job in self.awaiting_home
+        return replace(figures, staying=staying, needs_home=needs_home, file_use=self.file_use.get(job))
 
     def of(self, job: JobId) -> Figures | None:
         """Return the latest metrics of a job on this node."""

@@ -278,5 +278,7 @@ def merge_figures(job: JobView, figures: messages.Figures | None) -> JobView:
         why_not=job.why_not or figures.why_not,
         frozen=figures.frozen,
         staying=figures.staying,
+        needs_home=figures.needs_home,
+        file_use=figures.file_use,
         note="it is frozen, because its node is not lent now" if figures.frozen else job.note,
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import Annotated
 
 import msgspec
 
@@ -121,7 +122,7 @@ class Price(msgspec.Struct, frozen=True):
 class FileUse(msgspec.Struct, frozen=True):
     """How much a job uses its files, and what that means for other nodes, by their numbers."""
 
-    wait_s: float = 0.0  # for each second of CPU time, where its home serves them over the network
+    wait_s: Annotated[float, msgspec.Meta(ge=0, le=1e6)] = 0.0  # for each second of CPU time, where home serves them
     direct: frozenset[int] = frozenset()  # these have them on a disk
     closed: frozenset[int] = frozenset()  # these neither have them, nor can be served
 

@@ -7,6 +7,7 @@ from typing import Literal
 
 import msgspec
 
+from omcore.types.balance import FileUse
 from omcore.types.checkpoints import CheckpointPolicy, Protection
 from omcore.types.ids import Files, JobId, NodeId
 from omcore.types.queue import STALLED, OutputFiles, QueueView, Resources, TimeLimit
@@ -162,6 +163,8 @@ class JobView(msgspec.Struct, frozen=True):
     stalled: bool = False  # it waits for a silent node, its home or a disk; the note says which
     timed_out: bool = False  # it was told to end because its time was used up
     output: str = ""  # the file that it was given for its output
+    needs_home: bool = False  # it runs on another node, and uses its home's files from there
+    file_use: FileUse | None = None  # None: its files speak against no move
 
     @property
     def state_word(self) -> str:

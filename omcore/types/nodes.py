@@ -265,7 +265,8 @@ class MatrixNode(msgspec.Struct, frozen=True):
     name: str
     machine: Machine | None = None
     error: str = ""
-    shared: tuple[tuple[str, bool | None], ...] = ()  # whether it has each share of the asked node; None: not known
+    shared: tuple[tuple[str, bool | None], ...] = ()  # for the asked node's disks: is it proven to have them too?
+    no_view: Check | None = None  # why the asked node cannot serve its files to it
 
 
 class MatrixCell(msgspec.Struct, frozen=True):

@@ -35,11 +35,13 @@ from omview.cli.output import Cell, Column, as_json, print_json, print_line, pri
 from omview.format import about, freeze, gain, load, mem
 from omview.model.cluster import per_core
 from omview.model.decisions import RESULTS, decision_fields, measured, move_decided
+from omview.model.home_files import dependence
 from omview.model.move_log import asked_by
 from omview.model.typed import moment
 
 SHOWN = 5
-FOLLOW_S = 1.0
+FOLLOW_S, PLAN_S = 1.0, 10.0
+_OVER = (JobState.ENDED, JobState.LOST)
 REMEMBERED = 4000  # decisions remembered, so that none is printed twice
 STYLES = {Thought.ACCEPTED: "good", Thought.REFUSED: "bad", Thought.ACCEPTABLE: ""}
 
@@ -136,7 +138,8 @@ def why(job: str, until: str, as_json: bool) -> None:
     Each decision shows the nodes and jobs that were considered, why they were rejected, and the move's forecast and
     result. Moves requested by a user or a drain are listed too. JOB may have ended up to 30 days ago.
 
-    For a job with several busy processes, it says why they stay. JOB/PID means one of them.
+    For a job with several busy processes, it says why they stay. JOB/PID means one of them. It also says whether
+    the job depends on its home for files.
     """
     age_s = _age_s(until)
     is_task, failed = (False, []) if as_json else with_client(lambda client: _failures(client, job))
@@ -163,8 +166,11 @@ async def _failures(client: Client, word: str) -> tuple[bool, list[str]]:
 
 
 def _why(job: str, age_s: float, as_json: bool, failed: list[str]) -> None:
+    of_files: list[str] = []
+
     async def look(client: Client) -> tuple[ClusterView, Decisions, str, str, list[str]]:
         view, found, name, note = await _about(client, job, age_s)
+        of_files.extend(() if as_json or age_s else await _dependence(client, view, name))
         return view, found, name, note, [] if as_json else await _failures_of_parts(client, view, name, age_s)
 
     view, found, name, note, of_parts = with_client(look)
@@ -176,7 +182,7 @@ def _why(job: str, age_s: float, as_json: bool, failed: list[str]) -> None:
         return
     if note:
         click.echo(f"{name}: {clean(note, 1000).rstrip('.')}." + "\n" * bool(lately or found.moves))
-    for line in failed:
+    for line in (*failed, *of_files):
         click.echo(line)
     spread = [line for one in view.jobs if one.name == name for line in staying.story(view, one)]
     spread = (spread or _former_parts(view, name)) + of_parts
@@ -195,6 +201,16 @@ def _why(job: str, age_s: float, as_json: bool, failed: list[str]) -> None:
         if at:
             click.echo()
         _explain(view, one) if isinstance(one, DecisionView) else click.echo(one)
+
+
+async def _dependence(client: Client, view: ClusterView, name: str) -> list[str]:
+    """Return the line that says whether a job depends on its home for files, if that is known."""
+    job, plan = next((one for one in view.jobs if one.name == name and one.state not in _OVER), None), None
+    if job is not None and job.queue is None and job.state is JobState.RUNNING and job.node == job.home:
+        with contextlib.suppress(OmError, TimeoutError):
+            async with asyncio.timeout(PLAN_S):
+                plan = await client.plan(job.id)
+    return [clean(line, 400)] if job and (line := dependence(view, job, plan)) else []
 
 
 def _interruptions(view: ClusterView, name: str, age_s: float) -> list[EventView]:

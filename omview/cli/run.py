@@ -129,7 +129,8 @@ class _Run(ShortHelp):
     type=click.Choice(FILES),
     default="auto",
     show_default=True,
-    help="On another node, require the same files (check), copy them (ship), or access them at the job's home (home).",
+    help="On another node, use home's files except on shared disks (auto), only home's (home), or that node's own "
+    "(check). With ship, open files are fetched before a move.",
 )
 @click.option(
     "--processor",
@@ -362,6 +363,7 @@ async def _start(spec: RunSpec) -> requests.Attached:
             if isinstance(item, requests.Attached):
                 started = item
                 click.echo(item.job)
+                _say(item.remark)
             elif isinstance(item, requests.Notice):
                 _say(item.text)
     if started is None:

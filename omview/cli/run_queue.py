@@ -10,6 +10,7 @@ from typing import NamedTuple
 import click
 
 from omcore.client import SocketClient
+from omcore.common.text import clean
 from omcore.engine.launch import connect_or_start
 from omcore.errors import UsageError
 from omcore.language.home_directory import split_home
@@ -83,7 +84,7 @@ async def queue_list(
     is_file = not rules.template and path != "-" and not path.startswith(("/dev/fd/", "/dev/stdin", "/proc/"))
     spec = replace(spec, command=rules.template or (os.path.basename(path) if is_file else "list",))
     source = os.path.realpath(path) if is_file and spec.detach else ""  # noqa: ASYNC240  # nothing else runs meanwhile
-    return await client.submit(
+    made = await client.submit(
         spec,
         lines,
         rules.retries,
@@ -93,6 +94,9 @@ async def queue_list(
         source=source,
         foreground=not spec.detach,
     )
+    if made.remark:
+        click.echo(f"omview: {clean(made.remark, 1000)}", err=True)
+    return made
 
 
 async def submit(path: str, lines: Sequence[str], spec: RunSpec, rules: Rules) -> None:

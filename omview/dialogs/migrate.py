@@ -27,7 +27,9 @@ from omview.model.cluster import job_label, node_name
 from omview.widgets.bars import gain_bar, level, nice_top
 from omview.widgets.sheet import Hit, Ink, Sheet
 
-_FILE_CODES = frozenset({"file_missing", "file_mode", "file_size", "file_build", "cwd_missing", "files_along"})
+_FILE_CODES = frozenset(
+    "file_missing file_mode file_size file_build cwd_missing files_along home_files fuse_missing not_served".split()
+)
 _TCP_CODES = frozenset({"tcp_established", "tcp_inside", "tcp_closes"})
 BIG_BYTES = 256 << 20
 """From this memory size on, a lazy move is offered: the user may prefer a slow job to a long freeze."""
@@ -163,7 +165,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         if self.ask is None:
             return []
         codes = {check.code for target in plan.targets for check in target.checks} | {c.code for c in plan.checks}
-        kept = plan.files != "check", plan.tcp != "refuse", plan.lazy
+        kept = plan.files != FILES[0], plan.tcp != "refuse", plan.lazy
         wanted = codes & _FILE_CODES, codes & _TCP_CODES, plan.rss_bytes >= BIG_BYTES
         chosen = self.choice.files is not None, bool(self.choice.tcp), self.choice.lazy is not None
         found = zip(("files", "tcp", "lazy"), kept, wanted, chosen, strict=True)
@@ -382,10 +384,12 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         checks.sort(key=lambda check: (not check.fatal, check.code not in ("as_job", "cpu_one_way", "criu_one_way")))
         if len(checks) + len(fine) > max(1, min(room, 5)) and len(fine) > 1:
             fine = [Check.passed("fine", f"{len(fine)} of {len(fine) + len(checks)} checks passed.")]
-        if self.target is not None:
-            fine = [*(check for check in self.target.checks if check.ok), *fine]
-        fits = sum(len(fmt.wrap(_words(check), width, 3)) for check in (*fine, *checks)) <= room
-        return ([*fine, *checks] if fits and not any(c.fatal for c in checks) else [*checks, *fine])[: max(0, room)]
+        passed = [check for check in self.target.checks if check.ok] if self.target is not None else []
+        first = [replace(check, ok=False, hint="") for check in passed if check.code == "home_files"]
+        fine = [*(check for check in passed if check.code != "home_files"), *fine]
+        fits = sum(len(fmt.wrap(_words(check), width, 3)) for check in (*first, *fine, *checks)) <= room
+        rest = [*fine, *checks] if fits and not any(c.fatal for c in checks) else [*checks, *fine]
+        return [*first, *rest][: max(0, room)]
 
 
 def _words(check: Check) -> str:

@@ -11,9 +11,10 @@ from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.capture.nfs.watch import SKEW_S, Watch
 from omcore.checkpoints.recovery.files.directories import Directories, is_shared
 from omcore.common.paths import find_paths
-from omcore.files import shares, volumes
+from omcore.files import volumes
 from omcore.host.linux import procfs, syscalls
-from omcore.setup.local.doctor_site import account_lines, site_lines
+from omcore.setup.local.doctor_site import account_lines, sharing_of, site_lines
+from omcore.types import Check, MatrixNode, MatrixView
 from omcore.types import replace
 
 pytestmark = pytest.mark.io
@@ -107,23 +108,20 @@ def test_the_next_node_asks_from_the_top_and_insists_on_the_open_file(share, ima
     image.load(images, same_files=False)
 
 
-@pytest.mark.parametrize(
-    ("there", "has"),
-    [
-        ("/data/lab rw - nfs server:/x/lab rw,addr=192.0.2.1", True),
-        ("/data rw - nfs4 alias:/x rw,addr=192.0.2.1", True),
-        ("/data/lab rw - nfs4 server:/y rw,addr=192.0.2.1", False),
-        ("/data/lab rw - nfs4 other:/x/lab rw,addr=192.0.2.2", False),
-        ("/mnt rw - nfs4 server:/x/lab rw,addr=192.0.2.1", False),
-        ("/data rw - autofs auto.data rw", None),
-    ],
-)
-def test_a_share_is_recognised_by_its_server_and_its_paths(monkeypatch, there, has):
-    line = "/data/lab rw - nfs4 server:/x/lab rw,addr=192.0.2.1"
-    table = "1 0 8:1 / / rw - ext4 disk rw\n2 1 0:9 / {}"
-    monkeypatch.setattr(procfs, "mounts", lambda: procfs.parse_mounts(table.format(line).encode()))
-    ours, line = shares.own_shares(), there
-    assert shares.has_too(ours) == (has,)
+def test_the_doctor_says_for_each_node_which_disks_it_shares_and_what_follows():
+    some, none = (("/", False), ("/home", True)), (("/", False), ("/home", False))
+    no_fuse = Check.refusal("fuse_missing", "This node cannot use FUSE", "As root there: modprobe fuse")
+    told = {"me": (), "a": some, "b": some, "c": none, "d": some, "e": ()}
+    nodes = [
+        MatrixNode(number, name, shared=disks, no_view=no_fuse if name == "d" else None)
+        for number, (name, disks) in enumerate(told.items())
+    ]
+    lines = list(sharing_of(MatrixView(tuple(nodes), ()), me=0))
+    assert [line.level for line in lines] == ["ok", "ok", "warn", "warn"]
+    assert lines[0].text.startswith("a, b: /home; not /. Jobs from here get other files from this node")
+    assert lines[1].text.startswith("c: none. Jobs from here get their files from this node")
+    assert lines[2].text.endswith("Only jobs that work on a shared disk go there: FUSE cannot be used there")
+    assert lines[3].text.startswith("e: not known")
 
 
 def test_the_doctor_names_the_mount_and_what_is_in_the_way(share):

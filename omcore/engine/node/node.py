@@ -243,7 +243,7 @@ class Node:
         jobs = self.jobs
         self.overview = Overview(context, jobs.jobs, jobs.preflight, jobs.migrator, jobs.takeovers)
         self.rebalance = Rebalancing(context, self.overview, jobs.job_settings)
-        self.matrix = Matrix(context, jobs.jobs, self.reachability)
+        self.matrix = Matrix(context, jobs.jobs, self.reachability, jobs.home_files.disks)
         self.drain = Draining(
             context, jobs.jobs, jobs.home_files, jobs.takeovers, jobs.at_home, self.overview, self.node_settings
         )
@@ -342,6 +342,7 @@ class Node:
             self.node_settings,
             self.decisions.keep,
             jobs.reservations.promised_bytes,
+            jobs.queue.reach,
         )
         self.processes = ProcessSensor(number, self.gauging.gpus)
         self.lists = ProcessLists(number, self.processes, self.context.post, secrets.randbits(30), self._listed)

@@ -7,6 +7,7 @@ from typing import ClassVar
 import msgspec
 
 from omcore.types import Actor, HomeDoor, JobId, JobView, Movable, MoveView, RunSpec
+from omcore.types.balance import FileUse
 from omcore.types.jobs import Staying
 
 
@@ -29,6 +30,8 @@ class Figures(msgspec.Struct, frozen=True):
     cpu_s: float = 0.0  # CPU time so far, on all nodes
     frozen: bool = False  # see `JobView`
     staying: tuple[Staying, ...] = ()
+    needs_home: bool = False
+    file_use: FileUse | None = None
 
 
 class Stays(msgspec.Struct, frozen=True):

@@ -20,7 +20,7 @@ class AskMachine(msgspec.Struct, frozen=True):
     """Requests a node's CPU, kernel and CRIU details; with `dial` it also tries to reach that "host:port"."""
 
     dial: str = ""
-    shares: tuple[Share, ...] = ()  # which of these do you have too?
+    shares: tuple[Share, ...] = ()  # unused; 0.2.0 sends it
 
 
 class MachineTold(msgspec.Struct, frozen=True):
@@ -29,7 +29,7 @@ class MachineTold(msgspec.Struct, frozen=True):
     machine: Machine
     dialled: bool | None = None  # whether it got through; None: it did not try
     back: str = ""  # if it did not: a "host:port" of its own, open for a moment, to try the other direction
-    shared: tuple[bool | None, ...] = ()  # one for each share; None: not known
+    shared: tuple[bool | None, ...] = ()  # unused; 0.2.0 reads it
 
 
 class CallBack(msgspec.Struct, frozen=True):

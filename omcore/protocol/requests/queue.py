@@ -168,6 +168,7 @@ class Submitted(msgspec.Struct, frozen=True):
     number: int
     job: JobId  # of its list
     name: str
+    remark: str = ""  # which nodes cannot take it
 
 
 class AskBatches(msgspec.Struct, frozen=True):

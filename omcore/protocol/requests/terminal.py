@@ -55,6 +55,7 @@ class Attached(msgspec.Struct, frozen=True):
     expected: InputMark | None = None  # a new terminal gives the input from its start, and skips it up to here
     fed: bool = False  # another terminal provides that input
     node: str = ""  # the name of the node on which a new job has started
+    remark: str = ""  # of queued work: which nodes cannot take it
 
 
 class Output(msgspec.Struct, frozen=True):

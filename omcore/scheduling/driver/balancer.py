@@ -49,6 +49,9 @@ from omcore.scheduling.driver.node_settings import NodeSettingsStore
 from omcore.scheduling.driver.recalled_workers import RecalledWorkers
 from omcore.scheduling.driver.seen_nodes import seen_nodes
 from omcore.scheduling.driver.staying import StayReasons
+from omcore.scheduling.driver.file_use import FileUses
+from omcore.scheduling.file_reach import FileReach
+from omcore.types.balance import FileUse
 from omcore.types import Actor, DecisionView, JobId, NodeId, Step, replace
 
 log = logging.getLogger(__name__)
@@ -89,6 +92,7 @@ class Balancing:
         settings: NodeSettingsStore,
         settled: Callable[[DecisionView], None],
         promised_bytes: Callable[[JobId], int],
+        reach: FileReach,
     ) -> None:
         """`settled` is called with each decision once its outcome is known.
 
@@ -109,6 +113,7 @@ class Balancing:
         self._staying = StayReasons(jobs, self._processes)
         self._workers = TalkingWorkers(jobs, runner.listeners.calls)
         self._recalled = RecalledWorkers(jobs, runner, migrator)
+        self._files = FileUses(jobs, reach)
         self._kept: deque[Kept] = deque(maxlen=KEPT)
         self._free_bytes = 0
         self._falling_bps = 0.0
@@ -134,6 +139,7 @@ class Balancing:
         self._recalled.tick(now)
         if self._settings.balances:
             self._workers.tick(now)
+        self._files.tick(self._settings.balances, now)
         candidates = self._candidates(now)
         capacity = sample.cores * sample.speed
         parts = {candidate.id: candidate.load / capacity for candidate in candidates}
@@ -265,6 +271,7 @@ class Balancing:
                     near_files=known.hint == "io",
                     spared_bytes=copy.source.ahead.spared(size, speed) if weighs else 0,
                     streamed_bytes=streamed_bytes(tree(figures.pid), size) if is_streamed else 0,
+                    files=jobs.usage.file_use.get(job) or FileUse(),
                 )
             )
         for candidate in found:

@@ -55,7 +55,7 @@ class BoundJobs:
         """Return the names of the jobs that pause without this node, and how many jobs away use its files."""
         me, number = self._context.me, self._context.cluster.number
         away = (home for home in self._jobs.homes.values() if home.end is None and home.runner != me)
-        names = {home.id: home.meta.name for home in away if home.id in self._holding or self._home_files.rooted(home)}
+        names = {home.id: home.meta.name for home in away if home.id in self._holding}
         bound = len(names)
         for one in going:
             if one.state is Leaving.STAYS:

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from itertools import zip_longest
+import contextlib
 
 from omcore.errors import OmError, RemoteProtocolError, UsageError
-from omcore.files.shares import has_too, own_shares
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.reachability import Reachability
+from omcore.moves.driver.shared_disks import SharedDisks
 from omcore.preflight.compatibility import MAX_CPUINFO, compare, cpu_checks, criu_says
 from omcore.protocol import messages, requests
 from omcore.runtime.context import AT_ONCE, Context
 from omcore.runtime.handlers import Handlers
-from omcore.types import Machine, MatrixCell, MatrixNode, MatrixView, NodeId
+from omcore.types import Machine, MatrixCell, MatrixNode, MatrixView, NodeId, replace
 
 ANSWER_S = 5.0
 MOST_NODES = 60
@@ -24,7 +24,8 @@ MOST_CPUS = 64
 class Matrix:
     """Collects the machine descriptions of other nodes, and serves this node's."""
 
-    def __init__(self, context: Context, jobs: Jobs, reachability: Reachability) -> None:
+    def __init__(self, context: Context, jobs: Jobs, reachability: Reachability, disks: SharedDisks) -> None:
+        self._disks = disks
         self._context = context
         self._jobs = jobs
         self._reachability = reachability
@@ -41,8 +42,7 @@ class Matrix:
             self._jobs.ways.to(sender).closed = not dialled
         machine = await self._jobs.machine()
         opened = self._reachability.open_for(sender) if dialled is False else ""
-        shared = await asyncio.to_thread(has_too, question.shares) if question.shares else ()
-        return messages.MachineTold(machine, dialled, opened, shared)
+        return messages.MachineTold(machine, dialled, opened)
 
     async def _check_cpus(self, _: NodeId, question: messages.CheckCpus) -> messages.CpusChecked:
         if len(question.cpus) > MOST_CPUS or any(len(cpu) > MAX_CPUINFO for cpu in question.cpus):
@@ -61,10 +61,10 @@ class Matrix:
         wanted = sorted(set(numbers) or cluster.numbers)
         asked = wanted[:MOST_NODES]
         keys = [cluster.numbers[number] for number in asked]
-        question = messages.AskMachine(shares=await asyncio.to_thread(own_shares))
-        answers = self._context.ask_each(keys, question, messages.MachineTold, ANSWER_S)
-        nodes = sorted([self._told(key, question, told) async for key, told in answers], key=lambda node: node.number)
+        answers = self._context.ask_each(keys, messages.AskMachine(), messages.MachineTold, ANSWER_S)
+        nodes = sorted([self._told(key, told) async for key, told in answers], key=lambda node: node.number)
         gate = asyncio.Semaphore(AT_ONCE)
+        nodes = await asyncio.gather(*(self._with_disks(node, gate) for node in nodes))
         known = {node.number: node.machine for node in nodes if node.machine is not None}
         problems = await asyncio.gather(*(self._check(number, known, gate) for number in known))
         cells = []
@@ -93,12 +93,20 @@ class Matrix:
                 return {}
         return {cpu: problem for cpu, problem in zip(cpus, said.problems, strict=False) if problem}
 
-    def _told(self, key: NodeId, question: messages.AskMachine, told: messages.MachineTold | OmError) -> MatrixNode:
+    def _told(self, key: NodeId, told: messages.MachineTold | OmError) -> MatrixNode:
         number, name = self._context.cluster.number(key), self._context.cluster.name(key)
-        paths = [share.path for share in question.shares if key != self._context.me]
         if isinstance(told, OmError):
-            return MatrixNode(number, name, error=told.text, shared=tuple((path, None) for path in paths))
-        return MatrixNode(number, name, told.machine, shared=tuple(zip_longest(paths, told.shared[: len(paths)])))
+            return MatrixNode(number, name, error=told.text)
+        return MatrixNode(number, name, told.machine)
+
+    async def _with_disks(self, node: MatrixNode, gate: asyncio.Semaphore) -> MatrixNode:
+        key = self._context.cluster.numbers.get(node.number)
+        if key is not None and key != self._context.me and not node.error and not self._context.other_release(key):
+            async with gate:
+                with contextlib.suppress(OmError):
+                    shared = await self._disks.shared_with(key)
+                    return replace(node, shared=shared, no_view=await self._disks.why_unserved(key))
+        return node
 
 
 def _described(source: Machine, dest: Machine) -> bool:

@@ -16,6 +16,7 @@ from omcore.preflight.obstacles import STAYS
 from omcore.protocol import requests
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
+from omcore.types.balance import FileUse
 from omcore.types import JobId, JobState, JobView, NodeState, NodeView, ProposedMove, RebalanceView
 
 MOST_MOVES = 200
@@ -94,6 +95,7 @@ class Rebalancing:
                     forbidden=numbers(wishes.never, called or {}),
                     priority=wishes.priority,
                     near_files=wishes.hint == "io",
+                    files=job.file_use or FileUse(),
                 )
             )
         return found

@@ -13,6 +13,7 @@ from collections.abc import Iterable
 
 from omcore.common.text import clean
 from omcore.decisions.facts import Candidate, Seen
+from omcore.decisions.rules import why_files_hold
 from omcore.errors import OmError, Refused
 from omcore.host.linux import procfs
 from omcore.host.sensors.busy_processes import Unit
@@ -84,6 +85,8 @@ class StayReasons:
             return f"{here} is set to {', '.join(settings.words)}", f"See: omview node {here}"
         if job.moves_left == 0 or job.near_files:
             return "its settings allow no automatic move now", "See: omview job JOB"
+        if why := why_files_hold(job, usable or [node for node in seen_nodes(self._context) if node.open]):
+            return why, "Work on a disk that the nodes share; see: omview doctor"
         return None if usable else ("no other node takes this job", "See: omview nodes")
 
     def _not_worth_it(self, usable: list[Seen]) -> tuple[str, str]:

@@ -32,7 +32,7 @@ from omcore.types import Actor, JobId, JobWishes, NodeId, NodeState, NodeView, R
 ASK_S, LOOK_S, AGAIN_S, QUESTIONS_PER_S = 3.0, 3.0, 10.0, 10.0
 HOLD_S, HOLD_MORE_S = 1.0, 120.0
 """Waiting time until the first node holds freed resources for a request, and until each further node does."""
-AVOID_S, AVOID_MOST_S = 2.0, 300.0
+AVOID_S, AVOID_MOST_S, PASS_BY_S = 2.0, 300.0, 60.0
 STARTS = (12.0, 8.0)
 """Burst and rate per second of job starts on another node, within that node's limit (`Rate.ORDER`)."""
 MOST_LINES = 16  # lines of one user that may request resources at once
@@ -314,6 +314,13 @@ class Dispatcher:
             self.changed(waiter)
             starting.close()
             self._context.post(node, Unreserve(job))
+
+    def pass_by(self, waiter: Waiter, node: NodeId, why: str) -> None:
+        """Keep a waiter from a node that would refuse it.  A start is tried there later, in case that was mended."""
+        why = f"it cannot start on {self._context.cluster.name(node)}: {why}"
+        waiter.failures[node] = self._context.now() + PASS_BY_S, PASS_BY_S, why
+        self.changed(waiter)
+        self._context.spawn(self._changed_after(waiter, PASS_BY_S))
 
     async def _changed_after(self, waiter: Waiter, seconds: float) -> None:
         await asyncio.sleep(seconds + 0.01)

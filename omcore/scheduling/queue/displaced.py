@@ -17,6 +17,7 @@ from omcore.moves.driver.migrate import Migrator
 from omcore.protocol.messages import MakeWay, Reserve, Reserved, Unreserve
 from omcore.protocol.requests import Migrate, Resume, Suspend
 from omcore.runtime.handlers import Handlers
+from omcore.scheduling.file_reach import FileReach
 from omcore.scheduling.queue.dispatch import ASK_S, Demand, Dispatcher, Waiter
 from omcore.types import PACE, Actor, JobId, NodeId, Resources, replace
 from omcore.types.saved import FOR_ROOM
@@ -28,8 +29,10 @@ HEAD_START_S = 60.0  # waiting time credited to a suspended job, to put it ahead
 class Displaced:
     """Handles nodes' requests to evict a job, and puts the jobs that it has suspended back into the queue."""
 
-    def __init__(self, jobs: Jobs, dispatcher: Dispatcher, suspensions: Suspensions, migrator: Migrator) -> None:
-        self._jobs, self._context = jobs, jobs.context
+    def __init__(
+        self, jobs: Jobs, dispatcher: Dispatcher, suspensions: Suspensions, migrator: Migrator, reach: FileReach
+    ) -> None:
+        self._jobs, self._context, self._reach = jobs, jobs.context, reach
         self._dispatcher, self._suspensions, self._migrator = dispatcher, suspensions, migrator
         self.waiters: dict[JobId, Suspended] = {}
 
@@ -45,7 +48,8 @@ class Displaced:
             raise Refused(f"{home.meta.name} {'has GPUs there' if request.gpus else 'is locked'}.")
         # Copying ahead would let a guest compute on the owner's machine.
         by, pace = (BY_OWNER, replace(PACE, ahead=False)) if asked.for_owner else (BY_QUEUE, PACE)
-        tried, failure = frozenset({node}), OmError("No other node has room for it.")
+        closed = await self._reach.refusals(self._reach.where(home.id))
+        tried, failure = frozenset({node, *closed}), OmError("No other node has room for it.")
         for _ in range(MOST_MOVES):
             if (dest := await self._dispatcher.reserve(home.id, _demand(home)._replace(avoided=tried))) is None:
                 break
@@ -69,7 +73,7 @@ class Displaced:
         self.waiters = {job: one for job, one in before.items() if one.resuming}
         for job, home in self._jobs.homes.items():
             if home.end is not None and home.suspended == FOR_ROOM:
-                self.waiters[job] = before.get(job) or Suspended(home, self._suspensions, self._migrator)
+                self.waiters[job] = before.get(job) or Suspended(home, self._suspensions, self._migrator, self._reach)
                 home.note = self._dispatcher.why(self.waiters[job])
         for waiter in {*before.values(), *self.waiters.values()}:
             self._dispatcher.changed(waiter)
@@ -78,8 +82,9 @@ class Displaced:
 class Suspended(Waiter):
     """An evicted job that waits on disk for resources.  It is restored at its home, then moved to the granting node."""
 
-    def __init__(self, home: HomeJob, suspensions: Suspensions, migrator: Migrator) -> None:
+    def __init__(self, home: HomeJob, suspensions: Suspensions, migrator: Migrator, reach: FileReach) -> None:
         super().__init__(home.context.now() - HEAD_START_S)
+        self._reach = reach
         self._home, self._suspensions, self._migrator = home, suspensions, migrator
         self.resuming = False
 
@@ -102,6 +107,8 @@ class Suspended(Waiter):
     async def _resume(self, job: JobId, node: NodeId) -> None:
         try:
             async with self._keeping(job, node):
+                if refusal := (await self._reach.refusals(self._reach.where(job))).get(node):
+                    raise Refused(refusal.text, refusal.hint)
                 await self._suspensions.resume(Resume(job, "home"))
             try:
                 if node != self._home.runner:

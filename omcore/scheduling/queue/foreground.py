@@ -27,11 +27,11 @@ class Foreground(Queued):
         self._how = how
         self._result: asyncio.Future[HomeJob | Exception | None] = asyncio.get_running_loop().create_future()
 
-    async def started(self, line: Channel) -> HomeJob | None:
+    async def started(self, line: Channel, remark: str) -> HomeJob | None:
         """Wait until the queued job starts and return it, or None if it was cancelled first.  Raises `OmError`."""
         listening = asyncio.create_task(self._listen(line))
         try:
-            await line.send(requests.Waiting(""))
+            await line.send(requests.Waiting(remark))
             told = -1  # the numbers change constantly, so report again only after a failed start
             while not (await asyncio.wait({self._result}, timeout=TELL_S))[0]:
                 if told < len(self.failures) and (why := self.why()):

@@ -21,10 +21,12 @@ from omcore.jobs.store import new_job_id
 from omcore.language.job_variables import with_threads
 from omcore.language.task_lines import POSIX_SHELL, with_variables
 from omcore.moves.driver.migrate import Migrator
+from omcore.moves.driver.shared_disks import SharedDisks
 from omcore.protocol import requests
 from omcore.protocol.codec import pack
 from omcore.protocol.messages import NextTask, TaskDone
 from omcore.runtime.handlers import Caller, Handlers
+from omcore.scheduling.file_reach import FileReach
 from omcore.scheduling.queue import batch_store, limits, orders, second_runs
 from omcore.scheduling.queue.batches import Batches
 from omcore.scheduling.queue.dependencies import Dependencies
@@ -34,6 +36,7 @@ from omcore.scheduling.queue.entries import Entries
 from omcore.scheduling.queue.entry import StoredQueueEntry
 from omcore.scheduling.queue.foreground import Foreground
 from omcore.scheduling.queue.foreground_list import ForegroundList, reader_of
+from omcore.scheduling.queue.passed_by import PassedBy, passed_by
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.results import KEEP_S, Results
 from omcore.scheduling.queue.store import ROW_BYTES, QueueStore, Settings, Start, Summary
@@ -52,12 +55,18 @@ class Queue:
     """The queue of jobs and task lists whose home is this node."""
 
     def __init__(
-        self, jobs: Jobs, settings: JobSettings, starter: JobStarter, suspensions: Suspensions, migrator: Migrator
+        self,
+        jobs: Jobs,
+        settings: JobSettings,
+        starter: JobStarter,
+        suspensions: Suspensions,
+        migrator: Migrator,
     ) -> None:
         self._jobs, self._context = jobs, jobs.context
+        self.reach = FileReach(jobs, SharedDisks(jobs))
         jobs.queued = self.entries = Entries[Queued]()
         self.dispatcher = Dispatcher(jobs, settings)
-        self.displaced = Displaced(jobs, self.dispatcher, suspensions, migrator)
+        self.displaced = Displaced(jobs, self.dispatcher, suspensions, migrator, self.reach)
         self._store = store = QueueStore(self._context.paths.state)
         self._shared = Shared(
             jobs=jobs,
@@ -145,15 +154,27 @@ class Queue:
         if spec.queue is None:
             if spec.after:
                 raise UsageError("Only a queued job can wait for another.")
-            return await self._shared.starter.run(spec, caller.actor, line.gid, line.confinement)
+            return await self._start_now(caller, spec)
         await self._dependencies.check(spec.after)
-        spec, settings = replace(spec, env=with_threads(spec.env, spec.queue.cores)), self._accept(caller, spec)
+        passed = await self._passed_by(caller, spec)
+        spec, settings = replace(spec, env=with_threads(spec.env, spec.queue.cores)), self._accept(caller, spec, passed)
         if spec.detach:
-            await self._keep(caller, spec, settings)
+            await self._keep(caller, spec, settings, passed)
             return None
         waiting = Foreground(self._shared, settings, Start(spec, line.gid, line.confinement))
         self._add(waiting)
-        return await waiting.started(line)
+        return await waiting.started(line, passed.apply(waiting))
+
+    async def _start_now(self, caller: Caller, spec: RunSpec) -> HomeJob:
+        line, starter, avoided = caller.channel, self._shared.starter, frozenset[NodeId]()
+        if spec.on == "best" or (spec.wishes and not spec.on):  # placement rules may exclude this node
+            passed = await self._passed_by(caller, spec)
+            passed.check(Demand(caller.actor, Resources(), starter.check(spec, caller.actor, line.gid).wishes))
+            avoided = frozenset(passed.refusals)
+        return await starter.run(spec, caller.actor, line.gid, line.confinement, avoided=avoided)
+
+    async def _passed_by(self, caller: Caller, spec: RunSpec) -> PassedBy:
+        return await passed_by(self._jobs, self.dispatcher, self.reach, caller, spec)
 
     async def _submit(self, caller: Caller, request: requests.SubmitList) -> None:
         spec, in_front = request.spec, request.foreground
@@ -162,14 +183,16 @@ class Queue:
         if spec.ports or (spec.net.startswith("own=") and not (in_front and request.at_once == 1)):
             raise UsageError("The tasks of a list cannot share a port or an address.", "Leave that option out.")
         await self._dependencies.check(spec.after)
-        settings = self._accept(caller, spec, may_reserve_nothing=in_front)
+        passed = await self._passed_by(caller, spec)
+        settings = self._accept(caller, spec, passed, may_reserve_nothing=in_front)
         reader = reader_of(caller.channel, spec) if in_front else None
         settings = replace(settings, is_list=True, retries=request.retries, at_once=request.at_once, reader=reader)
         if len(pack((request.shell, request.source))) > 8192 or any("\0" in word or not word for word in request.shell):
             raise RemoteProtocolError("that is not a shell and the name of a file")
         shell = request.shell or POSIX_SHELL
         settings = replace(settings, shell_command=shell, max_fails=request.max_fails, source=request.source)
-        await self._keep(caller, with_variables(spec, need.cores or int(in_front and not request.at_once)), settings)
+        spec = with_variables(spec, need.cores or int(in_front and not request.at_once))
+        await self._keep(caller, spec, settings, passed)
 
     async def _follow(self, caller: Caller, request: requests.FollowList) -> None:
         if not isinstance(entry := self.entries.get(request.job), ForegroundList):
@@ -186,8 +209,9 @@ class Queue:
         await self._dependencies.check(after + after_any)
         env = with_threads(request.spec.env, need.cores)
         spec = replace(request.spec, name="", detach=True, tty=(), queue=need, env=env, after=after)
+        passed = await self._passed_by(caller, spec)
         settings = replace(
-            self._accept(caller, spec),
+            self._accept(caller, spec, passed),
             name=name_of((request.label or spec.command[0]).replace("/", "-"))[:LABEL_CHARS],
             is_list=True,
             at_once=request.at_once,
@@ -206,10 +230,10 @@ class Queue:
             settings = await batch_store.create(self._store, settings, start, tasks)
         finally:
             self._arriving[uid] -= size
-        self._add_stored(settings, Summary({"waiting": len(tasks)}, size))
-        return requests.Submitted(settings.number, settings.id, settings.name)
+        remark = passed.apply(self._add_stored(settings, Summary({"waiting": len(tasks)}, size)))
+        return requests.Submitted(settings.number, settings.id, settings.name, remark)
 
-    def _accept(self, caller: Caller, spec: RunSpec, may_reserve_nothing: bool = False) -> Settings:
+    def _accept(self, caller: Caller, spec: RunSpec, passed: PassedBy, may_reserve_nothing: bool = False) -> Settings:
         starter, cluster = self._shared.starter, self._context.cluster
         if spec.queue is None or not (spec.queue or may_reserve_nothing):
             raise UsageError("A queued job must ask for cores, memory or GPUs.")
@@ -220,7 +244,8 @@ class Queue:
         wishes = starter.check(spec, caller.actor, caller.channel.gid).wishes
         on = cluster.number(cluster.find(spec.on)) if spec.on not in ("", "best") else 0
         actor = starter.owner(caller.actor)
-        limits.check_possible(self._shared, Demand(actor, spec.queue, wishes, on))
+        limits.check_possible(self._shared, demand := Demand(actor, spec.queue, wishes, on))
+        passed.check(demand)
         limits.check_count(self.entries, actor.uid)
         shown = shown_command(spec.command, SHOWN_CHARS)
         settings = Settings(
@@ -235,7 +260,7 @@ class Queue:
         )
         return replace(settings, after=tuple(dict.fromkeys(spec.after)))
 
-    async def _keep(self, caller: Caller, spec: RunSpec, settings: Settings) -> None:
+    async def _keep(self, caller: Caller, spec: RunSpec, settings: Settings, passed: PassedBy) -> None:
         """Store a new queue entry.  If the caller disconnects before sending the last command, none runs."""
         line, store, uid, count, size = caller.channel, self._store, settings.actor.uid, 0, 0
 
@@ -257,7 +282,7 @@ class Queue:
             async with self._naming:
                 settings = replace(settings, name=self._shared.starter.name(spec))
                 await store.save(settings)
-                self._add_stored(settings, Summary({"waiting": count}, size))
+                remark = passed.apply(self._add_stored(settings, Summary({"waiting": count}, size)))
         except BaseException:
             if not self._closed:
                 self._context.spawn(self._delete(settings.id))
@@ -266,7 +291,7 @@ class Queue:
             self._arriving[uid] -= size
         if settings.is_list:
             self._context.cluster.event("started", settings.name, f"a list of {count:,} task{'s' * (count > 1)}")
-        await line.send(requests.Attached(settings.id, -1, (), settings.name, descriptors=True))
+        await line.send(requests.Attached(settings.id, -1, (), settings.name, descriptors=True, remark=remark))
 
     def _add_stored(self, settings: Settings, summary: Summary) -> StoredQueueEntry:
         entry = (ForegroundList if settings.reader else StoredQueueEntry)(self._shared, settings, summary)

@@ -149,11 +149,12 @@ def criu_lines(in_use: Paths | None = None) -> Lines:
 
 
 def fuse_lines() -> Lines:
-    """Check that /dev/fuse is usable, which the workers of a process pool need to move to other nodes."""
+    """Check that /dev/fuse is usable, which guests need for their home's files, and the workers of a process pool."""
     if fuse.may_mount():
-        yield _ok("/dev/fuse", "workers of a pool can leave this node and come to it")
+        yield _ok("/dev/fuse", "guests can use their home's files here, and workers of a pool can come and leave")
     else:
-        text = "missing or closed: balancing spreads a job only with OMVIEW_TMP=copy, and never a pool"
+        text = "missing or closed: this node takes only jobs that work on a disk which it shares with their home; "
+        text += "balancing spreads a job only with OMVIEW_TMP=copy, and never a pool"
         yield _warn("/dev/fuse", text, "as root: modprobe fuse; chmod 666 /dev/fuse")
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,11 +15,11 @@ from omcore.common.paths import Paths
 from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.host.linux import procfs
-from omcore.types import DoctorLine, MatrixView
+from omcore.types import Check, DoctorLine, MatrixView
 
 _SHOWN = 6
 _ASK_S = 30.0
-_HAS_IT = {True: "also on", False: "not on", None: "not known for"}
+_DISKS = "shared disks"
 _SYSTEM = ("/proc/", "/boot", "/efi")
 _NSSWITCH = Path("/etc/nsswitch.conf")
 _LOCAL_USERS = {"files", "compat", "systemd", "db", "altfiles"}
@@ -36,18 +37,19 @@ def site_lines(paths: Paths, mounts: list[procfs.Mount] | None = None) -> Iterat
     named += [f"{place} (served by this node)" for place in network.exported]
     automatic = [mount for mount in visible if mount.kind == "autofs" and not mount.point.startswith(_SYSTEM)]
     named += [f"{mount.point} (mounted on demand)" for mount in automatic]
-    yield DoctorLine("ok", "shared files", some_names(named) or "no network file system is mounted")
+    if named:
+        yield DoctorLine("ok", "network mounts", some_names(named))
     for mount in shares:
         if option := min(_LOCAL_LOCKS.intersection(mount.super_options), default=""):
             text = f"{clean(mount.point, 120)} is mounted with {option}: a job's file locks hold on one node only"
-            yield DoctorLine("warn", "shared files", text, f"as root: mount it without {option}")
+            yield DoctorLine("warn", "network mounts", text, f"as root: mount it without {option}")
         if _has_kerberos(mount):
             text = f"{clean(mount.point, 120)} needs Kerberos, and a ticket does not move with a job"
-            yield DoctorLine("warn", "shared files", text, "run kinit on each node")
+            yield DoctorLine("warn", "network mounts", text, "run kinit on each node")
     if (own := mount_at(state := os.path.realpath(paths.state), mounts)) and own in shares:
         when = "once your Kerberos ticket expires, or " * _has_kerberos(own) + "while that server stalls"
         text = f"the engine's state is on {network.kind_at(state)}: {when}, the output of jobs and their moves wait"
-        yield DoctorLine("warn", "shared files", text, "keep it on a local disk: omview help nfs")
+        yield DoctorLine("warn", "network mounts", text, "keep it on a local disk: omview help nfs")
 
 
 def _has_kerberos(mount: procfs.Mount) -> bool:
@@ -55,26 +57,43 @@ def _has_kerberos(mount: procfs.Mount) -> bool:
 
 
 def sharing_lines(paths: Paths) -> Iterator[DoctorLine]:
-    """Say for each network directory of this node which other nodes have it, if an engine runs that can ask them."""
-    if not NetworkMounts():
-        return
-    matrix = asyncio.run(_ask_nodes(paths))
-    nodes: dict[str, dict[bool | None, list[str]]] = {}
+    """Say which disks each other node shares with this one, if an engine runs that can prove it."""
+    yield from sharing_of(*asyncio.run(_ask_nodes(paths)))
+
+
+def sharing_of(matrix: MatrixView, me: int) -> Iterator[DoctorLine]:
+    """Describe what the nodes share with node `me`.  Nodes that are alike have one line."""
+    alike: dict[tuple[tuple[tuple[str, bool | None], ...], Check | None], list[str]] = defaultdict(list)
     for node in matrix.nodes:
-        for path, has in node.shared:
-            nodes.setdefault(path, {one: [] for one in _HAS_IT})[has].append(node.name)
-    for path, answers in nodes.items():
-        said = [f"{_HAS_IT[has]} {some_names(names)}" for has, names in answers.items() if names]
-        said += [f"{matrix.left_out} nodes were not asked"] if matrix.left_out else []
-        yield DoctorLine("ok", "shared files", f"{clean(path, 120)}: {'; '.join(said)}")
+        if node.number != me:
+            alike[node.shared, node.no_view].append(node.name)
+    for (disks, obstacle), names in alike.items():
+        nodes = some_names(names)
+        if not disks:
+            yield DoctorLine("warn", _DISKS, f"{nodes}: not known, for lack of an answer", "see: omview nodes")
+            continue
+        same, others = ([path for path, proven in disks if bool(proven) is wanted] for wanted in (True, False))
+        text = f"{nodes}: {some_names(same) or 'none'}" + (f"; not {some_names(others)}" if same and others else "")
+        if obstacle is not None:
+            text += f". Only jobs that work on a shared disk go there: {clean(_in_a_sentence(obstacle), 300)}"
+            yield DoctorLine("ok" if obstacle.code == "not_served" else "warn", _DISKS, text, clean(obstacle.hint, 200))
+        else:
+            served = ". Jobs from here get other files from this node, and then pause while it is off"
+            yield DoctorLine("ok", _DISKS, text + (served if same else served.replace("other", "their")) * bool(others))
+    if matrix.left_out:
+        yield DoctorLine("ok", _DISKS, f"{matrix.left_out} more nodes were not asked")
 
 
-async def _ask_nodes(paths: Paths) -> MatrixView:
+def _in_a_sentence(obstacle: Check) -> str:
+    return "FUSE cannot be used there" if obstacle.code == "fuse_missing" else obstacle.text
+
+
+async def _ask_nodes(paths: Paths) -> tuple[MatrixView, int]:
     try:
         async with asyncio.timeout(_ASK_S), await connect(paths.socket) as client:
-            return await client.matrix()
+            return await client.matrix(), (await client.snapshot()).number
     except (OmError, TimeoutError):
-        return MatrixView((), ())
+        return MatrixView((), ()), 0
 
 
 def some_names(names: list[str]) -> str:

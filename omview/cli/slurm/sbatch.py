@@ -86,6 +86,8 @@ def _submit(request: dict[str, object]) -> int:
     except engine.NoEngine:
         engine.start()
         answers = engine.ask("SubmitBatch", request, may_repeat=False)
+    if remark := answers[0].get("remark"):
+        print(f"sbatch: {remark}", file=sys.stderr)
     return int(answers[0]["number"])
 
 
