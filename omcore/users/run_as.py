@@ -70,6 +70,7 @@ STEPS = {
     "files.scratch:keep": Terms(_HOUR_S, charged=False),
     "files.scratch:spool": _FREE,
     "files.scratch:unspool": _FREE,
+    "jobs.runner.oom_scores:adjust": _FREE,
     "checkpoints.recovery.files.open_files:connections": _FREE_RECOVERY,
     "checkpoints.recovery.files.inodes:bytes_below": _FREE_RECOVERY,
     "checkpoints.recovery.files.open_files:save": _RECOVERY,

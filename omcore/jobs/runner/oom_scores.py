@@ -10,13 +10,13 @@ Our values are odd, so that a job's next node can tell them from the round ones 
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import math
 from collections.abc import Mapping
 
 import msgspec
 
+from omcore.errors import OmError
 from omcore.host.linux import proc, procfs
 from omcore.host.linux.thread_settings import FILES, OOM, look
 from omcore.jobs.registry import Jobs
@@ -111,8 +111,9 @@ class OomScores:
 
     async def _adjust(self, job: JobId, scores: Scores) -> None:
         try:
-            with contextlib.suppress(OSError):  # tried again in a second
-                self._scores[job] = await asyncio.to_thread(adjust, scores)
+            with contextlib.suppress(OmError, OSError):  # tried again in a second
+                owner = self._jobs.permissions.as_user(self._jobs.records.owner(job))
+                self._scores[job] = await owner.do(adjust, scores)
         finally:
             self._adjusting.discard(job)
 
