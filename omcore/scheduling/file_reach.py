@@ -15,7 +15,7 @@ from omcore.files.places import survey
 from omcore.files.places.table import TEMPORARY
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.shared_disks import Placement, SharedDisks
-from omcore.types import Account, Actor, Check, Files, JobId, NodeId, replace
+from omcore.types import BY_PLACES, Account, Actor, Check, Files, JobId, NodeId, replace
 from omcore.types.places import is_within
 
 HOLDS_S, FAILED_HOLDS_S = 60.0, 5.0
@@ -69,7 +69,7 @@ class FileReach:
 
     async def refusals(self, where: Where) -> dict[NodeId, Check]:
         """Return the nodes that cannot give the job its files, each with the reason."""
-        nodes = self.doubtful() if where.files == "auto" else ()
+        nodes = self.doubtful() if where.files in BY_PLACES else ()
         known = {node: self._renewed(node, where) for node in nodes}
         if asking := [one.asking for one in known.values() if one.asking]:
             await asyncio.wait(asking, timeout=PATIENCE_S)

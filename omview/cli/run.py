@@ -130,7 +130,7 @@ class _Run(ShortHelp):
     default="auto",
     show_default=True,
     help="On another node, use home's files except on shared disks (auto), only home's (home), or that node's own "
-    "(check). With ship, open files are fetched before a move.",
+    "(check). ship is like auto, but also uses home's system, and fetches open files first.",
 )
 @click.option(
     "--processor",

@@ -21,14 +21,14 @@ def dependence(view: ClusterView, job: JobView, plan: MovePlan | None) -> str:
     if job.queue is not None:
         count = sum(one.needs_home for one in view.jobs if one.task_of == job.id)
         use, pause = ("uses", "pauses") if count == 1 else ("use", "pause")
-        return f"{count} of its running tasks {use} the files of {home}, and {pause} while that is away." * bool(count)
+        return f"{count} of its running tasks {use} the files of {home}, and {pause} without it." * bool(count)
     if job.state is not JobState.RUNNING:
         return ""
     if job.needs_home:
-        return f"It uses the files of {home}, and pauses while that is away."
+        return f"It uses the files of {home}, and pauses while {home} is away."
     if job.node != job.home:
         return f"It does not depend on {home} for files."
     able = [target for target in plan.targets if target.ok] if plan else []
     if served := [node_name(view, target.node) for target in able if target.needs_home]:
-        return f"On {fmt.some(served)} it would use the files of {home}, and pause while that is away."
+        return f"On {fmt.some(served)} it would use the files of {home}, and pause while {home} is away."
     return f"On another node it would not depend on {home} for files." * bool(able)

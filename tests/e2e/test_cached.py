@@ -60,7 +60,10 @@ def test_the_view_loses_appends(cached, place):
 
 
 def test_the_doctor_says_which_nodes_share_the_directory(cached):
-    assert f"{cached.shared}/cached: also on node2, node3\n" in cached.omview("node1", "doctor").stdout
+    (line,) = (one for one in cached.omview("node1", "doctor").stdout.splitlines() if "shared disks" in one)
+    shared = line.partition("; not ")[0]
+    assert "node2, node3: " in shared
+    assert f"{cached.shared}/cached" in shared
 
 
 def test_a_parent_sees_what_its_part_did(cached, place):

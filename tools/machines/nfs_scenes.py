@@ -97,8 +97,8 @@ def nfs(first: Machine, second: Machine) -> None:
     assert len(first.run(keys, "bea").split()) == 2
     assert not (said := bea.say(f"run -- sh -c '{keys} 2>/dev/null; true'")), said
     said = bea.tries("doctor")[1]
-    for line in ("/nfs/home: also on m2", "/srv/own: also on m2", "/srv/home: not on m2"):
-        assert line in said, said
+    shared = said.partition("m2: ")[2].partition("\n")[0].partition("; not ")[0]
+    assert [place in shared for place in ("/nfs/home", "/srv/own", "/srv/home")] == [True, True, False], said
 
 
 def names(first: Machine, second: Machine) -> None:

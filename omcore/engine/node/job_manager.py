@@ -160,7 +160,9 @@ class JobManager:
         self.saved = SavedJobs(jobs, self.job_settings, saver, restorer)
         self.suspensions = Suspensions(jobs, saver, restorer, self.migrator, place)
         self.memory_guard = MemoryGuard(jobs, self.suspensions)
-        self.queue = Queue(jobs, self.job_settings, self.starting, self.suspensions, self.migrator)
+        self.queue = Queue(
+            jobs, self.job_settings, self.starting, self.suspensions, self.migrator, self.home_files.disks
+        )
         self.leases = HomeLeases(jobs, self.recovery.why_no_restart)
         self.witness = Witness(context)
         self._old_copies = OldCopies(jobs, self.recovery.keeper.discard, self.queue.judge_old_copy)

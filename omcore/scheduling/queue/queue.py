@@ -61,9 +61,10 @@ class Queue:
         starter: JobStarter,
         suspensions: Suspensions,
         migrator: Migrator,
+        disks: SharedDisks,
     ) -> None:
         self._jobs, self._context = jobs, jobs.context
-        self.reach = FileReach(jobs, SharedDisks(jobs))
+        self.reach = FileReach(jobs, disks)
         jobs.queued = self.entries = Entries[Queued]()
         self.dispatcher = Dispatcher(jobs, settings)
         self.displaced = Displaced(jobs, self.dispatcher, suspensions, migrator, self.reach)
