@@ -19,6 +19,8 @@ pytestmark = [
     pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="home's files need /dev/fuse"),
 ]
 
+PACKAGES = "/var/lib/dpkg/status"
+
 
 class Site:
     """Each host has its own `disk`, `fast` (in `own_paths`), `system` (below /usr) and /tmp."""
@@ -136,6 +138,24 @@ def test_a_program_in_usr_that_only_home_has_starts_and_moves(site):
     site.sh(f"omview run -d --name nap -- {site.system}/nap 600", cwd=site.shared)
     site.cluster.migrate("nap", "node2"), site.cluster.migrate("nap", "node3")
     site.sh("omview kill nap")
+
+
+@pytest.mark.parametrize("packages", ["equal", "other"])
+def test_another_machine_gives_its_names_and_with_equal_packages_its_system(site, packages):
+    if site.system is None or not os.path.exists(PACKAGES):
+        pytest.skip("needs root, and a machine with dpkg")
+    covers = {"/proc/sys/kernel/random/boot_id": "other", "/etc/hosts": "127.0.0.9 known-there"}
+    covers |= {PACKAGES: "Package: other"} if packages == "other" else {}
+    site.sh(f"echo node >{site.system}/whose", "node3"), site.sh(f"echo home >{site.system}/whose")
+    for number, (path, text) in enumerate(covers.items()):
+        site.sh(f"echo '{text}' >cover-{number}; mount --bind cover-{number} {path}", "node3")
+    try:
+        script = f"cat {site.system}/whose; getent hosts known-there; id -un"
+        site.waiting(packages, "exec 3>>/tmp/log", script, "--on node3")
+        site.cluster.migrate(packages, "node1"), site.cluster.migrate(packages, "node3")
+        assert site.finish(packages) == ["node" if packages == "equal" else "home", "127.0.0.9", "known-there", "root"]
+    finally:
+        site.sh(f"umount -l {' '.join(covers)}; rm {site.system}/whose", "node3"), site.sh(f"rm {site.system}/whose")
 
 
 def test_a_disk_that_is_mounted_later_is_not_taken_for_shared(site):

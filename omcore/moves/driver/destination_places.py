@@ -8,9 +8,10 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from omcore.common.text import clean
+from omcore.errors import Refused
 from omcore.files.places.survey import home_directory
 from omcore.files.places.table import TEMPORARY, Work
-from omcore.moves.driver.shared_disks import SharedDisks
+from omcore.moves.driver.shared_disks import ASK_S, SharedDisks
 from omcore.preflight.needs import Needs
 from omcore.protocol.messages import CheckNeeds, NeedsChecked
 from omcore.types import BY_PLACES, Account, Actor, Check, NodeId, PlaceTable, replace
@@ -37,6 +38,8 @@ async def ask_with_places(
     mover: Mover,
     question: CheckNeeds,
     ask: Callable[[CheckNeeds], Awaitable[NeedsChecked]],
+    *,
+    within_s: float = ASK_S,
 ) -> tuple[NeedsChecked, PlaceTable | None]:
     """Return a destination's answer, and the job's table there; None if it gets nothing from its home."""
 
@@ -50,7 +53,13 @@ async def ask_with_places(
     work = await asyncio.to_thread(work_of, mover)
     if question.files == "ship" and not mover.away:
         work = replace(work, home_system=True)
-    first = await disks.place(dest, work, mover.owner, mover.account)
+    try:
+        first = await disks.place(dest, work, mover.owner, mover.account, within_s)
+    except Refused:
+        answer = await attempt(None)
+        if any(check.fatal for check in answer.checks):  # as when it refuses the owner
+            return answer, None
+        raise
     if first.refusal:
         return NeedsChecked((first.refusal,), 0), None
     answer = await attempt(first.table)

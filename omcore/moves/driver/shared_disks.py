@@ -64,12 +64,17 @@ class SharedDisks:
         return replace(work, gpus=bool(spec.queue and spec.queue.gpus))
 
     async def place(
-        self, node: NodeId, work: Work, actor: Actor | None = None, account: Account | None = None
+        self,
+        node: NodeId,
+        work: Work,
+        actor: Actor | None = None,
+        account: Account | None = None,
+        within_s: float = ASK_S,
     ) -> Placement:
         """Return the places that a job of this home would have on a node.  Raises `OmError`."""
         if node == self._context.me:
             return Placement()
-        found, told = await self._prove(node, work, actor, account)
+        found, told = await self._prove(node, work, actor, account, within_s)
         if told.lacks_program:
             work = replace(work, home_system=True)
         table, proven = table_for(found, work, survey.keys(_uid(account))), is_proven(found, work.directory)
@@ -109,11 +114,11 @@ class SharedDisks:
     # -- the proof, at home
 
     async def _prove(
-        self, node: NodeId, work: Work, actor: Actor | None, account: Account | None
+        self, node: NodeId, work: Work, actor: Actor | None, account: Account | None, within_s: float = ASK_S
     ) -> tuple[Proof, DisksTold]:
         before = self._disks.get(node)
         question = AskDisks(before.stamp if before else "", work.programs)
-        told, ours = await asyncio.gather(self._context.ask(node, question, DisksTold, ASK_S), self._own_disks())
+        told, ours = await asyncio.gather(self._context.ask(node, question, DisksTold, within_s), self._own_disks())
         if (theirs := told.disks or before) is None:
             raise RemoteProtocolError(f"{self._context.cluster.name(node)} has not described its disks.")
         self._disks[node], key = theirs, (node, _uid(account))
@@ -170,7 +175,7 @@ class SharedDisks:
         if self._jobs.permissions.system and question.actor is None:  # for no user: only the mount points
             points = {one.point for one in (await self._own_disks()).mounts}
             return await asyncio.to_thread(survey.marks, AskMarks(tuple(points.intersection(question.paths))))
-        account = account_for(self._jobs, sender, question.actor)
+        account = account_for(self._jobs, sender, question.actor) if self._jobs.permissions.system else None
         return await self._jobs.permissions.as_user(account).do(survey.marks, question)
 
 
