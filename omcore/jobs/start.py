@@ -481,7 +481,7 @@ def _is_directory(path: str) -> bool:
 def _apart(launch: Launch) -> tuple[str, ...]:
     """Return the job's private scratch directories: not those with its cwd or an existing file it names."""
     named = [launch.spec.cwd, *(word for word in launch.spec.command if word.startswith("/") and os.path.lexists(word))]
-    if launch.home or launch.spec.files == "auto":  # a file of this node says nothing about the job's
+    if launch.home or launch.spec.files in BY_PLACES:  # a file of this node says nothing about the job's
         return scratch.private(scratch.apart(launch.places), launch.home.table if launch.home else None)
     return tuple(place for place in scratch.apart(launch.places) if place not in map(scratch.place_below, named))
 

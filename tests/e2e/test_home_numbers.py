@@ -57,6 +57,8 @@ def test_an_open_database_is_a_loss_on_every_way(hosts):
     job.do("base = sqlite3.connect('base'); base.execute('create table t (x)')")
     for node in ("node2", "node3", "home"):
         assert "/base by its device and inode numbers" in hosts.migrate(job.name, node)["losses"][0]
+    plan = hosts.omview("node1", "drain", "node1", "--dry-run")
+    assert "inode numbers" in plan.stdout + plan.stderr
     job.do("base.close()")
     assert not hosts.migrate(job.name, "node2").get("losses")
     job.end()

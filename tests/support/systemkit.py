@@ -45,10 +45,6 @@ _CAPABILITIES = ",".join(f"+{name}" for name in CAPABILITIES.values())
 _HIDE = "mount -t proc -o hidepid=2 proc /proc && "
 LIMITED = ["setpriv", f"--bounding-set=-all,{_CAPABILITIES}", "--inh-caps=-all", "--no-new-privs"]
 _BIND = covering.accounts("$0") + " && "
-_COVER = (
-    "mkdir {0} && {{ for i in $(seq 2000); do [ -e {0}/cover ] && exec mount -t tmpfs none {0}; sleep 0.05; done & }}"
-    " && "
-)
 _AS_USER = """
 import ctypes, os, pwd, runpy
 os.initgroups(pwd.getpwuid({0}).pw_name, {0})
@@ -66,14 +62,11 @@ def in_own_world(
     limited: bool = False,
     hidepid: bool = False,
     group: Path | None = None,
-    cover: str = "",
 ) -> None:
     """Run `module.scene()` where ana, bob and a few more are users; its output is shown if it fails.
 
     `mounts`: directories that are empty there, on a tmpfs of their own.  `limited`: the process has no more privileges
     than the unit of the service gives.  `group`: a control group that it is put in.
-    `cover`: a new directory that is emptied as soon as somebody makes a file `cover` in it; pods that were
-    made before go on seeing what was there.
     """
     place = Path(tempfile.mkdtemp(prefix="omworld", dir=SHARED_MEMORY))
     try:
@@ -83,8 +76,7 @@ def in_own_world(
         code += f"import asyncio, {module} as scenes; scene = scenes.{scene}(); scene and asyncio.run(scene)"
         empty = "".join(f"{covering.cover(path)} && " for path in mounts)
         joined = f'echo $$ > "{group}/cgroup.procs" && ' if group else ""
-        later = _COVER.format(cover) if cover else ""
-        script = f'{joined}{_BIND}{empty}{later}{_HIDE if hidepid else ""}exec "$@"'
+        script = f'{joined}{_BIND}{empty}{_HIDE if hidepid else ""}exec "$@"'
         world = ["unshare", "--mount", "--propagation", "private", "sh", "-c", script, str(place)]
         done = subprocess.run(
             [*world, *(LIMITED if limited else []), sys.executable, "-c", code],

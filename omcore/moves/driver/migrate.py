@@ -119,7 +119,7 @@ class Migrator:
             examined = replace(examined, scratch_bytes=counted.scratch_bytes, scratch_files=counted.scratch_files)
         views = node_views(self._context)
         source = next((view for view in views if view.id == home.runner), None)
-        terms = MoveTerms(network, lazy=lazy)
+        terms = MoveTerms(network, lazy=lazy, wholesale=drains)
         before: Needs | None = None
         for _ in range(LOOKS):
             examined, before = without_transient_files(in_a_drain(examined) if drains else examined, before)

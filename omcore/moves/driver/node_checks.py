@@ -173,6 +173,9 @@ class NodeChecks:
         if terms.lazy and table and not table.independent:
             closed = (Check.refusal("lazy", *LAZY_AT_HOME), *closed)
         answer = replace(answer, checks=(*answer.checks, *no_way_back(self._context, route.source, route.dest)))
+        if terms.wholesale:  # so that the plan of a drain says it too; a walk may be over by then
+            lasting = (one for one in answer.checks if one.code == changed_numbers.CODE and not one.transient)
+            closed += tuple(Check.refusal(one.code, one.text, one.hint) for one in lasting)
         return Verdict(answer, (*closed, *answer.checks, *_left_behind(examined, answer)), table)
 
     def _mover(self, examined: Examined, route: Route) -> Mover:
