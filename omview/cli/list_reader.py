@@ -79,6 +79,7 @@ class ListReader:
         self._courier = courier
         self._runs: dict[int, _Run] = {}
         self._previous: dict[JobId, requests.TaskOutput] = {}  # the latest short task of each job
+        self._said: dict[int, str] = {}  # why a task runs again; its last note repeats that
         self._stream: Stream | None = None
         self._clients: dict[SocketClient, int] = {}  # with the number of tasks on each
         self._connecting = asyncio.Lock()
@@ -172,9 +173,11 @@ class ListReader:
         if task.state == "waiting":
             if task.note:
                 say(f"{line}: {task.note}. It runs again.")
+                self._said[task.number] = task.note
             return
         why = (run.fault if run else "") if task.state == "done" else _why_not_done(task)
-        for text in dict.fromkeys(filter(None, (task.note, why))):
+        note = task.note.removeprefix(self._said.pop(task.number, "")).removeprefix("; ")
+        for text in dict.fromkeys(filter(None, (note, why))):
             say(f"{line}: {text}", 640)
         self.tally.bad.discard(task.number)
         (self.tally.bad if why else self.tally.done).add(task.number)

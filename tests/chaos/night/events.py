@@ -61,7 +61,10 @@ class Events:
         absent = self._absent if event.kind in OUTAGES else contextlib.nullcontext()
         async with absent, self._busy[event.host]:
             self._site.say(f"{event.kind} {event.host} {event.seconds} s")
+            began = time.time()
             await getattr(self, f"_{event.kind}")(self._hosts[event.host], event.seconds)
+            if event.kind in (*OUTAGES, "engine", "restart"):
+                self._site.harm.delays.append((began, time.time()))
 
     async def aim(self, point: str, blow: str, provoke: Callable[[], Awaitable[None]]) -> None:
         """Strike the first host that reaches a fault point, while it stands there."""
@@ -83,9 +86,11 @@ class Events:
             if not hit.done():
                 self.missed.append(point)
                 return
+            began = time.time()
             await dealt.wait()
             try:
                 await self._hosts[hit.result()].serve()
+                self._site.harm.delays.append((began, time.time()))
             finally:
                 self._busy[hit.result()].release()
 

@@ -63,9 +63,15 @@ class Harm(NamedTuple):
     losses: Sequence[tuple[float, float]] = ()  # from when to when a host or pod was dead, or silent beyond its lease
     returns: Sequence[float] = ()  # when a paused host continued
     killed: Sequence[str] = ()  # the tasks that the user has ended
+    delays: Sequence[tuple[float, float]] = ()  # from when to when an engine could not pass on the end of a run
 
     def met(self, run: Run) -> bool:
-        return any(began <= run.times[-1] + BEAT_S and run.times[0] <= ended for began, ended in self.losses)
+        """Return whether a loss came during a run, or before there was a calm moment for its home to hear its end."""
+        heard = run.times[-1] + BEAT_S
+        for began, ended in sorted(self.delays):
+            if began <= heard:
+                heard = max(heard, ended + BEAT_S)
+        return any(began <= heard and run.times[0] <= ended for began, ended in self.losses)
 
 
 def run_of(marks: str) -> Run | None:

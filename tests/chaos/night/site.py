@@ -20,7 +20,7 @@ COMMAND_S = 120.0
 TASK = """#!/bin/bash
 # task NAME STEPS STATUS LINES
 exec 7>>"{marks}/$1@$EPOCHREALTIME" || exit 90
-echo "B $EPOCHREALTIME $HOSTNAME" >&7
+echo "B $EPOCHREALTIME $(</proc/sys/kernel/hostname)" >&7
 echo 0 >$1.result || exit 91
 for ((i = 1; i <= $2; i++)); do
   echo "$1 $i"; [ $4 = 0 ] || seq $((i * $4)) $((i * $4 + $4 - 1))
@@ -62,7 +62,7 @@ class Site:
         self.lab, self.tag, self.rng, self.separate = lab, f"s{seed}", random.Random(seed), separate
         self.records = lab.shared / self.tag
         self.directory = (lab.own if separate else self.records) / f"work-{self.tag}"
-        self.harm = Harm([], [], [])
+        self.harm = Harm([], [], [], [])
         self.faults: list[str] = []
         self.story: list[str] = []
         self.tasks = self.runs = 0

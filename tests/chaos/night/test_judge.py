@@ -20,6 +20,8 @@ CALM, POWER, PAUSE = Harm(), Harm(losses=[(11.5, 20)]), Harm(losses=[(11.5, 50)]
         (TASK, DONE, [CUT, LATER], POWER, ""),
         (TASK, DONE, [WHOLE, LATER], CALM, "run twice"),
         (TASK, DONE, [CUT, LATER], Harm(losses=[(30, 35)]), "run twice"),
+        (TASK, DONE, [WHOLE, LATER], Harm(losses=[(30, 35)], delays=[(13, 20), (21, 28)]), ""),
+        (TASK, DONE, [WHOLE, LATER], Harm(losses=[(30, 35)], delays=[(13, 15), (21, 28)]), "run twice"),
         (TASK, DONE, [WOKEN, LATER], POWER, "two copies at once"),
         (TASK, DONE, [WOKEN, LATER], PAUSE, "done although its old copy"),
         (TASK, Report(False, 1, "its old copy has run"), [WOKEN, LATER], PAUSE, ""),
