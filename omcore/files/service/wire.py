@@ -19,8 +19,6 @@ MOST_NAMES = 4096
 MOST_BORROWED = 1400
 """So many names fit into one message even if all are symbolic links of the greatest length."""
 SMALL, MOST_FETCHED = 256 << 10, 4 << 20
-WINDOW = 48 << 20
-"""The `cost` of the unanswered requests about one volume.  The server takes several windows, so a few may hang."""
 NO_END = (1 << 63) - 1
 FENCED = errno.EKEYREVOKED
 GONE, ATTRIBUTES, CONTENT = range(3)
@@ -379,17 +377,6 @@ def unframe(buffer: bytearray) -> Iterator[bytearray]:
         body = buffer[4:end]
         del buffer[:end]
         yield body
-
-
-def cost(call: Call) -> int:
-    """Return about how much memory a request and its answer may take."""
-    if isinstance(call, Read):
-        return call.size + 1024
-    if isinstance(call, Write):
-        return 2 * len(call.data) + 1024
-    if isinstance(call, Fetch):
-        return MOST_FETCHED
-    return BLOCK if isinstance(call, List | Scan | SetAttribute) else 1 << 12
 
 
 def batches(names: Iterable[bytes]) -> list[tuple[bytes, ...]]:

@@ -12,8 +12,9 @@ import msgspec
 
 from omcore.files.home_channel import Broken, SealedConnection, Session
 from omcore.files.service import wire
+from omcore.files.service.window import WINDOW, cost
 
-_MOST_OWED = 5 * wire.WINDOW
+_MOST_OWED = 5 * WINDOW
 """No request is begun while those before it and their answers may take more memory than this."""
 _decode = msgspec.msgpack.Decoder(wire.Request).decode
 
@@ -49,7 +50,7 @@ class Peer:
                 while not self._is_full() and not self.ended and (body := next(bodies, None)) is not None:
                     request = _decode(body)
                     with self._lock:
-                        self._owed += wire.cost(request.call)
+                        self._owed += cost(request.call)
                     dispatch(self, request)
         with self._lock:
             self.ended = True
@@ -90,7 +91,7 @@ class Peer:
 
     def answer(self, request: wire.Request, answer: wire.Answer) -> None:
         """Answer a request."""
-        self.send(msgspec.structs.replace(answer, serial=request.serial), paid=wire.cost(request.call))
+        self.send(msgspec.structs.replace(answer, serial=request.serial), paid=cost(request.call))
 
     def send(self, news: wire.News, paid: int = 0) -> None:
         """Send something, after all that was sent before."""

@@ -20,6 +20,7 @@ from omcore.files.service import doors, wire
 from omcore.files.service.process import in_thread
 from omcore.files.service.view.guests import Guest
 from omcore.files.service.view.loop import Future, Loop, guarded
+from omcore.files.service.window import WINDOW, cost
 from omcore.shim.view_calls import Admit
 
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.05, 2.0
@@ -87,13 +88,13 @@ class Link:
         self.asked[self._serial] = asked
         if self._session is None or not (self.ready or asked.urgent):
             return
-        has_room = self._costs[asked.volume] < wire.WINDOW and asked.volume not in self._held
+        has_room = self._costs[asked.volume] < WINDOW and asked.volume not in self._held
         if not (has_room or its_turn or asked.urgent):
             self._held.setdefault(asked.volume, deque()).append(self._serial)
             return
         asked.sent, asked.depth = True, self.trips + 1
         self.requests += 1
-        self._costs[asked.volume] += wire.cost(asked.call)
+        self._costs[asked.volume] += cost(asked.call)
         call: Any = asked.call  # the union of a request lists every kind
         request = wire.Request(self._serial, asked.volume, asked.guest.grant if asked.guest else "", call)
         self._session.kept += wire.frame(request)
@@ -102,8 +103,8 @@ class Link:
 
     def _make_room(self, answered: Asked) -> None:
         volume = answered.volume
-        self._costs[volume] -= wire.cost(answered.call)
-        while (held := self._held.get(volume)) and self._costs[volume] < wire.WINDOW:
+        self._costs[volume] -= cost(answered.call)
+        while (held := self._held.get(volume)) and self._costs[volume] < WINDOW:
             self._submit(self.asked.pop(held.popleft()), its_turn=True)
             if not held:
                 del self._held[volume]
