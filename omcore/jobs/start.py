@@ -53,6 +53,7 @@ from omcore.protocol.codec import MAX_PEER_BYTES, pack, unpack
 from omcore.protocol.messages import Launch, Launched, Reserve, Reserved, Unreserve
 from omcore.runtime.handlers import Handlers
 from omcore.types import (
+    BY_PLACES,
     Account,
     Actor,
     HomeDoor,
