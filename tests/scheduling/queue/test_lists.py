@@ -71,7 +71,7 @@ async def test_a_task_that_is_ended_for_a_shutdown_runs_again(ash, work, monkeyp
     await ash.node.drain.end_all()
     await ash.reboot()
     (work / "go").touch()
-    assert (await wait(ash, job)).status == 0
+    assert await runs_through(ash, job)
     assert [task.runs for task in await tasks(ash, job)] == [2, 2, 1]
 
 

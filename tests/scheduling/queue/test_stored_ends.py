@@ -13,7 +13,7 @@ from omcore.handoff.records import CopyState
 from omcore.types import NodeState, Resources, RunSpec
 from tests.chaos.hosts import IN_MEMORY, ROOT, ChaosLab, kill
 from tests.support.engines.kit import WAIT_S, pair, spec, until
-from tests.support.queuekit import GATE, lines, nothing_is_reserved, output, submit, tasks, wait
+from tests.support.queuekit import GATE, lines, nothing_is_reserved, output, runs_through, submit, tasks, wait
 from tests.support.systemkit import ANA, as_user, in_own_world, job_spec, system_engines
 
 pytestmark = pytest.mark.criu
@@ -113,7 +113,7 @@ async def test_a_task_that_a_shutdown_cuts_short_has_not_finished(ash, birch, wo
     await birch.reboot()
     (work / "go").touch()
     await ash.reopen()
-    assert ((await wait(ash, job)).status, lines(work / "log")) == (0, ["x", "x"])
+    assert (await runs_through(ash, job), lines(work / "log")) == (True, ["x", "x"])
 
 
 async def of_an_ordinary_user():
@@ -179,7 +179,8 @@ async def test_a_power_failure_repeats_only_the_task_whose_files_it_destroys():
             await client.wait(job)
             assert sorted(lines(lab.shared / "log")) == ["nfs", "plain", "tmp", "tmp"]
             assert lines(home.root / "tmp/result") == ["kept"]
-            assert [(task.status, task.runs) async for task in client.tasks(job)] == [(0, 2), (3, 1), (0, 1)]
+            # The first has added to the log a second time.
+            assert [(task.status, task.runs) async for task in client.tasks(job)] == [(1, 2), (3, 1), (0, 1)]
             for number in (1, 2, 3):
                 assert (await client.task_output(job, number)).streams[0] == (0, b"%d\n" % number)
         await until(lambda: not stored())

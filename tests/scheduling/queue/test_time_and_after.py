@@ -95,7 +95,9 @@ async def test_a_chain_waits_through_a_reboot_and_is_cancelled_by_a_failure(ash,
     async def after(name, script, *jobs):
         return await queue(ash, name, "sh", "-c", f"echo {name} >>log; {script}", cwd=str(work), after=jobs)
 
-    sweep = await submit(ash, work, [f"{GATE}; echo task >>log"] * 2)
+    # Both tasks run twice, on one file.
+    sweep = await submit(ash, work, [f"echo x >>began; {GATE}; echo task >>log"] * 2, retries=1)
+    await until(lambda: len(lines(work / "began")) == 2)  # the kit's reboot spares a pod that is still starting
     plot = await waits(ash, await after("plot", "exit 3", sweep), "it waits for sweep to succeed")
     send = await waits(ash, await after("send", "true", sweep, plot), "sweep and 1 more")
     last = await submit(ash, work, ["echo last >>log"], "last", after=(send,))
