@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from omcore.host.linux import freezer
 from tests.support.lab.making import lab_of_three
 from tests.support.lab.netkit import eventually
 
@@ -129,6 +130,7 @@ def test_a_venv_that_only_home_has_works(site):
     assert site.sh("omview run --on node2 -- venv/bin/python -c 'import only_here; print(only_here.N)'") == "7\n"
 
 
+@pytest.mark.long
 def test_a_program_in_usr_that_only_home_has_starts_and_moves(site):
     if site.system is None:
         pytest.skip("only root can make a directory in /usr")
@@ -140,6 +142,7 @@ def test_a_program_in_usr_that_only_home_has_starts_and_moves(site):
     site.sh("omview kill nap")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("packages", ["equal", "other"])
 def test_another_machine_gives_its_names_and_with_equal_packages_its_system(site, packages):
     if site.system is None or not os.path.exists(PACKAGES):
@@ -187,6 +190,7 @@ def test_a_node_without_fuse_takes_only_work_in_a_shared_directory(site):
         site.sh("umount -l /dev/fuse", "node3")
 
 
+@pytest.mark.long
 def test_an_adopted_program_keeps_the_default_after_one_move_with_all_of_home_s_files(site):
     pid = site.sh("setsid sleep 600 </dev/null >/dev/null 2>&1 & echo $!", cwd=site.shared).strip()
     site.sh(f"omview migrate {pid} node2 --files home; omview migrate sleep home")
@@ -194,6 +198,7 @@ def test_an_adopted_program_keeps_the_default_after_one_move_with_all_of_home_s_
     site.sh("omview kill sleep")
 
 
+@pytest.mark.long
 def test_a_lost_job_restarts_on_another_node_with_its_home_s_files(site):
     site.waiting("saved", "exec 3>>journal; echo 1 >&3", "echo 2 >&3", "--on node2 --checkpoint 1h")
     site.sh("omview checkpoint saved; omview job saved only node3")
@@ -203,6 +208,40 @@ def test_a_lost_job_restarts_on_another_node_with_its_home_s_files(site):
     assert site.sh("cat journal") == "1\n2\n"
 
 
+@pytest.mark.long
+def test_a_suspended_job_resumes_on_another_node_with_its_home_s_files(site):
+    site.waiting("paused", "exec 3>>paused; echo 1 >&3", "echo 2 >&3; echo 3 >>paused", "--on node2")
+    site.sh("omview suspend paused; omview resume paused --on node3")
+    assert site.cluster.jobs()["paused"]["node"] == "node3"
+    site.finish("paused")
+    assert site.sh("cat paused") == "1\n2\n3\n"
+
+
+@pytest.mark.long
+def test_a_job_on_a_shared_disk_moves_lazily_although_other_places_are_home_s(site, big_pipes):
+    if freezer.why_not_send()[0] or freezer.why_not_fetch()[0]:
+        pytest.skip("no lazy moves on this machine")
+    site.waiting("idle", "true", f"echo x >{site.disk}/lazily", cwd=site.shared)
+    site.sh("omview migrate idle node2 --lazy; omview migrate idle node3 --lazy")
+    site.finish("idle")
+    assert site.sh("cat lazily") == "x\n"
+
+
+@pytest.mark.long
+def test_a_home_that_only_lets_others_look_serves_its_files_only_on_request(site):
+    config = "$XDG_CONFIG_HOME/omview/config.toml"
+    site.sh(f"echo home >asked; sed -i '1i share = \"look\"' {config}")
+    try:
+        site.cluster.restart("node1")
+        assert "--files home" in " ".join(site.sh("! omview run --on node2 -- cat asked 2>&1").split())
+        site.sh("omview run -d --on node2 --files home -- cp asked served")
+        eventually(lambda: site.sh("cat served || true") == "home\n")
+    finally:
+        site.sh(f"sed -i 1d {config}")
+        site.cluster.restart("node1")
+
+
+@pytest.mark.long
 def test_a_job_that_has_touched_nothing_at_home_is_taken_over_and_ends_without_it(site):
     site.waiting("free", "true", "echo done >free-result", "--on node2", site.shared)
     site.waiting("bound", f"echo x >{site.disk}/bound", "true", "--on node2", site.shared)

@@ -166,6 +166,7 @@ class NodeChecks:
             self._mover(examined, route),
             question,
             lambda asked: self._context.ask(route.dest, asked, NeedsChecked, within_s),
+            within_s=within_s,
         )
         closed = await self._check_home_reachable(
             route.dest, bool(table), network, route.source if terms.park else None
