@@ -28,6 +28,7 @@ from tests.support.addkit import MARKS, PRIVSEP, SSHD, fits
 from tests.support.debian_mirror import gpg, publish
 from tests.support.sshkit import _wait_for
 from tests.support.transcript import BASHRC, Terminal, steps
+from tests.support.userkit import OPEN_FUSE
 
 pytestmark = [
     pytest.mark.long,
@@ -95,7 +96,7 @@ def start(top, host, number, stack):
         f" PIP_CONFIG_FILE=/dev/null PIP_NO_INDEX=1 OMVIEW_DEBIAN_MIRROR=file:{top}/debian\n",
     )
     PRIVSEP.mkdir(mode=0o755, exist_ok=True)
-    steps = [covering.accounts(str(top)), f"hostname {host}", f"mount --bind {host} home"]
+    steps = [OPEN_FUSE, covering.accounts(str(top)), f"hostname {host}", f"mount --bind {host} home"]
     steps += [f"mount --bind keyrings {KEYRINGS[0].parent}"]
     steps += [f"mount -t tmpfs none {shlex.quote(str(place))}" for place in (PROJECT, "/dev/shm", "/var/log")]
     script = " && ".join([*steps, f"exec {SSHD} -D -q -f {top}/sshd.{host}"])

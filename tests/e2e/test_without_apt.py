@@ -23,6 +23,7 @@ from tests.support import covering
 from tests.support.addkit import MARKS, PRIVSEP, SSHD
 from tests.support.sshkit import _wait_for
 from tests.support.transcript import BASHRC, Terminal
+from tests.support.userkit import OPEN_FUSE
 from tools.setup.offline_wheel import offline_wheel
 
 pytestmark = [
@@ -137,7 +138,7 @@ def start(top, system, host, port, stack):
         f"hostname {host}",
     ]
     steps += [f"mount --bind {home} {root}{HOME}", f"mount --bind {host}.id {root}/etc/machine-id", *enter]
-    script = f"umask 022; {' && '.join(steps)} -D -q -f /run/{host}.sshd"
+    script = f"umask 022; {OPEN_FUSE} && {' && '.join(steps)} -D -q -f /run/{host}.sshd"
     words = ["unshare", "-mup", "--mount-proc", "--kill-child", "sh", "-c", script]
     server = stack.enter_context(subprocess.Popen(words, cwd=top, stdout=subprocess.PIPE))
     stack.callback(server.communicate)
