@@ -293,6 +293,7 @@ def test_a_node_and_a_home_that_have_parted_keep_nothing_of_each_other(site):
 
 
 def test_a_drain_of_their_home_names_the_jobs_that_will_pause_and_those_that_a_reboot_would_lose(site):
+    eventually(lambda: [node["state"] for node in json.loads(site.sh("omview nodes --json"))] == ["up"] * 3)
     site.away("gone", IDLE)
     site.sh(f"omview run -d --name stayer --files home -- sh -c '{WRITER}' stayer")
     try:

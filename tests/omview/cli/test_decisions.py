@@ -157,4 +157,7 @@ def test_why_tells_of_a_restart_but_not_that_of_an_earlier_namesake(client, omvi
 
 def test_why_names_a_lock(client, omview):
     client.view = replace(client.view, jobs=tuple(replace(job, locked=True) for job in client.view.jobs))
-    assert omview("why", "worker").out == "worker: it is locked, and stays where it is until `omview unlock worker`.\n"
+    assert omview("why", "worker").out.splitlines() == [
+        "worker: it is locked, and stays where it is until `omview unlock worker`.",
+        "It does not depend on ash for files.",
+    ]
