@@ -72,12 +72,12 @@ class Work(Cluster):
 
 
 def apart(first: Machine, second: Machine) -> None:
-    """the README's commands join two machines, and doctor does not say that they share a disk"""
+    """the README's commands join two machines, and doctor says that they share no disk"""
     give_installation(first, "ana", "/home/ana")
     first.run(f"mv {conda.SUPPLIED} {conda.PREFIX} && chown -R ana: {conda.PREFIX} && sync", "root")
     second.run(f"mv {conda.SUPPLIED} /root", "root")
     follow_readme(first, second, "ana")
-    assert "also on m2" not in (said := Cluster(first, second).tries("doctor")[1]), said
+    assert "m2: none" in (said := Cluster(first, second).tries("doctor")[1]), said
 
 
 def sweep(first: Machine, second: Machine) -> None:

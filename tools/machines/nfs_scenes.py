@@ -6,7 +6,8 @@ import shlex
 import time
 from pathlib import Path
 
-from tools.machines import clock
+from tools.machines import clock, conda
+from tools.machines.file_scenes import SIMULATE
 from tools.machines.installed import FOLDER, PROGRAM
 from tools.machines.qemu import Machine
 from tools.machines.scenes import Cluster, goes_on, until
@@ -32,6 +33,13 @@ mkdir -p /srv/own; [ $(uname -n) = m1 ] || mountpoint -q /srv/own || mount -o ac
 STALL = """nft 'add table inet stall; add chain inet stall in { type filter hook input priority 0; }'
 nft add rule inet stall in tcp dport 2049 drop"""
 STALL_S = 90.0
+SWEEP = 30
+REQUESTS = """
+from omcore.common.paths import find_paths
+from omcore.files.service.control import NodeView, ViewTask
+views = (NodeView(ViewTask(str(place), "", 0, b"")) for place in find_paths().runtime.glob("view-*"))
+print([view.counts().requests for view in views])
+"""
 WRITERS = """
 lines() { n=0; until [ -e /tmp/enough$$ ]; do eval "echo $1 $2"; n=$((n + 1)); sleep 2; done; echo $n >$1; }
 exec 3>>log
@@ -257,4 +265,4 @@ def outlast_stall(user: Cluster, name: str) -> None:
     user.say("kill stalled")
 
 
-SCENES = (nfs, names, results, messages, writers, automount, stall, unlinked, deleted, server)
+SCENES = (nfs, unserved, names, results, messages, writers, automount, stall, unlinked, deleted, server)
