@@ -109,6 +109,24 @@ def nfs(first: Machine, second: Machine) -> None:
     assert [place in shared for place in ("/nfs/home", "/srv/own", "/srv/home")] == [True, True, False], said
 
 
+def unserved(first: Machine, second: Machine) -> None:
+    """a sweep in a conda environment on NFS asks nothing of its home's file server"""
+    bea = Work(first, second, "4.2")
+    first.run(f"mv {conda.SUPPLIED} {bea.at_server}/sim", "root")
+    first.run(f"cd {bea.place}; cat >simulate.py; echo FACTOR = 1 >model.py", "bea", SIMULATE)
+    first.run(f"cd {bea.place}; seq -f 'sim/bin/python simulate.py %g' {SWEEP} >runs", "bea")
+    bea.say("run --detach --on m2 --name keeps -- sleep inf")  # a view ends with its last job, and its counts too
+    try:
+        before = second.run(f"{FOLDER}/bin/python", "bea", REQUESTS)
+        bea.say(f"run -d --name {bea.name} --only m2 --each runs")
+        bea.say(f"wait {bea.name}")
+        assert (after := second.run(f"{FOLDER}/bin/python", "bea", REQUESTS)) == before, (before, after)
+    finally:
+        bea.say("kill keeps")
+    print(f"      requests of the views, all before the sweep: {before.strip()}", flush=True)
+    assert first.run(f"cat {bea.at_server}/result*", "root").split().count("m2") == SWEEP
+
+
 def names(first: Machine, second: Machine) -> None:
     """NFS 3 and 4.2: back home a job sees the names that it changed elsewhere, and checkpoints leave nothing behind"""
     for version in ("4.2", "3"):
