@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from omcore.engine.launch import ALL_ENDS
 from tests.support.lab.making import lab_of_three
 from tests.support.lab.netkit import eventually
 
@@ -121,3 +122,14 @@ base.close()
     assert hosts.omview("node1", "wait", "restarts").returncode == 0
     with contextlib.closing(sqlite3.connect(place / "base")) as base:
         assert base.execute("select x from t").fetchall() == [(1,), (2,)]
+
+
+@pytest.mark.long
+def test_a_shutdown_saves_a_job_with_an_open_database(hosts):
+    job = Job(hosts, "saved", "--on", "node3")
+    job.do("base = sqlite3.connect('base', isolation_level=None); base.execute('create table t (x)')")
+    hosts.on("node3", "kill", f"-{ALL_ENDS.value}", *hosts.engine("node3"))
+    eventually(lambda: not hosts.engine("node3"))
+    job.do("base.execute('insert into t values (1)')")
+    assert hosts.jobs()["saved"]["node"] != "node3"
+    job.end()

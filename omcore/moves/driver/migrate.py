@@ -237,7 +237,7 @@ class Migrator:
             user=home.meta.user,
             may_crowd=by not in NEED_CORES,
             unasked=by in BY_ITSELF,
-            wholesale=by in _WHOLESALE or request.undrain,
+            wholesale=(by in _WHOLESALE or request.undrain) and not max_freeze_s,  # only a shutdown limits that
             allow_unknown=request.allow_unknown,
         )
         dest = self._context.me if request.to == "home" else self._context.cluster.find(request.to)

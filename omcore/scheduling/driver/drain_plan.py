@@ -54,7 +54,7 @@ class DrainPlan:
                 if record is None or record.state is CopyState.GONE or (what not in EMPTIES and record.authority == me):
                     continue  # the record of a job that has left does not count
                 one = LeavingJob(job, self._name(job), record.authority, user=self._owner(job), stood=copy.stopped)
-                one.drained = what in EMPTIES
+                one.drained, one.must_go = what in EMPTIES, what == "shutdown"
                 if record.state is CopyState.ENDED:
                     one.state = Leaving.ENDED
                 elif record.state is not CopyState.RUNNING:
@@ -210,7 +210,7 @@ class DrainPlan:
         return CONTROL.decode(answer.answer) if answer.answer else None
 
     async def _home_plan(self, one: LeavingJob) -> MovePlan:
-        plan = await self.at_home(one, requests.AskPlan(one.job, one.choice, one.drained), PLAN_S)
+        plan = await self.at_home(one, requests.AskPlan(one.job, one.choice, one.drained and not one.must_go), PLAN_S)
         if not isinstance(plan, MovePlan) or plan.job != one.job:
             raise RemoteProtocolError("a plan of something else")
         return plan

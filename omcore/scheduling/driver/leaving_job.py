@@ -15,6 +15,7 @@ class LeavingJob(msgspec.Struct):
     home: NodeId
     back: bool = False
     drained: bool = False  # its node is being emptied of all jobs
+    must_go: bool = False  # it ends if it stays, so no loss keeps it here
     user: Actor | None = None  # the job's owner, on a multi-user engine
     load: float = 0.0
     from_node: NodeId | None = None  # where it must still be, to be brought back
