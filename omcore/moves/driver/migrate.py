@@ -200,7 +200,7 @@ class Migrator:
                 places = await asyncio.to_thread(scratch.places)
                 route = Route(source.id if source else None, view.id, files, places, home)
                 answer, checks, table = await self._checks.check_destination(examined, terms, route, patience)
-                if not at_home:
+                if not (at_home or any(check.fatal for check in checks)):
                     checks = (*checks, dependence(table, self._context.info.name))
                 ahead = outlook(examined, answer, view.name, learned)
                 if not (answer.apart or examined.apart):
