@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from omcore.preflight.table import ROWS
 from omcore.types import Check, replace
 
 NEXT_TIME = "Next time, start it with: omview run COMMAND"
@@ -25,6 +28,7 @@ _NEEDS_NEW_START = frozenset(
     "aio chroot deleted_mapping foreign_mount foreign_uid io_uring main_thread multipath namespaces pipe_shared "
     "program_in_memory rseq scratch_shared seccomp sysv tcp_inside tty_keys unix_deleted unix_relative".split()
 )
+_IN_A_JOB_TOO = frozenset({"seccomp", *(row.code for row in ROWS if row.never)})
 
 
 def for_running_program(check: Check) -> Check:
@@ -34,3 +38,13 @@ def for_running_program(check: Check) -> Check:
     if check.code in _NEEDS_NEW_START:
         return replace(check, hint=f"Only a new start helps. {check.hint}")
     return replace(check, hint=_INSTEAD.get(check.code, check.hint.replace(" (omview lock)", "")))
+
+
+def with_preflight(own: Iterable[Check], of_preflight: Iterable[Check]) -> tuple[Check, ...]:
+    """Join the checks of adoption and of preflight.  What a job could not do either comes first, with its hint."""
+    found = [for_running_program(check) for check in of_preflight]
+    first = next((check for check in found if check.fatal and check.code in _IN_A_JOB_TOO), None)
+    if first is None:
+        return (*own, *found)
+    rest = (check for check in (*own, *found) if check is not first)
+    return first, *(replace(check, hint=first.hint) if NEXT_TIME in check.hint else check for check in rest)

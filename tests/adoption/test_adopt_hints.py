@@ -3,6 +3,7 @@
 import asyncio
 import re
 import resource
+import shutil
 import socket
 import subprocess
 
@@ -10,6 +11,7 @@ import pytest
 
 from omcore.adoption.hints import for_running_program
 from omcore.errors import NotMovable
+from omcore.host.linux.proc import tree
 from omcore.preflight.table import ROWS
 from omcore.types import Check
 from tests.support.adoptkit import CAN_ADOPT, asking
@@ -68,6 +70,20 @@ async def test_the_command_that_raises_a_limit_works(root, ash, shell):
     (hint,) = (one.hint for one in (await ash.client.plan_process(pid)).checks if one.code == "limit")
     await asyncio.to_thread(subprocess.run, hint.removeprefix("Raise it: ").split(), check=True)
     assert "limit" not in [one.code for one in (await ash.client.plan_process(pid)).checks]
+
+
+@pytest.mark.skipif(not shutil.which("valgrind"), reason="needs Valgrind")
+async def test_a_program_that_no_job_could_move_either_is_not_sent_to_omview_run(root, ash):
+    command = "valgrind", "-q", "--tool=none", "sh", "-c", "echo up; read line"
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    program = await asyncio.create_subprocess_exec("sh", "-c", '"$@"; :', "sh", *command, cwd=root, **pipes)
+    try:
+        await program.stdout.readline()
+        refusals = [one for one in (await ash.client.plan_process(tree(program.pid)[-1])).checks if one.fatal]
+    finally:
+        await program.communicate(b"\n")
+    assert refusals[0].code == "no_vdso", refusals
+    assert not [one for one in refusals if "omview run" in one.hint]
 
 
 def test_no_hint_of_preflight_takes_it_for_a_job_or_for_not_started():

@@ -24,7 +24,7 @@ from collections.abc import AsyncIterator
 
 from omcore.adoption import deputy_program
 from omcore.adoption.deputy_registry import Adopted, DeputyRegistry, is_deputy_in_place
-from omcore.adoption.hints import NEXT_TIME, for_running_program
+from omcore.adoption.hints import NEXT_TIME, with_preflight
 from omcore.adoption.rules import LOCKED, Adopter, guard, notes
 from omcore.adoption.steps import Inspection, stand
 from omcore.adoption.yama import permission
@@ -97,7 +97,7 @@ class Adoptions:
         if seen is None:
             raise UsageError(f"{refusals[-1].text}.", refusals[-1].hint, code=refusals[-1].error_code)
         looked = self._preflight.answered(seen)
-        checks = (*refusals, *inspection.checks, *map(for_running_program, looked.checks))
+        checks = (*refusals, *with_preflight(inspection.checks, looked.checks))
         noted = () if first_obstacle(checks, allow_unknown=True) else notes(surroundings)
         return Look(account, surroundings, looked, (*noted, *checks), inspection.waits)
 
@@ -373,7 +373,7 @@ class Adoptions:
         now = inspection.standing
         if not now.alive or _fixed_facts(now) != _fixed_facts(surroundings):
             raise Refused(f"{_name(surroundings)} has just changed what it is connected to.", "Try again.")
-        checks = (*inspection.checks, *map(for_running_program, inspection.seen.checks if inspection.seen else ()))
+        checks = with_preflight(inspection.checks, inspection.seen.checks if inspection.seen else ())
         if isinstance(hold, PtraceHold):
             checks = tuple(check for check in checks if check.code not in _OF_THE_HOLD)
         if (fatal := first_obstacle(checks, allow_unknown, unasked)) is not None:
