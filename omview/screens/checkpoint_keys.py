@@ -70,18 +70,25 @@ class CheckpointsDialog(Question[int]):
 class RestoreDialog(Confirm):
     """Confirms a restore, showing its cost and the risk that the user accepts."""
 
-    BAR = "bad"
-    WIDTH, HEIGHT = 80, 15
+    WIDTH = 80
 
     def __init__(self, job: JobView, plan: RestorePlan) -> None:
         super().__init__()
         self.job, self.plan = job, plan
+        self.BAR = "bad" if plan.risk else "move"
+
+    def wanted(self) -> tuple[int, int]:
+        return self.WIDTH, 6 + sum(len(lines) + 1 for lines, _ in self._paragraphs(self.WIDTH))
+
+    def _paragraphs(self, width: int) -> list[tuple[list[str], str]]:
+        texts = ((self.plan.text, "text"), (self.plan.risk, "bad"))
+        return [(fmt.wrap(clean(text, 600), width - 7, 4), ink) for text, ink in texts if text]
 
     def draw(self, sheet: Sheet) -> None:
         name, y = fmt.cut_middle(job_label(self.job), 30), 3
         sheet.ink(3, 1, [("Restore ", "text b"), (name, "move b"), (" from a checkpoint?", "text b")])
-        for text, ink in ((self.plan.text, "text"), (self.plan.risk, "bad")):
-            for line in fmt.wrap(clean(text, 600), sheet.width - 7, 4) if text else ():
+        for lines, ink in self._paragraphs(sheet.width):
+            for line in lines:
                 sheet.put(3, y, line, ink)
                 y += 1
             y += 1
