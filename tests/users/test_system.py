@@ -24,6 +24,10 @@ def test_a_job_keeps_who_it_is_on_another_node_and_back() -> None:
     in_own_world(SCENES, "a_users_job_goes_and_comes")
 
 
+def test_a_users_job_that_exceeds_its_memory_is_taken_first() -> None:
+    in_own_world(SCENES, "a_users_job_that_exceeds_its_memory_is_taken_first", limited=True)
+
+
 @pytest.mark.long
 def test_a_users_scratch_files_come_home() -> None:
     in_own_world(SCENES, "a_users_scratch_files_come_home", limited=True)

@@ -24,12 +24,13 @@ from omcore.engine.launch import places_of
 from omcore.engine.node.node import Node
 from omcore.errors import ConfigError, EngineUnreachable, OmError
 from omcore.host.linux.procfs import start_of
+from omcore.jobs.runner.oom_scores import MOST
 from omcore.jobs.store import new_job_id
 from omcore.moves.driver.node_checks import NodeChecks
 from omcore.protocol import messages, requests
 from omcore.setup.local.doctor_pods import CAPABILITIES
 from omcore.setup.local.doctor_security import _engine_lines, file_lines
-from omcore.types import Actor, ClusterView, JobId, JobState, ProcKey, ProcView, replace
+from omcore.types import Actor, ClusterView, JobId, JobState, ProcKey, ProcView, Resources, replace
 from tests.support.engines.kit import attached, until
 from tests.support.systemkit import ANA, BOB, ROOT, SHUT, as_child, as_user, credentials, job_spec, system_engines
 
@@ -93,6 +94,18 @@ async def a_users_job_goes_and_comes() -> None:
         assert words[1:5] == ["2001"] * 4
         assert words[words.index("Groups:") + 1 : words.index("CapInh:")] == ["2001", "2010"]
         assert first.split("open files")[1].split()[:2] == ["256", "512"]
+        await ana.close()
+
+
+async def a_users_job_that_exceeds_its_memory_is_taken_first() -> None:
+    async with system_engines() as (ash, _):
+        ana = await as_user(ash, ANA)
+        grows = job_spec("x=$(head -c 30000000 /dev/zero | tr '\\0' x); sleep 600; :", on="ash")
+        job = (await ana.start(replace(grows, queue=Resources(0, 8 << 20), detach=True))).job
+        await until(lambda: ash.node.jobs.jobs.running_pod(job))
+        score = Path(f"/proc/{ash.node.jobs.copies[job].root_pid()}/oom_score_adj")
+        await until(lambda: int(score.read_text()) == MOST)
+        await ana.signal(job, 9)
         await ana.close()
 
 
