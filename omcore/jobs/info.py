@@ -7,6 +7,7 @@ from typing import Annotated, get_args
 import msgspec
 
 from omcore.common.text import clean
+from omcore.protocol.messages import Causes
 from omcore.runtime.peer_text import plain_name
 from omcore.types import CheckpointPolicy, Files, JobId, Resources, replace
 from omcore.types.input_mark import InputMark
@@ -41,6 +42,7 @@ class About(msgspec.Struct, frozen=True):
     task_of: JobId = JobId("")  # the list of which it is a task
     restarts: bool = False  # also when its node is silent
     lease: Lease | None = None  # on the node that gets this description
+    causes: Causes | None = None  # never in an image: a job that resumes from one has not been told to end
 
 
 def checked_about(about: About) -> About:

@@ -127,6 +127,7 @@ class JobSettings:
                 hint=wishes.hint,
                 cpu_s=home.meta.cpu_s,
                 spreads=not (wishes.together or home.meta.ties.own_net or self._jobs.locker(home)),
+                causes=home.meta.causes,
             ),
         )
 

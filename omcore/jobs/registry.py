@@ -130,10 +130,9 @@ class Jobs(JobContext):
         """Return the parts whose deputies run in this job."""
         return [home for home in self.homes.values() if home.meta.part_of == job and home.terminal.awaited]
 
-    def has_running_parts(self, home: HomeJob) -> bool:
-        """Return whether any process that has left this job may still run, even if its deputy has ended."""
-        parts = (one for one in self.homes.values() if one.meta.part_of and one.end is None)
-        return any(self.ancestry(one)[-1] is home for one in parts)
+    def all_parts(self, home: HomeJob) -> list[HomeJob]:
+        """Return all that has left this job or its parts and is still known, even if its deputy has ended."""
+        return [one for one in self.homes.values() if one.meta.part_of and self.ancestry(one)[-1] is home]
 
     def part_known_as(self, job: JobId, name: JobId) -> HomeJob | None:
         """Return the part that a deputy in this job knows by the id `name`."""

@@ -50,7 +50,7 @@ from omcore.language import job_variables
 from omcore.language.placeholders import filled
 from omcore.language.task_lines import as_typed
 from omcore.protocol.codec import MAX_PEER_BYTES, pack, unpack
-from omcore.protocol.messages import Launch, Launched, Reserve, Reserved, Unreserve
+from omcore.protocol.messages import AskBoot, Boot, Launch, Launched, Reserve, Reserved, Unreserve
 from omcore.runtime.handlers import Handlers
 from omcore.types import (
     BY_PLACES,
@@ -87,6 +87,7 @@ class Granted(NamedTuple):
     wishes: JobWishes
     entry: JobId = JobId("")  # the queued list or job that starts it
     values: tuple[tuple[str, int], ...] = ()  # of placeholders, where the queue knows better
+    boot: bytes = b""  # of the node, if it has reserved nothing: see `Launch`
 
 
 class Checked(NamedTuple):
@@ -120,7 +121,7 @@ class JobStarter:
         self._settled = False
 
     def handlers(self) -> Handlers:
-        return Handlers(nodes={Launch: self._launch})
+        return Handlers(nodes={Launch: self._launch, AskBoot: lambda *_: Boot(self._jobs.incarnation)})
 
     async def settle(self) -> None:
         """Before the engine stops, finish the starts in progress.  Nobody could tell later whether they have run."""
@@ -216,10 +217,12 @@ class JobStarter:
                 if (await self._context.ask(node, question, Reserved, RESERVE_S)).granted:
                     break
             left = replace(left, never=f"{left.never},{self._context.cluster.number(node)}".lstrip(","))
-        return Granted(job, node, wishes)
+        if spec.queue or node == self._context.me:
+            return Granted(job, node, wishes)
+        return Granted(job, node, wishes, boot=(await self._context.ask(node, AskBoot(), Boot, LAUNCH_S)).incarnation)
 
     async def _run(self, spec: RunSpec, actor: Actor, checked: Checked, granted: Granted) -> HomeJob:
-        (network, wishes, account), (job, runner, _, entry, _), user = checked, granted, self.owner(actor)
+        (network, wishes, account), (job, runner, _, entry, *_), user = checked, granted, self.owner(actor)
         spec = replace(spec, net=f"own={network.address}" if network.address else network.net)
         spec = replace(spec, processor=mode_for(self._context, spec, runner))
         if runner == self._context.me and self._context.settings.drain:
@@ -271,7 +274,7 @@ class JobStarter:
             home.terminal.window = (spec.rows, spec.cols)
         if spec.detach:
             home.terminal.type(0, b"", eof=not spec.tty)
-        await self._begin(home, spec, runner, token, account, actor)
+        await self._begin(home, spec, granted, token, account, actor)
         return home
 
     def _for_runner(self, spec: RunSpec, granted: Granted) -> RunSpec:
@@ -286,9 +289,10 @@ class JobStarter:
         return replace(spec, env=env, output=files, after=())
 
     async def _begin(
-        self, home: HomeJob, spec: RunSpec, runner: NodeId, token: bytes, account: Account | None, actor: Actor
+        self, home: HomeJob, spec: RunSpec, granted: Granted, token: bytes, account: Account | None, actor: Actor
     ) -> None:
         """Start the job on its runner.  It is forgotten only if it certainly did not start."""
+        runner = granted.node
         try:
             if home.meta.entry:
                 await self._make_lasting(home)
@@ -299,7 +303,7 @@ class JobStarter:
                 places = await asyncio.to_thread(scratch.places)
                 door = await self._jobs.events.serve_files(home.id, runner, spec)
                 launch = Launch(home.id, token, spec, actor, pack(home.about(to=runner)), places, door)
-                await self._launch_at(home, runner, launch)
+                await self._launch_at(home, runner, replace(launch, boot=granted.boot))
         except PeerUnreachable as error:
             # The job may be running.  Its runner is asked later, and confirms or denies it.
             home.launching = False
@@ -420,6 +424,8 @@ class JobStarter:
             raise PeerUnreachable(f"The first answer of {name} was lost.")
         if launch.spec.queue and launch.job not in self._jobs.admission.grants:
             raise Refused(f"Its reservation on {name} has expired.", "Try again.", code=NOT_RESERVED)
+        if launch.boot not in (b"", self._jobs.incarnation):
+            raise Refused(f"{name} has just been rebooted.", "Try again.", code=NOT_RESERVED)
         with self._starting():
             return await self._take_in(sender, launch)
 

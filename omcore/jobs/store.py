@@ -23,6 +23,7 @@ from omcore.common import stored
 from omcore.common.file_server import bounded, deferred
 from omcore.common.paths import Paths, is_tmpfs
 from omcore.common.stored import replace_file
+from omcore.common.text import clean
 from omcore.common.writing import write_all
 from omcore.errors import RemoteProtocolError
 from omcore.files.placement import Places
@@ -36,9 +37,11 @@ from omcore.keys.private_files import sync_path
 from omcore.migrations.meta import upgrade
 from omcore.pods.control.spawn import is_alive
 from omcore.protocol.codec import pack, unpack
+from omcore.protocol.messages import Causes
 from omcore.types import Account, CheckpointPolicy, Files, HomeDoor, JobId, JobWishes, NodeId, Resources, TimeLimit
 from omcore.types.input_mark import InputMark
 from omcore.types.leases import Lease
+from omcore.types.queue import GRACE_S
 
 META = "job.json"
 FILES = "files"
@@ -127,6 +130,7 @@ class Meta(msgspec.Struct, frozen=True):
     spoiled: str = ""
     restarted: dict[NodeId, float] = {}  # when it last began to restart in place of a copy on that node
     trapped: bool = False  # its calls on files are, although it may have no checkpoints
+    replaced_in: JobId = JobId("")  # of a part whose node is said to be off: the list that runs its task again
 
     def end_record(self, end: End, runner: str) -> EndRecord:
         """Return all that is recorded about the job's end, given the one in its journal."""
@@ -134,6 +138,24 @@ class Meta(msgspec.Struct, frozen=True):
         if self.cancelled:
             return msgspec.structs.replace(record, told="cancel", signum=self.cancelled[0])
         return msgspec.structs.replace(record, told=self.ending.why) if self.ending else record
+
+    @property
+    def causes(self) -> Causes | None:
+        """What of this decides the job's outcome, if anything."""
+        cancelled, ending = self.cancelled[0] if self.cancelled else 0, self.ending.why if self.ending else None
+        found = Causes(cancelled, ending, self.lost_part, self.spoiled)
+        return None if found == Causes() else found
+
+    def with_causes(self, causes: Causes | None, now: float) -> Meta:
+        """Return it with what the job's former home has recorded.  The time to end in begins again."""
+        causes = causes or Causes()
+        return msgspec.structs.replace(
+            self,
+            cancelled=(causes.cancelled, now) if causes.cancelled else None,
+            ending=Ending(causes.ending, now + GRACE_S) if causes.ending else None,
+            lost_part=clean(causes.lost_part, 400),
+            spoiled=clean(causes.spoiled, 400),
+        )
 
     @property
     def timed_out(self) -> bool:
@@ -407,6 +429,12 @@ class RecordStore:
             return unpack((self.root / job / ABOUT).read_bytes(), About)
         except (OSError, RemoteProtocolError):
             return About()
+
+    def note_causes(self, job: JobId, causes: Causes | None) -> None:
+        """Keep them in a guest's description.  A full disk must not hold up the signal that they come with."""
+        if (about := self.about(job)).causes != causes:
+            with contextlib.suppress(OSError):
+                self.write_about(job, msgspec.structs.replace(about, causes=causes))
 
     def write_gpus(self, job: JobId, gpus: tuple[str, ...]) -> None:
         """Store which GPUs are assigned to a job; raises OSError."""

@@ -11,8 +11,8 @@ from omcore.runtime.context import Context
 LOOK_S = 0.05
 
 
-async def until(context: Context, condition: Callable[[], bool], seconds: float) -> bool:
-    """Wait up to `seconds` for a condition on the engine's state, and return whether it holds."""
+async def until(context: Context, condition: Callable[[], bool], seconds: float | None) -> bool:
+    """Wait up to `seconds`, or with None for as long as it takes, for a condition; return whether it holds."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(seconds):
             while not condition():

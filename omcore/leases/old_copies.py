@@ -16,6 +16,7 @@ from typing import Any
 from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.common.text import clean
 from omcore.errors import OmError
+from omcore.handoff.records import How
 from omcore.host.linux import procfs
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
@@ -24,7 +25,7 @@ from omcore.protocol import requests
 from omcore.protocol.messages import MOST_FILES, PATH_CHARS, Nothing, OldCopyKilled
 from omcore.runtime.handlers import Handlers
 from omcore.shim.lease import now_ns
-from omcore.types import NodeId, replace
+from omcore.types import JobId, NodeId, replace
 from omcore.types.leases import OldCopy
 
 ASK_S, AGAIN_S, TRIES = 5.0, 1.0, 600
@@ -68,6 +69,23 @@ class OldCopies:
             await asyncio.sleep(AGAIN_S)
 
     # -- at its home
+
+    def tick(self) -> None:
+        """Once a second, tell the lists of the parts that have outlived the word that their node was off."""
+        for part in (home for home in self._jobs.homes.values() if home.meta.replaced_in):
+            if part.end is None or (part.end.how in (How.EXITED, How.KILLED) and part.end.cause != "shutdown"):
+                node, meta = self._context.cluster.name(part.runner), part.meta
+                old = OldCopy(job=part.id, entry=meta.replaced_in, name=meta.name, node=node, ran_until=time.time())
+                part.write_down(replace(meta, replaced_in=JobId("")))
+                self._context.spawn(self._tell_list(old))
+
+    async def _tell_list(self, old: OldCopy) -> None:
+        for _ in range(TRIES):
+            with contextlib.suppress(OmError):
+                await self._of_task(old)
+                self._context.changed()
+                return
+            await asyncio.sleep(AGAIN_S)
 
     async def _judge(self, sender: NodeId, news: OldCopyKilled) -> None:
         """Have the run that has replaced an old copy count as failed, if that copy may have written beside it."""

@@ -99,6 +99,7 @@ def _equip(node, transfers):
         restorer,
         node.migrator,
         lambda on, *_: node.best.id if on == "best" else jobs.context.cluster.find(on),
+        supervisor.protect,
     )
     parts = supervisor.keeper, supervisor.saver, supervisor.restorer, Orders(jobs, supervisor)
     node.handlers.add(*parts, SavedJobs(jobs, settings, saver, restorer))

@@ -74,7 +74,7 @@ async def test_a_job_whose_start_is_not_answered_is_found_again(
     post = birch.node.context._post
 
     def lossy(node: Any, message: object) -> None:
-        if not isinstance(message, messages.Answer | messages.Owner):
+        if not (birch.node.jobs.copies and isinstance(message, messages.Answer | messages.Owner)):
             post(node, message)
 
     birch.node.context._post = lossy
@@ -94,12 +94,26 @@ async def test_a_job_that_never_started_is_lost_not_there_for_ever(
     await pair(ash, birch)
     monkeypatch.setattr(starting, "LAUNCH_S", 1.0)
     received = birch.node.calls.received
-    monkeypatch.setattr(birch.node.calls, "received", lambda sender, message: None)
+
+    def lossy(sender, message):
+        if not (isinstance(message, messages.Call) and isinstance(messages.PEER.decode(message.body), messages.Launch)):
+            received(sender, message)
+
+    monkeypatch.setattr(birch.node.calls, "received", lossy)
     stream = ash.client.run(spec("sleep", "60", on="birch"))
     with pytest.raises(PeerUnreachable, match="may not have started"):
         await attached(stream)
     monkeypatch.setattr(birch.node.calls, "received", received)
     await ash.until(lambda view: bool(view.jobs) and view.jobs[0].state is JobState.LOST)
+
+
+async def test_a_job_for_a_node_that_does_not_answer_leaves_no_doubt(ash, birch, monkeypatch):
+    await pair(ash, birch)
+    monkeypatch.setattr(starting, "LAUNCH_S", 0.2)
+    monkeypatch.setattr(birch.node.calls, "received", lambda sender, message: None)
+    with pytest.raises(PeerUnreachable, match="did not answer"):
+        await attached(ash.client.run(spec("true", on="birch")))
+    assert not ash.node.jobs.homes
 
 
 @pytest.mark.parametrize("second_answer", ["its own", "unsure of its roster"])
@@ -127,6 +141,28 @@ async def test_a_task_runs_once_if_the_answer_dies_with_the_runners_engine(ash, 
     (work / "go").touch()
     assert (await wait(ash, job)).status == 0
     assert (lines(work / "log"), await output(ash, job, 1)) == (["x"], (b"done\n", b""))
+
+
+async def test_a_job_starts_once_if_its_node_reboots_before_it_has_answered(ash, birch, work, monkeypatch):
+    await pair(ash, birch)
+    received, hears = ash.node.calls.received, False
+    monkeypatch.setattr(starting, "_has_run", lambda home: False)  # its other news are lost too
+    monkeypatch.setattr(starting, "REPORT_S", 0.0)
+
+    def network(sender, message):
+        answer = isinstance(message, messages.Answer) and message.body and messages.PEER.decode(message.body)
+        if hears or not isinstance(answer, messages.Launched):
+            received(sender, message)
+
+    ash.node.calls.received = network
+    run = asyncio.create_task(attached(ash.client.run(spec("sh", "-c", f"echo x >>{work}/log; sleep 60", on="birch"))))
+    await until(lambda: lines(work / "log"))
+    await birch.reboot()
+    hears = True
+    with pytest.raises(PeerUnreachable, match="may not have started"):
+        await run
+    await ash.until(lambda view: view.jobs[0].state is JobState.LOST)
+    assert lines(work / "log") == ["x"]
 
 
 async def test_a_refusal_is_final_although_the_launch_waited_for_its_turn(ash, birch, monkeypatch):

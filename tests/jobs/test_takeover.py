@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 from pathlib import Path
 
 import pytest
@@ -14,9 +15,11 @@ from omcore.handoff import HomeState
 from omcore.handoff.records import Epoch, How
 from omcore.jobs.store import JournalFile
 from omcore.protocol import requests
+from omcore.scheduling.queue import time_limits
 from omcore.types import JobId, JobState
 from tests.support.engines.faults import Reader, guest, lost
-from tests.support.engines.kit import Engine, attached, meet, pair, seen, until
+from tests.support.engines.kit import Engine, attached, meet, pair, seen, spec, until
+from tests.support.queuekit import GATE
 
 pytestmark = [
     pytest.mark.io,
@@ -114,6 +117,36 @@ async def test_a_home_that_is_heard_is_not_taken_over_unless_that_is_said(
     assert ash.node.jobs.homes[job].end is not None
     (tmp_path / "stop").touch()
     await until(lambda: birch.node.jobs.homes[job].end is not None)
+
+
+@pytest.mark.parametrize("kind", ["cancelled", "out of time"])
+async def test_a_job_that_was_told_to_end_is_not_done_at_its_new_home(ash, birch, work, kind):
+    await pair(ash, birch)
+    script = f"cd {work}; trap 'touch told' TERM; touch began; {GATE}"
+    job = await attached(ash.client.run(spec("sh", "-c", script, on="birch")))
+    await until((work / "began").exists)
+    if kind == "cancelled":
+        await ash.client.signal(job, signal.SIGTERM)
+    else:
+        time_limits.terminate(ash.node.jobs.jobs, ash.node.jobs.homes[job], "time")
+    await until((work / "told").exists)
+    await birch.client.resolve(job, "takeover", "anyway")
+    (work / "go").touch()
+    home = birch.node.jobs.homes[job]
+    await until(home.ended.is_set)
+    assert (home.end.status, home.outcome.kind) == (0, kind)
+
+
+async def test_a_signal_that_a_job_has_outlived_is_no_cancel_at_its_new_home(ash, birch, work, monkeypatch):
+    await pair(ash, birch)
+    script = f"cd {work}; trap '' HUP; touch began; {GATE}"
+    job = await attached(ash.client.run(spec("sh", "-c", script, on="birch")))
+    await until((work / "began").exists)
+    await ash.client.signal(job, signal.SIGHUP)
+    assert birch.node.jobs.jobs.records.about(job).causes.cancelled == signal.SIGHUP
+    monkeypatch.setattr("omcore.jobs.home.home_job.OUTLIVED_S", 0.0)
+    await until(lambda: birch.node.jobs.jobs.records.about(job).causes is None)
+    (work / "go").touch()
 
 
 @pytest.mark.long

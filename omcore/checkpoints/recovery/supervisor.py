@@ -129,6 +129,11 @@ class Supervisor:
             if job.lost:
                 job.fail("it has not been restored yet", error)
 
+    async def protect(self, home: HomeJob) -> None:
+        """Have the first checkpoint of a job with checkpoints taken now.  A failure is reported as usual."""
+        if (job := self.of(home)) and not (job.ledger.counted or self.taker.obstacle(job)):
+            await asyncio.wait({job.taking or self.taker.begin(job)})
+
     async def why_no_restart(self, home: HomeJob) -> str:
         """Return why a job would not start again elsewhere if it were lost now, or ""."""
         job = self.of(home)

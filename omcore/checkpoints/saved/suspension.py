@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import shlex
 import signal
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from omcore.checkpoints.recovery.calls import Once, refusing_os_errors
@@ -52,6 +52,7 @@ class Suspensions:
         restorer: FileRestorer,
         migrator: Migrator,
         place: Callable[[str, int, JobWishes], NodeId],
+        protect: Callable[[HomeJob], Awaitable[None]],
     ) -> None:
         self._jobs = jobs
         self._context = jobs.context
@@ -59,6 +60,7 @@ class Suspensions:
         self._restorer = restorer
         self._migrator = migrator
         self._place = place
+        self._protect = protect
         self._once = Once(jobs.context)
 
     def file_of(self, job: JobId) -> Path:
@@ -79,6 +81,7 @@ class Suspensions:
         """Write a job to the disk, and free its memory."""
         check_own_engine(self._jobs)
         home = self._jobs.home_of(request.job)
+        await self._protect(home)  # its file goes when it resumes
         save = Save(home.id, str(await asyncio.to_thread(self.file_of(home.id).resolve)), tcp=request.tcp)
         order = Order(home, save, request.reason, unasked=request.reason in UNASKED)
         view = await self._once(object(), lambda: self._saver.save(order))

@@ -158,7 +158,7 @@ class JobManager:
         restorer = FileRestorer(jobs, self.preflight)
         saver = FileSaver(jobs, self.preflight, self.migrator, restorer)
         self.saved = SavedJobs(jobs, self.job_settings, saver, restorer)
-        self.suspensions = Suspensions(jobs, saver, restorer, self.migrator, place)
+        self.suspensions = Suspensions(jobs, saver, restorer, self.migrator, place, self.recovery.protect)
         self.memory_guard = MemoryGuard(jobs, self.suspensions)
         self.queue = Queue(
             jobs, self.job_settings, self.starting, self.suspensions, self.migrator, self.home_files.disks
@@ -291,6 +291,7 @@ class JobManager:
             self._views.tick,
             lambda: self._view_caches.tick(now),
             self.deputies.tick,
+            self._old_copies.tick,  # before ended parts are forgotten
             self.parting.watch.tick,
             lambda: self.part_runner.tick(now),
             lambda: self.job_settings.tick(now, resting),

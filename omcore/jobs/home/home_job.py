@@ -301,6 +301,8 @@ class HomeJob:
         about = About(meta.name, meta.command, meta.user, meta.cwd, meta.tty, meta.files, checkpoints=meta.checkpoints)
         about = replace(about, request=meta.request, task_of=meta.task_of, detached=meta.detached)
         about = replace(about, restarts=meta.restarts, lease=self.leases_on(to)[-1] if self.leases_on(to) else None)
+        if to is not None and self.end is None:
+            about = replace(about, causes=meta.causes)
         if input_bytes is not None and 0 not in meta.tty:
             about = replace(about, input=self.terminal.mark_at(input_bytes))
         age_s = max(0.0, time.time() - meta.started)
@@ -551,6 +553,7 @@ class HomeJob:
             runs = self.streams.heard and self.state() is JobState.RUNNING and not self.streams.paused
             if runs and not self.terminal.signalled:
                 self.write_down(replace(self.meta, cancelled=None))
+                self.tell_wishes()
 
     def _current(self) -> MoveProgress | None:
         return next((progress for progress in self._tracks.values() if progress.running), None)

@@ -14,6 +14,7 @@ from omcore.handoff.records import End, Epoch
 from omcore.jobs.home.descriptors import DescriptorRelay
 from omcore.jobs.home.interfaces import JobAtHome
 from omcore.jobs.home.terminal import Terminal
+from omcore.jobs.store import Meta
 from omcore.protocol import requests
 from omcore.protocol.frames import ALONE, ONLY_OTHERS, OTHERS, STREAMS
 from omcore.protocol.messages import (
@@ -30,7 +31,7 @@ from omcore.protocol.messages import (
     Welcome,
 )
 from omcore.protocol.messages.terminal import Family
-from omcore.types import JobId, NodeId, replace
+from omcore.types import NodeId, replace
 
 SYNC_S = 0.2
 """Minimum interval between syncs of a log that nobody reads.  Unsynced output is not acknowledged."""
@@ -41,10 +42,12 @@ ASKS_HERE_PER_S = 2
 """How often this node checks that it still runs its own jobs, summed over all of them."""
 
 
-def _stream_signal(job: JobId, seq: int, flagged: int) -> StreamSignal:
+def _stream_signal(meta: Meta, seq: int, flagged: int) -> StreamSignal:
     signum = flagged & ~(ALONE | OTHERS | ONLY_OTHERS)
     others = signum if flagged & (OTHERS | ONLY_OTHERS) else 0
-    return StreamSignal(job, seq, 0 if flagged & ONLY_OTHERS else signum, bool(flagged & ALONE), others)
+    return StreamSignal(
+        meta.id, seq, 0 if flagged & ONLY_OTHERS else signum, bool(flagged & ALONE), others, meta.causes
+    )
 
 
 class HomeStreams:
@@ -56,7 +59,7 @@ class HomeStreams:
         self.terminal = terminal
         terminal.on_ack = lambda stream, offset: self.tell_runner(StreamAck(home.id, stream, offset))
         terminal.on_input = lambda offset, data, eof: self.tell_runner(StreamIn(home.id, offset, data, eof))
-        terminal.on_signal = lambda seq, signum: self.tell_runner(_stream_signal(home.id, seq, signum))
+        terminal.on_signal = lambda seq, signum: self.tell_runner(_stream_signal(home.meta, seq, signum))
         self.descriptors = DescriptorRelay(
             lambda piece: self.tell_runner(PieceIn(home.id, piece)), adopted=bool(home.meta.deputy)
         )

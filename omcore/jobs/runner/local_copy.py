@@ -596,6 +596,8 @@ class LocalCopy:
         pod = self.pod
         if record is None or sender != record.authority:
             return
+        if isinstance(message, StreamSignal | Wished) and sender != self._context.me:
+            self._jobs.records.note_causes(self.id, message.causes)
         if isinstance(message, StreamSignal) and message.signum == signal.SIGKILL and record.move is not None:
             self._context.spawn(self._kill_if_stuck(record.move))
         if pod is None and record.end is None:

@@ -107,10 +107,11 @@ class Resolver:
         """Confirm for all tasks of a list that a node is off, which queues them again.  Raises `OmError`."""
         node, name = self._context.cluster.find(word), self._jobs.queued[job].name
         where = self._context.cluster.name(node)
-        tasks = [one for one in self._jobs.homes.values() if one.meta.task_of == job and _waits_for(one, node)]
+        there = {one: self._jobs.ancestry(one)[-1] for one in self._jobs.homes.values() if _waits_for(one, node)}
+        tasks = {task for task in there.values() if task.meta.task_of == job}
         if not tasks:
             raise UsageError(f"{name} does not wait for {where}.", f"See: omview tasks {name}")
-        await asyncio.gather(*(self._off(task, node) for task in tasks))
+        await asyncio.gather(*(self._off(one, node) for one, task in there.items() if task in tasks))
         count = f"{len(tasks)} task{'s' * (len(tasks) > 1)}"
         return f"{name} no longer waits for {count} on {where}. See: omview tasks {name}"
 

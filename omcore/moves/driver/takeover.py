@@ -222,11 +222,12 @@ class Takeovers:
         about = self._jobs.records.about(copy.id)
         known = self._jobs.homes_store.meta(copy.id)
         if known is not None:
-            return replace(known, ended=0.0, began=copy.streams.acked, moves=max(known.moves, about.moves), leases=())
-        meta = meta_of(copy.id, about, self._jobs.records.network(copy.id), self._settings)
-        if account := self._jobs.records.owner(copy.id):
-            meta = replace(meta, uid=account.uid, gid=account.gid)
-        return replace(meta, began=copy.streams.acked)
+            meta = replace(known, ended=0.0, moves=max(known.moves, about.moves), leases=())
+        else:
+            meta = meta_of(copy.id, about, self._jobs.records.network(copy.id), self._settings)
+            if account := self._jobs.records.owner(copy.id):
+                meta = replace(meta, uid=account.uid, gid=account.gid)
+        return replace(meta.with_causes(about.causes, time.time()), began=copy.streams.acked)
 
     @patiently()
     def failed(self, copy: LocalCopy, action: ClaimFailed) -> None:

@@ -147,6 +147,8 @@ TABLE = (
     Row(14, jobs.Forwarded, WORK, TALK),
     Row(16, jobs.Launch, WORK, ORDER, begins=True, new_work=True),
     Row(17, jobs.Launched, WORK, TALK),
+    Row(253, jobs.AskBoot, WORK, TALK, begins=True, new_work=True),
+    Row(254, jobs.Boot, WORK, TALK),
     Row(210, jobs.Wished, WORK, JOB),  # accepted from the job's home only
     Row(143, jobs.Stranded, WORK, JOB),  # accepted from the job's runner only
     Row(236, jobs.AskNetwork, WORK, TALK),  # answered to the job's runner, and to the ends of its open move

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 import msgspec
 
+from omcore.protocol.messages.terminal import Causes
 from omcore.types import Actor, HomeDoor, JobId, JobView, Movable, MoveView, RunSpec
 from omcore.types.balance import FileUse
 from omcore.types.jobs import Staying
@@ -51,6 +52,16 @@ class Jobs(msgspec.Struct, frozen=True):
     orphans: tuple[JobView, ...] = ()  # guests whose home is not responding
 
 
+class AskBoot(msgspec.Struct, frozen=True):
+    """Asks a node which boot it is in, before a `Launch` that has no reservation."""
+
+
+class Boot(msgspec.Struct, frozen=True):
+    """A value that changes whenever a node loses the records of its jobs.  Answers `AskBoot`."""
+
+    incarnation: Annotated[bytes, msgspec.Meta(max_length=256)]
+
+
 class Launch(msgspec.Struct, frozen=True):
     """Asks a node to start a job whose home is the sender."""
 
@@ -62,6 +73,7 @@ class Launch(msgspec.Struct, frozen=True):
     about: bytes = b""  # packed `omcore.jobs.info.About`
     places: dict[str, str] = {}  # for scratch files, at home: see `omcore.files.scratch`
     home: HomeDoor | None = None  # with `--files home`
+    boot: bytes = b""  # the only one in which it may start, so that a repeat does not start it again after a reboot
 
 
 class Launched(msgspec.Struct, frozen=True):
@@ -96,6 +108,7 @@ class Wished(msgspec.Struct, frozen=True):
     hint: str
     cpu_s: float  # CPU time that it used before it came to its node
     spreads: bool = False  # its processes may leave one by one
+    causes: Causes | None = None
 
 
 class Stranded(msgspec.Struct, frozen=True):

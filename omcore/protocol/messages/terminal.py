@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 import msgspec
 
+from omcore.handoff.outcome import Why
 from omcore.types import JobId
 
 
@@ -35,6 +38,15 @@ class StreamIn(msgspec.Struct, frozen=True):
     eof: bool = False
 
 
+class Causes(msgspec.Struct, frozen=True):
+    """What a home has recorded about the coming end of a job.  Its runner keeps it, for it may take the job over."""
+
+    cancelled: Annotated[int, msgspec.Meta(ge=0, le=64)] = 0  # the signal
+    ending: Why | None = None
+    lost_part: Annotated[str, msgspec.Meta(max_length=1000)] = ""
+    spoiled: Annotated[str, msgspec.Meta(max_length=1000)] = ""
+
+
 class StreamSignal(msgspec.Struct, frozen=True):
     """A numbered signal, from home to runner."""
 
@@ -43,6 +55,7 @@ class StreamSignal(msgspec.Struct, frozen=True):
     signum: int
     alone: bool = False  # for the job's first process, and not for its group
     others: int = 0  # the signal for the job's other process groups, if any; `signum` may then be 0
+    causes: Causes | None = None
 
 
 class StreamResize(msgspec.Struct, frozen=True):

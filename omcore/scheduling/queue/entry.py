@@ -8,6 +8,8 @@ import logging
 import signal
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from functools import partial
+from itertools import chain
 from typing import Any, TypeVar
 
 from omcore.common import faults
@@ -46,7 +48,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 DISK_S = 2.0
-BRIEF_S = 10.0  # for a start to finish, or for the parts of an ended job to be killed
+BRIEF_S = 10.0  # for a start to finish
 
 
 class StoredQueueEntry(Queued):
@@ -67,6 +69,7 @@ class StoredQueueEntry(Queued):
         self._unable: set[str] = set()  # the nodes on which the latest start has failed for another reason
         self._has_failed = bool(self.counts["failed"])
         self._cancelled: dict[int, int] = {}  # the signals for single tasks that still run
+        self._old_parts: dict[int, list[HomeJob]] = {}  # by task: those of an ended run, for which it waits
         for task in summary.running:
             self._context.spawn(self._follow(task))
 
@@ -84,7 +87,7 @@ class StoredQueueEntry(Queued):
             row = replace(view, note=self._with_remarks(note), queue=queue)
             would_start = self.ready or self._starting
             disk = self._trouble or (self.disk_error and would_start and f"it waits for the disk: {self.disk_error}")
-            return with_stalls(row, self.running.values(), disk or "")
+            return with_stalls(row, [*self.running.values(), *chain(*self._old_parts.values())], disk or "")
         if self.settings.is_list:
             status = int(view.queue.done < view.queue.total)
             cancelled = bool(status and self.settings.cancelled)
@@ -423,10 +426,10 @@ class StoredQueueEntry(Queued):
         if home.hopeful:  # if the lost node comes back, its copy is killed
             home.feed(inputs.Decision("drop"))
         state = await self._state_after(task, home, outcome)
+        if state in ("waiting", "failed") and (doubt := await self._outlast_parts(task, home)):
+            state, task = "failed", replace(task, note=clean("; ".join(filter(None, (doubt, task.note))), 400))
         if state != "failed":
             await self._retry(lambda: checkpointed.discard(home))
-        if state == "waiting":  # no part of this run may meet the next
-            await until(self._context, lambda: not self._shared.jobs.has_running_parts(home), BRIEF_S)
         if state == "waiting" and outcome.kind == "interrupted":
             task = replace(task, note=earlier_run(task.node, home.end.cause, bool(home.meta.lost_part)))
         elif earlier:
@@ -444,6 +447,22 @@ class StoredQueueEntry(Queued):
             )
         self.size_bytes += size
         await self._record(replace(task, state=state), outcome.kind in FAILURES, output)
+
+    async def _outlast_parts(self, task: TaskView, home: HomeJob) -> str:
+        """Wait until no part of an ended run can meet the next run.  Return why one still could, or ""."""
+        parts = self._old_parts[task.number] = self._shared.jobs.all_parts(home)
+
+        def is_over() -> bool:
+            return bool(self.settings.cancelled) or task.number in self._cancelled or all(one.end for one in parts)
+
+        second_runs.kill_parts(parts)
+        await until(self._context, is_over, None)
+        del self._old_parts[task.number]
+        for part in (one for one in parts if one.hopeful):
+            remember = partial(second_runs.with_replaced, job=part.id, number=task.number)
+            await self._retry(partial(self.change, remember))
+            part.write_down(replace(part.meta, replaced_in=self.id))
+        return second_runs.may_still_run(parts)
 
     async def _state_after(self, task: TaskView, home: HomeJob, outcome: Outcome) -> TaskState:
         """Return what becomes of a task whose job has ended, and store the reason that a batch job shows."""

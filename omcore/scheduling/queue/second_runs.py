@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import signal
+from collections.abc import Callable, Iterable
 from typing import Protocol
 
 from omcore.common.text import clean
 from omcore.errors import IN_A_MOMENT, Refused
+from omcore.jobs.home.home_job import HomeJob
 from omcore.scheduling.queue.queued import Shared
 from omcore.scheduling.queue.store import Settings
 from omcore.types import JobId, TaskView, replace
@@ -36,6 +38,21 @@ def remains_since_ns(settings: Settings, task: TaskView) -> int:
 def with_replaced(settings: Settings, job: JobId, number: int) -> Settings:
     """Remember which task a lost job has run, for the day on which its node returns."""
     return replace(settings, replaced=dict([*settings.replaced.items(), (job, number)][-MOST_REPLACED:]))
+
+
+def kill_parts(parts: Iterable[HomeJob]) -> None:
+    """Kill what is left of a task whose job has ended."""
+    for part in parts:
+        if not part.given_up:
+            part.signal(signal.SIGKILL)
+
+
+def may_still_run(parts: Iterable[HomeJob]) -> str:
+    """Return the note about a part that was given up on a silent node, of which nobody says that it is off; or ""."""
+    for part in parts:
+        if part.end is not None and part.end.attested and not part.hopeful:
+            return f"{part.meta.name} may still run on {part.context.cluster.name(part.runner)}"
+    return ""
 
 
 def next_step(name: str, number: int) -> str:

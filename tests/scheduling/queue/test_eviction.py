@@ -9,7 +9,7 @@ import pytest
 
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
-from omcore.types import Resources, replace
+from omcore.types import CheckpointPolicy, Resources, replace
 from tests.support.engines.kit import pair, spec, until
 from tests.support.queuekit import (
     GATE,
@@ -85,6 +85,22 @@ async def test_one_task_is_suspended_for_an_urgent_job_and_resumes_before_the_ne
     await until(lambda: states(ash, job) == ["running"] * 2)
     await counted_once(ash, work, job)
     await nothing_is_reserved(ash)
+
+
+async def test_a_task_that_made_way_before_its_first_checkpoint_outlives_a_power_failure(ash, work, monkeypatch):
+    monkeypatch.setattr("omcore.checkpoints.recovery.protected.FIRST_S", 3600.0)
+    job = await submit(ash, work, [f"touch {name}; {GATE}" for name in "ab"], checkpoints=CheckpointPolicy(3600))
+    await until(lambda: (work / "a").exists() and (work / "b").exists())
+    urgent = await runs(ash, await queue(ash, "urgent", wishes=("priority", "5")))
+    (home,) = (home for home in ash.node.jobs.homes.values() if home.suspended)
+    with monkeypatch.context() as patch:
+        patch.setattr(ash.node.jobs.recovery.taker, "obstacle", lambda job: "is slow")  # the next one comes too late
+        await ash.client.signal(urgent, signal.SIGKILL)
+        await until(lambda: ash.node.jobs.jobs.running_pod(home.id) and not home.launching)
+        await ash.reboot()
+    (work / "go").touch()
+    assert (await wait(ash, job)).status == 0
+    assert sorted((task.runs, task.job == home.id) for task in await tasks(ash, job)) == [(1, True), (2, False)]
 
 
 @long
