@@ -29,7 +29,7 @@ class FileCost:
         self._cpu_s = self._wait_s = 0.0
 
     def measure(self, done: Done, waiting: int, now: float) -> float:
-        """Return the seconds of waiting for each second of CPU time.  `waiting` threads wait for their home just now."""
+        """Return the seconds of waiting for each second of CPU time.  `waiting` threads wait for their home now."""
         cpu_s, calls, read, written = (max(0, new - old) for new, old in zip(done, self._done, strict=True))
         span = now - self._at
         would_wait_s = (read + written) / BYTES_PER_S + min(calls, written / LEAST_WRITE_BYTES) * WRITE_S

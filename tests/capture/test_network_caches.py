@@ -14,8 +14,7 @@ from omcore.common.paths import find_paths
 from omcore.files import volumes
 from omcore.host.linux import procfs, syscalls
 from omcore.setup.local.doctor_site import account_lines, sharing_of, site_lines
-from omcore.types import Check, MatrixNode, MatrixView
-from omcore.types import replace
+from omcore.types import Check, MatrixNode, MatrixView, replace
 
 pytestmark = pytest.mark.io
 

@@ -3,8 +3,10 @@
 from omcore.decisions.file_cost import Done, FileCost
 from omcore.decisions.rules import MOSTLY_FILES
 
+NOTHING = Done()
 
-def after(seconds, each_second, first=Done(), waiting=0):
+
+def after(seconds, each_second, first=NOTHING, waiting=0):
     cost, found = FileCost(0.0), None
     for now in range(1, seconds + 1):
         found = cost.measure(Done(*(a + now * b for a, b in zip(first, each_second, strict=True))), waiting, now)

@@ -15,7 +15,7 @@ from omcore.handoff import messages as handoff
 from omcore.jobs import start as starting
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.protocol import messages
-from omcore.types import JobState
+from omcore.types import JobState, replace
 from tests.support.engines.kit import Engine, attached, heard, pair, spec, until
 from tests.support.queuekit import GATE, lines, output, submit, wait
 
@@ -78,7 +78,7 @@ async def test_a_job_whose_start_is_not_answered_is_found_again(
             post(node, message)
 
     birch.node.context._post = lossy
-    stream = ash.client.run(spec("sleep", "60", on="birch"))
+    stream = ash.client.run(replace(spec("sleep", "60", on="birch"), files="check"))  # it asks nothing before
     with pytest.raises(PeerUnreachable, match="may not have started"):
         await attached(stream)
     birch.node.context._post = post
@@ -100,7 +100,7 @@ async def test_a_job_that_never_started_is_lost_not_there_for_ever(
             received(sender, message)
 
     monkeypatch.setattr(birch.node.calls, "received", lossy)
-    stream = ash.client.run(spec("sleep", "60", on="birch"))
+    stream = ash.client.run(replace(spec("sleep", "60", on="birch"), files="check"))  # it asks nothing before
     with pytest.raises(PeerUnreachable, match="may not have started"):
         await attached(stream)
     monkeypatch.setattr(birch.node.calls, "received", received)

@@ -45,14 +45,14 @@ from omcore.runtime.handlers import Handlers
 from omcore.runtime.receipts import new_receipt
 from omcore.scheduling.driver.busy_processes import BusyProcesses, Process
 from omcore.scheduling.driver.chatty_workers import TalkingWorkers, busy_load
+from omcore.scheduling.driver.file_use import FileUses
 from omcore.scheduling.driver.node_settings import NodeSettingsStore
 from omcore.scheduling.driver.recalled_workers import RecalledWorkers
 from omcore.scheduling.driver.seen_nodes import seen_nodes
 from omcore.scheduling.driver.staying import StayReasons
-from omcore.scheduling.driver.file_use import FileUses
 from omcore.scheduling.file_reach import FileReach
-from omcore.types.balance import FileUse
 from omcore.types import Actor, DecisionView, JobId, NodeId, Step, replace
+from omcore.types.balance import FileUse
 
 log = logging.getLogger(__name__)
 

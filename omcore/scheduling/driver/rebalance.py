@@ -16,8 +16,8 @@ from omcore.preflight.obstacles import STAYS
 from omcore.protocol import requests
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
-from omcore.types.balance import FileUse
 from omcore.types import JobId, JobState, JobView, NodeState, NodeView, ProposedMove, RebalanceView
+from omcore.types.balance import FileUse
 
 MOST_MOVES = 200
 MOST_PAIRS = 10_000  # jobs times nodes; above this, views omit the best move, to keep the search within 8 ms
