@@ -43,6 +43,7 @@ from omcore.capture.kinds.proc_view import start_times
 from omcore.capture.kinds.process import exit_statuses, labels, limits, settings
 from omcore.capture.kinds.signals import early_signals, ignored_traps, stop_reports, waking
 from omcore.capture.kinds.time import alarms, signal_timers
+from omcore.capture.kinds.time.cpu.cpu_clocks import CpuClocks
 from omcore.capture.tracing import interrupted_calls, stops
 from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.host.linux import procfs
@@ -91,6 +92,7 @@ class CarriedState:
         self._trapless = Pids("trapless", lambda tree: ignored_traps.find(tree.living))
         self._calls = interrupted_calls.InterruptedCalls()
         self._settings = settings.ThreadSettings()
+        self.cpu_clocks = CpuClocks()
         self._kinds = self._list_kinds(whole)
 
     def _list_kinds(self, whole: WholeJob | None) -> list[Kind]:
@@ -145,6 +147,7 @@ class CarriedState:
             Step(Kind.give, lambda tree: home_locks.give(tree.images, tree.living)),
             Step(Kind.save, exit_statuses.correct),
             Step(Kind.save, save_memory),
+            self.cpu_clocks,
             # Last: these may refuse, and the kinds above repair what CRIU did to the original.
             Step(Kind.save, lambda tree: eventfds.refuse_semaphores(tree.living)),
             proc_reads.ProcReads(),

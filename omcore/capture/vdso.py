@@ -37,6 +37,13 @@ class Vdso:
 
     def functions(self) -> list[int]:
         """Return the process's addresses of the vDSO functions that CRIU overlooks; 0 for a missing one."""
+        return self._addresses(_GETRES, _GETRANDOM)
+
+    def clock_gettime(self) -> int:
+        """Return the address that the process has noted of clock_gettime(); 0 if there is none."""
+        return self._addresses(b"__vdso_clock_gettime")[0]
+
+    def _addresses(self, *names: bytes) -> list[int]:
         start = self.proxy[0] if self.proxy else self._own.start
 
         def read(at: int, size: int) -> bytes:
@@ -46,7 +53,7 @@ class Vdso:
             found = elf.symbols(read)
         except (ValueError, OSError):  # of a program of 32 bits
             found = {}
-        return [start + found[name] if name in found else 0 for name in (_GETRES, _GETRANDOM)]
+        return [start + found[name] if name in found else 0 for name in names]
 
 
 def without_proxy(pid: int, mappings: list[procfs.Mapping]) -> list[procfs.Mapping]:

@@ -33,6 +33,7 @@ def upgrade(old: dict[str, Any]) -> dict[str, Any]:
     }
     try:
         state["reports"] = {name: [] for name in _REPORTS} | state.get("reports", {})
+        state = _of_trapped_clocks(state) | state
         state["loopback"] = [_with_shutdowns(pair) for pair in state["loopback"]]
         state["waits"] = _with_sleeps(state["waits"], dict(state.pop("sleeps", [])))
         if state.get("alarms"):
@@ -49,6 +50,19 @@ def of_checkpoint(old: dict[str, Any]) -> dict[str, Any]:
     """
     is_of_9fb4ecb = "outsider" not in old
     return old | {"has_fingerprint": False} if is_of_9fb4ecb else old
+
+
+def _of_trapped_clocks(state: dict[str, Any]) -> dict[str, Any]:
+    """Up to 0.2.0 only a worker had CPU times, by thread, and perhaps a clock_gettime() of omview's in its memory."""
+    trapped = dict(dict(state.get("worker", {})).get("trapped") or {})
+    owners = {int(thread): int(pid) for pid, thread in (str(name).split("/") for name in state.get("papers", ()))}
+    rows = []
+    for thread, *times in trapped.get("times", ()):
+        pid = owners.get(thread, thread)
+        keys = [8 * thread + 1, 0, 2] if thread == pid else [8 * thread + 1]  # the thread, its process, the children
+        for key, user, system in zip(keys, times[::2], times[1::2], strict=False):
+            rows.append([pid, key, user, system, user + system, 0, user, system])
+    return {"cpu_times": rows, "clock_functions": [[address] for address in trapped.get("clocks", ())]}
 
 
 def _with_shutdowns(pair: list[Any]) -> list[Any]:

@@ -33,7 +33,6 @@ from omcore.shim.leaving.held_tree import STOPS_S, HeldTree, serve
 from omcore.shim.leaving.scripted_criu import ScriptedCriu
 from omcore.shim.namespaces import Hardening, Host
 from omcore.shim.safeguards import confirm
-from omcore.shim.trapped.cpu_times import CpuTimes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -239,7 +238,7 @@ class Departure:
         size = self.tree.carried.save(images, found, self.tree.clock, own)
         if self.shared:
             living = [task.pid for task in found if not task.ended]
-            trapped = {"times": CpuTimes([]).save(living), "clocks": [], "group": found[0].pgid}
+            trapped = {"group": found[0].pgid}
             self.shared.save(images, living, call, trapped if call["trapped"] else None)
             confirm(call, "trapped", "in_turns")
         return size

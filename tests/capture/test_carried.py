@@ -19,6 +19,7 @@ SCENES = {
     "sleeping": [X86],
     "transfers": [X86],
     "timers": [],
+    "cpu_clocks": [X86],
     "settings": [],
     "elsewhere": [MANY],
     "unnoticed": [],

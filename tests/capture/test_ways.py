@@ -29,7 +29,7 @@ ROOT = os.geteuid() == 0
 X86 = platform.machine() == "x86_64"
 POSSIBLE = {
     **dict.fromkeys(("sleeping", "transfers", "interrupted_sleeps", "sleeps_that_run_out"), X86),
-    "sleep_in_the_c_library": X86,
+    **dict.fromkeys(("sleep_in_the_c_library", "cpu_clocks"), X86),
     "java": shutil.which("javac"),
     "strict_mode": ROOT,
     "connection_that_shares_its_port": kernel.VERSION >= (6, 3),

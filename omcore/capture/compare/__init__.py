@@ -11,6 +11,7 @@ is accepted only if `expected.py` has a row for it.
     databases.py     open SQLite databases, whose inode numbers count
     contents.py      checksums of files without a name, and of memory
     compare.py       the differences between two fingerprints
+    clock_patch.py   the patch that lets CPU clocks continue, which follows the comparison
     rehearsal.py     images for a trial restore on the source
     expected.py      what a move may change, with the reasons
 

@@ -368,7 +368,7 @@ class Dumper:
         size = freezer.carried.save(work.images, found, job.clock(), own)
         if job.forwarder.pid:
             living = [task.pid for task in found if not task.ended]
-            job.forwarder.save(work.images, living, job.tracer.trapped.save(living) if job.tracer.trapped else None)
+            job.forwarder.save(work.images, living, job.tracer.trapped.save() if job.tracer.trapped else None)
         faults.point("source.drain.after")
         return size
 

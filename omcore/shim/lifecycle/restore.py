@@ -349,10 +349,13 @@ class Restorer:
                 confirm(call, "destination")
         if job.forwarder.pid and job.tracer.wanted:
             raise Unfit(*TRACED_WORKER)
+        if not call["rehearsal"]:
+            carried.cpu_clocks.go_on(found)
         job.forwarder.wrap(worker, [task.pid for task in found])
         if worker.get("trapped"):
             _, trapped_calls = load_worker_code()
             trapped = trapped_calls(worker["trapped"], job.root, relay, job.forwarder, self._files.changed)
+            trapped.earlier_ticks = carried.cpu_clocks.earlier_ticks(job.root)
             self._trap_calls(work.undo, trapped, found)
         self._recording.load(work.undo, saved)
         deputy_looks.show_all(job.root, found)

@@ -326,7 +326,7 @@ class Tracer:
             for old in (thread, ptrace.message(thread)):  # the thread takes the ID of its process
                 self._forget(old)
                 if self.trapped:
-                    self.trapped.forget_call(old)
+                    self.trapped.ended(old)
             if self._must_not_trace(thread):
                 ptrace.let_go(thread)
                 return
@@ -368,14 +368,9 @@ class Tracer:
     def _serve_pause(self, thread: int, trapped: TrappedCalls) -> bool:
         """Do what a worker's thread was stopped for; True if it has been resumed."""
         trapped.restart(thread)
-        if trapped.gives_up(thread):
+        if given_up := trapped.gives_up(thread):
             self._give_up(thread)
-        elif trapped.speeds_up(thread):  # its calls for us may have hidden a stop
-            ptrace.try_interrupt(thread)
-            self._resume(thread)
-        else:
-            return False
-        return True
+        return given_up
 
     def _give_up(self, thread: int) -> None:
         """Leave a held thread to a debugger."""

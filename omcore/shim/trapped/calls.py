@@ -6,7 +6,7 @@ import os
 import select
 import time
 
-from omcore.capture import criu_images, processes
+from omcore.capture import processes
 from omcore.capture.kinds.memory.calls import Inside
 from omcore.capture.kinds.proc_view import deputy_looks
 from omcore.capture.temp_files.files import SERVED
@@ -15,13 +15,12 @@ from omcore.forwarding.holdings import is_in_view
 from omcore.forwarding.recall import Recall
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.call_numbers import X86_64
-from omcore.shim.trapped import call_filter, cpu_times, table
+from omcore.shim.trapped import call_filter, table
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, WAITS, Caller, DeputyCall
 from omcore.shim.trapped.debugged import Debugged
 from omcore.shim.trapped.distant import Distant
 from omcore.shim.trapped.network_paths import NetworkPaths, Use
 from omcore.shim.trapped.outputs import Outputs
-from omcore.shim.trapped.quick_clock import QuickClocks
 from omcore.shim.trapped.relatives import Relatives
 
 TYPE_CHECKING = False
@@ -43,12 +42,11 @@ class TrappedCalls:
     ) -> None:
         """`changed` gets the paths that the worker changes on network file systems."""
         self.recall = Recall()
+        self.earlier_ticks = [0] * 4  # what the root's CPU times in /proc lack
         self.ready = select.epoll()  # readable when `serve` has work
         self.ready.register(forwarder.errands, select.POLLIN)
         self._root, self._forwarder = root, forwarder
         self._names = {X86_64[name]: name for name in (*table.TRAPPED, *table.ON_PATHS)}
-        self._times = cpu_times.CpuTimes(criu_images.rows(saved["times"], cpu_times.SAVED))
-        self._clocks = QuickClocks(list(map(int, saved["clocks"])), self._times)
         self._relatives = Relatives(root, int(saved["group"]))
         self._outputs = Outputs(relay, list(map(int, saved["outputs"])))
         self._descriptors = self._outputs.descriptors(processes.pids())
@@ -65,7 +63,6 @@ class TrappedCalls:
         self._fetching: dict[int, Use] = {}
         self._at_end: dict[int, Callable[[], None]] = {}
         self._restarts: dict[int, int] = {}
-        self._hurried: set[int] = set()  # these read their CPU clock all the time
         self._given_up: set[int] = set()  # to a debugger
 
     def _filter(self, action: int) -> bytes:
@@ -80,7 +77,6 @@ class TrappedCalls:
         for pid in pids:
             with Inside(pid) as agent:
                 call_filter.install(agent, code)
-        self._clocks.renew(pids)
 
     def close(self) -> None:
         """Undo `install` for a copy that has been killed."""
@@ -88,11 +84,9 @@ class TrappedCalls:
         if os.path.exists(processes.TRAP_NOTE):
             os.rmdir(processes.TRAP_NOTE)
 
-    def save(self, pids: list[int]) -> dict[str, Any]:
+    def save(self) -> dict[str, Any]:
         """Return the entry of relay.img for the stopped worker."""
         return {
-            "times": self._times.save(pids),
-            "clocks": self._clocks.save(pids),
             "group": self._relatives.group,
             "outputs": self._outputs.files,
             "locks": self._has_kept_locks,
@@ -106,8 +100,6 @@ class TrappedCalls:
         if caller.name and caller.name not in table.TRAPPED:
             return self._use_paths(caller)
         kind = table.TRAPPED[caller.name][0] if caller.name else table.RETURNS
-        if kind == table.ANSWERED:
-            return self._add_earlier_time(caller)
         if kind in (table.RETURNS, table.DEBUGS):
             waits = self._must_return(caller) if kind == table.RETURNS else self._makes_way(caller)
         elif holding and kind == table.ON_OUTPUT:  # no output is sent meanwhile
@@ -128,19 +120,12 @@ class TrappedCalls:
 
     def wants_stop(self, thread: int) -> bool:
         """Return whether a thread must stop for the tracer once more before it executes anything."""
-        return thread in self._restarts or thread in self._hurried or thread in self._given_up
+        return thread in self._restarts or thread in self._given_up
 
     def restart(self, thread: int) -> None:
         """Have the kernel restart the forwarded call that a stopped thread was in, if the server has asked for that."""
         if thread in self._restarts:
             restarts.restart(thread, self._restarts.pop(thread))
-
-    def speeds_up(self, thread: int) -> bool:
-        """Give a held thread's process a quick CPU clock if it needs one; True if that was tried."""
-        if hurried := thread in self._hurried:
-            self._hurried.remove(thread)
-            self._clocks.give(thread)
-        return hurried
 
     def gives_up(self, thread: int) -> bool:
         """Return whether the tracer must let go of this held thread for a debugger."""
@@ -150,17 +135,11 @@ class TrappedCalls:
         return self._debugged.prepare(thread)
 
     def ended(self, thread: int) -> None:
-        """Forget a thread that has ended."""
-        self._times.forget(thread)
-        self.forget_call(thread)
-
-    def forget_call(self, thread: int) -> None:
         """Forget the call of a thread that has ended, or whose ID another has taken by exec()."""
         self._waiting = {serial: one for serial, one in self._waiting.items() if one.thread != thread}
         self._at_end.pop(thread, None)
         self._fetching.pop(thread, None)
         self._restarts.pop(thread, None)
-        self._hurried.discard(thread)
         self._given_up.discard(thread)
 
     def serve(self) -> list[tuple[int, int]]:
@@ -185,10 +164,8 @@ class TrappedCalls:
         """Tell the deputy what to show as its CPU time and memory; return the milliseconds until the next call."""
         if (now := time.monotonic()) >= self._usage_at:
             self._usage_at = now + _USAGE_S
-            before = self._times.before(self._root, cpu_times.PROCESS)
-            before += self._times.before(self._root, cpu_times.CHILDREN)
             for found in procfs.stats([self._root]):
-                usage = deputy_looks.usage(found, [one // cpu_times.TICK for one in before])
+                usage = deputy_looks.usage(found, self.earlier_ticks)
                 if usage != self._usage:
                     self._usage = usage
                     errands.send(self._forwarder.errands, errands.USAGE, usage)
@@ -200,14 +177,6 @@ class TrappedCalls:
         errands.send(self._forwarder.errands, errands.OUTLIVE, 0, calls)
 
     # -- the kinds of calls
-
-    def _add_earlier_time(self, caller: Caller) -> int:
-        if self._clocks.is_needed(caller):
-            self._hurried.add(caller.thread)
-        if not any(missing := self._times.missing(caller)):
-            return RUNS
-        self._at_end[caller.thread] = lambda: cpu_times.add(caller, missing)
-        return RUNS_TO_ITS_END
 
     def _must_return(self, caller: Caller) -> bool:
         need = "" if self._forwarder.places.lender else self._distant.need(caller)

@@ -10,10 +10,8 @@ from __future__ import annotations
 
 import os
 
-ANSWERED, BY_DEPUTY, ON_OUTPUT, RETURNS, DEBUGS = "answered", "by the deputy", "on an output", "returns", "debugs"
+BY_DEPUTY, ON_OUTPUT, RETURNS, DEBUGS = "by the deputy", "on an output", "returns", "debugs"
 ALL_BITS = 0xFFFFFFFF
-CORRECTED = 0x6F6D7677
-"""As the sixth argument of clock_gettime(): the caller adds the earlier CPU time itself."""
 
 Test = tuple[int, int, int, int]
 """The index of an argument, a mask, and the lowest and the highest value of the masked argument."""
@@ -37,20 +35,12 @@ def _may_share(flags: int) -> Condition:
 
 ALWAYS: Condition = [[]]
 _OF_ANOTHER = [[within(0, 1)]]
-_CPU_CLOCK = [
-    [clock, caller]
-    for clock in (within(0, 2, 3), within(0, 1 << 31))
-    for caller in (within(5, 0, CORRECTED - 1), within(5, CORRECTED + 1))
-]
 _NOT_TO_CRIU = [[within(2, 0, 52)], [within(2, 60)]]  # by the length of its socket's name
 _PROT_WRITE, _MAP_SHARED, _MAP_ANONYMOUS = 2, 1, 0x20
 _PROT_EXEC = 4  # CRIU maps its code shared
 _F_SETFL, _RWF_APPEND, _S_IFIFO, _CLONE_UNTRACED = 4, 0x10, 0o010000, 0x800000
 
 TRAPPED: dict[str, tuple[str, Condition]] = {
-    "clock_gettime": (ANSWERED, _CPU_CLOCK),
-    "getrusage": (ANSWERED, ALWAYS),
-    "times": (ANSWERED, _OF_ANOTHER),
     "getppid": (BY_DEPUTY, ALWAYS),
     "kill": (BY_DEPUTY, ALWAYS),
     "tkill": (BY_DEPUTY, ALWAYS),

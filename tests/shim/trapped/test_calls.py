@@ -4,7 +4,6 @@ import fcntl
 import os
 import select
 import socket
-import struct
 from types import SimpleNamespace
 
 import pytest
@@ -33,8 +32,7 @@ class Worker:
             places=SimpleNamespace(lender=""),
             note=lambda _: None,
         )
-        times = [[trap.pid, 0, 0, 10**9, 0, 0, 0]]
-        saved = {"times": times, "clocks": [], "group": 0, "outputs": [], "locks": False}
+        saved = {"group": 0, "outputs": [], "locks": False}
         self.calls = calls.TrappedCalls(saved, trap.pid, relay, self.forwarder, self.changed)
         stack.callback(self.calls.close)
 
@@ -67,18 +65,11 @@ def test_a_process_that_cannot_have_the_filter_is_refused(start, monkeypatch):
         worker.calls.install([worker.trap.pid])
 
 
-@pytest.mark.parametrize("call", [("stat", "net/file"), ("kill", 1, 0), ("getrusage", 1), ("flock", 0, fcntl.LOCK_EX)])
+@pytest.mark.parametrize("call", [("stat", "net/file"), ("kill", 1, 0), ("flock", 0, fcntl.LOCK_EX)])
 def test_a_call_that_needs_nothing_just_runs(start, call):
     worker = start()
     assert worker.enters(*call) == RUNS
     assert worker.trap.answer is None
-
-
-def test_earlier_cpu_time_is_added_behind_the_call(start):
-    worker = start()
-    assert worker.enters("clock_gettime", 2, struct.pack("2q", 5, 0)) == RUNS_TO_ITS_END
-    worker.leaves(0)
-    assert worker.caller.memory(worker.caller.arguments[1], 16) == struct.pack("2q", 6, 0)
 
 
 def test_the_deputy_is_asked_for_the_parent_but_not_all_the_time(start, clock):

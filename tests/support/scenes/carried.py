@@ -332,6 +332,67 @@ async def timers() -> None:
             assert job.sink.out() == b"up\n1 True True\n[True, True, True]\n", (moves, job.sink.out())
 
 
+CPU_CLOCKS = """
+import os, resource, sys, threading, time
+def burn(seconds):
+    until = time.thread_time() + seconds
+    while time.thread_time() < until:
+        sum(range(1000))
+def child(megabytes, waits):
+    (ready, tell), (gate, release) = os.pipe(), os.pipe()
+    if not (pid := os.fork()):
+        fresh = time.process_time() + sum(os.times()[:4]) < 0.08
+        b"x" * (megabytes << 20), burn(0.15), os.write(tell, b"!"), waits and os.read(gate, 1)
+        os._exit(not fresh)
+    os.read(ready, 1)
+    [os.close(fd) for fd in (ready, tell, gate)]
+    return pid, release
+def end(pid, release):
+    os.write(release, b"!"), os.close(release)
+    return pid
+def read():
+    own, thread, children = (resource.getrusage(who) for who in (0, resource.RUSAGE_THREAD, -1))
+    named = time.clock_gettime(time.pthread_getcpuclockid(other.ident))
+    times = [time.process_time(), time.thread_time(), named, *os.times()[:4], *own[:2], *thread[:2], *children[:2]]
+    return times, [own.ru_maxrss, children.ru_maxrss]
+def children():
+    return sum(resource.getrusage(-1)[:2])
+warm = threading.Event()
+other = threading.Thread(target=lambda: (burn(0.15), warm.set(), threading.Event().wait()), daemon=True)
+pid, release = child(60, False)
+os.waitpid(pid, 0), os.close(release)
+by_wait4, by_waitid = child(40, True), child(1, True)
+b"x" * (80 << 20), other.start(), warm.wait(), burn(0.15)
+last = read()
+print("up", flush=True)
+for _ in sys.stdin:
+    now = read()
+    wrong = [(at, old, new) for at, (old, new) in enumerate(zip(last[0], now[0])) if not 0 <= new - old < 0.1]
+    print("wrong:", wrong + [(old, new) for old, new in zip(last[1], now[1]) if new < old], flush=True)
+    last = now
+before = children()
+usage = os.wait4(end(*by_wait4), 0)[2]
+told, first = sum(usage[:2]), children() - before
+os.waitid(os.P_PID, end(*by_waitid), os.WEXITED)
+second = children() - before - first
+good = told >= 0.15 and abs(first - told) < 0.002 and 0.15 <= second < 0.4 and usage.ru_maxrss > 40 << 10
+print(good or (told, first, second, usage.ru_maxrss), os.waitpid(child(1, False)[0], 0)[1])
+"""
+"""Each line typed makes it compare its clocks and peaks of memory with the last reading.  At the end it reaps."""
+
+
+async def cpu_clocks() -> None:
+    async with home() as here:
+        job = await here.start([sys.executable, "-c", CPU_CLOCKS])
+        await job.sink.until(lambda: job.sink.out() == b"up\n" or job.sink.ended)
+        for count, moves in enumerate((False, True, False, True), 2):
+            await (job.hop() if moves else job.undone())
+            assert (said := await says(job, count)) == "wrong: []", (count, said)
+        job.eof()
+        assert await job.sink.status() == 0, job.sink.out("err")
+        assert job.sink.out().endswith(b"\nTrue 0\n"), job.sink.out()
+
+
 async def settings() -> None:
     async with home() as here:
         job = await here.start([sys.executable, "-c", ASKING])

@@ -71,29 +71,33 @@ def step_out(pids: list[int]) -> None:
 
 
 def _step_process(vdso: Vdso) -> None:
+    trapped = os.path.exists(processes.TRAP_NOTE)  # without its tracer a call would fail
+    for thread in filter(may_step, _inside(vdso)):
+        holding.while_held(thread, lambda held: step(vdso, held, to_call=trapped))
+
+
+def may_step(thread: int) -> bool:
+    """Return whether single steps leave a thread's signals as they are; raises OSError."""
+    fields = procfs.status(thread)
+    return not any(int(fields[name], 16) & _FORCED for name in ("SigPnd", "ShdPnd", "SigIgn"))
+
+
+def step(vdso: Vdso, thread: int, to_call: bool, most: int = 1 << 62) -> int:
+    """Let a held thread run to the end of the vDSO, or `to_call` until a system call, and return 0; x86-64 only."""
     machine = ptrace.MACHINES["x86_64"]
-    trapped = os.path.exists(processes.TRAP_NOTE)
-
-    def steps(thread: int) -> int:
-        blocked = ptrace.mask(thread)
-        ptrace.mask(thread, ptrace.ALL_SIGNALS & ~_FORCED)
-        try:
-            until = time.monotonic() + _STEPS_S
-            while time.monotonic() < until:
-                at = machine.get(ptrace.registers(thread, machine), "pc") if trapped else 0
-                if at and ptrace.word(thread, at).startswith(machine.call):
-                    break  # without its tracer the call would fail
-                ptrace.step(thread)
-                if ptrace.signalled(status := stops.arrive(thread)) and (
-                    os.WSTOPSIG(status) != _SIGTRAP
-                    or not vdso.has(machine.get(ptrace.registers(thread, machine), "pc"))
-                ):
-                    break
-        finally:
-            ptrace.mask(thread, blocked)
-        return 0
-
-    for thread in _inside(vdso):
-        fields = procfs.status(thread)
-        if not any(int(fields[name], 16) & _FORCED for name in ("SigPnd", "ShdPnd", "SigIgn")):
-            holding.while_held(thread, steps)
+    blocked = ptrace.mask(thread)
+    ptrace.mask(thread, ptrace.ALL_SIGNALS & ~_FORCED)
+    try:
+        until = time.monotonic() + _STEPS_S
+        for _ in range(most):
+            at = machine.get(ptrace.registers(thread, machine), "pc") if to_call else 0
+            if time.monotonic() > until or (at and ptrace.word(thread, at).startswith(machine.call)):
+                break
+            ptrace.step(thread)
+            if ptrace.signalled(status := stops.arrive(thread)) and (
+                os.WSTOPSIG(status) != _SIGTRAP or not vdso.has(machine.get(ptrace.registers(thread, machine), "pc"))
+            ):
+                break
+    finally:
+        ptrace.mask(thread, blocked)
+    return 0
