@@ -17,6 +17,7 @@ from omcore.host.linux.proc import PAGE_BYTES, Stat, control_groups, cpu_ns, par
 from omcore.host.linux.proc import stat as read_stat
 from omcore.host.linux.procfs import DELETED
 from omcore.preflight import (
+    clock_readers,
     losses,
     mapped_locks,
     memory_files,
@@ -37,6 +38,7 @@ from omcore.preflight.shared_memory import find_sharers
 from omcore.preflight.table import Fate, row_of
 from omcore.types import replace
 
+_NOTED_CPU_NS = 10**9
 _FIRST_USER_NAMESPACE = "user:[4026531837]"  # PROC_USER_INIT_INO
 _NAMESPACES = tuple(sorted(kind for kind in os.listdir("/proc/self/ns") if not kind.endswith("_for_children")))
 _CAP_SYS_RESOURCE = 24
@@ -256,7 +258,6 @@ class _Examination:
         )
         self._numbers.add(int((status.get("NSpid", "").split() or [str(pid)])[-1]))
         found.rss_bytes += stat.rss_pages * PAGE_BYTES + procfs.bytes_in(status, "VmSwap")
-        found.cpu_s = max(found.cpu_s, cpu_ns(pid) / 1e9)
         if stat.state in "ZX":
             found.hold("zombie", who)
             self._without_main_thread(pid)
@@ -274,6 +275,8 @@ class _Examination:
             parent = stat.ppid if stat.ppid in self._pids else 0
             for key, thing in process_state.holds(pid, parent, status, self._usual):
                 found.hold(key, who, thing)
+            if cpu_ns(pid) >= _NOTED_CPU_NS and (call := clock_readers.lost_call(pid)):
+                found.hold("cpu_clock", who, call)
         except PermissionError:
             if not ends(pid):
                 uid = status.get("Uid", "?").split()[0]

@@ -19,7 +19,6 @@ CLOSED = "closed"
 
 _IMAGES_OF_A_JOB, _IMAGES_OF_A_PROCESS = 16, 6  # besides one for each thread
 _MANY_NAMELESS = 500
-_NOTED_CPU_S = 5.0
 _Holds = Iterator[tuple[str, str, str]]
 """Key, owner, detail."""
 
@@ -68,8 +67,6 @@ def _tasks(findings: Findings) -> _Holds:
     for held in findings.holds.get("inner_shell", ()):
         if held.owner in with_alias:
             yield "inner_terminal", held.owner, "/dev/tty"
-    if findings.cpu_s >= _NOTED_CPU_S:
-        yield "cpu_clock", named(findings), ""
 
 
 def _users(findings: Findings) -> _Holds:

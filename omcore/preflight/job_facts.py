@@ -85,7 +85,6 @@ class Findings(msgspec.Struct):
     weak_root: bool = False  # the engine is root without CAP_SYS_RESOURCE: it cannot save processes of others
     arch: str = ""
     rss_bytes: int = 0
-    cpu_s: float = 0.0  # the most that one of its processes has used on this node
     mappings: int = 0  # of all its processes
     descriptors: int = 0
     tasks: list[Task] = []

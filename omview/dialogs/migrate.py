@@ -374,10 +374,9 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
 
     def _checks(self, plan: MovePlan, room: int, width: int) -> list[Check]:
         """Return the preflight checks to display in `room` rows. If space is short, passed checks share one line."""
-        # The CPU clocks restart for every busy program, and a warning that is always there would hide the others.
-        checks = [check for check in plan.checks if not check.ok and check.code != "cpu_clock"]
+        checks = [check for check in plan.checks if not check.ok]
         if self.target is not None:
-            checks += [check for check in self.target.checks if not check.ok and check.code != "cpu_clock"]
+            checks += [check for check in self.target.checks if not check.ok]
             if why := self.target.ahead_why_not:
                 checks.append(Check.warning("ahead", f"Copy ahead is not expected to help: {why}"))
         fine = [check for check in plan.checks if check.ok]

@@ -29,7 +29,7 @@ ROOT = os.geteuid() == 0
 X86 = platform.machine() == "x86_64"
 POSSIBLE = {
     **dict.fromkeys(("sleeping", "transfers", "interrupted_sleeps", "sleeps_that_run_out"), X86),
-    **dict.fromkeys(("sleep_in_the_c_library", "cpu_clocks"), X86),
+    **dict.fromkeys(("sleep_in_the_c_library", "cpu_clocks", "peak_of_children"), X86),
     "java": shutil.which("javac"),
     "strict_mode": ROOT,
     "connection_that_shares_its_port": kernel.VERSION >= (6, 3),
@@ -52,6 +52,7 @@ SHORT = {
 IN_A_FROZEN_CGROUP = {
     "attributes": "sealed memory that it cannot read makes the dump fail",
     "stops": "a stop by SIGTTIN makes the dump fail",
+    "peak_of_children": "/proc does not show it",
     "all_locked": "MCL_FUTURE is not seen",
     **dict.fromkeys(("interrupted_sleeps", "moments_of_timers", "overruns", "ticks"), "sleeps and timers are late"),
 }

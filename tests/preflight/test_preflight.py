@@ -525,11 +525,3 @@ def test_a_program_that_just_ends_says_nothing_of_the_job() -> None:
         finally:
             storm.kill()
     assert [key for found in looks for key in found.holds if row_of(key).text] == []
-
-
-def test_a_busy_program_is_told_that_its_cpu_clock_begins_anew(start: Start) -> None:
-    found = examine(start("while time.process_time() < 0.1: pass\n" + WAIT))
-    assert 0.1 <= found.cpu_s < 5
-    assert "cpu_clock" not in {check.code for check in judge(found)[1]}
-    movable, checks = judge(replace(found, cpu_s=60.0))
-    assert (movable, checks[-1].code) == (Movable.YES, "cpu_clock")

@@ -9,7 +9,6 @@ from omcore.preflight.table.row import (
     ENDED,
     WITHOUT,
     carried,
-    changed,
     lost,
     refused,
     unknown,
@@ -51,13 +50,13 @@ ROWS = (
     ),
     carried(words("status", "NoNewPrivs THP_enabled"), "`no_new_privs`, and huge pages switched off", HELD),
     carried("seccomp_root", "seccomp filters in a job of root", kind("seccomp")),
-    changed(
+    carried((), "CPU clocks and the peak of memory, with glibc on x86-64", scene("cpu_clocks")),
+    lost(
         "cpu_clock",
-        "CPU-time clocks: `clock()`, `times()`, `getrusage()`",
-        "They count from 0 again, because Linux has no call that sets them.",
-        io("preflight", "a_busy_program_is_told_that_its_cpu_clock_begins_anew"),
-        "its CPU time, as clock() and getrusage() tell it, counts from 0 again",
-        "If it relies on its CPU time, keep it here: omview lock",
+        "the CPU clocks of a program that reads them, in Go, with musl, or on aarch64",
+        "{owner} reads its CPU time with {thing}(), and that counts from 0 again",
+        _LOCK,
+        io("clock_readers", "a_loss_needs_evidence[not carried]"),
     ),
     refused(
         "hidden",

@@ -405,6 +405,21 @@ def _process():
         yield f"child {name} change", found and [found.si_code, found.si_status]
 
 
+def _clocks():
+    usage = (one for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN) for one in resource.getrusage(who)[:3])
+    return [time.process_time(), *os.times()[:4], *usage]
+
+
+readings = _clocks()
+
+
+@member(LOOKS)
+def _cpu_clocks():
+    before, readings[:] = readings[:], _clocks()
+    if os.uname().machine == "x86_64":
+        yield "process clocks that went back", [at for at, old in enumerate(before) if readings[at] < old]
+
+
 @member(LAST_LOOKS)
 def _use_up():
     for name in list(waits):
@@ -423,6 +438,7 @@ def use_up():
 
 @member(AFTER_FORK)
 def _forked(_how):
+    readings[:] = _clocks()
     children.clear()
     threads.clear()
     waits.clear()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import resource
 import shutil
 import sys
 import tempfile
@@ -354,7 +355,7 @@ def read():
     own, thread, children = (resource.getrusage(who) for who in (0, resource.RUSAGE_THREAD, -1))
     named = time.clock_gettime(time.pthread_getcpuclockid(other.ident))
     times = [time.process_time(), time.thread_time(), named, *os.times()[:4], *own[:2], *thread[:2], *children[:2]]
-    return times, [own.ru_maxrss, children.ru_maxrss]
+    return times, [resource.getrusage(int(sys.argv[1])).ru_maxrss]
 def children():
     return sum(resource.getrusage(-1)[:2])
 warm = threading.Event()
@@ -382,8 +383,16 @@ print(good or (told, first, second, usage.ru_maxrss), os.waitpid(child(1, False)
 
 
 async def cpu_clocks() -> None:
+    await _keeps_usage(peak_of=resource.RUSAGE_SELF)
+
+
+async def peak_of_children() -> None:
+    await _keeps_usage(peak_of=resource.RUSAGE_CHILDREN)
+
+
+async def _keeps_usage(peak_of: int) -> None:
     async with home() as here:
-        job = await here.start([sys.executable, "-c", CPU_CLOCKS])
+        job = await here.start([sys.executable, "-c", CPU_CLOCKS, str(peak_of)])
         await job.sink.until(lambda: job.sink.out() == b"up\n" or job.sink.ended)
         for count, moves in enumerate((False, True, False, True), 2):
             await (job.hop() if moves else job.undone())

@@ -1,0 +1,70 @@
+"""The CPU times of several nodes add up, and only known code is patched."""
+
+import pytest
+
+from omcore.capture.kinds.time.cpu import sites, table
+from omcore.capture.kinds.time.cpu.table import CHILD, OWN, REAPED, THREAD, Times, key
+from omcore.migrations import relay
+
+READS_USAGE = bytes.fromhex("b862000000 0f05 483d00f0ffff 7701 c3")
+
+
+def exactly(user, system=0, peak=0):
+    return Times(user, system, user + system, peak, user, system)
+
+
+def moved(rows, at_source, at_destination):
+    saved = table.save(7, table.totals(at_source, rows))
+    data = table.pack(1, 7, table.following(table.load(saved)[7], at_destination))
+    return table.unpack(data[table.HEAD.size :])
+
+
+def test_a_hundred_moves_add_nothing_and_keep_the_peak():
+    restore, rows = {key(OWN): exactly(2, 900, peak=10)}, {}
+    rows = moved(rows, {key(OWN): exactly(50, 3, peak=99)}, restore)
+    for _ in range(100):
+        rows = moved(rows, {key(OWN): exactly(12, 900, peak=10)}, restore)
+    assert table.totals(restore, rows)[key(OWN)] == exactly(1050, 3, peak=99)
+
+
+def test_an_estimate_is_not_read_below_what_may_have_been_read_before():
+    thread = key(THREAD, 8)
+    rows = moved({}, {thread: Times(user=15, least_user=19)}, {thread: exactly(1)})
+    assert exactly(1).after(rows[thread]).least_user == 19
+    assert exactly(11).after(rows[thread]).least_user == 25
+
+
+@pytest.mark.parametrize("kind", [CHILD, CHILD + 1, CHILD + 2])
+def test_the_earlier_time_of_a_child_that_is_gone_is_its_parents(kind):
+    rows = {key(REAPED): exactly(5), key(kind, 8): exactly(100, peak=70), key(CHILD, 9): exactly(1000)}
+    total = table.totals({key(REAPED): exactly(20), key(CHILD, 9): exactly(1)}, rows)
+    assert (total[key(REAPED)].user, total[key(REAPED)].peak, total[key(CHILD, 9)].user) == (125, 70, 1001)
+
+
+def test_a_time_that_would_overflow_is_refused():
+    with pytest.raises(ValueError, match="too long"):
+        table.load([[7, key(OWN), 2**63, 0, 0, 0, 0, 0]])
+
+
+def test_a_worker_of_an_earlier_release_keeps_its_times():
+    trapped = {"times": [[7, 1, 2, 10, 20, 100, 200], [8, 3, 4, 10, 20, 100, 200]], "clocks": [4096]}
+    state = relay.upgrade({"papers": {"7/7": [], "7/8": []}, "worker": {"trapped": trapped}})
+    own = {key(OWN): exactly(10, 20), key(REAPED): exactly(100, 200)}
+    assert table.load(state["cpu_times"]) == {7: own | {key(THREAD, 7): exactly(1, 2), key(THREAD, 8): exactly(3, 4)}}
+    assert state["clock_functions"] == [[4096]]
+
+
+@pytest.mark.parametrize(
+    ("code", "places"),
+    [
+        (READS_USAGE, [(0, 5), (7, 6)]),
+        (bytes.fromhex("f30f1efa") + READS_USAGE, [(4, 5), (11, 6)]),
+        (b"\xcc" + READS_USAGE[1:], []),  # a breakpoint
+        (b"\x41" + READS_USAGE, []),  # it loads another register
+        (READS_USAGE.replace(b"\x62", b"\x63"), []),
+    ],
+)
+def test_only_whole_known_instructions_are_sites(code, places):
+    found = sites.of_function("getrusage", 0, lambda at, size: code[at : at + size])
+    assert [(site.address, site.size) for site in found] == places
+    assert bool(sites.functions_in(code, 0)) == bool(places)
