@@ -15,7 +15,7 @@ from omcore.host.linux import procfs
 _IS_X86 = os.uname().machine == "x86_64"
 _PATCHED = (b"libc.so.6", b"/libc-2.31.so", b"/libc-2.32.so", b"/libc-2.33.so")
 _OF_C = (b"clock", b"times", b"getrusage", b"_gfortran_cpu_time_4", b"_gfortran_cpu_time_8")
-_OF_INTERPRETERS = {b"Py_BytesMain", b"Py_Main", b"perl_run", b"shell_version", b"napi_get_version", b"luaL_openlibs"}
+_OF_INTERPRETERS = {b"Py_BytesMain", b"Py_Main", b"perl_run", b"shell_builtins", b"napi_get_version", b"luaL_openlibs"}
 _OF_GO = (b"syscall.Getrusage", b"syscall.Times", b"unix.Getrusage", b"unix.Times")
 _GO_NOTE = b"\4\0\0\0Go\0\0"  # the type and the name of the note with its build ID
 _HEAD_BYTES, _CHUNK, _OVERLAP, _MOST_BYTES = 8192, 1 << 20, 32, 256 << 20

@@ -377,6 +377,10 @@ TABLE = (
         "in that very call runs no C++ destructors.",
     ),
     Expected(
+        "New mappings of 260 KiB, and a few instructions of the C library",
+        "They let the [CPU clocks](behaviour/move-rules.md#cpu-clocks) continue, and have a check of their own.",
+    ),
+    Expected(
         "The argument registers after a timed wait in the shared C library",
         "They hold the time that was left. The library's callers expect these registers to change.",
     ),
