@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterable
 from functools import cache
 
+from omcore.capture.kinds.time.cpu import readers
 from omcore.capture.processes import MOUNTS_NOTE, seccomp_mode
 from omcore.forwarding.holdings import SERVER, is_worker
 from omcore.forwarding.memory.regions import is_mounted
@@ -17,7 +18,6 @@ from omcore.host.linux.proc import PAGE_BYTES, Stat, control_groups, cpu_ns, par
 from omcore.host.linux.proc import stat as read_stat
 from omcore.host.linux.procfs import DELETED
 from omcore.preflight import (
-    clock_readers,
     losses,
     mapped_locks,
     memory_files,
@@ -275,7 +275,7 @@ class _Examination:
             parent = stat.ppid if stat.ppid in self._pids else 0
             for key, thing in process_state.holds(pid, parent, status, self._usual):
                 found.hold(key, who, thing)
-            if cpu_ns(pid) >= _NOTED_CPU_NS and (call := clock_readers.lost_call(pid)):
+            if cpu_ns(pid) >= _NOTED_CPU_NS and (call := readers.lost_call(pid)):
                 found.hold("cpu_clock", who, call)
         except PermissionError:
             if not ends(pid):

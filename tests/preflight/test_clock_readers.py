@@ -6,7 +6,8 @@ import sys
 
 import pytest
 
-from omcore.preflight import clock_readers, findings
+from omcore.capture.kinds.time.cpu import readers
+from omcore.preflight import findings
 from tests.shim.kit import ON_X86
 
 pytestmark = [pytest.mark.io, pytest.mark.skipif(not shutil.which("gcc"), reason="no compiler"), ON_X86]
@@ -33,13 +34,13 @@ def losses(words):
 )
 def test_a_loss_needs_evidence(source, is_patched, lost, tmp_path, monkeypatch):
     subprocess.run(["gcc", "-x", "c", "-o", tmp_path / "program", "-"], input=source, text=True, check=True)
-    monkeypatch.setattr(clock_readers, "_IS_X86", is_patched)
+    monkeypatch.setattr(readers, "_IS_X86", is_patched)
     assert losses([tmp_path / "program"]) == [], "it has no CPU time to lose"
     monkeypatch.setattr(findings, "_NOTED_CPU_NS", 0)
     assert losses([tmp_path / "program"]) == lost
 
 
 def test_an_interpreter_is_no_evidence(monkeypatch):
-    monkeypatch.setattr(clock_readers, "_IS_X86", False)
+    monkeypatch.setattr(readers, "_IS_X86", False)
     monkeypatch.setattr(findings, "_NOTED_CPU_NS", 0)
     assert losses([sys.executable, "-c", "print(flush=True); open(0).read()"]) == []

@@ -10,4 +10,5 @@ and end at an exec.
     sites.py        recognises the instructions of glibc that may be patched
     patch.py        puts the code into a process; `compare/clock_patch.py` checks that
     clocks.c        the code
+    readers.py      tells preflight which programs would lose their clocks
 """

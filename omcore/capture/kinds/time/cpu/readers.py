@@ -1,4 +1,4 @@
-"""Finds the programs that read CPU clocks which a move cannot carry (`capture/kinds/time/cpu/`).
+"""Finds the programs that read CPU clocks which `patch.py` cannot reach.  Runs in the engine, for preflight.
 
 A linker keeps only the functions that a program calls, so their names in its file are evidence.  Not so in an
 interpreter, which has them for whichever script may want them.
