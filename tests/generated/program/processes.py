@@ -406,7 +406,7 @@ def _process():
 
 
 def _clocks():
-    usage = (one for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN) for one in resource.getrusage(who)[:3])
+    usage = (one for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN) for one in resource.getrusage(who)[:2])
     return [time.process_time(), *os.times()[:4], *usage]
 
 
