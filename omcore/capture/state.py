@@ -11,6 +11,7 @@ Any step may raise any exception.  The caller's `Transaction` then undoes what e
 from __future__ import annotations
 
 from omcore.capture import clocks, criu_images, processes
+from omcore.capture.compare import clock_patch
 from omcore.capture.compare.check import Original
 from omcore.capture.kind import Changed, Kind, Pids, Step, Tree, UndoneValueKind, ValueKind, WholeJob
 from omcore.capture.kinds.descriptors import (
@@ -92,7 +93,7 @@ class CarriedState:
         self._trapless = Pids("trapless", lambda tree: ignored_traps.find(tree.living))
         self._calls = interrupted_calls.InterruptedCalls()
         self._settings = settings.ThreadSettings()
-        self.cpu_clocks = CpuClocks()
+        self.cpu_clocks = CpuClocks(clock_patch.watch)
         self._kinds = self._list_kinds(whole)
 
     def _list_kinds(self, whole: WholeJob | None) -> list[Kind]:

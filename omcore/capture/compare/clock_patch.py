@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 
 from omcore.capture import processes
 from omcore.host.linux import procfs
@@ -14,9 +15,12 @@ _NOP = b"\x66\x2e\x0f\x1f\x84\0\0\0\0\0"
 _WAIT4, _READERS = b"\xb8\x3d\0\0\0", (b"\xb8\x62\0\0\0", b"\xb8\x64\0\0\0")  # each loads the number of its call
 
 
-class Before:
-    """The memory around these addresses of a stopped process, before it is patched there; raises OSError."""
+def watch(pid: int, addresses: list[int]) -> Callable[[int, bytes], str]:
+    """Note the memory of a stopped process that is to be patched at these addresses, and return `_Before.fault`."""
+    return _Before(pid, addresses).fault
 
+
+class _Before:
     def __init__(self, pid: int, addresses: list[int]) -> None:
         self._pid = pid
         self._old = {at: processes.peek(pid, at - _MARGIN, 3 * _MARGIN) for at in addresses}

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from omcore.capture import processes
+from omcore.capture.compare import clock_patch
 from omcore.capture.kinds.time.cpu import patch, sites
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs
@@ -35,7 +36,7 @@ def library_of(pid):
 
 def test_a_patched_process_runs_on_without_a_table(stopped):
     before = library_of(stopped)
-    assert patch.install(stopped, {}, []) == patch.place_in(stopped) != 0
+    assert patch.install(stopped, {}, [], clock_patch.watch) == patch.place_in(stopped) != 0
     assert library_of(stopped) != before
 
 
@@ -48,5 +49,5 @@ def test_a_wrong_patch_is_taken_back(stopped, monkeypatch, field):
 
     monkeypatch.setattr(sites, "of_function", wrong)
     with pytest.raises(patch.Unknown, match="taken back"):
-        patch.install(stopped, {}, [])
+        patch.install(stopped, {}, [], clock_patch.watch)
     assert (library_of(stopped), patch.place_in(stopped)) == (before, 0)

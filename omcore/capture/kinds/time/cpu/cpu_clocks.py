@@ -17,7 +17,8 @@ _IS_X86 = os.uname().machine == "x86_64"
 class CpuClocks(Kind):
     """The CPU times and the peak memory of a tree's processes, of their threads and of their children."""
 
-    def __init__(self) -> None:
+    def __init__(self, check: patch.Check) -> None:
+        self._check = check
         self._totals: dict[int, table.Rows] = {}
         self._former: list[int] = []
         self._tables: dict[int, table.Rows] = {}
@@ -52,7 +53,7 @@ class CpuClocks(Kind):
 
     def _place(self, task: processes.Task, known: patch.Symbols) -> int:
         try:
-            return patch.place_in(task.pid) or patch.install(task.pid, known, self._former)
+            return patch.place_in(task.pid) or patch.install(task.pid, known, self._former, self._check)
         except (patch.Unknown, OSError, ValueError, SeizeError) as error:
             failures.log(f"the CPU clocks of {task.name} {task.pid} start again: {error}")
             return patch.place_in(task.pid)  # what has been patched before an error needs its table

@@ -9,9 +9,9 @@ from __future__ import annotations
 import ctypes
 import os
 import struct
+from collections.abc import Callable
 
 from omcore.capture import elf, processes
-from omcore.capture.compare import clock_patch
 from omcore.capture.kinds.memory import vdso
 from omcore.capture.kinds.memory.calls import Inside
 from omcore.capture.kinds.time.cpu import sites, table
@@ -32,6 +32,8 @@ with open(os.path.join(os.path.dirname(__file__), "clocks-x86_64"), "rb") as _fi
 
 Symbols = dict[tuple[str, int], list[tuple[str, int]]]
 """The offsets of `sites.FUNCTIONS` in the C libraries that have been read, by device and inode."""
+Check = Callable[[int, list[int]], Callable[[int, bytes], str]]
+"""See `compare/clock_patch.py`."""
 
 
 class Unknown(Exception):
@@ -53,7 +55,7 @@ def place_in(pid: int) -> int:
     return 0
 
 
-def install(pid: int, known: Symbols, former: list[int]) -> int:
+def install(pid: int, known: Symbols, former: list[int], check: Check) -> int:
     """Patch a process, and return the address of our code; raises Unknown, OSError, ValueError or SeizeError.
 
     `former`: other addresses that the loader's pointer may have.
@@ -69,12 +71,12 @@ def install(pid: int, known: Symbols, former: list[int]) -> int:
     place = _map(pid, _room(mappings, text))
     code, edits = _link(place, real, found, lambda at, size: processes.peek(pid, at, size))
     edits.append((pointer, struct.pack("<Q", place + _CLOCK)))
-    before = clock_patch.Before(pid, [address for address, _ in edits])
+    fault_of = check(pid, [address for address, _ in edits])
     processes.poke(pid, place, code)
     old = [(address, processes.peek(pid, address, len(data))) for address, data in edits]
     for edit in edits:
         processes.poke(pid, *edit)
-    if fault := before.fault(place, _CODE):
+    if fault := fault_of(place, _CODE):
         for edit in reversed(old):
             processes.poke(pid, *edit)
         processes.poke(pid, place, bytes(_MARK_BYTES))
