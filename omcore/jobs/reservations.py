@@ -38,7 +38,7 @@ class Reservations:
         self._claims: dict[JobId, Claim | None] = {}
         self._memory = UnreservedMemory(lambda: jobs.host.memory_used() - jobs.host.active_cache())
         self._measured = -math.inf, 0
-        self._scores = OomScores(jobs)
+        self._scores = OomScores(jobs, jobs.copies, jobs.running_pod)
         self._calling = False
         self._lives: dict[NodeId, int] = {}
 

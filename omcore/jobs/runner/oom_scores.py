@@ -12,14 +12,16 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 import msgspec
 
 from omcore.errors import OmError
 from omcore.host.linux import proc, procfs
 from omcore.host.linux.thread_settings import FILES, OOM, look
-from omcore.jobs.registry import Jobs
+from omcore.jobs.context import JobContext
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.pods.control.pod import Pod
 from omcore.types import JobId, RunSpec, replace
 
 MOST = 999  # 1000 is for omview's transfer workers, which go first
@@ -77,8 +79,11 @@ def _own_share(pid: int) -> int:
 class OomScores:
     """Keeps the scores of this node's jobs.  `reserved` is the memory of each job that has a reservation."""
 
-    def __init__(self, jobs: Jobs) -> None:
+    def __init__(
+        self, jobs: JobContext, copies: Mapping[JobId, LocalCopy], running_pod: Callable[[JobId], Pod | None]
+    ) -> None:
         self._jobs, self._context = jobs, jobs.context
+        self._copies, self._running_pod = copies, running_pod
         self._scores: dict[JobId, Scores] = {}
         self._adjusting: set[JobId] = set()
         self._largest, self._swap_bytes = (-math.inf, 0), 0
@@ -99,7 +104,7 @@ class OomScores:
         jobs, starting = self._jobs, self._jobs.admission.grants
         self._scores = {job: one for job, one in self._scores.items() if job in reserved or job in starting}
         for job, size in reserved.items():
-            if job in self._adjusting or (pod := jobs.running_pod(job)) is None or not pod.root_pid:
+            if job in self._adjusting or (pod := self._running_pod(job)) is None or not pod.root_pid:
                 continue
             old = self._scores.get(job) or Scores(usual=_of_engine())
             lift, rss_bytes = self._lift(size, reserved), jobs.usage.rss_bytes(job)
@@ -120,13 +125,13 @@ class OomScores:
     def _lift(self, reserved_bytes: int, reserved: Mapping[JobId, int]) -> int:
         sample, now = self._context.sample, self._context.now()
         if now - self._largest[0] > FRESH_S:
-            self._largest = now, max((self._largest_of(job, reserved.get(job)) for job in self._jobs.copies), default=0)
+            self._largest = now, max((self._largest_of(job, reserved.get(job)) for job in self._copies), default=0)
             self._swap_bytes = procfs.bytes_in(procfs.parse_table(procfs.read_file("/proc/meminfo")), "SwapTotal")
         return lift_of(reserved_bytes, self._largest[1], sample.mem_total_bytes + self._swap_bytes)
 
     def _largest_of(self, job: JobId, reserved_bytes: int | None) -> int:
         """Return the size of a job's largest process, or 0 if the job exceeds its reservation."""
-        root, scores = self._jobs.copies[job].root_pid(), self._scores.get(job)
+        root, scores = self._copies[job].root_pid(), self._scores.get(job)
         if not root or (scores and scores.exceeds):
             return 0
         pages = max((found.rss_pages for found in map(proc.stat, proc.tree(root)) if found), default=0)
