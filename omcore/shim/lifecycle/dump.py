@@ -358,6 +358,7 @@ class Dumper:
             "family": job.family.save(job.root),
             "is_task": job.leftovers.of_task,
             "is_adopted": job.leftovers.of_adopted,
+            "told": job.leftovers.save(),
             "relay": relay.save(),
             "lazy": call["lazy"],
         }

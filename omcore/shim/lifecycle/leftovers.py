@@ -97,6 +97,16 @@ class Leftovers:
         if number in _ENDING and self._told != _SIGTERM:
             self._told, self._told_at = number, time.monotonic()
 
+    def save(self) -> list[int]:
+        """Return the entry for relay.img: the signal by which the job was told to end, and how many ms ago."""
+        return [self.told, int((time.monotonic() - self._told_at) * 1000) if self.told else 0]
+
+    def load(self, saved: dict[str, Any]) -> None:
+        """Continue from relay.img; raises ValueError or TypeError if it is damaged."""
+        self.of_task, self.of_adopted = bool(saved.get("is_task")), bool(saved.get("is_adopted"))
+        number, age_ms = map(int, saved.get("told", (0, 0)))
+        self._told, self._told_at = number * (number in _ENDING), time.monotonic() - age_ms / 1000
+
     def signalled(self, number: int) -> None:
         """Note that the whole job gets this signal.  A task that it cuts short is not done."""
         if self.of_task and self.root_status is not None and number in _ENDING:

@@ -144,8 +144,7 @@ class Restorer:
         hardening.old_libraries.lay_out(images)
         groups.prepare(images, saved["papers"], hardening.userns)
         job.family.load(saved)
-        job.leftovers.of_task = bool(saved.get("is_task"))
-        job.leftovers.of_adopted = bool(saved.get("is_adopted"))
+        job.leftovers.load(saved)
         job.relay = Relay.load(saved["relay"])
         carried.before_restore(images, saved, call["last_copy"], self._until_restored, self._stand_ins.hold)
         if call["tested_criu"] and not call["fetch"] and len(saved["pids"]) > 1:

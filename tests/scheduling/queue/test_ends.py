@@ -155,6 +155,21 @@ async def test_a_program_below_a_script_has_time_to_save_its_work(ash, work, how
     assert lines(work / "log") == ["run", "saved"]
 
 
+async def test_the_survivors_of_a_job_that_has_moved_since_it_was_told_to_end_are_awaited(ash, birch, work):
+    await pair(ash, birch)
+    script = f"trap : TERM; {SAVES.removesuffix('; :')} & while ! test -e moved; do sleep 0.05; done"
+    job = await queue(ash, "one", "sh", "-c", script, cwd=str(work), on="ash")
+    await began(work)
+    await ash.client.signal(job, signal.SIGTERM)
+    await until((work / "told").exists)
+    assert (await ash.client.migrate(job, "birch")).ok
+    pod = birch.node.jobs.copies[job].pod
+    (work / "moved").touch()
+    await until(lambda: pod.awaited or ash.node.jobs.homes[job].end)
+    (work / "go").touch()
+    assert ((await wait(ash, job)).cancelled, lines(work / "log")) == (True, ["run", "saved"])
+
+
 @long
 async def test_what_ignores_sigint_is_not_awaited_after_it(ash, work):
     job = await queue(ash, "one", "sh", "-c", "(echo run >>log; exec sleep 600) & wait", cwd=str(work))
