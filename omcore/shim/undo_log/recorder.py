@@ -20,10 +20,10 @@ from omcore.shim.trapped import call_filter, file_calls, table
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, Caller
 from omcore.shim.trapped.debugged import Debugged
 from omcore.shim.trapped.file_calls import FileCall
-from omcore.shim.undo_log import records
+from omcore.shim.undo_log import holders, records
 from omcore.shim.undo_log.changes import TOO_LARGE, Changes
 from omcore.shim.undo_log.journal import Journal
-from omcore.shim.undo_log.other_writers import OtherWriters, open_for_writing
+from omcore.shim.undo_log.other_writers import OtherWriters
 from omcore.shim.undo_log.records import Record, Segment
 
 TYPE_CHECKING = False
@@ -117,10 +117,11 @@ class Recorder:
         journal, pids = Journal(directory, segment, after, room), processes.pids()
         if not (self._open and self._open.has_unprotected):
             self.unprotected = ""
-        self._guarded(lambda now: now.others.beat())
+        self._guarded(lambda now: now.others.pause())
         if self._open:
+            self._open.others.close()
             self._open.journal.close()
-        self._open = _Open(journal, set(filter(self._counts, open_for_writing())))
+        self._open = _Open(journal, set(filter(self._counts, holders.of())))
         self._running.clear()
         if not self._is_everywhere or any(map(_is_32_bit, pids)):
             self._note_gap(NO_TRAP)
@@ -131,7 +132,7 @@ class Recorder:
         """Record on the disk that the job `LEAVES` or `STAYS`."""
 
         def write(now: _Open) -> None:
-            now.others.beat()
+            now.others.pause()
             now.journal.add(Record(kind))
             now.journal.flush()
 
@@ -243,7 +244,8 @@ class Recorder:
         if (now := self._open) is None:
             return [], range(0)
         made = now.changes.before(call)
-        signs = [sign for path in _changed_by(call) for sign in now.others.before(path)]
+        appends = call.action == file_calls.APPENDS
+        signs = [sign for path in _changed_by(call) for sign in now.others.before(path, appends)]
 
         def write(now: _Open) -> int:
             first = now.journal.add(*signs, *made).start + len(signs)
@@ -309,6 +311,7 @@ class Recorder:
             self._open, why = None, getattr(error, "strerror", "") or "omview has a bug"
             self.unprotected = f"its changes to files are not recorded until the next checkpoint ({why})"
             try:
+                now.others.close()
                 now.journal.close(is_complete=False)
             except OSError as another:
                 failures.log(f"its log cannot be marked as incomplete: {another}")
@@ -320,7 +323,7 @@ def _changed_by(call: FileCall) -> list[str]:
 
 def _finish(now: _Open, call: FileCall, made: list[Record], indexes: range, succeeded: bool) -> None:
     for path in _changed_by(call):
-        now.others.after(path)
+        now.others.after(path, call.action == file_calls.APPENDS, succeeded)
     if succeeded:
         now.changes.after(call, made)
         for record in made:

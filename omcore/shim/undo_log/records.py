@@ -35,7 +35,9 @@ CHANGES = (MADE, REMOVED, RENAMED, SWAPPED, GROWN, WRITTEN, MODE, UNPROTECTED)
 FAILED = "failed"  # `size`: the index of a record whose call has changed nothing
 # Who writes a file.
 RESTS = "rests"  # the job has closed it with this size, and will record its next change
-STIRS = "stirs"  # that next change, or that the job has the file open as a segment begins
+STIRS = "stirs"  # that next change, or that the job has the file open as a segment begins; `size`: of a log
+PAUSES = "pauses"  # the job has stopped with a log of this size open, and the segment ends unless it `STAYS`
+QUICK = "quick"  # for the rest of the segment, the beat is quick while the job has this file open
 SHARED = "shared"  # another program has written to it
 # Whether the log is complete.
 BEGINS = "begins"  # `other`: the segment before

@@ -1,5 +1,6 @@
 """A restart undoes what the job has done to its files since the checkpoint, and nothing that others have done."""
 
+import asyncio
 import os
 import random
 import shutil
@@ -14,6 +15,7 @@ from omcore.checkpoints.recovery.files.undo import steps
 from omcore.checkpoints.recovery.files.undo.plan import UndoPlan
 from omcore.checkpoints.recovery.restart_checks import list_of
 from omcore.errors import CheckpointFailed, UsageError
+from omcore.pods.control.pod import Pod
 from omcore.shim.undo_log import records
 from omcore.types import replace
 from tests.checkpoints.recovery.kit import aside, listed, power_failure, refused, without_a_log
@@ -242,6 +244,100 @@ async def test_it_asks_before_it_cuts_an_open_log_to_which_another_program_has_a
     await refused(job, f"job and another program have both changed {work}/rows since")
     await job.restore(as_is=True)
     assert (work / "rows").read_text() == rows
+
+
+def unreported(path):
+    """Open a file for appending.  Until it is closed the job's node reports nothing, as if this were another node."""
+    return open(path, "ab", 0)
+
+
+WAITS_FOR_N = "next(1 for _ in iter(int, 1) if open('rows', 'rb').read().endswith(b'N'))"
+WAYS = {
+    "write": "log.write(b'c')",
+    "writev on a duplicate": "os.writev(os.dup(log.fileno()), [b'c', b'c'])",
+    "a child that inherits it": "__import__('subprocess').call(['printf', 'c'], stdout=log)",
+    "a shell's redirection": "sh('printf c >>rows')",
+}
+
+
+async def has_noticed(job):
+    await until(lambda: records.SHARED in (one.kind for one in recorded(job)))
+
+
+@pytest.mark.parametrize("way", WAYS)
+async def test_it_asks_about_a_line_from_elsewhere_that_the_job_follows_at_once(ash, work, way):
+    job = await Job.start(ash, work, TOOLS + "log = open('rows', 'ab', 0)", restart="ask")
+    await job.checkpoint()
+    follows = asyncio.ensure_future(job.do(f"put('waits'), {WAITS_FOR_N}, {WAYS[way]}"))
+    await until((work / "waits").exists)
+    with unreported(work / "rows") as other:
+        other.write(b"N" * 1000)  # more than the job's answers
+        await follows
+        await has_noticed(job)
+        await power_failure(job)
+    await refused(job, f"job and another program have both changed {work}/rows since")
+
+
+@pytest.mark.parametrize("opened", ["before the checkpoint", "after it"])
+async def test_it_asks_about_one_byte_of_a_neighbour_in_a_log_that_never_rests(ash, work, opened):
+    job = await Job.start(ash, work, TOOLS, restart="ask")
+    chatter = "sh('while :; do echo own; echo other >/dev/null; done >>rows 2>>rows &')"
+    if opened == "after it":
+        await job.checkpoint()
+    await job.do(chatter)
+    await until(lambda: (work / "rows").exists() and (work / "rows").stat().st_size)
+    if opened != "after it":
+        await job.checkpoint()
+    shell(work, "printf N >>rows")
+    await has_noticed(job)
+    await power_failure(job)
+    await refused(job, f"job and another program have both changed {work}/rows since")
+
+
+@pytest.mark.parametrize(("quick", "asks"), [(True, True), (False, False)], ids=["this release", "0.2.0"])
+async def test_a_line_two_seconds_after_the_last_beat_is_foreign_if_the_beat_was_quick(ash, work, quick, asks):
+    job = await Job.start(ash, work, TOOLS + "log = open('rows', 'ab', 0)", restart="ask")
+    await job.checkpoint()
+    files, kept = files_of(job), [one for one in recorded(job) if quick or one.kind != records.QUICK]
+    (segment,) = log_of(job).iterdir()
+    await power_off(ash)
+    (segment / records.RECORDS).write_bytes(b"".join(one.encode() for one in kept))
+    shell(work, "printf N >>rows")
+    os.utime(segment, ns=(0, (work / "rows").stat().st_mtime_ns - 2 * 10**9))
+    assert bool(UndoPlan(Restart("", (), same_node=True, as_is=True), files).doubt) == asks
+
+
+@pytest.mark.parametrize("line", ["N", ""], ids=["a neighbour's line", "none"])
+async def test_a_line_that_comes_while_the_job_moves_is_foreign(ash, birch, work, monkeypatch, line):
+    await pair(ash, birch)
+    job = await Job.start(ash, work, TOOLS + "log = open('rows', 'ab', 0)", restart="ask")
+    await job.checkpoint()
+    await job.do("log.write(b'a')")
+    restore = Pod.restore
+
+    with unreported(work / "rows") as other:
+
+        async def restore_later(*arguments, **named):
+            other.write(line.encode())
+            return await restore(*arguments, **named)
+
+        monkeypatch.setattr(Pod, "restore", restore_later)
+        await ash.client.migrate(job.id, "birch")
+    await job.do("log.write(b'b')")
+    assert (work / "rows").read_text() == f"a{line}b"
+    assert bool(UndoPlan(Restart("", (), same_node=True, as_is=True, running=True), files_of(job)).doubt) == bool(line)
+
+
+async def test_readers_and_the_jobs_own_children_and_orphans_are_not_other_writers(ash, work):
+    job = await Job.start(ash, work, TOOLS + "log = open('rows', 'ab', 0); log.write(b'a')", restart="ask")
+    await job.checkpoint()
+    with (work / "rows").open():
+        await job.do("sh('for i in $(seq 40); do (seq 300 >>rows 2>>rows &) | cat; seq 300 >>rows; done')")
+        for way in WAYS.values():
+            await job.do(way)
+            (work / "rows").read_bytes()
+        await job.checkpoint()
+    assert records.SHARED not in (one.kind for one in recorded(job))
 
 
 async def test_a_log_that_the_job_writes_through_several_descriptors_is_its_own(ash, work):

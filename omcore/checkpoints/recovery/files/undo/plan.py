@@ -19,10 +19,11 @@ from omcore.common.text import clean
 from omcore.errors import Refused
 from omcore.host.linux import procfs
 from omcore.shim.undo_log import records
-from omcore.shim.undo_log.other_writers import BEAT_S
+from omcore.shim.undo_log.other_writers import BEAT_S, QUICK_BEAT_S
 from omcore.shim.undo_log.records import ABSENT, Record
 
 _SILENCE_NS = int((2 * BEAT_S + 1) * 1e9)  # a job may live this long after its last beat
+_QUICK_SILENCE_NS = int(4 * QUICK_BEAT_S * 1e9)
 _CACHE = "/__pycache__/"  # Python checks what it finds there
 
 
@@ -155,8 +156,10 @@ class _History:
     def __init__(self, entries: list[Entry], changes: set[log.Position], logs: list[str]) -> None:
         """`logs` were open for appending when the log began."""
         self.first = {path: Record(records.GROWN, path) for path in logs}
-        self.shared: set[str] = set()
+        self.shared = _grown_between_segments(entries)
         self._last = dict(self.first)
+        newest = entries[-1].position[0] if entries else None
+        self._quick = {one.path for (segment, _), one in entries if one.kind == records.QUICK and segment == newest}
         for position, record in entries:
             if position in changes and record.kind != records.MODE:
                 self._note_change(record)
@@ -185,7 +188,21 @@ class _History:
         if last.kind == records.RESTS:  # a power failure can lose the job's last writes, but makes no file newer
             size = info.st_size if stat.S_ISREG(info.st_mode) else 0
             return last.size not in (size, ABSENT) and info.st_mtime_ns > last.mtime or last.size == ABSENT
-        return min(info.st_mtime_ns, info.st_ctime_ns) > beats.get(info.st_dev, 1 << 62) + _SILENCE_NS
+        silence_ns = _QUICK_SILENCE_NS if path in self._quick else _SILENCE_NS
+        return min(info.st_mtime_ns, info.st_ctime_ns) > beats.get(info.st_dev, 1 << 62) + silence_ns
+
+
+def _grown_between_segments(entries: list[Entry]) -> set[str]:
+    """Return the open logs that have changed while the job was frozen, as for a move."""
+    found, paused = set(), dict[str, int]()
+    for _, record in entries:
+        if record.kind == records.PAUSES:
+            paused[record.path] = record.size
+        elif record.kind == records.STAYS:
+            paused.clear()
+        elif record.kind == records.STIRS and record.size not in (paused.pop(record.path, record.size), ABSENT):
+            found.add(record.path)
+    return found
 
 
 def has_copy(record: Record) -> bool:
