@@ -3,7 +3,7 @@
 A home asks nodes for resources (`dispatch.py`).  A node grants them, or notifies the home once they are free
 (`jobs/reservations.py`, by the rules of `decisions/admission.py`).  With a grant the home starts an ordinary job.
 
-A task runs once, because these steps reach the disk in this order (`entry.py`):
+A task runs once, because these steps reach the disk in this order (`entry.py`, `task_states.py`):
 
 1. the task's database row, with the id of the job that will run it;
 2. that job's journal, before any node hears of the job;

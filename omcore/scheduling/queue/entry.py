@@ -7,10 +7,9 @@ import contextlib
 import logging
 import signal
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Coroutine
 from functools import partial
-from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 
 from omcore.common import faults
 from omcore.common.text import clean
@@ -29,13 +28,12 @@ from omcore.protocol.messages import NextTask, TaskDone
 from omcore.runtime.tasks import origin
 from omcore.scheduling.queue import batch_store, checkpointed, large_output, second_runs, series, time_limits
 from omcore.scheduling.queue.outcome import BATCH_REASONS, FAILURES, earlier_run, task_state
-from omcore.scheduling.queue.queued import Queued, Shared
-from omcore.scheduling.queue.stalls import with_stalls
+from omcore.scheduling.queue.queued import Shared
 from omcore.scheduling.queue.store import Chunk, Settings, Start, Summary
-from omcore.scheduling.queue.task_choice import LOOKED_AT, TaskChoice
+from omcore.scheduling.queue.task_choice import LOOKED_AT
+from omcore.scheduling.queue.task_states import TaskStates
 from omcore.types import (
     JobId,
-    JobView,
     NodeId,
     RunSpec,
     TaskState,
@@ -45,82 +43,23 @@ from omcore.types import (
 from omcore.types.leases import ALWAYS
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 
-DISK_S = 2.0
 BRIEF_S = 10.0  # for a start to finish
 
 
-class StoredQueueEntry(Queued):
-    """A queue entry that is stored on disk.  `counts` is updated after each write, under the same lock."""
+class StoredQueueEntry(TaskStates):
+    """Starts the jobs of a stored queue entry, follows them to their ends, and cancels them."""
 
     keeps_output = True
 
     def __init__(self, shared: Shared, settings: Settings, summary: Summary) -> None:
-        super().__init__(shared, settings, summary.counts)
-        self.size_bytes = summary.size_bytes
-        self.last = summary.first  # latest task result; explains why a single job could not start
-        self._lock = asyncio.Lock()
-        self._trouble = ""
-        self._short = False  # the latest task has succeeded quickly
-        self._took_s, self._timed = 0.0, 0  # total duration and number of the runs that ended under this engine
-        self._places = 0.0  # moving average of the number of running tasks
-        self._choice = TaskChoice()
+        super().__init__(shared, settings, summary)
         self._unable: set[str] = set()  # the nodes on which the latest start has failed for another reason
         self._has_failed = bool(self.counts["failed"])
-        self._cancelled: dict[int, int] = {}  # the signals for single tasks that still run
-        self._old_parts: dict[int, list[HomeJob]] = {}  # by task: those of an ended run, for which it waits
         for task in summary.running:
             self._context.spawn(self._follow(task))
 
-    def view(self) -> JobView:
-        view = super().view()
-        assert view.queue is not None
-        if not self.ended:
-            limited = f"it runs at most {self.at_once} at a time (-j)"
-            if self.settings.held:
-                limited = f"it is held. To let it continue: omview job {self.name} -j {self.settings.at_once or 'any'}"
-            is_limited = self.counts["waiting"] > self._starting and not self.ready
-            note = limited if is_limited and not self.settings.awaited else view.note
-            suspended = sum(bool(home.suspended) for home in self.running.values())
-            queue = replace(view.queue, left_s=self._left_s(), suspended=suspended)
-            row = replace(view, note=self._with_remarks(note), queue=queue)
-            would_start = self.ready or self._starting
-            disk = self._trouble or (self.disk_error and would_start and f"it waits for the disk: {self.disk_error}")
-            return with_stalls(row, [*self.running.values(), *chain(*self._old_parts.values())], disk or "")
-        if self.settings.is_list:
-            status = int(view.queue.done < view.queue.total)
-            cancelled = bool(status and self.settings.cancelled)
-            return replace(view, status=status, note=self._with_remarks(view.note), cancelled=cancelled)
-        if self.last is None or self.last.status is None:
-            note = view.note or "it was cancelled before it started"
-            return replace(view, status=-self.settings.cancelled, note=note, cancelled=True)
-        return replace(view, status=self.last.status, note=self.last.note, note_about=self.last.note_about)
-
-    def _with_remarks(self, note: str) -> str:
-        settings = self.settings
-        stopped = self.failed_too_often and self.counts["cancelled"]
-        limit = f"it was stopped by --max-fails {settings.max_fails}" if stopped else ""
-        failing = self._choice.failing.remark() or settings.failing
-        return "; ".join(filter(None, (limit, failing, settings.killed, settings.late_writes, note)))
-
-    def _left_s(self) -> float | None:
-        if self.settings.held or not (self._timed and self.counts["running"]):
-            return None
-        return self._took_s / self._timed * (self.counts["waiting"] / max(1.0, self._places) + 0.5)
-
     # -- user requests
-
-    async def change(
-        self, how: Callable[[Settings], Settings], states: tuple[TaskState, ...] = (), become: TaskState = "waiting"
-    ) -> None:
-        """Save changed settings and, in the same transaction, set all tasks in `states` to `become`."""
-        async with self._lock:
-            await self._shared.store.save(settings := how(self.settings), states, become)
-            self.settings = settings
-            self.counts[become] += sum(self.counts.pop(state, 0) for state in states)
-        self._shared.changed(self)
-        self._context.changed()
 
     async def cancel(self, signum: int) -> None:
         await self.change(lambda old: replace(old, cancelled=signum), ("waiting",), "cancelled")
@@ -139,23 +78,6 @@ class StoredQueueEntry(Queued):
         await self.conclude()
         return state
 
-    async def run_again(self, number: int = 0, states: tuple[TaskState, ...] = ("failed", "cancelled")) -> TaskState:
-        """Queue one task again, or with 0 all, if it is in one of `states`.  Return the state that it had."""
-
-        def reopened(old: Settings) -> Settings:
-            others = self.counts["failed"] if number else 0
-            return replace(old, cancelled=0, ended=0.0, earlier_fails=others, failing="", failed_before="")
-
-        self.failures.clear()
-        self._choice.failing.try_again(self._context.now())
-        if number:
-            state = await self._turn(reopened, number, states, "waiting")
-        else:
-            await self.change(reopened, states)
-            state = "failed"
-        await checkpointed.discard_outdated(self._shared, self.id)
-        return state
-
     @contextlib.asynccontextmanager
     async def resuming(self, home: HomeJob) -> AsyncIterator[None]:
         async with self._lock:
@@ -170,25 +92,6 @@ class StoredQueueEntry(Queued):
             yield
         finally:
             self._context.spawn(self._follow(replace(task, state="running", note="")))
-
-    async def withdraw_success(self, number: int, note: str) -> bool:
-        """Let a task that is done count as failed; return whether it was done."""
-        async with self._lock:
-            if was_done := await self._shared.store.withdraw_success(self.settings.id, number, note):
-                self._count("done", "failed")
-        return was_done
-
-    async def _turn(
-        self, how: Callable[[Settings], Settings], number: int, states: tuple[TaskState, ...], become: TaskState
-    ) -> TaskState:
-        async with self._lock:
-            settings = how(self.settings)
-            if (state := await self._shared.store.turn(settings, number, states, become)) in states:
-                self.settings = settings
-                self._count(state, become)
-        self._shared.changed(self)
-        self._context.changed()
-        return state
 
     async def _end(self, home: HomeJob, signum: int) -> None:
         while home.saving or (home.suspended and home.launching):  # noqa: ASYNC110  # neither has an event
@@ -215,9 +118,6 @@ class StoredQueueEntry(Queued):
     async def hand_over(self, task: TaskView, done: TaskDone) -> bool:
         """Return whether the result of a short task may be recorded without the end of its job."""
         return True
-
-    def recorded(self, task: TaskView) -> None:
-        """Note that a run's result is stored and counted."""
 
     def gives_up(self, error: OmError, node: NodeId) -> bool:
         """Return whether a task fails because this node could not start it."""
@@ -250,11 +150,6 @@ class StoredQueueEntry(Queued):
                 self._context.spawn(self._follow(task))
             else:
                 await self._fail(task, f"omview has a bug ({origin(error)}), and could not start it")
-
-    async def _fail(self, task: TaskView, why: str) -> None:
-        """Record that a task has failed without a job."""
-        self._shared.series.pop(task.job, None)
-        await self._record(replace(task, state="failed", status=1, note=clean(why, 400)))
 
     async def _launch(self, how: Start, task: TaskView, node: NodeId) -> None:
         shared, job, name = self._shared, task.job, task.node
@@ -393,15 +288,6 @@ class StoredQueueEntry(Queued):
             self._shared.changed(self)
         return following
 
-    async def _put_back(self, task: TaskView) -> None:
-        """Queue a task again that has not started."""
-        await self._record(replace(task, state="waiting", runs=task.runs - 1, node=""))
-
-    def _note_time(self, task: TaskView) -> None:
-        self._took_s, self._timed = self._took_s + task.took_s, self._timed + 1
-        self._places += (self.counts["running"] - self._places) / min(self._timed, 20)
-        self._short = task.status == 0 and task.took_s < series.SHORT_S
-
     async def _record_end(self, task: TaskView, home: HomeJob) -> None:
         outcome = home.outcome
         assert home.end is not None
@@ -482,50 +368,3 @@ class StoredQueueEntry(Queued):
         is_nowhere = task.status and set(called).difference(self._programs(task))
         if not is_nowhere:  # a mistyped name is no fault of the node
             self._choice.failing.ended(task.node, task.status or 0, task.took_s, self._context.now())
-
-    async def _record(self, task: TaskView, failed: bool = False, output: list[Chunk] | None = None) -> None:
-        async def write() -> None:
-            async with self._lock:
-                cancelled = self.settings.cancelled or task.number in self._cancelled
-                last = replace(task, state="cancelled") if cancelled and task.state != "done" else task
-                faults.point("task.result.before_write")
-                await self._shared.store.finish(self.settings.id, last, failed, output or ())
-                faults.point("task.result.after_write")
-                self._cancelled.pop(task.number, None)
-                self.last, was_ready = last, self.ready
-                self._count("running", last.state)
-                self.recorded(last)
-                if self.ready and not was_ready:
-                    self._shared.changed(self)
-
-        await self._retry(write)
-        await self.conclude()
-
-    async def conclude(self) -> None:
-        """Cancel the waiting tasks after too many failures.  Record the entry's end, if no task is left to run."""
-        if self.failed_too_often and self.counts["waiting"]:
-            await self._retry(lambda: self.change(lambda old: old, ("waiting",), "cancelled"))
-        if self.ended and not self.settings.ended:
-            failing = self._choice.failing.remark()
-            with contextlib.suppress(Refused):  # tried again when the engine next starts
-                await self.change(lambda old: replace(old, ended=time.time() * self.ended, failing=failing))
-            view = self.view()
-            assert view.queue is not None
-            self._context.cluster.event("ended", self.name, view.queue.words if view.queue.is_list else "did not start")
-
-    def _count(self, old: TaskState, new: TaskState) -> None:
-        self.counts[old] -= 1
-        self.counts[new] += 1
-        self._shared.entries.update(self)
-
-    async def _retry(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Retry `work` until it succeeds, so that a full or unresponsive disk loses no result."""
-        while True:
-            try:
-                result = await work()
-            except (Refused, OSError) as error:
-                self._trouble = clean(f"it waits for the disk: {error}", 400)
-                await asyncio.sleep(DISK_S)
-            else:
-                self._trouble = ""
-                return result
