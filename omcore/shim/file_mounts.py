@@ -36,8 +36,8 @@ class ShippedFiles:
         """Prepare for a change of the root, after which the store is in no mount of this pod."""
         self._detached = {fd: syscalls.copy_mounts(f"/proc/self/fd/{fd}") for fd, _ in self._binds}
 
-    def mount(self) -> None:
-        """Mount each copy at its path, read-only; raises OSError."""
+    def mount(self) -> list[str]:
+        """Mount each copy at its path, read-only, and return the mount points; raises OSError."""
         self.old = OldLibraries(self._binds)
         self._binds = [(fd, target) for fd, target in self._binds if target not in self.old.files]
         targets = {target for _, target in self._binds}
@@ -55,6 +55,7 @@ class ShippedFiles:
             read_only(path)
         for mount in self._detached.values():
             os.close(mount)
+        return [os.path.realpath(path) for path in (*self._covers, *targets)]
 
 
 def _cover(path: str, targets: set[str]) -> None:
@@ -95,8 +96,9 @@ def _touch(path: str) -> None:
     os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600))
 
 
-def cover(files: dict[str, bytes]) -> None:
-    """Mount files with these contents over paths in the pod, such as /etc/resolv.conf."""
+def cover(files: dict[str, bytes]) -> list[str]:
+    """Mount files with these contents over paths in the pod, such as /etc/resolv.conf, and return the mount points."""
+    points = []
     place, before = "/run/omview/covers", os.umask(0o022)
     os.makedirs(place)
     # On a file system of their own they are not among the job's files in /run, which move with it.
@@ -111,7 +113,9 @@ def cover(files: dict[str, bytes]) -> None:
         if os.path.exists(target):
             syscalls.mount(f"{place}/{number}", target, flags=syscalls.MS_BIND)
             read_only(target)
+            points.append(target)
     os.umask(before)
+    return points
 
 
 def read_only(path: str) -> None:

@@ -42,8 +42,8 @@ class HomeRoot:
         self._attach = view_calls.Attach(self._grant, home["independent"], home["mounts"])
         self.view = os.open(home["view"], os.O_PATH | os.O_CLOEXEC)
 
-    def become(self, private: list[str]) -> None:
-        """In the pod's first process: change to the new root.  `private` are the pod's own temporary directories."""
+    def become(self, private: list[str]) -> list[str]:
+        """In the pod's first process: change to the new root; see `mixed_root.enter`."""
         if self._criu:
             os.makedirs(CRIU, 0o755)
             os.chmod(os.path.dirname(CRIU), 0o755)
@@ -51,13 +51,13 @@ class HomeRoot:
             read_only(CRIU)
         _, (mounts,) = view_calls.ask(self.view, self._attach, _ANSWER_S)
         try:
-            mixed_root.enter(mounts, list(self._at_home), list(self._on_node), private)
+            return mixed_root.enter(mounts, list(self._at_home), list(self._on_node), private)
         finally:
             os.close(mounts)
 
-    def begin(self) -> None:
-        """Tell the view that the pod is set up, so that what follows is the job's use of home's files."""
-        view_calls.ask(self.view, view_calls.Begin(self._grant), _ANSWER_S)
+    def begin(self, points: list[str]) -> None:
+        """Tell the view that the pod has its mounts on `points`, and that what follows is the job's use of home."""
+        view_calls.ask(self.view, view_calls.Begin(self._grant, tuple(map(os.fsencode, points))), _ANSWER_S)
 
     def inside(self, argv: list[str]) -> list[str]:
         """Rewrite CRIU's command line for the paths that CRIU has under the new root."""

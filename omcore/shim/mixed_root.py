@@ -6,7 +6,6 @@ both.  No mount point is ever created on a real disk.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import stat
 
@@ -40,8 +39,11 @@ class _Entry:
             os.close(self.mounts)
 
 
-def enter(home: int, at_home: list[str], on_node: list[str], private: list[str]) -> None:
-    """Change the root.  `home` has the view's mounts, and `private` are the pod's own temporary directories."""
+def enter(home: int, at_home: list[str], on_node: list[str], private: list[str]) -> list[str]:
+    """Change the root, and return the mount points that may lie on home's names.
+
+    `home` has the view's mounts, and `private` are the pod's own temporary directories.
+    """
     root_at_home = "/" in at_home
     tops = [path for path in (on_node if root_at_home else at_home) if os.path.dirname(path) == "/"]
     fits = all(map(_is_directory, tops))
@@ -52,9 +54,8 @@ def enter(home: int, at_home: list[str], on_node: list[str], private: list[str])
     entries |= _copies("", on_node, None if root_at_home or fits else at_home)
     try:
         _change_root(entries, fits)
-        for path in sorted(entries, key=len):
-            if path != "/" and (fits or os.path.dirname(path) != "/"):
-                _place(entries[path], path, private)
+        left = [path for path in sorted(entries, key=len) if path != "/" and (fits or os.path.dirname(path) != "/")]
+        return [point for path in left if (point := _place(entries[path], path, private))]
     finally:
         for entry in entries.values():
             entry.close()
@@ -96,14 +97,15 @@ def _change_root(entries: dict[str, _Entry], fits: bool) -> None:
         read_only("/")
 
 
-def _place(entry: _Entry, path: str, private: list[str]) -> None:
+def _place(entry: _Entry, path: str, private: list[str]) -> str | None:
     if entry.target:
-        return
+        return None
     if os.path.lexists(path):
-        if os.path.isdir(path) == stat.S_ISDIR(entry.mode):
-            with contextlib.suppress(FileNotFoundError):  # a link to nothing
-                syscalls.attach_mounts(entry.mounts, os.path.realpath(path))
+        if os.path.exists(path) and os.path.isdir(path) == stat.S_ISDIR(entry.mode):  # it may be a link to nothing
+            syscalls.attach_mounts(entry.mounts, point := os.path.realpath(path))
+            return point
     elif path.startswith(tuple(place for place in _PRIVATE if place[:-1] in private)):
         usual = os.umask(0o022)
         entry.create(path)
         os.umask(usual)
+    return None

@@ -150,20 +150,21 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     if config["apart"]:
         scratch.give(config["apart"], config["kept"])
         confirm(config, "apart")
+    points = []
     if home:
         files.detach()
-        home.become(config["apart"])
+        points += home.become(config["apart"])
         covers |= config["home"]["names"]
         confirm(config, "home")
-    files.mount()
+    points += files.mount()
     confirm(config, "files")
     if at_home:
         covers |= {f"/etc/{name}": content for name, content in at_home["names"].items()}
         confirm(config, "tap")
     if covers:
-        cover(covers)
+        points += cover(covers)
     if home:
-        home.begin()
+        home.begin(points)
     if userns:
         for name in _NESTED:
             _write(f"/proc/sys/user/max_{name}_namespaces", "0")

@@ -46,9 +46,10 @@ class Attach(msgspec.Struct, frozen=True, tag=True):
 
 
 class Begin(msgspec.Struct, frozen=True, tag=True):
-    """Says that the caller has built its pod's root."""
+    """Says that the caller has built its pod's root.  The view keeps the pod's mounts from here on."""
 
     grant: str
+    points: tuple[bytes, ...] = ()  # where it has mounted; the call fails if home has undone one of these meanwhile
 
 
 class Barrier(msgspec.Struct, frozen=True, tag=True):

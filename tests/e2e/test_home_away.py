@@ -190,6 +190,8 @@ def test_a_move_of_a_sleeping_job_blames_the_home_that_does_not_serve(site):
 @pytest.mark.long
 def test_a_job_continues_after_an_orderly_reboot_of_its_home(site):
     site.away("survivor"), site.away("orphan")
+    mounts = f"cut -d' ' -f1,5 /proc/{site.cluster.jobs('node2')['survivor']['pid']}/mountinfo"
+    before = site.sh(mounts, "node2").splitlines()
     site.sh(f"kill -{ALL_ENDS.value} {' '.join(site.cluster.engine('node1'))}")
     eventually(lambda: not site.cluster.engine("node1"))
     assert not site.pids("omview-files", "node1")
@@ -199,6 +201,9 @@ def test_a_job_continues_after_an_orderly_reboot_of_its_home(site):
     assert "kill -s KILL orphan" in site.refusal("kill orphan", "node2")
     site.sh("omview kill -s KILL orphan", "node2")
     with site.booted("node1"):
+        site.writes("survivor")
+        assert site.sh(mounts, "node2").splitlines() == before
+        site.cluster.migrate("survivor", "home")
         site.finishes("survivor")
         site.cluster.until("orphan", state="ended", status=-signal.SIGKILL)
 

@@ -9,6 +9,7 @@ docs/design/file-service.md; the code relies on these rules:
 3. A lane reads its inotify queue before each request.  What it cannot watch, it compares.
 4. The view never drops a name from its kernel unless the name is gone: that would detach mounts, and make open files
    and working directories look deleted.  So only a kernel that can let a name expire keeps missing ones.
+   A name with a mount on or below it is kept even then (`view/mount_points.py`).
 5. Every change names a *grant*, the right of one copy of a job.  A node without a grant is not served at all.
 6. The server keeps nothing that the view cannot rebuild.  Where the view cannot prove that a job's files are as the
    job has left them, the job is *lost*, and its requests fail.

@@ -44,7 +44,7 @@ class Barriers:
         self._following: set[tuple[int, Future[Any]]] = set()
 
     def follow(self, volume: int, work: Future[Any]) -> None:
-        """Make barriers wait for a step in the search for a directory's new name."""
+        """Make barriers wait for a step in the search for a directory's new name, or for a held name's file."""
         self._following.add((volume, work))
         work.then(partial(self._following.discard, (volume, work)))
 

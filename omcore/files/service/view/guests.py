@@ -6,6 +6,7 @@ import errno
 import os
 import signal
 import time
+from collections.abc import Callable
 
 from omcore.files.service.view.loop import Loop
 from omcore.files.service.wire import failure
@@ -38,6 +39,8 @@ class Guest:
 class Guests:
     """All guests.  A pod is its first process with its descendants, which /proc shows without any privilege."""
 
+    pod_ended: Callable[[int], None]
+
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
         self.by_grant: dict[str, Guest] = {}
@@ -63,6 +66,7 @@ class Guests:
             os.close(process)
             self._pods.pop(pid, None)
             guest.pods, guest.used = guest.pods - 1, time.monotonic()
+            self.pod_ended(pid)
 
         self._loop.watch(process, ended)
 

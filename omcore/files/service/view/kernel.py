@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
 import os
 import queue
 import struct
@@ -30,9 +29,10 @@ _buffer = memoryview(bytearray(BLOCK + 8192))
 class Mount(fuse.Device):
     """The FUSE mount for one of home's mounts.  `top` is the number of its root among the view's nodes."""
 
-    def __init__(self, fd: int, volume: int, top: int, path: bytes) -> None:
+    def __init__(self, fd: int, volume: int, top: int, path: bytes, device: str) -> None:
         super().__init__(fd, _buffer)
         self.volume, self.top, self.path = volume, top, path
+        self.device = device  # as mount tables show it
         self.can_expire = False
 
     def welcome(self, request: fuse.Request) -> None:
@@ -88,7 +88,7 @@ class Notifier:
         self._loop = loop
         self._queues: dict[int, queue.SimpleQueue[tuple[int, Callable[[], object]]]] = {}
         self._last: dict[int, int] = {}  # by volume
-        self._numbers = itertools.count(1)
+        self.latest = 0
         self.due: set[int] = set()  # the numbers of the notices that the kernel has not had yet
 
     def _run(self, volume: int) -> None:
@@ -102,7 +102,7 @@ class Notifier:
         if volume not in self._queues:
             self._queues[volume] = queue.SimpleQueue()
             in_thread(self._run, volume)
-        self._last[volume] = number = next(self._numbers)
+        self._last[volume] = self.latest = number = self.latest + 1
         self.due.add(number)
         self._queues[volume].put((number, notice))
         return number

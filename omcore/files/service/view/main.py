@@ -24,6 +24,7 @@ from omcore.files.service.view.link import Link
 from omcore.files.service.view.local_calls import LocalCalls
 from omcore.files.service.view.locks import Locks
 from omcore.files.service.view.loop import Future, Loop, finished, spawn
+from omcore.files.service.view.mount_points import MountPoints
 from omcore.files.service.view.names import Names
 from omcore.files.service.view.nodes import Node, Nodes
 from omcore.files.service.view.recovery import Recovery
@@ -50,7 +51,9 @@ class View:
         self._cache = cache = Cache(task.cache, task.cache_bytes)
         link, nodes, guests = Link(loop, task.door), Nodes(loop, cache), Guests(loop)
         self._link, self._nodes, self._guests = link, nodes, guests
-        self._names, self._locks = names, locks = Names(loop, link, nodes, guests), Locks(loop, link, nodes)
+        self._mounts: list[Mount] = []
+        self._points = points = MountPoints(loop, link, nodes, guests, self._mounts)
+        self._names, self._locks = names, locks = Names(loop, link, nodes, guests, points), Locks(loop, link, nodes)
         self._files = files = Files(loop, link, nodes, names=names, guests=guests, cache=cache, locks=locks)
         self._recovery = Recovery(link, nodes, names=names, files=files, locks=locks, guests=guests, cache=task.cache)
         self._barriers = barriers = Barriers(loop, link, nodes, files, self._recovery)
@@ -58,10 +61,11 @@ class View:
         locks.barrier = barriers.full
         link.recalled, link.secured, link.begun = self._recalled, self._recovery.secured, self._recovery.begin
         nodes.endangered, nodes.renamed = files.endangered, self._renamed
+        nodes.keeps, nodes.meet, nodes.changed = points.keeps, points.meet, points.changed
+        points.follow, guests.pod_ended = barriers.follow, points.end
         self._directories = DirectoryLocks(loop, nodes, names, guests)
         self._handlers = _handlers(names, files, self._directories)
         self._first_use = FirstUse(loop, link, guests, barriers, self._recovery)
-        self._mounts: list[Mount] = []
         self._mounted = ""  # the stamp of home's mount table for which they were made
         self._waiting: dict[tuple[Mount, int], Call] = {}
         self._mounting: Future[None] | None = None
@@ -86,6 +90,7 @@ class View:
             if not guest.pods and (removed or guest.abandoned or now > guest.used + patience):
                 del guests[guest.grant]
         self._recovery.remember()
+        self._points.refresh()
         self._loop.stopped = not guests and (removed or now > self._used + _IDLE_S)
 
     def _serve(self, mount: Mount) -> bool:
@@ -105,12 +110,18 @@ class View:
         self._loop.unwatch(mount.fd)
         self._mounts.remove(mount)
         kernel.close(mount)
+        if not any(other.top == mount.top for other in self._mounts):
+            self._nodes.by_number[mount.top].mounted = False
+        self._points.refresh(always=True)
         for node in [node for node in self._nodes.by_number.values() if mount in node.known]:
             self._nodes.forget(mount, node, node.known[mount])
 
     def _begin(self, mount: Mount, request: fuse.Request) -> None:
         call, operation = Call(mount, request), request.operation
-        if handler := self._handlers.get(operation):
+        if operation == fuse.LOOKUP and (held := self._points.answer(call)):
+            (answer := Future[bytes]()).give(held)
+            self._reply(call, answer)
+        elif handler := self._handlers.get(operation):
             handler = self._first_use.guard(handler, request.thread)
             if operation not in _CLEANING_UP and self._is_lost(request.thread):
                 mount.reply(request.unique, error=errno.EIO)
@@ -223,8 +234,11 @@ class View:
                     if top is self._nodes.root:
                         raise
                     continue
-                self._mounts.append(mount := Mount(device, top.volume, top.number, point))
-                top.known[mount], top.mounted = 1, True
+                self._mounts.append(
+                    mount := Mount(device, top.volume, top.number, point, self._mounter.device_at(point))
+                )
+                top.known[mount], top.mounted = 1, bool(mount.device)
+                self._points.refresh(always=True)
                 self._loop.watch(device, partial(self._serve, mount))
                 made.append(point)
         # Until its first stat, a mount's top belongs to root, whom no pod knows, and nothing can be made in it.
@@ -248,6 +262,7 @@ class View:
                 passed = await self._attach(guest, pid, call)
             case view_calls.Begin():
                 self._first_use.begin(pid)
+                await self._points.begin(guest, pid, call.points)
             case view_calls.Barrier():
                 if call.arriving:
                     self._recovery.inherit(guest)
@@ -276,6 +291,7 @@ class View:
             self._mounting = spawn(self._mount(points, self._mounting))
             await self._mounting
             self._mounted = call.mounts
+        self._points.prepare(pid)
         return await self._order(mounter.COPY)
 
     def _standing(self, guest: Guest) -> Standing:

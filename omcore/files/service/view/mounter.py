@@ -22,12 +22,12 @@ from omcore.common.writing import write_setting
 from omcore.files.service.process import in_thread
 from omcore.files.service.wire import BLOCK
 from omcore.forwarding import fuse
-from omcore.host.linux import file_calls, syscalls
+from omcore.host.linux import file_calls, procfs, syscalls
 from omcore.shim import view_calls
 from omcore.types import Account
 
 MOUNT, COPY, SYNC, SHRINK, TOUCH = range(5)
-_STAGE = "/tmp"
+_STAGE, _NAME = "/tmp", "omview-home"
 _MOST_TOUCHES = 100
 _STOCK = 400  # more than the mounts of a view
 _devices: list[int] = []
@@ -38,7 +38,8 @@ class Mounter:
 
     def __init__(self, owner: Account | None = None) -> None:
         self._orders, theirs = syscalls.socketpair()
-        if os.fork() == 0:
+        self._pid = os.fork()
+        if self._pid == 0:
             try:
                 os.close(self._orders)
                 _serve(theirs, owner)
@@ -57,6 +58,12 @@ class Mounter:
         if error := msgspec.msgpack.decode(data, type=int):
             raise OSError(error, f"home's files cannot be mounted: {os.strerror(error)}")
         return descriptors
+
+    def device_at(self, path: bytes) -> str:
+        """Return the device of the latest mount for this path, or "" if that has been detached."""
+        point = _STAGE + os.fsdecode(path).rstrip("/")
+        found = [mount.device for mount in procfs.mounts(self._pid) if (mount.point, mount.source) == (point, _NAME)]
+        return found[-1] if found else ""
 
 
 def _serve(orders: int, owner: Account | None) -> None:
@@ -107,7 +114,7 @@ def _answer(caller: int, points: list[str], refusal: int) -> None:
 
 def _perform(what: int, path: str, points: list[str]) -> list[int]:
     if what == MOUNT:
-        device = fuse.mount("omview-home", path, BLOCK, _devices.pop() if _devices else None)
+        device = fuse.mount(_NAME, path, BLOCK, _devices.pop() if _devices else None)
         points.append(path)
         return [device]
     if what == COPY:

@@ -14,6 +14,7 @@ from omcore.files.service.view.guests import Guests
 from omcore.files.service.view.kernel import Call
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.loop import Future, Loop, spawn
+from omcore.files.service.view.mount_points import MountPoints
 from omcore.files.service.view.nodes import Listing, Node, Nodes, inode
 from omcore.files.service.wire import failure
 from omcore.forwarding import fuse
@@ -29,7 +30,8 @@ _SERVED = (b"user.", b"system.")
 class Names:
     """Answers from what is borrowed, and asks home for the rest."""
 
-    def __init__(self, loop: Loop, link: Link, nodes: Nodes, guests: Guests) -> None:
+    def __init__(self, loop: Loop, link: Link, nodes: Nodes, guests: Guests, points: MountPoints) -> None:
+        self.points = points
         self._loop, self._link, self._nodes, self._guests = loop, link, nodes, guests
         self.retrying: set[int] = set()  # threads whose open() has met ESTALE; the kernel tries once more
         self._reading: dict[int, tuple[Entries, bool]] = {}  # of each open directory, and whether that is all
@@ -119,7 +121,11 @@ class Names:
         node = self._nodes.of(call)
         if call.body[0] & _OF_OPEN_FILE and node.writes and node.reach < wire.NO_END:  # read() wants only the size
             return bytes(16) + self._nodes.attributes(call.mount, node, node.reach)
-        await self.refresh(node)
+        try:
+            await self.refresh(node)
+        except OSError as error:  # a new pod must find a held name to cover it, also while home replaces its file
+            if error.errno != errno.ESTALE or not self.points.holds(node):
+                raise
         return struct.pack("<Q8x", fuse.FOR_EVER if node.sure else 0) + self._nodes.attributes(call.mount, node)
 
     async def setattr(self, call: Call) -> bytes:
@@ -231,6 +237,7 @@ class Names:
 
     async def remove(self, call: Call) -> bytes:
         directory, name = self._nodes.of(call), call.body[:-1]
+        self.points.check_change((directory, name))
         self._about_to_lose(directory, name)
         change = wire.Remove(directory.place(), name, call.request.operation == fuse.RMDIR)
         answer = await self._link.ask(directory.volume, change, self._guests.acting(call.thread))
@@ -246,9 +253,13 @@ class Names:
             raise failure(errno.EINVAL)
         old, new = self._nodes.of(call), self._nodes.of(call, *struct.unpack_from("<Q", call.body))
         name, new_name = call.request.names(16 if has_flags else 8)
+        self.points.check_change((old, name), moves=flags != _EXCHANGE)
+        self.points.check_change((new, new_name))
         moved, replaced = self._about_to_lose(old, name), self._about_to_lose(new, new_name)
         change = wire.Rename(old.place(), name, new.place(), new_name, flags)
         answer = await self._link.ask(old.volume, change, self._guests.acting(call.thread))
+        if not call.abandoned:
+            self.points.moved((old, name), (new, new_name))
         self._nodes.unbind(old, name, tell=call.abandoned)
         self._nodes.unbind(new, new_name, tell=call.abandoned)
         self._nodes.learn(answer.facts)

@@ -138,6 +138,9 @@ class Nodes:
     root: Node
     endangered: Callable[[Node], object]
     renamed: Callable[[Node], object]
+    keeps: Callable[[tuple[Node, bytes]], bool]  # these three: see `MountPoints`
+    meet: Callable[[tuple[Node, bytes], Facts, bool], None]
+    changed: Callable[[Node], None]
 
     def __init__(self, loop: Loop, cache: Cache) -> None:
         self._cache = cache
@@ -183,6 +186,7 @@ class Nodes:
         self.doubt(node)
         if node.listing:
             node.listing.entries = None
+            self.changed(node)
         elif stat.S_ISREG(node.facts.mode) and not node.running:
             if what == wire.CONTENT:
                 self._cache.discard(_lasting_name(node.facts))
@@ -251,6 +255,8 @@ class Nodes:
 
     def bind(self, directory: Node, entry: Entry) -> Node | None:
         """Take in what home says about a name."""
+        if entry.facts:
+            self.meet((directory, entry.name), entry.facts, entry.kind != wire.NOT_LENT)
         node = self.learn(entry.facts) if entry.facts else None
         listing = self.listing(directory)
         if node is None or entry.kind == wire.NOT_LENT:
@@ -273,11 +279,13 @@ class Nodes:
 
     def unbind(self, directory: Node, name: bytes, tell: bool = True, keep: Node | None = None) -> None:
         """Forget a name.  Unless the kernel has removed it itself, `tell` it."""
-        if directory.listing is None or (node := directory.listing.children.pop(name, None)) is None:
+        if directory.listing is None or (node := directory.listing.children.get(name)) is None:
             return
-        directory.listing.entries, node.mounted = None, False
+        is_kept = tell and bool(node.known) and self.keeps((directory, name))
+        del directory.listing.children[name]
+        directory.listing.entries = None
         node.names.remove((directory, name))
-        if tell and node.known:
+        if tell and node.known and not is_kept:
             node.gone = self.tell_gone(directory, name)
         if node.frozen is None:
             self.doubt(node)

@@ -73,6 +73,9 @@ class Recovery:
         self._session, self._boot = session, welcome.data
         if first:
             self._nodes.root = self._nodes.learn(welcome.facts)
+        elif welcome.facts and welcome.facts.key != self._nodes.root.facts.key:  # a root that is made at each boot
+            self._names.points.transfer(self._nodes.root, welcome.facts)
+        self._names.points.new_session()
         await finished([spawn(self._reopen(handle)) for handle in self._files.handles.values() if handle.at_home])
         if self._link.session != session:
             return
