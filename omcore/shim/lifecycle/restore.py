@@ -101,9 +101,9 @@ class Restorer:
                     raise Refused(f"the relay state is damaged: {error}") from error
                 restore.on_rollback("its processes", self._kill_copy)
                 if call["fetch"]:  # the daemon first; the restore begins when it is ready
-                    pid = self._job.pages.fetch(
-                        lambda more: exec.start_criu(call["fetch"], images, None, more=more), images
-                    )
+                    home = self._hardening.home
+                    fetch = home.inside(call["fetch"]) if home else call["fetch"]
+                    pid = self._job.pages.fetch(lambda more: exec.start_criu(fetch, images, None, more=more), images)
                 else:
                     pid = self._start_restore(saved, images)
                 work = self._criu.begin(call, pid, images)
