@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import shutil
 import tempfile
 from pathlib import Path
@@ -18,16 +19,20 @@ from omcore.checkpoints.saved.suspension import Suspensions
 from omcore.errors import OmError, Refused
 from omcore.host.linux import procfs
 from omcore.jobs.job_settings import JobSettings
+from omcore.moves.driver.shared_disks import Placement
+from omcore.pods.control.pod import UndoLog
 from omcore.preflight.needs import Needs
 from omcore.protocol.codec import pack
 from omcore.protocol.messages import Examined, NeedsChecked
 from omcore.protocol.requests import Checkpoint, Restore
-from omcore.types import CheckpointPolicy, Movable
+from omcore.shim.undo_log import records
+from omcore.types import Actor, CheckpointPolicy, Movable
 from tests.checkpoints.idle import idle_process
-from tests.support.engines.in_memory import Nodes, end
+from tests.support.engines.in_memory import Nodes, Pod, end
 
 NEEDS = Needs("sim", "x86_64", uid=0, gid=0, user="root", rss_bytes=0, criu=(4, 2), files=(), directories=())
 MEMORY = b"".join(bytes([number]) * 4096 for number in range(16))
+LOG = f"{records.PREFIX}-sim"
 
 
 class Preflight:
@@ -44,11 +49,24 @@ class Preflight:
         return NeedsChecked(self.of_node, room_bytes=0)
 
 
+class HomeFiles:
+    """All nodes share this machine's disks, so no job needs its home's files."""
+
+    def __init__(self):
+        self.disks = self
+
+    def owner(self, home):
+        return Actor(home.meta.uid, home.meta.user), None
+
+    async def place(self, node, work, actor, account):
+        return Placement(proven=True)
+
+
 class Migrator:
     """No move succeeds."""
 
     def __init__(self):
-        self.asked = []
+        self.asked, self.home_files = [], HomeFiles()
 
     def running(self, job):
         return False
@@ -142,6 +160,9 @@ class Scene:
         await self.checkpoint()
         await self.lose()
 
+    def lose_undo_log(self):
+        shutil.rmtree(self.nodes.root / LOG)
+
     async def restore(self, at=None, **options):
         return await (at or self.ash).request(Restore(self.job, **options))
 
@@ -160,6 +181,21 @@ async def _rehearse(jobs, copy, images, epoch):
     await copy.pod.when_rehearsed(images)
 
 
+def _recorder(root):
+    """Return a `Pod.record` that keeps the undo log of a job which changes no file."""
+
+    async def record(pod, serial, room, within=""):
+        (directory := Path(within or root) / LOG).mkdir(parents=True, exist_ok=True)
+        before = records.segments_in(str(directory))[-1:]
+        segment = (*(serial or (0, before[0][1] + 1 if before else 1)), 0)
+        (store := directory / records.name_of(segment)).mkdir(exist_ok=True)
+        begins = records.Record(records.BEGINS, other=records.name_of(before[0]) if before else "")
+        (store / records.RECORDS).write_bytes(begins.encode())
+        return UndoLog(os.fsencode(directory), segment, room)
+
+    return record
+
+
 @contextlib.asynccontextmanager
 async def scene_in(root):
     with (
@@ -171,6 +207,7 @@ async def scene_in(root):
         patch.setattr("omcore.checkpoints.saved.tmp_files.choose", lambda job: ([], 0))
         patch.setattr("omcore.checkpoints.recovery.archive.SPARE_BYTES", 0)  # a container's /dev/shm is that small
         patch.setattr("omcore.checkpoints.recovery.trial._rehearse", _rehearse)
+        patch.setattr(Pod, "record", _recorder(root))
         async with Nodes(root) as nodes:
             yield Scene(nodes, Path(work), process.pid)
 

@@ -170,9 +170,6 @@ class FileSaver:
                 frozen.push_async_callback(piece.copy.let_go, piece.copy.machine.held.pod, "frozen")
                 await self._dump(order, piece, images_of(images, number), Scratch(piece.apart) if number else along)
             files = await self._save_files(pieces, images, scratch_files.since, ours)
-            if (logs := request.undo_logs or _own_logs(order)) and not pieces[1:]:
-                order.home.write_down(replace(order.home.meta, trapped=True))
-                files = replace(files, undo_log=await job.pod.record((), files.job.most_bytes, logs))
             if order.unasked:
                 await asyncio.to_thread(_check_alone, files, images, len(pieces))
             label = await asyncio.to_thread(self._label, order, job.examined, files, fd)
@@ -180,6 +177,11 @@ class FileSaver:
             read = files.read if request.libraries else ()
             opened = await asyncio.to_thread(libraries.open_all, job.pod.root_pid, read, files.job.since_ns, stack)
             _check_frozen(pieces)
+            if (logs := request.undo_logs or _own_logs(order)) and not pieces[1:]:
+                # After the refusals above, since a log cannot be taken back.
+                order.home.write_down(replace(order.home.meta, trapped=True))
+                files = replace(files, undo_log=await job.pod.record((), files.job.most_bytes, logs))
+                _check_frozen(pieces)
             if request.keep_running:
                 await frozen.aclose()
                 self._connect_again(pieces)

@@ -145,6 +145,7 @@ async def test_the_next_node_is_tried_if_the_runner_cannot_restore_it(scene):
 
 async def test_changed_files_stop_the_search_for_a_node(scene):
     await scene.lost_job()
+    scene.lose_undo_log()
     (scene.work / "result").write_text("later")
     scene.ash.handlers.nodes[messages.PrepareRestart] = lambda *_: pytest.fail("its /tmp would not show the change")
     assert "result has been made since the checkpoint" in await refusal(scene.restore())
@@ -153,6 +154,7 @@ async def test_changed_files_stop_the_search_for_a_node(scene):
 
 async def test_another_nodes_files_do_not_stop_the_search(scene):
     await scene.lost_job()
+    scene.lose_undo_log()
     (scene.work / "result").write_text("later")
     with pytest.raises(Refused) as refused:
         await scene.restore(on="cedar")
@@ -219,6 +221,7 @@ async def test_a_failed_restart_takes_its_files_back_and_shows_in_the_listing(sc
         raise CopyDiffers("A timer differs.")
 
     await scene.lost_job()
+    scene.lose_undo_log()
     (scene.work / "result").write_text("later")
     monkeypatch.setattr(in_memory.Pod, "restore", differs)
     monkeypatch.setattr(restart, "ASK_S", 0)

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from omcore.checkpoints.recovery.files import open_files, rollback
+from omcore.checkpoints.recovery.files import open_files
 from omcore.checkpoints.saved import gathering, memory_guard, restoring, suspension
 from omcore.checkpoints.saved.memory_guard import MemoryGuard
 from omcore.errors import CheckpointFailed
@@ -34,12 +34,6 @@ def _no_waiting(monkeypatch):
 
     monkeypatch.setattr(gathering, "until", at_once)
     monkeypatch.setattr(retry, "PAUSE_S", 0)
-
-
-@pytest.fixture(autouse=True)
-def _no_changed_files(monkeypatch):
-    """These jobs have no processes, which could change a file or keep an undo log."""
-    monkeypatch.setattr(rollback, "_ask_without_log", lambda *_: None)
 
 
 def path_of(scene):
