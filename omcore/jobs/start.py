@@ -18,6 +18,7 @@ from omcore.errors import (
     HOME_DISK,
     IN_A_MOMENT,
     NOT_RESERVED,
+    TRANSIENT,
     NotTrusted,
     OmError,
     PeerUnreachable,
@@ -138,7 +139,7 @@ class JobStarter:
     @contextlib.contextmanager
     def _starting(self) -> Iterator[None]:
         if self._settled:
-            raise Refused(f"The engine of {self._context.info.name} is stopping.", IN_A_MOMENT)
+            raise Refused(f"The engine of {self._context.info.name} is stopping.", IN_A_MOMENT, code=TRANSIENT)
         self._under_way += 1
         try:
             yield

@@ -33,6 +33,7 @@ from omcore.types import (
     RunSpec,
     Series,
 )
+from omcore.types.balance import FileUse
 from omcore.types.input_mark import InputMark
 from omcore.types.leases import Lease
 from omcore.types.queue import TimeLimit
@@ -97,6 +98,7 @@ def no_nan() -> None:
     ):
         st.register_type_strategy(kind, bounded(inspect.type_info(kind)))
     for kind in (
+        FileUse,
         Resources,
         QueueView,
         messages.Reserve,

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Protocol
 
 from omcore.common.text import clean
-from omcore.errors import IN_A_MOMENT, Refused
+from omcore.errors import IN_A_MOMENT, TRANSIENT, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.scheduling.queue.queued import Shared
 from omcore.scheduling.queue.store import Settings
@@ -70,7 +70,7 @@ async def judge_old_copy(shared: Shared, entry: TaskList, old: OldCopy) -> None:
     if not (text := old.harm(task.started if task else None)):
         return
     if task and not await _fail(shared, entry, task, text):
-        raise Refused(f"{old.name} is starting or ending.", IN_A_MOMENT)
+        raise Refused(f"{old.name} is starting or ending.", IN_A_MOMENT, code=TRANSIENT)
     if text not in (before := entry.settings.late_writes):
         both = clean("; ".join(filter(None, (before, text))), 400)
         await entry.change(lambda settings: replace(settings, late_writes=both))

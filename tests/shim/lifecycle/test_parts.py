@@ -21,7 +21,7 @@ def put(rig, path, value):
         (["job.pages.fetching"], False, "its memory is still arriving"),
         (["job.tracer.catches"], False, TRACED_JOB[0]),
         (["job.tracer.recorder", "job.tracer.deputy_files"], False, "its job seeks in its output file"),
-        (["job.tracer.recorder"], False, "its job has checkpoints"),
+        (["job.tracer.recorder"], False, "calls on files are watched, as for checkpoints"),
         (["job.forwarder.pid"], False, "it belongs to a worker"),
         (["job.tracer.trapped"], True, TRACED_WORKER[0]),
         (["pod.parts._memory.leases.files"], False, "it would get a copy of /dev/shm"),
