@@ -144,7 +144,7 @@ class SocketClient(Client):
         """Send a request and return the stream of its replies; raises `EngineUnreachable` if the engine is gone."""
         if self._looking and type(message) not in requests.LOOKING:
             raise Refused("This omview is read-only.", "It was started with --look.")
-        if self.outdated and type(message) in requests.NEW_WORK:
+        if self.outdated and (type(message) in requests.NEW_WORK or requests.chooses_files(message)):
             raise Refused(self.outdated.text, self.outdated.hint, code=self.outdated.code)
         if self._gone:
             raise EngineUnreachable("The engine does not answer.", "omview serve --daemon")

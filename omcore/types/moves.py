@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 
@@ -228,11 +228,21 @@ class MovePlan(msgspec.Struct, frozen=True):
     checks: tuple[Check, ...] = ()  # of the job where it runs
     name: str = ""
     pid: int = 0  # of a process that is no job (then `job` is empty)
-    files: Files = "check"
+    files: Literal["check", "ship", "home"] = "check"  # a plan passes between releases, so read `policy`
     tcp: str = "refuse"
     lazy: bool = False
     part_of: JobId = JobId("")  # the job that process `pid` would leave
     ancestor: ProcView | None = None  # if process `pid` is refused: one above it that can be adopted, together with it
+    auto_files: bool = False
+
+    @property
+    def policy(self) -> Files:
+        """How the job would get its files."""
+        return "auto" if self.auto_files else self.files
+
+    def with_policy(self, files: Files) -> MovePlan:
+        """Return this plan with that `policy`."""
+        return msgspec.structs.replace(self, files="check" if files == "auto" else files, auto_files=files == "auto")
 
 
 class ShippedFile(msgspec.Struct, frozen=True):

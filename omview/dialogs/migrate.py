@@ -139,7 +139,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         if plan is None or self.ask is None or self.asking or what not in self._options(plan):
             return
         if what == "files":
-            self.choice = replace(self.choice, files=FILES[(FILES.index(plan.files) + 1) % len(FILES)])
+            self.choice = replace(self.choice, files=FILES[(FILES.index(plan.policy) + 1) % len(FILES)])
         elif what == "tcp":
             self.choice = replace(self.choice, tcp="refuse" if plan.tcp == "close" else "close")
         else:
@@ -165,7 +165,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         if self.ask is None:
             return []
         codes = {check.code for target in plan.targets for check in target.checks} | {c.code for c in plan.checks}
-        kept = plan.files != FILES[0], plan.tcp != "refuse", plan.lazy
+        kept = plan.policy != FILES[0], plan.tcp != "refuse", plan.lazy
         wanted = codes & _FILE_CODES, codes & _TCP_CODES, plan.rss_bytes >= BIG_BYTES
         chosen = self.choice.files is not None, bool(self.choice.tcp), self.choice.lazy is not None
         found = zip(("files", "tcp", "lazy"), kept, wanted, chosen, strict=True)
@@ -329,7 +329,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
     def _draw_options(self, sheet: Sheet, y: int, plan: MovePlan) -> int:
         """Draw the move options with their keys and current values; return the next free row."""
         now: dict[str, tuple[str, str, str]] = {
-            "files": ("f", "files ", plan.files),
+            "files": ("f", "files ", plan.policy),
             "tcp": ("c", "connections ", plan.tcp),
             "lazy": ("l", "lazy ", "yes" if plan.lazy else "no"),
         }

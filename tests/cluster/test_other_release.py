@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import aclosing
 
 import pytest
 
@@ -11,7 +12,7 @@ from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import NEEDS_UPDATE, NotTrusted, PeerUnreachable, Refused
 from omcore.protocol import messages
 from omcore.protocol.codec import PROTO
-from omcore.types import Actor, JobId, JobState, NodeState, Resources, replace
+from omcore.types import Actor, JobId, JobState, MoveChoice, NodeState, Resources, replace
 from tests.support.engines.kit import attached, pair, spec, until
 from tests.support.queuekit import GATE, lines, queue, runs, submit, tasks, wait, waits
 
@@ -91,6 +92,21 @@ async def test_its_job_runs_on_and_nothing_starts_or_moves(ash, birch, work):
     assert {job.name: job.state for job in (await ash.client.snapshot()).jobs}["sleep"] is JobState.RUNNING
     (work / "go").touch()
     assert (await wait(ash, away)).status == 7
+
+
+@pytest.mark.criu
+async def test_it_is_sent_no_file_policy_that_it_may_not_know(ash, birch):
+    await pair(ash, birch)
+    ours, theirs = [await attached(one.client.run(spec("sleep", "600", detach=True))) for one in (ash, birch)]
+    await becomes(birch, ash, OLD)
+    for engine in (ash, birch):
+        async with aclosing(engine.client.snapshots()) as views:
+            await anext(view async for view in views if len(view.jobs) == 2)
+    plan = await birch.client.plan(ours)
+    assert (plan.files, plan.policy) == ("check", "auto")
+    assert (await ash.client.plan(theirs)).job == theirs
+    with pytest.raises(Refused, match=OLD_TEXT):
+        await ash.client.plan(theirs, MoveChoice("auto"))
 
 
 @pytest.mark.criu

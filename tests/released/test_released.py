@@ -34,8 +34,10 @@ def test_commands_settings_keys_and_the_client_are_all_there() -> None:
 def test_messages_have_only_gained_optional_fields() -> None:
     """They pass between releases during an update."""
     released, today = set((HERE / f"messages-{LATEST}.txt").read_text("utf-8").splitlines()), messages.lines()
-    # Only a start, a move and their plans name a file policy, and releases begin no work together.
-    today = {line.replace("'auto' | 'check' | 'home'", "'check' | 'home'") for line in today}
+    # These name a file policy only in new work, which does not pass between releases.
+    new_work = ("CheckNeeds", "MoveChoice", "RunSpec", "front end Adopt", "front end Migrate", "front end MovePart")
+    policies = tuple(f"{record}.files:" for record in new_work)
+    today = {line.replace("'auto' | ", "") if line.startswith(policies) else line for line in today}
     assert sorted(released - today) == []
     records = {line.partition(".")[0] for line in released}
     assert [line for line in today - released if line.partition(".")[0] in records and line.endswith("required")] == []

@@ -7,7 +7,7 @@ import pytest
 from omcore.common.releases import rank
 from omcore.protocol import messages, requests
 from omcore.runtime import updates
-from omcore.types import NodeId, NodeInfo, NodeSettings
+from omcore.types import JobId, MoveChoice, NodeId, NodeInfo, NodeSettings
 
 
 def node(name, version, proto=2, aliases=()):
@@ -37,6 +37,14 @@ def test_the_newest_node_is_ours_if_we_have_its_release():
     ours, later = node("ash", "0.3.0+a"), node("elm", "0.4.0+c")
     assert updates.newest([node("birch", "0.3.0+b"), node("cedar", "0.2.0+b")], ours) is ours
     assert updates.newest([node("cedar", "0.2.0+b"), later, node("birch", "0.3.0+b")], ours) is later
+
+
+def test_a_request_about_a_move_is_new_work_if_it_names_a_file_policy():
+    job = JobId("a" * 32)
+    for files in (None, "auto"):
+        asked = requests.Migrate(job, "ash", files=files), requests.MovePart(job, 2, "ash", files=files)
+        asked += (requests.AskPlan(job, MoveChoice(files)),)
+        assert {*map(requests.chooses_files, asked)} == {bool(files)}
 
 
 def test_what_running_work_needs_is_no_new_work():

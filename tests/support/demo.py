@@ -280,7 +280,7 @@ def plan_for(job: JobView) -> MovePlan:
         Check(False, False, "clock", "A timer or clock inside will see a jump of about 0.6 s."),
         Check(True, False, "safe", "If anything fails before the end, it goes on here as if nothing had happened."),
     )
-    return MovePlan(job.id, job.node, job.rss_bytes or 0, tuple(targets), checks)
+    return MovePlan(job.id, job.node, job.rss_bytes or 0, tuple(targets), checks, auto_files=True)
 
 
 def decided() -> Decisions:

@@ -111,7 +111,7 @@ class Migrator:
         lazy = is_lazy(home, choice.lazy)
         if (unheard := home.hearing.view()) is not None:  # nobody there would answer
             check = Check.refusal("lost", unheard.text, f"omview resolve {home.meta.name} {unheard.choices[0].word}")
-            return MovePlan(job, unheard.missing, 0, (), (check,), home.meta.name)
+            return MovePlan(job, unheard.missing, 0, (), (check,), home.meta.name).with_policy(home.meta.files)
         tcp = checked_tcp(choice.tcp) if choice.tcp else ""
         examined = await with_looks(lambda: self._checks.examine(home, tcp, lazy, sample=True))
         with contextlib.suppress(OmError):  # only the forecast depends on it
@@ -132,9 +132,8 @@ class Migrator:
         found = plan_targets(list(targets))
         number = self._context.cluster.number(home.runner)
         checks = (*self._own_checks(home), *examined.checks)
-        files = choice.files or home.meta.files
-        tcp = tcp or network.tcp
-        return MovePlan(job, number, examined.rss_bytes, found, checks, home.meta.name, files=files, tcp=tcp, lazy=lazy)
+        plan = MovePlan(job, number, examined.rss_bytes, found, checks, home.meta.name, lazy=lazy)
+        return replace(plan, tcp=tcp or network.tcp).with_policy(choice.files or home.meta.files)
 
     def _own_checks(self, home: HomeJob) -> Iterator[Check]:
         """Yield the home's own objections to moving the job now."""

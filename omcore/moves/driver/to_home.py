@@ -93,6 +93,8 @@ class ToHome:
         if context.gossip.state(context.cluster.number(home), context.now()) is NodeState.LOST:
             name = context.cluster.name(home)
             raise PeerUnreachable(f"{name}, the home of that job, is not responding.", "See: omview jobs")
+        if requests.chooses_files(request):
+            context.refuse_other_release(home)
         moves = isinstance(request, requests.Migrate | requests.MovePart | requests.Suspend | requests.Resume)
         watching = asyncio.create_task(self._known.watch_moves(home)) if moves else None
         question = messages.Forward(

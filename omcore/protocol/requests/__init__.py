@@ -45,6 +45,7 @@ from omcore.types import (
     JobOutput,
     KeysView,
     MatrixView,
+    MoveChoice,
     MovePlan,
     MoveResult,
     NetView,
@@ -261,6 +262,12 @@ ORDERS = frozenset(row.kind for row in TABLE if row.nature is ORDER)
 """The requests that outlive their caller."""
 FOLLOWING = frozenset((calls.Cancel, terminal.Consumed))
 """The follow-up frames that `omview --look` may send for an accepted request."""
+
+
+def chooses_files(request: object) -> bool:
+    """Return whether a request about a move names a file policy, which makes it new work: releases know other ones."""
+    choice = request.choice if isinstance(request, moves.AskPlan) else request
+    return isinstance(choice, MoveChoice | moves.Migrate | moves.MovePart) and choice.files is not None
 
 
 def who_may(kind: type) -> Who:

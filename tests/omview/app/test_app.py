@@ -898,8 +898,8 @@ async def test_what_would_be_refused_can_be_asked_for_in_another_way() -> None:
     async def picky(job: JobId, choice: MoveChoice = NO_CHOICE) -> MovePlan:
         if choice != NO_CHOICE:
             await gate.wait()
-        made = replace(await plan(job, choice), rss_bytes=1 << 20, files=choice.files or "check")
-        checks = (missing,) if made.files == "check" else ()
+        made = replace(await plan(job, choice), rss_bytes=1 << 20).with_policy(choice.files or "check")
+        checks = (missing,) if made.policy == "check" else ()
         targets = [replace(one, ok=one.ok and not checks, reason="no tool", checks=checks) for one in made.targets]
         own = made.checks if choice.tcp else (*made.checks, talks)
         return replace(made, targets=tuple(targets), checks=own, tcp=choice.tcp or "refuse")
