@@ -13,7 +13,7 @@ from typing import Protocol
 
 from omcore.common import file_server
 from omcore.common.file_server import bounded
-from omcore.errors import OmError, UsageError
+from omcore.errors import UNKNOWN_JOB, OmError, UsageError
 from omcore.handoff.records import AS_DEST, CopyState, first_journal
 from omcore.host.criu import Criu
 from omcore.host.linux import procfs
@@ -97,7 +97,7 @@ class Jobs(JobContext):
         if home is None and job in self.queued:
             raise self.has_no_process(self.queued[job].view(), UsageError)
         if home is None:
-            raise UsageError("That job is not known here.", "See: omview jobs")
+            raise UsageError("That job is not known here.", "See: omview jobs", code=UNKNOWN_JOB)
         return home
 
     def is_queued(self, job: JobId) -> bool:

@@ -13,11 +13,12 @@ from omcore.handoff.inputs import Received
 from omcore.handoff.records import CopyState
 from omcore.moves.driver.migrate import Migrator
 from omcore.protocol.messages import AskMove
-from omcore.scheduling.driver import drain_plan
+from omcore.scheduling.driver import arrived, drain_plan
 from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.types import JobId, Leaving, MoveResult, NodeId
 from tests.scheduling.drainkit import drained, owner, started, states
 from tests.support.engines.kit import Engine, attached, meet, pair, spec, until
+from tests.support.queuekit import GATE, submit, wait
 
 pytestmark = [pytest.mark.io, pytest.mark.xdist_group("engines")]
 
@@ -109,6 +110,27 @@ async def test_a_job_that_does_not_run_where_it_went_is_named(ash: Engine, birch
         stops: "it is stopped on ash",
         runs: "",
     }
+
+
+async def test_a_task_that_ends_after_its_move_fails_neither_the_drain_nor_the_undrain(ash, birch, work, monkeypatch):
+    await pair(ash, birch)
+    await drained(ash, "ash", "drain")
+    sweep = await submit(ash, work, [f"touch began; {GATE}"])
+    await until((work / "began").exists)
+    await drained(ash, "ash", "undrain")
+    (task,), look = birch.node.jobs.copies, arrived.look
+
+    async def look_late(*arguments):
+        (work / "go").touch()
+        assert (await wait(ash, sweep)).status == 0
+        await look(*arguments)
+
+    monkeypatch.setattr(arrived, "look", look_late)
+    last = (await drained(ash, "birch", "drain"))[-1]
+    assert (states(last), last.unseen) == ({task: Leaving.LEFT}, ())
+    if home := ash.node.jobs.homes.get(task):
+        ash.node.jobs.jobs.forget_home(home)
+    assert states((await drained(ash, "birch", "undrain"))[-1]) == {task: Leaving.ENDED}
 
 
 @pytest.mark.long

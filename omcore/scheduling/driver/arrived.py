@@ -10,6 +10,7 @@ from collections.abc import Iterable
 
 from omcore.monitor.overview import Overview
 from omcore.runtime.context import Context
+from omcore.scheduling.driver.drain_plan import DrainPlan
 from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.types import JobState, JobView, Leaving
 
@@ -17,7 +18,7 @@ SEEN_S = 5.0
 LOOK_S = 0.3  # also before the first check: a job that a move kills or stops shows it at once
 
 
-async def look(context: Context, overview: Overview, going: Iterable[LeavingJob]) -> None:
+async def look(context: Context, overview: Overview, plan: DrainPlan, going: Iterable[LeavingJob]) -> None:
     """Poll the homes for up to `SEEN_S` until all moved jobs run elsewhere; set `unseen` on those that do not."""
     left = [one for one in going if one.state is Leaving.LEFT or (one.state is Leaving.ENDED and one.began)]
     until = context.now() + SEEN_S
@@ -27,6 +28,10 @@ async def look(context: Context, overview: Overview, going: Iterable[LeavingJob]
         views = {view.id: view for view in overview.jobs()}
         for one in left:
             one.unseen = _unseen(context, one, views.get(one.job))
+        # A home lists neither parts nor tasks once they have ended; their job or list tells how.
+        unlisted = [one for one in left if one.job not in views]
+        for one, ended in zip(unlisted, await asyncio.gather(*map(plan.has_ended, unlisted)), strict=True):
+            one.unseen = "" if ended else one.unseen
         left = [one for one in left if one.unseen and not _over(views.get(one.job))]
         if context.now() >= until:
             return

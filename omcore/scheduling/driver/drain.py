@@ -267,7 +267,7 @@ class Draining:
             if one.state is Leaving.WAITS:
                 one.stays(one.why or "its move failed repeatedly", one.hint)
         if what in EMPTIES and not self._late:
-            await arrived.look(self._context, self._overview, self._going.values())
+            await arrived.look(self._context, self._overview, self._plan, self._going.values())
         if what == "drain":
             self._going |= {one.job: one for one in await self._bound.endangered()}
         self._finish()

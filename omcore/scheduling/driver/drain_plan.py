@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from omcore.decisions.config import BalanceConfig
 from omcore.decisions.drain import Leaver, spread
-from omcore.errors import NotMovable, OmError, PeerUnreachable, RemoteProtocolError
+from omcore.errors import UNKNOWN_JOB, NotMovable, OmError, PeerUnreachable, RemoteProtocolError
 from omcore.handoff.records import CopyState
 from omcore.jobs.registry import Jobs
 from omcore.monitor.overview import Overview
@@ -30,6 +30,11 @@ UNCONFIRMED = "it has ended, and its home has not confirmed that yet"
 MOVED_SINCE = "it has been moved since"
 EMPTIES = ("drain", "shutdown")
 """Operations that move all jobs away.  A drain lasts until `undrain`, a shutdown until the machine is up again."""
+
+
+def _means_ended(error: OmError) -> bool:
+    """Return whether a home has refused a plan because the job is over."""
+    return isinstance(error, NotMovable) or error.code == UNKNOWN_JOB
 
 
 class DrainPlan:
@@ -98,6 +103,14 @@ class DrainPlan:
         except OmError:
             return None
         return None if node == context.me else node
+
+    async def has_ended(self, one: LeavingJob) -> bool:
+        """Return whether a job's home says that it has ended, or has forgotten it."""
+        try:
+            await self._home_plan(one)
+        except OmError as error:
+            return _means_ended(error)
+        return False
 
     def hold_for_files(self, going: Iterable[LeavingJob]) -> list[LeavingJob]:
         """Make a drain wait for ended jobs whose files or exit status have not reached their home; return them."""
@@ -181,10 +194,10 @@ class DrainPlan:
         async with gate:
             try:
                 plan = await self._home_plan(one)
-            except NotMovable as error:
-                one.state, one.why = Leaving.ENDED, error.text
-                return
             except OmError as error:
+                if _means_ended(error):
+                    one.state, one.why = Leaving.ENDED, error.text if isinstance(error, NotMovable) else ""
+                    return
                 one.stays(error.text.rstrip("."), error.hint)
                 one.silent = isinstance(error, PeerUnreachable)
                 return
