@@ -11,6 +11,7 @@ import signal
 import sys
 import time
 from collections.abc import Sequence
+from functools import partial
 
 import click
 
@@ -23,10 +24,12 @@ from omcore.types import JobId, TaskView
 from omview import format as fmt
 from omview.cli import progress
 from omview.terminal.courier import RECONNECT_S, Connect, Courier
+from omview.terminal.printed_once import PrintedOnce
 from omview.terminal.whole_lines import WholeLines
 
 PER_CONNECTION = 24  # tasks, each with up to two of the 64 requests that the engine allows
 QUIET_TRIES = 4  # to reach an engine, before the user is told
+DIFFERS = "its second run printed other lines than the first, and the output has both"
 SAME_OUTPUT_S = 5.0
 """How long output is held back that may be that of the job's previous task.  Such a job has ended, or is about to."""
 
@@ -73,8 +76,11 @@ class _Run:
 class ListReader:
     """Follows one list to its end, through restarts of the engine."""
 
-    def __init__(self, lines: Sequence[str], courier: Courier) -> None:
+    def __init__(self, lines: Sequence[str], courier: Courier, prints_once: bool) -> None:
+        """With `prints_once`, a task that runs again does not repeat its output, and fails if that differs."""
         self.tally = Tally(lines)
+        self._prints_once = prints_once
+        self._printed: dict[int, PrintedOnce] = {}
         self.stopping = False
         self._courier = courier
         self._runs: dict[int, _Run] = {}
@@ -101,6 +107,9 @@ class ListReader:
                         return
         finally:
             self.tally.bad.update(self._runs)
+            with contextlib.suppress(BrokenPipeError):
+                for run in self._runs.values():
+                    run.lines.flush()
             progress.show()
 
     async def _engine(self, connect: Connect) -> SocketClient:
@@ -162,20 +171,43 @@ class ListReader:
 
     def _run_of(self, news: requests.TaskRuns | requests.TaskOutput) -> _Run:
         if (run := self._runs.get(news.number)) is None or run.job != news.job:
-            run = self._runs[news.number] = _Run(news.job, WholeLines(self._write))
+            if run is not None:
+                self._give_up(run)
+            printed = self._printed.setdefault(news.number, PrintedOnce()) if self._prints_once else None
+            if printed:
+                printed.begin_run()
+            run = self._runs[news.number] = _Run(news.job, WholeLines(partial(self._pass_on, printed)))
         return run
+
+    def _give_up(self, run: _Run) -> None:
+        """End a run that another follows.  Its last line may be cut short, and is dropped if it will come again."""
+        if not self._prints_once:
+            run.lines.flush()
+
+    def _finish(self, number: int, run: _Run | None) -> str:
+        """Print the rest of a task's last run.  Return why it has failed here, whatever its status, or ""."""
+        if run is not None:
+            run.lines.flush()
+        if (printed := self._printed.pop(number, None)) and (rest := printed.finish()):
+            self._write("out", rest)
+        if run is not None and (run.fault or run.lines.differs):
+            return run.fault or "a restart changed output that was printed"
+        return DIFFERS if printed and printed.differs else ""
 
     def _ended(self, task: TaskView) -> None:
         run, line = self._runs.pop(task.number, None), clean(self.tally.lines[task.number - 1], 200)
         is_repeated = run is None and (task.number in self.tally.done or task.number in self.tally.bad)
-        if is_repeated or not task.node:
-            return
         if task.state == "waiting":
-            if task.note:
+            if run is not None:
+                self._give_up(run)
+            if task.note and task.node and not is_repeated:
                 say(f"{line}: {task.note}. It runs again.")
                 self._said[task.number] = task.note
             return
-        why = (run.fault if run else "") if task.state == "done" else _why_not_done(task)
+        fault = self._finish(task.number, run)
+        if is_repeated or not task.node:
+            return
+        why = fault if task.state == "done" else _why_not_done(task)
         note = task.note.removeprefix(self._said.pop(task.number, "")).removeprefix("; ")
         for text in dict.fromkeys(filter(None, (note, why))):
             say(f"{line}: {text}", 640)
@@ -206,7 +238,7 @@ class ListReader:
                     case requests.JobEnded():
                         if item.task not in (0, number):
                             run.lines.discard()
-                        run.lines.flush()
+                        run.lines.release()
                         self._previous.pop(run.job, None)
         finally:
             if patience:
@@ -216,7 +248,6 @@ class ListReader:
             if serving:
                 serving.cancel()
                 run.fault = run.fault or "a descriptor above 2 could not be served" * serving.failed
-        run.fault = run.fault or "a restart changed output that was printed" * run.lines.differs
         news.send(requests.TaskRead(number))
 
     async def _client_with_room(self, connect: Connect) -> SocketClient:
@@ -225,6 +256,10 @@ class ListReader:
             client = next(roomy, None) or await connect()
             self._clients[client] = self._clients.get(client, 0) + 1
             return client
+
+    def _pass_on(self, printed: PrintedOnce | None, name: str, data: bytes) -> None:
+        if new := printed.take(data) if printed and name == "out" else data:
+            self._write(name, new)
 
     def _write(self, name: str, data: bytes) -> None:
         progress.show()

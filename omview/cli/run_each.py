@@ -77,11 +77,20 @@ def _remove_old_failures(old: Path, source: str, succeeded: Sequence[str]) -> No
         old.unlink()
 
 
+def _output_is_kept() -> bool:
+    """Return whether standard output goes to a file or a program, and not to a terminal or /dev/null."""
+    try:
+        return not stat.S_ISCHR(os.fstat(1).st_mode)
+    except OSError:
+        return False
+
+
 class Each(ListReader):
     """A list of commands that run as `spec` says."""
 
     def __init__(self, lines: Sequence[str], spec: RunSpec, rules: Rules, path: str) -> None:
-        super().__init__(lines, Courier(spec.descriptors, connect_again, say, many=True))
+        courier = Courier(spec.descriptors, connect_again, say, many=True)
+        super().__init__(lines, courier, prints_once=not rules.retries and _output_is_kept())
         self._spec, self._rules, self._path = spec, rules, path
 
     async def run(self, first: Connect, connect: Connect) -> OmError | None:
