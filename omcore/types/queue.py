@@ -102,6 +102,7 @@ class QueueView(msgspec.Struct, frozen=True):
     stalled: Count = 0  # of those that count as running
     silent: tuple[int, ...] = ()  # the numbers of the nodes that those wait for
     partial: bool = False  # its home is silent, and only the tasks that other nodes hold are counted
+    in_foreground: bool = False  # a command prints its output, and it is deleted at its end
 
     @property
     def settings(self) -> tuple[str, ...]:

@@ -28,6 +28,7 @@ def retry(job: str) -> None:
     """Run the failed and cancelled tasks of a list again, or one of them: sweep.17
 
     Tasks that are done are not repeated. If you have corrected the list's file, the corrected lines run.
+    A job that was cancelled before it started, as by --after, is queued again.
     """
 
     async def session(client: Client) -> str:
@@ -35,9 +36,9 @@ def retry(job: str) -> None:
         found, number = find_task(view, job)
         if found.task_of:
             raise UsageError(f"{found.name} is running.", f"To cancel it: omview kill {found.name}")
-        if not (found.queue and found.queue.is_list):
+        if not found.queue:
             raise UsageError(f"{found.name} is not a list of tasks.", "Start it again with omview run.")
-        if remark := await _take_corrections(client, view, found, number):
+        if found.queue.is_list and (remark := await _take_corrections(client, view, found, number)):
             click.echo(f"omview: {clean(remark, 1000)}", err=True)
         return await client.retry(found.id, number)
 

@@ -74,11 +74,12 @@ async def unfinished(client: Client, command: str = "wait") -> dict[JobId, JobVi
 
 
 def _name_earlier_failures(jobs: Iterable[JobView], awaited: Container[JobId]) -> None:
-    """Name the user's queued jobs that failed before the wait began, perhaps while the others were being queued."""
+    """Name the user's jobs that failed before the wait began: queued ones, and any that was lost or ran out of time."""
     user, since = user_name(os.getuid()), time.time() - EARLIER_S
-    own = (job for job in jobs if job.user == user and job.request and job.ended_at > since)
+    own = (job for job in jobs if job.user == user and not job.part_of and job.ended_at > since)
     newest = {job.name: job for job in sorted(own, key=lambda job: job.ended_at)}
-    if names := [name for name, job in newest.items() if job.status != 0 and job.id not in awaited]:
+    unattended = (job for job in newest.values() if job.request or job.timed_out or job.state is JobState.LOST)
+    if names := [job.name for job in unattended if job.status != 0 and job.id not in awaited]:
         some = "…, " * (len(names) > 5) + ", ".join(names[-5:])
         click.echo(clean(f"omview: failed earlier, and not counted here: {some}. See: omview jobs -a", 1000), err=True)
 
@@ -151,9 +152,8 @@ def _obstacle(job: JobView) -> str:
 def _remark(job: JobView, among_others: bool) -> str:
     """Return what the user should know about an ended job, or ""."""
     if job.queue and job.queue.is_list and job.status:
-        return (
-            f"{'; '.join(filter(None, (job.queue.words, job.note)))}. To run the others again: omview retry {job.name}"
-        )
+        step = "" if job.queue.in_foreground else f". To run the others again: omview retry {job.name}"
+        return "; ".join(filter(None, (job.queue.words, job.note))) + step
     if job.status == 0:
         return job.note if job.queue or job.note_about == "leftovers" else ""
     status = ending(job.status, "exit status ", "ended by ") if among_others and job.status and not job.queue else ""

@@ -16,6 +16,7 @@ from omcore.protocol.messages import NextTask
 from omcore.scheduling.queue import series
 from omcore.types import Resources, RunSpec, replace
 from omview.cli.list_file import filled_in, read_commands
+from omview.cli.list_reader import DIFFERS
 from omview.cli.run_each import Each
 from omview.cli.run_queue import Rules
 from tests.support.engines.commands import each, run
@@ -84,6 +85,40 @@ async def test_a_short_line_is_not_printed_again_when_the_next_is_lost_on_its_wa
     await run(ash, each([f"echo {n}" for n in range(10)], at_once=1))
     assert lost
     assert capfd.readouterr().out.split() == [str(n) for n in range(10)]
+
+
+@pytest.mark.parametrize(
+    ("first", "retries", "wanted", "done"),
+    [("same", 0, "same\nhalf a line\n", True), ("other", 0, "other\nsame\nhalf a line\n", False)]
+    + [("other", 1, "other\nhalf\nsame\nhalf a line\n", True)],
+)
+async def test_a_line_that_a_reboot_interrupts_is_done_only_if_its_output_is_there_once(
+    ash, birch, work, capfd, first, retries, wanted, done
+):
+    await pair(ash, birch)
+    (work / "word").write_text(first)
+    gate = f"until test -e {work}/go; do sleep 0.05; done"
+    sweep = each([f"printf '%s\\nhalf' $(cat {work}/word); {gate}; echo ' a line'"], on="birch", retries=retries)
+    running, printed = asyncio.create_task(run(ash, sweep)), []
+    await until(lambda: printed.append(capfd.readouterr().out) or any(printed))
+    (work / "word").write_text("same")
+    await birch.reboot()
+    (work / "go").touch()
+    await running
+    out, err = capfd.readouterr()
+    assert ("".join(printed) + out, sweep.tally.done == {1}, DIFFERS in err) == (wanted, done, not done)
+
+
+@pytest.mark.parametrize("status", [0, 1])
+async def test_the_status_of_a_list_is_known_to_those_who_wait_for_it_after_it_was_deleted(ash, work, status):
+    running = asyncio.create_task(run(ash, each([f"until test -e {work}/go; do sleep 0.05; done; exit {status}"])))
+    await until(lambda: ash.node.jobs.queue.entries)
+    (job,) = ash.node.jobs.queue.entries
+    (work / "go").touch()
+    await running
+    assert job not in ash.node.jobs.queue.entries
+    ended = await ash.client.wait(job)
+    assert (ended.status, ended.queue.in_foreground) == (status, True)
 
 
 async def test_a_list_for_an_unknown_node_is_refused(ash: Engine) -> None:

@@ -41,6 +41,21 @@ class Dependencies:
                 here = self._jobs.context.info.name
                 raise UsageError(f"Job {job[:8]!a} is not known on {here}.", "Queue both jobs on the same node.")
 
+    async def check_retry(self, entry: Queued) -> None:
+        """Raise `UsageError` if the entry would be cancelled again at once."""
+        for job in entry.settings.after:
+            view = await self._view(job)
+            if view is None or (has_ended(view) and view.status != 0):
+                text = f"{entry.name} comes after {view.name if view else job[:8]}, which did not succeed."
+                raise UsageError(text, self._way_on(view))
+
+    def _way_on(self, failed: JobView | None) -> str:
+        if failed is not None and failed.queue is not None and failed.id in self._jobs.queued:
+            return f"Begin with that one: omview retry {failed.name}"
+        if failed is not None and failed.checkpoints is not None and failed.checkpoints.age_s is not None:
+            return f"Begin with that one: omview restore {failed.name}"
+        return "Start both again with omview run."
+
     def changed(self, entry: Queued) -> None:
         """Take note of an entry that is new, or has changed."""
         if entry.ended or not entry.settings.awaited:
@@ -98,6 +113,15 @@ class Dependencies:
     async def _view(self, job: JobId) -> JobView | None:
         found = self._jobs.views_of(job)
         return found[0] if found else await self._results.view_of(job)
+
+
+def cancelled_with(entry: Queued, ended: Iterable[Queued]) -> str:
+    """Return a sentence on the entries that were cancelled while they waited for this one, or ""."""
+    own = (one for one in ended if one.uid == entry.uid and one.settings.failed_before)
+    if not (names := [one.name for one in own if entry.id in one.settings.after]):
+        return ""
+    who = f"{names[0]} and {len(names) - 1:,} more were" if names[1:] else f"{names[0]} was"
+    return f" {who} to follow, and cancelled. To queue it again too: omview retry {names[0]}"
 
 
 def _without(settings: Settings, job: JobId) -> Settings:

@@ -22,7 +22,7 @@ from omcore.runtime.control_socket import Channel
 from omcore.scheduling.queue.entry import StoredQueueEntry
 from omcore.scheduling.queue.queued import Shared
 from omcore.scheduling.queue.store import Reader, Settings, Summary
-from omcore.types import NodeId, RunSpec, TaskView
+from omcore.types import JobView, NodeId, RunSpec, TaskView, replace
 from omcore.types.queue import MOST_AT_ONCE
 
 ABSENT_S = 120.0
@@ -77,6 +77,11 @@ class ForegroundList(StoredQueueEntry):
     @property
     def stands(self) -> bool:
         return self._line is None or super().stands
+
+    def view(self) -> JobView:
+        view = super().view()
+        assert view.queue is not None
+        return replace(view, queue=replace(view.queue, in_foreground=True))
 
     # -- the reader
 

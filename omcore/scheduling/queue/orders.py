@@ -46,6 +46,8 @@ async def obey(shared: Shared, entry: Queued, order: object) -> object:
             case requests.CorrectTasks():
                 await _correct(shared, entry, order.commands)
                 return None
+    if isinstance(order, requests.Retry):
+        return requests.Text(await _retry_job(shared, entry))
     if entry.ended:
         raise UsageError(f"{entry.name} has ended.")
     match order:
@@ -97,6 +99,15 @@ async def _retry(shared: Shared, entry: StoredQueueEntry) -> str:
     _check_name(shared, entry)
     await entry.run_again()
     return f"{entry.name}: {count} task{' is' if count == 1 else 's are'} queued again.{_held(entry)}"
+
+
+async def _retry_job(shared: Shared, entry: Queued) -> str:
+    """Queue a single job again.  The queue has it only until it starts, so it has never run."""
+    if not (isinstance(entry, StoredQueueEntry) and entry.ended):
+        raise UsageError(f"{entry.name} is still in the queue.", f"See: omview why {entry.name}")
+    _check_name(shared, entry)
+    await entry.run_again()
+    return f"{entry.name} is queued again."
 
 
 async def _retry_task(shared: Shared, entry: StoredQueueEntry, number: int) -> str:

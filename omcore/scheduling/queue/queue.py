@@ -29,7 +29,7 @@ from omcore.runtime.handlers import Caller, Handlers
 from omcore.scheduling.file_reach import FileReach
 from omcore.scheduling.queue import batch_store, limits, orders, second_runs
 from omcore.scheduling.queue.batches import Batches
-from omcore.scheduling.queue.dependencies import Dependencies
+from omcore.scheduling.queue.dependencies import Dependencies, cancelled_with
 from omcore.scheduling.queue.dispatch import Demand, Dispatcher
 from omcore.scheduling.queue.displaced import Displaced
 from omcore.scheduling.queue.entries import Entries
@@ -77,7 +77,7 @@ class Queue:
             store=store,
             dispatcher=self.dispatcher,
             room_bytes=self._room,
-            remove=self.entries.remove,
+            remove=self._remove,
             series={},
             entries=self.entries,
             changed=self._changed,
@@ -131,7 +131,13 @@ class Queue:
 
     async def obey(self, job: JobId, order: object) -> object:
         """Carry out a request about a queue entry."""
-        return await orders.obey(self._shared, self.entries[job], order)
+        entry = self.entries[job]
+        if not isinstance(order, requests.Retry | requests.RetryTask):
+            return await orders.obey(self._shared, entry, order)
+        await self._dependencies.check_retry(entry)
+        answer = await orders.obey(self._shared, entry, order)
+        assert isinstance(answer, requests.Text)
+        return requests.Text(answer.text + ("" if entry.ended else cancelled_with(entry, self.entries.ended.values())))
 
     async def judge_old_copy(self, old: OldCopy) -> None:
         """Pass what is known of a task's old copy to its list; raises `Refused`."""
@@ -312,6 +318,11 @@ class Queue:
         self._dependencies.changed(entry)
 
     # -- old entries
+
+    def _remove(self, job: JobId) -> None:
+        if isinstance(entry := self.entries.get(job), ForegroundList):
+            self.results.remember(entry.view())
+        self.entries.remove(job)
 
     async def _delete(self, job: JobId) -> None:
         self.entries.remove(job)

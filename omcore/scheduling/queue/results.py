@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Sequence
 
 from omcore.common.file_server import stalled
@@ -28,6 +29,7 @@ KEEP_S = 30 * 86400.0
 USER_BYTES = 1 << 30
 ANSWER_S, DISK_S = 3.0, 60.0
 PAGE_ENTRIES = 200
+MOST_DELETED = 200
 
 
 class Results:
@@ -36,6 +38,7 @@ class Results:
     def __init__(self, jobs: Jobs, store: QueueStore, entries: Entries[Queued]) -> None:
         self._jobs, self._context, self._store, self._entries = jobs, jobs.context, store, entries
         self._taken: set[JobId] = set()
+        self._deleted: deque[JobView] = deque(maxlen=MOST_DELETED)
         self._writing = asyncio.Lock()  # so that the output of only one job is in memory
 
     def handlers(self) -> Handlers:
@@ -66,6 +69,10 @@ class Results:
         """Store a result; raises `Refused`."""
         await result_store.keep(self._store, uid, view, output, USER_BYTES)
 
+    def remember(self, view: JobView) -> None:
+        """Keep the last view of a list that is deleted at its end, for those who wait for it by its id."""
+        self._deleted.append(view)
+
     async def expire(self) -> None:
         """Delete the results whose time is over."""
         if self._store.is_open:
@@ -79,7 +86,7 @@ class Results:
     async def view_of(self, job: JobId) -> JobView | None:
         """Return the kept result of a job, or None; raises `Refused`."""
         found = await result_store.named(self._store, (job,)) if self._store.exists else ()
-        return next((view for view in found if view.id == job), None)
+        return next((view for view in (*found, *self._deleted) if view.id == job), None)
 
     async def kept(self, words: Sequence[str]) -> list[JobView]:
         """Return the kept results with these names or ids."""
@@ -88,7 +95,8 @@ class Results:
     async def _named(self, words: Sequence[str]) -> list[JobView]:
         """Return the jobs with these names or ids that a view of the cluster may lack."""
         waiting = (view for view in self._jobs.views_of(*words) if view.queue and view.status is None)
-        return [*waiting, *await self.kept(words)]
+        deleted = [view for view in self._deleted if view.id in words]
+        return [*waiting, *deleted, *await self.kept(words)]
 
     async def _unlisted(self, caller: Caller, _: requests.AskWaiting) -> AsyncIterator[requests.Results]:
         entries = self._entries.unlisted()

@@ -123,6 +123,23 @@ async def test_a_retried_list_waits_again_for_the_one_before_it(ash, work):
     assert (await wait(ash, second)).status == 0
 
 
+async def test_a_second_stage_is_retried_after_the_first_and_each_step_is_named(ash, work):
+    first = await submit(ash, work, [f"test -e fixed && {GATE}"], "first")
+    plot = await queue(ash, "plot", "sh", "-c", "echo plot >>log", cwd=str(work), after=(first,))
+    assert (await wait(ash, plot)).cancelled
+    with pytest.raises(UsageError, match="plot comes after first, which did not succeed") as refusal:
+        await ash.client.retry(plot)
+    assert refusal.value.hint.endswith("omview retry first")
+    (work / "fixed").touch()
+    assert (await ash.client.retry(first)).endswith("omview retry plot")
+    assert await ash.client.retry(plot) == "plot is queued again."
+    await waits(ash, plot, "it waits for first")
+    with pytest.raises(UsageError, match="still in the queue"):
+        await ash.client.retry(plot)
+    (work / "go").touch()
+    assert ((await wait(ash, plot)).status, lines(work / "log")) == (0, ["plot"])
+
+
 async def test_a_job_in_the_foreground_waits_for_one_that_was_not_queued(ash, work):
     for status, expected in ((0, 0), (1, -signal.SIGTERM)):
         first = await ash.client.start(replace(spec("sh", "-c", f"sleep 1; exit {status}", detach=True)))
