@@ -94,6 +94,8 @@ class Orders:
         said = sorted(keepers.items(), key=lambda one: one[1].prospect != "remediable")
         warnings = [one for one in said if one[1].prospect == "warning"]
         refusals = [one for one in said if _refuses(one[1])]
+        if any(kept.prospect == "good" for kept in keepers.values()):  # then nothing needs a remedy
+            refusals = [one for one in refusals if one[1].prospect != "remediable"]
         name = self._context.cluster.name
         return "; ".join(f"on {name(node)}: {clean(kept.why_not, 800)}" for node, kept in warnings[:1] + refusals[:1])
 

@@ -9,7 +9,7 @@ from omcore.checkpoints.recovery.archive import ARCHIVE
 from omcore.checkpoints.recovery.owners import trusted
 from omcore.checkpoints.recovery.store import NOTE
 from omcore.protocol import messages
-from omcore.protocol.requests import CONTROL, Restore
+from omcore.protocol.requests import CONTROL, ListCheckpoints, Restore
 from omcore.transfer import compression
 from omcore.types import Actor, Check, LoadSample, replace
 from tests.checkpoints.in_memory import refusal, scene_in
@@ -146,3 +146,21 @@ async def test_a_keeper_says_what_it_lacks(scene, monkeypatch, manifest, said):
     entry = replace(store.of(scene.job)[FIRST], manifest=keep(scene, **manifest).manifest)
     store.add(entry)
     assert (await prospect(scene))[1].startswith(said)
+
+
+async def test_the_listing_asks_for_no_remedy_while_a_node_can_restore_without(scene, monkeypatch):
+    standing = keeper.Keeper._standing
+
+    async def listed(*lacking):
+        def told(self, *words):
+            found = standing(self, *words)
+            if not any(self is node.keeper for node in lacking):
+                return found
+            kept = tuple(replace(one, why_not="Put it back", prospect="remediable") for one in found.kept)
+            return replace(found, kept=kept)
+
+        monkeypatch.setattr(keeper.Keeper, "_standing", told)
+        return (await scene.ash.request(ListCheckpoints())).found[0].why_not
+
+    assert await listed(scene.cedar) == ""
+    assert "Put it back" in await listed(scene.ash, scene.birch, scene.cedar)
