@@ -29,7 +29,6 @@ LEAST_MEMORY = 16 << 20
 """The deputy must start under the limits of the program it stands for."""
 _SSHD = ("sshd", "sshd-session", "sshd-auth")
 _TRAVELS = "which moves with it and comes back when it ends", "Meanwhile, read the file on the job's node."
-_OPENED_BY_NAME = "which another node opens by that name", "If the nodes do not share it, use --files home."
 _OURS = ("omview-pod", "omview-deputy", "omview-witness", "omview-holder", ANCESTOR)
 _STOP_WITH_CHILD = ("su", "runuser", "sudo")
 _CONTAINERS = ("/docker", "/libpod", "/lxc", "/kubepods", "/machine.slice", "/containerd", "/crio")
@@ -264,8 +263,8 @@ def _stdio(surroundings: Surroundings, who: str) -> Iterator[Check]:
         if end.kind == "other":
             text = f"Its standard {names[fd]} is {clean(end.path, 80)}, which a deputy cannot forward"
             yield Check.refusal("stdio", text, AS_JOB)
-        elif end.kind == "file":
-            fate, hint = _TRAVELS if place_of(end.path) in PLACES else _OPENED_BY_NAME
+        elif end.kind == "file" and place_of(end.path) in PLACES:
+            fate, hint = _TRAVELS
             text = f"Its standard {names[fd]} is the file {clean(end.path, 120)}, {fate}"
             yield Check.warning("stdio_file", text, hint, loss=True)
     if surroundings.dead_terminals:

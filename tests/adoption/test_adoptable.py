@@ -91,6 +91,14 @@ def test_an_editor_of_a_file_called_omview_is_no_engine() -> None:
     assert codes(surroundings(command=("python3", "serve.py", "omview"))) == []
 
 
+def test_output_into_a_file_is_a_loss_only_if_that_travels() -> None:
+    def losses(path):
+        ends = (End("null", "/dev/null"), End("file", path), End("null", "/dev/null"))
+        return [check.code for check in replaceable(surroundings(ends=ends), Findings(4242)) if check.loss]
+
+    assert (losses("/home/ana/log"), losses("/tmp/log")) == ([], ["stdio_file"])
+
+
 def test_what_the_engine_cannot_do() -> None:
     assert codes(surroundings(), replace(ENGINE, uid=1000)) == ["other_user"]
     assert codes(surroundings(), replace(ENGINE, arch="riscv64")) == ["arch"]
