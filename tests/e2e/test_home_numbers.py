@@ -66,6 +66,17 @@ def test_an_open_database_is_a_loss_on_every_way(hosts):
 
 
 @pytest.mark.long
+def test_can_move_says_that_a_database_in_wal_mode_keeps_its_job_at_home(hosts):
+    job = Job(hosts, "logged")
+    job.do("base = sqlite3.connect('base'); base.executescript('pragma journal_mode = wal; create table t (x)')")
+    for asked in (("can-move", job.name), ("migrate", job.name, "node2")):
+        said = hosts.omview("node1", *asked)
+        assert (said.returncode, "locked an SQLite database" in said.stdout + said.stderr) == (1, True)
+    job.do("base.close()")
+    job.end()
+
+
+@pytest.mark.long
 def test_a_drain_leaves_a_job_with_an_open_directory_until_it_has_closed_that(hosts):
     job = Job(hosts, "walks", "--on", "node3")
     job.do("os.mkdir('tree'); before = os.lstat('tree'); top = os.open('tree', os.O_RDONLY)")

@@ -19,9 +19,14 @@ from omcore.capture.kinds.memory import record_locks
 from omcore.errors import TRANSIENT, CheckpointFailed
 from omcore.files.service.control import deposit_locks
 from omcore.host.linux import proc, procfs
-from omcore.types import PlaceTable
+from omcore.preflight.needs import Needs
+from omcore.types import Check, PlaceTable
 
 _OF_THE_NODE = ("/dev/", "/run/", "/proc/", "/sys/", "/memfd:")
+_DATABASE_LOCKED = (
+    "it has locked an SQLite database, and the lock would be free for a moment on its way from or to home",
+    "Try again when its transaction has ended, or in WAL mode when it has closed the database.",
+)
 
 
 def check_databases(images: str) -> None:
@@ -34,9 +39,15 @@ def check_databases(images: str) -> None:
     finally:
         os.close(directory)
     if any(str(lock.start) in LOCKED_BYTES for lock in locks):
-        text = "it has locked an SQLite database, and the lock would be free for a moment on its way from or to home"
-        hint = "Try again when its transaction has ended, or in WAL mode when it has closed the database."
-        raise CheckpointFailed(text, hint, code=TRANSIENT)
+        raise CheckpointFailed(*_DATABASE_LOCKED, code=TRANSIENT)
+
+
+def foreseen(needs: Needs, table: PlaceTable) -> tuple[Check, ...]:
+    """Refuse beforehand what `check_databases` would on the way from home: in WAL mode, an open database is locked."""
+    written = {file.path for file in needs.files if file.inode and _is_served(file.path, table)}
+    if needs.databases and any(f"{path}-shm" in written for path in written):
+        return (Check.refusal("locks", *_DATABASE_LOCKED, transient=True),)
+    return ()
 
 
 def has_served_file(frozen: tuple[int, list[PlaceTable]]) -> bool:

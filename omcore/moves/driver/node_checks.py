@@ -17,6 +17,7 @@ from omcore.jobs.home.progress import BY_ITSELF, MoveProgress
 from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.network_options import NetworkOptions
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner import lock_gap
 from omcore.moves.driver.destination_places import Mover, ask_with_places
 from omcore.moves.driver.files.offers import await_fetch, served_bytes
 from omcore.moves.driver.files.saved_copies import send_along
@@ -173,6 +174,8 @@ class NodeChecks:
         )
         if terms.lazy and table and not table.independent:
             closed = (Check.refusal("lazy", *LAZY_AT_HOME), *closed)
+        if table and route.source in (None, self._context.me):
+            closed += lock_gap.foreseen(unpack(examined.needs, Needs), table)
         answer = replace(answer, checks=(*answer.checks, *no_way_back(self._context, route.source, route.dest)))
         if terms.wholesale:  # so that the plan of a drain says it too; a walk may be over by then
             lasting = (one for one in answer.checks if one.code == changed_numbers.CODE and not one.transient)
