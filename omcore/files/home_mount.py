@@ -37,7 +37,7 @@ def mount_checks(criu: Criu | None) -> tuple[Check, ...]:
     checks = []
     if not fuse.may_mount():  # a container can forbid the device whatever its mode
         text = "This node cannot use FUSE: /dev/fuse is missing or not allowed"
-        checks.append(Check.refusal("fuse_missing", text, "As root there: modprobe fuse"))
+        checks.append(Check.refusal("fuse_missing", text, "As root there: modprobe fuse; chmod 666 /dev/fuse"))
     if criu is not None and not prefix_of(criu):
         text = "The CRIU of this node is the system's, which is not seen from home's files"
         checks.append(Check.refusal("criu_system", text, "Run there: omview doctor --fix"))
