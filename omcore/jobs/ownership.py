@@ -14,7 +14,8 @@ from omcore.jobs.network_options import NetworkOptions
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta, valid_job_id
 from omcore.protocol.codec import pack, unpack
-from omcore.types import Account, Actor, JobId, NodeId, RunSpec, replace
+from omcore.runtime.context import Context
+from omcore.types import Account, Actor, Check, JobId, NodeId, RunSpec, replace
 from omcore.users.confinement import FREE, Confinement
 from omcore.users.rules import ROOT, owns
 
@@ -91,9 +92,20 @@ def check_holder(jobs: Jobs, job: JobId, actor: Actor) -> None:
         raise Refused("That is another user's job.", "Ask its owner or root.")
 
 
+def why_none_leaves(context: Context, dest: NodeId) -> Check | None:
+    """Return why no job of this home can run on `dest`: it would drop all that the node reports, even the job's end."""
+    if dest == context.me or context.config.share != "look":
+        return None
+    text = f'{context.info.name} has share = "look", and so takes no output or status from other nodes'
+    hint = f'On {context.info.name}, put share = "work" into config.toml, and run: omview serve --restart'
+    return Check.refusal("only_look", text, hint)
+
+
 def check_leaves(jobs: JobContext, home: HomeJob, dest: NodeId, lazy: bool) -> None:
     """Raise `Refused` unless a job of this owner may move to `dest` in this mode."""
     context, permissions = jobs.context, jobs.permissions
+    if no := why_none_leaves(context, dest):
+        raise Refused(f"{home.meta.name} cannot go to {context.cluster.name(dest)}: {no.text}.", no.hint)
     if not permissions.system:
         return
     if home.meta.uid == ROOT:
@@ -113,8 +125,6 @@ def lends_unasked(jobs: JobContext, owner: Actor, node: NodeId) -> bool:
     """
     context, permissions = jobs.context, jobs.permissions
     number = context.cluster.number(node)
-    if context.config.share == "look":
-        return False
     if permissions.system and owner.uid == ROOT:
         return permissions.takes_root(node, number)
     try:

@@ -69,6 +69,8 @@ class FileReach:
 
     async def refusals(self, where: Where) -> dict[NodeId, Check]:
         """Return the nodes that cannot give the job its files, each with the reason."""
+        if closed := {node: no for node in self._context.others() if (no := self._disks.why_closed(node))}:
+            return closed
         nodes = self.doubtful() if where.files in BY_PLACES else ()
         known = {node: self._renewed(node, where) for node in nodes}
         if asking := [one.asking for one in known.values() if one.asking]:

@@ -124,6 +124,12 @@ def test_a_start_gets_the_temporary_files_that_it_names_and_a_directory_there(si
     assert site.sh("omview run --on node2 -- ls /tmp") == ""
 
 
+def test_a_start_gets_the_temporary_files_that_a_variable_or_a_link_names(site):
+    site.sh("echo input >/tmp/linked; ln -s /tmp/linked link")
+    assert site.sh("omview run --on node2 -- cat link") == "input\n"
+    assert site.sh('export TMPDIR=$(mktemp -d); test -f "$(omview run --on node2 -- mktemp)"; echo made') == "made\n"
+
+
 def test_a_venv_that_only_home_has_works(site):
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", site.shared / "venv"], check=True)
     site.sh(f"cp -a {site.shared}/venv .; echo 'N = 7' >$(echo venv/lib/*/site-packages)/only_here.py")
@@ -228,14 +234,18 @@ def test_a_job_on_a_shared_disk_moves_lazily_although_other_places_are_home_s(si
 
 
 @pytest.mark.long
-def test_a_home_that_only_lets_others_look_serves_its_files_only_on_request(site):
+def test_a_home_that_only_lets_others_look_keeps_its_jobs_since_it_would_never_hear_of_them(site):
     config = "$XDG_CONFIG_HOME/omview/config.toml"
-    site.sh(f"echo home >asked; sed -i '1i share = \"look\"' {config}")
+    site.sh(f"sed -i '1i share = \"look\"' {config}")
     try:
         site.cluster.restart("node1")
-        assert "--files home" in " ".join(site.sh("! omview run --on node2 -- cat asked 2>&1").split())
-        site.sh("omview run -d --on node2 --files home -- cp asked served")
-        eventually(lambda: site.sh("cat served || true") == "home\n")
+        site.waiting("looked", "true", "uname -n", cwd=site.shared)
+        for files in ("auto", "home", "check"):
+            for command in (f"run --files {files} --on node2 -- true", f"migrate --files {files} looked node2"):
+                said = site.sh(f"! timeout -s KILL 60 omview {command} 2>&1", cwd=site.shared)
+                assert 'share = "work"' in " ".join(said.split())
+        assert site.finish("looked") == ["node1"]
+        assert site.sh("seq 6 | omview run --each - -- sh -c 'uname -n'", cwd=site.shared).split() == ["node1"] * 6
     finally:
         site.sh(f"sed -i 1d {config}")
         site.cluster.restart("node1")

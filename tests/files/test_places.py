@@ -1,6 +1,8 @@
 """Which mounts of two machines count as the same, and which places of a job are its home's."""
 
 import os
+import socket
+import tempfile
 
 import pytest
 
@@ -159,3 +161,15 @@ def test_a_script_starts_from_its_interpreter_too(tmp_path):
     work = survey.work_of(survey.Command(str(tmp_path), ("./tool",), path="/bin"))
     assert (work.programs[0], work.home_lacks_program) == ("/bin/sh", False)
     assert survey.work_of(survey.Command(str(tmp_path), ("./other",))).home_lacks_program
+
+
+@pytest.mark.io
+def test_a_variable_names_temporary_files_unless_they_belong_to_the_login():
+    def named(variable):
+        return survey.work_of(survey.Command("/", variables=(variable,))).named
+
+    with tempfile.TemporaryDirectory(dir="/tmp") as place, socket.socket(socket.AF_UNIX) as agent:
+        agent.bind(f"{place}/agent")
+        assert named(f"TMPDIR={place}") == named(f"PYTHONPATH=/lib:{place}") == (place,)
+        for variable in ("TMPDIR=/tmp", f"OLDPWD={place}", f"SSH_AUTH_SOCK={place}/agent", f"TMUX={place}/agent,1,0"):
+            assert named(variable) == ()

@@ -193,7 +193,7 @@ def named_by(pids: Iterable[int]) -> set[str]:
             if place_of(cwd) in PLACES or "/tmp/" in word or "/shm/" in word:
                 words.update(os.path.normpath(os.path.join(cwd, part)) for part in paths_in(word))
                 words.discard(cwd)
-    return {path for path in words if place_of(path) in PLACES and not _is_login_file(path) and len(path) < _LONG_PATH}
+    return {path for path in words if place_of(path) in PLACES and not is_login_file(path) and len(path) < _LONG_PATH}
 
 
 def paths_in(word: str) -> list[str]:
@@ -202,7 +202,8 @@ def paths_in(word: str) -> list[str]:
     return [part for part in parts if part]
 
 
-def _is_login_file(path: str) -> bool:
+def is_login_file(path: str) -> bool:
+    """Return whether a path in a temporary directory belongs to the user's login, and so to no job."""
     return path[len(place_of(path)) + 1 :].startswith(_LOGIN_PREFIXES)
 
 
@@ -271,7 +272,7 @@ class Wanted:
                 continue
             self.named.add(done)
             path = os.path.normpath(os.path.join(os.path.dirname(done), target, *rest))
-            if place_of(path) not in PLACES or _is_login_file(path):
+            if place_of(path) not in PLACES or is_login_file(path):
                 return
             done, rest = "", path.split("/")[1:]
         self.named.add(path)
@@ -407,7 +408,7 @@ def _entries(root: str, directory: str, device: int) -> list[tuple[str, os.stat_
 def listing(directory: str) -> list[tuple[str, os.stat_result]]:
     """Return the paths in a directory with their `lstat`, without mount points, devices and the login's files."""
     device = _device(directory)
-    return [] if device is None else [one for one in _entries("", directory, device) if not _is_login_file(one[0])]
+    return [] if device is None else [one for one in _entries("", directory, device) if not is_login_file(one[0])]
 
 
 def _job_files(root: str, place: str, wanted: Wanted) -> Iterator[TempFile]:
@@ -418,7 +419,7 @@ def _job_files(root: str, place: str, wanted: Wanted) -> Iterator[TempFile]:
     if (device := _device(root + place)) is None:
         return
     for path, info in _entries(root, place, device):
-        if _is_login_file(path) and not wanted.uses(path):
+        if is_login_file(path) and not wanted.uses(path):
             continue
         if stat.S_ISDIR(info.st_mode) and wanted.uses_older(root, path):
             yield TempFile(path, info)

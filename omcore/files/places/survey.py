@@ -17,7 +17,7 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.capture.temp_files.files import paths_in, place_of
+from omcore.capture.temp_files.files import is_login_file, paths_in, place_of
 from omcore.files.places.table import KERNEL, LOCAL, TEMPORARY, Work
 from omcore.host.linux import procfs, syscalls
 from omcore.protocol.messages.disks import (
@@ -42,6 +42,8 @@ _OF_CONTAINERS = ("overlay", "squashfs", "nsfs")  # a machine may have hundreds,
 _DPKG, _APK, _PACMAN = "/var/lib/dpkg/status", "/lib/apk/db/installed", "/var/lib/pacman/local"
 _RPM = ("/var/lib/rpm/rpmdb.sqlite", "/var/lib/rpm/Packages", "/var/lib/rpm/Packages.db")
 KEYS = (".ssh", ".gnupg", ".netrc", ".pgpass", ".docker", ".aws", ".kube")
+_MOST_FOLLOWED = 1000  # words that may be links; each costs a look at the disk
+_OF_THE_LOGIN = ("OLDPWD", "XAUTHORITY", "ICEAUTHORITY", "KRB5CCNAME", "XDG_RUNTIME_DIR", "TMUX_TMPDIR", "_")
 _OF_A_PACKAGE = (b"Package:", b"Version:", b"Status:", b"P:", b"V:")
 
 
@@ -52,6 +54,7 @@ class Command(msgspec.Struct, frozen=True):
     programs: tuple[str, ...] = ()
     words: tuple[str, ...] = ()
     path: str = os.defpath
+    variables: tuple[str, ...] = ()  # NAME=VALUE
 
 
 class Witnesses(msgspec.Struct, frozen=True):
@@ -201,7 +204,11 @@ def work_of(command: Command) -> Work:
     path = os.pathsep.join(os.path.join(directory, one) for one in command.path.split(os.pathsep))
     found = [_files_of(name, directory, path) for name in command.programs if "\0" not in name]
     programs = tuple(dict.fromkeys(file for files in found for file in files))
-    named = (os.path.join(directory, piece) for word in command.words for piece in paths_in(word) if "/" in piece)
+    pieces = dict.fromkeys(piece for word in command.words for piece in paths_in(word) if "\0" not in piece)
+    named = [os.path.join(directory, piece) for piece in pieces if "/" in piece]
+    named += _in_variables(command.variables)
+    followed = (os.path.join(directory, piece) for piece in list(pieces)[:_MOST_FOLLOWED])
+    named += [real for path in followed if (real := os.path.realpath(path)) != os.path.normpath(path)]
     temporary = (path for path in dict.fromkeys(map(os.path.normpath, (*programs, *named))) if _is_needed(path))
     return Work(
         directory,
@@ -210,6 +217,13 @@ def work_of(command: Command) -> Work:
         programs=tuple(file for file in programs if is_within(file, *LOCAL))[:_MOST_NAMED],
         home_lacks_program=not all(found),
     )
+
+
+def _in_variables(variables: tuple[str, ...]) -> list[str]:
+    """Return the temporary files and directories that variables such as TMPDIR name, without those of the login."""
+    values = (one.partition("=")[2] for one in variables if one.partition("=")[0] not in _OF_THE_LOGIN)
+    paths = (path for value in values for path in paths_in(value) if place_of(path) in TEMPORARY)
+    return [path for path in paths if not is_login_file(path) and (os.path.isfile(path) or os.path.isdir(path))]
 
 
 def _files_of(name: str, directory: str, path: str) -> tuple[str, ...]:

@@ -46,6 +46,8 @@ async def ask_with_places(
     async def attempt(table: PlaceTable | None) -> NeedsChecked:
         return await ask(replace(question, files="check", table=table))
 
+    if no := disks.why_closed(dest):
+        return NeedsChecked((no,), 0), None
     if question.files == "home" or (question.files in BY_PLACES and mover.table and mover.table.is_whole):
         return await ask(replace(question, files="home")), PlaceTable()
     if question.files not in BY_PLACES:

@@ -118,9 +118,12 @@ class HomeFiles:
 
     async def serve_start(self, home: HomeJob, runner: NodeId, spec: RunSpec) -> HomeDoor | None:
         """Return the door of a job that starts on `runner`; None if it gets nothing from here.  Raises `OmError`."""
+        name = self._context.cluster.name(runner)
+        if no := self.disks.why_closed(runner):
+            raise Refused(f"The job cannot start on {name}: {no.text}.", no.hint, code=no.error_code)
         if spec.files not in BY_PLACES:
             return await self.serve(home, runner, PlaceTable()) if spec.files == "home" else None
-        (actor, account), name = self.owner(home), self._context.cluster.name(runner)
+        actor, account = self.owner(home)
         work = await self.disks.work_of(spec, account)
         if spec.files == "ship":
             work = replace(work, home_system=True)

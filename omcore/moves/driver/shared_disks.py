@@ -14,7 +14,7 @@ from omcore.files.home_mount import mount_checks
 from omcore.files.places import proof, survey
 from omcore.files.places.proof import Proof
 from omcore.files.places.table import TEMPORARY, Work, is_proven, table_for
-from omcore.jobs.ownership import account_for, lends_unasked
+from omcore.jobs.ownership import account_for, lends_unasked, why_none_leaves
 from omcore.jobs.registry import Jobs
 from omcore.language.task_lines import as_typed, programs_of
 from omcore.protocol.messages import AskDisks, AskMarks, Disks, DisksTold, Mark, Marks
@@ -59,7 +59,7 @@ class SharedDisks:
         paths = (word.removeprefix("PATH=") for word in spec.env if word.startswith("PATH="))
         called = programs_of(as_typed(spec.command)[-1]) if spec.batch and spec.command[-2:-1] == ("-c",) else ()
         programs = (spec.command[0], *spec.programs, *called)
-        command = survey.Command(spec.cwd, programs, spec.command, next(paths, os.defpath))
+        command = survey.Command(spec.cwd, programs, spec.command, next(paths, os.defpath), spec.env)
         work = await self._jobs.permissions.as_user(account).do(survey.work_of, command)
         return replace(work, gpus=bool(spec.queue and spec.queue.gpus))
 
@@ -74,6 +74,8 @@ class SharedDisks:
         """Return the places that a job of this home would have on a node.  Raises `OmError`."""
         if node == self._context.me:
             return Placement()
+        if no := self.why_closed(node):
+            return Placement(None, False, no)
         found, told = await self._prove(node, work, actor, account, within_s)
         if told.lacks_program:
             work = replace(work, home_system=True)
@@ -99,16 +101,16 @@ class SharedDisks:
     async def why_unserved(self, node: NodeId) -> Check | None:
         """Return why a node gets none of this home's files by default, if so.  Raises `OmError`."""
         told = await self._context.ask(node, AskDisks(), DisksTold, ASK_S)
-        return self._why_not_served(node) or next((one for one in told.no_view if one.code != _SYSTEM_CRIU), None)
+        return self.why_closed(node) or next((one for one in told.no_view if one.code != _SYSTEM_CRIU), None)
 
-    def _why_not_served(self, node: NodeId, owner: Actor | None = None) -> Check | None:
-        if self._context.config.share == "look":
-            why = 'has share = "look"'
-        elif owner is not None and not lends_unasked(self._jobs, owner, node):
-            why = "takes no jobs from it"
-        else:
+    def why_closed(self, node: NodeId) -> Check | None:
+        """Return why a node can have no job of this home, with whatever files, if so."""
+        return why_none_leaves(self._context, node)
+
+    def _why_not_served(self, node: NodeId, owner: Actor | None) -> Check | None:
+        if owner is None or lends_unasked(self._jobs, owner, node):
             return None
-        text = f"{self._context.info.name} {why}, and so serves its files only on request"
+        text = f"{self._context.info.name} takes no jobs from it, and so serves its files only on request"
         return Check.refusal("not_served", text, "To serve them: --files home")
 
     # -- the proof, at home

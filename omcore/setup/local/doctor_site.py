@@ -74,9 +74,11 @@ def sharing_of(matrix: MatrixView, me: int) -> Iterator[DoctorLine]:
             continue
         same, others = ([path for path, proven in disks if bool(proven) is wanted] for wanted in (True, False))
         text = f"{nodes}: {some_names(same) or 'none'}" + (f"; not {some_names(others)}" if same and others else "")
-        if obstacle is not None:
+        if obstacle is not None and obstacle.code == "only_look":
+            yield DoctorLine("ok", _DISKS, f"{text}. No job from here goes there: {clean(obstacle.text, 300)}")
+        elif obstacle is not None:
             text += f". Only jobs that work on a shared disk go there: {clean(_in_a_sentence(obstacle), 300)}"
-            yield DoctorLine("ok" if obstacle.code == "not_served" else "warn", _DISKS, text, clean(obstacle.hint, 200))
+            yield DoctorLine("warn", _DISKS, text, clean(obstacle.hint, 200))
         else:
             served = ". Jobs from here get other files from this node, and then pause while it is off"
             yield DoctorLine("ok", _DISKS, text + (served if same else served.replace("other", "their")) * bool(others))
