@@ -442,7 +442,8 @@ class JobStarter:
             # On a system engine the shim checks this as the user, so that hidden directories are not revealed.
             elif not self._jobs.permissions.system and not await asyncio.to_thread(_is_directory, launch.spec.cwd):
                 directory = clean(launch.spec.cwd, 300)
-                hint = "To work on the files of its home, leave --files out."
+                how = "leave --files out" if launch.spec.files == "check" else "give --files home"
+                hint = f"To work on the files of its home, {how}."
                 raise UsageError(f"{name} has no directory {directory}.", hint, missing=directory)
             about = checked_about(unpack(launch.about, About)) if launch.about else About()
             try:

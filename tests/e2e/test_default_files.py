@@ -117,6 +117,15 @@ def test_own_paths_stay_the_node_s(site):
     assert (site.sh(f"ls {site.fast}"), site.sh(f"ls {site.fast}", "node2")) == ("", "mine\n")
 
 
+def test_a_directory_that_only_home_has_in_own_paths_is_refused_with_a_step_that_works(site):
+    site.sh(f"mkdir {site.fast}/sub")
+    try:
+        assert "give --files home" in site.sh("! omview run --on node2 -- true 2>&1", cwd=site.fast / "sub")
+        site.sh("omview run --on node2 --files home -- true", cwd=site.fast / "sub")
+    finally:
+        site.sh(f"rmdir {site.fast}/sub")
+
+
 def test_a_start_gets_the_temporary_files_that_it_names_and_a_directory_there(site):
     site.sh("mkdir /tmp/in; echo key >/tmp/in/kernel.json; echo secret >/tmp/unnamed")
     assert site.sh("omview run --on node2 -- sh -c 'cat ${0#*=}' --file=/tmp/in/kernel.json") == "key\n"
