@@ -41,7 +41,7 @@ SIGCHLD, _SIGURG = 17, 23  # the same numbers on every architecture CRIU runs on
 _SIGINFO = 128
 _SIG_SETMASK = 2
 _SFD_CLOEXEC_NONBLOCK = 0o2000000 | 0o4000
-_MNT_DETACH, _NOFOLLOW = 2, 8
+_MNT_FORCE, _MNT_DETACH, _NOFOLLOW = 1, 2, 8
 _SOCK_CLOEXEC = 0o2000000
 _SOCK_CLOEXEC_NONBLOCK = 0o2000000 | 0o4000
 _SOL_SOCKET, _SO_PEERCRED = 1, 17
@@ -92,6 +92,11 @@ def mount(source: str, target: str, kind: str = "", flags: int = 0, data: str = 
 def unmount(place: str) -> None:
     """Detach a mount; the kernel frees it once it is no longer in use."""
     checked(libc.umount2(os.fsencode(place), _MNT_DETACH | _NOFOLLOW), "umount")
+
+
+def abort_mount(place: str) -> None:
+    """Fail all requests to a FUSE mount, in every namespace.  EBUSY means that it has, but the mount is in use."""
+    checked(libc.umount2(os.fsencode(place), _MNT_FORCE | _NOFOLLOW), "umount")
 
 
 def copy_mounts(place: str) -> int:
@@ -166,6 +171,11 @@ def socketpair(packets: bool = False) -> tuple[int, int]:
 
 def _prctl(option: int, second: int = 0, third: int = 0) -> int:
     return int(libc.prctl(option, *(ctypes.c_ulong(value) for value in (second, third, 0, 0))))
+
+
+def signal_at_death_of_parent(number: int) -> None:
+    """Get a signal when the thread that has forked this process ends.  A change of user cancels this."""
+    _prctl(1, number)  # PR_SET_PDEATHSIG
 
 
 def set_name(name: bytes) -> None:

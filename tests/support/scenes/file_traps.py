@@ -11,6 +11,7 @@ import socket
 import struct
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -18,7 +19,7 @@ import pytest
 from omcore.common.libc import libc
 from omcore.files.service import wire
 from omcore.forwarding import fuse
-from omcore.host.linux import syscalls
+from omcore.host.linux import file_calls, syscalls
 from omcore.shim import view_calls
 from tests.support.scenes.file_service import BASE, SERVER, Node, age, eventually, is_locked, main, sh, signal_server
 
@@ -111,10 +112,16 @@ def stalling_mount(home):
     pid = nfs.view.pid()
 
     def stall():
-        nfs.barrier()
-        sh("touch disk/. disk/*", home)  # so that the kernel has to ask
-        nfs.barrier()
-        os.kill(pid, signal.SIGSTOP)
+        """The kernel must have to ask, but the server's comparison may have refreshed it just before the stop."""
+        while True:
+            nfs.barrier()
+            sh("touch disk/. disk/*", home)
+            nfs.barrier()
+            os.kill(pid, signal.SIGSTOP)
+            eventually(lambda: ") T " in Path(f"/proc/{pid}/stat").read_text())
+            if file_calls.status(-1, bytes(home / "net"), cached=True).mtime != (home / "disk").stat().st_mtime_ns:
+                return
+            os.kill(pid, signal.SIGCONT)
 
     try:
         yield stall, lambda: (os.kill(pid, signal.SIGCONT), nfs.barrier())
@@ -126,8 +133,8 @@ def stalling_mount(home):
 def waiting(node, script, where):
     """Start a script, and return it when it waits for home."""
     job = subprocess.Popen(["sh", "-c", script], cwd=where, stdout=-1, text=True)
-    while job.pid not in node.view.standing(node.door.grant).waiting:
-        assert job.poll() is None
+    eventually(lambda: job.poll() is not None or job.pid in node.view.standing(node.door.grant).waiting)
+    assert job.poll() is None
     return job
 
 
@@ -139,6 +146,7 @@ def a_mount_that_dies_after_a_loan_stops_only_its_users_and_shows_nothing_stale(
         node = Node("borrower")
         assert sh("cat net/f net/g; : >net/made", node(home)) == "old\nold\n"
         SERVER.grant("other", (0, 1), "borrower", BASE / "lease-other", "127.0.0.1")
+        node.barrier()  # home must have closed the new file, since a barrier waits for a job's own changes anywhere
         stall()
         sh("echo new >disk/f; echo new >disk/n; mv disk/n disk/g; echo 2 >f", home)
         node.barrier()
@@ -499,6 +507,81 @@ def git_clones_with_hard_links(home, a, b):
     commit = "git -c user.name=a -c user.email=a@b commit -qm a"
     sh(f"git init -q one; cd one; seq 9 >a; git add a; {commit}; git clone -q . ../two", a(home))
     assert sh("find two/.git/objects -type f -links 2", home).count("\n") == 3
+
+
+@scene
+def a_working_directory_that_its_job_has_removed_has_no_links(home, a, b):
+    for remove in ("rmdir ../d", "mkdir ../e; mv -T ../e ../d"):
+        assert sh(f"mkdir d; cd d; {remove}; stat -c %h .; ls -A", a(home)) == "0\n"
+
+
+@scene
+def a_job_that_waits_for_home_within_execve_can_be_killed(home, a, b):
+    script = (
+        "import os; fd = os.open('f', 65); print(flush=True); input(); os.write(fd, b'x'); os.execl('/bin/true', 't')"
+    )
+    job = subprocess.Popen([sys.executable, "-ISc", script], cwd=a(home), stdin=-1, stdout=-1)
+    job.stdout.readline()
+    with server_stopped():
+        os.write(job.stdin.fileno(), b"\n")
+        eventually(lambda: a.view.standing(a.door.grant).stalled_s > 0.5)
+        job.kill()
+        assert job.wait(20) == -signal.SIGKILL
+
+
+@scene
+def the_arrival_of_a_job_syncs_also_the_disks_that_its_node_has_not_used(home, a, b):
+    with stalling_mount(home):
+        (home / "disk/f").write_text("old")
+        with (home / "net/f").open("r+b") as file, mmap.mmap(file.fileno(), 0) as pages:
+            pages[:], expires = b"new", time.monotonic() + 25  # after 30 s the kernel writes a page back by itself
+            a.ask(lambda grant: view_calls.Barrier(grant, arriving=True))
+            eventually(lambda: (home / "disk/f").read_text() == "new")
+            assert time.monotonic() < expires
+
+
+def regroup(path):
+    """It takes a file of the user's that has another group, which only root can make."""
+
+    def work(home, a, b):
+        (home / "own").touch()
+        os.chown(a(home / "own"), -1, os.getgid())
+        assert error_of(os.chown, a(path), -1, os.getgid()) == errno.EPERM
+
+    main([], {"regroup": work})
+
+
+def can_abort(place):
+    """Without fusectl, only a recent kernel lets a user do that."""
+    place.mkdir()
+    with open(fuse.mount("probe", str(place)), "rb", 0), contextlib.suppress(PermissionError):
+        syscalls.abort_mount(str(place))
+        return True
+    syscalls.unmount(str(place))
+    return os.path.ismount("/sys/fs/fuse/connections")
+
+
+@scene
+def the_jobs_of_a_view_end_if_it_is_killed_while_a_notice_waits_for_them(home, a, b):
+    """The write makes the view drop the file's pages, and the read has locked one of them."""
+    if not can_abort(home / "probe"):
+        return
+    sh("head -c 5M /dev/zero >f", home)
+    node = Node("doomed")
+    with node(home / "f").open("rb") as source, open(os.open(node(home / "f"), os.O_WRONLY), "wb") as sink:
+        threads = Path(f"/proc/{node.view.pid()}/task")
+        source.seek(3 << 20), os.fstat(source.fileno())
+        with server_stopped():
+            jobs = [subprocess.Popen(["head", "-c1"], stdin=source, stderr=subprocess.DEVNULL)]
+            eventually(lambda: node.view.standing(node.door.grant).view_stalled_s)
+            jobs.append(subprocess.Popen(["/bin/echo"], stdout=sink, stderr=subprocess.DEVNULL))
+            eventually(lambda: jobs[1].pid in node.view.standing(node.door.grant).waiting)
+            eventually(lambda: any(") D " in (thread / "stat").read_text() for thread in threads.iterdir()))
+            os.kill(node.view.pid(), signal.SIGKILL)
+            assert [job.wait(20) for job in jobs] == [1, 1]
+        for file in (source, sink):
+            with contextlib.suppress(OSError):
+                file.close()
 
 
 if __name__ == "__main__":

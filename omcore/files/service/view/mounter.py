@@ -6,6 +6,9 @@ in the node's user namespace, from where it may look at the threads of all pods.
 Linux mounts only a /dev/fuse that was opened in the mount's user namespace.  So for a user of root's engine, this
 process enters the namespace while it still opens files as root, and lays in a stock.  Nobody can trace it or the view,
 so the user gets mounts, but never the device.
+
+A killed view keeps its devices open while one of its notices waits for a job that waits for the view, and nothing can
+kill either.  This process then aborts the mounts.
 """
 
 from __future__ import annotations
@@ -13,7 +16,9 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import signal
 import socket
+import threading
 
 import msgspec
 
@@ -30,6 +35,7 @@ MOUNT, COPY, SYNC, SHRINK, TOUCH = range(5)
 _STAGE, _NAME = "/tmp", "omview-home"
 _MOST_TOUCHES = 100
 _STOCK = 400  # more than the mounts of a view
+_ABORT_S = 1.0
 _devices: list[int] = []
 
 
@@ -74,8 +80,38 @@ def _serve(orders: int, owner: Account | None) -> None:
         _enter() if owner is None else _enter_as(owner)
     except OSError as error:
         refusal = error.errno or errno.EPERM
-    while came := syscalls.receive_fds(orders, 1):
-        in_thread(_answer, came[0], points, refusal)
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+    syscalls.signal_at_death_of_parent(signal.SIGTERM)
+    in_thread(_take_orders, orders, points, refusal)
+    signal.sigwait({signal.SIGTERM})
+    if not refusal:
+        _abort(points)
+
+
+def _take_orders(orders: int, points: list[str], refusal: int) -> None:
+    try:
+        while came := syscalls.receive_fds(orders, 1):
+            in_thread(_answer, came[0], points, refusal)
+    finally:
+        os.kill(os.getpid(), signal.SIGTERM)
+
+
+def _abort(points: list[str]) -> None:
+    """Either way may be closed: the first needs fusectl, and the second root or a recent kernel."""
+    for mount in procfs.mounts():
+        if mount.source == _NAME and mount.point in map(os.path.normpath, points):
+            with contextlib.suppress(OSError):
+                write_setting(f"/sys/fs/fuse/connections/{mount.device.partition(':')[2]}", "abort", "1")
+    for point in sorted(points, reverse=True):
+        done = threading.Event()
+        in_thread(_force, point, done)  # the way there may lead through a mount that has not been aborted yet
+        done.wait(_ABORT_S)
+
+
+def _force(point: str, done: threading.Event) -> None:
+    with contextlib.suppress(OSError):
+        syscalls.abort_mount(point)
+    done.set()
 
 
 def _enter_as(owner: Account) -> None:

@@ -8,6 +8,8 @@ import os
 import stat
 import struct
 
+import msgspec
+
 from omcore.files.service import wire
 from omcore.files.service.view.callers import is_opening
 from omcore.files.service.view.guests import Guests
@@ -235,13 +237,20 @@ class Names:
             self._nodes.endangered(node)
         return node
 
+    def _bury(self, node: Node | None, call: Call) -> None:
+        """Home may have no handle of a directory that is removed, but it can still be a working directory here."""
+        if node is not None and node.is_directory and not call.abandoned:
+            node.facts = msgspec.structs.replace(node.facts, links=0)
+            self._nodes.freeze(node, self._nodes.content(node))
+
     async def remove(self, call: Call) -> bytes:
         directory, name = self._nodes.of(call), call.body[:-1]
         self.points.check_change((directory, name))
-        self._about_to_lose(directory, name)
+        removed = self._about_to_lose(directory, name)
         change = wire.Remove(directory.place(), name, call.request.operation == fuse.RMDIR)
         answer = await self._link.ask(directory.volume, change, self._guests.acting(call.thread))
         self._nodes.unbind(directory, name, tell=call.abandoned)
+        self._bury(removed, call)
         self._nodes.learn(answer.facts)
         self._nodes.bind(directory, answer.entries[0])
         return b""
@@ -262,6 +271,8 @@ class Names:
             self.points.moved((old, name), (new, new_name))
         self._nodes.unbind(old, name, tell=call.abandoned)
         self._nodes.unbind(new, new_name, tell=call.abandoned)
+        if flags != _EXCHANGE and replaced is not moved:
+            self._bury(replaced, call)
         self._nodes.learn(answer.facts)
         self._nodes.outdate(new, wire.CONTENT)
         for directory, entry, expected in zip((old, new), answer.entries, (replaced, moved), strict=True):
