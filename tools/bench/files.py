@@ -1,6 +1,6 @@
 """`make bench-files`: what work on home's files costs over a slow link, beside the local disk.
 
-A shell does the work at home, moves to node2 with `--files home`, and does it there.
+A shell does the work on a disk that only its home has, moves to node2, and does it there.
 The CPU time is that of both hosts.
 """
 
@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import argparse
 import os
+import shlex
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -43,6 +44,7 @@ class Work:
     inputs: str = ""  # makes them
     count: int = 1  # the trips are divided by it
     wish: str = ""  # a goal that depends on the machine
+    in_usr: bool = False  # the hosts share that, so only `--files home` makes its files travel
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +61,7 @@ def works(megabytes: int, files: int) -> dict[str, Work]:
     """Return the rows, at these sizes."""
     copy, tenth = f"dd bs=125000 count={8 * megabytes} status=none", "goal at 20 ms: a tenth of sshfs's time"
     return {
-        "import": Work(IMPORT, {FIRST: 550, AGAIN: 10, NEW_MOUNT: 50}),
+        "import": Work(IMPORT, {FIRST: 550, AGAIN: 10, NEW_MOUNT: 50}, in_usr=True),
         "compile": Work(
             "gcc -O2 -shared -fPIC src/*.c -o $out/lib.so -lm",
             {FIRST: None, AGAIN: 0.02 * 5900},
@@ -106,10 +108,16 @@ def shell(lab: Hosts, place: Path) -> Iterator[Shell]:
         job.terminate()
 
 
-def leave_home(lab: Hosts, job: Shell) -> None:
-    """Move the shell.  Both hosts have the same disk, so make sure that it does not use node2's."""
-    lab.on("node1", OMVIEW, "migrate", "--files", "home", "shell", "node2")
-    job.do('[ "$(uname -n)" = node2 ] && [ "$(stat -fc %t . /usr/lib | uniq)" = 65735546 ]')  # FUSE's magic number
+def leave_home(lab: Hosts, job: Shell, work: Work) -> None:
+    """Move the shell, and make sure that it uses home's files."""
+    lab.on("node1", OMVIEW, "migrate", *["--files", "home"] * work.in_usr, "shell", "node2")
+    kinds = f"$(stat -fc %t . {'/usr/lib' * work.in_usr} | uniq)"
+    job.do(f'[ "$(uname -n)" = node2 ] && [ "{kinds}" = 65735546 ]')  # FUSE's magic number
+
+
+def at_home(lab: Hosts, place: Path, script: str) -> None:
+    """Run a script on home's disk, outside of any job."""
+    lab.on("node1", "sh", "-ec", f"cd {shlex.quote(str(place))}; {script}")
 
 
 def reboot_guest(lab: Hosts) -> None:
@@ -122,20 +130,20 @@ def reboot_guest(lab: Hosts) -> None:
 class Meter:
     """Measures one work again and again."""
 
-    def __init__(self, work: Work, place: Path, link: Link, clock: CpuClock) -> None:
-        self._work, self._place, self._link, self._clock = work, place, link, clock
+    def __init__(self, work: Work, home: Callable[[str], None], link: Link, clock: CpuClock) -> None:
+        self._work, self._home, self._link, self._clock = work, home, link, clock
         self._runs = 0
 
     def cost(self, job: Shell) -> Cost:
         """Do the work once, and check its result."""
         out, self._runs = f"out/{self._runs}", self._runs + 1
-        (self._place / out).mkdir(parents=True)
+        self._home(f"mkdir -p {out}")
         usual = self._clock.during(lambda: time.sleep(CALM_S)) / CALM_S
         trips, data_bytes, began = self._link.trips, self._link.data_bytes, time.monotonic()
         cpu_s = self._clock.during(lambda: job.do(f"out={out}; {self._work.command}"))
         seconds = time.monotonic() - began
         trips, data_bytes = self._link.trips - trips, self._link.data_bytes - data_bytes
-        subprocess.run(["sh", "-c", f"out={out}; {self._work.check}"], cwd=self._place, check=True)
+        self._home(f"out={out}; {self._work.check}")
         return Cost(trips, data_bytes, cpu_s - min(usual * seconds, cpu_s), seconds)
 
 
@@ -161,21 +169,21 @@ def measure(title: str, work: Work, delay_ms: float, settle_s: float) -> Iterato
     clock = CpuClock()
     with tempfile.TemporaryDirectory(prefix=".omview-bench-", dir=Path.home()) as top:
         place = Path(top)
-        subprocess.run(["sh", "-ec", work.inputs], cwd=place, check=True)
-        settled = time.monotonic() + (settle_s if work.inputs else 0)
-        with hosts(f"{LAB}-{os.getpid()}", 2) as lab, delayed(lab.status, delay_ms / 1e3) as link:
-            meter = Meter(work, place, link, clock)
+        with hosts(f"{LAB}-{os.getpid()}", 2, own=[top]) as lab, delayed(lab.status, delay_ms / 1e3) as link:
+            at_home(lab, place, work.inputs)
+            settled = time.monotonic() + (settle_s if work.inputs else 0)
+            meter = Meter(work, partial(at_home, lab, place), link, clock)
             with shell(lab, place) as job:
                 local = min((meter.cost(job) for _ in range(2)), key=lambda cost: cost.seconds)
                 time.sleep(max(0.0, settled - time.monotonic()))
-                leave_home(lab, job)
+                leave_home(lab, job, work)
                 for state in (FIRST, AGAIN):
                     if state in work.goals:
                         yield from figures(title, work, state, meter.cost(job), local)
             if NEW_MOUNT in work.goals:
                 reboot_guest(lab)
                 with shell(lab, place) as job:
-                    leave_home(lab, job)
+                    leave_home(lab, job, work)
                     yield from figures(title, work, NEW_MOUNT, meter.cost(job), local)
 
 

@@ -111,10 +111,11 @@ def hosts(
     settings: Sequence[str] = (),
     memory_bytes: int | None = None,
     cached: str = "",
+    own: Sequence[str] = (),
 ) -> Iterator[Hosts]:
     """A lab for one measurement; the arguments are those of `lab.up`."""
     exit_on_sigterm()  # who ends a measurement that takes long ends its lab
-    made = Hosts(name, lab.up(name, count, cpu, settings=settings, memory_bytes=memory_bytes, cached=cached))
+    made = Hosts(name, lab.up(name, count, cpu, settings=settings, memory_bytes=memory_bytes, cached=cached, own=own))
     try:
         # joining is not measured
         wait_for(lambda: made.on("node1", OMVIEW, "nodes", "--json").count('"up"') == count)
