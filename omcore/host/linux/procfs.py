@@ -380,9 +380,9 @@ def parse_mounts(data: bytes) -> list[Mount]:
     return found
 
 
-def open_mounts() -> int:
-    """Return a descriptor that reports POLLPRI when this process's mounts have changed."""
-    return os.open("/proc/self/mountinfo", os.O_RDONLY | os.O_CLOEXEC)
+def open_mounts(of: int | str = "self") -> int:
+    """Return a descriptor that reports POLLPRI when a process's mounts have changed."""
+    return os.open(f"/proc/{of}/mountinfo", os.O_RDONLY | os.O_CLOEXEC)
 
 
 def mounts(of: int | str = "self") -> list[Mount]:

@@ -56,7 +56,7 @@ class _Claim(msgspec.Struct, frozen=True):
 
 class _Pod:
     def __init__(self, guest: Guest, pid: int) -> None:
-        self.guest, self.table = guest, os.open(f"/proc/{pid}/mountinfo", os.O_RDONLY | os.O_CLOEXEC)
+        self.guest, self.table = guest, procfs.open_mounts(pid)
         self.claims: list[_Claim] | None = None  # most pods end before anybody needs them
 
     def mounts(self) -> list[procfs.Mount]:
