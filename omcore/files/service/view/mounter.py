@@ -35,7 +35,7 @@ MOUNT, COPY, SYNC, SHRINK, TOUCH = range(5)
 _STAGE, _NAME = "/tmp", "omview-home"
 _MOST_TOUCHES = 100
 _STOCK = 400  # more than the mounts of a view
-_ABORT_S = 1.0
+_VIEW_ENDED, _ABORT_S = signal.SIGUSR1, 1.0
 _devices: list[int] = []
 
 
@@ -80,10 +80,10 @@ def _serve(orders: int, owner: Account | None) -> None:
         _enter() if owner is None else _enter_as(owner)
     except OSError as error:
         refusal = error.errno or errno.EPERM
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
-    syscalls.signal_at_death_of_parent(signal.SIGTERM)
+    signal.pthread_sigmask(signal.SIG_BLOCK, {_VIEW_ENDED, signal.SIGTERM})  # it must outlast the view
+    syscalls.signal_at_death_of_parent(_VIEW_ENDED)
     in_thread(_take_orders, orders, points, refusal)
-    signal.sigwait({signal.SIGTERM})
+    signal.sigwait({_VIEW_ENDED})
     if not refusal:
         _abort(points)
 
@@ -93,7 +93,7 @@ def _take_orders(orders: int, points: list[str], refusal: int) -> None:
         while came := syscalls.receive_fds(orders, 1):
             in_thread(_answer, came[0], points, refusal)
     finally:
-        os.kill(os.getpid(), signal.SIGTERM)
+        os.kill(os.getpid(), _VIEW_ENDED)
 
 
 def _abort(points: list[str]) -> None:
