@@ -440,7 +440,7 @@ class JobStarter:
             if launch.home or launch.spec.files == "home":
                 self._expect_mount(launch.home)
             # On a system engine the shim checks this as the user, so that hidden directories are not revealed.
-            elif not self._jobs.permissions.system and not await asyncio.to_thread(_is_directory, launch.spec.cwd):
+            if not self._jobs.permissions.system and await asyncio.to_thread(_lacks_directory, launch):
                 directory = clean(launch.spec.cwd, 300)
                 how = "leave --files out" if launch.spec.files == "check" else "give --files home"
                 hint = f"To work on the files of its home, {how}."
@@ -465,6 +465,14 @@ class JobStarter:
             text = f"A job on its home's files cannot start on {name}. {check.text}."
             raise Refused(text, check.hint, code=check.error_code)
         self._jobs.events.mounts_home()
+
+
+def _lacks_directory(launch: Launch) -> bool:
+    """Return whether the job would work in a directory of this node that does not exist.  Blocks."""
+    cwd, door = launch.spec.cwd, launch.home
+    if door and (door.table.is_at_home(cwd) or door.table.is_at_home(os.path.realpath(cwd))):
+        return False
+    return not _is_directory(cwd)
 
 
 def _proves_no_start(error: OmError) -> bool:
