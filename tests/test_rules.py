@@ -153,7 +153,6 @@ def test_the_files_of_proc_have_one_parser() -> None:
         "omcore/common/paths.py",  # lies below `linux` in the layers
         "omcore/capture/kinds/proc_view/stat_files.py",  # passes the text on
         "omcore/shim/trapped/distant.py",  # polls for a change, and reads nothing
-        "omcore/files/service/view/mount_points.py",  # polls too, and gives the text to procfs
         *(
             "omcore/host/linux/proc.py",
             "omcore/host/sensors/processes.py",
