@@ -106,6 +106,7 @@ def test_nodes_that_lack_the_program_use_up_no_lines(typed, place, how):
     (place / "list").write_text("".join(f"echo {n} >>began; mysim {n} | cat >>ended\n" for n in range(12)))
     own = f"/tmp/{place.name}"
     mysim = "while [ -e hold ]; do sleep 0.05; done; sleep 1; echo $1"
+    how = how.replace("omview run", "omview run --files check")
     said = typed(f"mkdir {own}; echo '{mysim}' >{own}/mysim; chmod +x {own}/mysim; PATH={own}:$PATH; {how}")
     assert (said.returncode, "mysim was not found on node2 and node3" in said.stderr) == (0, True), said.stderr
     for log in ("began", "ended"):
@@ -123,7 +124,7 @@ def test_a_node_that_fails_gets_few_lines_and_none_runs_twice(typed, place, how)
 
 @long
 def test_a_directory_that_other_nodes_lack_fails_no_line(typed):
-    said = typed("cd $(mktemp -d); yes 'sleep 0.5; uname -n' | head -6 | omview run --each -")
+    said = typed("cd $(mktemp -d); yes 'sleep 0.5; uname -n' | head -6 | omview run --files check --each -")
     assert (said.returncode, said.stdout) == (0, "node1\n" * 6), said.stderr
 
 

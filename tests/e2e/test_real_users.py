@@ -133,11 +133,10 @@ def test_a_job_is_refused_before_the_freeze_if_a_hard_limit_could_end_it(lab):
 
 
 def test_a_checkpoint_is_restored_with_the_groups_of_the_other_node(lab):
-    """The last test, since node2 stays off."""
-    script = f"while [ $(uname -n) = node2 ]; do sleep 0.1; done; cd {SHARED}; find [fgm]* -readable"
-    lab.type(
-        "ana", f"omview run -d --on node2 --name safe --checkpoint 1h --restart ask -- sh -c {shlex.quote(script)}"
-    )
+    """The last test, since node2 stays off.  The job works on the shared disk, so its undo log outlasts node2."""
+    script = "while [ $(uname -n) = node2 ]; do sleep 0.1; done; find [fgm]* -readable"
+    run = "omview run -d --on node2 --name safe --checkpoint 1h --restart ask"
+    lab.type("ana", f"cd {SHARED}; {run} -- sh -c {shlex.quote(script)}")
     lab.type("ana", "omview checkpoint safe")
     subprocess.run([*OMVIEW, "lab", "off", "--name", lab.hosts.name, "node2"], check=True)
     wait_for(lambda: '"lost"' in lab.type("ana", "omview nodes --json"), 120)

@@ -133,7 +133,7 @@ def test_a_file_that_only_home_has_is_named(cluster: Cluster) -> None:
         pytest.skip("only root can give a host a disk of its own")
     own_disk = f"{cover('/mnt')} && echo words > /mnt/only-here"
     assert cluster.on("node1", "sh", "-c", own_disk).returncode == 0
-    job = cluster.start("node1", "--name", "holds", "--", "python3", "-c",
+    job = cluster.start("node1", "--name", "holds", "--files", "check", "--", "python3", "-c",
                         "import time; f = open('/mnt/only-here'); time.sleep(600)")  # fmt: skip
     try:
         cluster.until("holds", state="running")

@@ -14,7 +14,7 @@ from omcore.host.criu import find_criu
 from omcore.moves.driver import forecast
 from omcore.preflight import steps
 from omcore.protocol import requests
-from omcore.types import JobId, Movable, MovePlan, Verdict, verdict
+from omcore.types import Check, JobId, Movable, MovePlan, Verdict, verdict
 from tests.support.engines.kit import Engine, attached, ended, pair, spec
 
 pytestmark = [
@@ -25,6 +25,7 @@ pytestmark = [
 ]
 
 WAIT = "import sys; print('up', flush=True); sys.stdin.readline()"
+ALONE = Check.passed("own_files", "It would not depend on ash for files")
 
 
 def answer(plan: MovePlan) -> Verdict:
@@ -46,7 +47,7 @@ async def test_a_job_that_can_move_says_so_and_then_does(
     plan = await birch.client.plan(job)
     there = next(target for target in plan.targets if target.node != plan.source)
     assert answer(plan) is Verdict.YES
-    assert (plan.name, there.ok, there.checks) == ("sh", True, ())
+    assert (plan.name, there.ok, there.checks) == ("sh", True, (ALONE,))
     assert 0 < there.freeze_s < there.total_s
     pid = ash.node.jobs.copies[job].root_pid()
     assert (await ash.client.plan_process(pid)).job == job  # a PID of a job is that job
