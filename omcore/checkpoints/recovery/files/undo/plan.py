@@ -12,7 +12,7 @@ from omcore.capture.temp_files.files import place_of
 from omcore.capture.temp_files.safe_files import Spot
 from omcore.checkpoints.recovery.files.open_files import writers
 from omcore.checkpoints.recovery.files.plan_types import Restart
-from omcore.checkpoints.recovery.files.saved_files import SavedFiles, above, listed
+from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, above, check_not_leased, listed, tail_of
 from omcore.checkpoints.recovery.files.undo import log
 from omcore.checkpoints.recovery.files.undo.log import Entry
 from omcore.common.text import clean
@@ -112,9 +112,21 @@ class UndoPlan:
             return []
         logs = [file for file in self._saved.files if file.use == "appends" and not file.common]
         refresh(file.path for file in logs)
-        grown = [file.path for file in logs if (info := look(file.path)) and info.st_size > file.size]
+        grown = [file.path for file in logs if self._has_grown(file)]
         busy = {} if self._restart.running else writers(grown)
         return [path for path in grown if path not in busy]
+
+    def _has_grown(self, file: Saved) -> bool:
+        """A log that was rotated may be longer as well, but it is not cut back."""
+        if not (info := look(file.path)) or not stat.S_ISREG(info.st_mode) or info.st_size <= file.size:
+            return False
+        try:
+            if self._restart.running:
+                check_not_leased(file.path)
+            with open(file.path, "rb") as opened:
+                return tail_of(opened.fileno(), file.size) == file.tail
+        except OSError:
+            return True
 
     def _lost(self, waiting: list[Entry]) -> dict[str, str]:
         """Return the files whose old content the log does not have, and why."""
