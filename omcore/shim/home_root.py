@@ -39,6 +39,7 @@ class HomeRoot:
         codecs.lookup("ascii")  # a later import would read home's files, which may hold another Python
         self._criu, self._grant = home["criu"], home["grant"]
         self._at_home, self._on_node = home["at_home"] or ["/"], home["on_node"] or _OWN
+        self._passages = home["passages"]
         self._attach = view_calls.Attach(self._grant, home["independent"], home["mounts"])
         self.view = os.open(home["view"], os.O_PATH | os.O_CLOEXEC)
 
@@ -51,7 +52,7 @@ class HomeRoot:
             read_only(CRIU)
         _, (mounts,) = view_calls.ask(self.view, self._attach, _ANSWER_S)
         try:
-            return mixed_root.enter(mounts, list(self._at_home), list(self._on_node), private)
+            return mixed_root.enter(mounts, list(self._at_home), list(self._on_node), private, self._passages)
         finally:
             os.close(mounts)
 

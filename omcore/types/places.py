@@ -6,7 +6,7 @@ from typing import Annotated
 
 import msgspec
 
-MOST_PLACES = 1200
+MOST_PLACES, MOST_PASSAGES = 1200, 100
 PlacePath = Annotated[str, msgspec.Meta(max_length=1000)]
 
 
@@ -25,6 +25,8 @@ class PlaceTable(msgspec.Struct, frozen=True):
     on_node: Annotated[tuple[PlacePath, ...], msgspec.Meta(max_length=MOST_PLACES)] = ()
     independent: bool = False  # the job needs its home only once it touches a place there
     mounts: Annotated[str, msgspec.Meta(max_length=64)] = ""  # changes with home's mount table
+    passages: Annotated[tuple[PlacePath, ...], msgspec.Meta(max_length=MOST_PASSAGES)] = ()
+    """Directories of home's of which the pod has a copy: see `omcore.files.places.passages`."""
 
     @property
     def is_whole(self) -> bool:
@@ -35,6 +37,12 @@ class PlaceTable(msgspec.Struct, frozen=True):
         """Return whether the same files are home's in both tables."""
         places = ("/", *self.at_home, *self.on_node, *other.at_home, *other.on_node)
         return all(self.is_at_home(place) == other.is_at_home(place) for place in places)
+
+    def leads_through_home(self, path: str) -> bool:
+        """Return whether a lookup of a path without symbolic links needs the view."""
+        parts = path.split("/")
+        heads = ("/".join(parts[:count]) or "/" for count in range(1, len(parts) + 1))
+        return any(self.is_at_home(head) and head not in self.passages for head in heads)
 
     def is_at_home(self, path: str) -> bool:
         """Return whether a path without symbolic links is one of home's files."""

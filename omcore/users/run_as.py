@@ -61,6 +61,7 @@ STEPS = {
     "jobs.runner.lock_gap:check_databases": _FREE,
     "jobs.runner.lock_gap:has_served_file": _FREE,
     "jobs.runner.lock_gap:deposit": _FREE,
+    "files.places.passages:find": _FREE,
     "files.places.survey:marks": _FREE,
     "files.places.survey:work_of": _FREE,
     "files.places.survey:leave_witnesses": _FREE,

@@ -117,7 +117,9 @@ def test_the_doctor_says_for_each_node_which_disks_it_shares_and_what_follows():
     ]
     lines = list(sharing_of(MatrixView(tuple(nodes), ()), me=0))
     assert [line.level for line in lines] == ["ok", "ok", "warn", "warn"]
-    assert lines[0].text.startswith("a, b: /home; not /. Jobs from here get other files from this node")
+    assert lines[0].text.startswith(
+        "a, b: /home; not /. A job that works on a shared disk normally has that node's /usr"
+    )
     assert lines[1].text.startswith("c: none. Jobs from here get their files from this node")
     assert lines[2].text.endswith("Only jobs that work on a shared disk go there: FUSE cannot be used there")
     assert lines[3].text.startswith("e: not known")

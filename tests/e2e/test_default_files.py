@@ -71,6 +71,18 @@ def site(shared):
             shutil.rmtree(system)
 
 
+@pytest.fixture(scope="module")
+def above(site):
+    """Each host's own directory, in which no user can create names, with a shared disk at `nfs/job`."""
+    (above := site.shared / "above").mkdir()
+    (export := site.shared / "export").mkdir()
+    of_home = "mkdir nfs/usb links; echo home >nfs/usb/file; ln -s ../nfs/job links/data"
+    for node, more in (("node1", of_home), ("node2", "mkdir nfs/stray"), ("node3", "true")):
+        script = f"mount -t tmpfs -o mode=755 own {above}; cd {above}; mkdir -p nfs/job; {more}"
+        site.sh(f"{script}; mount --bind {export} nfs/job; mount -o remount,bind,ro {above}", node)
+    return above
+
+
 def test_a_job_on_a_shared_disk_sends_home_no_request_until_it_touches_a_place_there(site):
     (site.shared / "sweep").mkdir()
     (site.shared / "way").write_text(str(site.disk))
@@ -83,6 +95,21 @@ def test_a_job_on_a_shared_disk_sends_home_no_request_until_it_touches_a_place_t
     site.finish("stays")
     site.finish("apart")
     assert site.sh("cat late") == "x\n"
+
+
+def test_the_way_to_a_shared_disk_needs_no_request_and_what_lies_beside_it_is_home_s(site, above):
+    job = above / "nfs/job"
+    site.waiting("keeps", "true", "true", "--on node2", job)
+    (site.shared / "export/beside").write_text("ls ..; cat ../usb/file")  # a move looks at what a command names
+    site.waiting("passes", "exec 3>>log", "echo moved >&3; sh beside", "--on node2", job)
+    before = site.requests("node2")
+    task = f"{sys.executable} -c pass; realpath . >{above}/links/data/out-{{}}"
+    site.sh(f"seq 4 | omview run --only node2 --each - -- bash -c '{task}'", cwd=job)
+    site.cluster.migrate("passes", "node3")
+    assert site.requests("node2") == before
+    assert site.finish("passes") == ["job", "usb", "home"]
+    site.finish("keeps")
+    assert site.sh("cat out-* log", cwd=job).split() == [str(job)] * 4 + ["moved"]
 
 
 def test_a_start_elsewhere_runs_the_script_as_it_is_at_home_unless_the_user_chooses_the_node_s_disk(site):
@@ -260,9 +287,17 @@ def test_a_home_that_only_lets_others_look_keeps_its_jobs_since_it_would_never_h
         site.cluster.restart("node1")
 
 
+def test_a_directory_on_the_way_in_which_the_user_can_create_names_stays_home_s(site):
+    (export := site.shared / "export-below").mkdir()
+    for node in ("node1", "node2"):
+        site.sh(f"mkdir below; mount --bind {export} below", node)
+    site.sh("omview run --on node2 -- touch here ../beside", cwd=site.disk / "below")
+    assert site.sh("ls beside below/here").split() == ["below/here", "beside"]
+
+
 @pytest.mark.long
-def test_a_job_that_has_touched_nothing_at_home_is_taken_over_and_ends_without_it(site):
-    site.waiting("free", "true", "echo done >free-result", "--on node2", site.shared)
+def test_a_job_that_has_touched_nothing_at_home_is_taken_over_and_ends_without_it(site, above):
+    site.waiting("free", "true", f"echo done >{above}/links/data/free-result", "--on node2", above / "nfs/job")
     site.waiting("bound", f"echo x >{site.disk}/bound", "true", "--on node2", site.shared)
     site.cluster.doors.pop("node1").close()
     subprocess.run([sys.executable, "-m", "omview", "lab", "off", "--name", site.cluster.name, "node1"], check=True)
@@ -270,4 +305,4 @@ def test_a_job_that_has_touched_nothing_at_home_is_taken_over_and_ends_without_i
     assert "works on the files" in site.cluster.omview("node2", "resolve", "bound", "takeover", "--yes").stderr
     (site.shared / "go-free").touch()
     site.sh("omview wait free", "node2")
-    assert (site.shared / "free-result").read_text() == "done\n"
+    assert (site.shared / "export/free-result").read_text() == "done\n"

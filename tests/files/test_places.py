@@ -6,7 +6,7 @@ import tempfile
 
 import pytest
 
-from omcore.files.places import proof, survey
+from omcore.files.places import passages, proof, survey
 from omcore.files.places.table import Work, is_proven, table_for
 from omcore.protocol.messages.disks import DIRECTORY, UNUSED, AskMarks, Disk, Disks, Mark
 from omcore.types import PlaceTable, replace
@@ -173,3 +173,22 @@ def test_a_variable_names_temporary_files_unless_they_belong_to_the_login():
         assert named(f"TMPDIR={place}") == named(f"PYTHONPATH=/lib:{place}") == (place,)
         for variable in ("TMPDIR=/tmp", f"OLDPWD={place}", f"SSH_AUTH_SOCK={place}/agent", f"TMUX={place}/agent,1,0"):
             assert named(variable) == ()
+        assert named(f"VSCODE_ZDOTDIR={place}") == named(f"MC_TMPDIR={place}") == ()
+
+
+@pytest.mark.io
+def test_passages_lead_to_shared_disks_also_by_links_but_not_where_the_user_can_create_names(tmp_path, monkeypatch):
+    top = os.path.realpath(tmp_path)
+    shared = [f"{top}/{name}" for name in ("nfs/a/job", "open/below/job", "auto/ann")]
+    for path in (*shared, f"{top}/nfs/usb", f"{top}/srv/links", f"{top}/other", f"{top}/local/fast"):
+        os.makedirs(path)
+    os.symlink("nfs/a", f"{top}/data")
+    os.symlink("../../data/job/deep", f"{top}/srv/links/project")
+    os.symlink("../nfs/usb", f"{top}/other/stick")
+    monkeypatch.setattr(passages, "TEMPORARY", ())
+    monkeypatch.setattr(os, "access", lambda path, mode, **_: mode != os.W_OK or path == f"{top}/open")  # for root too
+    home = machine("a", Disk(f"{top}/auto", "autofs"), own_paths=(f"{top}/local/fast",))
+    found = proof.Proof(home, machine("b"), {"/": False} | dict.fromkeys(shared, True))
+    table = passages.find(passages.Ways(PlaceTable((top,), ("/", *shared, *home.own_paths)), found))
+    assert [path.removeprefix(top) for path in table.passages] == ["", "/local", "/nfs", "/nfs/a", "/srv", "/srv/links"]
+    assert [table.leads_through_home(path) for path in (*shared, f"{top}/nfs/usb")] == [False, True, True, True]

@@ -87,13 +87,19 @@ def witnessed(
 
 
 def with_automounts(proof: Proof, directory: str) -> Proof:
-    """Count a tree that both machines mount on demand as proven, if the job's directory in it is."""
+    """Count a tree that both machines mount on demand as proven, if this directory in it is."""
     tree = os.path.dirname(proof.region_of(directory))
     disks = _disk_at(proof.home, tree), _disk_at(proof.node, tree)
     if not proof.is_shared(directory) or any((one.point, one.kind) != (disks[0].point, _AUTOMATIC) for one in disks):
         return proof
     inside = {top: True for top in (disks[0].point, *proof.open) if is_within(top, disks[0].point)}
     return msgspec.structs.replace(proof, regions=proof.regions | inside)
+
+
+def is_local(disks: Disks, path: str) -> bool:
+    """Return whether a path is on the machine's root disk or another of its own, where no look waits for a server."""
+    disk = _disk_at(disks, path)
+    return disk.point == "/" or disk.kind in _ONE_MACHINE
 
 
 def _disk_at(disks: Disks, path: str) -> Disk:

@@ -37,13 +37,14 @@ from omcore.types.places import is_within
 
 _BOOT = Path("/proc/sys/kernel/random/boot_id")
 _LOOK_S, _RPM_S = 3.0, 20.0
-_LONGEST_PATH, _MOST_NAMED = 300, 64
+LONGEST_PATH, _MOST_NAMED = 300, 64
 _OF_CONTAINERS = ("overlay", "squashfs", "nsfs")  # a machine may have hundreds, and mounts more all the time
 _DPKG, _APK, _PACMAN = "/var/lib/dpkg/status", "/lib/apk/db/installed", "/var/lib/pacman/local"
 _RPM = ("/var/lib/rpm/rpmdb.sqlite", "/var/lib/rpm/Packages", "/var/lib/rpm/Packages.db")
 KEYS = (".ssh", ".gnupg", ".netrc", ".pgpass", ".docker", ".aws", ".kube")
 _MOST_FOLLOWED = 1000  # words that may be links; each costs a look at the disk
 _OF_THE_LOGIN = ("OLDPWD", "XAUTHORITY", "ICEAUTHORITY", "KRB5CCNAME", "XDG_RUNTIME_DIR", "TMUX_TMPDIR", "_")
+_OF_THE_TERMINAL = ("SSH_", "VSCODE_", "MC_TMPDIR=", "SCREENDIR=")  # how such variables begin
 _OF_A_PACKAGE = (b"Package:", b"Version:", b"Status:", b"P:", b"V:")
 
 
@@ -98,7 +99,7 @@ def disks(own_paths: tuple[str, ...], for_root: bool) -> Disks:
 def _counts(mount: procfs.Mount) -> bool:
     if mount.point == "/":
         return True
-    plain = mount.point.isprintable() and len(mount.point) <= _LONGEST_PATH
+    plain = mount.point.isprintable() and len(mount.point) <= LONGEST_PATH
     return plain and mount.kind not in _OF_CONTAINERS and not is_within(mount.point, *KERNEL)
 
 
@@ -106,7 +107,7 @@ def _export(mount: procfs.Mount) -> str:
     servers = [option for option in mount.super_options if option.startswith("addr=")]
     if not servers or not mount.kind.startswith("nfs"):
         return ""
-    return ascii((servers[0], mount.source.partition(":/")[2], mount.root))[: 2 * _LONGEST_PATH]
+    return ascii((servers[0], mount.source.partition(":/")[2], mount.root))[: 2 * LONGEST_PATH]
 
 
 def _kind(entry: os.DirEntry[str], mounted: bool, for_root: bool) -> str:
@@ -114,7 +115,7 @@ def _kind(entry: os.DirEntry[str], mounted: bool, for_root: bool) -> str:
         return DIRECTORY
     with contextlib.suppress(OSError):
         if entry.is_symlink():
-            return f"->{os.readlink(entry.path)!a}"[:_LONGEST_PATH]
+            return f"->{os.readlink(entry.path)!a}"[:LONGEST_PATH]
         if not entry.is_dir():
             return FILE
         info = entry.stat()
@@ -221,7 +222,8 @@ def work_of(command: Command) -> Work:
 
 def _in_variables(variables: tuple[str, ...]) -> list[str]:
     """Return the temporary files and directories that variables such as TMPDIR name, without those of the login."""
-    values = (one.partition("=")[2] for one in variables if one.partition("=")[0] not in _OF_THE_LOGIN)
+    pairs = (one.partition("=") for one in variables if not one.startswith(_OF_THE_TERMINAL))
+    values = (value for name, _, value in pairs if name not in _OF_THE_LOGIN)
     paths = (path for value in values for path in paths_in(value) if place_of(path) in TEMPORARY)
     return [path for path in paths if not is_login_file(path) and (os.path.isfile(path) or os.path.isdir(path))]
 

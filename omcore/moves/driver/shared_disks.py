@@ -11,7 +11,7 @@ import msgspec
 from omcore.common.text import clean
 from omcore.errors import RemoteProtocolError
 from omcore.files.home_mount import mount_checks
-from omcore.files.places import proof, survey
+from omcore.files.places import passages, proof, survey
 from omcore.files.places.proof import Proof
 from omcore.files.places.table import TEMPORARY, Work, is_proven, table_for
 from omcore.jobs.ownership import account_for, lends_unasked, why_none_leaves
@@ -23,6 +23,7 @@ from omcore.types import Account, Actor, Check, NodeId, PlaceTable, RunSpec, rep
 
 ASK_S = 10.0
 _RETRY_S = 30.0  # how long a proof holds in which a file system has not answered
+_PASSAGES_S = 10.0  # how long those of a table hold; no stamp tells of a new link or a changed mode
 _MOST_TRIED = 1000
 _SYSTEM_CRIU = "criu_system"
 _OWN_FILES = "To use that node's own files instead: --files check"
@@ -50,6 +51,7 @@ class SharedDisks:
         self._disks: dict[NodeId, Disks] = {}
         self._known: dict[tuple[NodeId, int], _Known] = {}
         self._turns: dict[tuple[NodeId, int], asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._passages: dict[tuple[PlaceTable, str, int], tuple[float, PlaceTable]] = {}
 
     def handlers(self) -> Handlers:
         return Handlers(nodes={AskDisks: self._tell, AskMarks: self._look_up})
@@ -84,7 +86,7 @@ class SharedDisks:
             return Placement(None, proven)
         no_view = [one for one in told.no_view if one.code != _SYSTEM_CRIU or table.is_at_home("/usr")]
         if not (obstacle := self._why_not_served(node, actor) or next(iter(no_view), None)):
-            return Placement(table, proven)
+            return Placement(await self._with_passages(table, found, work, account), proven)
         if proven:
             return Placement()
         text = f"{clean(work.directory, 200)} is not on a disk that it shares with {self._context.info.name}"
@@ -113,6 +115,19 @@ class SharedDisks:
         text = f"{self._context.info.name} takes no jobs from it, and so serves its files only on request"
         return Check.refusal("not_served", text, "To serve them: --files home")
 
+    async def _with_passages(self, table: PlaceTable, found: Proof, work: Work, account: Account | None) -> PlaceTable:
+        """Only a job that can do without its home gains by them."""
+        if not table.independent:
+            return table
+        now, key = self._context.now(), (table, found.node.stamp, _uid(account))
+        self._passages = {one: kept for one, kept in self._passages.items() if now < kept[0] + _PASSAGES_S}
+        if (kept := self._passages.get(key)) is None:
+            opened = await self._jobs.permissions.as_user(account).do(passages.find, passages.Ways(table, found))
+            kept = self._passages[key] = now, opened
+        if any(map(kept[1].leads_through_home, (work.directory, *work.named))):
+            return replace(table, independent=False)
+        return kept[1]
+
     # -- the proof, at home
 
     async def _prove(
@@ -137,7 +152,8 @@ class SharedDisks:
             if known.proof.open and (not known.tried or (is_open and work.directory not in known.tried)):
                 known.proof = await self._witness(node, known.proof, work.directory, actor, account)
                 known.tried = {work.directory, *(known.tried if len(known.tried) < _MOST_TRIED else ())}
-            return proof.with_automounts(known.proof, work.directory), told
+            found = proof.with_automounts(known.proof, work.directory)
+            return proof.with_automounts(found, survey.home_directory(_uid(account))), told
 
     async def _marks(
         self, node: NodeId, paths: tuple[str, ...], actor: Actor | None, account: Account | None

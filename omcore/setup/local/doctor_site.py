@@ -20,6 +20,11 @@ from omcore.types import Check, DoctorLine, MatrixView
 _SHOWN = 6
 _ASK_S = 30.0
 _DISKS = "shared disks"
+_ALL_SERVED = ". Jobs from here get their files from this node, and then pause while it is off"
+_SOME_SERVED = (
+    ". A job that works on a shared disk normally has that node's /usr, /etc, /var and /opt."
+    " One that uses this node's files pauses while it is off"
+)
 _SYSTEM = ("/proc/", "/boot", "/efi")
 _NSSWITCH = Path("/etc/nsswitch.conf")
 _LOCAL_USERS = {"files", "compat", "systemd", "db", "altfiles"}
@@ -80,8 +85,7 @@ def sharing_of(matrix: MatrixView, me: int) -> Iterator[DoctorLine]:
             text += f". Only jobs that work on a shared disk go there: {clean(_in_a_sentence(obstacle), 300)}"
             yield DoctorLine("warn", _DISKS, text, clean(obstacle.hint, 200))
         else:
-            served = ". Jobs from here get other files from this node, and then pause while it is off"
-            yield DoctorLine("ok", _DISKS, text + (served if same else served.replace("other", "their")) * bool(others))
+            yield DoctorLine("ok", _DISKS, text + (_SOME_SERVED if same else _ALL_SERVED) * bool(others))
     if matrix.left_out:
         yield DoctorLine("ok", _DISKS, f"{matrix.left_out} more nodes were not asked")
 

@@ -84,6 +84,10 @@ class MountPoints:
         notices = self._nodes.name_notices
         self._marks[shim] = -1 if notices.due else notices.latest
 
+    def is_preparing(self, thread: int) -> bool:
+        """Return whether a thread is a shim that is building a root."""
+        return thread in self._marks
+
     async def begin(self, guest: Guest, shim: int, points: tuple[bytes, ...]) -> None:
         """Hold the names of a pod from here on.  Raises ESTALE if one of these mounts has been detached already."""
         notices = self._nodes.name_notices

@@ -292,12 +292,13 @@ class Names:
         call.undo.append(lambda: self._reading.pop(handle))
         return struct.pack("<QI4x", handle, 0)
 
-    async def _entries(self, directory: Node, handle: int, position: int) -> Entries:
+    async def _entries(self, directory: Node, handle: int, position: int, thread: int) -> Entries:
         """Return entries from a position on.  Positions are home's, so they hold whatever changes meanwhile."""
         entries, whole = self._reading[handle]
         if not position:
             listing = self._nodes.listing(directory)
-            if not listing.large and (listing.entries is None or not directory.facts.old):
+            is_young = not (directory.facts.old or self.points.is_preparing(thread))  # a root must not need home
+            if not listing.large and (listing.entries is None or is_young):
                 await self.borrow(directory, again=listing.tried)
             if listing.entries is not None:
                 self._reading[handle] = listing.entries, True
@@ -315,7 +316,7 @@ class Names:
     async def readdir(self, call: Call) -> bytes:
         directory, reply = self._nodes.of(call), bytearray()
         handle, position, size, _ = fuse.TRANSFER.unpack_from(call.body)
-        for name, number, kind, after in await self._entries(directory, handle, position):
+        for name, number, kind, after in await self._entries(directory, handle, position, call.thread):
             if len(reply) + _DIRENT.size + len(name) + 8 > size:
                 break
             reply += _DIRENT.pack(inode(call.mount, directory.volume, number), after, len(name), kind)
