@@ -222,11 +222,12 @@ async def test_a_failed_resume_leaves_the_files_and_can_be_tried_again(ash, work
     await save(job, work / "job", keep_running=True)
     await job.do("log.write(b'later')")
     await kill(job)
+    written = (work / "log").stat().st_mtime_ns
     with monkeypatch.context() as patch:
         patch.setattr("omcore.pods.control.pod.Pod.restore", fail)
         with pytest.raises(CheckpointFailed):
             await resume(ash, work / "job")
-    assert (work / "log").read_text() == "later"
+    assert ((work / "log").read_text(), (work / "log").stat().st_mtime_ns) == ("later", written)
     assert await (await resume(ash, work / "job")).do("os.path.getsize('log')") == "0"
 
 

@@ -87,6 +87,10 @@ def undo(step: Step, kept: str) -> None:
         with _spot(step) as spot, _written(spot, step, Path(kept)) as path:
             if step.action == "remove":
                 shutil.copystat(kept, path)
+            else:  # by a new time, the next attempt would take this for the change of another program
+                before = os.stat(kept)
+                with contextlib.suppress(PermissionError):  # only its owner may set the time
+                    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
         os.unlink(kept)
         with contextlib.suppress(OSError):  # the directory is not empty
             os.removedirs(os.path.dirname(kept))
