@@ -157,6 +157,8 @@ async def test_a_job_starts_once_if_its_node_reboots_before_it_has_answered(ash,
     ash.node.calls.received = network
     run = asyncio.create_task(attached(ash.client.run(spec("sh", "-c", f"echo x >>{work}/log; sleep 60", on="birch"))))
     await until(lambda: lines(work / "log"))
+    (copy,) = birch.node.jobs.copies.values()
+    monkeypatch.setattr(copy, "feed", lambda *_: None)  # an engine that goes down with its pod does not see that die
     await birch.reboot()
     hears = True
     with pytest.raises(PeerUnreachable, match="may not have started"):
