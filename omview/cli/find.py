@@ -50,7 +50,10 @@ def find_job(view: ClusterView, word: str) -> JobView:
 
 def find_with_checkpoints(view: ClusterView, kept: Sequence[CheckpointView], word: str) -> JobView:
     """Find a job in the view or by its checkpoints: no node lists an ended task or a job without a home."""
-    known = {one.job: JobView(one.job, one.name, (), "", 0, 0, 0, JobState.LOST) for one in kept}
+    known = {
+        one.job: JobView(one.job, one.name, command=(), user="", home=0, node=0, pid=0, state=JobState.LOST)
+        for one in kept
+    }
     known |= {job.id: job for job in view.jobs}
     try:
         return find_job(replace(view, jobs=tuple(known.values())), word)

@@ -333,16 +333,16 @@ class Node:
         self.balancer = Balancing(
             context,
             rng,
-            jobs.jobs,
-            jobs.migrator,
-            jobs.parting,
-            jobs.part_runner,
-            jobs.adopting,
-            self.overview,
-            self.node_settings,
-            self.decisions.keep,
-            jobs.reservations.promised_bytes,
-            jobs.queue.reach,
+            jobs=jobs.jobs,
+            migrator=jobs.migrator,
+            parts=jobs.parting,
+            runner=jobs.part_runner,
+            adoptions=jobs.adopting,
+            overview=self.overview,
+            settings=self.node_settings,
+            settled=self.decisions.keep,
+            promised_bytes=jobs.reservations.promised_bytes,
+            reach=jobs.queue.reach,
         )
         self.processes = ProcessSensor(number, self.gauging.gpus)
         self.lists = ProcessLists(number, self.processes, self.context.post, secrets.randbits(30), self._listed)

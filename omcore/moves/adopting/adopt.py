@@ -153,7 +153,14 @@ class Adoptions:
         targets = await self._migrator.forecast_process(examined)
         number, name = self._context.info.number, looked.needs.name
         plan = MovePlan(
-            JobId(""), number, looked.rss_bytes, targets, look.checks, name, look.standing.pid, auto_files=True
+            JobId(""),
+            number,
+            rss_bytes=looked.rss_bytes,
+            targets=targets,
+            checks=look.checks,
+            name=name,
+            pid=look.standing.pid,
+            auto_files=True,
         )
         if look.fatal and (above := await self._movable_ancestor(look, container, asker)):
             checks = ancestors.with_offer(look.checks, above, "NODE", container)

@@ -110,7 +110,16 @@ class Parts:
         targets = await self._migrator.forecast_process(told.examined, whole)
         checks = (*filter(None, [self._obstacle(whole)]), *told.examined.checks)
         number, name, files = self._context.cluster.number(whole.runner), clean(told.name, 64), self._files_of(whole)
-        plan = MovePlan(JobId(""), number, told.examined.rss_bytes, targets, checks, name, told.pid, part_of=job)
+        plan = MovePlan(
+            JobId(""),
+            number,
+            rss_bytes=told.examined.rss_bytes,
+            targets=targets,
+            checks=checks,
+            name=name,
+            pid=told.pid,
+            part_of=job,
+        )
         return plan.with_policy(files)
 
     async def part(self, request: MovePart, by: str = "you", name: JobId | None = None) -> MoveResult:
