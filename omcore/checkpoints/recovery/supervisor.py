@@ -19,9 +19,12 @@ from omcore.checkpoints.recovery.taking import Taker
 from omcore.common.file_server import Stalled
 from omcore.errors import OmError, PeerUnreachable
 from omcore.handoff.outcome import EndRecord, outcome_of
+from omcore.handoff.records import End
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.home_view import HomeView
+from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.preflight import Preflight
 from omcore.protocol.requests import Restore
@@ -34,6 +37,7 @@ MOST_RESTARTS = 3
 TERMINAL_S = 30.0  # that a terminal waits for a restart that does not succeed
 RETRY_S, RETRY_MOST_S = 2.0, 300.0
 SWEEP_S = 3600.0
+SILENT_S = 5.0  # for which a stopping engine waits for the files of a job's home
 LAST_S = 5.0  # for a last checkpoint when the machine goes down
 
 
@@ -58,8 +62,20 @@ class Supervisor:
     async def close(self) -> None:
         """Stop starting checkpoints and restores, and wait until no job is frozen for a checkpoint."""
         self.saver.closed = self.restorer.closed = True
-        for copy in tuple(self._jobs.copies.values()):
-            await copy.checkpointed()
+        await asyncio.gather(*(self._outlast_freeze(one) for one in self._jobs.copies.values() if one.is_being_saved))
+
+    async def _outlast_freeze(self, copy: LocalCopy) -> None:
+        """Wait for a job's freeze, but give it up if it waits for the files of a silent home."""
+        view = HomeView.of(self._jobs, copy.id)
+        while view and (freezing := copy.checkpoint) and not (await asyncio.wait({freezing}, timeout=1.0))[0]:
+            try:
+                async with asyncio.timeout(SILENT_S):
+                    await view.barrier()
+            except TimeoutError:
+                freezing.cancel()
+                await asyncio.wait({freezing}, timeout=1.0)  # else the next engine resumes the job
+                return
+        await copy.checkpointed()
 
     def of(self, home: HomeJob) -> Protected | None:
         """Return the home's checkpoint state for a job; None if checkpoints are off or the state is unreadable."""
@@ -142,12 +158,16 @@ class Supervisor:
         return await self.restarter.why_not_elsewhere(job)
 
     def _note_ends(self) -> None:
-        """Persist exits that the home has not acknowledged; after a reboot this node would only report "no copy"."""
+        """Persist exits that the home has not acknowledged; after a reboot this node would only report "no copy".
+
+        A success counts only with all its output.  If a reboot takes that, the job resumes and prints it again.
+        """
         for job, copy in self._jobs.copies.items():
             record = copy.record
             if record is None or record.end is None or record.end.cause == "suspended":
                 continue
-            if outcome_of(EndRecord(end=record.end)).kind == "interrupted":
+            kind = outcome_of(EndRecord(end=record.end)).kind
+            if kind == "interrupted" or (kind == "done" and not _is_delivered(copy, record.end)):
                 continue
             if self.keeper.store.of(job) or self._jobs.records.about(job).checkpoints:
                 with contextlib.suppress(OSError, OmError):  # tried again in a second
@@ -192,3 +212,8 @@ class Supervisor:
                 await self.keeper.discard(copy)
                 lost.add(job)
         return lost
+
+
+def _is_delivered(copy: LocalCopy, end: End) -> bool:
+    output = copy.streams.undelivered(end.totals)
+    return output is not None and not any(output.data.values())

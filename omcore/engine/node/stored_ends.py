@@ -43,7 +43,7 @@ class StoredEnd(msgspec.Struct, frozen=True):
 
 
 class StoredEnds:
-    """Keeps one file for each ended guest with a reservation, until its home confirms the end."""
+    """Keeps one file for each ended guest with a reservation or checkpoints, until its home confirms the end."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
@@ -116,7 +116,7 @@ class StoredEnds:
             return
         about, owner = records.about(copy.id), records.owner(copy.id)
         unfinished = copy.ending.files_lost or outcome_of(EndRecord(end=record.end)).kind == "interrupted"
-        if about.request is None or unfinished:
+        if (about.request is None and not about.checkpoints) or unfinished:
             self._unwanted.add(copy.id)
         elif output := copy.streams.undelivered(record.end.totals):
             room = min(MOST_OF_A_JOB, MOST_BYTES - sum(self._sizes.values()))

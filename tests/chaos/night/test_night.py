@@ -1,5 +1,8 @@
 """The night's judge in a real lab."""
 
+import asyncio
+import os
+
 import pytest
 
 from omcore.host.criu import find_criu
@@ -24,3 +27,27 @@ async def test_a_planted_false_done_is_found_and_nothing_else():
         await night.judge()
     found = [text.partition(";")[0] for text in night.site.faults if "bytes instead of" not in text]
     assert found == ["s0few0.2: done without its work"]
+
+
+@pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="home's files need /dev/fuse")
+async def test_an_engine_restarts_while_a_checkpoint_waits_for_a_home_that_is_off():
+    async with new_lab() as lab:
+        night, is_off = Night(lab, 1), asyncio.Event()
+
+        async def switch_off(point, _):
+            if point == "checkpoint.frozen":
+                lab.on_hit = None
+                await night.events._end_now(lab.hosts["node2"], "off")
+                is_off.set()
+            return "go"
+
+        lab.on_hit, job = switch_off, work.Checkpointed(night.site, "sim", "node2")
+        job.steps = 10
+        await job.run("--on", "node3", "--checkpoint", "5s", "--", "./ledger", "sim", "10")
+        async with asyncio.timeout(60):
+            await is_off.wait()
+        assert (await night.site.type("node3", "omview", "serve", "--restart")).status == 0
+        await lab.hosts["node2"].serve()
+        assert (await night.site.type("node2", "omview", "wait", "sim")).status == 0
+        await job.judge()
+    assert night.site.faults == []

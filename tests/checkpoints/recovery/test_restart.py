@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 from pathlib import Path
 
 import pytest
 
 from omcore.errors import PeerUnreachable, Refused, UsageError
 from omcore.handoff.records import How
-from omcore.types import JobState
+from omcore.types import CheckpointPolicy, JobState, replace
 from tests.support.engines.faults import Reader
-from tests.support.engines.kit import Engine, meet, until
+from tests.support.engines.kit import Engine, meet, spec, until
 from tests.support.recoverykit import Job, power_off
 
 pytestmark = [pytest.mark.slow, pytest.mark.criu]
@@ -162,3 +163,25 @@ async def test_what_ended_while_home_was_down_is_not_begun_again(ash: Engine, bi
     await until(job.home.ended.is_set)
     assert job.home.status == -signal.SIGTERM
     assert job.runs_on(ash, birch) == []
+
+
+@pytest.mark.parametrize("is_stored", [True, pytest.param(False, marks=pytest.mark.long)])
+async def test_a_job_that_succeeds_while_home_is_down_keeps_its_output_through_a_reboot(
+    ash, birch, work, monkeypatch, is_stored
+):
+    await meet(ash, birch)
+    if not is_stored:
+        monkeypatch.setattr("omcore.engine.node.stored_ends.MOST_OF_A_JOB", 0)
+    script = "import os, time\nprint(1, flush=True)\nwhile not os.path.exists('go'): time.sleep(0.02)\nprint(2)"
+    run = replace(spec(sys.executable, "-S", "-c", script, on="birch", detach=True), cwd=str(work))
+    job = Job(ash, (await ash.client.start(replace(run, checkpoints=CheckpointPolicy(3600)))).job)
+    await until(lambda: job.lines)
+    await job.checkpoint()
+    await power_off(ash)
+    (work / "go").touch()
+    await until(lambda: birch.node.jobs.copies[job.id].record.end)
+    birch.node.jobs.recovery.tick(birch.node.now())
+    await birch.reboot()
+    await ash.reopen()
+    await until(lambda: job.home.status is not None)
+    assert (job.home.status, job.lines, job.home.epoch.generation) == (0, ["1", "2"], int(not is_stored))
