@@ -13,7 +13,6 @@ import traceback
 from omcore.errors import OmError
 from tests.chaos.hosts import end_on_sigterm
 from tests.chaos.night.play import Night, new_lab
-from tests.chaos.night.site import read
 from tests.generated.as_user import ANY_USER, run_as
 
 
@@ -45,7 +44,7 @@ def report(night: Night, seed: int, took_s: float, verbose: bool) -> None:
     if site.faults:
         lines += site.faults if verbose else site.story
         for host in site.lab.hosts.values():
-            logged = [line for line in "".join(map(read, host.logs())).splitlines() if " INFO " not in line]
+            logged = [line for line in night.logged(host).splitlines() if " INFO " not in line]
             lines += [f"{host.name}: {line}" for line in logged[-10:]]
     print("\n    ".join(lines), flush=True)
 

@@ -66,7 +66,7 @@ class Events:
             if event.kind in (*OUTAGES, "engine", "restart"):
                 self._site.harm.delays.append((began, time.time()))
 
-    async def aim(self, point: str, blow: str, provoke: Callable[[], Awaitable[None]]) -> None:
+    async def aim(self, point: str, blow: str, provoke: Callable[[str], Awaitable[None]]) -> None:
         """Strike the first host that reaches a fault point, while it stands there."""
         lab, hit = self._site.lab, asyncio.get_running_loop().create_future()
 
@@ -94,8 +94,13 @@ class Events:
             finally:
                 self._busy[hit.result()].release()
 
+        async def insist() -> None:
+            while lab.on_hit is on_hit:  # the hosts that reach the point may be busy with another event
+                await provoke(point)
+                await asyncio.wait({hit, recovering}, timeout=AIM_S / 3, return_when=asyncio.FIRST_COMPLETED)
+
         dealt, lab.on_hit = asyncio.Event(), on_hit
-        await asyncio.gather(recover(), provoke())
+        await asyncio.gather(recovering := asyncio.create_task(recover()), insist())
 
     async def _end_now(self, host: Host, blow: str) -> None:
         began = time.time()

@@ -64,6 +64,7 @@ class Harm(NamedTuple):
     returns: Sequence[float] = ()  # when a paused host continued
     killed: Sequence[str] = ()  # the tasks that the user has ended
     delays: Sequence[tuple[float, float]] = ()  # from when to when an engine could not pass on the end of a run
+    reruns: Sequence[float] = ()  # when the user had a job in doubt resume from its freeze, which repeats some work
 
     def met(self, run: Run) -> bool:
         """Return whether a loss came during a run, or before there was a calm moment for its home to hear its end."""
@@ -90,13 +91,23 @@ def faults_of(task: Task, report: Report, runs: Sequence[Run], result: str, harm
     if report.done:
         if last is None or last.status != 0:
             yield "done without its work"
-        elif result != task.result:
-            yield f"done with the result {result[-40:]!r}"
+        elif text := difference(_without_repeats(result) if _was_rerun(last, harm) else result, task.result):
+            yield f"done with a wrong result: {text}"
     elif last and last.status and report.status == last.status:
         if task.status == "once" and task.retries and task.name not in harm.killed:
             yield "not retried"
     elif not _may_be_lost(task, report, runs, harm):
         yield "lost without a cause"
+
+
+def _was_rerun(run: Run, harm: Harm) -> bool:
+    """Return whether a run stood frozen until the user chose to repeat what another copy may have done."""
+    pauses = [(began, ended) for began, ended in pairwise(run.times) if ended - began > 1.5]
+    return any(began <= chosen <= ended for chosen in harm.reruns for began, ended in pauses)
+
+
+def _without_repeats(result: str) -> str:
+    return "".join(dict.fromkeys(result.splitlines(keepends=True)))
 
 
 def _of_repeats(task: Task, report: Report, runs: Sequence[Run], harm: Harm) -> Iterator[str]:

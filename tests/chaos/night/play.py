@@ -7,7 +7,7 @@ import re
 import time
 
 from omcore.types import JobState, JobView
-from tests.chaos.hosts import ROOT, ChaosLab
+from tests.chaos.hosts import ROOT, ChaosLab, Host
 from tests.chaos.night import work
 from tests.chaos.night.events import LEASE_S, Events, aims_of
 from tests.chaos.night.site import HOMES, Site, read
@@ -30,6 +30,10 @@ class Night:
         self._cpu_before_s = sum(host.cpu_s() for host in lab.hosts.values())
         self._work: list[work.Work] = []
         self._logged = {path: len(read(path)) for host in lab.hosts.values() for path in host.logs()}
+
+    def logged(self, host: Host) -> str:
+        """Return what a host's engines have logged during this night."""
+        return "".join(read(path)[self._logged.get(path, 0) :] for path in host.logs())
 
     @property
     def cpu_s(self) -> float:
@@ -56,8 +60,8 @@ class Night:
         await one.start()
 
     async def _aim(self) -> None:
-        async def provoke() -> None:
-            for kind in (work.FewWithoutRequeue, work.Few):
+        async def provoke(point: str) -> None:
+            for kind in (work.FewWithoutRequeue, work.Series if point.startswith("task.next.") else work.Few):
                 for home in [home for home in HOMES if not self.events.is_busy(home)][:1]:
                     await self.start(kind, home, struck=True)
 
@@ -71,9 +75,8 @@ class Night:
                 await one.judge()
             await self._judge_leftovers()
         for host in self._lab.hosts.values():
-            for path in host.logs():
-                for trace in _TRACEBACK.findall(read(path)[self._logged.get(path, 0) :])[:2]:
-                    self.site.fault(host.name, f"{trace[:150]} ... {trace[-900:]}")
+            for trace in _TRACEBACK.findall(self.logged(host))[:2]:
+                self.site.fault(host.name, f"{trace[:150]} ... {trace[-900:]}")
 
     async def _unended(self) -> list[tuple[str, JobView]]:
         found = []
@@ -99,6 +102,8 @@ class Night:
             for home, job in left:
                 if (answer := _answer_to(job)) and (job.id, answer) not in answered:
                     answered.add((job.id, answer))
+                    if answer[0] == "resolve":
+                        site.harm.reruns.append(time.time())
                     said = await site.type(home, "omview", *answer)
                     site.say(f"{answer[0]} {job.name} ({job.note}): {said.out}{said.err}".strip())
             await asyncio.sleep(2)

@@ -62,7 +62,7 @@ class Site:
         self.lab, self.tag, self.rng, self.separate = lab, f"s{seed}", random.Random(seed), separate
         self.records = lab.shared / self.tag
         self.directory = (lab.own if separate else self.records) / f"work-{self.tag}"
-        self.harm = Harm([], [], [], [])
+        self.harm = Harm([], [], [], [], [])
         self.faults: list[str] = []
         self.story: list[str] = []
         self.tasks = self.runs = 0

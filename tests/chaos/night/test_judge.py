@@ -42,7 +42,17 @@ def test_a_report_must_agree_with_the_marks(task, report, runs, harm, fault):
 
 
 def test_done_needs_the_whole_result_at_home():
-    assert list(faults_of(TASK, DONE, [WHOLE], "0\n1\n", CALM)) == ["done with the result '0\\n1\\n'"]
+    (fault,) = faults_of(TASK, DONE, [WHOLE], "0\n1\n", CALM)
+    assert fault.startswith("done with a wrong result: 4 bytes instead of 6")
+
+
+@pytest.mark.parametrize(
+    ("result", "chosen", "is_right"),
+    [("0\n1\n1\n2\n", [30], True), ("0\n1\n1\n2\n", [], False), ("0\n1\n1\n2\n", [50], False), ("0\n2\n", [30], False)],
+)
+def test_a_step_may_be_repeated_only_if_the_user_has_chosen_that(result, chosen, is_right):
+    frozen = Run("node1", (10, 11, 31), 0)
+    assert (not list(faults_of(TASK, DONE, [frozen], result, Harm(reruns=chosen)))) == is_right
 
 
 def test_a_mark_that_was_cut_short_does_not_count():

@@ -69,7 +69,10 @@ class List(Work):
         ]
         more = ["--retries", "1"] * retries + ["--output", f"{self.name}.%a.out"] * self.to_files
         more += rng.choice([[], [], ["-j", "3"], ["--time", "1h"]])
-        await self.run("--each", self.write_list(task.command for task in self.tasks), *more)
+        await self.run("--each", self.write_list(task.command for task in self.tasks), *self.options(more))
+
+    def options(self, drawn: list[str]) -> list[str]:
+        return drawn
 
     async def judge(self) -> None:
         if (job := await self.found()) is None:
@@ -93,6 +96,16 @@ class Few(List):
     """Gives a fault that waits at a step of a start or an end something to meet."""
 
     count, longest_s = 6, 0
+
+
+class Series(Few):
+    """Tasks share a job only while others wait, and only if they have neither a time limit nor a file for output."""
+
+    count = 10
+
+    def options(self, drawn: list[str]) -> list[str]:
+        self.to_files = False
+        return ["-j", "1", *["--retries", "1"] * self.tasks[0].retries]
 
 
 class Checkpointed(Work):
