@@ -45,7 +45,8 @@ class Held:
         self.job, self.home, self.lease, self.directory = job, home, lease, directory
         about = jobs.records.about(job)
         self.name, self.task_of = about.name, about.task_of
-        self.is_served = jobs.records.files(job).home is not None  # it works on its home's files
+        door = jobs.records.files(job).home
+        self.is_served = door is not None and not door.table.shares  # it reaches home's disks only through its home
         self.found: Record | None = None
         self.deadline_ns = deadlines.EXPIRED
         self.ended_ns = 0
@@ -65,7 +66,7 @@ class Held:
     def stands_since_ns(self) -> int:
         """Return since when the job has certainly not run; 0 if it may be running."""
         with contextlib.suppress(OSError), open(self.directory / LOCK, "rb") as lock:
-            return self.ended_ns or deadlines.read_standstill(lock.fileno())
+            return min(filter(None, (self.ended_ns, deadlines.read_standstill(lock.fileno()))), default=0)
         return self.ended_ns
 
     def until(self, lease: Lease, asked_ns: int) -> int:
@@ -141,6 +142,11 @@ class Holder:
         self._held.pop(job, None)
         self._jobs.records.write_about(job, replace(self._jobs.records.about(job), lease=None))
         held.set(deadlines.FOREVER)
+
+    def withdraw(self, job: JobId) -> Held | None:
+        """Return the lease of a copy that its home has replaced, if it has one, and never renew it."""
+        self._note_ends()
+        return self._held.pop(job, None)
 
     # -- renewals
 

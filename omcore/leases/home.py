@@ -48,7 +48,7 @@ class HomeLeases:
         self._granted_at: dict[NodeId, float] = defaultdict(lambda: began)
         self._revoked: dict[JobId, tuple[Lease, ...]] = {}  # until the job's journal says so
         self._ask_at: dict[NodeId, float] = defaultdict(float)
-        self._untold: dict[NodeId, list[Claim]] = defaultdict(list)  # revoked leases of runners that are still silent
+        self._telling: set[NodeId] = set()
         self._number = 0
         self._able: tuple[float, list[NodeId]] = (-LOOK_S, [])
 
@@ -133,12 +133,18 @@ class HomeLeases:
     def tick(self, now: float) -> None:
         """Ask the witnesses of each runner that has been silent for long enough; called once a second."""
         away: dict[NodeId, list[HomeJob]] = defaultdict(list)
+        untold: dict[NodeId, list[tuple[HomeJob, Lease]]] = defaultdict(list)
         for home in self._jobs.homes.values():
+            for lease in home.meta.untold:
+                if home.end is not None or lease not in home.meta.leases or lease.runner != home.runner:
+                    untold[lease.runner].append((home, lease))  # else the journal does not have the revocation
             if home.meta.leases and home.end is None and home.leases_on(home.runner):
                 away[home.runner].append(home)
         self._revoked = {job: leases for job, leases in self._revoked.items() if not self._is_over(job)}
-        for runner in [runner for runner in self._untold if not self._context.is_lost(runner)]:
-            self._context.spawn(self._tell(runner, self._untold.pop(runner)))
+        for runner in untold.keys() - self._telling:
+            if not self._context.is_lost(runner):
+                self._telling.add(runner)
+                self._context.spawn(self._tell(runner, untold[runner][:MOST_CLAIMS]))
         for runner, homes in away.items():
             wait_s = max(one.wait_s for home in homes for one in home.leases_on(runner))
             if now - self._granted_at[runner] < wait_s:
@@ -148,18 +154,22 @@ class HomeLeases:
                 self._ask_at[runner] = float("inf")
                 self._context.spawn(self._revoke(runner, homes, wait_s))
 
-    async def _tell(self, runner: NodeId, claims: list[Claim]) -> None:
+    async def _tell(self, runner: NodeId, revoked: list[tuple[HomeJob, Lease]]) -> None:
         """Tell a runner that has returned, which might not ask for another ten seconds."""
-        for _ in range(MOST_TRIES):
-            if self._context.is_lost(runner):
-                self._untold[runner] += claims
-                return
-            with contextlib.suppress(OmError):
-                while claims:
-                    await self._context.ask(runner, LeasesRevoked(tuple(claims[:MOST_CLAIMS])), Nothing, TELL_S)
-                    del claims[:MOST_CLAIMS]
-                return
-            await asyncio.sleep(LOOK_S)
+        news = LeasesRevoked(tuple(Claim(home.id, lease.number) for home, lease in revoked))
+        try:
+            for _ in range(MOST_TRIES):
+                if self._context.is_lost(runner):
+                    return
+                with contextlib.suppress(OmError):
+                    await self._context.ask(runner, news, Nothing, TELL_S)
+                    break
+                await asyncio.sleep(LOOK_S)
+            for home, lease in revoked:
+                if home.id in self._jobs.homes:
+                    home.write_down(replace(home.meta, untold=tuple(one for one in home.meta.untold if one != lease)))
+        finally:
+            self._telling.discard(runner)
 
     def _is_over(self, job: JobId) -> bool:
         return job not in self._jobs.homes or self._jobs.homes[job].given_up
@@ -199,7 +209,7 @@ class HomeLeases:
         home.restart_note = _note(obstacle, wait_s)
         if not obstacle:
             self._revoked[home.id] = leases  # for good: a sync that has failed may yet have reached the disk
-            self._untold[home.runner].append(Claim(home.id, leases[-1].number))
+            home.write_down(replace(home.meta, untold=tuple(dict.fromkeys((*home.meta.untold, leases[-1])))))
             home.feed(inputs.Revoked(home.runner, f"{ITS_NODE} was silent for {lasting(wait_s)}"))
 
 

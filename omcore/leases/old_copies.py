@@ -11,17 +11,23 @@ import contextlib
 import os
 import time
 from collections.abc import Awaitable, Callable, Coroutine
+from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from omcore.capture.nfs.network_mounts import NetworkMounts
+from omcore.common.stored import replace_file
 from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.handoff.records import How
 from omcore.host.linux import procfs
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.store import volatile_directory
 from omcore.leases.holder import Held
 from omcore.protocol import requests
+from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import MOST_FILES, PATH_CHARS, Nothing, OldCopyKilled
 from omcore.runtime.handlers import Handlers
 from omcore.shim.lease import now_ns
@@ -29,6 +35,15 @@ from omcore.types import JobId, NodeId, replace
 from omcore.types.leases import OldCopy
 
 ASK_S, AGAIN_S, TRIES = 5.0, 1.0, 600
+REPORTS = "old_copies"  # a name with a dash would be taken for images
+
+
+class Report(msgspec.Struct, frozen=True):
+    """What a home has yet to hear.  It is stored, because the copy that it describes is gone by then."""
+
+    home: NodeId
+    news: OldCopyKilled
+    ran_until_ns: int
 
 
 class OldCopies:
@@ -41,6 +56,7 @@ class OldCopies:
         of_task: Callable[[OldCopy], Awaitable[None]],
     ) -> None:
         self._jobs, self._context, self._discard, self._of_task = jobs, jobs.context, discard, of_task
+        self._reports = volatile_directory(self._context.paths) / REPORTS
 
     def handlers(self) -> Handlers:
         return Handlers(nodes={OldCopyKilled: self._judge})
@@ -49,24 +65,43 @@ class OldCopies:
 
     def end(self, held: Held, copy: LocalCopy | None) -> None:
         """Kill an obsolete `copy`, or with None take note of one that is gone, and tell its home."""
-        shim = copy.pod.shim_pid if copy and copy.pod else 0
-        if not (held.is_served and not _has_network_mounts(shim)):  # else the home's file server has refused it
-            files = _written(procfs.family(shim)[1:], NetworkMounts()) if shim else []
-            named = (*(clean(path, PATH_CHARS) for path in files[:MOST_FILES]), *["…"] * (len(files) > MOST_FILES))
-            news = OldCopyKilled(held.task_of or held.job, held.name, named, copy=held.job)
-            self._context.spawn(self._tell(held.home, news, held.stands_since_ns() or now_ns()))
+        self.report(held, copy)
         if copy:
             copy.beginning, copy.machine.record = True, None  # at once, or its pod's death would count as its end
             self._context.cluster.event("ended", held.name, "its old copy was killed: it was lost, or has restarted")
             self._context.spawn(self._discard(copy))
 
-    async def _tell(self, home: NodeId, news: OldCopyKilled, ran_until_ns: int) -> None:
+    def report(self, held: Held | None, copy: LocalCopy | None) -> None:
+        """Tell its home what an old copy may have written, if it had a lease.  Call this before it is killed."""
+        shim = copy.pod.shim_pid if copy and copy.pod else 0
+        if held is None or (held.is_served and not _has_network_mounts(shim)):  # home has refused all its writes
+            return
+        files = _written(procfs.family(shim)[1:], NetworkMounts()) if shim else []
+        named = (*(clean(path, PATH_CHARS) for path in files[:MOST_FILES]), *["…"] * (len(files) > MOST_FILES))
+        news = OldCopyKilled(held.task_of or held.job, held.name, named, copy=held.job)
+        report = Report(held.home, news, held.stands_since_ns() or now_ns())
+        path = self._reports / f"{held.job}-{held.lease.number}"
+        with contextlib.suppress(OSError):  # this engine can tell it all the same
+            self._reports.mkdir(mode=0o700, exist_ok=True)
+            replace_file(path, pack(report), sync=False)
+        self._context.spawn(self._tell(report, path))
+
+    def recover(self) -> None:
+        """Tell the homes what the previous engine could not."""
+        for path in self._reports.glob("*"):
+            with contextlib.suppress(OSError, OmError):
+                self._context.spawn(self._tell(unpack(path.read_bytes(), Report), path))
+
+    async def _tell(self, report: Report, path: Path) -> None:
         for _ in range(TRIES):
             with contextlib.suppress(OmError):
-                still_s = max(0.0, (now_ns() - ran_until_ns) / 1e9)
-                await self._context.ask(home, replace(news, still_s=still_s), Nothing, ASK_S)
-                return
+                still_s = max(0.0, (now_ns() - report.ran_until_ns) / 1e9)
+                await self._context.ask(report.home, replace(report.news, still_s=still_s), Nothing, ASK_S)
+                break
             await asyncio.sleep(AGAIN_S)
+        with contextlib.suppress(OSError):
+            path.unlink()  # noqa: ASYNC240  # on a tmpfs
+            self._reports.rmdir()
 
     # -- at its home
 
@@ -98,7 +133,7 @@ class OldCopies:
             files=tuple(clean(path, PATH_CHARS) for path in news.files),
         )
         if (home := self._jobs.homes.get(old.job)) is not None:
-            restarted = home.meta.restarted.get(sender)
+            old = replace(old, resumed=(restarted := home.meta.restarted.get(sender)))
             if text := clean(old.harm(restarted), 400):
                 home.write_down(replace(home.meta, spoiled=text) if restarted else replace(home.meta, late_writes=text))
                 home.terminal.tell(requests.Notice(text))

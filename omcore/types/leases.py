@@ -38,6 +38,7 @@ class OldCopy(msgspec.Struct, frozen=True, kw_only=True):
     node: str
     ran_until: float  # by the home's clock, in seconds since 1970
     files: tuple[str, ...] = ()  # on a network; its kernel may have written to them late
+    resumed: float | None = None  # when the same job began to resume from a checkpoint in its place
 
     def harm(self, restarted: float | None) -> str:
         """Return what it may have done to the run that began at `restarted`, or to a later one; "" if nothing."""

@@ -27,6 +27,7 @@ class PlaceTable(msgspec.Struct, frozen=True):
     mounts: Annotated[str, msgspec.Meta(max_length=64)] = ""  # changes with home's mount table
     passages: Annotated[tuple[PlacePath, ...], msgspec.Meta(max_length=MOST_PASSAGES)] = ()
     """Directories of home's of which the pod has a copy: see `omcore.files.places.passages`."""
+    shares: bool = False  # one of the node's places is on a disk that is proven to be home's too
 
     @property
     def is_whole(self) -> bool:

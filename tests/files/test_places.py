@@ -115,6 +115,10 @@ def test_with_a_shared_home_only_unproven_data_is_home_s_and_the_job_is_independ
     assert (table.at_home, table.on_node, table.independent) == (("/scratch",), ("/",), True)
 
 
+def test_a_table_says_whether_the_job_reaches_a_disk_of_home_directly():
+    assert [table_for(found, Work(ANN)).shares for found in (laptop(), cluster())] == [False, True]
+
+
 def test_with_a_shared_home_a_missing_program_brings_home_s_system():
     table = table_for(cluster(), Work(ANN, home_system=True))
     assert (table.at_home, table.independent) == (("/etc", "/opt", "/scratch", "/usr", "/var"), False)

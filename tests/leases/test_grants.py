@@ -1,19 +1,23 @@
 """Home, runner and witness of a lease, without pods: a job is restarted only when its old copy cannot run."""
 
+import asyncio
+
 import pytest
 
 from omcore.common import stored
 from omcore.errors import Refused
 from omcore.handoff.records import How
+from omcore.jobs.store import PodFiles
 from omcore.leases import witness
 from omcore.leases.holder import Holder
 from omcore.leases.home import HomeLeases
+from omcore.leases.old_copies import OldCopies
 from omcore.leases.sleep import SleepWatch
 from omcore.leases.witness import Witness
 from omcore.pods.control.spawn import LOCK
-from omcore.protocol.messages import Claim, LeasesRevoked, RenewAtWitness, RenewLeases, RevokeLeases
+from omcore.protocol.messages import Claim, HomeDoor, LeasesRevoked, RenewAtWitness, RenewLeases, RevokeLeases
 from omcore.shim import lease as deadlines
-from omcore.types import NodeId
+from omcore.types import NodeId, PlaceTable
 from omcore.types.leases import SILENCE
 from tests.support.engines.in_memory import Nodes, end
 
@@ -109,6 +113,49 @@ async def test_a_runner_whose_clock_has_stood_still_kills_the_copy_before_its_ne
     scene.cut()
     await scene.after(1)
     assert (scene.obsolete, scene.deadline) == ([scene.job], deadlines.OBSOLETE)
+
+
+async def test_a_new_engine_of_the_home_tells_a_runner_of_an_earlier_revocation(scene, monkeypatch):
+    await scene.start()
+    monkeypatch.setattr(scene.holder, "tick", lambda now: None)
+    scene.cut(scene.ash, scene.cedar)
+    await scene.after(WAIT_S)
+    scene.leases = HomeLeases(scene.ash.jobs, scene._why_not)
+    assert scene.home.needed
+    scene.cut()
+    await scene.after(1)
+    assert (scene.obsolete, scene.home.meta.untold) == ([scene.job], ())
+
+
+def old_copies(node, heard):
+    async def of_task(old):
+        heard.append(old.job)
+
+    return OldCopies(node.jobs, None, of_task)
+
+
+async def test_a_new_engine_of_the_runner_tells_the_home_of_a_copy_that_the_last_one_has_killed(scene, monkeypatch):
+    await scene.start()
+    scene.ash.handlers.add(old_copies(scene.ash, heard := []))
+    with monkeypatch.context() as patch:
+        patch.setattr(OldCopies, "_tell", lambda *_: asyncio.sleep(0))  # the engine dies here
+        old_copies(scene.birch, []).end(scene.holder.withdraw(scene.job), None)
+    for _ in range(2):
+        old_copies(scene.birch, []).recover()
+        await scene.nodes.rest()
+        assert heard == [scene.job]
+
+
+@pytest.mark.parametrize("shares", [False, True])
+async def test_a_copy_on_its_homes_files_is_spared_only_if_it_shares_no_disk(scene, monkeypatch, shares):
+    monkeypatch.setattr("omcore.leases.old_copies._has_network_mounts", lambda shim: False)
+    door = HomeDoor("ash", 1, b"", b"", table=PlaceTable(("/",), ("/data",), shares=shares))
+    monkeypatch.setattr(scene.birch.jobs.records, "files", lambda job: PodFiles(home=door))
+    await scene.start()
+    scene.ash.handlers.add(old_copies(scene.ash, heard := []))
+    old_copies(scene.birch, []).end(scene.holder.withdraw(scene.job), None)
+    await scene.nodes.rest()
+    assert heard == [scene.job] * shares
 
 
 async def test_only_the_home_can_say_that_a_lease_is_revoked_and_not_of_a_later_one(scene):

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import signal
 import sys
 
@@ -326,6 +327,45 @@ async def test_a_restarted_job_fails_only_if_its_old_copy_has_run_beside_it(thre
     (work / "go").touch()
     ended = await wait(ash, job)
     assert (ended.status, "old copy of sim on birch has run after the restart" in ended.note) == (int(paused), paused)
+
+
+@pytest.mark.parametrize(
+    ("status", "retries", "told_by"),
+    [
+        (0, 0, "lease"),
+        pytest.param(7, 1, "lease", marks=pytest.mark.long),
+        pytest.param(0, 0, "checkpoints", marks=pytest.mark.long),
+    ],
+)
+async def test_a_task_that_has_resumed_and_ended_is_failed_by_its_old_copy(
+    three, work, monkeypatch, status, retries, told_by
+):
+    ash, birch, cedar = three
+    if told_by == "checkpoints":
+        monkeypatch.setattr(birch.node.jobs.holder, "_obsolete", lambda held: None)
+    waits = 'import os, time\nopen("up", "w").close()\nwhile not os.path.exists("go"): time.sleep(0.02)\n'
+    (work / "waits.py").write_text(f"{waits}raise SystemExit({status})")
+    more = {"checkpoints": CheckpointPolicy(600), "retries": retries}
+    job = await submit(ash, work, [f"exec {sys.executable} -S waits.py"], wishes=("only", "birch"), **more)
+    await until((work / "up").exists)
+    await ash.client.checkpoint((home := task_at(ash)).id)
+    await witnessed(cedar)
+    await ash.client.set_job(job, ("only", "any"))
+    (held,) = birch.node.jobs.holder._held.values()
+    pid = birch.node.jobs.copies[home.id].root_pid()
+    with cut(birch, ash, cedar):
+        await until(held.stands_since_ns)
+        keeps_its_lease(birch)
+        await until(lambda: not held.stands_since_ns())
+        os.kill(pid, signal.SIGSTOP)  # it may run, as far as its node knows, but does not end
+        hasten(ash, cedar)
+        await until(lambda: home.end is None and home.runner != birch.node.me)
+        (work / "go").touch()
+        assert (await wait(ash, job)).status == bool(status)
+    await until(lambda: "old copy" in row(ash, job).note)
+    (task,) = await tasks(ash, job)
+    assert (task.state, task.status, task.runs) == ("failed", status or 1, 1 + retries)
+    assert "old copy of sweep.1 on birch has run after the restart" in task.note
 
 
 class _Network:

@@ -9,7 +9,7 @@ import shutil
 import sys
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 
@@ -55,6 +55,7 @@ class Keeper:
         self._once = Once(jobs.context)
         self.claiming: set[JobId] = set()  # this node is about to become their home
         self._coming: Counter[int] = Counter()  # bytes of each user that are being fetched
+        self.on_old_copy: Callable[[LocalCopy], None] = lambda _: None  # called before one is killed
 
     def handlers(self) -> Handlers:
         return Handlers(
@@ -187,6 +188,7 @@ class Keeper:
         if copy.record.generation < by.generation:
             name = self._jobs.records.about(by.job).name or by.job[:8]
             self._context.cluster.event("ended", name, "an old copy here: the job was restored from a checkpoint")
+            self.on_old_copy(copy)
             await self.discard(copy)
 
     async def discard(self, copy: LocalCopy) -> None:

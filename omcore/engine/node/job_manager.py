@@ -167,6 +167,7 @@ class JobManager:
         self.witness = Witness(context)
         self._old_copies = OldCopies(jobs, self.recovery.keeper.discard, self.queue.judge_old_copy)
         self.holder = Holder(jobs, self._old_copies.end)
+        self.recovery.keeper.on_old_copy = lambda copy: self._old_copies.report(self.holder.withdraw(copy.id), copy)
         self.at_home = AtHome(
             jobs,
             self.job_settings,
@@ -201,6 +202,7 @@ class JobManager:
             if record.end and record.job in undelivered:
                 self.copies[record.job].streams.begin_stored(undelivered[record.job])
         self.holder.recover(records)
+        self._old_copies.recover()
         self._context.spawn(self.home_files.keep_serving())
         if records and not self.jobs.permissions.system:
             self.reverse_connections.listen()

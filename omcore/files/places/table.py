@@ -81,7 +81,9 @@ def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTabl
         return None
     table = PlaceTable(at_home, tuple(sorted(chosen.keys() - at_home)), mounts=home.stamp)
     used = (work.directory, *work.named, *work.programs, "/usr", "/etc", *TEMPORARY)
-    return msgspec.structs.replace(table, independent=not any(map(table.is_at_home, used)))
+    direct = (top for top in proof.regions if not (table.is_at_home(top) or is_within(top, *KERNEL)))
+    shares = any(proof.is_shared(top) and not _is_private(proof, top) for top in direct)
+    return msgspec.structs.replace(table, independent=not any(map(table.is_at_home, used)), shares=shares)
 
 
 def _has_home_system(proof: Proof, work: Work, proven: bool) -> bool:

@@ -509,6 +509,7 @@ class HomeJob:
             or self.lost_and_parked
             or attested
             or self.in_queue
+            or (recent and bool(self.meta.untold or (self.meta.task_of and self.meta.restarted)))  # for its old copy
             or (self.checkpoints is not None and self.checkpoints.needed)
             or any(
                 left.duty is not Duty.DEPOSE or (recent and self.context.cluster.number(left.node))

@@ -38,7 +38,11 @@ async def discard_outdated(shared: Shared, entry: JobId) -> None:
                 await discard(home)
 
 
+def number_of(home: HomeJob) -> int:
+    """Return the number of the task that a job of a list runs."""
+    return int(home.meta.name.rpartition(".")[2])
+
+
 async def _task_of(shared: Shared, home: HomeJob) -> TaskView | None:
-    number = int(home.meta.name.rpartition(".")[2])
-    found = await shared.store.tasks(home.meta.task_of, number - 1, None, 1)
+    found = await shared.store.tasks(home.meta.task_of, number_of(home) - 1, None, 1)
     return next((task for task in found if task.job == home.id), None)

@@ -9,6 +9,7 @@ from typing import Protocol
 from omcore.common.text import clean
 from omcore.errors import IN_A_MOMENT, TRANSIENT, Refused
 from omcore.jobs.home.home_job import HomeJob
+from omcore.scheduling.queue import checkpointed
 from omcore.scheduling.queue.queued import Shared
 from omcore.scheduling.queue.store import Settings
 from omcore.types import JobId, TaskView, replace
@@ -25,8 +26,8 @@ class TaskList(Protocol):
     async def change(self, how: Callable[[Settings], Settings]) -> None:
         """Save changed settings."""
 
-    async def withdraw_success(self, number: int, note: str) -> bool:
-        """Let a task that is done count as failed; return whether it was done."""
+    async def spoil(self, task: TaskView, note: str) -> bool:
+        """Let a task that has ended count as failed, with this note; return False if it has changed meanwhile."""
 
 
 def remains_since_ns(settings: Settings, task: TaskView) -> int:
@@ -63,13 +64,16 @@ def next_step(name: str, number: int) -> str:
 async def judge_old_copy(shared: Shared, entry: TaskList, old: OldCopy) -> None:
     """Fail the task beside which an old copy may have written.  Raises `Refused` while it starts or ends."""
     number = entry.settings.replaced.get(old.job, 0)
+    if old.resumed is not None and (home := shared.jobs.homes.get(old.job)) and home.meta.task_of == old.entry:
+        number = checkpointed.number_of(home)
     found = await shared.store.tasks(entry.settings.id, number - 1, None, 1) if number else []
-    task = next((one for one in found if one.state in ("running", "done") and one.job != old.job), None)
+    task = next((one for one in found if one.state in ("running", "done", "failed")), None)
+    began = None if task is None else old.resumed if task.job == old.job else task.started
     if number:  # the copy may have been given further tasks since it got its name
         old = replace(old, name=f"{entry.settings.name}.{number}")
-    if not (text := old.harm(task.started if task else None)):
+    if not (text := old.harm(began)):
         return
-    if task and not await _fail(shared, entry, task, text):
+    if task and began and not await _fail(shared, entry, task, text):
         raise Refused(f"{old.name} is starting or ending.", IN_A_MOMENT, code=TRANSIENT)
     if text not in (before := entry.settings.late_writes):
         both = clean("; ".join(filter(None, (before, text))), 400)
@@ -77,9 +81,9 @@ async def judge_old_copy(shared: Shared, entry: TaskList, old: OldCopy) -> None:
 
 
 async def _fail(shared: Shared, entry: TaskList, task: TaskView, why: str) -> bool:
-    if task.state == "done":
+    if task.state != "running":
         note = "; ".join(filter(None, (task.note, why, next_step(entry.settings.name, task.number))))
-        return await entry.withdraw_success(task.number, clean(note, 400))
+        return why in task.note or await entry.spoil(task, clean(note, 400))
     if (home := shared.jobs.homes.get(task.job)) is None or home.end is not None:
         return False
     home.write_down(replace(home.meta, spoiled=clean(why, 400)))

@@ -258,10 +258,11 @@ class QueueStore:
         _finish(db, entry, task, failed, output)
 
     @transaction
-    def withdraw_success(self, db: sqlite3.Connection, entry: JobId, number: int, note: str) -> bool:
-        """Let a task that is done count as failed, with its output; return whether it was done."""
-        change = f"update tasks set state = 'failed', status = 1, note = ? where {_TASK} and state = 'done'"
-        return bool(db.execute(change, (note, entry, number)).rowcount)
+    def spoil(self, db: sqlite3.Connection, entry: JobId, task: TaskView, note: str) -> bool:
+        """Let a task that has ended count as failed, with its output; return False if it has changed meanwhile."""
+        change = f"update tasks set state = 'failed', status = ?, note = ? where {_TASK} and state = ? and runs = ?"
+        status = 1 if task.state == "done" else task.status
+        return bool(db.execute(change, (status, note, entry, task.number, task.state, task.runs)).rowcount)
 
     @transaction
     def follow(

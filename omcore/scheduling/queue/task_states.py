@@ -119,12 +119,12 @@ class TaskStates(Queued):
         await checkpointed.discard_outdated(self._shared, self.id)
         return state
 
-    async def withdraw_success(self, number: int, note: str) -> bool:
-        """Let a task that is done count as failed; return whether it was done."""
+    async def spoil(self, task: TaskView, note: str) -> bool:
+        """Let a task that has ended count as failed, with this note; return False if it has changed meanwhile."""
         async with self._lock:
-            if was_done := await self._shared.store.withdraw_success(self.settings.id, number, note):
-                self._count("done", "failed")
-        return was_done
+            if is_stored := await self._shared.store.spoil(self.settings.id, task, note):
+                self._count(task.state, "failed")
+        return is_stored
 
     async def _turn(
         self, how: Callable[[Settings], Settings], number: int, states: tuple[TaskState, ...], become: TaskState
