@@ -14,6 +14,8 @@ from omcore.errors import NotTrusted, PeerUnreachable
 from omcore.handoff import messages as handoff
 from omcore.jobs import start as starting
 from omcore.jobs.runner.copy_pods import CopyPods
+from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.pods.control.pod import Pod
 from omcore.protocol import messages
 from omcore.types import JobState, replace
 from tests.support.engines.kit import Engine, attached, heard, pair, spec, until
@@ -165,6 +167,30 @@ async def test_a_job_starts_once_if_its_node_reboots_before_it_has_answered(ash,
         await run
     await ash.until(lambda view: view.jobs[0].state is JobState.LOST)
     assert lines(work / "log") == ["x"]
+
+
+async def test_a_job_moves_although_its_shim_has_not_answered_the_start_yet(ash, birch, monkeypatch):
+    await pair(ash, birch)
+    start, started, unanswered, examined = Pod.start, LocalCopy.started, asyncio.Event(), asyncio.Event()
+
+    async def answer_late(pod, *args):
+        pid, pod.root_pid = await start(pod, *args), 0
+        unanswered.set()
+        await examined.wait()
+        pod.root_pid = pid
+        return pid
+
+    async def examine(copy):
+        examined.set()
+        await started(copy)
+
+    monkeypatch.setattr(Pod, "start", answer_late)
+    monkeypatch.setattr(LocalCopy, "started", examine)
+    run = asyncio.create_task(attached(ash.client.run(spec("sleep", "60", detach=True))))
+    await unanswered.wait()
+    (job,) = ash.node.jobs.homes
+    assert (await ash.client.migrate(job, "birch")).dest == "birch"
+    assert await run == job
 
 
 async def test_a_refusal_is_final_although_the_launch_waited_for_its_turn(ash, birch, monkeypatch):

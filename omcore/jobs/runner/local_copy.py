@@ -96,6 +96,7 @@ class LocalCopy:
         self._recovered = recovered  # False: a record is here that the machine has not seen yet
         self._offline = False  # the job runs here, but this node does not answer for its address
         self.beginning = False  # the job is being started here; there is no record yet
+        self._starting = asyncio.Lock()  # held while its program may run, but the shim has not named its root
         self.streams = RunnerStreams(self, jobs, lambda: self.source.ahead.running)
 
     @property
@@ -122,6 +123,11 @@ class LocalCopy:
         """Tell the state machine that a part has no process left here and can resume only from images."""
         self.part = None
         self.feed(inputs.CopyDied(epoch, untouched=True))
+
+    async def started(self) -> None:
+        """Wait until the shim has answered the job's start."""
+        async with self._starting:
+            return
 
     async def checkpointed(self) -> None:
         """Wait while the job is frozen for a checkpoint."""
@@ -174,7 +180,8 @@ class LocalCopy:
         self.feed(inputs.EngineRestarted(record, inputs.Facts(pod=record.pod)))
         try:
             spec, history = processors.prepared(self._context, spec)
-            pid = await pod.start(spec, first_pid(), history)
+            async with self._starting:
+                pid = await pod.start(spec, first_pid(), history)
         except OmError as error:
             if error.code != MAY_HAVE_STARTED:
                 self.beginning, self.machine.record = True, None  # first, or its home would be told of an end

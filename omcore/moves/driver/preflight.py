@@ -254,6 +254,7 @@ class Preflight:
         copy = self._jobs.copies.get(job)
         if copy is None or copy.record is None or copy.record.authority != asker:
             raise NotMovable("The job does not run here.")
+        await copy.started()  # its first output can be quicker than that
         looked = await self._look(job, checked_tcp(tcp) if tcp else "", bool(question.since), question.may_stream)
         load = self._jobs.host.runnable(copy.root_pid()) / self._context.sample.cores
         rate = self._context.config.move_rate
