@@ -113,10 +113,13 @@ def unserved(first: Machine, second: Machine) -> None:
     """a sweep in a conda environment on NFS asks nothing of its home's file server"""
     bea = Work(first, second, "4.2")
     first.run(f"mv {conda.SUPPLIED} {bea.at_server}/sim", "root")
+    # Python looks at the path for which its environment was made, and that would be one of home's places.
+    first.run(f"sed -i s,{conda.PREFIX},{bea.place}/sim,g {bea.at_server}/sim/lib/python*/site-packages/*.pth", "root")
     first.run(f"cd {bea.place}; cat >simulate.py; echo FACTOR = 1 >model.py", "bea", SIMULATE)
     first.run(f"cd {bea.place}; seq -f 'sim/bin/python simulate.py %g' {SWEEP} >runs", "bea")
     bea.say("run --detach --on m2 --name keeps -- sleep inf")  # a view ends with its last job, and its counts too
     try:
+        bea.say("run --on m2 -- true")  # a new view asks home for the mounts of its first two pods
         before = second.run(f"{FOLDER}/bin/python", "bea", REQUESTS)
         bea.say(f"run -d --name {bea.name} --only m2 --each runs")
         bea.say(f"wait {bea.name}")
