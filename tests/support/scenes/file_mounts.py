@@ -67,7 +67,7 @@ class Pod:
                 syscalls.mount(str(file), str(path), flags=syscalls.MS_BIND)
         _, (mounts,) = view_calls.ask(socket, view_calls.Attach(self.door.grant), 30)
         on_node = ["/proc", "/dev"] if "/" in at_home else ["/"]
-        line.send(mixed_root.enter(mounts, at_home, [*on_node, *map(str, own)], []))
+        line.send(mixed_root.enter(mounts, at_home, [*on_node, *map(str, own)], [], []))
         while True:
             work, arguments = line.recv()
             try:
