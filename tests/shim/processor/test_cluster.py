@@ -57,7 +57,10 @@ def pod_of(engine, job):
 
 
 async def checks(engine, job):
-    return next(target.checks for target in (await engine.client.plan(job)).targets if target.node == 2)
+    """Return what the plan says of birch, besides the line on files that each plan has."""
+    *found, files = next(target.checks for target in (await engine.client.plan(job)).targets if target.node == 2)
+    assert (files.code, files.ok) == ("own_files", True)
+    return tuple(found)
 
 
 async def child_of(engine, job):
