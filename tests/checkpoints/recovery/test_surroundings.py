@@ -90,6 +90,14 @@ class KeptRunning:
         return real.value
 
 
+class KeptUnrecorded(KeptRunning):
+    """The same, but its undo log has not come along with the file."""
+
+    async def stop(self):
+        await super().stop()
+        shutil.rmtree(f"{self.file}.undo")
+
+
 class Ended(KeptRunning):
     keep_running = False
 
@@ -119,7 +127,7 @@ mkdir -p claimed/by; echo me >claimed/by/name; mv older.input claimed
 """
 
 
-@pytest.mark.parametrize("kind", [Unrecorded, pytest.param(KeptRunning, marks=pytest.mark.long)])
+@pytest.mark.parametrize("kind", [Unrecorded, pytest.param(KeptUnrecorded, marks=pytest.mark.long)])
 async def test_names_that_went_and_came_are_named_and_put_back(ash, work, kind, monkeypatch):
     shell(work, "echo old >older.input; touch -d 2001-01-01 older.input")
     await (way := kind(ash, work)).start(PIECES)
@@ -239,12 +247,14 @@ async def test_an_input_that_has_only_grown_is_read_on(ash, work, kind, copied):
 
 
 @pytest.mark.long
-async def test_a_list_that_the_job_made_reads_and_adds_to_gets_no_line_twice(ash, work):
-    await (way := KeptRunning(ash, work)).start("put('todo', 'a'); todo = open('todo')")
+@pytest.mark.parametrize("kind", [KeptRunning, KeptUnrecorded])
+async def test_a_list_that_the_job_made_reads_and_adds_to_gets_no_line_twice(ash, work, kind):
+    await (way := kind(ash, work)).start("put('todo', 'a'); todo = open('todo')")
     await way.job.do("put('todo', 'b', 'a')")
     await way.stop()
-    assert "todo has grown" in (await way.refusal()).text
-    await way.resume(put_back=True)
+    if must_ask := kind is KeptUnrecorded:
+        assert "todo has grown" in (await way.refusal()).text
+    await way.resume(put_back=must_ask)
     assert await way.job.do("todo.read()") == "a"
 
 
