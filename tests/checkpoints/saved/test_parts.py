@@ -8,7 +8,7 @@ import pytest
 from omcore.checkpoints.saved import parts
 from omcore.checkpoints.saved.gathering import Gathering
 from omcore.checkpoints.saved.saving import FileSaver
-from omcore.errors import CheckpointFailed, OmError
+from omcore.errors import CheckpointFailed, OmError, Refused
 from omcore.pods.control.part import Departure
 from omcore.protocol.requests import Resume, Save, Suspend
 from omview.cli.drain_to_disk import DrainToDisk
@@ -102,7 +102,9 @@ async def test_a_parts_files_are_put_back(ash, birch, work):
     await job.do(ask("b"))
     await kill(job)
     await until(lambda: not ash.node.jobs.jobs.roots())
-    await (await resume(ash, work / "job")).do(ask("c"))
+    with pytest.raises(Refused, match="it has no undo log"):  # a job with parts cannot keep one
+        await resume(ash, work / "job")
+    await (await resume(ash, work / "job", as_is=True)).do(ask("c"))
     assert [(work / name).read_text() for name in ("log", "file")] == ["ac", "ac"]
 
 
