@@ -11,7 +11,7 @@ import contextlib
 import os
 import socket
 
-from omcore.errors import OmError, Refused
+from omcore.errors import OmError, PeerUnreachable, Refused
 from omcore.files.home_mount import CALLS, pass_to_door, users_calls
 from omcore.files.service import owners
 from omcore.files.service.control import FileServer
@@ -84,9 +84,18 @@ class ReverseConnections:
                 socket.send_fds(mount, [b"!"], [connection.fileno()])
 
     async def _called(self, name: bytes, user: int) -> socket.socket:
+        """All of a user's jobs from one home share the endpoint, but home calls only for one that has a grant."""
+        askers = []
         for job, copy in self._jobs.copies.items():
             endpoint, home = self._jobs.records.files(job).home, copy.home() or copy.pods.starter
             owner = self._jobs.records.owner(job)
             if endpoint and endpoint.door == name and home and user == (owner.uid if owner else os.geteuid()):
+                askers.append((job, home))
+        for job, home in reversed(askers):  # the latest is the least likely to have ended
+            try:
                 return await self._jobs.ways.to(home).called(job, name)
+            except PeerUnreachable:
+                raise
+            except OmError:
+                continue
         raise Refused("No job here uses that endpoint.")
