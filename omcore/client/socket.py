@@ -181,13 +181,7 @@ class SocketClient(Client):
         """Queue shell commands as one list; answers when all are on the disk.  After an error none of them runs."""
         stream = self.open(
             requests.SubmitList(
-                spec,
-                retries=retries,
-                at_once=at_once,
-                shell=shell_command,
-                max_fails=max_fails,
-                source=source,
-                foreground=foreground,
+                spec, retries, at_once, shell_command, max_fails=max_fails, source=source, foreground=foreground
             )
         )
         pieces = _pieces(commands)
