@@ -58,7 +58,8 @@ def test_a_rule_of_long_ranges_costs_the_engine_little(lab):
 
 def test_private_results_do_not_come_home_into_another_users_directory(lab):
     lab.type("bob", "mkdir -m777 /tmp/results")
-    said = lab.type("ana", "omview run --on node2 -- sh -c 'mkdir -m700 /tmp/results; echo secret >/tmp/results/a'")
+    script = "mkdir -m700 /tmp/results; echo secret >/tmp/results/a"
+    said = lab.type("ana", f"omview run --files check --on node2 -- sh -c '{script}'")
     assert "/tmp/results.job" in said
     assert lab.type("bob", "ls /tmp/results") == ""
     assert lab.type("ana", "cat /tmp/results.job/a") == "secret\n"
@@ -199,7 +200,7 @@ def test_ended_jobs_keep_their_output_but_no_descriptors(lab):
 def test_a_node_is_safe_to_reboot_only_when_files_with_taken_names_are_home(lab):
     lab.type("bob", "mkdir -m755 /tmp/drained")
     script = "mkdir /tmp/drained; echo result >/tmp/drained/a; echo up"
-    lab.type("ana", f"omview run -d --name drained --on node2 -- sh -c '{script}'")
+    lab.type("ana", f"omview run -d --name drained --files check --on node2 -- sh -c '{script}'")
     await_output(lab, "drained", "up")
     lab.type("root", "pkill -KILL -x sleep || :", "node2")
     try:
