@@ -1,4 +1,4 @@
-"""Ends a node's access to this home's files when its copy of a job no longer counts; see docs/design/file-service.md.
+"""Ends a node's access to this home's files when its copy of a job is obsolete; see docs/design/file-service.md.
 
 A job is fenced *before* the journal says that it is lost.  So no restart can precede the fence, whoever crashes when.
 A fence without that entry only loses the job: its runner asks about a grant for which it waits, and kills the copy.

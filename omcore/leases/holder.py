@@ -268,7 +268,7 @@ class Holder:
             held.spent = max(promises.revoked, promises.released)
         if said == "free":
             held.set(deadlines.FOREVER)
-        elif said == "refused" and not held.expired:  # our clock may have stood still; only the home can grant now
+        elif said == "refused" and not held.expired:  # our clock may have been paused; only the home can grant now
             held.set(deadlines.now_ns())
             self._due[held.home, held.home] = 0.0
         return said == "granted"

@@ -178,7 +178,7 @@ class FileSaver:
             opened = await asyncio.to_thread(libraries.open_all, job.pod.root_pid, read, files.job.since_ns, stack)
             _check_frozen(pieces)
             if (logs := request.undo_logs or _own_logs(order)) and not pieces[1:]:
-                # After the refusals above, since a log cannot be taken back.
+                # After the refusals above, since a log cannot be rolled back.
                 order.home.write_down(replace(order.home.meta, trapped=True))
                 files = replace(files, undo_log=await job.pod.record((), files.job.most_bytes, logs))
                 _check_frozen(pieces)

@@ -197,7 +197,9 @@ class Source:
             return await self._copy.part.save(images, within_s, scratch)
         if not terms.lazy:
             ahead, verify = terms.ahead is not None, terms.pace.verify
-            return await pod.dump(images, within_s, tcp, "", scratch, ahead, verify, hand_over=self._hands_over())
+            return await pod.dump(
+                images, within_s, tcp, "", scratch, ahead=ahead, verify=verify, hand_over=self._hands_over()
+            )
         await pod.before_freeze()
         cgroup = self._copy.pods.cgroup = await asyncio.to_thread(
             freezer.freeze, pod.shim_pid, pod.root_pid, self._copy.id
@@ -240,8 +242,8 @@ class Source:
                     self._tcp_fate,
                     "",
                     scratch,
-                    ahead,
-                    verify,
+                    ahead=ahead,
+                    verify=verify,
                     streamed=True,
                     hand_over=self._hands_over(),
                 )

@@ -147,7 +147,7 @@ class HomeFiles:
         check_leaves(self._jobs, home, node, lazy=False)
         server = self.servers.of_job(home.id)
         try:
-            return await asyncio.to_thread(server.grant, home.id, home.epoch, node, lease, host, ports)
+            return await asyncio.to_thread(server.grant, home.id, home.epoch, node, lease, host=host, ports=ports)
         except OSError as error:
             raise Refused(f"Home's files cannot be served: {error.strerror}.", "Run there: omview doctor") from error
 

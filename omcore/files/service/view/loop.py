@@ -137,7 +137,7 @@ class Loop:
         return future
 
     async def within(self, delay_s: float, futures: list[Future[Any]]) -> bool:
-        """Wait for all of these, but no longer than this, and return whether they are done."""
+        """Wait for all of these until the time is up, and return whether they are done."""
         if not (all_done := spawn(finished(futures))).done:
             either = Future[None]()
             for event in (all_done, self.sleep(delay_s)):

@@ -1,4 +1,4 @@
-"""A wrong patch is found by the check and taken back."""
+"""A wrong patch is found by the check and rolled back."""
 
 import os
 import subprocess
@@ -48,6 +48,6 @@ def test_a_wrong_patch_is_taken_back(stopped, monkeypatch, field):
         return [msgspec.structs.replace(one, **{field: getattr(one, field) + 1}) for one in right(*arguments)]
 
     monkeypatch.setattr(sites, "of_function", wrong)
-    with pytest.raises(patch.Unknown, match="taken back"):
+    with pytest.raises(patch.Unknown, match="rolled back"):
         patch.install(stopped, {}, [], clock_patch.watch)
     assert (library_of(stopped), patch.place_in(stopped)) == (before, 0)

@@ -80,7 +80,7 @@ def install(pid: int, known: Symbols, former: list[int], check: Check) -> int:
         for edit in reversed(old):
             processes.poke(pid, *edit)
         processes.poke(pid, place, bytes(_MARK_BYTES))
-        raise Unknown(f"its patch was taken back, because {fault}")
+        raise Unknown(f"its patch was rolled back, because {fault}")
     _divert(clocks, text, real, place)
     return place
 
