@@ -97,7 +97,7 @@ class Adoptions:
         if seen is None:
             raise UsageError(f"{refusals[-1].text}.", refusals[-1].hint, code=refusals[-1].error_code)
         looked = self._preflight.answered(seen)
-        checks = (*refusals, *with_preflight(inspection.checks, looked.checks))
+        checks = with_preflight((*refusals, *inspection.checks), looked.checks)
         noted = () if first_obstacle(checks, allow_unknown=True) else notes(surroundings)
         return Look(account, surroundings, looked, (*noted, *checks), inspection.waits)
 
