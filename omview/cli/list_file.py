@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import re
-import shlex
+import shutil
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
@@ -14,12 +14,12 @@ from omcore.common.text import NotText, clean, decode
 from omcore.errors import UsageError
 from omcore.language.shell_commands import Unfinished, commands_of
 from omcore.language.task_lines import only_sets_up
+from omcore.language.templates import Template
 from omview.cli.input_files import read_at_most
 from omview.terminal.user_shell import echo_expands
 
 MOST_LINES = 1_000_000
 MOST_BYTES = 512 << 20
-SLOT = "{}"
 _MOST_NAMED = 4
 _MOST_CHECKED = 10_000  # a longer list is generated, and repeats itself
 _ECHO = re.compile(r"\becho (?!-n?[eE])[^|;&\n]{0,300}\\[abcefnrtuvx0\\]")
@@ -37,10 +37,10 @@ def _text_of(path: str, where: str) -> str:
         raise UsageError(f"{path} cannot be read: {error.strerror}.") from error
 
 
-def filled_in(path: str, template: Sequence[str], warn: Callable[[str], None]) -> list[str]:
+def filled_in(path: str, command: Sequence[str], warn: Callable[[str], None]) -> list[str]:
     """Return a command for each line of a file that is not blank.  The line replaces `{}`, or is the last argument."""
     where = "Standard input" if path == "-" else path
-    text = _text_of(path, where)
+    template, text = Template(command, is_shell_line(command)), _text_of(path, where)
     lines = [found[0] for found in islice(re.finditer(r"(?m)^[^\S\n]*+\S.*", text), MOST_LINES + 1)]
     if not lines:
         raise UsageError(
@@ -48,16 +48,14 @@ def filled_in(path: str, template: Sequence[str], warn: Callable[[str], None]) -
         )
     if padded := next((line for line in lines if line[-1].isspace()), None):
         warn(f"`{clean(padded[-60:], 200)}` ends with a blank, which stays a part of the argument.")
-    words = template if any(SLOT in word for word in template) else (*template, SLOT)
-    size = len(text) * sum(word.count(SLOT) for word in words) + len(lines) * len(shlex.join(words))
-    if len(lines) > MOST_LINES or size > MOST_BYTES:
+    if len(lines) > MOST_LINES or template.size(len(lines), len(text)) > MOST_BYTES:
         raise UsageError(f"{where} makes more than {MOST_LINES} commands or {MOST_BYTES >> 20} MiB.", "Split it.")
-    return [" ".join(_quoted(word.replace(SLOT, line)) for word in words) for line in lines]
+    return [template.filled(line, number) for number, line in enumerate(lines, 1)]
 
 
-def _quoted(word: str) -> str:
-    quoted = shlex.quote(word)
-    return f"'{word}'" if quoted.startswith("=") else quoted  # zsh would replace =ls by that program's path
+def is_shell_line(command: Sequence[str]) -> bool:
+    """Return whether a command is one quoted word with blanks, and not the name of a program."""
+    return len(command) == 1 and len(command[0].split()) > 1 and not shutil.which(command[0])
 
 
 def read_commands(path: str) -> list[str]:

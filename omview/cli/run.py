@@ -205,6 +205,8 @@ def run(
     you can pass to --each again, and the exit status is 1.
 
     With --each and COMMAND, every line is one argument, which replaces {} or comes last. No shell interprets it.
+    As in GNU parallel, {.} is the line without its extension, {/} its last name, {//} its directory, {/.} its last
+    name without the extension, and {#} its number. A COMMAND that is one quoted word with blanks is a line for a shell.
 
     With -d and --each, the list survives a logout or a reboot, and each line waits for room as with -q. See `omview
     help queue`.

@@ -20,6 +20,7 @@ from omcore.protocol import requests
 from omcore.types import JobId, OutputFiles, RunSpec, replace
 from omview.cli.connect import first_view, view_of
 from omview.cli.find import find_job, node_name
+from omview.cli.list_file import is_shell_line
 from omview.terminal.descriptors import Passing
 
 
@@ -82,7 +83,8 @@ async def queue_list(
     The default name is that of the file, or of the template's program.  A file of arguments has no lines to correct.
     """
     is_file = not rules.template and path != "-" and not path.startswith(("/dev/fd/", "/dev/stdin", "/proc/"))
-    spec = replace(spec, command=rules.template or (os.path.basename(path) if is_file else "list",))
+    shown = tuple(rules.template[0].split()) if is_shell_line(rules.template) else rules.template
+    spec = replace(spec, command=shown or (os.path.basename(path) if is_file else "list",))
     source = os.path.realpath(path) if is_file and spec.detach else ""  # noqa: ASYNC240  # nothing else runs meanwhile
     made = await client.submit(
         spec,
