@@ -6,6 +6,7 @@ import fcntl
 import os
 import resource
 
+from omcore.capture import task_line
 from omcore.host.linux import ptrace, syscalls
 from omcore.host.linux.kernel import rseq
 from omcore.protocol.frames import IMAGES_FD, JOB_FDS, TTY_FD
@@ -38,6 +39,14 @@ def prepared(run: dict[str, Any]) -> dict[str, Any]:
     if not rseq.can_be_saved():
         rseq.switch_off(environment)
     return run | {"env": environment}
+
+
+def without_line(run: dict[str, Any]) -> dict[str, Any]:
+    """Return a prepared job, with the line of a task out of other users' sight."""
+    if not run["batch"]:
+        return run
+    command, environment = task_line.hidden(list(run["command"]), run["env"])
+    return run | {"command": command, "env": environment}
 
 
 def launch_task(run: dict[str, Any], relay: Relay, launcher: Launcher) -> int:

@@ -25,24 +25,45 @@ from omview.terminal.courier import Connect, Courier
 
 def run_each(path: str, lines: Sequence[str], spec: RunSpec, rules: Rules, failed: str, connect: Connect) -> int:
     """Run the commands of the file `path`, each as `spec` says; return 0 if all succeeded."""
-    for_failed = Path(failed or ("failed" if path == "-" or path.startswith(("/dev/", "/proc/")) else f"{path}.failed"))
+    is_nameless = not failed and (path == "-" or path.startswith(("/dev/", "/proc/")))
+    for_failed = Path("failed" if is_nameless else failed or f"{path}.failed")
     work = Each(lines, spec, rules, path)
     lost = asyncio.run(work.run(connect, connect_again))
     where, not_done = "", work.tally.failed
     if not_done:
-        where = str(for_failed)
+        where, data = str(for_failed), "".join(f"{line}\n" for line in not_done).encode()
         try:
-            write_file(where, "".join(f"{line}\n" for line in not_done).encode(), not _is_public(path, for_failed))
+            if is_nameless:
+                where = _write_new(where, data)
+            else:
+                write_file(where, data, not _is_public(path, for_failed))
         except OSError as error:
             where = ""
             click.echo(f"omview: {clean(str(for_failed), 1000)} cannot be written: {error.strerror}", err=True)
-    elif not work.stopping and path != "-" and os.path.isfile(path):  # a pipe may be fed from that very file
+    elif (
+        not (work.stopping or is_nameless) and path != "-" and os.path.isfile(path)
+    ):  # a pipe may be fed from that very file
         with contextlib.suppress(OSError):
             _remove_old_failures(for_failed, path, lines)
     click.echo(work.tally.summary(where), err=True)
     if lost is not None:
         raise lost
     return INTERRUPTED if work.stopping else 1 if not_done else 0
+
+
+def _write_new(name: str, data: bytes) -> str:
+    """Write a private file under the first free name of NAME, NAME.2 and so on, and return that.  Raises OSError."""
+    number = 1
+    while True:
+        path = f"{name}.{number}" if number > 1 else name
+        try:
+            fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        except FileExistsError:
+            number += 1
+            continue
+        with open(fd, "wb") as file:
+            file.write(data)
+        return path
 
 
 def _is_public(source: str, copy: Path) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 
 from omcore.types import JobView
@@ -172,7 +173,7 @@ class DecisionScreen(FilteredScreen, LogScreen):
         return logic.in_words(entry, self.om.view) if entry and self.om.view else super().uncut(hit)
 
     def action_export(self) -> None:
-        """Write the visible entries to a new file in the current directory, as JSON lines, newest first."""
+        """Write the visible entries to a new private file in the current directory, as JSON lines, newest first."""
         look = self.om.look()
         if look is None or not self._entries:
             return
@@ -180,7 +181,7 @@ class DecisionScreen(FilteredScreen, LogScreen):
         name = time.strftime("omview-decisions-%Y-%m-%d-%H%M%S.jsonl", time.localtime(self.om.clock()))
         lines = [json_text(logic.entry_fields(one, look.view, logic.move_of(one, moves))) for one in self._unfolded]
         try:
-            with open(name, "x", encoding="ascii") as file:
+            with open(os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="ascii") as file:
                 file.writelines(lines)
         except OSError as error:
             self.om.toast("export", [[("Not exported: ", "bad b"), (str(error.strerror), "text")]], spec="bad")

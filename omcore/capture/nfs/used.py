@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from omcore.capture import task_line
 from omcore.capture.nfs.network_mounts import NetworkMounts, refresh
 from omcore.capture.temp_files.files import paths_in
 from omcore.host.linux import procfs
@@ -38,7 +39,7 @@ def by_processes(pids: list[int], mounts: NetworkMounts) -> list[str]:
     commands = {}
     for pid in pids:
         try:
-            commands[os.readlink(f"/proc/{pid}/cwd"), os.fsdecode(procfs.read(pid, "cmdline"))] = pid
+            commands[os.readlink(f"/proc/{pid}/cwd"), os.fsdecode(task_line.arguments_of(pid))] = pid
         except OSError:
             continue  # it has ended
     named = (path for cwd, line in commands for path in by_command(cwd, line.split("\0"), mounts))

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import stat
 
+from omcore.capture import task_line
 from omcore.capture.temp_files.state import State, open_quietly
 from omcore.common.engine_socket import IN_JOB
 from omcore.host.linux import procfs
@@ -186,7 +187,7 @@ def named_by(pids: Iterable[int]) -> set[str]:
     for pid in pids:
         try:
             cwd = os.readlink(f"/proc/{pid}/cwd")
-            whole = os.fsdecode(procfs.read(pid, "cmdline")).split("\0")
+            whole = os.fsdecode(task_line.arguments_of(pid)).split("\0")
         except OSError:
             continue  # it has ended
         for word in whole[:_MOST_WORDS]:

@@ -147,6 +147,7 @@ class Pod:
         if self.freezer.lease.guarded:
             confirm(call, "leased")
         self.files.before_start(run)
+        run = exec.without_line(run)
         relay = Relay(run["tty"])
         if relay.pty:
             relay.pty.resize(run["rows"], run["cols"])

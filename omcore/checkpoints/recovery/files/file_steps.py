@@ -108,8 +108,17 @@ def _has_way(kept: Path, aside: Path) -> bool:
     return not any(one.is_symlink() or one.is_file() for one in way)
 
 
+def make_aside(aside: Path) -> None:
+    """Make the directory for what is set aside.  It is private, since the directories above a source may be."""
+    aside.mkdir(0o700, parents=True, exist_ok=True)
+    if (info := aside.stat()).st_mode & 0o077 and info.st_uid == os.geteuid():
+        with contextlib.suppress(PermissionError):  # a disk without modes
+            aside.chmod(0o700)
+
+
 def set_aside(step: Step, kept: Path, aside: Path) -> None:
     """Copy what the step would destroy to `kept`, below `aside`, and sync it."""
+    make_aside(aside)
     kept.parent.mkdir(parents=True, exist_ok=True)
     with _spot(step) as spot, _plain(spot) as handle:
         with open(handle.path, "rb") as source, open(kept, "xb") as to:

@@ -7,6 +7,7 @@ import errno
 import os
 import shutil
 import stat
+from pathlib import Path
 
 import msgspec
 
@@ -15,6 +16,7 @@ from omcore.capture.temp_files.files import place_of
 from omcore.capture.temp_files.merge import Merge
 from omcore.capture.temp_files.safe_files import Spot
 from omcore.capture.temp_files.state import State
+from omcore.checkpoints.recovery.files.file_steps import make_aside
 from omcore.checkpoints.recovery.files.saved_files import copy
 from omcore.checkpoints.recovery.files.tmp.plan import Plan, TmpPlanner, some_paths
 from omcore.common.libc import checked, libc
@@ -76,7 +78,7 @@ def _kept(done: Changes, path: str) -> Spot:
 def _set_aside(paths: list[str], done: Changes) -> None:
     if not paths:
         return
-    os.makedirs(done.aside, exist_ok=True)
+    make_aside(Path(done.aside))
     for path in paths:
         with Spot(path) as spot, _kept(done, path) as kept:
             _note_state(spot, done)

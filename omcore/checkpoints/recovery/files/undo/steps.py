@@ -21,7 +21,7 @@ import msgspec
 
 from omcore.capture.temp_files.files import place_of
 from omcore.capture.temp_files.safe_files import Spot
-from omcore.checkpoints.recovery.files.file_steps import unused
+from omcore.checkpoints.recovery.files.file_steps import make_aside, unused
 from omcore.checkpoints.recovery.files.saved_files import copy
 from omcore.checkpoints.recovery.files.undo import log
 from omcore.checkpoints.recovery.files.undo.log import Position
@@ -114,6 +114,7 @@ class Undoer:
 
     def _kept(self, path: str) -> Path:
         kept = unused(self._aside, path)
+        make_aside(self._aside)
         kept.parent.mkdir(parents=True, exist_ok=True)
         return kept
 
