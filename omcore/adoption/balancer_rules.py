@@ -10,6 +10,7 @@ from collections.abc import Iterable
 
 from omcore.adoption.part_rules import shares_input
 from omcore.adoption.rules import manager_of
+from omcore.adoption.shells import is_shell
 from omcore.config import Config
 from omcore.preflight.obstacles import first_obstacle
 from omcore.preflight.surroundings import Surroundings
@@ -69,6 +70,8 @@ def why_not_adopted(surroundings: Surroundings, config: Config, user: str, ordin
     """Return why the balancer must not adopt a program, or "".  The rules of `why_stays` apply as well."""
     if why := why_excluded(surroundings, config, user, ordinary):
         return why
+    if is_shell(surroundings):
+        return "it is the shell of a terminal"
     if whose := manager_of(surroundings):
         return f"it belongs to {whose}"
     if surroundings.nice < 0:

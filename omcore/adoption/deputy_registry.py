@@ -23,6 +23,7 @@ from omcore.errors import PodError, RemoteProtocolError
 from omcore.handoff.records import FIRST
 from omcore.host.linux import freezer, procfs, systemd
 from omcore.host.linux.proc import read_bytes, stat
+from omcore.jobs.home.dependence import has_left_drained_home
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
@@ -115,8 +116,8 @@ class DeputyRegistry:
             self._context.spawn(self._kill_job(home))
 
     async def _kill_job(self, home: HomeJob) -> None:
-        """Kill the job of a killed deputy, unless the machine is shutting down."""
-        if await asyncio.to_thread(systemd.ends_programs):
+        """Kill the job of a killed deputy, unless the machine is shutting down or has been drained of it."""
+        if has_left_drained_home(home) or await asyncio.to_thread(systemd.ends_programs):
             return
         self._context.cluster.event("killed", home.meta.name, "its deputy was killed, so the job is killed too")
         home.signal(signal.SIGKILL)

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from omcore.adoption import shells
 from omcore.adoption.deputy_program import job_behind
 from omcore.adoption.hints import AS_JOB, NEXT_TIME
 from omcore.capture.temp_files.files import PLACES, place_of
@@ -23,7 +24,7 @@ from omcore.preflight.descriptors import PSEUDOTERMINALS
 from omcore.preflight.job_facts import Findings
 from omcore.preflight.surroundings import Surroundings
 from omcore.types import Check
-from omcore.types.moves import AS_USERS_JOB
+from omcore.types.moves import AS_USERS_JOB, RELAYED_PIPE
 
 LEAST_MEMORY = 16 << 20
 """The deputy must start under the limits of the program it stands for."""
@@ -50,6 +51,7 @@ class Adopter(msgspec.Struct, frozen=True):
     lacks: tuple[str, ...] = ()  # required capabilities that are missing
     group_path: str = ""  # of its own control group
     asker: int = 0  # the process that asked; 0: not known
+    asker_session: int = 0
     system: bool = False  # it is the engine for all users
     scope: int = 0  # of Yama, where that applies to this engine
     has_ancestor: bool = False  # the process descends from `omview shell`
@@ -72,8 +74,8 @@ def guard(surroundings: Surroundings, adopter: Adopter, container: bool = False)
     if not surroundings.alive:
         yield Check.refusal("gone", f"There is no process {pid}", "PIDs are those of this machine.")
         return
-    if _is_login(surroundings):
-        text = f"{who} leads the session of its terminal, as a login shell does: the whole login would move with it"
+    if _leads_console(surroundings):
+        text = f"{who} leads the session of a console, which must stay with its machine"
         yield Check.refusal("session_leader", text, "Name a program that was started in it.")
     yield from _infrastructure(surroundings, adopter, who)
     if surroundings.session == 0:
@@ -96,15 +98,9 @@ def guard(surroundings: Surroundings, adopter: Adopter, container: bool = False)
     yield from _owner(surroundings, adopter, who)
 
 
-def _is_login(surroundings: Surroundings) -> bool:
-    """Return whether a process is the shell of a window or leads a console, unlike that of `tmux new PROGRAM`."""
-    if not surroundings.tty:
-        return False
-    if surroundings.parent == ANCESTOR and surroundings.eldest:
-        return True
-    is_shell = surroundings.controls_jobs or surroundings.command[0].startswith("-")
-    is_console = os.major(surroundings.tty) not in PSEUDOTERMINALS
-    return surroundings.session == surroundings.pid and (is_shell or is_console)
+def _leads_console(surroundings: Surroundings) -> bool:
+    is_console = bool(surroundings.tty) and os.major(surroundings.tty) not in PSEUDOTERMINALS
+    return is_console and surroundings.session == surroundings.pid
 
 
 def _owner(surroundings: Surroundings, adopter: Adopter, who: str) -> Iterator[Check]:
@@ -152,6 +148,9 @@ def notes(surroundings: Surroundings) -> Iterator[Check]:
         yield Check.warning("as_job", AS_USERS_JOB)
     if not surroundings.tty and (whose := manager_of(surroundings)):
         yield Check.warning("service", f"It belongs to {whose}, which will see only its deputy")
+    for holder, *_ in list(surroundings.outside.values())[:1]:
+        other = clean(f"{holder.name} {holder.pid}", 60)
+        yield Check.passed(RELAYED_PIPE, f"Its pipe to {other} keeps passing through this node")
 
 
 def _engine_obstacles(adopter: Adopter) -> Iterator[tuple[str, str, str]]:
@@ -178,7 +177,7 @@ def _infrastructure(surroundings: Surroundings, adopter: Adopter, who: str) -> I
     if adopter.pid in surroundings.pids:
         what = "is this engine" if surroundings.pid == adopter.pid else "is an ancestor of this engine"
         yield Check.refusal("engine", f"{who} {what}", "It cannot move itself.")
-    elif adopter.asker in surroundings.pids:
+    elif adopter.asker in surroundings.pids or _is_shell_of_asker(surroundings, adopter):
         yield Check.refusal("asker", f"{who} includes this omview command", "Ask from another terminal.")
     elif surroundings.ppid == adopter.pid:
         yield Check.refusal("engine", f"{who} works for this engine", "Name another process.")
@@ -188,6 +187,11 @@ def _infrastructure(surroundings: Surroundings, adopter: Adopter, who: str) -> I
         yield Check.refusal(
             "sshd", f"{who} is the SSH server: users are logged in through it", "Name a program they started."
         )
+
+
+def _is_shell_of_asker(surroundings: Surroundings, adopter: Adopter) -> bool:
+    """Return whether the command was typed into this shell, although it is no descendant, as in `(omview ... &)`."""
+    return shells.is_shell(surroundings) and surroundings.session == surroundings.pid == adopter.asker_session
 
 
 def _is_omview(command: tuple[str, ...]) -> bool:
@@ -207,6 +211,7 @@ def _contained(path: str) -> bool:
 def replaceable(surroundings: Surroundings, findings: Findings) -> Iterator[Check]:
     """Yield why a deputy cannot replace the process, or why its restored copy cannot briefly exist beside it."""
     who = clean(f"{surroundings.name} {surroundings.pid}", 60)
+    yield from shells.checks(surroundings)
     if surroundings.state == "t":
         yield Check.refusal("stopped", f"{who} is stopped by a debugger", "Detach the debugger first.")
     if surroundings.bits32:

@@ -10,6 +10,7 @@ from typing import Any, Protocol
 from omcore.errors import RemoteProtocolError, UsageError
 from omcore.host.linux import systemd
 from omcore.jobs.checkpoint_options import start_notice
+from omcore.jobs.home import dependence
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
@@ -197,9 +198,8 @@ class Attach:
                     waits = {heard} if ended.done() else {heard, ended}
                     await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
                     if heard.done():
-                        if await _is_shutdown_signal(heard.result()):
-                            here = self._context.info.name
-                            text = f"{here} is shutting down, which closes this terminal; {job.meta.name} keeps running"
+                        if why := await _ends_only_terminal(job, heard.result()):
+                            text = f"{self._context.info.name} {why}; {job.meta.name} keeps running"
                             await line.send(requests.JobEnded(-heard.result().signum, text))
                             return
                         if job.suspended and (signum := _interrupt(job, heard.result())):
@@ -251,7 +251,15 @@ def _interrupt(job: HomeJob, message: Any) -> int:
     return message.signum if isinstance(message, requests.SendSignal) and message.signum in ending else 0
 
 
-async def _is_shutdown_signal(message: Any) -> bool:
-    """Return whether a terminal got this signal because its machine is shutting down; the job must not get it."""
-    ends = isinstance(message, requests.SendSignal) and message.signum in (signal.SIGTERM, signal.SIGHUP)
-    return ends and await asyncio.to_thread(systemd.ends_programs)
+async def _ends_only_terminal(job: HomeJob, message: Any) -> str:
+    """Return why a signal that a terminal got must not reach its job, or "": the machine goes down, or is about to."""
+    if not isinstance(message, requests.SendSignal) or message.signum not in (signal.SIGTERM, signal.SIGHUP):
+        return ""
+    if dependence.outlives_signal(job, message.signum):
+        return "is drained, so only this terminal closes"
+    return "is shutting down, which closes this terminal" if await asyncio.to_thread(systemd.ends_programs) else ""
+
+
+async def hides_hang_up(job: HomeJob) -> bool:
+    """Return whether an adopted job must not read the end of its terminal, for the same reasons."""
+    return dependence.outlives_terminal(job) or await asyncio.to_thread(systemd.ends_programs)

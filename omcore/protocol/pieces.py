@@ -28,7 +28,7 @@ ALL = 0
 """In place of a descriptor.  With MORE: `omview run` has connected.  With END: it is gone for good."""
 KEYS = 1
 """In place of a descriptor: the terminal of an adopted job (`shim/keyboard.py`).  With END, from its home: the
-job has no deputy."""
+job has no deputy.  With LOST, from its deputy: nobody has typed this end of input, for the terminal has hung up."""
 NICE = 2
 """In place of a descriptor, from the home of an adopted job: the offset is the nice value of its deputy, plus 20."""
 FILE_CALL = 0xFFFFFFFF

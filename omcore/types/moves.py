@@ -166,6 +166,10 @@ _OF_CRIU = ("criu", "no_criu", "criu_missing", "criu_old", "criu_system")
 
 AS_USERS_JOB = "As a job it cannot use sudo, its parent is process 1, and other users' files show as nobody's"
 """What changes for an ordinary user's program when it is adopted."""
+WHOLE_TERMINAL = "shell"
+"""The code of the loss that every interactive shell has: its whole terminal would move."""
+AT_PROMPT, RELAYED_PIPE = "at_prompt", "relayed_pipe"
+"""The codes of passed checks: a shell runs no command line; a program has a pipe that its deputy would serve."""
 
 
 class Check(msgspec.Struct, frozen=True):

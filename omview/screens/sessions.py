@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from omcore.types import ProcKey, replace
+from omcore.types import ClusterView, ProcKey, replace
 from omview import format as fmt
 from omview.dialogs import session_actions
 from omview.model.cluster import node_name
 from omview.model.filters import SESSIONS
 from omview.model.processes import Filter
 from omview.model.sessions import GROUPS, Group, GroupBy, Path, groups, in_words, paths, sums
+from omview.model.terminals import way_back, without_terminal
 from omview.saved_layouts import State
 from omview.screens.base import bindings
 from omview.screens.filtered import FilteredScreen
@@ -112,6 +113,7 @@ class SessionScreen(FilteredScreen, PollingScreen):
             text = self.error or f"{names} did not answer: sessions there are missing."
             sheet.put(2, y, fmt.cut(text, sheet.width - 4), "busy")
             y += 1
+        y = _draw_ways_back(sheet, y, look.view)
         if not every:
             sheet.put(2, y, "Nobody is logged in.", "muted")
             return
@@ -209,7 +211,7 @@ class SessionScreen(FilteredScreen, PollingScreen):
             session_actions.show(self.om, path.session, path.session.key)
 
     def action_move_busiest(self) -> None:
-        """Ask where the session's busiest movable program should go."""
+        """Ask where the session's busiest movable program or one of its shells should go."""
         path = self.current()
         if path is not None and self.may("move_busiest"):
             session_actions.ask_migrate(self.om, path.session)
@@ -249,3 +251,14 @@ class SessionScreen(FilteredScreen, PollingScreen):
                 self.om.say_not_now(None, "nobody is logged in to it")
             else:
                 session_actions.ask_disconnect(self.om, path.session)
+
+
+def _draw_ways_back(sheet: Sheet, y: int, view: ClusterView) -> int:
+    """Say how to get back the terminals that a reboot has closed; return the next free row."""
+    jobs, most = without_terminal(view), max(2, sheet.height // 10)
+    lines = [way_back(view, job) for job in jobs]
+    if len(lines) > most:
+        lines[most - 1 :] = [f"So have {len(lines) - most + 1} more jobs. See: omview jobs"]
+    for row, line in enumerate(lines, y):
+        sheet.put(2, row, fmt.cut_middle(line, sheet.width - 4), "busy")
+    return y + len(lines)

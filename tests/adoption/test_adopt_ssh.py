@@ -1,4 +1,4 @@
-"""Adopting in an SSH session, from a real sshd: the login and the server stay, the program in it goes."""
+"""Adopting in an SSH session, from a real sshd: the server stays, and the program or the whole login goes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from omcore.errors import NotMovable
 from tests.support import sshkit
 from tests.support.adoptkit import asking, is_deputy, may_adopt, parent_of
-from tests.support.engines.kit import Engine, pair, seen
+from tests.support.engines.kit import pair, seen
 from tests.support.lab.cluster import Screen
 
 pytestmark = [
@@ -38,7 +38,8 @@ async def login(root: Path) -> AsyncIterator[Screen]:
         made.close()
 
 
-async def test_a_program_in_an_ssh_session(root: Path, ash: Engine, birch: Engine, login: Screen) -> None:
+@pytest.mark.parametrize("whole", [False, True], ids=["its program", "its shell"])
+async def test_what_runs_in_an_ssh_session_moves(root, ash, birch, login, whole):
     async def see(pattern: str) -> re.Match[str]:
         found = re.search(pattern, await asyncio.to_thread(login.wait, pattern, 30.0))
         assert found is not None
@@ -49,11 +50,10 @@ async def test_a_program_in_an_ssh_session(root: Path, ash: Engine, birch: Engin
     login.type(f"{asking(root)}\n")
     pid = int((await see(r"ready (\d+)"))[1])
     shell = parent_of(pid)
-    for other, why in ((shell, "leads the session"), (parent_of(shell), "SSH server")):
-        with pytest.raises(NotMovable, match=why):
-            await ash.client.adopt(other, "birch")
-    assert (await ash.client.adopt(pid, "birch")).ok
-    assert (is_deputy(pid), parent_of(pid)) == (True, shell)
+    with pytest.raises(NotMovable, match="SSH server"):
+        await ash.client.adopt(parent_of(shell), "birch")
+    assert (await ash.client.adopt(shell if whole else pid, "birch")).ok
+    assert is_deputy(shell) if whole else (is_deputy(pid), parent_of(pid)) == (True, shell)
     login.type("far\n")
     await see(rf"got far {pid} 80 24")
     login.resize(30, 90)

@@ -9,10 +9,12 @@ from typing import Any
 
 import pytest
 
+from omcore.adoption.balancer_rules import why_not_adopted
 from omcore.adoption.image import describe
 from omcore.adoption.pod_image import relay_state
 from omcore.adoption.rules import Adopter, guard, replaceable
 from omcore.capture.outsider import join_pod
+from omcore.config import Config
 from omcore.host.linux.net.sockets import Sock
 from omcore.preflight.file_positions import SharedPosition
 from omcore.preflight.job_facts import Findings, Held
@@ -63,8 +65,6 @@ def test_an_ordinary_program_may_be_adopted() -> None:
         ("init", {"pid": 1}),
         ("kernel", {"kernel": True}),
         ("gone", {"alive": False}),
-        ("session_leader", {"session": 4242, "controls_jobs": True}),
-        ("session_leader", {"session": 4242, "command": ("-tcsh",)}),
         ("session_leader", {"session": 4242, "tty": 0x401}),
         ("session", {"session": 0}),
         ("engine", {"pid": 700, "pids": (700,)}),
@@ -84,6 +84,48 @@ def test_an_ordinary_program_may_be_adopted() -> None:
 )
 def test_who_is_left_alone(code: str, more: dict[str, Any]) -> None:
     assert codes(surroundings(**more))[0] == code
+
+
+SHELLS = [
+    {"session": 4242, "controls_jobs": True},
+    {"session": 4242, "command": ("-tcsh",)},
+    {"parent": "omview-shell", "eldest": True},
+    {"name": "zsh", "controls_jobs": True},
+]
+
+
+@pytest.mark.parametrize("more", SHELLS)
+def test_a_shell_moves_only_if_its_user_accepts_that(more):
+    shell = surroundings(**more)
+    assert codes(shell) == []
+    assert [check.code for check in replaceable(shell, Findings(4242)) if check.loss] == ["shell"]
+    assert why_not_adopted(shell, Config(), "ana", ordinary=True) == "it is the shell of a terminal"
+
+
+@pytest.mark.parametrize("more", [{"name": "bash"}, {"session": 4242}, {"controls_jobs": True}])
+def test_a_script_or_the_program_of_a_window_is_no_shell(more):
+    assert list(replaceable(surroundings(**more), Findings(4242))) == []
+
+
+def test_a_command_never_takes_the_shell_into_which_it_was_typed():
+    shell = surroundings(**SHELLS[0])
+    assert codes(shell, replace(ENGINE, asker=77, asker_session=4242)) == ["asker"]
+    assert codes(shell, replace(ENGINE, asker=77, asker_session=70)) == []
+
+
+@pytest.mark.parametrize(
+    ("more", "at_prompt"),
+    [
+        ({"name": "bash", "takes_keys": True, "pids": (4242, 4243)}, True),
+        ({"name": "bash"}, False),
+        ({"name": "dash"}, True),
+        ({"name": "dash", "pids": (4242, 4243)}, False),
+        ({"name": "dash", "state": "R"}, False),
+    ],
+)
+def test_a_shell_that_waits_for_anything_but_a_command_is_not_at_its_prompt(more, at_prompt):
+    shell = surroundings(**{**SHELLS[0], "state": "S", "group": 4242, "tty_group": 4242, **more})
+    assert ("at_prompt" in [check.code for check in replaceable(shell, Findings(4242))]) == at_prompt
 
 
 def test_an_editor_of_a_file_called_omview_is_no_engine() -> None:
@@ -121,8 +163,6 @@ def test_what_the_engine_cannot_do() -> None:
         ({"parent_closed": True, "parent": "sshd"}, {}, []),
         ({"parent_closed": True, "parent": "su"}, {}, ["parent"]),
         ({"parent_closed": True, "parent_session": 9, "session": 9}, {}, ["parent"]),
-        ({"parent": "omview-shell", "eldest": True, "tty": 5}, {}, ["session_leader"]),
-        ({"parent": "omview-shell", "eldest": True, "tty": 0}, {}, []),
     ],
 )
 def test_what_an_ordinary_user_adopts(program, engine, refusals):

@@ -20,7 +20,7 @@ from omcore.adoption import deputy_frames as wire
 from omcore.adoption.deputy_registry import DeputyRegistry
 from omcore.common.text import clean
 from omcore.errors import RemoteProtocolError
-from omcore.jobs.attach import Attach
+from omcore.jobs.attach import Attach, hides_hang_up
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
@@ -298,8 +298,10 @@ class _AdoptedConnection(_DeputyConnection):
             self.home.streams.resize(*frames.SIZE.unpack(payload))
         elif kind != wire.K_PIECE:
             await super()._heard(kind, payload)
-        elif pieces.unpack(payload):
-            self.to_runner(payload)
+        elif piece := pieces.unpack(payload):
+            fd, _, flag, _ = piece
+            if (fd, flag) != (pieces.KEYS, pieces.LOST) or not await hides_hang_up(self.home):
+                self.to_runner(payload)
 
 
 class _PartConnection(_DeputyConnection):

@@ -15,7 +15,7 @@ static struct termios repeated; /* the job's mode, as far as the terminal has go
 static uint8_t typed[4 + MOST_TYPED]; /* a serial, and what the job has not confirmed */
 static uint64_t typed_at;
 static long terminal = -1, typed_size;
-static uint8_t knows_mode, owns_mode, was_stopped;
+static uint8_t knows_mode, owns_mode, was_stopped, has_hung_up;
 
 static int in_foreground(void) { /* also if it has hung up, so that the job reads its end */
     int group;
@@ -63,7 +63,7 @@ static void terminal_regained(void) { /* after a stop, in which the shell has se
 
 static void send_typed(void) {
     memcpy(typed, &job_keys, 4);
-    say_piece(KEYS, typed_at, MORE, typed, 4 + typed_size);
+    say_piece(KEYS, typed_at, has_hung_up ? LOST : MORE, typed, 4 + typed_size);
 }
 
 static int wants_keys(void) { /* a program that takes single keys may ask for them without ever waiting */
@@ -89,6 +89,7 @@ static void read_keys(void) {
         if (!get_mode(&mode)) knows_mode = 0;
         return;
     }
+    has_hung_up = n < 0 || (!n && !get_mode(&mode));
     if (n <= 0) typed[4] = job_keys.mode.c_cc[VEOF];
     typed_size = n > 0 ? n : 1;
     job_keys.waits = 0;
