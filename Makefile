@@ -46,12 +46,12 @@ test: venv apt criu ## Before a commit: make check, the fast tests, and a real m
 	@$(PYTEST) -rfEs -m "smoke or $(FAST)"
 
 test-rest: venv apt criu ## What CI runs after make test: all other tests that are not marked `long`
-	@bash tools/setup/apt.sh g++ parallel zsh tcsh fish
+	@bash tools/setup/apt.sh g++ parallel zsh tcsh fish mosh
 	@$(PYTEST) -rfEs -m "not (long or smoke or $(FAST))"
 
 test-all: venv apt criu ## Every test, also those marked `long`
 	@$(MAKE) -j2 check compile-tests
-	@bash tools/setup/apt.sh g++ parallel zsh tcsh fish dbus-daemon screen bzip2 /usr/bin/time=time $(SLURM) chromium mkfs.btrfs=btrfs-progs slapd nscd nslcd=libnss-ldapd Rscript=r-base-core node=nodejs python3-sklearn python3-tqdm python3-torch python3-mpi4py
+	@bash tools/setup/apt.sh g++ parallel zsh tcsh fish mosh dbus-daemon screen bzip2 /usr/bin/time=time $(SLURM) chromium mkfs.btrfs=btrfs-progs slapd nscd nslcd=libnss-ldapd Rscript=r-base-core node=nodejs python3-sklearn python3-tqdm python3-torch python3-mpi4py
 	@$(PYTEST)
 
 # Once and beside the checks; otherwise each worker would compile all tests. The run itself reports errors.

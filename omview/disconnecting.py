@@ -24,15 +24,17 @@ async def end_session(client: Client, session: SessionView, node: str) -> None:
     else wakes it.
     """
     holder = session.holder
-    await client.signal_process(holder, signal.SIGTERM)
+    # A shell that leads its terminal ignores SIGTERM, and the program that serves it may serve other terminals too.
+    number = signal.SIGHUP if session.tty and holder == session.key else signal.SIGTERM
+    await client.signal_process(holder, number)
     for _ in range(SIGNALS - 1):
         if await _ends(client, holder):
             return
         with contextlib.suppress(UsageError):  # it has just ended
-            await client.signal_process(holder, signal.SIGTERM)
+            await client.signal_process(holder, number)
     if not await _ends(client, holder):
         raise OmError(
-            f"The session of {session.user} on {node} has not ended after SIGTERM.",
+            f"The session of {session.user} on {node} has not ended after {number.name}.",
             f"On {node}: kill -KILL {holder.pid}",
         )
 

@@ -36,13 +36,13 @@ class SessionProc(msgspec.Struct, frozen=True):
 
 
 class SessionView(msgspec.Struct, frozen=True):
-    """Somebody who is logged in to a node, over ssh or at its console; or work that has outlived a login."""
+    """Somebody who is logged in to a node, by ssh or at any terminal; or work that has outlived a login."""
 
     key: ProcKey  # its first process, such as the login shell; `holder` where there is none
     holder: ProcKey  # what holds the connection or the console: the session ends with it
     user: str
     tty: str  # "pts/3"; "" without a terminal
-    ssh: bool  # else at the console
+    ssh: bool  # it depends on an ssh connection
     came_by: Connection | None  # its connection; None at the console, or where we may not know
     origin: str  # what the far address is called; "" for nothing
     age_s: float
@@ -56,6 +56,7 @@ class SessionView(msgspec.Struct, frozen=True):
     out: tuple[Connection, ...] = ()  # connections of ssh that it made
     inside: str = ""  # "tmux" or "screen" if its programs run in that; "nohup": left in the background
     detached: bool = False  # nobody is logged in to it; `key` and `holder` are its first process
+    through: str = ""  # the program that serves it, such as "mosh" or "VS Code"; "" for sshd alone, and at the console
 
 
 class SessionEvent(msgspec.Struct, frozen=True):

@@ -28,9 +28,10 @@ HOME_AND_CLEAR = "\x1b[H\x1b[J"
 @click.option("--watch", is_flag=True, help="Refresh every two seconds, until ^C.")
 @as_json
 def sessions(watch: bool, as_json: bool) -> None:
-    """Show who is logged in to which node over ssh or at its console, from where, and what runs in the foreground.
+    """Show who is logged in to which node, from where, and what runs in the foreground.
 
-    A session includes what runs in its tmux or screen. Detached tmux, screen and nohup work has rows of its own.
+    Any terminal counts: ssh, mosh, an editor's, or the console. A session includes what runs in its tmux or screen.
+    Detached tmux, screen and nohup work has rows of its own.
 
     An ordinary user's engine sees other users' sessions only as `ps` shows them.
     """
@@ -146,6 +147,7 @@ def session_fields(view: ClusterView, path: Path) -> Json:
         "movable": one.movable,
         "front": one.front,
         **({"inside": one.inside, "detached": one.detached} if one.inside else {}),
+        **({"through": one.through} if one.through else {}),
         "pid": one.key.pid,
         "holder_pid": one.holder.pid,
         "tree": [

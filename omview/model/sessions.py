@@ -81,7 +81,7 @@ def _hops(
 
 def _outside(session: SessionView, nodes: dict[str, int], view: ClusterView) -> Hop:
     if session.came_by is None:
-        return Hop(session.origin or UNKNOWN)
+        return Hop(session.origin or (UNKNOWN if session.ssh else session.through) or UNKNOWN)
     number = nodes.get(session.came_by.far_address)
     if number is not None:  # from a member, but by no session: a console, a timer
         return Hop(node_name(view, number), number)
@@ -138,8 +138,9 @@ def _order(path: Path) -> tuple[bool, str, int, float]:
 
 
 def in_front(session: SessionView) -> str:
-    """Return the foreground command, after the name of the tmux or screen in which it runs."""
-    return f"{session.inside}: {session.front}" if session.inside and session.front else session.front
+    """Return the foreground command, after the names of the programs in which it runs, such as mosh and tmux."""
+    around = ", ".join(filter(None, (session.through, session.inside)))
+    return f"{around}: {session.front}" if around and session.front else session.front
 
 
 def to_move(session: SessionView) -> SessionProc | None:

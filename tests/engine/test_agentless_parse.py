@@ -121,7 +121,7 @@ def test_who_is_logged_in_comes_out_of_processes_and_tables() -> None:
     stats = parse.processes([*lines, line(8, "bash", ppid=7, tty=pts2), line(9, "vi", ppid=8, tty=pts2)], 4096)
     to_name, to_ask = parse.of_logins(stats)
     assert to_name == {1, 5, 6, 7, 8, 9}
-    assert to_ask == {5, 6, 7, 8}
+    assert to_ask == {5, 6, 7, 8, 9}  # each of these lines leads a session
     names = ["/proc/7/cmdline:sshd: ana@pts/2", "/proc/9/cmdline:vi\0x", "/proc/8/cmdline:-bash"]
     names += [f"/proc/{pid}:{1000 if pid > 6 else 0} {'ana' if pid > 6 else 'root'}" for pid in to_name]
     host = ToldHost(stats, parse.names(names), "little", 1000.0)

@@ -13,7 +13,8 @@ import msgspec
 from omcore.common.text import clean
 from omcore.host.linux.proc import PAGE_BYTES, Stat, parse_stat
 from omcore.host.sensors.logins import parse_who
-from omcore.host.sensors.sessions import LOGINS, parse_sockets
+from omcore.host.sensors.session_leaders import LOGINS
+from omcore.host.sensors.sessions import parse_sockets
 from omcore.language.programs import MULTIPLEXERS
 from omcore.types import Connection, LoadSample, replace
 
@@ -157,6 +158,10 @@ class ToldHost(msgspec.Struct):
         """Return None, because `there.sh` does not report that."""
         return None
 
+    def has_terminal(self, pid: int, tty: str) -> bool:
+        """Return True: `there.sh` does not report that, and nothing is written to these terminals."""
+        return True
+
     def ignores_hangup(self, pid: int) -> bool:
         """Return False, because `there.sh` does not report that."""
         return False
@@ -181,9 +186,9 @@ class ToldHost(msgspec.Struct):
 def of_logins(stats: Mapping[int, Stat]) -> tuple[set[int], set[int]]:
     """Return the PIDs to query to find login sessions: for their user and command line, and for their sockets."""
     holders = {pid for pid, one in stats.items() if one.comm in LOGINS}
-    leaders = {pid for pid, one in stats.items() if one.ppid in holders}
+    leaders = {pid for pid, one in stats.items() if one.ppid in holders or (one.tty_nr and one.session == pid)}
     clients = {pid for pid, one in stats.items() if one.comm == "ssh"}
-    above = {stats[pid].ppid for pid in holders} & stats.keys()
+    above = {stats[pid].ppid for pid in holders | leaders} & stats.keys()
     servers = {pid for pid, one in stats.items() if one.comm in MULTIPLEXERS}
     inside = {pid for pid, one in stats.items() if one.tty_nr} | set(_below(stats, leaders)) | servers
     return holders | leaders | clients | above | inside, holders | leaders | clients

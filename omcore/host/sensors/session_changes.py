@@ -23,7 +23,7 @@ class SessionChange(msgspec.Struct, frozen=True):
     @property
     def origin(self) -> str:
         """The name or address that the session comes from; "" if unknown."""
-        return self.view.origin or (self.view.came_by.far_address if self.view.came_by else "")
+        return self.view.origin or (self.view.came_by.far_address if self.view.came_by else self.view.through)
 
     def event(self, node: int, now: float) -> SessionEvent:
         """Return the entry for the list of logins and logouts."""

@@ -13,8 +13,10 @@ from omcore.host.linux.proc import Stat, tty_name
 from omcore.language.programs import MULTIPLEXERS, SHELLS, is_witness
 
 BACKGROUND = "nohup"
-_HELPERS = ("omview", "dbus-", "sshd", "ssh-agent", "gpg-agent", "keyboxd", "dirmngr", "scdaemon", "systemd")
+_HELPERS = tuple("omview dbus- sshd ssh-agent gpg-agent keyboxd dirmngr scdaemon systemd mosh-server".split())
 """How the names of programs begin that a login leaves behind, but that are nobody's work."""
+_AT_A_PROMPT = frozenset(("agetty", "getty", "mingetty", "login"))
+"""Programs that lead a terminal before anybody has logged in."""
 
 
 class Processes(Protocol):
@@ -34,6 +36,10 @@ class Processes(Protocol):
 
     def open_terminals(self, pid: int) -> frozenset[str] | None:
         """Return the terminals that a process has open; None if its descriptors cannot be read."""
+        ...
+
+    def has_terminal(self, pid: int, tty: str) -> bool:
+        """Return whether the host's terminal of this name is the one of a process, and belongs to its owner."""
         ...
 
     def ignores_hangup(self, pid: int) -> bool:
@@ -57,23 +63,42 @@ class Tree(msgspec.Struct):
     stats: dict[int, Stat]
     below: dict[int, list[int]]
     servers: dict[int, frozenset[str] | None]  # of tmux and screen, with the terminals of their clients
+    leaders: set[int]  # of the terminals that are not shown in another one
 
     @classmethod
     def read(cls, host: Processes, stats: dict[int, Stat]) -> Tree:
-        """Arrange the processes, and find the servers among them."""
-        tree = cls(host, stats, {}, {})
+        """Arrange the processes, and find the servers and the leaders of terminals among them."""
+        tree = cls(host, stats, below={}, servers={}, leaders=set())
         for pid, one in stats.items():
             tree.below.setdefault(one.ppid, []).append(pid)
         for pid, one in stats.items():
             is_server = one.comm in MULTIPLEXERS and one.session == pid and not one.tty_nr
             if is_server and pid in tree.below and not tree._is_in_job(pid):
                 tree.servers[pid] = host.open_terminals(pid)
+            if one.session == pid and one.tty_nr and tree._leads_a_login(pid, one):
+                tree.leaders.add(pid)
         return tree
+
+    def _leads_a_login(self, pid: int, one: Stat) -> bool:
+        """Return whether the leader of a terminal is a login.  sudo, script and tmux show theirs in another one."""
+        parent = self.stats.get(one.ppid)
+        if parent and (parent.comm in MULTIPLEXERS or (parent.tty_nr and parent.group == parent.front)):
+            return False
+        if one.state == "Z" or one.comm in _AT_A_PROMPT or self._is_in_job(pid):
+            return False
+        return self.host.has_terminal(pid, tty_name(one.tty_nr))
+
+    def above(self, pid: int) -> Iterator[int]:
+        """Yield the ancestors of a process, the nearest first."""
+        for _ in self.stats:  # a PID that is used again can make a circle
+            if (pid := self.stats[pid].ppid) not in self.stats:
+                return
+            yield pid
 
     def of(self, root: int) -> list[tuple[int, int]]:
         """Return a process and all below it with their depths, parents first.  `omview shell` adds no depth.
 
-        A server of screen is left out, although the client that has started it is its parent.
+        Another login is left out.  So is a server of screen, although the client that has started it is its parent.
         """
         found: list[tuple[int, int]] = []
         todo = [(root, 0)]
@@ -83,7 +108,9 @@ class Tree(msgspec.Struct):
             todo += [
                 (child, depth + (self.stats[pid].comm != ANCESTOR))
                 for child in sorted(self.below.get(pid, ()), reverse=True)
-                if child not in self.servers and not is_witness(self.stats[child].comm, partial(self.host.words, pid))
+                if child not in self.servers
+                and child not in self.leaders
+                and not is_witness(self.stats[child].comm, partial(self.host.words, pid))
             ]
         return found
 
@@ -153,11 +180,7 @@ class Tree(msgspec.Struct):
         return left and not self._is_in_job(pid) and not _is_engine(self.host.words(pid))
 
     def _is_in_job(self, pid: int) -> bool:
-        for _ in self.stats:  # a PID that is used again can make a circle
-            if (one := self.stats.get(pid)) is None or one.comm == "omview-pod":
-                return one is not None
-            pid = one.ppid
-        return False
+        return any(self.stats[one].comm == "omview-pod" for one in (pid, *self.above(pid)))
 
 
 def _is_engine(words: bytes) -> bool:

@@ -1,8 +1,7 @@
-"""Finds the sshd and console sessions of this host, and its detached work, from its processes and sockets.
+"""Reads the sessions of this host, and its detached work, from its processes and sockets.
 
 Neither sshd nor a log is consulted.  An engine without root sees its own user's sessions in full, and of others what
-/proc shows to everybody.  Process names can be forged, so a session belongs to the owner of its process, and counts
-only below an sshd or login run by root, or an sshd run by the same user.
+/proc shows to everybody.
 """
 
 from __future__ import annotations
@@ -22,6 +21,7 @@ from omcore.host.linux import procfs
 from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, read_bytes, stat, tty_name
 from omcore.host.linux.user_name import user_name
 from omcore.host.sensors.logins import remote_hosts
+from omcore.host.sensors.session_leaders import CONSOLE, SSHD, Login, find_logins, is_below_sshd, known_server
 from omcore.host.sensors.session_tree import Member, Processes, Tree
 from omcore.language.programs import MULTIPLEXERS
 from omcore.types import Connection, ProcKey, SessionProc, SessionView, replace
@@ -36,11 +36,7 @@ SHORTEST_S = 0.2
 ESTABLISHED = "01"
 TABLE_BYTES = 4 << 20  # of /proc/net/tcp: 27,000 connections
 MOST_DESCRIPTORS = 256
-SSHD = frozenset(("sshd", "sshd-session"))
-LOGINS = SSHD | {"login"}
-"""Names of the processes that hold a session."""
-# The title of the process that serves a session; "[priv]" is its privileged monitor.
-_TITLE = re.compile(r"sshd(?:-session)?: (\S+?)@(\S+)")
+_BY_MOSH = re.compile(r"( via )?mosh \[\d+\]$")  # how mosh ends the host in a login record
 
 
 class Host(Processes, Protocol):
@@ -132,6 +128,16 @@ class ThisHost:
             return None
         return frozenset(path[5:] for path in found if path.startswith(("/dev/pts/", "/dev/tty")))
 
+    def has_terminal(self, pid: int, tty: str) -> bool:
+        """Return whether /dev/`tty` is the terminal of a process, and not one of that number in another namespace."""
+        try:
+            found = os.stat(f"/dev/{tty}")
+            theirs = {mount.point: mount.device for mount in procfs.mounts(pid)}
+        except OSError:
+            return False
+        device = f"{os.major(found.st_dev)}:{os.minor(found.st_dev)}"
+        return found.st_uid == self.uid(pid) and theirs.get(os.path.dirname(f"/dev/{tty}"), device) == device
+
     def ignores_hangup(self, pid: int) -> bool:
         """Return whether a process ignores SIGHUP."""
         return bool(int(procfs.status_or_empty(pid).get("SigIgn", "0"), 16) >> signal.SIGHUP - 1 & 1)
@@ -175,15 +181,11 @@ class SessionSensor:
         """Return all sessions at `now` (monotonic seconds), the oldest first; `node` is this node's number."""
         self._node = node
         tree = Tree.read(self.host, self.host.processes())
-        holders = sorted(
-            (pid for pid in tree.stats if _is_holder(pid, tree)), key=lambda pid: (tree.stats[pid].start, pid)
-        )
         logins = [
-            (holder, leader, tree.of_login(leader) if leader != holder else [])
-            for holder in holders[:MOST_SESSIONS]
-            for leader in sorted(tree.below.get(holder, ())) or [holder]
+            (login, tree.of_login(login.leader) if login.leader != login.holder or login.leader in tree.leaders else [])
+            for login in find_logins(tree)[:MOST_SESSIONS]
         ]
-        detached = list(tree.detached(one.pid for _, _, members in logins for one in members))
+        detached = list(tree.detached(one.pid for _, members in logins for one in members))
         if not (logins or detached):
             self._ticks.clear()
             self.members = {}
@@ -194,9 +196,11 @@ class SessionSensor:
         left = MOST_ALL_PROCS
         inside: dict[ProcKey, frozenset[int]] = {}
         views: list[SessionView] = []
-        found = [(*login, "") for login in logins] + [(some[0].pid, some[0].pid, some, kind) for kind, some in detached]
-        for holder, leader, members, kind in found[:MOST_SESSIONS]:
-            view = self._view(holder, leader, members, tree, sockets, hosts, min(left, MOST_PROCS))
+        found = [(*login, "") for login in logins] + [
+            (Login(some[0].pid, some[0].pid), some, kind) for kind, some in detached
+        ]
+        for login, members, kind in found[:MOST_SESSIONS]:
+            view = self._view(login, members, tree, sockets=sockets, hosts=hosts, room=min(left, MOST_PROCS))
             if view is not None:
                 left -= len(view.procs)
                 views.append(replace(view, inside=kind, detached=True, origin="detached") if kind else view)
@@ -221,21 +225,27 @@ class SessionSensor:
 
     def _view(
         self,
-        holder: int,
-        leader: int,
+        login: Login,
         members: list[Member],
         tree: Tree,
+        *,
         sockets: Mapping[int, Connection],
         hosts: Mapping[str, str],
         room: int,
     ) -> SessionView | None:
+        holder, leader, through = login
         first = tree.stats[leader]
-        tty = tty_name(first.tty_nr) if leader != holder else ""
+        tty = tty_name(first.tty_nr) if leader != holder or leader in tree.leaders else ""
         uid = self.host.uid(leader)
         if uid is None:
             return None  # it has just ended
-        ssh = tree.stats[holder].comm in SSHD
-        line = (self._connection_of(holder, sockets) or parse_connection(self.host.told(leader))) if ssh else None
+        by_sshd = tree.stats[holder].comm in SSHD
+        line = self._connection_of(holder, sockets) if by_sshd else None
+        if by_sshd or through:
+            line = line or parse_connection(self.host.told(leader))
+        origin = _BY_MOSH.sub("", hosts.get(tty, "")) if by_sshd or through else CONSOLE
+        if by_sshd and not tty:  # the connection of an editor
+            through = known_server(self._command(one.pid, tree.stats[one.pid]) for one in members[:MOST_PROCS])
         shares = [self._shares.get(self._key(one.pid, tree.stats[one.pid])) for one in members]
         measured = [share for share in shares if share is not None]
         loads = _with_children(
@@ -253,9 +263,9 @@ class SessionSensor:
             holder=self._key(holder, tree.stats[holder]),
             user=clean(self.host.user(uid), USER_LIMIT),
             tty=tty,
-            ssh=ssh,
+            ssh=by_sshd or (bool(through) and is_below_sshd(leader, tree)),
             came_by=line,
-            origin=hosts.get(tty, "") if ssh else "console",
+            origin=origin,
             age_s=max(0.0, self.host.uptime_s() - first.start / TICKS_PER_S),
             idle_s=self.host.idle_s(tty) if tty else None,
             front=self._command(front, tree.stats[front]) if members else "",
@@ -279,6 +289,7 @@ class SessionSensor:
             ),
             out=tuple(found for pid in clients if (found := self._connection_of(pid, sockets))),
             inside=next((one.inside for one in members if one.inside), ""),
+            through=through,
         )
 
     def _connection_of(self, pid: int, sockets: Mapping[int, Connection]) -> Connection | None:
@@ -304,23 +315,6 @@ def _stat(pid: int) -> Stat | None:
     with contextlib.suppress(ValueError):
         return stat(pid)
     return None
-
-
-def _is_holder(pid: int, tree: Tree) -> bool:
-    one = tree.stats[pid]
-    if one.comm not in LOGINS:
-        return False
-    parent = tree.stats.get(one.ppid)
-    mine = tree.host.uid(pid)
-    above = tree.host.uid(one.ppid) if one.ppid else 0
-    if mine is None or above is None:
-        return False
-    if one.comm == "login":
-        return mine == 0 and any(tree.stats[child].tty_nr for child in tree.below.get(pid, ()))
-    if parent is None or parent.comm not in SSHD or above not in (0, mine):
-        return False
-    title = tree.host.words(pid)[:256].rstrip(b"\0").decode(errors="replace")
-    return _TITLE.fullmatch(title) is not None
 
 
 def _with_children(members: list[Member], own: list[tuple[float, int]]) -> dict[int, tuple[float, int]]:
