@@ -29,6 +29,8 @@ from omcore.errors import (
 )
 from omcore.files import scratch
 from omcore.files.home_mount import check_door, mount_checks
+from omcore.files.places.survey import needed_in_memory
+from omcore.files.places.table import IN_MEMORY
 from omcore.host.linux.user_name import user_name
 from omcore.jobs.addresses import candidates
 from omcore.jobs.checkpoint_options import check_checkpoints
@@ -302,9 +304,10 @@ class JobStarter:
                 await self._start_here(home.id, spec, runner, token, account)
             else:
                 places = await asyncio.to_thread(scratch.places)
+                in_memory = await asyncio.to_thread(needed_in_memory, spec.cwd, spec.command)
                 door = await self._jobs.events.serve_files(home.id, runner, spec)
                 launch = Launch(home.id, token, spec, actor, pack(home.about(to=runner)), places, door)
-                await self._launch_at(home, runner, replace(launch, boot=granted.boot))
+                await self._launch_at(home, runner, replace(launch, boot=granted.boot, in_memory=in_memory))
         except PeerUnreachable as error:
             # The job may be running.  Its runner is asked later, and confirms or denies it.
             home.launching = False
@@ -434,6 +437,9 @@ class JobStarter:
         name = self._context.info.name
         if sender != self._context.me:
             refuse_guest(self._jobs, launch.job, launch.actor.name if launch.actor else "")
+        if launch.in_memory and launch.spec.files != "check" and IN_MEMORY in scratch.apart(launch.places):
+            text = f"{name} cannot see {clean(launch.in_memory, 300)}, which is in the memory of the job's home."
+            raise Refused(text, "Put it on a disk, or start the job at home and then: omview migrate")
         async with contextlib.AsyncExitStack() as undo:
             self._jobs.new_copy(launch.job, undo)
             account = account_for(self._jobs, sender, launch.actor)

@@ -154,10 +154,23 @@ def test_a_directory_that_only_home_has_in_own_paths_is_refused_with_a_step_that
 
 
 def test_a_start_gets_the_temporary_files_that_it_names_and_a_directory_there(site):
-    site.sh("mkdir /tmp/in; echo key >/tmp/in/kernel.json; echo secret >/tmp/unnamed")
+    site.sh("mkdir /tmp/in; echo key >/tmp/in/kernel.json")
     assert site.sh("omview run --on node2 -- sh -c 'cat ${0#*=}' --file=/tmp/in/kernel.json") == "key\n"
     assert site.sh("omview run --on node2 -- cp kernel.json copy; cat copy", cwd="/tmp/in") == "key\n"
-    assert site.sh("omview run --on node2 -- ls /tmp") == ""
+
+
+@pytest.mark.parametrize("place", ["/tmp", "/var/tmp"])
+def test_a_start_reads_and_appends_to_a_temporary_file_that_only_its_script_names(site, place):
+    (site.shared / "adds").write_text(f"cat {place}/rows; echo two >>{place}/rows")
+    site.sh(f"echo one >{place}/rows")
+    assert site.sh("omview run --on node2 -- sh adds", cwd=site.shared) == "one\n"
+    assert site.sh(f"cat {place}/rows*; rm {place}/rows") == "one\ntwo\n"
+
+
+def test_work_that_names_a_file_in_home_s_memory_starts_only_there(site):
+    site.sh("echo one >/dev/shm/input")
+    assert "cannot see /dev/shm/input" in site.sh("! omview run --on node2 -- cat /dev/shm/input 2>&1")
+    assert site.sh("seq 6 | omview run --each - -- sh -c 'cat /dev/shm/input'; rm /dev/shm/input") == "one\n" * 6
 
 
 def test_a_start_gets_the_temporary_files_that_a_variable_or_a_link_names(site):

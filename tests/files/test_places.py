@@ -141,6 +141,38 @@ def test_tmp_is_home_s_only_for_a_job_that_starts_with_a_file_there_and_then_sta
     assert at_home(cluster(), Work("/tmp/work", starts=True), "/tmp")
 
 
+def test_a_start_gets_a_tmp_that_holds_something_and_needs_its_home_only_when_it_looks_there():
+    table = table_for(cluster(), Work(ANN, starts=True, filled=("/tmp",)))
+    assert (table.is_at_home("/tmp/x"), table.is_at_home("/var/tmp/x"), table.independent) == (True, False, True)
+    assert not at_home(cluster(), Work(ANN, filled=("/tmp",)), "/tmp")
+    assert not at_home(cluster(own_paths=("/tmp",)), Work(ANN, starts=True, filled=("/tmp",)), "/tmp")
+
+
+@pytest.mark.parametrize(
+    ("point", "on_node", "served"),
+    [
+        ("/opt/data", True, ["/opt/data/x"]),
+        ("/opt/data", False, ["/opt/data/x", "/opt/other"]),
+        ("/var/lib/db", False, ["/var/lib/db/x"]),
+        ("/var/log", True, []),
+    ],
+)
+def test_with_a_shared_home_a_disk_below_var_or_opt_is_still_home_s(point, on_node, served):
+    disk = Disk(point, "ext4")
+    found = begun(machine("a", NFS, disk), machine("b", NFS, *[disk] * on_node))
+    assert at_home(found, Work(ANN), f"{point}/x", "/opt/other", "/var/other", "/var/tmp/x", "/usr") == served
+    assert table_for(found, Work(ANN)).independent
+
+
+def test_a_temporary_directory_is_filled_by_a_file_but_not_by_the_login(tmp_path, monkeypatch):
+    monkeypatch.setattr(survey, "is_login_file", lambda path: os.path.basename(path).startswith("ssh-"))
+    for name in ("ssh-agent", "tmux-1000"):
+        (tmp_path / name).mkdir()
+    assert not survey._is_filled(str(tmp_path))
+    (tmp_path / "input").touch()
+    assert survey._is_filled(str(tmp_path))
+
+
 def test_a_table_without_places_is_all_of_home():
     assert PlaceTable().is_at_home("/tmp/x")
     assert not PlaceTable().serves_as(PlaceTable(("/",), ("/tmp",)))

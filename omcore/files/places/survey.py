@@ -13,12 +13,13 @@ import stat
 import subprocess
 import threading
 import time
+from collections.abc import Iterable
 from pathlib import Path
 
 import msgspec
 
-from omcore.capture.temp_files.files import is_login_file, paths_in, place_of
-from omcore.files.places.table import KERNEL, LOCAL, TEMPORARY, Work
+from omcore.capture.temp_files.files import PLACES, is_login_file, paths_in, place_of
+from omcore.files.places.table import IN_MEMORY, KERNEL, LOCAL, TEMPORARY, Work
 from omcore.host.linux import procfs, syscalls
 from omcore.protocol.messages.disks import (
     DIRECTORY,
@@ -45,6 +46,8 @@ KEYS = (".ssh", ".gnupg", ".netrc", ".pgpass", ".docker", ".aws", ".kube")
 _MOST_FOLLOWED = 1000  # words that may be links; each costs a look at the disk
 _OF_THE_LOGIN = ("OLDPWD", "XAUTHORITY", "ICEAUTHORITY", "KRB5CCNAME", "XDG_RUNTIME_DIR", "TMUX_TMPDIR", "_")
 _OF_THE_TERMINAL = ("SSH_", "VSCODE_", "MC_TMPDIR=", "SCREENDIR=")  # how such variables begin
+_MOST_ENTRIES = 2000  # of a temporary directory; one with more counts as filled
+_OF_SESSIONS = ("tmux-", "hsperfdata_", ".font-unix", ".Test-unix")
 _OF_A_PACKAGE = (b"Package:", b"Version:", b"Status:", b"P:", b"V:")
 
 
@@ -217,7 +220,37 @@ def work_of(command: Command) -> Work:
         named=tuple(temporary)[:_MOST_NAMED],
         programs=tuple(file for file in programs if is_within(file, *LOCAL))[:_MOST_NAMED],
         home_lacks_program=not all(found),
+        filled=tuple(filter(_is_filled, TEMPORARY)),
     )
+
+
+def _is_filled(place: str) -> bool:
+    """Return whether a temporary directory holds something that a job could open, and would miss in an empty one.
+
+    What belongs to a login does not count, nor does the way to a mount, which is a place of its own.
+    """
+    mounts = [one.point for one in procfs.mounts() if one.point.startswith(f"{place}/")]
+    with contextlib.suppress(OSError), os.scandir(place) as entries:
+        for count, entry in enumerate(entries):
+            if count >= _MOST_ENTRIES:
+                return True
+            if is_login_file(entry.path) or entry.name.startswith(_OF_SESSIONS):
+                continue
+            if any(is_within(point, entry.path) for point in mounts):
+                continue
+            if entry.is_symlink() or ((entry.is_dir() or entry.is_file()) and _can_use(entry.path)):
+                return True
+    return False
+
+
+def _can_use(path: str) -> bool:
+    return any(os.access(path, mode, effective_ids=True) for mode in (os.R_OK, os.W_OK, os.X_OK))
+
+
+def needed_in_memory(directory: str, words: Iterable[str]) -> str:
+    """Return a path in /dev/shm that a command works in, or names and that exists; else "".  It hardly blocks."""
+    paths = map(os.path.normpath, (directory, *(path for word in words for path in paths_in(word))))
+    return next((path for path in paths if _is_needed(path, (IN_MEMORY,))), "")
 
 
 def _in_variables(variables: tuple[str, ...]) -> list[str]:
@@ -248,12 +281,12 @@ def _files_of(name: str, directory: str, path: str) -> tuple[str, ...]:
 
 def needed_places(line: str) -> set[str]:
     """Return the temporary directories in which a line of a shell names something that exists.  It hardly blocks."""
-    return {place_of(path) for path in map(os.path.normpath, paths_in(line)) if _is_needed(path)}
+    return {place_of(path) for path in map(os.path.normpath, paths_in(line)) if _is_needed(path, PLACES)}
 
 
-def _is_needed(path: str) -> bool:
+def _is_needed(path: str, places: tuple[str, ...] = TEMPORARY) -> bool:
     """Return whether a job that names this path needs something that lies in a temporary directory here."""
-    if (place := place_of(path)) not in TEMPORARY or path == place or "\0" in path:
+    if (place := place_of(path)) not in places or path == place or "\0" in path:
         return False
     return os.path.lexists(os.path.join(place, path[len(place) + 1 :].partition("/")[0]))
 

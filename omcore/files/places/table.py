@@ -10,10 +10,14 @@ from omcore.types.places import PlaceTable, is_within
 
 KERNEL = ("/proc", "/sys", "/dev", "/run")
 TEMPORARY = ("/tmp", "/var/tmp")
+IN_MEMORY = "/dev/shm"
 SYSTEM = ("/usr", "/etc", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32")
 """What packages install, apart from /usr/local."""
 LOCAL = (*SYSTEM, "/var", "/opt", "/boot", "/snap")
 """What a node of a cluster with a shared home keeps for itself."""
+_WITH_DATA = ("/var", "/opt")
+_OF_SERVICES = ("/var/lib", "/var/log", "/var/cache", "/var/spool", "/var/snap", "/var/crash", "/var/run", "/var/lock")
+_NO_DISKS = ("rpc_pipefs", "fuse.lxcfs", "proc", "sysfs")
 _BY_HAND = "/usr/local"
 _ACCOUNTS = ("/var/lib/sss", "/var/lib/samba/winbindd_privileged")  # where the node's services answer for users
 
@@ -29,6 +33,7 @@ class Work(msgspec.Struct, frozen=True):
     gpus: bool = False
     home_system: bool | None = None  # None: as the machines suggest
     before: PlaceTable | None = None  # on the node that it leaves
+    filled: tuple[str, ...] = ()  # home's temporary directories that hold something which it could open
 
 
 def is_proven(proof: Proof, directory: str) -> bool:
@@ -42,7 +47,8 @@ def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTabl
     """Return the job's places on the node; None if all are the node's.  `keys` are the paths that home hides."""
     home, node, proven = proof.home, proof.node, is_proven(proof, work.directory)
     own, home_system = (*home.own_paths, *node.own_paths), _has_home_system(proof, work, proven)
-    needed = [path for path in (work.directory, *work.named) if not is_proven(proof, path)]
+    needed = [path for path in (work.directory, *work.named, *work.filled) if not is_proven(proof, path)]
+    data = _data_places(proof, work)
 
     def is_temporary_at_home(path: str, place: str) -> bool:
         if (region := proof.region_of(path)) != place and is_within(region, place):  # a disk that is mounted there
@@ -66,6 +72,8 @@ def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTabl
             return not proven and node.tops.get(top) != DIRECTORY
         if proven and home.tops.get(top) in (UNUSED, FILE):
             return False
+        if is_within(path, *data):
+            return True
         if is_within(path, *LOCAL) if proven else _is_system(path):
             return home_system
         return True
@@ -80,10 +88,28 @@ def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTabl
     if not (at_home := tuple(sorted(path for path, side in chosen.items() if side))):
         return None
     table = PlaceTable(at_home, tuple(sorted(chosen.keys() - at_home)), mounts=home.stamp)
-    used = (work.directory, *work.named, *work.programs, "/usr", "/etc", *TEMPORARY)
+    has_needed_home = work.before is not None and not work.before.independent
+    used = (work.directory, *work.named, *work.programs, "/usr", "/etc", *TEMPORARY * has_needed_home)
     direct = (top for top in proof.regions if not (table.is_at_home(top) or is_within(top, *KERNEL)))
     shares = any(proof.is_shared(top) and not _is_private(proof, top) for top in direct)
     return msgspec.structs.replace(table, independent=not any(map(table.is_at_home, used)), shares=shares)
+
+
+def _data_places(proof: Proof, work: Work) -> set[str]:
+    """Return the places that give a job those disks below /var and /opt that are not shared.
+
+    A mount needs a mount point.  So if the node has nothing mounted there, all of /var or /opt is home's.
+    """
+    found, on_node = set(), {one.point for one in proof.node.mounts}
+    for disk in proof.home.mounts:
+        point, own = disk.point, (*proof.home.own_paths, *proof.node.own_paths)
+        if not is_within(point, *_WITH_DATA) or point in (*_WITH_DATA, *_OF_SERVICES) or disk.kind in _NO_DISKS:
+            continue
+        if proof.regions.get(point, True) or is_within(point, *TEMPORARY, *own):
+            continue
+        alone = point in on_node or is_within(point, *_OF_SERVICES) or work.home_lacks_program
+        found.add(point if alone else "/".join(point.split("/")[:2]))
+    return found
 
 
 def _has_home_system(proof: Proof, work: Work, proven: bool) -> bool:

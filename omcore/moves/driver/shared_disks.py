@@ -63,7 +63,7 @@ class SharedDisks:
         programs = (spec.command[0], *spec.programs, *called)
         command = survey.Command(spec.cwd, programs, spec.command, next(paths, os.defpath), spec.env)
         work = await self._jobs.permissions.as_user(account).do(survey.work_of, command)
-        return replace(work, gpus=bool(spec.queue and spec.queue.gpus))
+        return replace(work, gpus=bool(spec.queue and spec.queue.gpus), filled=() if spec.own_tmp else work.filled)
 
     async def place(
         self,
