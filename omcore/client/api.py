@@ -47,6 +47,7 @@ from omcore.types import (
     replace,
 )
 from omcore.types.batches import BatchRow
+from omcore.types.losses import Accepted
 from omcore.types.queue import MOST_ASKED, MOST_RESULT_WORDS, MOST_TASKS
 
 T = TypeVar("T")
@@ -118,10 +119,15 @@ class Client:
         """Change a node's settings (arguments of `omview node`); return a message that lists the current ones."""
         return (await self._one(requests.SetNode(node, words), requests.Text)).text
 
-    def drain_node(self, node: str, what: str, deadline_s: float = 0.0) -> AsyncIterator[DrainView]:
+    def drain_node(
+        self, node: str, what: str, deadline_s: float = 0.0, *, accept: Accepted = ()
+    ) -> AsyncIterator[DrainView]:
         """Empty a node ("drain"), send its guests away ("expel"), bring its own jobs home ("bring"), both ("isolate"),
-        or undo that ("undrain", "rejoin"), and follow it until it is over; "plan" and "look" only report."""
-        return self._items(requests.Drain(node, what, deadline_s), DrainView)
+        or undo that ("undrain", "rejoin"), and follow it until it is over; "plan" and "look" only report.
+
+        A job with a loss stays, unless `accept` has it, as for `migrate`.
+        """
+        return self._items(requests.Drain(node, what, deadline_s, accept), DrainView)
 
     async def matrix(self, nodes: tuple[int, ...] = ()) -> MatrixView:
         """Return which pairs of these nodes (default: all) are compatible enough for jobs to move between them."""
@@ -319,24 +325,35 @@ class Client:
         lazy: bool | None = None,
         park: bool = False,
         allow_unknown: bool = False,
+        *,
+        accept: Accepted = (),
     ) -> MoveResult:
         """Move a job to a node (name, number or "home") and wait until the move succeeds or fails.
 
         `tcp`: "refuse" or "close" open connections.  `files`: where the job finds its files.  `lazy`: send its memory
         after it resumes.  These three default to the job's start options.  `pace`: how memory is transferred.  `park`:
         if the job holds file locks, store its images on the home node's disk while no copy of it exists.
-        `allow_unknown`: accept resources that omview does not recognize.
+        `allow_unknown`: accept resources that omview does not recognize.  `accept`: the codes of the losses that
+        may occur, or `("*",)` for any.  Another loss raises an error with the code "loss".
         """
-        return await self._one(requests.Migrate(job, to, tcp, files, pace, lazy, park, allow_unknown), MoveResult)
+        order = requests.Migrate(job, to, tcp, files, pace, lazy, park, allow_unknown, accept=accept)
+        return await self._one(order, MoveResult)
 
     async def move_part(
-        self, job: JobId, pid: int, to: str, files: Files | None = None, allow_unknown: bool = False
+        self,
+        job: JobId,
+        pid: int,
+        to: str,
+        files: Files | None = None,
+        allow_unknown: bool = False,
+        *,
+        accept: Accepted = (),
     ) -> MoveResult:
         """Move one process of a job with its descendants; a deputy keeps its PID in the job.
 
         `pid`: its number as the job itself sees it, or on the node that runs the job.
         """
-        return await self._one(requests.MovePart(job, pid, to, files, allow_unknown), MoveResult)
+        return await self._one(requests.MovePart(job, pid, to, files, allow_unknown, accept), MoveResult)
 
     async def plan_part(self, job: JobId, pid: int) -> MovePlan:
         """Return where one process could move apart from its job, and the obstacles; changes nothing."""
@@ -366,10 +383,17 @@ class Client:
         return self._items(requests.AskStopped(), StoppedView)
 
     async def adopt(
-        self, pid: int, to: str, files: Files | None = None, container: bool = False, allow_unknown: bool = False
+        self,
+        pid: int,
+        to: str,
+        files: Files | None = None,
+        container: bool = False,
+        allow_unknown: bool = False,
+        *,
+        accept: Accepted = (),
     ) -> MoveResult:
         """Make a process of this machine a job, with a deputy in its place, and move it to a node (or "home")."""
-        return await self._one(requests.Adopt(pid, to, files, container, allow_unknown), MoveResult)
+        return await self._one(requests.Adopt(pid, to, files, container, allow_unknown, accept), MoveResult)
 
     async def plan_process(self, pid: int, container: bool = False) -> MovePlan:
         """Return the move plan for a local process: its job's plan, or what adopting it would do.
@@ -378,9 +402,9 @@ class Client:
         """
         return await self._one(requests.AskProcess(pid, container), MovePlan)
 
-    async def adopt_at(self, key: ProcKey, to: str) -> MoveResult:
+    async def adopt_at(self, key: ProcKey, to: str, *, accept: Accepted = ()) -> MoveResult:
         """As `adopt`, for a process of any node.  That node becomes the job's home."""
-        return await self._one(requests.AdoptAt(key, to), MoveResult)
+        return await self._one(requests.AdoptAt(key, to, accept), MoveResult)
 
     async def plan_process_at(self, key: ProcKey) -> MovePlan:
         """As `plan_process`, for a process of any node."""

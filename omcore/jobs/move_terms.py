@@ -14,6 +14,7 @@ from omcore.jobs.network_options import NetworkOptions, checked, checked_tcp
 from omcore.pods.control.pod import Scratch
 from omcore.protocol.codec import unpack
 from omcore.types import PACE, Pace, PlaceTable, replace
+from omcore.types.losses import Accepted
 
 MOST_AHEAD_S = 86400.0
 LEAST_RATE, MOST_RATE = 64 * 1024, 1 << 50  # bytes a second
@@ -44,7 +45,7 @@ class MoveTerms(msgspec.Struct, frozen=True):
     ahead: AheadTerms | None = None  # None: a plain or lazy move
     may_crowd: bool = False  # it may arrive although all cores are reserved
     unasked: bool = False  # no person has asked for it, so it must lose nothing
-    wholesale: bool = False  # a drain or the like has chosen the job, so file numbers must not change under it
+    accept: Accepted = ()  # the losses that its user has accepted
     patient: bool = False  # it is tried again if the freeze meets a loss that passes
     allow_unknown: bool = False  # it may hold what preflight does not know
     streamed_bytes: int = 0  # of its memory that no image holds, in a streamed move: see `preflight/room.py`

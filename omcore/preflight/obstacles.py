@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from omcore.errors import LOSS
 from omcore.preflight.table import UNKNOWN
-from omcore.types import Check, Movable
+from omcore.types import Check, Movable, replace
+from omcore.types.losses import ANY_LOSS, Accepted, unaccepted
 
 STAYS = (Movable.NO, Movable.FIX, Movable.LOCKED, Movable.LOSS)
 """Jobs that balancing leaves where they are."""
@@ -17,6 +19,7 @@ TMP_COPIED = "tmp_copied"
 """The code of the warning that a part gets a copy of /tmp unasked.  It prevents automatic moves too."""
 UNTRAPPED = "untrapped"
 """The code of the warning that a worker's calls cannot be trapped.  It prevents automatic moves too."""
+TO_ACCEPT = "To accept that: omview migrate --yes"
 
 
 def named_after_move(checks: Iterable[Check]) -> tuple[Check, ...]:
@@ -25,13 +28,21 @@ def named_after_move(checks: Iterable[Check]) -> tuple[Check, ...]:
     return tuple(named.values())  # preflight and the check of the frozen job mostly find the same
 
 
-def first_obstacle(checks: Iterable[Check], allow_unknown: bool = False, unasked: bool = False) -> Check | None:
+def first_obstacle(
+    checks: Iterable[Check], allow_unknown: bool = False, unasked: bool = False, accept: Accepted = ANY_LOSS
+) -> Check | None:
     """Return the first check that prevents a move, or None.
 
-    A user may accept a loss and, with `allow_unknown`, unknown resources.  An `unasked` move accepts neither.
+    A user may `accept` losses and, with `allow_unknown`, unknown resources.  An `unasked` move accepts neither.
+    Without `accept`, the answer is whether the job can move at all.
     """
     checks = tuple(checks)
     waived = UNKNOWN if allow_unknown and not unasked else None
-    fatal = next((check for check in checks if check.fatal and check.code != waived), None)
-    asking = (check for check in checks if check.loss or check.code in (ON_REQUEST, NO_WAY_BACK, TMP_COPIED, UNTRAPPED))
-    return fatal or (next(asking, None) if unasked else None)
+    if fatal := next((check for check in checks if check.fatal and check.code != waived), None):
+        return fatal
+    if unasked:
+        asking = (ON_REQUEST, NO_WAY_BACK, TMP_COPIED, UNTRAPPED)
+        return next((check for check in checks if check.loss or check.code in asking), None)
+    for loss in sorted(unaccepted(checks, accept), key=lambda check: check.transient):
+        return replace(loss, code=LOSS, hint=f"{loss.hint} {TO_ACCEPT}".strip())
+    return None

@@ -8,6 +8,7 @@ from typing import Annotated
 import msgspec
 
 from omcore.types.ids import JobId
+from omcore.types.moves import Check
 
 
 class Rule(StrEnum):
@@ -64,6 +65,7 @@ class DrainRow(msgspec.Struct, frozen=True):
     why: str = ""  # why it stays
     hint: str = ""
     unseen: str = ""  # its state, if it left but was not seen running elsewhere
+    losses: tuple[Check, ...] = ()  # of its move; if it stays, those that keep it until they are accepted
 
 
 class DrainView(msgspec.Struct, frozen=True):

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import click
 
 from omcore.client import Client
 from omcore.common.text import clean
 from omcore.errors import OmError
-from omcore.types import ClusterView, DrainRow, DrainView, Leaving, NodeState, ProcView, replace
+from omcore.types import ClusterView, DrainRow, DrainView, Leaving, NodeState, ProcView
 from omview import format as fmt
 from omview import own_programs
-from omview.cli.connect import close_stream, first_view, with_client
+from omview.cli.connect import first_view, with_client
 from omview.cli.drain_to_disk import DrainToDisk
 from omview.cli.errors import complain
 from omview.cli.find import find_node, find_nodes, is_node_list, node_name
+from omview.cli.losses import drain_asking, yes_option
 from omview.cli.output import Cell, Column, as_json, print_json, print_table
 from omview.cli.sizes import seconds
 from omview.json_text import Json
@@ -28,46 +31,59 @@ from omview.model.home_files import pausing_words
 @click.option("--suspend", is_flag=True, help="Suspend the node's own jobs that cannot leave; undrain resumes them.")
 @click.option("--adopt", is_flag=True, help="Take along your programs that are not jobs; they cannot use sudo then.")
 @click.option("--strict", is_flag=True, help="Exit with status 1 also if a reboot would end other programs of yours.")
+@yes_option
 @as_json
 def drain(
-    node: str, deadline: float, dry_run: bool, last: bool, suspend: bool, adopt: bool, strict: bool, as_json: bool
+    node: str,
+    deadline: float,
+    dry_run: bool,
+    last: bool,
+    suspend: bool,
+    adopt: bool,
+    strict: bool,
+    yes: bool,
+    as_json: bool,
 ) -> int:
     """Move all jobs off NODE, and keep new ones away until `omview undrain NODE`.
 
     The plan is printed first: where each job goes, how long it is frozen, and which jobs cannot move. Exit status 0
     means that no job is left on NODE, and that every moved job was seen running elsewhere. Jobs that use the files of
     NODE are named: they pause while it is off. ^C does not stop the drain; undrain does.
+
+    If a job would lose something, you are asked first. Without a terminal, it stays unless you give --yes.
     """
-    if last and (dry_run or deadline or suspend or adopt or strict):
+    if last and (dry_run or deadline or suspend or adopt or strict or yes):
         raise click.UsageError("--last cannot be used with other options")
     return _carry_out(
         node,
         "look" if last else "plan" if dry_run else "drain",
         deadline,
         as_json,
-        suspend and not dry_run,
-        adopt and not dry_run,
-        strict,
+        suspend=suspend and not dry_run,
+        adopt=adopt and not dry_run,
+        strict=strict,
+        yes=yes,
     )
 
 
 @click.command()
 @click.argument("node")
+@yes_option
 @as_json
-def undrain(node: str, as_json: bool) -> int:
+def undrain(node: str, yes: bool, as_json: bool) -> int:
     """Let NODE accept jobs again, and bring back the drained jobs that have not moved since."""
-    return _carry_out(node, "undrain", 0.0, as_json)
+    return _carry_out(node, "undrain", 0.0, as_json, yes=yes)
 
 
-def carry_out(where: str, what: str, as_json: bool) -> int:
+def carry_out(where: str, what: str, as_json: bool, yes: bool = False) -> int:
     """Run expel, bring, isolate or rejoin on a node, or on each node of a list in turn. Return 1 if any failed."""
     view = with_client(first_view)
     if not is_node_list(view, where):
-        return _carry_out(where, what, 0.0, as_json)
+        return _carry_out(where, what, 0.0, as_json, yes=yes)
     results: list[tuple[int, Json]] = []
     for node in find_nodes(view, where):
         try:
-            results.append(_follow(str(node.number), what, 0.0, as_json))
+            results.append(_follow(str(node.number), what, 0.0, as_json, yes=yes))
         except OmError as error:
             results.append((1, None))
             click.echo(f"omview: {node.name}: {error.text}", err=True)
@@ -89,8 +105,9 @@ def _carry_out(
     suspend: bool = False,
     adopt: bool = False,
     strict: bool = False,
+    yes: bool = False,
 ) -> int:
-    status, report = _follow(word, what, deadline_s, as_json, suspend, adopt, strict)
+    status, report = _follow(word, what, deadline_s, as_json, suspend=suspend, adopt=adopt, strict=strict, yes=yes)
     if as_json and report:
         print_json(report)
     return status
@@ -104,6 +121,7 @@ def _follow(
     suspend: bool = False,
     adopt: bool = False,
     strict: bool = False,
+    yes: bool = False,
 ) -> tuple[int, Json]:
     """Run a drain or similar operation on one node. Return the exit status, and the report for --json or None."""
     disk = DrainToDisk(quiet=as_json)
@@ -119,18 +137,13 @@ def _follow(
             unmovable.extend(await _unmovable(client, found.number, movable, strict))
             programs.extend(await _not_adopted(client, movable) if adopt else movable)
         printer = None if as_json else _DrainPrinter(view, what, programs, unmovable)
-        last = None
-        stream = client.drain_node(str(found.number), what, deadline_s)
-        try:
-            async for last in stream:
-                if printer is not None:
-                    printer.tell(replace(last, running=True) if suspend else last)
-        finally:
-            await close_stream(stream)
+        last, accept = await drain_asking(
+            partial(client.drain_node, str(found.number)), what, deadline_s, printer.tell if printer else None, yes=yes
+        )
         if suspend and last is not None:
-            last = await disk.suspend(client, last)
-            if printer is not None:
-                printer.tell(last)
+            last = await disk.suspend(client, last, accept)
+        if printer is not None and last is not None and what != "look":
+            printer.tell(last)
         if what == "undrain":
             await disk.resume(client, found.number)
         return view, last
@@ -216,6 +229,9 @@ class _DrainPrinter:
         )
         if now.rows:
             print_table(columns, [self._row(row) for row in now.rows])
+        for row in now.rows:
+            for loss in row.losses:
+                click.echo(f"loss  {clean(row.name, 64)}: {clean(loss.text, 400)}")
         if going:
             click.echo(f"{_jobs(len(going))} to move, about {_about(now.expected_s)}")
 
@@ -311,6 +327,7 @@ def drain_fields(view: ClusterView, now: DrainView) -> dict[str, Json]:
                 "why": row.why,
                 "hint": row.hint,
                 "unseen": row.unseen,
+                "losses": [loss.text for loss in row.losses],
             }
             for row in now.rows
         ],
@@ -318,7 +335,7 @@ def drain_fields(view: ClusterView, now: DrainView) -> dict[str, Json]:
 
 
 def _why(row: DrainRow) -> str:
-    return clean(row.why + (f" ({row.hint})" if row.hint else ""), 300) if row.why else ""
+    return clean(row.why + (f" ({row.hint})" if row.hint else ""), 700) if row.why else ""
 
 
 def _jobs(count: int) -> str:

@@ -9,6 +9,7 @@ from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.protocol.requests import Resume, Suspend
 from omcore.types import DrainView, JobId, SuspendReason, replace
+from omcore.types.losses import Accepted, for_job
 
 REASON: SuspendReason = "for a drain"
 
@@ -22,7 +23,7 @@ class DrainToDisk:
         self.resumed: list[JobId] = []
         self.failed = False
 
-    async def suspend(self, client: Client, drained: DrainView) -> DrainView:
+    async def suspend(self, client: Client, drained: DrainView, accept: Accepted = ()) -> DrainView:
         """Suspend the jobs that could not leave, and return the drain report without them."""
         rows = {row.job: row for row in drained.rows}
         left = {job.id: job.part_of for job in (await client.snapshot()).jobs if job.part_of}
@@ -32,7 +33,7 @@ class DrainToDisk:
                 whole = left.get(whole, whole)
             try:
                 if whole not in self.suspended:
-                    self._say(await client.suspend(Suspend(whole, reason=REASON)))
+                    self._say(await client.suspend(Suspend(whole, reason=REASON, accept=for_job(whole, accept))))
                     self.suspended.append(whole)
             except OmError as error:
                 rows[row.job] = replace(row, why=error.text.rstrip("."), hint=error.hint)

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
-import sys
 
 import click
 
 from omcore.client import Elsewhere
 from omcore.setup.remote.bring_criu import Supply, place
+from omview.cli.losses import can_ask
 
 
 def fetch() -> None:
@@ -20,17 +19,10 @@ def fetch() -> None:
 
 def offer() -> None:
     """Offer to fetch CRIU, if it is this machine that lacks it and a user is there to answer."""
-    if Elsewhere.host or Elsewhere.looking or not _in_foreground() or (target := place()) is None:
+    if Elsewhere.host or Elsewhere.looking or not can_ask() or (target := place()) is None:
         return
     with contextlib.suppress(click.Abort):
         if click.confirm(f"Fetch CRIU from Debian into {target} now?", default=True, err=True):
             fetch()
             if place() is None:
                 click.echo("CRIU is installed. The engine finds it within 5 seconds; then try again.", err=True)
-
-
-def _in_foreground() -> bool:
-    try:
-        return sys.stderr.isatty() and os.tcgetpgrp(0) == os.getpgrp()
-    except OSError:
-        return False

@@ -22,7 +22,7 @@ CODES = {
     "processors": "cpu bits32 traced_job",
     "the-checks": "arch page_size criu_old",
     "ubuntu-and-yama": "yama",
-    "what-does-not-come-along": "unknown device",
+    "what-does-not-come-along": "unknown device loss",
     "what-is-not-adopted": "container fifo init low_code session_leader socket_named sshd pipe_outside",
     "workers": "worker worker_holds",
 }

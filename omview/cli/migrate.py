@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import sys
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 
 import click
 
@@ -14,19 +15,35 @@ from omcore.common.text import clean
 from omcore.errors import OmError, UsageError
 from omcore.language import units
 from omcore.protocol import requests
-from omcore.types import COPY_AHEAD, FILES, ClusterView, Files, JobId, MoveChoice, MoveResult, MoveView, Pace, Step
+from omcore.types import (
+    COPY_AHEAD,
+    FILES,
+    Check,
+    ClusterView,
+    Files,
+    JobId,
+    MoveChoice,
+    MoveResult,
+    MoveView,
+    Pace,
+    Step,
+    replace,
+)
+from omcore.types.losses import Accepted
 from omview import format as fmt
 from omview.cli.connect import close_stream, view_with, with_client
 from omview.cli.dry_run import print_dry_run
 from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
 from omview.cli.help_links import NOT_MOVED
-from omview.cli.move_arguments import best_for, check_order, is_process, means_best, plan_for
+from omview.cli.losses import asking, yes_option
+from omview.cli.move_arguments import best_for, check_order, checks_for, is_process, means_best, plan_for
 from omview.cli.output import as_json, paint, print_json, wants_colour
 from omview.json_text import Json
 
 SHOW = "omview jobs shows it as {:.8}"
 ENDS = (Step.DONE, Step.BACK, Step.REFUSED)
 Say = Callable[[str], None]
+Attempt = Callable[[Accepted], Awaitable[MoveResult]]
 
 
 @click.command()
@@ -76,6 +93,7 @@ Say = Callable[[str], None]
     is_flag=True,
     help="Move the job even if it holds a resource that is not known to survive a move.",
 )
+@yes_option
 @click.option("--verify", is_flag=True, help="Also compare all memory with the original; the freeze is longer.")
 @click.option("--container", is_flag=True, help="Allow a PID inside a container.")
 @click.option("--dry-run", is_flag=True, help="Show what would happen; change nothing.")
@@ -95,6 +113,7 @@ def migrate(
     verify: bool,
     park: bool,
     allow_unknown: bool,
+    yes: bool,
     container: bool,
     dry_run: bool,
     cancel: bool,
@@ -104,6 +123,8 @@ def migrate(
 
     JOB is a name, an id, or a prefix of an id. If the move fails before its last step, the job continues where it was,
     and the exit status is 1. ^C does not stop the move; --cancel does, until the last step.
+
+    If the move would lose something, you are asked first. Without a terminal, such a move needs --yes.
 
     JOB/PID, or the PID on this machine, moves one process of a job with its descendants. A small stand-in, the deputy,
     keeps its place. Moving the job `home` brings such processes back.
@@ -118,7 +139,7 @@ def migrate(
         missing = f"Name a NODE, or let omview choose one: omview migrate {job} best"
         raise click.UsageError("--cancel takes no NODE." if node else missing)
     paced = limit is not None or compress or freeze_s is not None or no_ahead or verify
-    if cancel and (tcp or files or paced or lazy is not None or park or allow_unknown or container or dry_run):
+    if cancel and (tcp or files or paced or lazy is not None or park or allow_unknown or container or dry_run or yes):
         raise click.UsageError("--cancel cannot be used with other options.")
     if cancel:
         with_client(lambda client: _cancel(client, job, as_json))
@@ -138,6 +159,16 @@ def migrate(
             click.echo(err=True)  # its values change, so it has a line to itself
         steps_shown.append(step)
         click.echo(f"  {paint(step, 'faint', wants_colour())}", nl=False, err=True)
+
+    async def agreed(client: Client, view: ClusterView, word: str, attempt: Attempt) -> MoveResult:
+        async def checks() -> tuple[Check, ...]:
+            if steps_shown:
+                click.echo(err=True)
+                steps_shown.clear()
+            return await checks_for(client, view, word, node, choice, container, allow_unknown=allow_unknown)
+
+        label = f"process {word}" if is_process(view, word) else name
+        return await asking(attempt, checks, name=label, verb="move", yes=yes)
 
     async def session(client: Client) -> tuple[str, MoveResult]:
         nonlocal name, node
@@ -160,8 +191,12 @@ def migrate(
                     "Move it without them." if part else "Adopt it first: omview migrate PID home",
                 )
             if part is None:
-                return await _adopt(client, view, job, node, files, container, allow_unknown)
-            return job, await client.move_part(part[0].id, part[1], node, files, allow_unknown)
+                to = "home" if node == "home" else find_node(view, node).name
+                adopt = partial(client.adopt, int(job), to, files, container, allow_unknown)
+                adoption = agreed(client, view, job, lambda accept: adopt(accept=accept))
+                return f"process {job}", await _adopted(adoption, node_name(view, view.number), to)
+            leave = partial(client.move_part, part[0].id, part[1], node, files, allow_unknown)
+            return job, await agreed(client, view, job, lambda accept: leave(accept=accept))
         found = find_job(view, word)
         name = found.name or found.id[:SHORT_ID]
         to = "home" if node == "home" else find_node(view, node).name
@@ -169,7 +204,9 @@ def migrate(
         try:
             say = None if as_json else tell if watched else _quiet
             order = requests.Migrate(found.id, to, tcp or "", files, pace, lazy, park, allow_unknown)
-            result = await _move(client, order, say, found.note)
+            result = await agreed(
+                client, view, found.id, lambda accept: _move(client, replace(order, accept=accept), say, found.note)
+            )
         except OmError as error:
             goal = node_name(view, found.home) if to == "home" else to
             result = MoveResult(found.id, source, goal, ok=False, error=error.text, hint=error.hint, code=error.code)
@@ -202,18 +239,13 @@ def migrate(
     return 0 if result.ok else 1
 
 
-async def _adopt(
-    client: Client, view: ClusterView, pid: str, node: str, files: Files | None, container: bool, allow_unknown: bool
-) -> tuple[str, MoveResult]:
-    """Adopt a process that nobody started as a job."""
-    to = "home" if node == "home" else find_node(view, node).name
-    here = node_name(view, view.number)
+async def _adopted(adoption: Awaitable[MoveResult], here: str, to: str) -> MoveResult:
+    """Return the result of an adoption, also of one that fails."""
     try:
-        result = await client.adopt(int(pid), to, files, container, allow_unknown)
+        return await adoption
     except OmError as error:
         goal = here if to == "home" else to
-        result = MoveResult(JobId(""), here, goal, ok=False, error=error.text, hint=error.hint, code=error.code)
-    return f"process {pid}", result
+        return MoveResult(JobId(""), here, goal, ok=False, error=error.text, hint=error.hint, code=error.code)
 
 
 def move_fields(name: str, result: MoveResult) -> Json:
@@ -262,10 +294,10 @@ def _rate(text: str | None) -> int:
 async def _move(client: Client, order: requests.Migrate, say: Say | None, old_note: str) -> MoveResult:
     terms = order.tcp, order.files, order.pace, order.lazy, order.park, order.allow_unknown
     if say is None:
-        return await client.migrate(order.job, order.to, *terms)
+        return await client.migrate(order.job, order.to, *terms, accept=order.accept)
     watcher = asyncio.create_task(_watch(client, order.job, say, old_note))
     try:
-        return await client.migrate(order.job, order.to, *terms)
+        return await client.migrate(order.job, order.to, *terms, accept=order.accept)
     finally:
         watcher.cancel()
         with contextlib.suppress(asyncio.CancelledError, OmError):

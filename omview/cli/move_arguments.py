@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from omcore.client import Client
+from omcore.client.waiting import has_ended
 from omcore.errors import Refused, UsageError
-from omcore.types import ClusterView, MoveChoice, MovePlan
-from omview.cli.find import SHORT_ID, find_job, find_part, names_live_job
+from omcore.types import NO_CHOICE, Check, ClusterView, MoveChoice, MovePlan
+from omcore.types.losses import checks_on
+from omview.cli.find import SHORT_ID, find_job, find_node, find_part, names_live_job
 
 
 def is_process(view: ClusterView, word: str) -> bool:
@@ -27,6 +29,29 @@ async def plan_for(client: Client, view: ClusterView, word: str, choice: MoveCho
     if (part := find_part(view, word)) is not None:
         return await client.plan_part(part[0].id, part[1])
     return await client.plan(find_job(view, word).id, choice)
+
+
+async def checks_for(
+    client: Client,
+    view: ClusterView,
+    word: str,
+    node: str,
+    choice: MoveChoice = NO_CHOICE,
+    container: bool = False,
+    *,
+    allow_unknown: bool = False,
+) -> tuple[Check, ...]:
+    """Return the checks of one move to `node`.  A job that goes home takes its parts along."""
+    plan = await plan_for(client, view, word, choice, container)
+    whole = plan.job or plan.part_of
+    home = next((job.home for job in view.jobs if job.id == whole), view.number)
+    dest = home if node == "home" else find_node(view, node).number
+    plans, family = [plan], {plan.job} if node == "home" and plan.job else set()
+    while parts := [job for job in view.jobs if job.part_of and job.part_of in family and job.id not in family]:
+        family |= {job.id for job in parts}
+        plans += [await client.plan(job.id, choice) for job in parts if job.node != home and not has_ended(job)]
+    checks = (check for one in plans for check in checks_on(one, None if dest == one.source else dest))
+    return tuple(check for check in checks if not (allow_unknown and check.code == "unknown"))
 
 
 def means_best(view: ClusterView, word: str) -> bool:

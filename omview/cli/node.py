@@ -32,8 +32,9 @@ ALONE = ("expel", "bring", "isolate", "rejoin")
 @click.command(context_settings={"ignore_unknown_options": True})
 @click.argument("node")
 @click.argument("words", nargs=-1, metavar="[SETTING VALUE]...")
+@click.option("--yes", is_flag=True, help="For expel, bring and isolate: accept any loss without a question.")
 @as_json
-def node(node: str, words: tuple[str, ...], as_json: bool) -> int:
+def node(node: str, words: tuple[str, ...], yes: bool, as_json: bool) -> int:
     """Show or change the settings of NODE. Changes apply at once and survive restarts.
 
     For several nodes, give a list such as gpu[1-4],birch, or `all`.
@@ -65,7 +66,7 @@ def node(node: str, words: tuple[str, ...], as_json: bool) -> int:
                 f"{' and '.join(words)[:80]} cannot be used together.",
                 f"Use each of {', '.join(ALONE)} in a command of its own.",
             )
-        return carry_out(node, words[0], as_json)
+        return carry_out(node, words[0], as_json, yes)
 
     if words:
         return with_client(partial(_change, node, words, as_json))

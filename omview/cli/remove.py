@@ -12,6 +12,7 @@ from omcore.common.ssh import LOGIN_S, Session, check_host, remote_command
 from omcore.common.text import clean
 from omcore.errors import OmError, UsageError
 from omcore.types import ClusterView, JobState, NodeView
+from omcore.types.losses import ANY_LOSS
 from omview.cli.membership import confirmed
 from omview.cli.remove_remote import GO, GO_ANYWAY, GREETING, last_of
 from omview.ssh_join import MAX_LINES, line_of
@@ -90,7 +91,7 @@ async def _isolate(client: SocketClient, view: ClusterView, node: NodeView, anyw
     """Move a node's guests away and its own jobs home.  Return False, without isolating it, if there are none."""
     if not any(counts(view, node.number)):
         return False
-    last = await last_of(client.drain_node(str(node.number), "isolate"))
+    last = await last_of(client.drain_node(str(node.number), "isolate", accept=ANY_LOSS if anyway else ()))
     staying = last.staying if last is not None else ()
     if not staying or anyway:
         return True

@@ -7,6 +7,7 @@ import os
 import shlex
 import sys
 import time
+from functools import partial
 
 import click
 
@@ -18,10 +19,11 @@ from omcore.engine.launch import connect_or_start
 from omcore.errors import Refused, UsageError
 from omcore.host.linux import procfs
 from omcore.protocol.requests import Resume, ResumeFile, Save, Suspend
-from omcore.types import ClusterView, JobView, SavedView, replace
+from omcore.types import ClusterView, JobView, MoveChoice, SavedView, replace
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import SHORT_ID, SHORTEST_PREFIX, find_job, node_name
-from omview.cli.move_arguments import is_process
+from omview.cli.losses import asking, yes_option
+from omview.cli.move_arguments import checks_for, is_process
 from omview.terminal.attach import Attachment
 from omview.terminal.caller import fill_standard_fds
 from omview.terminal.resumed import (
@@ -50,7 +52,8 @@ libraries_option = click.option(
 @click.option("--keep-running", is_flag=True, help="Keep the job running (default: it ends with status 75).")
 @libraries_option
 @tcp_option
-def save(job: str, file: str, keep_running: bool, no_libraries: bool, tcp: str | None) -> None:
+@yes_option
+def save(job: str, file: str, keep_running: bool, no_libraries: bool, tcp: str | None, yes: bool) -> None:
     """Save JOB in FILE, and end it.  `omview resume FILE` resumes it later, here or on another machine.
 
     FILE holds the job's memory unencrypted, and only you can read it. If saving fails, the job keeps running and an
@@ -59,11 +62,15 @@ def save(job: str, file: str, keep_running: bool, no_libraries: bool, tcp: str |
     path = os.path.abspath(file)
 
     async def session(client: Client) -> SavedView:
-        view, found = await _job_or_adopted(client, job, os.path.dirname(path))
+        view, found = await _job_or_adopted(client, job, yes, os.path.dirname(path))
         if found.home != view.number:
             home = node_name(view, found.home)
             raise UsageError(f"{found.name} can be saved only at its home, {home}.", f"Run this on {home}.")
-        return await client.save(Save(found.id, path, keep_running, not no_libraries, tcp or ""))
+        wish = Save(found.id, path, keep_running, not no_libraries, tcp or "")
+        checks = partial(checks_for, client, view, found.id, "home", MoveChoice(tcp=wish.tcp))
+        return await asking(
+            lambda accept: client.save(replace(wish, accept=accept)), checks, name=found.name, verb="save", yes=yes
+        )
 
     saved, name = with_client(session), clean(shlex.quote(file), 500)
     then = "It keeps running." if keep_running else f"To resume it: omview resume {name}"
@@ -74,15 +81,24 @@ def save(job: str, file: str, keep_running: bool, no_libraries: bool, tcp: str |
 @click.command()
 @click.argument("job")
 @tcp_option
-def suspend(job: str, tcp: str | None) -> None:
+@yes_option
+def suspend(job: str, tcp: str | None, yes: bool) -> None:
     """Write JOB to the disk of its home, and free its memory.  It survives a reboot; `omview resume JOB` resumes it.
 
     JOB may be a PID of this machine, which is adopted first.
     """
 
     async def session(client: Client) -> str:
-        _, found = await _job_or_adopted(client, job)
-        return await client.suspend(Suspend(found.id, tcp or ""))
+        view, found = await _job_or_adopted(client, job, yes)
+        wish = Suspend(found.id, tcp or "")
+        checks = partial(checks_for, client, view, found.id, "home", MoveChoice(tcp=wish.tcp))
+        return await asking(
+            lambda accept: client.suspend(replace(wish, accept=accept)),
+            checks,
+            name=found.name,
+            verb="suspend",
+            yes=yes,
+        )
 
     click.echo(clean(with_client(session), 2000))
 
@@ -124,7 +140,7 @@ def resume(
     sys.exit(end_like(asyncio.run(session())))
 
 
-async def _job_or_adopted(client: Client, word: str, directory: str = "") -> tuple[ClusterView, JobView]:
+async def _job_or_adopted(client: Client, word: str, yes: bool, directory: str = "") -> tuple[ClusterView, JobView]:
     """Return the job that `word` names.  A PID is adopted, unless it could not be saved in `directory` anyway."""
     view = await view_with(client, word)
     if _means_process(view, word):
@@ -136,7 +152,14 @@ async def _job_or_adopted(client: Client, word: str, directory: str = "") -> tup
                 raise Refused("The engine for all users cannot save programs.", "Use your own: omview serve --daemon")
             if directory and not os.access(directory, os.W_OK | os.X_OK):
                 raise Refused(f"No file can be made in {clean(directory, 300)}.", "Name a file in another directory.")
-            result = await client.adopt(pid, "home")
+            checks = partial(checks_for, client, view, str(pid), "home")
+            result = await asking(
+                lambda accept: client.adopt(pid, "home", accept=accept),
+                checks,
+                name=f"process {pid}",
+                verb="adopt",
+                yes=yes,
+            )
             word, changes = result.job, [check.text for check in plan.checks if check.code == "as_job"]
             _warn(". ".join([f"process {pid} is adopted", *changes, *result.losses]) + ".")
         view = await view_with(client, word)

@@ -202,6 +202,29 @@ class ConfirmAction(Confirm):
         buttons(sheet, sheet.height - 3, "Cancel", f"Yes, {self.verb.lower()} it", on_no=self.on_no)
 
 
+class ConfirmLosses(Confirm):
+    """Asks whether to go ahead although something would be lost."""
+
+    BAR = "busy"
+    WIDTH, MOST = 76, 4  # so many losses fit on the smallest screen
+
+    def __init__(self, verb: str, label: str, losses: Sequence[str]) -> None:
+        super().__init__()
+        self.verb, self.label, self.losses = verb, label, losses
+
+    def wanted(self) -> tuple[int, int]:
+        return self.WIDTH, 7 + sum(len(fmt.wrap(f"{loss}.", self.WIDTH - 10, 4)) for loss in self.losses)
+
+    def draw(self, sheet: Sheet) -> None:
+        label = fmt.cut_middle(self.label, 30)
+        sheet.ink(3, 1, [(f"{self.verb} ", "text b"), (label, "move b"), (" with a loss?", "text b")])
+        y = 3
+        for loss in self.losses:
+            sheet.put(3, y, "!", "busy b")
+            y = sheet.paragraph(5, y, f"{loss}.", sheet.width - 8, 4)
+        buttons(sheet, sheet.height - 3, "Cancel", f"Yes, {self.verb.lower()} it", on_no=self.on_no)
+
+
 class ListQuestion(Question[Answer], Generic[Answer, Item]):
     """Asks for confirmation of an action on a list of items. `items` may change while the dialog is open."""
 

@@ -2,27 +2,33 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 
 from omcore.errors import OmError
 from omcore.language.signals import signal_name
 from omcore.types import (
     COPY_AHEAD,
     NO_CHOICE,
+    Check,
     ClusterView,
     JobId,
     JobState,
     JobView,
     MoveChoice,
+    MovePlan,
     MoveResult,
     ProcView,
     Step,
     replace,
 )
+from omcore.types.losses import Accepted, checks_on
 from omview import format as fmt
 from omview.commands import key_for
 from omview.context import AppContext, Undo, confirm
+from omview.losses import with_consent
 from omview.model import typed
 from omview.model.cluster import as_job, forbidden, job_label, move_share, node_name, running_moves
 from omview.widgets.sheet import Ink
@@ -56,7 +62,7 @@ async def _ask_migrate(om: AppContext, job: JobView, to: int | None, child: Proc
 
     def answered(answer: Answer) -> None:
         if answer is not None:
-            move(om, job, *answer)
+            move(om, job, *answer, dialog.shown)
 
     dialog = MigrateDialog(job, om.view, to, lambda choice: om.ask(planned(choice), "plan"))
     if child is not None:
@@ -69,19 +75,53 @@ async def _ask_migrate(om: AppContext, job: JobView, to: int | None, child: Proc
     await planned(NO_CHOICE)
 
 
-def move(om: AppContext, job: JobView, number: int, choice: MoveChoice = NO_CHOICE) -> None:
-    """Move a job to a node; the user has agreed."""
-    om.ask(_migrate(om, job, number, choice), "migrate")
+def move(om: AppContext, job: JobView, number: int, choice: MoveChoice = NO_CHOICE, accept: Accepted = ()) -> None:
+    """Move a job to a node; the user has agreed to that, and to the losses in `accept`."""
+    om.ask(_migrate(om, job, number, choice, accept), "migrate")
 
 
-async def _migrate(om: AppContext, job: JobView, number: int, choice: MoveChoice) -> None:
+async def agrees_to(om: AppContext, verb: str, label: str, losses: Sequence[str]) -> bool:
+    """Ask whether the user accepts these losses."""
+    from omview.dialogs.base import ConfirmLosses
+
+    for first in range(0, len(losses), ConfirmLosses.MOST):
+        answer: asyncio.Future[bool | None] = asyncio.get_running_loop().create_future()
+        dialog = ConfirmLosses(verb, label, losses[first : first + ConfirmLosses.MOST])
+        om.push_screen(dialog, answer.set_result)
+        if not await asyncio.shield(answer):
+            return False
+    return True
+
+
+async def _agreed(
+    om: AppContext,
+    label: str,
+    attempt: Callable[[Accepted], Awaitable[MoveResult]],
+    plan: Callable[[], Awaitable[MovePlan]],
+    number: int | None,
+    accept: Accepted = (),
+) -> MoveResult:
+    """Move something to node `number`, or only adopt it, and ask about any loss that the user has not seen yet."""
+
+    async def checks() -> tuple[Check, ...]:
+        return checks_on(await plan(), number)
+
+    def agrees(losses: Sequence[Check]) -> Awaitable[bool]:
+        return agrees_to(om, "Adopt" if number is None else "Move", label, [one.text for one in losses])
+
+    return await with_consent(attempt, checks, agrees, accept)
+
+
+async def _migrate(om: AppContext, job: JobView, number: int, choice: MoveChoice, accept: Accepted) -> None:
     source, name = _name(om, job.node), _name(om, number)
     om.moving_by_hand.add(job.id)
     note = f"move {job.id}"
     om.toast(note, _moving_lines(job, source, name, "asked", None, ""), spec="move", sticky=True)
     try:
         # Node numbers are unique; names may not be.
-        result = await om.feed.client.migrate(job.id, str(number), choice.tcp, choice.files, lazy=choice.lazy)
+        order = partial(om.feed.client.migrate, job.id, str(number), choice.tcp, choice.files, lazy=choice.lazy)
+        plan = partial(om.feed.client.plan, job.id, choice)
+        result = await _agreed(om, job_label(job), lambda words: order(accept=words), plan, number, accept)
     except OmError as error:
         result = MoveResult(job.id, source, name, False, error=error.text, hint=error.hint, code=error.code)
     finally:
@@ -139,7 +179,9 @@ def ask_make_job(om: AppContext, proc: ProcView) -> None:
 
 async def _make_job(om: AppContext, proc: ProcView) -> None:
     name = fmt.with_pid(proc.name, proc.key.pid)
-    result = await om.feed.client.adopt_at(proc.key, "home")
+    client = om.feed.client
+    plan = partial(client.plan_process_at, proc.key)
+    result = await _agreed(om, name, lambda words: client.adopt_at(proc.key, "home", accept=words), plan, None)
     text = f"{name} is a job now. {key_for('job.migrate')} moves it."
     if not result.ok:
         text = f"{name} was not adopted: {fmt.with_hint(result.error, result.hint)}"
@@ -161,7 +203,7 @@ async def _ask_adopt(om: AppContext, proc: ProcView, view: ClusterView, whole: J
 
     def answered(answer: Answer) -> None:
         if answer is not None:
-            om.ask(_adopt(om, job, proc, answer[0]), "migrate")
+            om.ask(_adopt(om, job, proc, answer[0], dialog.shown), "migrate")
 
     dialog = MigrateDialog(job, view, None, adopts=whole is None)
     dialog.instead = lambda above: ask_adopt(om, replace(above, key=replace(above.key, node=proc.key.node)))
@@ -175,12 +217,19 @@ async def _ask_adopt(om: AppContext, proc: ProcView, view: ClusterView, whole: J
     dialog.arrived(forbidden(plan))
 
 
-async def _adopt(om: AppContext, job: JobView, proc: ProcView, number: int) -> None:
+async def _adopt(om: AppContext, job: JobView, proc: ProcView, number: int, accept: Accepted) -> None:
     source, name, note = _name(om, job.node), _name(om, number), f"adopt {job.pid}"
     om.toast(note, _moving_lines(job, source, name, "asked", None, ""), spec="move", sticky=True)
     try:
         client, to = om.feed.client, str(number)
-        result = await (client.move_part(job.part_of, job.pid, to) if job.part_of else client.adopt_at(proc.key, to))
+        if job.part_of:
+            order, plan = (
+                partial(client.move_part, job.part_of, job.pid),
+                partial(client.plan_part, job.part_of, job.pid),
+            )
+        else:
+            order, plan = partial(client.adopt_at, proc.key), partial(client.plan_process_at, proc.key)
+        result = await _agreed(om, job_label(job), lambda words: order(to, accept=words), plan, number, accept)
     except OmError as error:
         result = MoveResult(JobId(""), source, name, False, error=error.text, hint=error.hint, code=error.code)
     _tell_result(om, note, job, result)

@@ -21,6 +21,7 @@ from omcore.types import (
     ProcView,
     replace,
 )
+from omcore.types.losses import Accepted, word_for
 from omview import format as fmt
 from omview.dialogs.base import Question, buttons, choice_row
 from omview.model.cluster import job_label, node_name
@@ -74,6 +75,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         self.here: Forecast | None = None
         self.at = 0
         self.no_target = ""  # why the requested node is unavailable; blocks the move while set
+        self.shown: Accepted = ()  # accepts the losses that are on the screen
         self._typed = ""
 
     def arrived(self, plan: MovePlan) -> None:
@@ -211,12 +213,13 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
             y = sheet.paragraph(3, y, self.no_target, sheet.width - 6, 3, "busy") + 1
         elif self.target is not None:
             y = self._timeline(sheet, y, self.target) + (1 if roomy or sheet.height >= 24 else 0)
-        bottom = sheet.height - 3
+        bottom, self.shown = sheet.height - 3, ()
         for check in self._checks(self.plan, bottom - y - (1 if roomy else 0), sheet.width - 8):
             if y >= bottom:
                 break
             sign, spec = ("✓", "accent") if check.ok else ("×", "bad") if check.fatal else ("!", "busy b")
             sheet.put(3, y, sign, spec)
+            self.shown += (word_for(check),) if check.loss else ()
             y = sheet.paragraph(5, y, _words(check), sheet.width - 8, max(1, min(3, bottom - y)))
         if self.target is not None and not self.asking:
             buttons(sheet, bottom, "Cancel", "Yes, move it", on_no=self.on_no)

@@ -9,10 +9,13 @@ from typing import TYPE_CHECKING
 
 from omcore.errors import OmError
 from omcore.types import DrainView, Leaving, NodeView, ProcView
+from omcore.types.losses import Accepted
 from omview import format as fmt
 from omview import own_programs
 from omview.commands import key_for
 from omview.context import AppContext, confirm
+from omview.dialogs.job_actions import agrees_to
+from omview.losses import consent_to, kept_by_losses
 
 if TYPE_CHECKING:
     from omview.dialogs.many_nodes import Setting
@@ -158,10 +161,12 @@ async def _undrain(om: AppContext, node: NodeView) -> None:
             dialog.arrived(last)
 
 
-async def _follow(om: AppContext, node: NodeView, what: str, programs: Sequence[ProcView] = ()) -> None:
-    """Show the progress of a drain, and its result."""
+async def _follow(
+    om: AppContext, node: NodeView, what: str, programs: Sequence[ProcView] = (), accept: Accepted = ()
+) -> None:
+    """Show the progress of a drain, and its result.  Then ask about the jobs that a loss has kept."""
     key, last = f"drain {node.number}", None
-    async for last in om.feed.client.drain_node(str(node.number), what):
+    async for last in om.feed.client.drain_node(str(node.number), what, accept=accept):
         gone = sum(row.state is Leaving.LEFT for row in last.rows)
         verb = "Draining" if what == "drain" else "Filling"
         words = f"  {gone} of {fmt.count(len(last.rows), 'job')}"
@@ -169,6 +174,13 @@ async def _follow(om: AppContext, node: NodeView, what: str, programs: Sequence[
     if last is not None:
         unsafe = last.staying or last.late or last.unseen or programs
         om.sentence(key, ending(last, what, programs), spec="busy" if unsafe else "accent")
+        agreed = [
+            row
+            for row in kept_by_losses(last, accept)
+            if await agrees_to(om, "Move", row.name, [loss.text for loss in row.losses])
+        ]
+        if agreed:
+            await _follow(om, node, what, programs, accept + consent_to(agreed))
 
 
 def ending(last: DrainView, what: str, programs: Sequence[ProcView] = ()) -> str:

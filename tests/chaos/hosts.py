@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 
 import psutil
 
-from omcore.client import SocketClient, connect
+from omcore.client import SocketClient
 from omcore.common import faults
 from omcore.errors import EngineUnreachable, OmError
 from omcore.handoff.journal import SLOT_BYTES, decode_file, decode_slot
@@ -31,6 +31,7 @@ from omcore.setup import lab
 from omcore.setup.lab.record import HostStatus
 from omcore.types import ClusterView
 from tests.chaos.watch import Watch
+from tests.support.agreeing import connect_agreeing
 from tests.support.pipes import wide_pipes
 
 ROOT = "/run/omview-lab"
@@ -111,7 +112,7 @@ class Host:
 
     async def client(self) -> SocketClient:
         """Connect to its engine; raises OmError."""
-        return await connect(self.root / SOCKET.lstrip("/"))
+        return await connect_agreeing(self.root / SOCKET.lstrip("/"))
 
     async def ready(self) -> SocketClient:
         """Connect as soon as its engine answers."""

@@ -40,7 +40,7 @@ def reader(cluster: Cluster, name: str, *options: str) -> subprocess.Popen[bytes
 
 def moved(cluster: Cluster, name: str, to: str, *options: str) -> int:
     """Move it; how many bytes of files went along."""
-    answer = cluster.omview("node1", "migrate", name, to, *options, "--json")
+    answer = cluster.omview("node1", "migrate", name, to, *options, "--yes", "--json")
     assert answer.returncode == 0, answer.stdout + answer.stderr
     return int(json.loads(answer.stdout)["files_bytes"])
 

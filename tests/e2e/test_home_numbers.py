@@ -60,6 +60,7 @@ def test_an_open_database_is_a_loss_on_every_way(hosts):
         assert "/base by its device and inode numbers" in hosts.migrate(job.name, node)["losses"][0]
     plan = hosts.omview("node1", "drain", "node1", "--dry-run")
     assert "inode numbers" in plan.stdout + plan.stderr
+    assert "omview drain node1 --suspend; to accept the loss: --yes" in plan.stdout
     job.do("base.close()")
     assert not hosts.migrate(job.name, "node2").get("losses")
     job.end()

@@ -14,7 +14,6 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import omview.cli.run  # noqa: F401  loaded once, for all forks
-from omcore.client import connect
 from omcore.common import faults
 from omcore.common.exit_status import end_like
 from omcore.setup import lab
@@ -25,6 +24,7 @@ from omcore.types import NodeState
 from omview.cli.root import run_cli
 from tests.generated.program.paths import remove_tree
 from tests.generated.steps import NODES
+from tests.support.agreeing import connect_agreeing
 
 ARGUMENT = "/tmp/older-than-any-job"
 PATIENCE_S = 60.0
@@ -136,7 +136,7 @@ class Hosts:
         return self.at(NODES[0], path)
 
     def connect(self, node):
-        return connect(self.at(node, engine_socket(host_environment(os.environ, node))))
+        return connect_agreeing(self.at(node, engine_socket(host_environment(os.environ, node))))
 
     def start(self, prepare, command, node=NODES[0]):
         """Start a command in a session of its own; returns the PID of a process that ends as it does."""

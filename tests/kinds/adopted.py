@@ -30,7 +30,7 @@ def typed(where, python, *words):
 
 def adopt(omview, pid, found):
     """A refusal counts as valid if the dry run has foreseen it."""
-    result = json.loads(omview("migrate", "--json", pid, "home").stdout)
+    result = json.loads(omview("migrate", "--yes", "--json", pid, "home").stdout)
     if result["ok"]:
         found.adopted, found.freeze_s = True, round(result["freeze_s"], 2)
     elif plan := omview("migrate", "--dry-run", "--json", pid, "home").stdout:

@@ -16,11 +16,12 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import cast
 
-from omcore.client import SocketClient, Stream, connect
+from omcore.client import SocketClient, Stream
 from omcore.errors import MigrationError, OmError
 from omcore.protocol import requests
 from omcore.types import Files, JobId, MovePlan, NodeState, RunSpec, Verdict, verdict
 from tests.kinds.table import KINDS, Kind
+from tests.support.agreeing import connect_agreeing
 
 PYTHON = os.path.realpath(sys.executable)
 JOINED_S = 60.0
@@ -152,7 +153,7 @@ async def joined(client: SocketClient) -> None:
 
 async def drive(root: Path, server: str) -> None:
     """Serve until standard input ends; several kinds may be on their way at once."""
-    ash, birch = [await connect(root / name / "run" / "engine.sock") for name in ("ash", "birch")]
+    ash, birch = [await connect_agreeing(root / name / "run" / "engine.sock") for name in ("ash", "birch")]
     await birch.join(await ash.invite())
     await joined(ash)
     await joined(birch)

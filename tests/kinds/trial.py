@@ -24,13 +24,14 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.client import SocketClient, connect
+from omcore.client import SocketClient
 from omcore.errors import LabError, NotMovable, OmError, Refused
 from omcore.protocol.requests import Save
 from omcore.setup import lab
 from omcore.setup.lab.cluster import engine_socket, host_environment
 from omcore.types import JobView, MovePlan, Verdict, verdict
 from tests.kinds.programs import PROGRAMS, Program
+from tests.support.agreeing import connect_agreeing
 
 HOPS = ("node2", "node1", "node2", "node1")
 START_S = 60.0
@@ -171,7 +172,7 @@ class Hosts:
         """A connection with the first host's engine."""
         host = self.up().hosts[0]
         socket = engine_socket(host_environment(os.environ, host.name))
-        return await connect(Path(f"/proc/{host.pid}/root{socket}"))
+        return await connect_agreeing(Path(f"/proc/{host.pid}/root{socket}"))
 
     def processes(self, node: str, names: tuple[str, ...]) -> Processes:
         """The processes in a host's pods that have one of these names."""

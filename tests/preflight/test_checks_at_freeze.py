@@ -18,8 +18,9 @@ from omcore.moves.parts.leaver import Leaver
 from omcore.pods.control.pod import Pod
 from omcore.preflight import table
 from omcore.preflight.steps import look
-from omcore.requests import Migrate
+from omcore.requests import Migrate, Suspend
 from omcore.types import replace
+from omcore.types.losses import unaccepted, words_for
 from tests.support.adoptkit import is_deputy, may_adopt
 from tests.support.engines.kit import attached, pair, spec, until
 from tests.support.freezekit import LATE, once_before_the_dump, waiting
@@ -97,6 +98,26 @@ async def test_a_late_loss_is_named(ash, birch, work, monkeypatch, code):
     job, step = await waiting(ash, work, *LOSSES[code])
     once_before_the_dump(monkeypatch, step)
     assert (await ash.client.migrate(job.id, "birch")).loss_codes == (code,)
+
+
+async def test_a_late_loss_rolls_back_a_move_for_which_only_another_was_accepted(ash, birch, work, monkeypatch):
+    await pair(ash, birch)
+    job, step = await waiting(ash, work, f"import resource; {CPU_LIMIT}; {WATCH}", "os.mkdir('new')")
+    accept = words_for(unaccepted((await ash.client.plan(job.id)).checks))
+    once_before_the_dump(monkeypatch, step)
+    with pytest.raises(OmError, match="inotify") as refused:
+        await ash.client.migrate(job.id, "birch", accept=accept)
+    assert (refused.value.code, "--yes" in refused.value.hint) == ("loss", True)
+    assert await job.do("b'new' in os.read(3, 999)") == "True"
+    assert (await ash.client.migrate(job.id, "birch", accept=accept)).loss_codes == ("asked",)
+
+
+async def test_a_late_loss_prevents_a_suspension(ash, work, monkeypatch):
+    job, step = await waiting(ash, work, *LOSSES["inotify_unread"])
+    once_before_the_dump(monkeypatch, step)
+    with pytest.raises(OmError, match="inotify"):
+        await ash.client.suspend(Suspend(job.id))
+    assert await job.do("b'new' in os.read(3, 999)") == "True"
 
 
 async def test_a_loss_is_named_once_also_if_another_check_has_seen_it(ash, birch, work, monkeypatch):
@@ -205,7 +226,7 @@ def watches_before(monkeypatch, owner, method, pid, work):
     monkeypatch.setattr(owner, method, late)
 
 
-@pytest.mark.parametrize("by", ["you", "balancer"])
+@pytest.mark.parametrize("by", ["you", "you without consent", "balancer"])
 async def test_a_late_loss_of_a_part(ash, birch, work, monkeypatch, by):
     await pair(ash, birch)
     run = spec("sh", "-c", 'OMVIEW_TMP=copy "$@"; :', "sh", sys.executable, "-S", "-c", WATCHER, detach=True)
@@ -217,15 +238,16 @@ async def test_a_late_loss_of_a_part(ash, birch, work, monkeypatch, by):
         assert "inotify_unread" in (await ash.client.move_part(whole, child, "birch")).loss_codes
         return
     migrate = ash.node.jobs.migrator.migrate
-    monkeypatch.setattr(ash.node.jobs.migrator, "migrate", lambda request, _, tries: migrate(request, by, tries=tries))
+    if by == "balancer":
+        monkeypatch.setattr(ash.node.jobs.migrator, "migrate", lambda order, _, tries: migrate(order, by, tries=tries))
     with pytest.raises(OmError, match="inotify"):
-        await ash.client.move_part(whole, child, "birch")
+        await ash.client.move_part(whole, child, "birch", accept=("*",) if by == "balancer" else ("watches_files",))
     assert not is_deputy(child)
 
 
 @may_adopt
 @pytest.mark.xdist_group("adopt")
-@pytest.mark.parametrize("by", ["you", "balancer"])
+@pytest.mark.parametrize("by", ["you", "you without consent", "balancer"])
 async def test_a_late_loss_of_an_adoption(ash, birch, shell, work, monkeypatch, by):
     await pair(ash, birch)
     (work / "watcher.py").write_text(WATCHER)
@@ -235,8 +257,9 @@ async def test_a_late_loss_of_an_adoption(ash, birch, shell, work, monkeypatch, 
     if by == "you":
         assert (await ash.client.adopt(pid, "birch")).loss_codes == ("inotify_unread",)
         return
+    unasked = new_job_id() if by == "balancer" else None
     with pytest.raises(OmError, match="inotify"):
-        await ash.node.balancer._processes._adoptions.adopt(pid, "birch", unasked=new_job_id())
+        await ash.node.balancer._processes._adoptions.adopt(pid, "birch", unasked=unasked)
     assert not is_deputy(pid)
 
 

@@ -533,14 +533,21 @@ class DemoClient(Client):
     async def net(self) -> NetView:
         return NetView(1, self.shown.nodes[0].name, (), "off", 1.0, (), 0, 64, 0, 256, 0)
 
-    async def adopt_at(self, key: ProcKey, to: str) -> MoveResult:
+    async def adopt_at(self, key: ProcKey, to: str, *, accept=()) -> MoveResult:
         return await self.adopt(key.pid, to)
 
     async def plan_process_at(self, key: ProcKey) -> MovePlan:
         return await self.plan_process(key.pid)
 
     async def adopt(
-        self, pid: int, to: str, files: Files | None = None, container: bool = False, allow_unknown: bool = False
+        self,
+        pid: int,
+        to: str,
+        files: Files | None = None,
+        container: bool = False,
+        allow_unknown: bool = False,
+        *,
+        accept=(),
     ) -> MoveResult:
         self.calls.append(("adopt", pid, to))
         return MoveResult(JobId("ad" * 16), "node1", "node2", True, 0.3, 0.9)
@@ -624,6 +631,8 @@ class DemoClient(Client):
         lazy: bool | None = None,
         park: bool = False,
         allow_unknown: bool = False,
+        *,
+        accept=(),
     ) -> MoveResult:
         choice = MoveChoice(files, tcp, lazy)
         self.calls.append(("migrate", job, to) if choice == NO_CHOICE else ("migrate", job, to, choice))
@@ -637,7 +646,7 @@ class DemoClient(Client):
         return self.result or MoveResult(job, source, dest, True, 0.61, 8.4, int(1.2 * GIB))
 
     async def move_part(
-        self, job: JobId, pid: int, to: str, files: Files | None = None, allow_unknown: bool = False
+        self, job: JobId, pid: int, to: str, files: Files | None = None, allow_unknown: bool = False, *, accept=()
     ) -> MoveResult:
         self.calls.append(("move_part", job, pid, to))
         return MoveResult(job, "atlas", to, ok=True, freeze_s=0.2)
@@ -671,7 +680,7 @@ class DemoClient(Client):
         self.calls.append(("set_node", node, words))
         return f"{node}: {' '.join(words)}"
 
-    async def drain_node(self, node: str, what: str, deadline_s: float = 0.0) -> AsyncIterator[DrainView]:
+    async def drain_node(self, node: str, what: str, deadline_s: float = 0.0, *, accept=()) -> AsyncIterator[DrainView]:
         self.calls.append(("drain", node, what, deadline_s))
         for drained in self.drained.get(what, (DrainView(1, "atlas", what),)):
             yield drained

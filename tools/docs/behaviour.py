@@ -11,7 +11,7 @@ for looking things up: `omview help behaviour timers` shows one section, and at 
 section that applies."""
 SUBJECTS = {
     "Starting programs": "job-rules queue-rules",
-    "Moving them": "move-rules large-jobs copy-ahead adoption processors",
+    "Moving them": "move-rules losses large-jobs copy-ahead adoption processors",
     "What a job uses": "file-rules nfs connections",
     "Using all nodes": "balancing parts workers shared-memory",
     "Interruptions": "saved-jobs checkpoints shutdowns failures",

@@ -44,8 +44,8 @@ FATES = {
     Fate.CHANGED: ("Changed", "These differ after a move. The balancer moves such a job.", "after the move"),
     Fate.LOST: (
         "Lost",
-        "`can-move` answers yes with a loss. You can move such a job, and the balancer does not."
-        " A drain does, unless the loss is `file_numbers`.",
+        "`can-move` answers yes with a loss. `migrate` and `drain` [ask first](behaviour/losses.md),"
+        " and the balancer leaves such a job.",
         "what `can-move` says",
     ),
     Fate.UNSEEN: (

@@ -89,7 +89,7 @@ class Gathering:
         if one.runner != self._context.me and one.end is None:
             try:
                 tcp = "" if order.wish.keep_running else order.wish.tcp
-                await self._migrator.migrate(Migrate(one.id, "home", tcp, pace=pace), by)
+                await self._migrator.migrate(Migrate(one.id, "home", tcp, pace=pace, accept=order.wish.accept), by)
             except MigrationError as error:
                 if not (one.meta.part_of and await until(self._context, lambda: one.end is not None, 1.0)):
                     text = f"{order.failure}, because it must come home first. {error.text}"

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from omcore.jobs.home.home_job import HomeJob
 from omcore.protocol.requests import Save
+from omcore.types.losses import ANY_LOSS, Accepted
 
 
 class Order(NamedTuple):
@@ -25,6 +26,11 @@ class Order(NamedTuple):
     def tcp(self) -> str:
         """The dump's TCP policy.  A job that keeps running stays connected; only a resumed copy is disconnected."""
         return "close" if self.wish.keep_running else self.wish.tcp or self.home.meta.ties.tcp
+
+    @property
+    def accept(self) -> Accepted:
+        """The losses that allow the dump.  Only a move loses a port, and a job that keeps running loses nothing."""
+        return ANY_LOSS if self.wish.keep_running else (*self.wish.accept, "tcp_listen")
 
     @property
     def failure(self) -> str:

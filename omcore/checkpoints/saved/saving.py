@@ -47,12 +47,14 @@ from omcore.moves.driver.retry import with_looks, with_retries
 from omcore.pods.control.pod import Pod, Scratch
 from omcore.preflight.findings import read_sockets
 from omcore.preflight.needs import Needs, copied_databases
-from omcore.preflight.obstacles import first_obstacle
+from omcore.preflight.obstacles import TO_ACCEPT, first_obstacle
 from omcore.preflight.preflight import fate_of_connections
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import Examine, Examined
 from omcore.types import PACE, SAVED_STATUS, SavedView, replace
+
+_ADD_YES = "To accept that, add: --yes"
 
 
 class Piece(NamedTuple):
@@ -93,7 +95,9 @@ class FileSaver:
             except CheckpointFailed as error:
                 self._jobs.criu_logs.note(home.id, self._context.me, error)
                 raise CheckpointFailed(
-                    f"{order.failure}: {error.text.rstrip('.')}.", error.hint, code=error.code
+                    f"{order.failure}: {error.text.rstrip('.')}.",
+                    error.hint.replace(TO_ACCEPT, _ADD_YES),
+                    code=error.code,
                 ) from error
         self._context.audit.note("saved", job=home.id, bytes=view.size_bytes)
         return view
@@ -102,9 +106,11 @@ class FileSaver:
         question = Examine(home.id, order.tcp)
         examined = await with_looks(lambda: self._preflight.examine(question, self._context.me))
         checks = (*examined.checks, *copied_databases(unpack(examined.needs, Needs), PLACES))
-        if obstacle := first_obstacle((one for one in checks if one.code not in IN_MEMORY), unasked=order.unasked):
+        checks = tuple(one for one in checks if one.code not in IN_MEMORY)
+        if obstacle := first_obstacle(checks, unasked=order.unasked, accept=order.accept):
             can_close = obstacle.code == "tcp_established" and not obstacle.transient
             hint = "To close its connections, add: --tcp close" if can_close else obstacle.hint
+            hint = hint.replace(TO_ACCEPT, _ADD_YES)
             raise NotMovable(f"{order.failure}: {obstacle.text}.", hint, code=obstacle.error_code)
         copy, pod = self._jobs.copies.get(home.id), self._jobs.running_pod(home.id)
         if not (copy and pod and copy.record and copy.record.resumed):
@@ -213,7 +219,7 @@ class FileSaver:
         await self._jobs.events.clear_pod(home.id)
         keeps_log = bool(order.suspension and home.meta.checkpoints)  # as in a move, so its checkpoints stay valid
         await pod.dump(images, disk_s(self._context, examined.rss_bytes), tcp, scratch=along, to_file=not keeps_log)
-        await copy.second_look.check(pod.root_pid, order.unasked)
+        await copy.second_look.check(pod.root_pid, order.unasked, order.accept)
 
     async def _save_files(
         self, pieces: list[Piece], images: Path, since: int, ours: tuple[str, ...]

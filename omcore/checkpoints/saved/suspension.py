@@ -82,7 +82,8 @@ class Suspensions:
         check_own_engine(self._jobs)
         home = self._jobs.home_of(request.job)
         await self._protect(home)  # its file goes when it resumes
-        save = Save(home.id, str(await asyncio.to_thread(self.file_of(home.id).resolve)), tcp=request.tcp)
+        path = await asyncio.to_thread(self.file_of(home.id).resolve)
+        save = Save(home.id, str(path), tcp=request.tcp, accept=request.accept)
         order = Order(home, save, request.reason, unasked=request.reason in UNASKED)
         view = await self._once(object(), lambda: self._saver.save(order))
         return f"{view.name} is suspended: {mib(view.size_bytes)} on the disk of {view.node}. {view.note}".rstrip()

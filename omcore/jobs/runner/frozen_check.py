@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from omcore.common.text import clean
-from omcore.errors import TRANSIENT, CheckpointFailed
+from omcore.errors import LOSS, TRANSIENT, CheckpointFailed
 from omcore.host.linux import proc, procfs
 from omcore.jobs.context import JobContext
 from omcore.jobs.move_terms import MoveTerms
@@ -28,6 +28,7 @@ from omcore.protocol.codec import pack
 from omcore.protocol.messages import CheckNeeds, NeedsChecked
 from omcore.runtime.context import Context
 from omcore.types import Check, JobId, NodeId, replace
+from omcore.types.losses import ANY_LOSS, Accepted
 
 _UNNOTICED = frozenset(
     "mapped_lock lock_awaited shared_memory deleted_shared pipe_shared shared_process thread_apart secret_memory"
@@ -91,17 +92,17 @@ class SecondLook:
         # Not with a loss either: this may be another user's question, whose answer the move never sees.
         self._passed = None if against else before
 
-    async def check(self, root: int, unasked: bool = False) -> None:
-        """Raise `CheckpointFailed` if a job that is being saved has acquired an obstacle, or a loss if `unasked`."""
+    async def check(self, root: int, unasked: bool = False, accept: Accepted = ANY_LOSS) -> None:
+        """Raise `CheckpointFailed` if a job that is being saved has acquired an obstacle or an unaccepted loss."""
         if (seen := await self._look(root, "keep")) is not None:
-            losses_of(lasting(seen.checks), False, unasked)
+            losses_of(lasting(seen.checks), MoveTerms(unasked=unasked, accept=accept))
 
     async def check_move(self, root: int, terms: MoveTerms, tcp: str) -> Frozen:
         """Judge a job that is moving; raises `CheckpointFailed`.  `tcp`: what the dump did with its connections."""
         if (seen := await self._look(root, CLOSED if tcp == "close" else "keep")) is None:
             return Frozen()
         resets = [check for check in seen.checks if tcp == "keep" and check.code == _OF_KEPT_CONNECTIONS]
-        return Frozen(losses_of([*lasting(seen.checks), *resets], terms.allow_unknown, terms.unasked), seen.needs)
+        return Frozen(losses_of([*lasting(seen.checks), *resets], terms), seen.needs)
 
     async def _look(self, root: int, tcp: str) -> Seen | None:
         if self._passed is not None and await asyncio.to_thread(outline, root) == self._passed:
@@ -116,11 +117,12 @@ def lasting(checks: Iterable[Check]) -> list[Check]:
     return [check for check in checks if check.loss or check.code in _UNNOTICED]
 
 
-def losses_of(checks: Sequence[Check], allow_unknown: bool, unasked: bool) -> tuple[Check, ...]:
+def losses_of(checks: Sequence[Check], terms: MoveTerms) -> tuple[Check, ...]:
     """Return the losses among the checks of a frozen job; raises `CheckpointFailed` if one prevents its move."""
-    if found := first_obstacle(checks, allow_unknown, unasked):
+    if found := first_obstacle(checks, terms.allow_unknown, terms.unasked, terms.accept):
         # The code of the check would prevent the second try of a move that was copied ahead.
-        raise CheckpointFailed(found.text, found.hint, code=TRANSIENT if found.transient else "")
+        code = TRANSIENT if found.transient else LOSS if found.code == LOSS else ""
+        raise CheckpointFailed(found.text, found.hint, code=code)
     return tuple(check for check in checks if check.loss)
 
 
@@ -141,5 +143,5 @@ async def lost_numbers(
     losses = [
         replace(one, fatal=False, loss=True, text=clean(one.text, 400), hint=clean(one.hint, 400)) for one in found
     ]
-    losses_of([one for one in losses if one.transient], False, terms.patient)
-    return losses_of(losses, False, terms.unasked or terms.wholesale)
+    losses_of([one for one in losses if one.transient], replace(terms, unasked=terms.patient, accept=ANY_LOSS))
+    return losses_of(losses, terms)

@@ -8,6 +8,7 @@ from typing import Protocol
 from omcore.handoff import inputs
 from omcore.handoff.participant import Participant
 from omcore.handoff.records import Epoch, Record
+from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.ending import Ending
 from omcore.jobs.runner.frozen_check import Frozen, SecondLook
@@ -34,7 +35,7 @@ class Part(Protocol):
     async def save(self, images: Path, timeout: float, scratch: Scratch | None, streamed: bool = False) -> DumpReport:
         """Dump the part like a pod.  On CheckpointFailed it keeps running."""
 
-    async def look_again(self, unasked: bool) -> Frozen:
+    async def look_again(self, terms: MoveTerms) -> Frozen:
         """Judge the saved part, just before it is replaced; raises CheckpointFailed."""
 
     async def keep(self) -> None:

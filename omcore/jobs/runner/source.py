@@ -286,7 +286,7 @@ class Source:
                 if not self._copy.freezes(action.epoch):
                     return
             if part := self._copy.part:
-                await self._settle(action.epoch, await part.look_again(self._terms.unasked))
+                await self._settle(action.epoch, await part.look_again(self._terms))
                 if not self._copy.freezes(action.epoch):
                     return
                 if not self._terms.streamed_bytes:

@@ -39,6 +39,7 @@ from omcore.host.linux.proc import TICKS_PER_S
 from omcore.host.linux.user_name import user_name
 from omcore.jobs.guests import refuse_job
 from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.registry import Jobs
 from omcore.jobs.start import shown_command
 from omcore.jobs.store import Meta, new_job_id
@@ -57,6 +58,7 @@ from omcore.protocol.codec import pack as pack_wire
 from omcore.protocol.messages import CheckNeeds, Examined, NeedsChecked
 from omcore.protocol.requests import Migrate
 from omcore.types import Account, Actor, Check, Files, JobId, JobWishes, MovePlan, MoveResult, NodeId, replace
+from omcore.types.losses import Accepted
 from omcore.users.accounts import account_of_process
 from omcore.users.run_as import DUMP_S
 
@@ -67,6 +69,7 @@ UNLOCKED_S, LOCK_PAUSE_S = 5.0, 0.03
 RELOCKED_S = 60.0
 """How long to keep trying, at a user's request, with a program that has a lock again by the time it is frozen."""
 _ELSEWHERE_ONLY = "stdio_file"  # a loss only on a node that has another file of that name
+_NOT_AT_HOME = ("tcp_listen", "scratch_shared")  # the job keeps its home's network and /tmp until it moves
 _OF_THE_HOLD = ("stopped", "traced")
 
 
@@ -174,7 +177,7 @@ class Adoptions:
 
         return await ancestors.nearest(refused.standing, look_closely)
 
-    async def _check_destination(self, look: Look, dest: NodeId, files: Files, unasked: bool) -> None:
+    async def _check_destination(self, look: Look, dest: NodeId, files: Files, terms: MoveTerms) -> None:
         """Raise Refused if the destination cannot run the process."""
         name = self._context.cluster.name(dest)
         places = await asyncio.to_thread(scratch.places)
@@ -184,7 +187,8 @@ class Adoptions:
         answer, _ = await ask_with_places(
             self._migrator.home_files.disks, dest, mover, question, lambda asked: ask(dest, asked, NeedsChecked, ASK_S)
         )
-        fatal = first_obstacle((*answer.checks, *no_way_back(self._context, None, dest)), unasked=unasked)
+        checks = (*answer.checks, *no_way_back(self._context, None, dest))
+        fatal = first_obstacle(checks, unasked=terms.unasked, accept=terms.accept)
         if fatal is not None:
             raise Refused(
                 f"{_name(look.standing)} cannot move to {name}: {fatal.text}.", fatal.hint, code=fatal.error_code
@@ -214,6 +218,7 @@ class Adoptions:
         start: int = 0,
         unasked: JobId | None = None,
         allow_unknown: bool = False,
+        accept: Accepted = (),
     ) -> MoveResult:
         """Adopt a process and move it.  Raises OmError, in which case the process keeps running unchanged.
 
@@ -225,25 +230,27 @@ class Adoptions:
         dest = self._context.me if to == "home" else self._context.cluster.find(to)
         if pid in self._in_progress:
             raise Refused(f"Process {pid} is being adopted already.", "Wait a moment: omview jobs")
+        harmless = (_ELSEWHERE_ONLY, *(_NOT_AT_HOME if dest == self._context.me else ()))
+        terms = MoveTerms(unasked=bool(unasked), allow_unknown=allow_unknown, accept=(*accept, *harmless))
 
         async def check_and_adopt() -> tuple[HomeJob, MoveResult]:
             async with self._close_look(pid, container, asker) as (look, ancestor):
                 name = _name(look.standing)
                 if start and look.standing.start != start:
                     raise UsageError(f"Process {pid} has ended.")
-                if (fatal := first_obstacle(look.checks, allow_unknown, bool(unasked))) is None:
+                if (fatal := first_obstacle(look.checks, allow_unknown, terms.unasked, terms.accept)) is None:
                     return await adopt_checked(look, ancestor)
             # Only now: under Yama, one permission is given at a time.
-            if not unasked and (above := await self._movable_ancestor(look, container, asker)):
+            if not unasked and fatal.fatal and (above := await self._movable_ancestor(look, container, asker)):
                 (fatal,) = ancestors.with_offer((fatal,), above, to, container)
             raise NotMovable(f"{name} cannot be adopted: {fatal.text}.", fatal.hint, code=fatal.error_code)
 
         async def adopt_checked(look: Look, ancestor: int) -> tuple[HomeJob, MoveResult]:
             if dest != self._context.me:
-                await self._check_destination(look, dest, files or "auto", bool(unasked))
+                await self._check_destination(look, dest, files or "auto", terms)
             lasting = files if files in ("check", "ship") else "auto"  # all of home's files are for this move only
             try:
-                return await self._adopt(look, ancestor, lasting, unasked, allow_unknown)
+                return await self._adopt(look, ancestor, lasting, unasked, terms)
             except OSError as error:
                 text = f"{_name(look.standing)} cannot be adopted: {error.strerror or error}."
                 raise PodError(text, "It keeps running unchanged.") from error
@@ -255,7 +262,7 @@ class Adoptions:
         if dest == self._context.me:
             return result
         try:
-            request = Migrate(home.id, to, files=files, allow_unknown=allow_unknown)
+            request = Migrate(home.id, to, files=files, allow_unknown=allow_unknown, accept=accept)
             moved = await self._migrator.migrate(request, "balancer" if unasked else "you")
         except OmError as error:
             text = f"{home.meta.name} is a job now and keeps running here, but did not move: {error.text}"
@@ -269,7 +276,7 @@ class Adoptions:
             await asyncio.wait(self._in_progress.values(), timeout=DUMP_S)
 
     async def _adopt(
-        self, look: Look, ancestor: int, files: Files, unasked: JobId | None, allow_unknown: bool
+        self, look: Look, ancestor: int, files: Files, unasked: JobId | None, terms: MoveTerms
     ) -> tuple[HomeJob, MoveResult]:
         jobs, surroundings, account, began = self._jobs, look.standing, look.account, self._context.now()
         refuse_job(jobs, surroundings.uids[0])
@@ -294,7 +301,7 @@ class Adoptions:
             undo.push_async_callback(copy.give_up, record)
             undo.callback(shutil.rmtree, images, ignore_errors=True)
             await copy.pod_options.images(FIRST)
-            surroundings, losses = await self._freeze(hold, look, allow_unknown, bool(unasked))
+            surroundings, losses = await self._freeze(hold, look, terms)
             size = await hold.save(surroundings)
 
             async def replace_it() -> None:
@@ -373,11 +380,9 @@ class Adoptions:
             # Its sleep runs out while it is frozen, so equal pauses would meet the same point of its cycle each time.
             await asyncio.sleep(random.uniform(0, 2 * LOCK_PAUSE_S))
 
-    async def _freeze(
-        self, hold: Hold, look: Look, allow_unknown: bool, unasked: bool
-    ) -> tuple[Surroundings, list[Check]]:
+    async def _freeze(self, hold: Hold, look: Look, terms: MoveTerms) -> tuple[Surroundings, list[Check]]:
         """Freeze the process tree, and return its surroundings and losses now; raises Refused if it must stay."""
-        surroundings, inspection = look.standing, await self._freeze_without_lock(hold, look, unasked)
+        surroundings, inspection = look.standing, await self._freeze_without_lock(hold, look, terms.unasked)
         faults.point("source.adopt.held")
         now = inspection.standing
         if not now.alive or _fixed_facts(now) != _fixed_facts(surroundings):
@@ -385,7 +390,7 @@ class Adoptions:
         checks = with_preflight(inspection.checks, inspection.seen.checks if inspection.seen else ())
         if isinstance(hold, PtraceHold):
             checks = tuple(check for check in checks if check.code not in _OF_THE_HOLD)
-        if (fatal := first_obstacle(checks, allow_unknown, unasked)) is not None:
+        if (fatal := first_obstacle(checks, terms.allow_unknown, terms.unasked, terms.accept)) is not None:
             raise Refused(
                 f"{_name(surroundings)} cannot be adopted now: {fatal.text}.", fatal.hint, code=fatal.error_code
             )

@@ -62,9 +62,10 @@ class ProcessRequests:
     async def _adopt_at(self, caller: Caller, request: requests.AdoptAt) -> object:
         key, cluster = request.key, self._context.cluster
         if (node := self._node_of(key)) == self._context.me:
-            return await self._adopt(caller.actor, requests.Adopt(_pid_of(key), request.to), caller.channel.pid)
+            here = requests.Adopt(_pid_of(key), request.to, accept=request.accept)
+            return await self._adopt(caller.actor, here, caller.channel.pid)
         to = "home" if request.to == "home" else cluster.find(request.to)
-        order = messages.AdoptHere(key, to, caller.actor, new_receipt())
+        order = messages.AdoptHere(key, to, caller.actor, new_receipt(), request.accept)
         return marked(await self._context.ask_for_user(node, order, MoveResult, MIGRATE_S), cluster.name(node))
 
     async def _adopt_for(self, sender: NodeId, order: messages.AdoptHere) -> object:
@@ -72,7 +73,7 @@ class ProcessRequests:
         self._permissions.check_runs(actor)
         if to != "home":
             self._check_trusted(to := self._context.cluster.find(to))
-        return await self._adopt(actor, requests.Adopt(_pid_of(order.key), to), 0)
+        return await self._adopt(actor, requests.Adopt(_pid_of(order.key), to, accept=order.accept), 0)
 
     def _node_of(self, key: ProcKey) -> NodeId:
         cluster = self._context.cluster
@@ -109,19 +110,19 @@ class ProcessRequests:
 
     async def _adopt(self, actor: Actor, request: requests.Adopt, asker: int) -> object:
         """Move a PID: its whole job if it is a root or deputy, as a part if it is within a job, else by adoption."""
-        pid, allow = request.pid, request.allow_unknown
+        pid, allow, accept = request.pid, request.allow_unknown, request.accept
         job = await self._job_of(pid)
         if job is not None and self._is_part(pid):
-            return await self._to_home.say(requests.MovePart(job, pid, request.to, request.files, allow), actor)
+            return await self._to_home.say(requests.MovePart(job, pid, request.to, request.files, allow, accept), actor)
         if job is not None:
             return await self._to_home.say(
-                requests.Migrate(job, request.to, "", request.files, allow_unknown=allow), actor
+                requests.Migrate(job, request.to, "", request.files, allow_unknown=allow, accept=accept), actor
             )
         start = now.start if (now := stat(pid)) is not None else 0
         if self._permissions.system:
             await self._permissions.may(actor, ProcessAction.ADOPT, pid, start)
         return await self._adopting.adopt(
-            pid, request.to, request.files, request.container, asker, start, allow_unknown=allow
+            pid, request.to, request.files, request.container, asker, start, allow_unknown=allow, accept=accept
         )
 
     async def _plan(self, actor: Actor, request: requests.AskProcess, asker: int) -> object:

@@ -71,7 +71,6 @@ log = logging.getLogger(__name__)
 AT_WORK = 2  # moves typically active at once; any others wait for a freeze slot
 ASK_STALE_S = 2.0
 MOST_FREEZE_S = 600.0
-_WHOLESALE = ("drain", "expel", "bring", "isolate")
 _WAIT_FOR_IT = "Wait until it responds again: omview nodes"
 
 
@@ -119,7 +118,7 @@ class Migrator:
             examined = replace(examined, scratch_bytes=counted.scratch_bytes, scratch_files=counted.scratch_files)
         views = node_views(self._context)
         source = next((view for view in views if view.id == home.runner), None)
-        terms = MoveTerms(network, lazy=lazy, wholesale=drains)
+        terms = MoveTerms(network, lazy=lazy)
         before: Needs | None = None
         for _ in range(LOOKS):
             examined, before = without_transient_files(in_a_drain(examined) if drains else examined, before)
@@ -236,7 +235,7 @@ class Migrator:
             user=home.meta.user,
             may_crowd=by not in NEED_CORES,
             unasked=by in BY_ITSELF,
-            wholesale=(by in _WHOLESALE or request.undrain) and not max_freeze_s,  # only a shutdown limits that
+            accept=request.accept,
             allow_unknown=request.allow_unknown,
         )
         dest = self._context.me if request.to == "home" else self._context.cluster.find(request.to)

@@ -34,6 +34,7 @@ from omcore.protocol.messages import CheckNeeds, Examine, Examined, FetchFiles, 
 from omcore.protocol.requests import Migrate
 from omcore.runtime.context import Context
 from omcore.types import Actor, Check, Files, NodeId, PlaceTable, replace
+from omcore.types.losses import accepts_kind
 
 ASK_S = 10.0
 LOOKS = 3  # checks of files that appear, vanish or grow, before a move is refused
@@ -93,11 +94,12 @@ class NodeChecks:
         """Run preflight on both nodes, then provide the job's files there while the job still runs."""
         name, unasked = self._context.cluster.name(dest), progress.by in BY_ITSELF
         before: Needs | None = None
-        looks, until = 0, self._context.now() + WALK_S / (MOST_TRIES if unasked or terms.wholesale else 1)
+        may_lose = not unasked and accepts_kind(terms.accept, changed_numbers.CODE)  # else each try waits a share
+        looks, until = 0, self._context.now() + WALK_S / (1 if may_lose else MOST_TRIES)
         while True:
             examined = await self.examine(home, terms.tcp, terms.lazy, may_stream=not terms.park)
             examined, before = without_transient_files(examined, before)
-            fatal = first_obstacle(examined.checks, request.allow_unknown, unasked)
+            fatal = first_obstacle(examined.checks, request.allow_unknown, unasked, terms.accept)
             if fatal is not None:
                 raise NotMovable(f"{home.meta.name} cannot move: {fatal.text}.", fatal.hint, code=fatal.error_code)
             places = await asyncio.to_thread(scratch.places)
@@ -105,9 +107,7 @@ class NodeChecks:
                 places |= dict.fromkeys(examined.apart, "")
             route = Route(home.runner, dest, files, places, home)
             answer, checks, table = await self.check_destination(examined, terms, route, ASK_S)
-            fatal = first_obstacle(checks, unasked=unasked)
-            if fatal is None and terms.wholesale:
-                fatal = next((check for check in checks if check.code == changed_numbers.CODE), None)
+            fatal = first_obstacle(checks, unasked=unasked, accept=terms.accept)
             if is_mid_walk(checks) and not any(check.fatal for check in checks) and self._context.now() < until:
                 await asyncio.sleep(_WALK_LOOK_S)
             elif fatal is None or fatal.code not in PASSING or (looks := looks + 1) == LOOKS:
@@ -177,9 +177,6 @@ class NodeChecks:
         if table and route.source in (None, self._context.me):
             closed += lock_gap.foreseen(unpack(examined.needs, Needs), table)
         answer = replace(answer, checks=(*answer.checks, *no_way_back(self._context, route.source, route.dest)))
-        if terms.wholesale:  # so that the plan of a drain says it too; a walk may be over by then
-            lasting = (one for one in answer.checks if one.code == changed_numbers.CODE and not one.transient)
-            closed += tuple(Check.refusal(one.code, one.text, one.hint) for one in lasting)
         return Verdict(answer, (*closed, *answer.checks, *_left_behind(examined, answer)), table)
 
     def _mover(self, examined: Examined, route: Route) -> Mover:

@@ -147,7 +147,9 @@ class Parts:
             raise Refused(text, "Move it home first, or leave --files out.")
         part, token = self._create_part(whole, name, request.files)
         live, unasked = self._live_everywhere(part), by != "you"
-        order = BeginPart(job, pid, name, token, request.allow_unknown, live_tmp=live, unasked=unasked)
+        order = BeginPart(
+            job, pid, name, token, request.allow_unknown, live_tmp=live, unasked=unasked, accept=request.accept
+        )
         return await self._part(whole, part, order, to, by)
 
     def _create_part(self, whole: HomeJob, job: JobId, files: Files | None) -> tuple[HomeJob, bytes]:
@@ -185,7 +187,8 @@ class Parts:
     async def _part(self, whole: HomeJob, part: HomeJob, order: BeginPart, to: str, by: str) -> MoveResult:
         try:
             await self._begin(whole, part, order)
-            result = await self._migrator.migrate(Migrate(part.id, to, allow_unknown=order.allow_unknown), by, tries=1)
+            request = Migrate(part.id, to, allow_unknown=order.allow_unknown, accept=order.accept)
+            result = await self._migrator.migrate(request, by, tries=1)
         except OmError:
             self.watch.leaving.discard(part.id)
             await self.watch.ask(whole.id)  # so that it can be tried again at once

@@ -28,6 +28,7 @@ from omcore.common.stored import replace_file
 from omcore.errors import IN_A_MOMENT, NEEDS_CRIU, TRANSIENT, CheckpointFailed, NotMovable, PodError
 from omcore.handoff.records import FIRST, CopyState, Record
 from omcore.handoff.source_restart import part_record
+from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.frozen_check import Frozen, lasting, losses_of
 from omcore.jobs.store import RecordStore
@@ -69,7 +70,6 @@ class Leaver:
     ) -> None:
         self._jobs = jobs
         self._job = order.part
-        self._allow_unknown = order.allow_unknown
         self._question = question
         self._inspection = inspection
         self._line = line
@@ -118,13 +118,13 @@ class Leaver:
         faults.point("source.part.saved")
         return DumpReport(done["bytes"], done["tasks"], done["took"] / 1e6, 0.0)
 
-    async def look_again(self, unasked: bool) -> Frozen:
+    async def look_again(self, terms: MoveTerms) -> Frozen:
         """Judge the stopped process; raises CheckpointFailed for an obstacle, or if its ties have changed."""
         owner = self._jobs.permissions.as_user(self._jobs.records.owner(self._job))
         inspection = await owner.do(stand, self._question)
         checks = [check for check in inspection.checks if check.code != STOPPED]
         seen = inspection.seen
-        losses = losses_of([*checks, *lasting(seen.checks if seen else ())], self._allow_unknown, unasked)
+        losses = losses_of([*checks, *lasting(seen.checks if seen else ())], terms)
         before, now = self._inspection.standing, inspection.standing
         if _ties(now) != _ties(before):
             raise CheckpointFailed("it has just changed what it is connected to", IN_A_MOMENT, code=TRANSIENT)

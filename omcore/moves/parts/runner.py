@@ -45,6 +45,7 @@ from omcore.protocol.messages import (
 )
 from omcore.runtime.handlers import Handlers
 from omcore.types import Check, JobId, NodeId, replace
+from omcore.types.losses import ANY_LOSS
 
 PLACES_S = 15.0
 UNMOVED_S = 600.0
@@ -181,7 +182,8 @@ class PartRunner:
         elif order.live_tmp:  # a parent gets a copy, so that its children can leave it in turn
             question = replace(question, live_tmp="childless")
         inspection = await self._inspect(order.job, question)
-        surroundings, obstacle = inspection.standing, first_obstacle(inspection.checks, order.allow_unknown)
+        surroundings, accept = inspection.standing, ANY_LOSS if objection else order.accept  # which judges them itself
+        obstacle = first_obstacle(inspection.checks, order.allow_unknown, accept=accept)
         if objection is not None and (why := objection(surroundings, inspection.checks)):
             raise NotMovable(f"{why}.", obstacle.hint if obstacle else "", code=obstacle.error_code if obstacle else "")
         if obstacle is not None:

@@ -23,6 +23,7 @@ from omcore.types import (
     ShippedFile,
     StoppedCopy,
 )
+from omcore.types.losses import Accepted
 
 
 class Examine(msgspec.Struct, frozen=True):
@@ -267,6 +268,7 @@ class AskMove(msgspec.Struct, frozen=True):
     max_freeze_s: float = 0.0
     part: tuple[JobId, int] | None = None  # only this process of the job is to go: the id that it gets, its PID
     receipt: bytes = b""  # see `omcore.runtime.receipts`
+    accept: Accepted = ()  # the losses that the user has accepted
 
 
 class AskDecisions(msgspec.Struct, frozen=True):

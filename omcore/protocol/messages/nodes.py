@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from omcore.types import DrainView, Machine
+from omcore.types.losses import Accepted
 
 
 class Share(msgspec.Struct, frozen=True):
@@ -72,6 +73,7 @@ class AskDrain(msgspec.Struct, frozen=True):
 
     what: str
     deadline_s: float = 0.0  # 0: none
+    accept: Accepted = ()  # the losses that the user has accepted
 
 
 class Drained(msgspec.Struct, frozen=True):

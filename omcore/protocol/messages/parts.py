@@ -8,6 +8,7 @@ import msgspec
 
 from omcore.protocol.messages.moves import Examined
 from omcore.types import HomeDoor, JobId, NodeId
+from omcore.types.losses import Accepted
 
 MOST_PARTS = 500
 """Maximum parts of one job at a time; a request that lists them all must fit one message."""
@@ -42,6 +43,7 @@ class BeginPart(msgspec.Struct, frozen=True):
     live_tmp: bool = False  # it could see its job's /tmp live on every node
     unasked: bool = False  # the balancer takes it
     home: HomeDoor | None = None  # if its job has home's files there: for the case that it is restored where it was
+    accept: Accepted = ()  # the losses that the user has accepted
 
 
 class PartBegun(msgspec.Struct, frozen=True):

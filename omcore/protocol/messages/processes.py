@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from omcore.types import Actor, JobId, ProcDelta, ProcKey, ProcSection
+from omcore.types.losses import Accepted
 
 
 class WatchProcesses(msgspec.Struct, frozen=True):
@@ -68,6 +69,7 @@ class AdoptHere(msgspec.Struct, frozen=True):
     to: str
     actor: Actor | None = None
     receipt: bytes = b""  # see `omcore.runtime.receipts`
+    accept: Accepted = ()  # the losses that the user has accepted
 
 
 class ReadOutput(msgspec.Struct, frozen=True):

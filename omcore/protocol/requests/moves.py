@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from omcore.types import NO_CHOICE, DecisionView, Files, JobId, MoveChoice, MoveView, Pace
+from omcore.types.losses import Accepted
 
 
 class AskPlan(msgspec.Struct, frozen=True):
@@ -37,6 +38,7 @@ class Migrate(msgspec.Struct, frozen=True):
     park: bool = False  # home's disk keeps its images while no copy of it lives
     allow_unknown: bool = False  # it may hold what preflight does not know
     undrain: bool = False  # requested by an undrain, not by the user
+    accept: Accepted = ()  # the losses that the user has accepted
 
 
 class Adopt(msgspec.Struct, frozen=True):
@@ -50,6 +52,7 @@ class Adopt(msgspec.Struct, frozen=True):
     files: Files | None = None
     container: bool = False
     allow_unknown: bool = False  # it may hold what preflight does not know
+    accept: Accepted = ()  # the losses that the user has accepted
 
 
 class MovePart(msgspec.Struct, frozen=True):
@@ -63,6 +66,7 @@ class MovePart(msgspec.Struct, frozen=True):
     to: str
     files: Files | None = None
     allow_unknown: bool = False  # it may hold what preflight does not know
+    accept: Accepted = ()  # the losses that the user has accepted
 
 
 class AskPart(msgspec.Struct, frozen=True):

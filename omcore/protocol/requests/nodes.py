@@ -6,6 +6,7 @@ import msgspec
 
 from omcore.types import ClusterView, JobId, Place
 from omcore.types.balance import Price
+from omcore.types.losses import Accepted
 
 
 class SetNode(msgspec.Struct, frozen=True):
@@ -23,6 +24,7 @@ class Drain(msgspec.Struct, frozen=True):
     node: str
     what: str
     deadline_s: float = 0.0  # 0: none
+    accept: Accepted = ()  # the losses that the user has accepted
 
 
 class AskMatrix(msgspec.Struct, frozen=True):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from omcore.types import JobId, ProcKey, ProcSection
+from omcore.types.losses import Accepted
 
 
 class FollowProcesses(msgspec.Struct, frozen=True):
@@ -65,3 +66,4 @@ class AdoptAt(msgspec.Struct, frozen=True):
 
     key: ProcKey
     to: str
+    accept: Accepted = ()  # the losses that the user has accepted

@@ -7,6 +7,7 @@ from typing import ClassVar
 import msgspec
 
 from omcore.types import JobId, SuspendReason
+from omcore.types.losses import Accepted
 
 
 class Save(msgspec.Struct, frozen=True):
@@ -20,6 +21,7 @@ class Save(msgspec.Struct, frozen=True):
     tcp: str = ""  # "close": its connections may end; "": as it was started
     trial: bool = True  # before the job ends, restore a copy and compare it, if there is memory for that
     undo_logs: str = ""  # the directory in which the job records from then on how to undo its changes to files
+    accept: Accepted = ()  # the losses that the user has accepted
 
 
 class InspectSaved(msgspec.Struct, frozen=True):
@@ -50,6 +52,7 @@ class Suspend(msgspec.Struct, frozen=True):
     job: JobId
     tcp: str = ""
     reason: SuspendReason = "by the user"
+    accept: Accepted = ()  # the losses that the user has accepted
 
 
 class Resume(msgspec.Struct, frozen=True):

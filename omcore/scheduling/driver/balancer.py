@@ -206,7 +206,9 @@ class Balancing:
             await self._parts.part(MovePart(question.job, pid, question.dest), by=by, name=name)
             return
         choice = question.choice
-        request = Migrate(question.job, question.dest, choice.tcp, choice.files, lazy=choice.lazy)
+        request = Migrate(
+            question.job, question.dest, choice.tcp, choice.files, lazy=choice.lazy, accept=question.accept
+        )
         await self._migrator.migrate(request, by, max_freeze_s=question.max_freeze_s)
         if by in DRAIN_REASONS:
             home.write_down(replace(home.meta, lent=(sender, home.meta.moves)))

@@ -14,6 +14,7 @@ from omcore.common import stored
 from omcore.common.file_server import deferred
 from omcore.common.stored import replace_file
 from omcore.types import Actor, JobId, NodeId
+from omcore.types.losses import Accepted
 
 log = logging.getLogger(__name__)
 
@@ -48,6 +49,7 @@ class Written(msgspec.Struct, frozen=True):
     until: float = 0.0  # its deadline, Unix time; 0: none
     stayed: tuple[Stayed, ...] = ()
     sent: tuple[Gone, ...] = ()
+    accept: Accepted = ()  # the losses that its user has accepted
 
 
 class Departed:
@@ -60,17 +62,18 @@ class Departed:
         self.stayed: tuple[Stayed, ...] = ()  # when the machine last went down
         self.what = ""
         self.until = 0.0
+        self.accept: Accepted = ()
 
     def load(self) -> None:
         """Load the drain state saved before the engine restarted."""
         found = stored.read(self._path, Written) or Written()
         self.jobs = {one.job: one for one in found.gone}
         self.sent = {one.job: one for one in found.sent}
-        self.what, self.until, self.stayed = found.what, found.until, found.stayed
+        self.what, self.until, self.stayed, self.accept = found.what, found.until, found.stayed, found.accept
 
-    def begin(self, what: str, until: float) -> None:
-        """Record the start of a drain or similar operation, with its deadline."""
-        self.what, self.until = what, until
+    def begin(self, what: str, until: float, accept: Accepted = ()) -> None:
+        """Record the start of a drain or similar operation, with its deadline and the losses that it accepts."""
+        self.what, self.until, self.accept = what, until, accept
         self.write()
 
     def end(self) -> None:
@@ -79,7 +82,8 @@ class Departed:
 
     def write(self) -> None:
         """Save the drain state.  Errors are only logged, so that a full disk does not stop jobs from leaving."""
-        written = Written(tuple(self.jobs.values()), self.what, self.until, self.stayed, tuple(self.sent.values()))
+        gone, sent = tuple(self.jobs.values()), tuple(self.sent.values())
+        written = Written(gone, self.what, self.until, self.stayed, sent, self.accept)
         try:
             deferred(replace_file)(self._path, stored.encode(written), sync=False)
         except OSError as error:

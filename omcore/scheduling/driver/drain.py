@@ -37,6 +37,7 @@ from omcore.scheduling.driver.node_settings import NodeSettingsStore
 from omcore.scheduling.driver.seen_nodes import seen_nodes
 from omcore.scheduling.driver.shutdown import Evacuation
 from omcore.types import DrainRow, DrainView, JobId, Leaving, NodeId, NodeSettings, replace
+from omcore.types.losses import ANY_LOSS, Accepted
 
 log = logging.getLogger(__name__)
 
@@ -114,7 +115,7 @@ class Draining:
             context.cluster.event("error", context.info.name, text)
             return
         context.cluster.event("set", context.info.name, f"{what}: continues after a restart of the engine")
-        await self.do(what, rest_s)
+        await self.do(what, rest_s, self._departed.accept)
 
     @property
     def running(self) -> bool:
@@ -130,35 +131,35 @@ class Draining:
         if key == context.me:
             self._settings.check_local(uid)
         context.refuse_lost(key)  # only now: the drain outlives a restart of that engine
-        view = await self._ask(key, message.what, message.deadline_s)
+        view = await self._ask(key, message.what, message.deadline_s, message.accept)
         yield view
         while view.running and message.what != "plan":
             await asyncio.sleep(LOOK_S)
             view = await self._ask(key, "look", 0.0)
             yield view
 
-    async def _ask(self, key: NodeId, what: str, deadline_s: float) -> DrainView:
+    async def _ask(self, key: NodeId, what: str, deadline_s: float, accept: Accepted = ()) -> DrainView:
         context = self._context
         if key == context.me:
-            return await self.do(what, deadline_s)
-        question = messages.AskDrain(what, deadline_s)
+            return await self.do(what, deadline_s, accept)
+        question = messages.AskDrain(what, deadline_s, accept)
         return (await context.ask(key, question, messages.Drained, ASK_S)).view
 
     async def _answer(self, sender: NodeId, question: messages.AskDrain) -> messages.Drained:
         """Handle a drain request from another node."""
         if question.what != "look":
             self._settings.check_sender(sender)
-        view = await self.do(question.what, question.deadline_s)
+        view = await self.do(question.what, question.deadline_s, question.accept)
         return messages.Drained(replace(view, rows=view.rows[:MOST_ROWS]))
 
-    async def do(self, what: str, deadline_s: float) -> DrainView:
+    async def do(self, what: str, deadline_s: float, accept: Accepted = ()) -> DrainView:
         """Start `what`, one of `OPERATIONS`, and return its status.  "plan" previews a drain; "look" only reports."""
         if not 0 <= deadline_s <= LONGEST_S:
             raise UsageError("A deadline is at most seven days away.")
         if what == "look":
             return self.view()
         if what == "plan":
-            going = self._plan.leaving("drain")
+            going = self._plan.leaving("drain", accept)
             await self._plan.find_places(going)
             for one in self._plan.hold_for_files(going):
                 one.stays(one.why, one.hint)
@@ -166,11 +167,15 @@ class Draining:
         if what not in OPERATIONS:
             raise RemoteProtocolError("an unknown node operation")
         async with self._starting:
-            return await self._start(what, deadline_s)
+            return await self._start(what, deadline_s, accept)
 
-    async def _start(self, what: str, deadline_s: float) -> DrainView:
-        if self.running and self._limit and (self._what, what) == ("drain", "shutdown"):  # only the deadline changes
+    async def _start(self, what: str, deadline_s: float, accept: Accepted) -> DrainView:
+        overtakes = self.running and (self._what, what) == ("drain", "shutdown")
+        if overtakes and self._limit and not any(row.losses for row in self.view().staying):  # the drain will do
             self._limit.reschedule(self._context.now() + deadline_s)
+            self._departed.accept = ANY_LOSS
+            for one in self._going.values():
+                one.accept = ANY_LOSS
             return self.view()
         if self.running and what in ("undrain", "rejoin", "shutdown"):
             await self._stop()
@@ -182,8 +187,8 @@ class Draining:
             raise Refused(f"{self._context.info.name} is busy: {self._what}.", "Wait, or cancel it: omview undrain")
         self._set(what)
         self._what, self._began, self._late = what, self._context.now(), False
-        self._departed.begin(what, time.time() + deadline_s if deadline_s else 0.0)
-        going = self._plan.leaving(what)
+        self._departed.begin(what, time.time() + deadline_s if deadline_s else 0.0, accept)
+        going = self._plan.leaving(what, accept)
         if what == "shutdown":
             for one in going:
                 one.choice = WAYS[0]
@@ -221,15 +226,16 @@ class Draining:
             DrainRow(
                 one.job,
                 one.name,
-                number(one.home),
-                None if one.dest is None else number(one.dest),
-                one.state,
-                one.rss_bytes,
-                one.freeze_s,
-                one.total_s,
-                one.why,
-                one.hint,
-                one.unseen,
+                home=number(one.home),
+                dest=None if one.dest is None else number(one.dest),
+                state=one.state,
+                rss_bytes=one.rss_bytes,
+                freeze_s=one.freeze_s,
+                total_s=one.total_s,
+                why=one.why,
+                hint=one.hint,
+                unseen=one.unseen,
+                losses=one.losses,
             )
             for one in going
         ]
@@ -279,7 +285,7 @@ class Draining:
     async def _move_in_rounds(self, what: str) -> None:
         for turn in range(ROUNDS):
             if turn:
-                self._join(self._plan.leaving(what))
+                self._join(self._plan.leaving(what, self._departed.accept))
                 await self._plan.find_places(self._going.values())
             await self._move_all()
             if not any(one.state is Leaving.WAITS for one in self._going.values()):
@@ -374,12 +380,13 @@ class Draining:
             self._departed.write()
         try:
             if one.back:
-                await self._plan.at_home(
-                    one, requests.Migrate(one.job, context.me, undrain=self._what == "undrain"), MOVE_S
-                )
+                order = requests.Migrate(one.job, context.me, undrain=self._what == "undrain", accept=one.accept)
+                await self._plan.at_home(one, order, MOVE_S)
             else:
                 why = "drain" if self._what in EMPTIES else self._what
-                question = messages.AskMove(one.job, dest, why, one.choice, one.most_freeze_s, receipt=new_receipt())
+                question = messages.AskMove(
+                    one.job, dest, why, one.choice, one.most_freeze_s, receipt=new_receipt(), accept=one.accept
+                )
                 await context.ask(one.home, question, messages.Nothing, MOVE_S)
         except OmError as error:
             if (node := await self._plan.gone_to(one)) not in (None, dest):  # somebody else has moved it

@@ -20,10 +20,12 @@ from omcore.runtime.receipts import new_receipt
 from omcore.scheduling.driver.departed_jobs import Departed
 from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.scheduling.driver.seen_nodes import seen_nodes
-from omcore.types import Actor, JobId, Leaving, MovePlan, NodeId
+from omcore.types import Actor, Check, JobId, Leaving, MovePlan, NodeId
+from omcore.types.losses import ANY_LOSS, Accepted, for_job
 
 PLAN_S = 15.0
 PLANS_AT_ONCE = 8
+MOST_LOSSES = 8  # named for one job; the next question names the rest
 FILES_S = 0.3
 CONFIRMS_S = 60.0  # a home that has forgotten a job never confirms its end
 UNCONFIRMED = "it has ended, and its home has not confirmed that yet"
@@ -50,7 +52,8 @@ class DrainPlan:
 
     # -- selecting jobs
 
-    def leaving(self, what: str) -> list[LeavingJob]:
+    def leaving(self, what: str, accept: Accepted = ()) -> list[LeavingJob]:
+        """Return the jobs that `what` moves.  A job that stays at a shutdown ends, so no loss keeps it then."""
         jobs, me = self._jobs, self._context.me
         going: list[LeavingJob] = []
         if what in (*EMPTIES, "expel", "isolate"):
@@ -59,7 +62,7 @@ class DrainPlan:
                 if record is None or record.state is CopyState.GONE or (what not in EMPTIES and record.authority == me):
                     continue  # the record of a job that has left does not count
                 one = LeavingJob(job, self._name(job), record.authority, user=self._owner(job), stood=copy.stopped)
-                one.drained, one.must_go = what in EMPTIES, what == "shutdown"
+                one.drained = what in EMPTIES
                 if record.state is CopyState.ENDED:
                     one.state = Leaving.ENDED
                 elif record.state is not CopyState.RUNNING:
@@ -78,6 +81,8 @@ class DrainPlan:
                 LeavingJob(one.job, one.name, one.home, back=True, user=one.user, from_node=one.dest)
                 for one in self._departed.jobs.values()
             ]
+        for one in going:
+            one.accept = ANY_LOSS if what == "shutdown" else for_job(one.job, accept)
         return going
 
     async def find_sent(self) -> None:
@@ -183,9 +188,14 @@ class DrainPlan:
                 continue
             dest = self._context.info.number if one.back else found.get(one.job)
             forecast = next((target for target in one.plan.targets if target.node == dest and target.ok), None)
+            if losses := self._losses_everywhere(one):
+                one.stays(losses[0].text, self._how_to_accept(one, losses[0]))
+                one.losses = losses
+                continue
             if dest is None or forecast is None:
                 one.stays(*self._why_nowhere(one))
                 continue
+            one.losses = one.losses_on(dest)
             one.dest = self._context.cluster.numbers[dest]
             one.freeze_s, one.total_s = forecast.freeze_s, forecast.total_s
 
@@ -223,15 +233,31 @@ class DrainPlan:
         return CONTROL.decode(answer.answer) if answer.answer else None
 
     async def _home_plan(self, one: LeavingJob) -> MovePlan:
-        plan = await self.at_home(one, requests.AskPlan(one.job, one.choice, one.drained and not one.must_go), PLAN_S)
+        plan = await self.at_home(one, requests.AskPlan(one.job, one.choice, one.drained), PLAN_S)
         if not isinstance(plan, MovePlan) or plan.job != one.job:
             raise RemoteProtocolError("a plan of something else")
         return plan
 
-    @staticmethod
-    def _goals(one: LeavingJob) -> frozenset[int]:
+    def _able(self, one: LeavingJob) -> list[int]:
+        """Return the nodes that could take a job, whatever it would lose there; the best first."""
         assert one.plan is not None
-        return frozenset(target.node for target in one.plan.targets if target.ok) - one.refused
+        able = (target.node for target in one.plan.targets if target.ok)
+        return [node for node in able if not one.back or node == self._context.info.number]
+
+    def _goals(self, one: LeavingJob) -> frozenset[int]:
+        return frozenset(node for node in self._able(one) if not one.losses_on(node, one.accept)) - one.refused
+
+    def _losses_everywhere(self, one: LeavingJob) -> tuple[Check, ...]:
+        """Return the fewest unaccepted losses with which a job could move; none if it needs none, or cannot move."""
+        return min((one.losses_on(node, one.accept) for node in self._able(one)), key=len, default=())[:MOST_LOSSES]
+
+    def _how_to_accept(self, one: LeavingJob, loss: Check) -> str:
+        if not one.drained:
+            return f"To accept that: omview migrate {one.name} {self._context.info.name if one.back else 'best'} --yes"
+        drain = f"omview drain {self._context.info.name}"
+        if one.home == self._context.me and one.plan and loss not in one.plan.checks:  # its own disk loses nothing
+            return f"To keep it on this disk: {drain} --suspend; to accept the loss: --yes"
+        return f"To accept that: {drain} --yes"
 
     def _why_nowhere(self, one: LeavingJob) -> tuple[str, str]:
         """Return the reason and a hint for a job that no node accepts."""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore.types import NO_CHOICE, Actor, JobId, Leaving, MoveChoice, MovePlan, NodeId
+from omcore.types import NO_CHOICE, Actor, Check, JobId, Leaving, MoveChoice, MovePlan, NodeId
+from omcore.types.losses import Accepted, checks_on, unaccepted
 
 
 class LeavingJob(msgspec.Struct):
@@ -15,7 +16,8 @@ class LeavingJob(msgspec.Struct):
     home: NodeId
     back: bool = False
     drained: bool = False  # its node is being emptied of all jobs
-    must_go: bool = False  # it ends if it stays, so no loss keeps it here
+    accept: Accepted = ()  # the losses with which it may move
+    losses: tuple[Check, ...] = ()  # of its planned move; if it stays, those that keep it here
     user: Actor | None = None  # the job's owner, on a multi-user engine
     load: float = 0.0
     from_node: NodeId | None = None  # where it must still be, to be brought back
@@ -40,6 +42,11 @@ class LeavingJob(msgspec.Struct):
         """The nodes on which the job would depend on its home's files."""
         return frozenset(target.node for target in (self.plan.targets if self.plan else ()) if target.needs_home)
 
+    def losses_on(self, node: int, accept: Accepted = ()) -> tuple[Check, ...]:
+        """Return what it would lose on that node beyond `accept`.  A loss that passes may be over by its turn."""
+        checks = checks_on(self.plan, node) if self.plan else ()
+        return unaccepted((one for one in checks if not one.transient), accept)
+
     def stays(self, why: str, hint: str = "") -> None:
         """Mark the job as staying, with a reason and a hint."""
-        self.state, self.why, self.hint, self.dest = Leaving.STAYS, why, hint, None
+        self.state, self.why, self.hint, self.dest, self.losses = Leaving.STAYS, why, hint, None, ()

@@ -12,7 +12,7 @@ import pytest
 from textual import events
 
 from omcore.client import Client
-from omcore.errors import EngineUnreachable, Refused
+from omcore.errors import LOSS, EngineUnreachable, Refused
 from omcore.protocol.requests import Decisions, SessionsSeen
 from omcore.types import (
     NO_CHOICE,
@@ -35,6 +35,7 @@ from omcore.types import (
     RuleView,
     replace,
 )
+from omcore.types.losses import unaccepted
 from omview.app import OmView
 from omview.saved_layouts import Memory
 from omview.screens.base import OmScreen
@@ -160,6 +161,33 @@ async def test_the_toast_names_what_a_move_has_lost() -> None:
         await shows(app, pilot, "Yes, move it")
         await pilot.press("y")
         await shows(app, pilot, "Warning: its port stays behind.")
+
+
+@pytest.mark.parametrize("shown", [True, False])
+async def test_a_move_accepts_the_losses_that_its_dialog_shows_and_asks_about_others(shown) -> None:
+    port = Check.warning("tcp_listen", "ffmpeg 7 listens on 0.0.0.0:80: it is reached at the other node", loss=True)
+
+    class Loses(demo.DemoClient):
+        listens = shown
+
+        async def plan(self, *words):
+            plan = await super().plan(*words)
+            return replace(plan, checks=(port,) * self.listens)
+
+        async def migrate(self, *words, accept, **options):
+            self.listens = True
+            if unaccepted([port], accept):
+                raise Refused(port.text, code=LOSS)
+            return await super().migrate(*words, **options)
+
+    async with running(Loses(STILL), "3", "m") as (app, pilot):
+        await shows(app, pilot, "Yes, move it")
+        await pilot.press("y")
+        if not shown:
+            await shows(app, pilot, "Move ffmpeg with a loss?")
+            await shows(app, pilot, "listens on 0.0.0.0:80")
+            await pilot.press("y")
+        await shows(app, pilot, "Moved ffmpeg")
 
 
 async def test_a_process_that_is_no_job_is_adopted_if_it_may_be() -> None:

@@ -202,7 +202,14 @@ class FakeClient(Client):
         raise NotImplementedError
 
     async def adopt(
-        self, pid: int, to: str, files: Files | None = None, container: bool = False, allow_unknown: bool = False
+        self,
+        pid: int,
+        to: str,
+        files: Files | None = None,
+        container: bool = False,
+        allow_unknown: bool = False,
+        *,
+        accept=(),
     ) -> MoveResult:
         self.told.append(("adopt", pid, to, files, container))
         if isinstance(self.result, OmError):
@@ -222,6 +229,8 @@ class FakeClient(Client):
         lazy: bool | None = None,
         park: bool = False,
         allow_unknown: bool = False,
+        *,
+        accept=(),
     ) -> MoveResult:
         told = ("migrate", job, to, files) if files else ("migrate", job, to)
         self.told.append(told if pace == PACE else (*told, pace))
@@ -230,7 +239,7 @@ class FakeClient(Client):
         return self.result
 
     async def move_part(
-        self, job: JobId, pid: int, to: str, files: Files | None = None, allow_unknown: bool = False
+        self, job: JobId, pid: int, to: str, files: Files | None = None, allow_unknown: bool = False, *, accept=()
     ) -> MoveResult:
         self.told.append(("part", job, pid, to))
         return MoveResult(job, "ash", to, ok=True, freeze_s=0.2, total_s=0.4)
@@ -266,7 +275,7 @@ class FakeClient(Client):
         self.told.append(("set_node", node, words))
         return f"{node}: {' '.join(words)}"
 
-    async def drain_node(self, node: str, what: str, deadline_s: float = 0.0) -> AsyncIterator[DrainView]:
+    async def drain_node(self, node: str, what: str, deadline_s: float = 0.0, *, accept=()) -> AsyncIterator[DrainView]:
         self.told.append(("drain", node, what, deadline_s))
         for view in self.drained:
             yield view

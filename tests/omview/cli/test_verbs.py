@@ -280,7 +280,7 @@ def test_a_move_does_not_print_why_the_one_before_ended(
 ) -> None:
     client.view = replace(client.view, jobs=tuple(replace(job, note="cancelled") for job in client.view.jobs))
 
-    async def watched(*_: object) -> object:
+    async def watched(*_: object, accept) -> object:
         await asyncio.sleep(0)  # the watcher's turn
         return client.result
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from omcore.client import SocketClient, Stream, connect
+from omcore.client import SocketClient, Stream
 from omcore.common.audit import Value, read_audit
 from omcore.common.paths import Paths, make_private
 from omcore.config import Config, GossipSettings
@@ -22,6 +22,7 @@ from omcore.host.sensors import speed
 from omcore.protocol import requests
 from omcore.protocol.codec import to_json
 from omcore.types import ClusterView, JobId, NodeState, RunSpec
+from tests.support.agreeing import connect_agreeing
 
 TALKATIVE = GossipSettings(interval_s=0.2)
 """So that news are everywhere at once, and not after seconds."""
@@ -61,7 +62,7 @@ class Engine:
         note_speed(places)
         node = Node(places, config, kind)
         await node.start()
-        return cls(places, config, node, await connect(places.socket))
+        return cls(places, config, node, await connect_agreeing(places.socket))
 
     async def close(self) -> None:
         """End it, and the pods that it still has: nobody would find them again. Once is enough."""
@@ -97,7 +98,7 @@ class Engine:
         self.node = Node(self.places, self.config, self.node.kind)
         await self.node.start()
         self.closed = False
-        self.client = await connect(self.places.socket)
+        self.client = await connect_agreeing(self.places.socket)
 
     async def revive(self) -> None:
         """The engine ends and another one takes up its pods, which went on."""

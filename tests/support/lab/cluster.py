@@ -101,8 +101,10 @@ class Cluster:
         return {job["name"]: job for job in sorted(json.loads(answer.stdout), key=_lives)}
 
     def migrate(self, job: str, to: str, node: str = "node1") -> dict[str, Any]:
-        """Move a job; it must succeed."""
+        """Move a job, whatever it loses; it must succeed."""
         answer = self.omview(node, "migrate", job, to, "--json")
+        if answer.returncode and "--yes" in answer.stdout:  # benchmarks also run the last release, which may lack it
+            answer = self.omview(node, "migrate", job, to, "--yes", "--json")
         assert answer.returncode == 0, answer.stdout + answer.stderr
         moved: dict[str, Any] = json.loads(answer.stdout)
         assert moved["ok"]
