@@ -11,7 +11,7 @@ import signal
 from random import Random
 
 from omcore.capture import clocks, criu_images, outsider, processes
-from omcore.capture.kinds.descriptors import terminal_files
+from omcore.capture.kinds.descriptors import fish_notifier, terminal_files
 from omcore.capture.kinds.process import settings
 from omcore.capture.state import CarriedState
 from omcore.capture.terminal import in_line_mode
@@ -34,6 +34,7 @@ def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: 
     """
     root, names = found[0], os.listdir(images)
     terminal_files.replace_dead(images)
+    fish_notifier.make_private(images, root.pid)
     terminal_files.correct(images, [task.pid for task in found], tree["key"], keys_come=0 in tree["tty"])
     outsider.join_pod(images, root.pid, root.sid, root.pgid, has_terminal=bool(root.field(_TERMINAL)))
     if _FIFO_DATA in names:  # what is in them is still there for the restored program

@@ -10,6 +10,7 @@ import stat as st
 from collections.abc import Iterable, Iterator
 from functools import cache, partial
 
+from omcore.capture.kinds.descriptors.fish_notifier import is_notifier
 from omcore.host.linux import procfs
 from omcore.host.linux.polling import events
 from omcore.host.linux.proc import children, read_bytes, stat, tree
@@ -52,6 +53,8 @@ def read_connections(found: Surroundings, part: bool) -> None:
                     found.dead_terminals = tuple(sorted({*found.dead_terminals, key}))
                 elif about.st_rdev != _TTY_ALIAS and path not in terminals:
                     terminals.append(path)
+            elif is_notifier(path) and not part:
+                continue
             elif path.startswith("/") and st.S_ISFIFO(os.stat(f"/proc/{pid}/fd/{fd}").st_mode):
                 fifos.append(path)
                 if os.stat(f"/proc/{pid}/fd/{fd}").st_nlink:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 
 from omcore.capture.compare import stand_ins
+from omcore.capture.kinds.descriptors.fish_notifier import is_notifier
 from omcore.capture.temp_files.files import SEMAPHORES, SERVED
 from omcore.host.linux import procfs, syscalls
 
@@ -212,6 +213,11 @@ def _terminal_name(one: Difference, _: Surroundings) -> bool:
     return one.old.get("file") == "/dev/tty" and one.new.get("file", "").startswith("/dev/pts/") and one.fact == "file"
 
 
+def _pipe_of_fish(one: Difference, around: Surroundings) -> bool:
+    is_replaced = around.outsider > 0 and is_notifier(one.old.get("file", "")) and one.new.get("type") == "p"
+    return is_replaced and one.fact in ("file", "identity", "unread bytes", "mode")
+
+
 def _left_out_of_rehearsal(one: Difference, around: Surroundings) -> bool:
     in_named_pipe = one.fact in ("unread bytes", "capacity") and one.old.get("file", "").startswith("/")
     return around.rehearsal and (
@@ -334,6 +340,11 @@ TABLE = (
         "The name `/dev/tty`, which may become `/dev/pts/N`",
         "It is the same terminal, and CRIU cannot open it by the first name.",
         _terminal_name,
+    ),
+    Expected(
+        "The named pipe by which an adopted fish 3 hears of new universal variables is a deleted one of its own",
+        "All fish of a user on one machine share it. The variables themselves are in a file.",
+        _pipe_of_fish,
     ),
     Expected(
         "The session and process group of a part or an adopted process",

@@ -8,6 +8,7 @@ set a time for that sends SIGKILL.  All other processes get a moment to finish, 
 
 from __future__ import annotations
 
+import contextlib
 import os
 import time
 
@@ -19,13 +20,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
+    from omcore.capture.terminal import Pty
     from omcore.shim.stdio import Relay
 
 LOOK_MS = 250  # nothing announces that a process has detached itself
 _GRACE_S = 2.0  # for a `tee` or a signal handler to finish; a daemon delays the job's end by as much
 _MOST_NAMES = 5
 _ENDING = (1, 2, 3, 9, 15)
-_SIGPIPE, _SIGTERM = 13, 15
+_SIGHUP, _SIGPIPE, _SIGTERM = 1, 13, 15
 _IGNORED = 33  # the field of /proc/PID/stat
 
 
@@ -116,6 +118,22 @@ class Leftovers:
         """Note the end of an orphan.  In the first moment, its task may have killed it on purpose."""
         if self.of_task and self.awaited and os.WIFSIGNALED(status) and os.WTERMSIG(status) != _SIGPIPE:
             self._failure = status
+
+
+def hang_up_orphans(found: list[processes.Task], root: int, pty: Pty | None) -> None:
+    """Do what Linux does when a shell has ended: hang up its command in the foreground, and its stopped ones.
+
+    In a pod it does not, because the shim leads the session and takes in the orphans.
+    """
+    session, front = os.getsid(0), 0
+    if pty is not None:
+        with contextlib.suppress(OSError):
+            front = pty.foreground()
+    ours = [task for task in found if task.sid == session and task.pgid not in (0, 1, root, os.getpgrp())]
+    for group in {task.pgid for task in ours if task.pgid == front or task.state == "T"}:
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.killpg(group, _SIGHUP)
+            os.killpg(group, processes.SIGCONT)
 
 
 def _names(found: list[processes.Task]) -> str:

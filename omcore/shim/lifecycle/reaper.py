@@ -13,7 +13,7 @@ from omcore.shim.lifecycle.dump import Dumper
 from omcore.shim.lifecycle.engine import Engine
 from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import KILL, Job, kill_all
-from omcore.shim.lifecycle.leftovers import LOOK_MS
+from omcore.shim.lifecycle.leftovers import LOOK_MS, hang_up_orphans
 from omcore.shim.lifecycle.parts import Parts
 from omcore.shim.lifecycle.restore import Restorer
 
@@ -160,6 +160,8 @@ class Reaper:
         elif job.phase == "running":
             job.family.hear(job.root)
             job.stopped = 0
+            if job.leftovers.of_adopted and job.leftovers.root_status is None:
+                hang_up_orphans(job.tasks(), job.root, job.relay.pty if job.relay else None)
             if (final := job.leftovers.final_status(status, job.tasks())) is not None:
                 self._finish(final)
         elif job.phase == "dumping" and job.leftovers.may_wait(status):
