@@ -43,6 +43,7 @@ from omview.format import mem as memory
 from omview.json_text import Json
 from omview.model.jobs import recent_failures
 from omview.model.parts import Families, is_deputy
+from omview.model.terminals import way_back, without_terminal
 
 PROCESSES_WITHIN_S = 4.0  # a node that has not answered by then is named as missing
 SILENT_S = 1.0
@@ -114,6 +115,8 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
         click.echo("No jobs. Start one: omview run -- COMMAND")
     if not as_json:
         say_doubts(chosen)
+        if closed := [way_back(view, job) for job in without_terminal(view) if job in chosen]:
+            click.echo("\n".join(("", *closed)))
         if last := next((job for job in failed if job in chosen), None):
             command = f"tasks {last.name} --failed" if last.queue and last.queue.is_list else f"logs {last.name}"
             click.echo(f"omview: {last.name} has failed. See: omview {command}", err=True)

@@ -1,10 +1,38 @@
-"""Adopted jobs whose terminal is gone, as after a reboot of their home, and how to get it back.  Pure."""
+"""Whole terminals: the shells of a session that could move, and how to get back one that a reboot has closed.  Pure."""
 
 from __future__ import annotations
 
+from itertools import takewhile
+
 from omcore.common.text import clean
-from omcore.types import ClusterView, JobState, JobView
+from omcore.language.programs import MULTIPLEXERS, SHELLS
+from omcore.types import ClusterView, JobState, JobView, SessionProc, SessionView
 from omview.model.cluster import live_jobs, node_name
+
+
+def program_name(proc: SessionProc) -> str:
+    """Return "bash" for "-bash" or "/bin/bash -l"."""
+    return proc.command.partition(" ")[0].rpartition("/")[2].lstrip("-")
+
+
+def shells_of(session: SessionView, first: SessionProc | None) -> list[tuple[SessionProc, str]]:
+    """Return the shell of a login or of each pane, with the name of its busiest program.  That of `first` leads."""
+    found, at = [], 0
+    while at < len(session.procs):
+        proc, at = session.procs[at], at + 1
+        below = _below(proc, session.procs[at:])
+        has_panes = any(program_name(one).rstrip(":") in MULTIPLEXERS for one in below)
+        if proc.program or proc.job:
+            at += len(below)
+        elif program_name(proc) in SHELLS and not has_panes:
+            busiest = max(below, key=lambda one: (one.program, one.cpu_percent), default=None)
+            found.append((first not in below, proc, program_name(busiest) if busiest else ""))
+            at += len(below)
+    return [(shell, name) for _, shell, name in sorted(found, key=lambda row: row[0])]
+
+
+def _below(proc: SessionProc, following: tuple[SessionProc, ...]) -> list[SessionProc]:
+    return list(takewhile(lambda one: one.depth > proc.depth, following))
 
 
 def without_terminal(view: ClusterView) -> list[JobView]:
