@@ -17,7 +17,7 @@ import pytest
 from omcore.host.linux.cgroups import Group
 from omcore.host.linux.proc import children, parse_stat, stat, tree
 from omcore.host.sensors.host import HostSensor
-from omcore.host.sensors.limits import _cpu_limit, _memory_limit, detect
+from omcore.host.sensors.limits import LAB_HOST, _cpu_limit, _memory_limit, detect
 from omcore.host.sensors.task_meter import TaskMeter
 from omcore.types import replace
 
@@ -137,7 +137,7 @@ def test_rates_of_busy_tasks_are_exact_and_idle_ones_are_bounded(spinner: int) -
     assert used >= 0.25
     assert meter.runnable([child]) == pytest.approx(1.0, abs=0.35)
     assert meter.runnable([spinner]) < 0.1
-    assert meter.rss_bytes > 1_000_000
+    assert sum(one.rss_bytes for one in meter.readings.values()) > 1_000_000
 
 
 def test_children_that_were_reaped_still_count() -> None:
@@ -282,15 +282,56 @@ def test_a_limited_node_reports_its_own_limit_and_usage(limited_group: list[str]
     assert limits["memory_pressure_path"] != "/proc/pressure/memory"
 
 
+SHARING = """
+import os, signal
+shared = os.urandom(100 << 20)
+for _ in range(8):
+    if not os.fork():
+        signal.pause()
+"""
+
+
+def probe_in_container(before: str, code: str = PROBE):
+    script = f'mount -t tmpfs run /run && {before} && exec "$0" -c "$1"'
+    command = ["unshare", "-p", "-m", "-f", "--mount-proc", "sh", "-c", script, sys.executable, code]
+    return json.loads(subprocess.check_output(command))
+
+
 @needs_root
 @pytest.mark.slow
-def test_a_namespace_adds_up_its_own_processes() -> None:
-    command = ["unshare", "-p", "-m", "-f", "--mount-proc", sys.executable, "-c", PROBE]
-    sample, limits = json.loads(subprocess.check_output(command))
+def test_a_host_of_a_lab_adds_up_its_own_processes_and_counts_shared_pages_once():
+    sample, limits = probe_in_container(f"mkdir {LAB_HOST}", SHARING + PROBE)
     assert limits["cpu"] == limits["memory"] == "namespace"
     assert "PID namespace" in limits["words"]
     assert sample["load"] * sample["cores"] == pytest.approx(1.0, abs=0.4)
-    assert 1_000_000 < sample["mem_used_bytes"] < 200_000_000
+    assert 100 << 20 < sample["mem_used_bytes"] < 200 << 20
+
+
+@needs_root
+@pytest.mark.slow
+def test_a_container_without_a_limit_has_the_memory_that_the_machine_has_left(tmp_path):
+    (tmp_path / "meminfo").write_text("MemTotal: 8388608 kB\nMemAvailable: 3145728 kB\n")
+    code = "from omcore.host.sensors import limits; limits._groups = dict" + PROBE
+    sample, limits = probe_in_container(f"mount --bind {tmp_path}/meminfo /proc/meminfo", code)
+    assert (limits["cpu"], limits["memory"]) == ("namespace", "machine")
+    assert (sample["mem_used_bytes"], sample["mem_total_bytes"]) == (5 << 30, 8 << 30)
+
+
+def test_a_cpuset_limits_the_cores_and_only_their_load_counts(monkeypatch):
+    monkeypatch.setattr(os, "cpu_count", lambda: 4)
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: {1, 3})
+    monkeypatch.setattr("omcore.host.sensors.limits._groups", dict)
+    monkeypatch.setattr("omcore.host.sensors.limits._own_pid_namespace", lambda: False)
+    limits = detect()
+    assert (limits.cores, limits.pressure_path) == (2.0, "")
+    assert "2 of the machine's cores" in limits.words
+    files = {"/proc/loadavg": "0 0 0 1/9 9", "/proc/uptime": "9 9"}
+    sensor = HostSensor(limits, lambda path: files.get(path, ""))
+    for now, busy in enumerate(([0, 0, 0, 0], [100, 50, 100, 0])):
+        rows = [("cpu", sum(busy), 400 * now), *((f"cpu{at}", one, 100 * now) for at, one in enumerate(busy))]
+        files["/proc/stat"] = "".join(f"{name} {one} 0 0 {total - one} 0 0 0 0 0 0\n" for name, one, total in rows)
+        sample = sensor.sample(float(now))
+    assert (sample.cores, sample.cpu_percent) == (2.0, 25.0)
 
 
 def test_a_proc_file_is_read_beyond_its_first_page() -> None:

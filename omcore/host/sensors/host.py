@@ -15,9 +15,11 @@ from omcore.host.linux.proc import cpu_ticks, tree
 from omcore.host.sensors.busy_processes import Unit, units
 from omcore.host.sensors.job_trees import JobTrees
 from omcore.host.sensors.limits import Limits, detect
+from omcore.host.sensors.shared_pages import SharedPages
 from omcore.host.sensors.task_meter import TaskMeter
 from omcore.types import LoadSample
 
+_PROCESSORS = os.cpu_count() or 1
 _OURSELVES = 1  # the reader is running while it reads
 _SHORT_READ = 3072  # /proc returns a table one page of whole lines at a time; a read this short was the last
 
@@ -32,6 +34,7 @@ class HostSensor:
         """Runnable tasks per effective core over the last interval, not smoothed."""
         self._files: dict[str, int] = {}
         self._meter = TaskMeter()
+        self._shared, self._lab_bytes = SharedPages(), 0
         self.trees = JobTrees()
         self._waiting: list[float] = []
         self._smooth: float | None = None
@@ -51,7 +54,8 @@ class HostSensor:
         """Sample the number of tasks that wait for a CPU, in 4 us.  Optional; ten calls a second steady `load`."""
         if self.limits.cpu == "machine":
             running = int(self._read("/proc/loadavg").split()[3].partition("/")[0]) - _OURSELVES
-            self._waiting.append(max(0.0, running - self.limits.cores))
+            of_machine = _PROCESSORS if self.limits.cpus else self.limits.cores
+            self._waiting.append(max(0.0, running - of_machine) * self.limits.cores / of_machine)
 
     def sample(self, now: float, own_roots: Collection[int] = (), guest_roots: Collection[int] = ()) -> LoadSample:
         """Measure load, memory and traffic at `now` (monotonic seconds).  The first sample has no rates yet.
@@ -64,6 +68,8 @@ class HostSensor:
         self.trees.update([*own_roots, *guest_roots])
         own, guest = ([pid for root in roots for pid in self.trees.pids(root)] for roots in (own_roots, guest_roots))
         used_s = self._meter.measure(self._pids(own, guest), now)
+        if self.limits.memory == "namespace":
+            self._lab_bytes = self._shared.total({pid: one.rss_bytes for pid, one in self._meter.readings.items()})
         busy = self._busy_cores(span, used_s)
         cores = self.limits.cores
         raw_own = self._meter.runnable(own) / cores
@@ -168,7 +174,7 @@ class HostSensor:
     def _busy_cores(self, span: float, used_s: float) -> float:
         limits = self.limits
         if limits.cpu == "machine":
-            busy, total = cpu_ticks(self._read("/proc/stat"))
+            busy, total = self._ticks()
             last, self._last_cpu = self._last_cpu, (busy, total)
             if last is None or total <= last[1]:
                 return 0.0
@@ -178,6 +184,13 @@ class HostSensor:
             last, self._last_cpu = self._last_cpu, (used, 0.0)
             used_s = used - last[0] if last is not None else 0.0
         return min(max(0.0, used_s) / span, limits.cores) if span > 0 else 0.0
+
+    def _ticks(self) -> tuple[int, int]:
+        """Return the busy and total ticks of the cores that this node may use."""
+        text, names = self._read("/proc/stat"), {f"cpu{number}" for number in self.limits.cpus}
+        lines = [line for line in text.splitlines() if line.partition(" ")[0] in names] if names else []
+        busy, total = zip(*map(cpu_ticks, lines or [text]), strict=True)
+        return sum(busy), sum(total)
 
     def _group_cpu_s(self) -> float:
         text = self._read(self.limits.cpu_usage_path)
@@ -203,9 +216,9 @@ class HostSensor:
     # -- memory and network -------------------------------------------------------------------------------
 
     def memory_used(self) -> int:
-        """Return the bytes of memory in use on this node: in its cgroup, its PID namespace, or the whole machine."""
+        """Return the bytes of memory in use on this node: in its cgroup, its host of a lab, or the whole machine."""
         if self.limits.memory == "namespace":
-            return self._meter.rss_bytes
+            return self._lab_bytes
         if self.limits.memory == "cgroup":
             return self._group_memory()
         available = available_bytes(self._read("/proc/meminfo"), self._read(ARCSTATS))

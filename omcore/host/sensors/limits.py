@@ -6,6 +6,7 @@ Inside a container or a limited control group a node reports that limit and the 
 from __future__ import annotations
 
 import os
+from collections.abc import Sized
 from typing import Literal
 
 import msgspec
@@ -14,6 +15,8 @@ from omcore.host.linux import cgroups
 from omcore.host.linux.proc import PAGE_BYTES
 
 _FIRST_PID_NAMESPACE = "pid:[4026531836]"  # PROC_PID_INIT_INO, a constant of the kernel's interface
+LAB_HOST = "/run/omview-lab"
+"""Exists in each host of a lab."""
 MACHINE_PRESSURE = "/proc/pressure/cpu"
 MEMORY_PRESSURE = "/proc/pressure/memory"
 _MANY_BYTES = 1 << 60  # cgroup v1 says "no limit" with a number near 2**63
@@ -34,6 +37,7 @@ class Limits(msgspec.Struct, frozen=True):
     pressure_path: str = MACHINE_PRESSURE
     memory_pressure_path: str = MEMORY_PRESSURE
     words: str = "the whole machine"  # description shown to users
+    cpus: tuple[int, ...] = ()  # those of the machine that the node may use, unless that is all of them
 
 
 def detect(whole_machine: bool = False) -> Limits:
@@ -44,10 +48,11 @@ def detect(whole_machine: bool = False) -> Limits:
         return Limits("machine", "machine", float(online), total)
     groups = _groups()
     private = _own_pid_namespace()
-    usable = len(os.sched_getaffinity(0)) if private or groups else online
+    allowed = sorted(os.sched_getaffinity(0))  # by a cpuset, or by taskset
+    usable, cpus = len(allowed), tuple(allowed) if len(allowed) < online else ()
+    is_lab = private and os.path.isdir(LAB_HOST)
     cpu = _cpu_limit(groups)
     memory = _memory_limit(groups, total)
-    fallback: Source = "namespace" if private else "machine"
     if cpu is not None:
         quota, directory, version = cpu
         cores = min(quota, float(usable))
@@ -55,41 +60,50 @@ def detect(whole_machine: bool = False) -> Limits:
         # cgroup v1 has no per-group pressure, and the machine's value includes other groups.
         pressure = os.path.join(directory, "cpu.pressure")
     else:
-        cores, directory, usage = float(usable if private else online), "", ""
-        pressure = "" if private else MACHINE_PRESSURE
+        cores, directory, usage = float(usable), "", ""
+        pressure = "" if private or cpus else MACHINE_PRESSURE
     return Limits(
-        cpu="cgroup" if cpu else fallback,
-        memory="cgroup" if memory else fallback,
+        cpu="cgroup" if cpu else "namespace" if private else "machine",
+        # A container without a limit can use what the machine has left.  The hosts of a lab must differ.
+        memory="cgroup" if memory else "namespace" if is_lab else "machine",
         cores=max(cores, 0.01),
         mem_total_bytes=memory[0] if memory else total,
         cpu_usage_path=usage,
         cpu_procs_dir="" if private else directory,
         memory_dir=memory[1] if memory else "",
         pressure_path=pressure if os.path.exists(pressure) else "",
-        memory_pressure_path=_memory_pressure(memory, private),
-        words=_words(cpu, memory, private),
+        memory_pressure_path=_memory_pressure(memory, is_lab),
+        words=_words(cpu, memory, private, is_lab, cpus),
+        cpus=cpus,
     )
 
 
-def _memory_pressure(memory: tuple[int, str] | None, private: bool) -> str:
+def _memory_pressure(memory: tuple[int, str] | None, is_lab: bool) -> str:
     """Return the file with the memory pressure of our own control group, or ""."""
-    if memory is None and private:
+    if memory is None and is_lab:
         return ""
     path = os.path.join(memory[1], "memory.pressure") if memory else MEMORY_PRESSURE
     return path if os.path.exists(path) else ""
 
 
-def _words(cpu: tuple[float, str, int] | None, memory: tuple[int, str] | None, private: bool) -> str:
-    base = "the processes of its own PID namespace" if private else "the whole machine"
-    if cpu is None and memory is None:
-        return base
+def _words(
+    cpu: tuple[float, str, int] | None, memory: tuple[int, str] | None, private: bool, is_lab: bool, cpus: Sized
+) -> str:
+    own, whole = "the processes of its own PID namespace", "the whole machine"
+    of_cpu, of_memory = own if private else whole, own if is_lab else whole
     parts = []
     if cpu:
         parts.append(f"{cpu[0]:g} cores by control group {cpu[1]}")
+    elif cpus:
+        parts.append(f"{len(cpus)} of the machine's cores by its CPU affinity")
+    rest = [] if parts else [f"CPU of {of_cpu}"]
     if memory:
         parts.append(f"{memory[0] / 2**30:.1f} GiB by control group {memory[1]}")
-    rest = "" if cpu and memory else f"; {'memory' if cpu else 'CPU'} of {base}"
-    return "limited to " + " and ".join(parts) + rest
+    else:
+        rest.append(f"memory of {of_memory}")
+    if not parts and of_cpu == of_memory:
+        return of_cpu
+    return "; ".join(["limited to " + " and ".join(parts), *rest] if parts else rest)
 
 
 def _machine_memory() -> int:

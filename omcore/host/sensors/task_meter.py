@@ -42,8 +42,6 @@ class TaskMeter:
         self._last: float | None = None
         self._turn = 0
         self._used_s = 0.0
-        self.rss_bytes = 0
-        """Total resident memory of the processes at the last `measure`."""
 
     def measure(self, pids: Collection[int], now: float) -> float:
         """Read these processes; return the CPU seconds that they and their ended children used since the last call."""
@@ -64,7 +62,6 @@ class TaskMeter:
         total = sum(task.own_s + task.reaped_s for task in self._tasks.values())
         used, first = max(0.0, total - self._used_s), self._last is None
         self._used_s, self._last = total, now
-        self.rss_bytes = sum(task.rss_bytes for task in self._tasks.values())
         return 0.0 if first else used
 
     @property
