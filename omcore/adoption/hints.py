@@ -25,10 +25,10 @@ _INSTEAD = {
     "weak_root": "Ask the engine of that user, or give this one the capability.",
 }
 _NEEDS_NEW_START = frozenset(
-    "aio chroot deleted_mapping foreign_mount foreign_uid io_uring main_thread multipath namespaces pipe_shared "
+    "aio chroot deleted_mapping foreign_mount foreign_uid io_uring main_thread multipath pipe_shared "
     "program_in_memory rseq scratch_shared seccomp sysv tcp_inside tty_keys unix_deleted unix_relative".split()
 )
-_IN_A_JOB_TOO = frozenset({"seccomp", *(row.code for row in ROWS if row.never)})
+_IN_A_JOB_TOO = frozenset({"namespaces", "seccomp", *(row.code for row in ROWS if row.never)})
 
 
 def for_running_program(check: Check) -> Check:

@@ -41,7 +41,7 @@ from omcore.capture.kinds.memory import library_numbers
 from omcore.capture.kinds.memory.state import Memory
 from omcore.capture.kinds.network import loopback, socket_names, socket_options, tcp
 from omcore.capture.kinds.proc_view import start_times
-from omcore.capture.kinds.process import exit_statuses, labels, limits, settings
+from omcore.capture.kinds.process import exit_statuses, labels, landlock, limits, settings
 from omcore.capture.kinds.signals import early_signals, ignored_traps, stop_reports, waking
 from omcore.capture.kinds.time import alarms, signal_timers
 from omcore.capture.kinds.time.cpu.cpu_clocks import CpuClocks
@@ -152,6 +152,7 @@ class CarriedState:
             # Last: these may refuse, and the kinds above repair what CRIU did to the original.
             Step(Kind.save, lambda tree: eventfds.refuse_semaphores(tree.living)),
             proc_reads.ProcReads(),
+            Step(Kind.save, landlock.refuse),
         ]
 
     def _run(self, step: Callable[[Kind, Tree], None], **known: Any) -> None:

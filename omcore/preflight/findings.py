@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import re
 from collections.abc import Iterable
 from functools import cache
 
+from omcore.capture.kinds.process import landlock
 from omcore.capture.kinds.time.cpu import readers
 from omcore.capture.processes import MOUNTS_NOTE, seccomp_mode
 from omcore.forwarding.holdings import SERVER, is_worker
@@ -42,6 +44,7 @@ _NOTED_CPU_NS = 10**9
 _FIRST_USER_NAMESPACE = "user:[4026531837]"  # PROC_USER_INIT_INO
 _NAMESPACES = tuple(sorted(kind for kind in os.listdir("/proc/self/ns") if not kind.endswith("_for_children")))
 _CAP_SYS_RESOURCE = 24
+_NS_GET_USERNS = 0xB701
 _OF_A_PROCESS = re.compile(r"/proc/(\d+)")
 _SIGKILL = 1 << 8
 _OURS = ("/run/criu.kdat", MOUNTS_NOTE)
@@ -93,6 +96,7 @@ class _Examination:
         self._in_proc: list[Held] = []  # working directories
         self._space: dict[str, str] = {}
         self._root_dir = "/"
+        self._confined: set[int] = set()  # by the pod's numbers
         self._session = 0
         self._cgroup: bytes | None = None
         self._usual: dict[str, str] = {}  # the status of the root's parent, from which the job has its settings
@@ -212,10 +216,12 @@ class _Examination:
         # IPC and network may be the job's alone, made by the pod for the root.
         self._space, self._root_dir = namespaces(root), os.readlink(f"/proc/{root}/root")
         if found.in_pod:
-            # A rootless pod's shim is unreadable, and no process in such a pod can leave them.
-            with contextlib.suppress(PermissionError):
+            with contextlib.suppress(PermissionError):  # a rootless pod's shim is unreadable
                 self._space |= namespaces(stat.ppid, ("mnt", "pid", "user", "uts", "cgroup"))
                 self._root_dir = os.readlink(f"/proc/{stat.ppid}/root")
+        if top := _below_shim(root):  # all else that a user's job can make needs a user namespace first
+            self._space["user"] = _owner_of_pids(top)
+            self._confined = _confined_threads(top)
         mounts = procfs.read(root, "mountinfo")
         found.worker |= is_worker(mounts)
         found.paging = is_mounted(mounts)
@@ -275,6 +281,8 @@ class _Examination:
             parent = stat.ppid if stat.ppid in self._pids else 0
             for key, thing in process_state.holds(pid, parent, status, self._usual):
                 found.hold(key, who, thing)
+            if self._confined and self._confined.intersection(map(procfs.inner_pid, procfs.threads(pid))):
+                found.hold("landlock", who)
             if cpu_ns(pid) >= _NOTED_CPU_NS and (call := readers.lost_call(pid)):
                 found.hold("cpu_clock", who, call)
         except PermissionError:
@@ -326,6 +334,33 @@ def _confirmed(sockets: list[Sock], later: list[Sock]) -> list[Sock]:
 def _group_path(data: bytes | None) -> str:
     lines = (data or b"").decode(errors="surrogateescape").splitlines()
     return lines[-1].split(":", 2)[-1] if lines else ""
+
+
+def _below_shim(pid: int) -> int:
+    """Return the process at or above this one that is a child of a pod's shim; 0 outside of pods."""
+    while (found := read_stat(pid)) and found.ppid:
+        if (parent := read_stat(found.ppid)) and parent.comm == "omview-pod" and _is_shim(found.ppid):
+            return pid
+        pid = found.ppid
+    return 0
+
+
+def _owner_of_pids(pid: int) -> str:
+    """Return the user namespace that owns a process's PID namespace.  A process can leave only the former."""
+    with open(f"/proc/{pid}/ns/pid", "rb", buffering=0) as space:
+        owner = fcntl.ioctl(space, _NS_GET_USERNS)
+    try:
+        return os.readlink(f"/proc/self/fd/{owner}")
+    finally:
+        os.close(owner)
+
+
+def _confined_threads(pid: int) -> set[int]:
+    """Return the threads of a process's pod that an earlier move has found confined by Landlock."""
+    try:
+        return {int(name) for name in os.listdir(f"/proc/{pid}/root{landlock.NOTES}") if name.isdecimal()}
+    except OSError:
+        return set()
 
 
 def _in_user_namespace(pid: int) -> bool:

@@ -60,9 +60,6 @@ def _tasks(findings: Findings) -> _Holds:
             yield "seccomp_inherited", name, ""
         elif task.seccomp:
             yield "seccomp" if findings.rootless else "seccomp_root", name, ""
-    if not (findings.rootless and findings.in_pod):  # there every process has it
-        for held in findings.holds.get("status NoNewPrivs", ()):
-            yield "landlock", held.owner, ""  # Landlock requires that switch, and shows no other sign
     with_alias = {held.owner for held in findings.holds.get("fd tty", ())}
     for held in findings.holds.get("inner_shell", ()):
         if held.owner in with_alias:

@@ -165,9 +165,10 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
         points += cover(covers)
     if home:
         home.begin(points)
-    if userns:
+    if config["maps"]:  # the engine for all users opens no more of the kernel to its guests than it must
         for name in _NESTED:
             _write(f"/proc/sys/user/max_{name}_namespaces", "0")
+    if userns:
         syscalls.raise_ambient()
     else:
         note_mounts()

@@ -50,7 +50,7 @@ user starts the program in a plain shell, in the initial user namespace, and [ad
 - *yes*: its output, its files and its exit status are the same, byte for byte.
 - *no*: refused beforehand, for a valid reason; it keeps running unharmed.
 - **wrongly no**: it should move, and does not; it keeps running unharmed.
-- **does not start**: it needs file capabilities or new namespaces, which an ordinary user's job does not get.
+- **does not start**: it needs file capabilities, which an ordinary user's job does not get.
 - **damaged**: a fault of omview's. Keep such programs where they are.
 """
 

@@ -1236,7 +1236,6 @@ SCRIPTS = (
         about="a program in a sandbox of bubblewrap's",
         packages="bubblewrap",
         alive=("bwrap",),
-        barred="Creating new namespace failed",
         command="bwrap --ro-bind / / --dev /dev --unshare-pid sh -c 'read go; echo on'",
         truth="namespaces",
     ),

@@ -667,11 +667,11 @@ os.setgroups([]); os.setgid(65534); os.setuid(65534); up(); print(os.getuid())
         "namespaces",
         "namespaces of its own, as containers and sandboxes have",
         """
-assert libc.unshare(0x20000) == 0; up(); print("on")
+assert libc.unshare(0x20000 | 0x10000000 * bool(os.getuid())) == 0; up(); print("on")
 """,
         "on\n",
         root="namespaces",
-        user=IMPOSSIBLE,
+        user="namespaces",
     ),
     python(
         "chroot",

@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager, nullcontext, suppress
 
 import pytest
 
+from omcore.capture.temp_files.files import DEPUTY
 from omcore.errors import CheckpointFailed, OmError
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
@@ -40,14 +41,8 @@ for number in itertools.takewhile(lambda _: not os.path.exists("stop"), itertool
 sys.exit(7 if zlib.crc32(memory) == first else "DAMAGED")
 """
 EXACT = (0, ["True 7"])
-NO_EXEC = """
-import ctypes, struct
-libc = ctypes.CDLL(None)
-assert not libc.prctl(38, 1, 0, 0, 0)
-if libc.syscall(446, rules := libc.syscall(444, struct.pack("Q", 1), 8, 0), 0):
-    print("no Landlock")
-libc.close(rules)
-"""
+NO_EXEC = f"with open('{DEPUTY}.trial', 'w') as trial: print('not a program', file=trial)"
+"""Makes the file on which the shim tries execve(), without the right to execute it."""
 
 
 @pytest.fixture
@@ -138,8 +133,6 @@ async def test_the_original_dies_with_its_holder_rather_than_run_beside_its_copy
 @pytest.mark.long
 async def test_a_process_that_could_not_become_a_deputy_stays(start):
     async with start(NO_EXEC) as made:
-        if made.rest:
-            pytest.skip(made.rest[0])
         with pytest.raises(OmError, match="Permission denied"):
             await made.send(made.pid, "birch")
         assert await made.end() == EXACT

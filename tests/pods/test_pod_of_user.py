@@ -103,6 +103,12 @@ async def test_the_owner_may_use_what_his_groups_may_and_nothing_of_roots(here: 
     assert job.sink.out("err").count(b"No such file") == 1  # the pod's own directory is masked
 
 
+async def test_its_job_can_make_no_namespace(here: HomeOfUser) -> None:
+    job = await here.start(["unshare", "--user", "true"])
+    assert await job.sink.status() == 1
+    assert b"No space left on device" in job.sink.out("err")
+
+
 async def test_criu_and_the_shim_are_the_owners(here: HomeOfUser) -> None:
     job = await here.start(["sh", "-c", "read x"])
     status = status_of(job.pod.shim_pid)

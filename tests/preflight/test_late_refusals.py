@@ -81,12 +81,12 @@ OWN_NETWORK = ("numbered_sends", "tcp_reset in its own network")  # there the or
 
 @pytest.mark.parametrize("thing", TAKEN)
 async def test_it_is_carried_or_named_or_the_job_stays(ash, birch, work, monkeypatch, thing):
-    if thing.startswith("namespace") and os.geteuid() != 0:
-        pytest.skip("only root's jobs can make namespaces")
     await pair(ash, birch)
     if thing in OWN_NETWORK:
         monkeypatch.setattr(kit, "spec", lambda *words, on: replace(spec(*words), net="none", net_chosen=True))
     act, has_it = TAKEN[thing]
+    if thing.startswith("namespace") and os.geteuid() != 0:
+        act = f"libc.unshare(1 << 28); {act}"  # the others need a user namespace
     job, step = await waiting(ash, work, SETUP, f"exec({act!r}, globals())")
     once_before_the_dump(monkeypatch, step)
     os.mkfifo(work / "pipe")

@@ -47,7 +47,6 @@ CASES = [
     ("asked", "ulimit -t", "import resource; resource.setrlimit(resource.RLIMIT_CPU, (999, 999))"),
     ("speculation", "speculative", "if libc.prctl(53, 0, 4, 0, 0): raise OSError('no such switch')"),
     ("unix_reset", "reset", "near, far = socket.socketpair(); near.send(b'x'); far.close()"),
-    ("landlock", "Landlock", "assert libc.prctl(38, 1, 0, 0, 0) == 0"),
     ("fanotify", "fanotify", "if libc.fanotify_init(0, 0) < 0: raise OSError('fanotify')"),
 ]
 

@@ -236,13 +236,13 @@ def test_a_traced_process_names_its_tracer(start: Start) -> None:
 
 
 @needs_root
-def test_nested_namespaces_can_never_move(start: Start) -> None:
+def test_nested_namespaces_cannot_move_until_they_end(start: Start) -> None:
     pid = start(
         "import subprocess; p = subprocess.Popen(['unshare', '-m', 'sh', '-c', 'echo up; sleep 60'], stdout=-1);"
         "p.stdout.readline();" + WAIT
     )
     found = examine(pid)
-    assert judge(found)[0] is Movable.NO
+    assert judge(found)[0] is Movable.FIX
     assert "mnt" in text(found, "namespaces")
 
 

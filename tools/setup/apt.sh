@@ -7,6 +7,7 @@ declare -A owner=(
     [ip]=iproute2 [nft]=nftables [tmux]=tmux [screen]=screen [ps]=procps [unshare]=util-linux [nsenter]=util-linux
     [setpriv]=util-linux [vi]=vim-tiny [sshd]=openssh-server [ssh]=openssh-client
     [sshfs]=sshfs [sftp-server]=openssh-sftp-server [systemd-analyze]=systemd [gpg]=gpg [gpg-agent]=gpg-agent
+    [bwrap]=bubblewrap
 )
 has() { command -v "$1" >/dev/null || [ -x "/usr/sbin/$1" ] || [ -x "/sbin/$1" ] || [ -x "/usr/lib/openssh/$1" ]; }
 for program in "$@"; do

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from omcore.capture.kinds.process import landlock
 from omcore.errors import IN_A_MOMENT
 from omcore.preflight.table.proofs import HELD, WORDS_ONLY, io, kind, loss, refusal, scene, state
 from omcore.preflight.table.row import (
@@ -98,10 +99,16 @@ ROWS = (
         words("ns", "mnt pid user net ipc uts cgroup time"),
         "namespaces of its own",
         "{owner} made namespaces of its own ({thing}), as containers do",
-        "Run what is inside as the job, without the container or sandbox around it.",
+        "It can move when the container or sandbox has ended.",
         kind("namespaces"),
         code="namespaces",
-        never=True,
+    ),
+    refused(
+        "landlock",
+        "Landlock rules; they show only at the first freeze",
+        landlock.TEXT,
+        landlock.HINT,
+        io("landlock", "a_confined_program_stays[plain-main thread]", folder="capture/kinds"),
     ),
     refused(
         "chroot",
@@ -266,20 +273,9 @@ ROWS = (
         loss("speculation"),
         code="speculation",
     ),
-    lost(
-        "landlock",
-        "Landlock rules, in a process that has set `no_new_privs` itself",
-        "{owner} may have confined itself with Landlock, and would not be confined after the move",
-        _LOCK,
-        loss("landlock"),
-    ),
     unknown("policy 7", "a scheduler written in BPF (sched_ext)"),
     unknown("status untag_mask", "tags in its addresses (LAM)"),
     unknown("status x86_Thread_features", "processor features that it switched on"),
-    unseen(
-        "Landlock rules in an ordinary user's job, where every process has `no_new_privs`",
-        "**The program is no longer confined.**",
-    ),
     unseen(
         "start times in other jobs",
         "They are the time of the move. If a program knows its children by them, start it with `OMVIEW_START_TIMES=1`.",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import termios
 import time
@@ -13,6 +14,7 @@ from omcore.capture.kinds.descriptors import inner_terminals, proc_reads, rings
 from omcore.capture.kinds.memory import criu_calls, stand_ins, system_v
 from omcore.capture.kinds.network import loopback
 from omcore.capture.kinds.proc_view import deputy_looks, stat_files
+from omcore.capture.kinds.process import landlock
 from omcore.capture.kinds.time import alarms
 from omcore.capture.nfs.watch import FINISH_S
 from omcore.capture.state import criu_words
@@ -21,6 +23,7 @@ from omcore.capture.tracing import interrupted_calls
 from omcore.capture.transaction import Transaction
 from omcore.common import faults
 from omcore.host.linux import procfs, syscalls
+from omcore.host.linux.ptrace import SeizeError
 from omcore.protocol.frames import PAGES_FD
 from omcore.shim import exec, part
 from omcore.shim.ahead import memory
@@ -295,11 +298,21 @@ class Dumper:
 
     def finish(self, work: CriuRun, status: int, took: float) -> None:
         """Complete the images once criu has written them, and answer the call.  If this raises, it has rolled back."""
-        job, call = self._job, self._dump.call
+        job = self._job
         if job.status is not None:
             job.phase = "ended"
             raise Refused("the job has just ended")
         self._dump.status = status
+        try:
+            self._finish(work, status, took)
+        except Refused:
+            if os.WIFEXITED(status) and status and job.phase == "running":
+                with contextlib.suppress(SeizeError):
+                    self._freezer.while_stopped(lambda: landlock.explain_failure(job.tasks_to_save()))
+            raise
+
+    def _finish(self, work: CriuRun, status: int, took: float) -> None:
+        job, call = self._job, self._dump.call
         with work.undo as dump:
             failed_before, self._has_failed = self._has_failed, True
             if status or work.error or job.relay is None:

@@ -100,6 +100,8 @@ class TrappedCalls:
         if caller.name and caller.name not in table.TRAPPED:
             return self._use_paths(caller)
         kind = table.TRAPPED[caller.name][0] if caller.name else table.RETURNS
+        if caller.name == "clone" and caller.arguments[0] & table.NEW_NAMESPACES:
+            kind = table.RETURNS
         if kind in (table.RETURNS, table.DEBUGS):
             waits = self._must_return(caller) if kind == table.RETURNS else self._makes_way(caller)
         elif holding and kind == table.ON_OUTPUT:  # no output is sent meanwhile

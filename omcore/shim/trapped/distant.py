@@ -1,7 +1,8 @@
 """Decides whether a trapped call needs the kernel of the worker's job.
 
 It does if it reaches a socket on this machine or opens one to others, or if it uses a file on a network file system in
-a way that works only among the processes of one client.  Paths in the live /tmp are left to `forwarding/recall.py`.
+a way that works only among the processes of one client.  So it does if it makes namespaces.
+Paths in the live /tmp are left to `forwarding/recall.py`.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from omcore.forwarding.holdings import is_forwarded, is_in_view
 from omcore.host.linux import procfs
 from omcore.host.linux.removable import is_on_disks
 from omcore.shim.trapped.caller import Caller
+from omcore.shim.trapped.table import NEW_NAMESPACES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -43,6 +45,8 @@ class Distant:
         try:
             if caller.name in ("connect", "bind", "listen", "sendto", "sendmmsg"):
                 return _of_socket(caller)
+            if caller.name in ("unshare", "setns", "clone", "clone3"):
+                return _of_namespaces(caller)
             return self._of_file(caller)
         except (OSError, ValueError, struct.error):
             return f"a call of {caller.name}() whose arguments cannot be read"
@@ -72,6 +76,13 @@ class Distant:
         if name == "openat2":
             (flags,) = struct.unpack("Q", caller.memory(flags, 8))
         return path if flags & os.O_APPEND or (flags & os.O_RDWR and _needs_one_kernel(path)) else ""
+
+
+def _of_namespaces(caller: Caller) -> str:
+    flags = caller.arguments[0]
+    if caller.name == "clone3":
+        flags = int.from_bytes(caller.memory(flags, 8), "little") if flags else 0
+    return "a container" if caller.name == "setns" or flags & NEW_NAMESPACES else ""
 
 
 def _open_and_mappable(caller: Caller, name: str) -> str:

@@ -12,6 +12,8 @@ import os
 
 BY_DEPUTY, ON_OUTPUT, RETURNS, DEBUGS = "by the deputy", "on an output", "returns", "debugs"
 ALL_BITS = 0xFFFFFFFF
+NEW_NAMESPACES = 0x7E020000
+"""The flags of clone() and unshare() that make one."""
 
 Test = tuple[int, int, int, int]
 """The index of an argument, a mask, and the lowest and the highest value of the masked argument."""
@@ -73,8 +75,12 @@ TRAPPED: dict[str, tuple[str, Condition]] = {
     "unlink": (RETURNS, ALWAYS),
     "unlinkat": (RETURNS, [[within(2, 0, 0)]]),
     "inotify_add_watch": (RETURNS, ALWAYS),
+    # In a container, paths and PIDs would mean other things than they do to the deputy.
+    "unshare": (RETURNS, [[(0, NEW_NAMESPACES, 1, ALL_BITS)]]),
+    "setns": (RETURNS, ALWAYS),
+    "clone3": (RETURNS, ALWAYS),
     "ptrace": (DEBUGS, ALWAYS),
-    "clone": (DEBUGS, [[bits(0, _CLONE_UNTRACED)]]),
+    "clone": (DEBUGS, [[(0, _CLONE_UNTRACED | NEW_NAMESPACES, 1, ALL_BITS)]]),  # for the latter it returns
 }
 
 LOOKS, OPENS, CHANGES = "looks", "opens", "changes"

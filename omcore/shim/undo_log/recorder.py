@@ -78,6 +78,7 @@ class Recorder:
         self.disks: dict[int, str] = {}  # a directory on each file system that the job has written to
         self._debugged = Debugged(self._filter(call_filter.NOTIFY), self.ready)
         self._apart = apart
+        self._mounts = os.readlink("/proc/self/ns/mnt")
         self._given_up: set[int] = set()  # to a debugger
         self._running: dict[int, tuple[Caller, FileCall, list[Record], range]] = {}  # by thread
         self._open: _Open | None = None
@@ -228,7 +229,9 @@ class Recorder:
 
     def _decode(self, caller: Caller) -> FileCall | None:
         try:
-            return file_calls.decode(caller)
+            if os.readlink(f"/proc/{caller.thread}/ns/mnt") == self._mounts:
+                return file_calls.decode(caller)
+            self._note_gap("it has run a container or a sandbox")  # in which paths lead elsewhere
         except PermissionError:  # the user may run its program, but not read it
             self._note_gap("one of its programs cannot be read")
         except file_calls.NotUnderstood:

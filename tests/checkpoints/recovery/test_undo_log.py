@@ -427,6 +427,7 @@ async def test_a_file_that_is_too_large_to_protect_is_named_at_once(ash, work):
     [
         ("ctypes.CDLL(None).syscall(425, 0, 0)", "it has called io_uring_setup"),
         ("sh('strace -o /dev/null touch traced')", "one of its programs was debugged"),
+        ("sh('unshare -Urm touch traced')", "it has run a container or a sandbox"),
     ],
 )
 async def test_where_a_call_may_have_got_around_the_trap_it_names_what_has_changed_nearby(ash, work, escape, why):

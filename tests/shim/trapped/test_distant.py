@@ -43,6 +43,9 @@ def need(space, places):
         (("mknod", "net/new", 0o10600), "net/new"),
         (("inotify_add_watch", 0, "net/file", 2), "net/file"),
         (("unlink", "net/file"), ""),
+        (("unshare", 0x10000000), "a container"),
+        (("clone3", struct.pack("Q56x", 0x10020000), 64), "a container"),
+        (("clone3", struct.pack("Q56x", 0x3D0F00), 64), ""),
     ],
 )
 def test_a_call_on_a_path(need, places, call, needed):

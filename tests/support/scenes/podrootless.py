@@ -23,12 +23,17 @@ from omcore.protocol import frames
 from omcore.types import RunSpec
 from tests.support.pods.kit import SYSTEM_V, Job, Sink, home
 
-PRIVILEGES = "grep -E '^(Cap|NoNew)' /proc/self/status; unshare -Ur true; test $? != 0 && echo no-nesting"
+PRIVILEGES = "grep -E '^(Cap|NoNew)' /proc/self/status; echo listed"
 
 
 BREAK_OUT = """
 import ctypes, os, subprocess, sys
 libc = ctypes.CDLL(None, use_errno=True)
+NESTED = '''mount -t tmpfs own /mnt && mkdir /mnt/plain /mnt/empty /mnt/overlay /mnt/moved && echo nested
+above=$(dirname $1) name=$(basename $1)
+umount $1; umount -l $1; umount -l /run; umount -l /proc; mount --move $1 /mnt/moved; mount --bind $above /mnt/plain
+mount -t overlay -o lowerdir=$above:/mnt/empty own /mnt/overlay
+cat $1/key /mnt/*/$name/key /proc/1/root$1/key; grep -L omview-pod /proc/1/comm'''
 def tries():
     won = []
     def may(what, act):
@@ -41,7 +46,8 @@ def tries():
     may("read its memory", lambda: open("/proc/1/mem", "rb").read(1) is not None)
     may("see its descriptors", lambda: os.listdir("/proc/1/fd") is not None)
     may("enter its namespaces", lambda: libc.setns(os.open("/proc/1/ns/mnt", os.O_RDONLY), 0) == 0)
-    may("make a user namespace", lambda: libc.unshare(0x10000000) == 0)
+    may("uncover it in namespaces of its own", lambda: subprocess.run(
+        ["unshare", "-Urm", "sh", "-c", NESTED, "-", sys.argv[1]], capture_output=True).stdout != b"nested\\n")
     may("make a mount namespace", lambda: libc.unshare(0x20000) == 0)
     may("uncover what is masked", lambda: libc.umount2(sys.argv[1].encode(), 2) == 0)
     may("mount", lambda: libc.mount(b"x", b"/run", b"tmpfs", 0, None) == 0)
@@ -176,15 +182,15 @@ async def undone() -> None:
 async def privileges() -> None:
     async with home() as here:
         job = await here.start(["sh", "-c", f"{PRIVILEGES}; read x; {PRIVILEGES}"])
-        await job.sink.until(lambda: b"no-nesting" in job.sink.out())
+        await job.sink.until(lambda: b"listed" in job.sink.out())
         await job.hop()
         job.type(b"\n")
         assert await job.sink.status() == 0
-        for half in job.sink.out().split(b"no-nesting\n")[:2]:
+        for half in job.sink.out().split(b"listed\n")[:2]:
             values = dict(text.split(b":\t") for text in half.splitlines())
             assert values.pop(b"NoNewPrivs") == b"1"
             assert set(values.values()) == {b"0" * 16}, values
-        assert job.sink.out().count(b"no-nesting") == 2
+        assert job.sink.out().count(b"listed") == 2
 
 
 async def doctored() -> None:
