@@ -33,7 +33,6 @@ Ports = Annotated[str, Meta(pattern=r"^(\d{1,5}(-\d{1,5})?)?$")]
 NodeWord = Annotated[str, Meta(pattern=r"^(\*|\d{1,9}|[0-9A-Fa-f]{16,64})$")]
 Days = Annotated[int, Meta(ge=0, le=3650)]
 Count = Annotated[int, Meta(ge=0, le=4096)]
-LogBytes = Annotated[int, Meta(ge=4096, le=1024 * MIB)]
 COMPRESS = ("off", "zstd", "auto")
 Compress = Annotated[str, Meta(pattern="^(off|zstd|auto)$")]
 Limit = Annotated[int, Meta(ge=0, le=1 << 50)]
@@ -155,8 +154,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Directories that stay each node's own, such as a fast /scratch: guests here and jobs from here use the node's."""
     keep_files_bytes: FileBytes = 4096 * MIB
     """Room for files that came with guests. With 0 none are taken."""
-    keep_log_bytes: LogBytes = 256 * MIB
-    """How much output of each job is kept for `omview logs`: its end and, above 1 MiB, its beginning."""
+    keep_log_bytes: FileBytes = 0
+    """Cut each job's output to this much: its end and, above 1 MiB, its beginning. 0 keeps it whole."""
     keep_log_hours: Annotated[float, Meta(ge=0.01, le=87600)] = 24.0
     """How long a user's last 50 jobs are kept. Detached jobs stay at least 30 days."""
     checkpoint_files: FileBytes = 256 * MIB
@@ -229,7 +228,7 @@ ALLOWED = {
     "keep_files_bytes": "a whole number of bytes from 0 up",
     "checkpoint_files": "a whole number of bytes from 0 up",
     "keep_log_hours": "hours from 0.01 to 87600",
-    "keep_log_bytes": f"a whole number of bytes from 4096 to {1024 * MIB}",
+    "keep_log_bytes": "a whole number of bytes from 0 up",
 }
 ALLOWED["gossip"] = "a table with some of the keys " + ", ".join(GossipSettings.__struct_fields__)
 _WITH_NUMBERS = ("homes", "root_peers", "may_host", "users")

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import signal
 import sys
 import time
@@ -17,7 +18,7 @@ import click
 
 from omcore.client import SocketClient, Stream
 from omcore.common.text import clean
-from omcore.errors import EngineUnreachable
+from omcore.errors import EngineUnreachable, Refused
 from omcore.language.signals import ending
 from omcore.protocol import requests
 from omcore.types import JobId, TaskView
@@ -264,8 +265,14 @@ class ListReader:
     def _write(self, name: str, data: bytes) -> None:
         progress.show()
         target = sys.stderr.buffer if name == "err" else sys.stdout.buffer
-        target.write(data)
-        target.flush()
+        try:
+            target.write(data)
+            target.flush()
+        except BrokenPipeError:
+            raise
+        except OSError as error:
+            os.dup2(os.open(os.devnull, os.O_WRONLY), target.fileno())  # or Python tries again as it exits
+            raise Refused(f"The list is cancelled, because its output cannot be written: {error.strerror}.") from error
         progress.show(self.tally.bar())
 
 

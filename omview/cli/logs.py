@@ -30,6 +30,36 @@ GROWTH_BYTES = 1 << 20  # that a running job may print between the search for it
 REDIRECTED = "If its output was redirected to a file, look there."
 
 
+class Gaps:
+    """Marks on standard error where output is missing, and adds that up."""
+
+    def __init__(self) -> None:
+        self._missing_bytes = 0
+        self._name = ""
+        self._ends: dict[str, int] = {}
+
+    def begin(self, name: str, starts: dict[str, int]) -> None:
+        """Expect the streams of a job or task from these offsets on, and the others from their beginning."""
+        self._name, self._ends = name, dict(starts)
+
+    def note(self, item: requests.Output) -> None:
+        """Say how much is missing before this piece."""
+        if (missing := item.offset - self._ends.get(item.stream, 0)) > 0:
+            self._missing_bytes += missing
+            click.echo(f"\nomview: {missing:,} bytes of {clean(self._name, 200)} were not kept here", err=True)
+        self._ends[item.stream] = item.offset + len(item.data)
+
+    def rewind(self, item: requests.Rewound) -> None:
+        """Expect a restarted job's stream again from an earlier offset."""
+        self._ends[item.stream] = item.offset
+
+    def check(self) -> None:
+        """Raise `Refused` if anything was missing."""
+        if self._missing_bytes:
+            hint = "To keep all of it, start the job with -d or --output, and do not set keep_log_bytes."
+            raise Refused(f"This output is incomplete: {self._missing_bytes:,} bytes are missing.", hint)
+
+
 @click.command()
 @click.argument("job")
 @click.option("--follow", "-f", is_flag=True, help="Keep printing until the job ends.")
@@ -39,7 +69,7 @@ REDIRECTED = "If its output was redirected to a file, look there."
 @click.option("--failed", is_flag=True, help="Of a list, only the tasks that have failed, each under a heading.")
 @click.option("--criu", is_flag=True, help="Print CRIU's log of a failed move instead.")
 def logs(job: str, follow: bool, last: int | None, failed: bool, criu: bool) -> None:
-    """Print the saved output of JOB. Its stderr goes to stderr.
+    """Print the saved output of JOB. Its stderr goes to stderr. The exit status is 1 if a part of it is missing.
 
     JOB may be a list, or one of its tasks: sweep.17. With --failed, everything goes to stdout.
     """
@@ -59,16 +89,17 @@ async def _failed_logs(word: str, last: int | None) -> None:
         found, number = find_task(await view_of(client, word), word)
         if number is not None or not (found.queue and found.queue.is_list):
             raise UsageError(f"--failed needs a list of tasks, and {word} is none.", f"Type: omview logs {word}")
-        gap = ""
+        gap, gaps = "", Gaps()
         async for task in client.tasks(found.id, "failed"):
             name = f"{found.name}.{task.number}"
             click.echo(gap + clean(f"==> {name} {failures.outcome(task)}: {task.command}", 400))
-            await _print_task(client, found.id, task.number, name, last, errors_to=sys.stdout.buffer)
+            await _print_task(client, found.id, task.number, name, last, gaps, errors_to=sys.stdout.buffer)
             if task.note:
                 click.echo(f"omview: {clean(task.note, 600)}")
             gap = "\n"
         if not gap:
             _say(f"{found.name} has no failed tasks.")
+        gaps.check()
 
 
 async def _logs(word: str, follow: bool, last: int | None) -> None:
@@ -91,20 +122,22 @@ async def _logs(word: str, follow: bool, last: int | None) -> None:
 async def _print_job(client: SocketClient, job: JobView, follow: bool, last: int | None) -> None:
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     starts, last_bytes = await _find_last(lambda size: client.logs(job.id, last_bytes=size), last)
-    ends: dict[str, int] = {}
+    gaps = Gaps()
+    gaps.begin(job.name, starts)
     if (explanation := _why_empty(job)) and not await _has_output(client, job.id):
         _say(explanation)
     deliveries = Deliveries()
-    targets = {name: deliveries.open(name, fd) for name, fd in (("out", 1), ("err", 2), ("tty", 1))}
+    targets = {"out": deliveries.open("out", 1), "err": deliveries.open("err", 2)}
+    targets["tty"] = deliveries.open_for_terminal(1)
     for target in targets.values():
         target.catch_up()
     async for item in _output_of(client, job.id, follow, last_bytes):
         if isinstance(item, requests.Output):
             if (skipped := max(0, starts.get(item.stream, 0) - item.offset)) < len(item.data):
-                _mark_gap(ends, item)
+                gaps.note(item)
                 targets[item.stream].write(item.offset + skipped, item.data[skipped:])
         elif isinstance(item, requests.Rewound):
-            ends.pop(item.stream, None)
+            gaps.rewind(item)
             targets[item.stream].rewind(item.offset)
     for target in targets.values():
         target.finish()
@@ -112,6 +145,7 @@ async def _print_job(client: SocketClient, job: JobView, follow: bool, last: int
         _say(f"{job.name}: {job.note}")
     if any(target.differs for target in targets.values()):
         raise Refused(DIFFERS.capitalize(), f"See: omview logs {job.id}")
+    gaps.check()
 
 
 async def _output_of(client: SocketClient, job: JobId, follow: bool, last_bytes: int) -> AsyncIterator[object]:
@@ -163,10 +197,11 @@ async def _print_tasks(client: Client, found: JobView, number: int | None, last:
     if number is not None:
         await client.task_output(found.id, number)  # refuses a number that the list does not have
     printed = cut_short = False
+    gaps = Gaps()
     async for task in client.tasks(found.id, after=(number or 1) - 1):
         name = f"{found.name}.{task.number}"
         if task.runs or number:
-            printed |= await _print_task(client, found.id, task.number, name, last)
+            printed |= await _print_task(client, found.id, task.number, name, last, gaps)
             cut_short |= bool(task.runs) and _is_cut_short(task.status)
         if number:
             if task.note or not (task.runs or printed):
@@ -174,21 +209,20 @@ async def _print_tasks(client: Client, found: JobView, number: int | None, last:
             break
     if cut_short and not printed:
         _say(f"{name if number else found.name} has printed nothing. {HELD_BACK}")
+    gaps.check()
 
 
 async def _print_task(
-    client: Client, job: JobId, number: int, name: str, last: int | None, errors_to: BinaryIO | None = None
+    client: Client, job: JobId, number: int, name: str, last: int | None, gaps: Gaps, errors_to: BinaryIO | None = None
 ) -> bool:
     """Print a task's output, and return whether it has any."""
     starts, last_bytes = await _find_last(lambda size: _task_output(client, job, number, size), last)
-    ends: dict[str, int] = {}
+    gaps.begin(name, starts)
     seen = set()
     async for item in _task_output(client, job, number, last_bytes):
-        if item.stream not in seen and item.offset and last is None:
-            _say(f"the first {item.offset:,} bytes of {name} were not kept; see the setting keep_log_bytes")
         seen.add(item.stream)
         if item.offset + len(item.data) > starts.get(item.stream, 0):
-            _mark_gap(ends, item)
+            gaps.note(item)
         target = sys.stdout.buffer if item.stream == "out" else errors_to or sys.stderr.buffer
         target.write(item.data[max(0, starts.get(item.stream, 0) - item.offset) :])
         target.flush()
@@ -206,13 +240,6 @@ async def _task_output(client: Client, job: JobId, number: int, last_bytes: int)
                 yield requests.Output(name, at, data)
             offsets[stream] = at + len(data)
         more = piece.more
-
-
-def _mark_gap(ends: dict[str, int], item: requests.Output) -> None:
-    """Say how much is missing before this piece.  `ends` holds the offset after the last piece of each stream."""
-    if (missing := item.offset - ends.get(item.stream, item.offset)) > 0:
-        click.echo(f"\nomview: {missing:,} bytes were not kept here; see the setting keep_log_bytes", err=True)
-    ends[item.stream] = item.offset + len(item.data)
 
 
 async def _find_last(

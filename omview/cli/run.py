@@ -7,6 +7,7 @@ import contextlib
 import os
 import shlex
 import shutil
+import signal
 import sys
 
 import click
@@ -264,9 +265,12 @@ def run(
         if detach:
             asyncio.run(submit(each, lines, _with_descriptors(spec, without_pipes(passing)), rules))
             return 0
-        status = run_each(
-            each, lines, _with_descriptors(spec, passing), rules, "".join(split_home(failed)), connect_or_start
-        )
+        try:
+            status = run_each(
+                each, lines, _with_descriptors(spec, passing), rules, "".join(split_home(failed)), connect_or_start
+            )
+        except BrokenPipeError:  # `| head`; the engine cancels a list whose reader has ended
+            sys.exit(end_like(-signal.SIGPIPE))
         _say(passing.failure_hint() if status == 1 else "")
         return status
     if at_once or failed:

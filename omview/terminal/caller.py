@@ -51,7 +51,8 @@ def make_spec(command: tuple[str, ...], *, name: str, on: str, detach: bool, tty
         raise UsageError("The current directory no longer exists.", "cd to another one first.") from error
     fds = caller.tty if tty else ()
     if detach and fds:
-        fds = (0, 1, 2)
+        # Errors stay apart from the output, for `omview logs`.  But an interactive shell needs them on its terminal.
+        fds = (0, 1, 2) if _is_prompt(command) else (0, 1)
     mask = os.umask(0)
     os.umask(mask)
     return RunSpec(
@@ -72,6 +73,13 @@ def make_spec(command: tuple[str, ...], *, name: str, on: str, detach: bool, tty
         blocked=tuple(sorted(map(int, signal.pthread_sigmask(signal.SIG_BLOCK, ())))),
         settings=_settings(),
     )
+
+
+def _is_prompt(command: tuple[str, ...]) -> bool:
+    """Return whether a command is a shell that takes its commands from the terminal."""
+    if not command or os.path.basename(command[0]) not in (*SHELLS, "csh", "tcsh", "fish"):
+        return False
+    return all(word.startswith(("-", "+")) for word in command[1:])
 
 
 def _environment() -> tuple[str, ...]:

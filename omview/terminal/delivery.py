@@ -9,9 +9,12 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
+import termios
 import time
+from functools import partial
 
 from omcore.protocol.codec import CHUNK
+from omview.terminal.line_ends import LineEnds, WithoutReturns, WithReturns
 from omview.terminal.output_file import OutputFile
 from omview.terminal.repeats import Repeats
 
@@ -21,7 +24,10 @@ DIFFERS = "after its restart the job's output is not what the reader already has
 class Delivery:
     """Writes one output stream to its descriptor.  Blocking, for one thread; the methods raise OSError."""
 
-    def __init__(self, name: str, fd: int, file: OutputFile | None, repeats: Repeats | None) -> None:
+    def __init__(
+        self, name: str, fd: int, file: OutputFile | None, repeats: Repeats | None, ends: LineEnds | None = None
+    ) -> None:
+        self._ends = ends
         self._name = name
         self._fd = fd
         self._file = file
@@ -70,15 +76,22 @@ class Delivery:
     def finish(self) -> None:
         """At the end of the stream, write any bytes that were held back for comparison with earlier output."""
         if self._repeats:
-            self._write(self._repeats.finish())
+            self._write(self._repeats.finish(), is_last=True)
 
-    def _write(self, data: bytes) -> None:
-        view = memoryview(data)
+    def _write(self, data: bytes, is_last: bool = False) -> None:
+        view = memoryview(self._ends.convert(data, is_last) if self._ends else data)
         while view:
             try:
                 view = view[self._file.write(self._name, self._fd, view) if self._file else os.write(self._fd, view) :]
             except BlockingIOError:
                 time.sleep(0.01)  # somebody left the descriptor non-blocking
+
+
+def _is_raw(terminal: int) -> bool:
+    try:
+        return not termios.tcgetattr(terminal)[1] & termios.OPOST
+    except termios.error:  # it has hung up
+        return False
 
 
 class Deliveries:
@@ -93,8 +106,14 @@ class Deliveries:
             info = os.fstat(fd)
         except OSError:  # the first write will tell
             return Delivery(name, fd, None, None)
+        if name == "err" and os.isatty(fd):  # `attach` makes that raw
+            return Delivery(name, fd, None, None, WithReturns(partial(_is_raw, fd)))
         file = self._files.setdefault((info.st_dev, info.st_ino), OutputFile()) if stat.S_ISREG(info.st_mode) else None
         return Delivery(name, fd, file, None if stat.S_ISCHR(info.st_mode) else Repeats())
+
+    def open_for_terminal(self, fd: int) -> Delivery:
+        """Return a `Delivery` of what the job's terminal has shown.  A file or pipe gets it as the job wrote it."""
+        return self.open("tty", fd) if os.isatty(fd) else Delivery("tty", fd, None, Repeats(), WithoutReturns())
 
     def say(self, line: bytes, routine: bool = False) -> None:
         """Write our own message to stderr. A `routine` one goes to /dev/tty if stderr is redirected with stdout."""

@@ -70,7 +70,8 @@ class HomeJob:
         self._closed = False  # its directory may be gone, and a late write would bring it back
         directory = jobs.homes_store.directory(meta.id)
         self._file = JournalFile(directory / JOURNAL)
-        self.terminal = Terminal(directory, self.context.config.keep_log_bytes, meta.began)
+        is_result = meta.detached and not meta.part_of
+        self.terminal = Terminal(directory, self.context.config.keep_log_bytes, meta.began, is_result)
         self.terminal.awaited = bool(meta.part_of)
         self.terminal.mark = meta.input
         self.deputy_signals = 0  # of a part: the number of the last signal that its deputy passed on

@@ -7,6 +7,7 @@ restarts or a terminal reconnects:
   restarted engine knows it), and acknowledged to the job's runner once written here.  While deputies are attached,
   the acknowledgement also waits for the slowest of them, within `WINDOW`: a slow reader slows the job, as a pipe
   would.  While none is attached the log is the only copy, so it waits until the log is `synced`.
+* a log is cut only where it is a copy of what a deputy has written, or to the user's own limit.
 * pending signals are stored in a small file, so that they outlive the engine.
 * input and signals are kept until the runner has taken them *for good*: its answer carries the epoch it runs under,
   and while a move is open nothing is forgotten, since the job may still resume from the freeze.
@@ -15,6 +16,7 @@ restarts or a terminal reconnects:
 from __future__ import annotations
 
 import contextlib
+import errno
 import signal
 import zlib
 from collections import deque
@@ -23,7 +25,7 @@ from pathlib import Path
 from typing import Protocol
 
 from omcore.common.file_server import Stalled
-from omcore.jobs.home.stream_files import MOST_SIGNALS, LogFile, SignalFile
+from omcore.jobs.home.stream_files import LEAST_KEPT, MOST_SIGNALS, LogFile, SignalFile
 from omcore.protocol import requests
 from omcore.protocol.codec import CHUNK
 from omcore.protocol.frames import STREAMS
@@ -33,6 +35,9 @@ WINDOW = 256 * 1024
 """Bytes of a stream that may be in flight between two parties."""
 
 _BEHIND = 4 * WINDOW  # after a restart, `_seen` can be this far ahead of the deputy
+
+COPY_BYTES = 256 << 20
+"""How much is kept of the output that a terminal, pipe or file has received."""
 
 MOST_LOST = 1 << 30
 """An upper bound on the unsynced data of one file that a machine can lose in a crash."""
@@ -62,10 +67,19 @@ class Terminal:
     data, eof)` and `on_signal(seq, signum)` pass new input and signals to the runner.
     """
 
-    def __init__(self, directory: Path, keep_bytes: int, began: tuple[int, int, int] = (0, 0, 0)) -> None:
-        """Open the logs.  `began` holds the stream offsets at which this node became the job's home."""
+    def __init__(
+        self, directory: Path, keep_bytes: int, began: tuple[int, int, int] = (0, 0, 0), is_result: bool = False
+    ) -> None:
+        """Open the logs.  `keep_bytes` is the user's own limit, or 0.
+
+        `began` holds the stream offsets at which this node became the job's home.  `is_result`: the logs are where the
+        output is meant to go, so they are no copy even of what somebody has watched.
+        """
         floors = zip(STREAMS, began, strict=True)
-        self.logs = {name: LogFile(directory / name, keep_bytes, floor) for name, floor in floors}
+        self.logs = {name: LogFile(directory / name, keep_bytes or COPY_BYTES, floor) for name, floor in floors}
+        self._is_limited, self._is_result = bool(keep_bytes), is_result
+        self._copied = dict.fromkeys(STREAMS, 0)  # up to here the log is a copy
+        self.no_room = ""  # why large logs may not grow
         self._seats: dict[Viewer, _Seat] = {}
         self._seen = {name: log.end for name, log in self.logs.items()}
         self._seen_before = dict.fromkeys(STREAMS, 0)  # the highest offsets shown before a rewind
@@ -106,15 +120,30 @@ class Terminal:
         return self.logs[stream].end
 
     def deliver(self, stream: str, offset: int, data: bytes) -> None:
-        """Accept output from the runner.  Duplicates are trimmed; data after a gap is ignored and will be resent."""
+        """Accept output from the runner.  Duplicates are trimmed; data after a gap is ignored and will be resent.
+
+        Raises OSError if there is no room for it.
+        """
         log = self.logs[stream]
         if offset > log.end or offset + len(data) <= log.end:
             self._acknowledge(stream, again=True)
             return
+        if self.no_room and log.kept_bytes > LEAST_KEPT and self.is_only_copy:
+            raise OSError(errno.ENOSPC, self.no_room)
         log.append(memoryview(data)[log.end - offset :])
         for seat in self._seats.values():
             self._feed(seat, stream)
         self._acknowledge(stream)
+
+    @property
+    def is_only_copy(self) -> bool:
+        """Whether further output would be nowhere but in the logs."""
+        return self._is_result or not (self._seats or self.awaited)
+
+    def copy_bytes(self, stream: str) -> int:
+        """Return how much of a log is a copy of what a deputy has written."""
+        log = self.logs[stream]
+        return min(log.head, self._copied[stream]) + max(0, self._copied[stream] - log.floor)
 
     def skip(self, stream: str, offset: int) -> int:
         """Skip to `offset`, because the runner has dropped earlier output.  Return the number of bytes lost."""
@@ -142,6 +171,7 @@ class Terminal:
             self._take_back(seat, stream)
         self._seen_before[stream] = self.shown[stream]
         self._seen[stream] = min(self._seen[stream], offset)
+        self._copied[stream] = min(self._copied[stream], offset)
         self._acked[stream] = min(self._acked[stream], offset)
         self._synced[stream] = min(self._synced[stream], offset)
         return again
@@ -182,16 +212,18 @@ class Terminal:
         if offset > self._acked[stream] or again:
             self._acked[stream] = max(offset, self._acked[stream])
             self.on_ack(stream, self._acked[stream])
-        log.trim(slowest - _BEHIND if self.awaited else slowest)
+        log.trim(self._needed_from(slowest if self._is_limited else min(slowest, self._copied[stream])))
+
+    def _needed_from(self, offset: int) -> int:
+        return offset - _BEHIND if self.awaited else offset
 
     def _slowest(self, stream: str) -> int:
         nobody = self._seen[stream] if self.awaited else self.logs[stream].end
         return min((seat.consumed[stream] for seat in self._seats.values()), default=nobody)
 
-    def shrink(self, log: LogFile, keep_bytes: int) -> int:
-        """Lower the limit of one of the logs, sparing what a deputy needs.  Return the number of bytes freed."""
-        slowest = self._slowest(next(name for name, one in self.logs.items() if one is log))
-        return log.shrink(keep_bytes, slowest - _BEHIND if self.awaited else slowest)
+    def shrink(self, stream: str, keep_bytes: int) -> int:
+        """Lower the limit of a log, as far as it is a copy that no deputy needs.  Return the number of bytes freed."""
+        return self.logs[stream].shrink(keep_bytes, self._needed_from(min(self._slowest(stream), self._copied[stream])))
 
     def unread(self, stream: str) -> tuple[int, bytes]:
         """Return all output that a part's deputy may still ask for, and its offset; raises OSError."""
@@ -278,6 +310,7 @@ class Terminal:
             return
         seat.consumed[stream] = offset
         self._seen[stream] = max(self._seen[stream], offset)
+        self._copied[stream] = 0 if self._is_result else max(self._copied[stream], offset)
         self._feed(seat, stream)
         self._acknowledge(stream)
 

@@ -23,7 +23,6 @@ from omcore.scheduling.queue.store import Chunk
 from omcore.types import JobId
 
 FOLDER = "output"
-MOST_COPIED = 64 << 20  # where the file system has no hard links
 
 
 def place_of(state: Path, entry: JobId, number: int = 0) -> Path:
@@ -37,33 +36,41 @@ async def keep(home: HomeJob, place: Path, tail_bytes: int = 0) -> list[Chunk]:
     Return the other streams, and the last `tail_bytes` of the large ones.
     """
     logs = home.terminal.logs
-    large = {name: log.file.path for name, log in logs.items() if log.head or log.kept_bytes > LEAST_KEPT}
-    linked = await asyncio.to_thread(_link, large, place, home.id)
+    large = {name: log for name, log in logs.items() if log.head or log.kept_bytes > LEAST_KEPT}
+    await asyncio.to_thread(_link, large, place, home.id)
     return [
         (stream, offset, log.read(offset, CHUNK))
         for stream, (name, log) in enumerate(logs.items())
-        for most_bytes in [tail_bytes if linked and name in large else MOST_COPIED]
+        for most_bytes in [tail_bytes if name in large else LEAST_KEPT]
         for offset in range(max(log.floor, log.end - most_bytes), log.end, CHUNK)
     ]
 
 
-def _link(logs: dict[str, Path], place: Path, job: JobId) -> bool:
+def _link(logs: dict[str, LogFile], place: Path, job: JobId) -> None:
     shutil.rmtree(place, ignore_errors=True)
     if not logs:
-        return True
+        return
     for directory in (place.parent.parent, place.parent, place):
         directory.mkdir(mode=0o700, exist_ok=True)
-    try:
-        for name, path in logs.items():
-            os.link(path, place / f"{job}.{name}")
-            sync_path(path)
-    except OSError as error:
-        if error.errno not in (errno.EPERM, errno.EOPNOTSUPP, errno.EXDEV):
-            raise
-        return False
+    for name, log in logs.items():
+        target = place / f"{job}.{name}"
+        try:
+            os.link(log.file.path, target)
+        except OSError as error:
+            if error.errno not in (errno.EPERM, errno.EOPNOTSUPP, errno.EXDEV):
+                raise
+            _copy(log, target)
+        sync_path(target)
     for directory in (place, *place.parents[:3]):
         sync_path(directory)
-    return True
+
+
+def _copy(log: LogFile, target: Path) -> None:
+    """Copy a log on a file system without hard links, and leave its gap a hole."""
+    with log.file.path.open("rb") as source, open(os.open(target, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as copy:
+        copy.write(source.read(log.head))
+        source.seek(copy.seek(log.floor))
+        shutil.copyfileobj(source, copy)
 
 
 def read(place: Path, job: JobId, stream: int, offset: int, last_bytes: int = 0) -> tuple[int, bytes, bool] | None:
