@@ -89,7 +89,7 @@ def test_what_a_listing_needs_loads_nothing_heavy(module: str) -> None:
 def test_the_app_and_its_engine_start_without_what_the_first_picture_does_not_need() -> None:
     """As `omview` alone does it: each of these was a fiftieth of the start."""
     script = "from omcore.common import startup; startup.without_tls(); import omview.cli.errors, omview.cli.open_app"
-    assert not loaded_by(f"{script}, omview.app, omcore.engine.node.node") & {"click", "plotext", "psutil", "ssl"}
+    assert not loaded_by(f"{script}, omview.app, omcore.engine.node.node") & {"click", "plotext", "ssl"}
 
 
 def test_an_engine_does_not_load_what_only_the_doctor_needs() -> None:

@@ -6,8 +6,8 @@ import os
 from pathlib import Path
 
 from omcore.capture.nfs import network_mounts
-from omcore.cluster.transport.addresses import interface_addresses
 from omcore.host.linux import procfs
+from omcore.host.sensors.interfaces import interface_addresses
 
 MOST_ADDRESSES = 8
 _BOOT = Path("/proc/sys/kernel/random/boot_id")

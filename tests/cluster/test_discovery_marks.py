@@ -13,9 +13,9 @@ from omcore.cluster.discovery.lan import Near, announced, usable
 from omcore.cluster.discovery.map_file import find_map
 from omcore.cluster.discovery.marks import HASHES_S, HOUR_S, Recogniser, mark
 from omcore.cluster.discovery.openmosix import parse_map
-from omcore.cluster.transport.addresses import InterfaceEntry
 from omcore.config import Config
 from omcore.errors import ConfigError
+from omcore.host.sensors.interfaces import InterfaceEntry
 from omcore.types import NodeId, NodeInfo
 
 NOW = 1_800_000_000.0

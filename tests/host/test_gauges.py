@@ -13,6 +13,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+import psutil
 import pytest
 
 from omcore.host.sensors.containers import container_in
@@ -108,13 +109,16 @@ def test_only_a_disk_that_fills_steadily_has_a_forecast() -> None:
     assert full_in([(0, 1200), (1, 1100), (2, 1000)]) is None
 
 
-def test_each_local_file_system_is_listed_once() -> None:
-    mounts = rb"""1 0 8:1 / / rw - ext4 /dev/sda1 rw
-2 1 8:1 /var /bound rw - ext4 /dev/sda1 rw
-3 1 0:9 / /net rw - nfs4 ash:/srv rw
-4 1 7:0 / /snap ro - squashfs /dev/loop0 ro
-5 1 8:2 / /my\040disk rw shared:1 - xfs /dev/sda2 rw"""
-    assert list(local_mounts(mounts)) == ["/", "/my disk"]
+def test_each_local_file_system_is_listed_once(tmp_path, monkeypatch) -> None:
+    (tmp_path / "self").mkdir()
+    (tmp_path / "self/mounts").write_text(r"""/dev/sda1 / ext4 rw 0 0
+/dev/sda1 /bound ext4 rw 0 0
+ash:/srv /net nfs4 rw 0 0
+/dev/loop0 /snap squashfs ro 0 0
+/dev/sda2 /my\040disk xfs rw,noatime 0 0
+""")
+    monkeypatch.setattr(psutil, "PROCFS_PATH", str(tmp_path))
+    assert list(local_mounts()) == ["/", "/my disk"]
 
 
 def test_containers_are_known_by_their_control_groups() -> None:

@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 from types import SimpleNamespace
 
+import psutil
 import pytest
 
 from omcore.common.paths import SHARED_MEMORY
@@ -29,13 +30,15 @@ def write(place: Path, **files: str) -> None:
 
 
 @pytest.fixture
-def machine(tmp_path: Path) -> Path:
+def machine(tmp_path: Path, monkeypatch) -> Path:
+    monkeypatch.setattr(psutil, "PROCFS_PATH", f"{tmp_path}/proc")
     (tmp_path / "sys/block/sda/device").mkdir(parents=True)
     (tmp_path / "sys/block/dm-0").mkdir()
     write(
         tmp_path,
         proc__stat="cpu  30 0 0 170 0 0 0 0 0 0\ncpu0 10 0 0 90 0 0 0 0 0 0\ncpu1 20 0 0 80 0 0 0 0 0 0\nctxt 1\n",
         proc__meminfo="MemTotal: 100 kB\nSwapTotal: 2048 kB\nSwapFree: 1024 kB\n",
+        proc__vmstat="pswpin 0\npswpout 0\n",
         proc__diskstats=" 8 0 sda 1 0 100 0 1 0 200 0 0 0 0\n 8 1 sda1 1 0 100 0 1 0 200 0 0 0 0\n"
         " 253 0 dm-0 1 0 9 0 1 0 9 0 0 0 0\n",
         sys__class__hwmon__hwmon0__name="nvme\n",
@@ -48,8 +51,8 @@ def machine(tmp_path: Path) -> Path:
 
 
 def test_only_a_whole_machine_has_load_averages(machine: Path) -> None:
-    write(machine, proc__loadavg="0.50 1.25 2.00 1/99 4711\n")
-    assert HardwareSensor(WHOLE, str(machine)).read(1.0).load_averages == (0.5, 1.25, 2.0)
+    before, told, after = os.getloadavg(), HardwareSensor(WHOLE, str(machine)).read(1.0).load_averages, os.getloadavg()
+    assert told in (before, after)
     assert not HardwareSensor(replace(WHOLE, cpu="cgroup"), str(machine)).read(1.0).load_averages
 
 
@@ -62,7 +65,8 @@ def test_rates_are_over_the_time_between_two_readings_and_disks_count_once(machi
         proc__stat="cpu  0 0 0 0 0 0 0 0 0 0\ncpu0 60 0 0 140 0 0 0 0 0 0\ncpu1 20 0 0 180 0 0 0 0 0 0\n",
         proc__diskstats=" 8 0 sda 1 0 300 0 1 0 1200 0 0 0 0\n 253 0 dm-0 1 0 900 0 1 0 900 0 0 0 0\n",
     )
-    assert sensor.read(12.0) == HardwareView((50.0, 0.0), 2**20, 2**21, 100 * 512.0, 500 * 512.0, 64.5)
+    second = replace(sensor.read(12.0), load_averages=())
+    assert second == HardwareView((50.0, 0.0), 2**20, 2**21, 100 * 512.0, 500 * 512.0, 64.5)
 
 
 def test_what_belongs_to_more_than_this_node_is_not_told_as_its_own(machine: Path) -> None:
@@ -74,7 +78,7 @@ def test_what_belongs_to_more_than_this_node_is_not_told_as_its_own(machine: Pat
 def test_the_past_of_each_core_is_kept_whoever_looks_and_is_bounded(
     machine: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    sensor = CoreSensor(str(machine))
+    sensor = CoreSensor()
     monkeypatch.setattr("omcore.monitor.hardware.CoreSensor", lambda: sensor)
     monkeypatch.setattr("omcore.monitor.hardware.DiskSensor", lambda: DiskSensor(str(machine)))
     monkeypatch.setattr("omcore.monitor.hardware.HardwareSensor", lambda limits: HardwareSensor(limits, str(machine)))
@@ -88,7 +92,8 @@ def test_the_past_of_each_core_is_kept_whoever_looks_and_is_bounded(
         busy = second * 25
         write(
             machine,
-            proc__stat=f"cpu0 {busy} 0 0 {100 * second - busy} 0 0 0 0 0 0\ncpu1 0 0 0 {100 * second} 0 0 0 0\n",
+            proc__stat=f"cpu  0 0 0 0 0 0 0 0 0 0\ncpu0 {busy} 0 0 {100 * second - busy} 0 0 0 0 0 0\n"
+            f"cpu1 0 0 0 {100 * second} 0 0 0 0 0 0\n",
         )
         hardware.tick(float(second))
     assert hardware.past == (bytes([25, 0]),) * PAST_STEPS

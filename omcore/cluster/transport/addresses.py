@@ -2,20 +2,13 @@
 
 from __future__ import annotations
 
-import fcntl
 import ipaddress
 import socket
-import struct
-from typing import NamedTuple
 
 from omcore.config import DEFAULT_PORT
-from omcore.host.linux.net import netlink
+from omcore.host.sensors.interfaces import interface_addresses, interfaces_up
 from omcore.keys.tokens import join_address, split_address
 
-_RTM_NEWADDR, _RTM_GETADDR, _NLMSG_ERROR, _NLMSG_DONE = 20, 22, 2, 3
-_IFA_ADDRESS, _IFA_LOCAL = 1, 2
-_SIOCGIFFLAGS = 0x8913
-_IFF_UP = 1
 _NOT_OURS = ("lo", "docker", "br-", "veth", "virbr", "vnet", "cni", "flannel", "cali", "lxc", "lxd", "podman", "kube")
 _PRIVATE = tuple(
     ipaddress.ip_network(text)
@@ -31,10 +24,11 @@ def is_private(address: str) -> bool:
 
 def default_listen(port: int = DEFAULT_PORT) -> tuple[str, ...]:
     """Return "host:port" for each private address of an interface that is up and belongs to the machine itself."""
+    up = interfaces_up()
     return tuple(
         join_address(address, port)
         for name, address in interface_addresses()
-        if not name.startswith(_NOT_OURS) and is_private(address) and _is_up(name)
+        if not name.startswith(_NOT_OURS) and is_private(address) and name in up
     )
 
 
@@ -47,58 +41,6 @@ def public_addresses() -> tuple[str, ...]:
     )
 
 
-def interface_addresses() -> tuple[tuple[str, str], ...]:
-    """Return the (interface, address) pairs of this network namespace."""
-    return tuple((entry.interface, entry.address) for entry in interface_entries())
-
-
-class InterfaceEntry(NamedTuple):
-    """One address of an interface; `prefix`: how many of its bits are the network's."""
-
-    interface: str
-    link: int  # its number
-    address: str
-    prefix: int
-
-
-def interface_entries() -> tuple[InterfaceEntry, ...]:
-    """Return all addresses of this network namespace, asked of the kernel by netlink (no ctypes, no psutil)."""
-    found: list[InterfaceEntry] = []
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE) as kernel:
-        kernel.settimeout(2.0)
-        kernel.send(netlink.message(_RTM_GETADDR, netlink.DUMP, bytes(8)))
-        while True:
-            data = kernel.recv(1 << 17)
-            while len(data) >= 16:
-                length, kind = struct.unpack_from("=IH", data)
-                if kind in (_NLMSG_DONE, _NLMSG_ERROR) or length < 16:
-                    return tuple(found)
-                if kind == _RTM_NEWADDR:
-                    entry = _address(data[16:length])
-                    if entry and entry not in found:
-                        found.append(entry)
-                data = data[(length + 3) & ~3 :]
-
-
-def _address(message: bytes) -> InterfaceEntry | None:
-    family, index = message[0], struct.unpack_from("=I", message, 4)[0]
-    if family not in (socket.AF_INET, socket.AF_INET6):
-        return None
-    attributes: dict[int, bytes] = {}
-    position = 8
-    while position + 4 <= len(message):
-        length, kind = struct.unpack_from("=HH", message, position)
-        if length < 4:
-            break
-        attributes[kind] = message[position + 4 : position + length]
-        position += (length + 3) & ~3
-    packed = attributes.get(_IFA_LOCAL, attributes.get(_IFA_ADDRESS, b""))  # LOCAL is ours, ADDRESS may be the peer's
-    try:
-        return InterfaceEntry(socket.if_indextoname(index), index, socket.inet_ntop(family, packed), message[1])
-    except (OSError, ValueError):  # the interface went away meanwhile
-        return None
-
-
 def source_of(address: str) -> str:
     """Return the local address that a connection to "host:port" would use now; "" if there is no route."""
     host, port = split_address(address)
@@ -109,13 +51,3 @@ def source_of(address: str) -> str:
         except OSError:
             return ""
         return str(probe.getsockname()[0])
-
-
-def _is_up(name: str) -> bool:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as probe:
-        request = struct.pack("16sH14x", name.encode()[:15], 0)
-        try:
-            answer = fcntl.ioctl(probe, _SIOCGIFFLAGS, request)
-        except OSError:
-            return False
-    return bool(struct.unpack_from("16sH", answer)[1] & _IFF_UP)

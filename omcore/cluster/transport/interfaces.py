@@ -1,6 +1,6 @@
 """Waits for changes of this host's addresses and network interfaces.
 
-A notice of the kernel only means "look again" (`addresses.interface_addresses`).  So nothing in it is parsed, and a
+A notice of the kernel only means "look again" (`interface_addresses`).  So nothing in it is parsed, and a
 lost one does no harm.
 """
 

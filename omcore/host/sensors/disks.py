@@ -6,9 +6,9 @@ import os
 from collections import deque
 from collections.abc import Iterator, Sequence
 
-from omcore.common.paths import MOUNTS
+import psutil
+
 from omcore.common.text import clean
-from omcore.host.linux import procfs
 from omcore.types import DiskView
 
 MOST = 16
@@ -26,31 +26,30 @@ class SpaceSensor:
     def read(self, now: float) -> tuple[DiskView, ...]:
         """Return the file systems by path; `now` is monotonic seconds."""
         found, before, self._free = [], self._free, {}
-        for path in sorted(local_mounts(MOUNTS.read_bytes())):
+        for path in sorted(local_mounts()):
             try:
-                told = os.statvfs(os.path.join(path, "."))  # fails for a file that is mounted
+                told = psutil.disk_usage(os.path.join(path, "."))  # fails for a file that is mounted
             except OSError:
                 continue
-            free = told.f_bavail * told.f_frsize
             past = self._free[path] = before.get(path, deque())
-            past.append((now, free))
+            past.append((now, told.free))
             while past[0][0] < now - WATCHED_S:
                 past.popleft()
-            if told.f_blocks:
-                found.append(DiskView(clean(path, PATH_LIMIT), free, told.f_blocks * told.f_frsize, full_in(past)))
+            if told.total:
+                found.append(DiskView(clean(path, PATH_LIMIT), told.free, told.total, full_in(past)))
         return tuple(found[:MOST])
 
 
-def local_mounts(mountinfo: bytes) -> Iterator[str]:
+def local_mounts() -> Iterator[str]:
     """Yield one path of each writable local file system.  Asking one on the network could hang for good."""
     devices = set()
-    for mount in procfs.parse_mounts(mountinfo):
-        if mount.device in devices or mount.super_options[0] != "rw":
+    for mount in psutil.disk_partitions(all=True):
+        if mount.device in devices or "rw" not in mount.opts.split(","):
             continue
-        on_disk = mount.source.startswith("/dev/") and not mount.kind.startswith("fuse")
-        if on_disk or mount.kind == "zfs" or (mount.kind, mount.point) == ("overlay", "/"):
+        on_disk = mount.device.startswith("/dev/") and not mount.fstype.startswith("fuse")
+        if on_disk or mount.fstype == "zfs" or (mount.fstype, mount.mountpoint) == ("overlay", "/"):
             devices.add(mount.device)
-            yield mount.point
+            yield mount.mountpoint
 
 
 def full_in(past: Sequence[tuple[float, int]]) -> float | None:

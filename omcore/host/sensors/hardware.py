@@ -5,11 +5,11 @@ from __future__ import annotations
 from glob import glob
 from pathlib import Path
 
-from omcore.host.linux.proc import cpu_ticks
+import psutil
+
 from omcore.host.sensors.limits import Limits
 from omcore.types import HardwareView
 
-SECTOR_BYTES = 512  # of /proc/diskstats, whatever the disk has
 CPU_CHIPS = frozenset(("coretemp", "k10temp", "zenpower", "cpu_thermal", "soc_thermal"))
 CPU_ZONES = frozenset(("x86_pkg_temp", "cpu-thermal", "cpu_thermal", "soc-thermal", "soc_thermal"))
 HOTTEST_C = 150.0
@@ -19,22 +19,23 @@ HOTTEST_C = 150.0
 class CoreSensor:
     """How busy each core was since the last reading."""
 
-    def __init__(self, root: str = "/") -> None:
-        """`root` is the directory that contains `proc`."""
-        self._path = Path(root, "proc/stat")
-        self._ticks: list[tuple[int, int]] = []
+    def __init__(self) -> None:
+        self._seconds: list[tuple[float, float]] = []  # of each core: idle, and in all
 
     def read(self) -> tuple[float, ...]:
         """Return percent per core; nothing the first time, and when a core came or went."""
-        if not (lines := _text(self._path).splitlines()):
+        last = self._seconds
+        self._seconds = [
+            (core.idle + core.iowait, sum(core) - core.guest - core.guest_nice)  # user time includes the guests'
+            for core in psutil.cpu_times(percpu=True)
+        ]
+        if len(last) != len(self._seconds):
             return ()
-        last = self._ticks
-        self._ticks = [cpu_ticks(line) for line in lines if line[:3] == "cpu" and line[3] != " "]
-        if len(last) != len(self._ticks):
-            return ()
+        spans = (
+            (idle - was_idle, total - was) for (idle, total), (was_idle, was) in zip(self._seconds, last, strict=True)
+        )
         return tuple(
-            min(100.0, max(0.0, 100.0 * (busy - before) / max(1, total - total_before)))
-            for (busy, total), (before, total_before) in zip(self._ticks, last, strict=True)
+            round(min(100.0, max(0.0, 100 - 100 * idle / total)), 2) if total > 0 else 0.0 for idle, total in spans
         )
 
 
@@ -42,8 +43,7 @@ class DiskSensor:
     """Measures the combined read and write rates of all disks."""
 
     def __init__(self, root: str = "/") -> None:
-        """`root` is the directory that contains `proc` and `sys`."""
-        self._path = Path(root, "proc/diskstats")
+        """`root` is the directory that contains `sys`."""
         self._disks = {Path(path).parent.name for path in glob(f"{root}/sys/block/*/device")}  # no loops, no volumes
         self._moved: tuple[int, int] | None = None
         self._read_at = 0.0
@@ -56,12 +56,10 @@ class DiskSensor:
         if not self._disks:
             return None, None
         span, self._read_at = now - self._read_at, now
-        read = written = 0
-        for line in _text(self._path).splitlines():
-            words = line.split()
-            if words[2] in self._disks:
-                read += int(words[5]) * SECTOR_BYTES
-                written += int(words[9]) * SECTOR_BYTES
+        disks = [
+            one for name, one in psutil.disk_io_counters(perdisk=True, nowrap=False).items() if name in self._disks
+        ]
+        read, written = sum(one.read_bytes for one in disks), sum(one.write_bytes for one in disks)
         last, self._moved = self._moved, (read, written)
         if last is None or span <= 0:
             return None, None
@@ -72,30 +70,27 @@ class HardwareSensor:
     """Reads core usage, disk I/O, swap and temperature.  Blocking: some thermometers take milliseconds."""
 
     def __init__(self, limits: Limits, root: str = "/") -> None:
-        """`root` contains `proc` and `sys`.  Host-wide metrics are omitted if the node is only part of the host."""
+        """`root` contains `sys`.  Host-wide metrics are omitted if the node is only part of the host."""
         self._root = Path(root)
         self._own_cpu, self._own_memory = limits.cpu == "machine", limits.memory == "machine"
         self._disks = DiskSensor(root)
         self._heat = _thermometers(root)
-        self._cores = CoreSensor(root)
+        self._cores = CoreSensor()
 
     def read(self, now: float) -> HardwareView:
         """Return the hardware metrics at `now` (monotonic seconds).  The first reading has no rates yet."""
         cores = self._cores.read() if self._own_cpu else ()
         read, written = self._disks.read(now) if self._own_cpu else (None, None)
         used, total = self.swap()
-        loads = tuple(map(float, _text(self._root / "proc/loadavg").split()[:3])) if self._own_cpu else ()
+        loads = psutil.getloadavg() if self._own_cpu else ()
         return HardwareView(cores, used, total, read, written, self.temperature(), load_averages=loads)
 
     def swap(self) -> tuple[int | None, int | None]:
         """Return the bytes of swap in use, and in all."""
         if not self._own_memory:
             return None, None
-        figures = dict(line.split(":", 1) for line in _text(self._root / "proc/meminfo").splitlines())
-        if "SwapTotal" not in figures or "SwapFree" not in figures:
-            return None, None
-        total, free = (int(figures[name].split()[0]) * 1024 for name in ("SwapTotal", "SwapFree"))
-        return total - free, total
+        swap = psutil.swap_memory()
+        return swap.used, swap.total
 
     def temperature(self) -> float | None:
         """Return the temperature of the hottest CPU sensor, in degrees Celsius."""
@@ -112,7 +107,10 @@ def _text(path: Path) -> str:
 
 
 def _thermometers(root: str) -> tuple[str, ...]:
-    """Return the files with CPU temperatures.  Other chips are left out because some answer slowly."""
+    """Return the files with CPU temperatures.
+
+    psutil would ask all chips.  Some answer slowly, and asking a disk can keep it from spinning down.
+    """
 
     def of(kinds: frozenset[str], names: str, values: str) -> list[str]:
         found: list[str] = []

@@ -7,6 +7,8 @@ import re
 import subprocess
 from functools import lru_cache
 
+import psutil
+
 from omcore.common.text import clean
 
 SESSIONS = "/run/systemd/sessions"
@@ -37,8 +39,6 @@ def _by_who(logins: tuple[str, ...]) -> dict[str, str]:
 
 def _by_utmp() -> dict[str, str]:
     """Return the remote host of each terminal by the login records (utmp); nothing if a system keeps none."""
-    import psutil  # imported late: it would add 2% to the engine's startup time
-
     try:
         users = psutil.users()
     except (OSError, RuntimeError):

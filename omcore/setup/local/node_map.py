@@ -12,11 +12,11 @@ from pathlib import Path
 from omcore.client import connect
 from omcore.cluster.discovery.map_file import map_path, read_file
 from omcore.cluster.discovery.openmosix import MapEntry, parse_lines, parse_map
-from omcore.cluster.transport.addresses import interface_entries
 from omcore.common.paths import Paths
 from omcore.common.text import clean
 from omcore.config import load_config
 from omcore.errors import ConfigError, OmError, UsageError
+from omcore.host.sensors.interfaces import interface_entries
 from omcore.protocol.requests import NodeMap
 from omcore.types import DoctorLine, NodeView
 

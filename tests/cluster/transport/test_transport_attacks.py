@@ -13,11 +13,12 @@ import zmq
 from zmq.utils import z85
 
 from omcore.cluster.transport import dials
-from omcore.cluster.transport.addresses import default_listen, interface_addresses, is_private
+from omcore.cluster.transport.addresses import default_listen, is_private
 from omcore.cluster.transport.base import Failure, Packet
 from omcore.cluster.transport.join_request import ask_once, join
 from omcore.cluster.transport.zmq_transport import ZmqTransport
 from omcore.errors import NotTrusted, PeerUnreachable, TransportError
+from omcore.host.sensors.interfaces import interface_addresses
 from omcore.keys.invites import decode_join, encode, handle_join
 from omcore.keys.keys import NodeKey, generate_node_key
 from omcore.keys.state import State, open_state
@@ -415,7 +416,7 @@ def test_default_addresses_are_private_and_not_of_containers(monkeypatch: pytest
         ("eth1", "2001:4860:4860::8888"), ("down0", "10.1.1.1"),
     ]  # fmt: skip
     monkeypatch.setattr(addresses, "interface_addresses", lambda: tuple(seen))
-    monkeypatch.setattr(addresses, "_is_up", lambda name: name != "down0")
+    monkeypatch.setattr(addresses, "interfaces_up", lambda: {name for name, _ in seen} - {"down0"})
     assert default_listen(7) == ("192.168.1.5:7", "[fd00::5]:7", "100.64.1.2:7", "169.254.3.3:7")
     assert addresses.public_addresses() == ("8.8.8.8", "2001:4860:4860::8888")
     assert not is_private("172.32.0.1")
