@@ -117,7 +117,7 @@ def fit_top(top: float, height: int) -> float:
     return height / rows if rows >= 1 else top
 
 
-def _row_spec(row: int, height: int, top: float, colour: str) -> str:
+def row_spec(row: int, height: int, top: float, colour: str) -> str:
     """Return the colour of one row of an area chart. Row 0 is at the bottom."""
     if colour != "load":
         return f"{colour}:{row + 1}/{height}"
@@ -153,7 +153,7 @@ def area(
         if colour == "load" and top <= 2 * height and row == max(1, round(height / top)):
             for gap in re.finditer(" +", text):
                 sheet.put(x + gap.start(), line, "┈" * len(gap[0]), "line" if fine else "faint")
-    _say_lost(sheet, x, y + height - 1, values[:: dots.ACROSS] if fine else values, pending)
+    say_lost(sheet, x, y + height - 1, values[:: dots.ACROSS] if fine else values, pending)
 
 
 @lru_cache(maxsize=64)  # a chart steps once in several seconds
@@ -162,7 +162,7 @@ def _area_rows(
 ) -> list[tuple[str, str]]:
     blocks = ("".join(_cell(value, row, height, top) for value in values) for row in range(height))
     rows = dots.filled(values, height, top) if fine else blocks
-    return [(text, _row_spec(row, height, top, colour)) for row, text in enumerate(rows)]
+    return [(text, row_spec(row, height, top, colour)) for row, text in enumerate(rows)]
 
 
 def _cell(value: float | None, row: int, height: int, top: float) -> str:
@@ -174,7 +174,8 @@ def _cell(value: float | None, row: int, height: int, top: float) -> str:
     return _EIGHTHS[max(0, min(8, eighths - row * 8))]
 
 
-def _say_lost(sheet: Sheet, x: int, y: int, values: Sequence[float | None], pending: int) -> None:
+def say_lost(sheet: Sheet, x: int, y: int, values: Sequence[float | None], pending: int = 0) -> None:
+    """Write `lost` into a long gap at the right end of a chart, which has a cell for each value."""
     gap = 0
     for value in reversed(values):
         if value is not None:

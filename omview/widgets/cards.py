@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from omcore.types import NodeState, NodeView
 from omview import format as fmt
 from omview.model.cluster import node_sign
@@ -127,22 +129,30 @@ def load_graph(
 ) -> None:
     """Draw a node's load on the common scale, with a mark where it is cut off; without one, on a scale of its own."""
     values = look.columns(node, "load", ACROSS * width).values
-    peak = max(filter(None, values), default=0.0)
-    if look.load_top == PEAK_TOP and height > PEAK_TOP:
-        scale = height / round(height / PEAK_TOP + 0.2)  # 1.0 falls on the edge of a row, and few rows are wasted
-    elif look.load_top:
-        scale = fit_top(look.load_top, height)
-    else:
-        scale = fit_top(max(LOAD_TOP, peak), height) if max(LOAD_TOP, peak) <= height else nice_top(values, LOAD_TOP)
+    scale = load_scale(values, height, look)
     area(sheet, x, y, height, values, scale, fine=True)
-    if peak > scale:
-        for index, value in enumerate(values):
-            if value and value > scale:
-                sheet.signs(x + index // ACROSS, y, CUT_OFF, "hot")
+    mark_cut_off(sheet, x, y, values, scale)
     labels(sheet, x - 1, y, height, scale)
     if axis:
         sheet.put(x, y + height, fmt.age(look.axis_s) + " ago", "faint")
         sheet.right(x + width, y + height, [(look.when, "faint")])
+
+
+def load_scale(values: Sequence[float | None], height: int, look: DrawContext) -> float:
+    """Return the load at the top of a chart of `height` rows."""
+    if look.load_top == PEAK_TOP and height > PEAK_TOP:
+        return height / round(height / PEAK_TOP + 0.2)  # 1.0 falls on the edge of a row, and few rows are wasted
+    if look.load_top:
+        return fit_top(look.load_top, height)
+    peak = max(LOAD_TOP, max(filter(None, values), default=0.0))
+    return fit_top(peak, height) if peak <= height else nice_top(values, LOAD_TOP)
+
+
+def mark_cut_off(sheet: Sheet, x: int, y: int, values: Sequence[float | None], top: float) -> None:
+    """Mark in the top row of a chart where its values go beyond it."""
+    for index, value in enumerate(values):
+        if value and value > top:
+            sheet.signs(x + index // ACROSS, y, CUT_OFF, "hot")
 
 
 def labels(sheet: Sheet, end: int, y: int, height: int, scale: float) -> None:

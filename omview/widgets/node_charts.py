@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from omcore.types import HardwareView, NodeState, NodeView
+from textual.geometry import Region
+
+from omcore.types import HardwareView, NodeState, NodeView, replace
 from omview import format as fmt
 from omview.model.cluster import Metric
 from omview.widgets import hardware as hard
-from omview.widgets.bars import area, level, nice_top
-from omview.widgets.cards import load_graph
+from omview.widgets.bars import level, nice_top
+from omview.widgets.cards import load_graph, load_scale, mark_cut_off
+from omview.widgets.charts.area import LEFT, Axes, area_chart, rows_of
 from omview.widgets.dots import ACROSS
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.node_facts import memory, rate_ink
@@ -20,6 +23,7 @@ Rates = tuple[tuple[str, Metric, float | None], ...]
 _CORE_ROWS = 4
 _LEAST_BPS = 1e4  # on a smaller scale an idle network would look busy
 _LEAST = 5  # rows of a small chart with its title
+_STEP_S = 4  # plotext takes about 40 ms for all charts of a large window
 
 
 def load_chart(sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, look: DrawContext) -> None:
@@ -42,11 +46,20 @@ def load_chart(sheet: Sheet, x: int, y: int, width: int, height: int, node: Node
                 *memory(node.sample.mem_used_bytes, node.sample.mem_total_bytes, look),
             ]
     pane(sheet, x, y, width, height, "Load per core", head, "load", look)
-    rows = height - 2
-    load_graph(sheet, x + 5, y + 1, width - 5, rows, node, look)
-    start = look.now - look.axis_s
-    sheet.put(x + 5, y + 1 + rows, fmt.clock(start, False), "faint")
-    sheet.right(x + width, y + 1 + rows, [(f"{look.when} {fmt.clock(look.now, False)}", "faint")])
+    values = _values(node, "load", width, look)
+    rows = rows_of(height - 1)
+    top = load_scale(values, rows, look)
+    one = ((1.0, "1.0"),) if rows > 3 and rows / top * (top - 1) > 1 and top <= rows else ()
+    loads = (0.0, "0.0"), *one, (top, f"{top:.1f}" if top < 9.95 else f"{top:.0f}")
+    times = fmt.clock(look.now - look.axis_s, False), f"{look.when} {fmt.clock(look.now, False)}"
+    area_chart(sheet, Region(x, y + 1, width, height - 1), values, Axes(loads, times), "load")
+    mark_cut_off(sheet, x + LEFT, y + 1, values, top)
+
+
+def _values(node: NodeView, metric: Metric, width: int, look: DrawContext) -> tuple[float | None, ...]:
+    """Return the values of a chart of `width` cells, which steps every `_STEP_S` seconds at most."""
+    stepped = replace(look, now=look.now - look.now % _STEP_S)
+    return stepped.columns(node, metric, ACROSS * (width - LEFT)).values
 
 
 def spare_loads(
@@ -135,7 +148,7 @@ def _rates(
 ) -> None:
     """Draw two charts of bytes per second on one scale."""
     for index, (name, metric, value) in enumerate(pair):
-        both = [v for _, m, _ in pair for v in look.columns(node, m, ACROSS * (half - 5)).values]
+        both = [v for _, m, _ in pair for v in _values(node, m, half, look)]
         most = nice_top(both, _LEAST_BPS)
         head = rate_ink(None if look.past else value, "text b")
         at = x + index * (half + 3)
@@ -163,9 +176,8 @@ def _small(
 ) -> None:
     title, head, metric, top, label, colour = what
     pane(sheet, x, y, width, height, title, head, metric, look)
-    columns = look.columns(node, metric, ACROSS * (width - 5))
-    area(sheet, x + 5, y + 1, height - 1, columns.values, top, colour, fine=True)
-    if all(value is None for value in columns.values):
-        sheet.put(x + 5, y + height - 1, "no data" if look.past else "nothing recorded yet", "faint")
-    sheet.right(x + 4, y + 1, [(label, "faint")])
-    sheet.right(x + 4, y + height - 1, [("0", "faint")])
+    values = _values(node, metric, width, look)
+    axes = Axes(((0.0, "0"), (top, label)), (f"{fmt.age(look.axis_s)} ago", look.when) if height > _LEAST + 2 else ())
+    rows = area_chart(sheet, Region(x, y + 1, width, height - 1), values, axes, colour)
+    if all(value is None for value in values):
+        sheet.put(x + LEFT + 1, y + rows, "no data" if look.past else "nothing recorded yet", "faint")

@@ -1,6 +1,6 @@
 """The loads of all nodes in one chart on screen 1, with the moves between them.
 
-plotext, which draws the large chart, would delay the first frame and triple the cost of each later one.
+plotext, which draws the charts with axes, would delay the first frame and triple the cost of each later one.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The large chart with axes, drawn by plotext.  Only this module imports it, and lazily: that takes 130 ms.
+"""The charts with axes, drawn by plotext.  Import this module late: that takes 130 ms.
 
 plotext has one shared figure.  It is cleared before each use, and used on the UI's thread only.
 """
@@ -6,6 +6,8 @@ plotext has one shared figure.  It is cleared before each use, and used on the U
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
+from typing import Any
 
 import msgspec
 import plotext
@@ -45,15 +47,10 @@ def draw(
     width = area.width - names
     ordered = [line for index, line in enumerate(lines) if index != chosen] + [lines[chosen]]
     top = nice_top([value for line in lines for value in line.values], scale.least)
-    figure = plotext.figure
-    plotext.terminal.limit(False, False)
     faint = plotext.pixel(foreground=paint.rgb("faint"), background=paint.rgb("panel"))
     plotext.add_theme("om", canvas=paint.rgb("panel"), text=faint, sequence=[paint.rgb(line.token) for line in ordered])
-    figure.clear()
+    figure = _figure(width, area.height)
     figure.theme("om")
-    figure.plot_size(width, area.height)
-    figure.axes(False, side="upper", axis="x")
-    figure.axes(False, side="right", axis="y")
     if scale.mark is not None:
         figure.line(scale.mark, "h", pixel=faint, style="dotted")
     for line in ordered:
@@ -75,6 +72,39 @@ def draw(
     left = max(map(len, labels)) + 1
     draw_marks(sheet, area.x + left, area.y, width - left, area.height - 2, marks)
     draw_names(sheet, area.x + width + 1, area.y, area.height - 2, lines, chosen, top)
+
+
+@lru_cache(maxsize=32)  # keys and new figures redraw a screen far more often than its charts change
+def filled(
+    values: tuple[float | None, ...],
+    labels: tuple[tuple[float, str], ...],
+    times: tuple[str, ...],
+    *,
+    width: int,
+    height: int,
+    base: bool,
+) -> list[str]:
+    """Return the rows of a filled chart, without colours.  The last of `labels` is its top; `base` is the x-axis."""
+    figure, top = _figure(width, height), labels[-1][0]
+    figure.axes(base, side="lower", axis="x")
+    points = {index + 0.5: min(value, top) for index, value in enumerate(values) if value is not None}
+    if points:
+        figure.draw(figure.signal(list(points), list(points.values()), marker="braille").fillx())
+    figure.ruler("y", "left").lim(0, top).alignment(lim="edge").ticks(*map(list, zip(*labels, strict=True)))
+    places = [len(values) * index / (len(times) - 1) for index in range(len(times))]
+    figure.ruler("x", "lower").lim(0, len(values)).alignment(lim="edge").ticks(places, list(times))
+    return [row.ljust(width) for row in figure.build().string(colorless=True).splitlines()]
+
+
+def _figure(width: int, height: int) -> Any:
+    """Return plotext's figure, empty and with axes at the left and below."""
+    plotext.terminal.limit(False, False)
+    figure = plotext.figure
+    figure.clear()
+    figure.plot_size(width, height)
+    figure.axes(False, side="upper", axis="x")
+    figure.axes(False, side="right", axis="y")
+    return figure
 
 
 def _copy(sheet: Sheet, x: int, y: int, ansi: str, lines: Sequence[ChartSeries], paint: Paint) -> None:
