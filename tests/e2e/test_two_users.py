@@ -68,7 +68,7 @@ def test_private_results_do_not_come_home_into_another_users_directory(lab):
 
 def test_a_job_that_works_in_its_private_directory_does_not_move_into_another_users(lab):
     script = "mkdir -m700 /tmp/private; cd /tmp/private; echo secret >a; echo up; exec sleep 600"
-    lab.type("ana", f"omview run -d --name works --on node2 -- sh -c '{script}'")
+    lab.type("ana", f"omview run -d --name works --files check --on node2 -- sh -c '{script}'")
     await_output(lab, "works", "up")
     lab.type("bob", "mkdir -m777 /tmp/private")
     said = lab.type("ana", "omview migrate works home || :")
@@ -79,7 +79,8 @@ def test_a_job_that_works_in_its_private_directory_does_not_move_into_another_us
 
 def test_a_job_ends_although_another_user_has_its_names(lab):
     lab.type("bob", "mkdir -m755 /tmp/build; ln -s /var/tmp /tmp/link")
-    lab.type("ana", "omview run --on node2 -- sh -c 'for d in build link; do mkdir /tmp/$d; echo $d >/tmp/$d/a; done'")
+    script = "for d in build link; do mkdir /tmp/$d; echo $d >/tmp/$d/a; done"
+    lab.type("ana", f"omview run --files check --on node2 -- sh -c '{script}'")
     assert lab.type("ana", "cat /tmp/build.job/a /tmp/link.job/a") == "build\nlink\n"
 
 
@@ -107,9 +108,9 @@ def test_own_files_below_another_users_directory_still_go_along(lab):
 
 
 def test_the_forecast_counts_files(lab):
-    lab.type("ana", "omview run -d --name few --on node2 -- sleep 600")
+    lab.type("ana", "omview run -d --name few --files check --on node2 -- sleep 600")
     script = "cd /tmp; seq -f many%g 5000 | xargs touch; echo up; sleep 600 || rm many*"
-    lab.type("ana", f"omview run -d --name many --on node2 -- sh -c '{script}'")
+    lab.type("ana", f"omview run -d --name many --files check --on node2 -- sh -c '{script}'")
     await_output(lab, "many", "up")
     few, many = (lab.json("ana", f"omview can-move {job}")["targets"][0]["freeze_s"] for job in ("few", "many"))
     lab.type("ana", "pkill -xu ana sleep", "node2")
