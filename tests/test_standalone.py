@@ -22,7 +22,6 @@ from omcore.host.linux import procfs
 from omcore.pods.control.part import HolderLine
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import LOG, PodForkServer, PodSpec, is_alive
-from omcore.protocol import frames
 from omcore.standalone import FINISHING, FOR_ANYBODY, PROGRAMS
 from omcore.users.helper import Helper
 from tests.support.sources import ROOT
@@ -122,16 +121,9 @@ async def test_an_engine_of_another_build_is_told_to_restart_by_the_holder(other
 
 
 @pytest.mark.io
-@pytest.mark.parametrize(
-    ("program", "decode", "key"),
-    [
-        ("adoption.replace_program", frames.unpack, "problem"),
-        ("files.home_worker", json.loads, "failed"),
-    ],
-)
-def test_a_refusal_has_the_form_of_the_programs_other_errors(other_engine, program, decode, key):
-    done = subprocess.run(standalone(program), input=b"task\n", capture_output=True, check=True)
-    assert RESTART in str(decode(done.stdout)[key])
+def test_a_refusal_has_the_form_of_the_programs_other_errors(other_engine):
+    done = subprocess.run(standalone("files.home_worker"), input=b"task\n", capture_output=True, check=True)
+    assert RESTART in json.loads(done.stdout)["failed"]
 
 
 @pytest.mark.io
@@ -139,7 +131,7 @@ def test_the_helper_still_signals_for_an_engine_of_another_build_but_begins_noth
     with contextlib.closing(Helper(whole=True)) as helper, subprocess.Popen(["cat"], stdin=subprocess.PIPE) as job:
         with helper.begin(None, "pod") as line:
             assert RESTART in line.recv(4096).decode()
-        refused = helper.ask(None, "adoption.steps:save")
+        refused = helper.ask(None, "adoption.holder:as_owner")
         assert (refused["error"], refused["code"], RESTART in refused["text"][0]) == ("Refused", TRANSIENT, True)
         assert helper.ask(None, "preflight.steps:look")["error"] == "NotMovable"
         helper.ask(None, "signal", pid=job.pid, start=procfs.stat(job.pid).start, signum=signal.SIGTERM)

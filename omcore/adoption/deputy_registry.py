@@ -21,7 +21,7 @@ from omcore.common.file_server import bounded, deferred
 from omcore.common.stored import replace_file
 from omcore.errors import PodError, RemoteProtocolError
 from omcore.handoff.records import FIRST
-from omcore.host.linux import freezer, procfs, systemd
+from omcore.host.linux import procfs, systemd
 from omcore.host.linux.proc import read_bytes, stat
 from omcore.jobs.home.dependence import has_left_drained_home
 from omcore.jobs.home.home_job import HomeJob
@@ -41,12 +41,10 @@ TRACED_S = 10.0
 
 
 class Adopted(msgspec.Struct, frozen=True):
-    """The stored record of an adoption: the deputy's process, and how to roll back until it is in place."""
+    """The stored record of an adoption: the process that is the deputy, or is to become it."""
 
     pid: int
     start: int  # clock ticks since boot, to detect a reused PID
-    place: str = ""  # the cgroup in which it is frozen
-    back: tuple[tuple[int, str], ...] = ()  # (PID, cgroup.procs file) to which a rollback returns each process
     in_place: bool = False
     boot: str = ""  # the boot in which the deputy was started
     nice: int | None = None  # of the program at its adoption
@@ -164,9 +162,7 @@ class DeputyRegistry:
                 log.error("adoption unreadable job=%s error=%s", job[:8], error)
                 continue
             if adopted.in_place or await asyncio.to_thread(is_deputy_in_place, adopted.pid, adopted.start, job):
-                self._deputies[job] = replace(adopted, in_place=True, place="", back=())
-                if adopted.place:
-                    freezer.remove(Path(adopted.place))
+                self._deputies[job] = replace(adopted, in_place=True)
             else:
                 await self._roll_back(job, adopted)
 
@@ -185,15 +181,13 @@ class DeputyRegistry:
                 (self._jobs.homes_store.directory(job) / ADOPTED).unlink(missing_ok=True)
 
     async def _roll_back(self, job: JobId, adopted: Adopted) -> None:
-        """Roll back an adoption: discard the copy and resume the original program."""
+        """Roll back an adoption: discard the copy.  Its holder has resumed the original program."""
         with contextlib.suppress(PodError):
             pod = await Pod.find(self._jobs.records.directory(job, FIRST), lambda event: None)
             if pod is not None:
                 await pod.retire()
         self._jobs.records.drop(job)
         await asyncio.to_thread(shutil.rmtree, self._jobs.records.images(job, FIRST), True)
-        if adopted.place:
-            await asyncio.to_thread(freezer.scatter, Path(adopted.place), adopted.back)
         self._jobs.homes_store.forget(job)
         log.info("adoption taken back job=%s pid=%d", job[:8], adopted.pid)
 

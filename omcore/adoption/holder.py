@@ -1,4 +1,4 @@
-"""Saves and replaces a program of an ordinary user, with no capability and no cgroup.  Started by `ptrace_hold.py`.
+"""Saves and replaces a program, with the rights of its owner.  Started by `moves/adopting/hold.py`.
 
 The program is held as a part is.  CRIU runs in the program's own namespaces, because the kernel lets nobody trace from
 a new user namespace into its parent.
@@ -30,7 +30,8 @@ class Holder:
     def __init__(self, root: int, start: int, ancestor: int) -> None:
         self._root, self._start, self._ancestor = root, start, ancestor
         self._frozen_at = 0.0
-        self.tree = HeldTree(root, True, self._around)
+        self._rootless = os.geteuid() != 0
+        self.tree = HeldTree(root, self._rootless, self._around)
 
     def _around(self) -> list[procfs.Stat]:
         parents = [task.ppid for task in procfs.stats([self._root]) if task.start == self._start]
@@ -42,8 +43,10 @@ class Holder:
         """Write the program's images, and hold it."""
         if not self.tree.tasks():
             raise Refused("it has just ended")
-        os.makedirs(call["probes"], exist_ok=True)
-        CRIU_ENVIRONMENT["XDG_RUNTIME_DIR"] = call["probes"]
+        if self._rootless:
+            os.makedirs(call["probes"], exist_ok=True)
+            os.chmod(call["probes"], 0o770)  # so that a system engine can remove it through its group
+            CRIU_ENVIRONMENT["XDG_RUNTIME_DIR"] = call["probes"]
         images = os.open(call["images"], os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         with self.tree.undo:
             try:
@@ -55,7 +58,8 @@ class Holder:
                 raise Refused.for_now(str(error)) from error
             except (ValueError, SeizeError) as error:
                 raise Refused(str(error)) from error
-        return {"bytes": size, "frozen": int((time.monotonic() - self._frozen_at) * 1e6)}
+        frozen_us, me = int((time.monotonic() - self._frozen_at) * 1e6), procfs.stat(os.getpid())
+        return {"bytes": size, "frozen": frozen_us, "holder": me.pid, "start": me.start}
 
     def _cover_new_children(self) -> None:
         if self._ancestor >= 0:
@@ -68,7 +72,7 @@ class Holder:
 
     def _finish(self, call: SaveProgramCall, images: int) -> int:
         tree = self.tree
-        size = pod_image.convert(images, procfs.stats(tree.pids), tree.carried, call["tree"], rootless=True)
+        size = pod_image.convert(images, procfs.stats(tree.pids), tree.carried, call["tree"], self._rootless)
         tree.signals = stops.saved_signals(images, self._root)
         shared = shared_ports.share(tree.pids)
         tree.undo.on_rollback("the options of its sockets", lambda: shared_ports.keep(shared))
@@ -81,11 +85,22 @@ class Holder:
         return {}
 
 
-def main() -> None:
-    """Serve the engine on the socket at descriptor 0."""
+def _serve(holder: Holder, line: int) -> None:
     syscalls.set_name(b"omview-holder")
     syscalls.forbid_new_privileges()
     signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGHUP, signal.SIGINT))  # it must roll back first
-    holder = Holder(*map(int, sys.argv[-3:]))
-    serve(0, {"save": holder.save, "replace": holder.replace}, holder.tree.undo.roll_back)
+    serve(line, {"save": holder.save, "replace": holder.replace}, holder.tree.undo.roll_back)
+
+
+def as_owner(program: tuple[int, int], line: int) -> None:
+    """Serve a system engine, in a child of its helper.  `program`: the PID and the start time."""
+    os.setsid()
+    # CRIU runs a script from our /proc/PID/fd.  Its owner still cannot trace a process that has a capability.
+    syscalls.set_dumpable()
+    _serve(Holder(*program, ancestor=-1), line)
+
+
+def main() -> None:
+    """Serve the engine on the socket at descriptor 0."""
+    _serve(Holder(*map(int, sys.argv[-3:])), 0)
     os._exit(0)  # the copy stays frozen until we have ended

@@ -47,7 +47,6 @@ class Adopter(msgspec.Struct, frozen=True):
     uid: int
     arch: str
     has_criu: bool
-    no_freezer: str = ""  # why it cannot freeze a process tree
     lacks: tuple[str, ...] = ()  # required capabilities that are missing
     group_path: str = ""  # of its own control group
     asker: int = 0  # the process that asked; 0: not known
@@ -112,8 +111,9 @@ def _owner(surroundings: Surroundings, adopter: Adopter, who: str) -> Iterator[C
     elif not adopter.system and owner != adopter.uid:
         text = f"{who} is a program of {_user(owner)}, and this engine is that of {_user(adopter.uid)}"
         yield Check.refusal("other_user", text, "The engine for all users adopts it: omview serve --system")
-    elif adopter.uid != 0:
-        yield from _without_root(surroundings, adopter, who)
+    else:
+        yield from _without_root(surroundings, adopter, who) if adopter.uid else ()
+        yield from _watching_parent(surroundings, who)
 
 
 def _without_root(surroundings: Surroundings, adopter: Adopter, who: str) -> Iterator[Check]:
@@ -123,6 +123,9 @@ def _without_root(surroundings: Surroundings, adopter: Adopter, who: str) -> Ite
     if (surroundings.gid,) != adopter.groups[:1] or not set(surroundings.groups) <= set(adopter.groups):
         text = f"{who} has other groups than this engine, and would lose them"
         yield Check.refusal("groups", text, "In a shell with the same groups, run: omview serve --restart")
+
+
+def _watching_parent(surroundings: Surroundings, who: str) -> Iterator[Check]:
     watches = surroundings.parent_session == surroundings.session or surroundings.parent in _STOP_WITH_CHILD
     if surroundings.parent_closed and surroundings.ppid > 1 and watches:
         text = f"Its parent, {clean(surroundings.parent, 40)}, cannot be traced, and would see {who} stop"
@@ -168,8 +171,6 @@ def _engine_obstacles(adopter: Adopter) -> Iterator[tuple[str, str, str]]:
     if adopter.uid == 0 and adopter.lacks:
         text = f"This engine lacks {' and '.join(adopter.lacks)}, which adoption needs"
         yield "no_capability", text, "An engine that root starts manually has them: omview serve --daemon"
-    elif adopter.uid == 0 and adopter.no_freezer:
-        yield "no_freezer", f"It cannot be frozen: {adopter.no_freezer}", AS_JOB
 
 
 def _infrastructure(surroundings: Surroundings, adopter: Adopter, who: str) -> Iterator[Check]:

@@ -16,7 +16,7 @@ from omview.model.cluster import since
 from omview.model.system_processes import is_kernel, is_ours
 
 CURSOR_S, OTHERS_S = 30.0, 600.0  # how long a verdict is cached: for the selected row, and for other rows
-_OF_THE_ENGINE = frozenset(("no_root", "arch", "no_criu", "no_freezer"))  # these hold for every process
+_OF_THE_ENGINE = frozenset(("no_root", "arch", "no_criu"))  # these hold for every process
 
 
 class Verdict(msgspec.Struct, frozen=True):

@@ -28,7 +28,6 @@ from tests.support.adoptkit import (
     goes_on,
     is_deputy,
     maps_of,
-    no_group_left,
     pss_bytes,
 )
 from tests.support.engines.kit import Engine, pair, seen, until
@@ -422,17 +421,8 @@ async def test_what_cannot_be_saved_goes_on(
 ) -> None:
     pid = await shell.run(asking(root))
     argv = image.dump_argv
-    monkeypatch.setattr(image, "dump_argv", lambda *words: [*argv(*words), "--no-such-option"])
+    monkeypatch.setattr(image, "dump_argv", lambda *words, **named: [*argv(*words, **named), "--no-such-option"])
     with pytest.raises(CheckpointFailed):
-        await ash.client.adopt(pid, "home")
-    await goes_on(ash, pid, shell)
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="for others, see the fault sweep")
-async def test_a_bug_in_saving_it_costs_only_the_adoption(root, ash, shell, monkeypatch):
-    pid = await shell.run(asking(root))
-    monkeypatch.setattr(image.CarriedState, "save", lambda *_: [][0])
-    with pytest.raises(CheckpointFailed, match=r"omview has a bug \(IndexError: .*the job is unharmed"):
         await ash.client.adopt(pid, "home")
     await goes_on(ash, pid, shell)
 
@@ -446,18 +436,6 @@ async def test_without_a_deputy_in_its_place_it_goes_on(
     with pytest.raises(CheckpointFailed, match="No deputy can be put in its place: .* Exec format error"):
         await ash.client.adopt(pid, "home")
     assert os.listdir(f"/proc/{pid}/fd") == before
-    await goes_on(ash, pid, shell)
-
-
-@pytest.mark.long
-@pytest.mark.skipif(os.geteuid() != 0, reason="for others, the holder does that")
-async def test_where_nobody_puts_a_deputy_there_it_goes_on(
-    root: Path, ash: Engine, shell: Shell, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    pid = await shell.run(asking(root))
-    monkeypatch.setattr("omcore.moves.adopting.cgroup_hold.standalone", lambda _: ("true",))  # ends at once
-    with pytest.raises(CheckpointFailed, match="No deputy can be put in its place"):
-        await ash.client.adopt(pid, "home")
     await goes_on(ash, pid, shell)
 
 
@@ -546,7 +524,6 @@ async def test_a_lock_that_is_never_released_keeps_it_here(
         await ash.client.adopt(pid, "home")
     shell.type("x\n")
     await shell.see(rf"still {pid}")
-    assert no_group_left(pid)
     shell.type("quit\n")
     await shell.ends_with("42")
 
@@ -577,7 +554,6 @@ async def test_a_dry_plan_touches_nothing(root: Path, ash: Engine, birch: Engine
     assert not [check for check in plan.checks if check.fatal]
     assert [target.ok for target in plan.targets if target.node != plan.source] == [True]
     assert not is_deputy(pid)
-    await until(lambda: no_group_left(pid))
     shell.type("quit\n")
     await shell.ends_with("42")
 

@@ -10,9 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.host.linux import freezer
 from omcore.types import JobState
-from tests.support.adoptkit import Shell, asking, is_deputy, may_adopt, no_group_left
+from tests.support.adoptkit import Shell, asking, is_deputy, may_adopt
 from tests.support.engines.service import SECONDS, Service, struck_at
 
 pytestmark = [
@@ -45,7 +44,6 @@ async def test_before_the_deputy_stands_the_old_program_goes_on(root, service, s
         shell.type("old\n")
         await shell.see(rf"got old {pid}")
         assert not is_deputy(pid)
-        assert no_group_left(pid)
         assert not (await client.snapshot()).jobs
         assert (await client.adopt(pid, "home")).ok  # nothing stands in the way of another try
         shell.type("new\n")
@@ -58,14 +56,12 @@ async def test_after_it_the_new_one_does(root: Path, service: Service, shell: Sh
     pid = await shell.run(asking(root))
     async with await struck_at("source.adopt.execed", service, pid) as client:
         assert is_deputy(pid)
-        assert no_group_left(pid)
         shell.type("new\n")
         await shell.see(rf"got new {pid}")
         async with asyncio.timeout(SECONDS):
             async for view in client.snapshots():
-                if (job := view.jobs[0]).state is JobState.RUNNING:
+                if view.jobs[0].state is JobState.RUNNING:
                     break
-        assert freezer.frozen(pid, job.id) is None
         shell.type("quit\n")
         await shell.ends_with("42")
 

@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.host.linux import freezer
-from omcore.jobs.store import new_job_id
+from omcore.host.linux import cgroups
 from tests.support.pods.kit import CRIU
 from tests.support.systemkit import in_own_world
 
@@ -30,7 +29,7 @@ SCENES = "tests.support.scenes.adoptscenes"
 @pytest.fixture
 def group() -> Iterator[Path]:
     """A control group, as systemd has one for each login: below the topmost one nobody makes others unprivileged."""
-    place = freezer.place_below(os.getpid(), new_job_id(), 0).with_name(f"omtest-{os.getpid()}")
+    place = Path(cgroups.group_of(os.getpid()).directory, f"omtest-{os.getpid()}")
     place.mkdir()
     yield place
     until_gone = time.monotonic() + 20

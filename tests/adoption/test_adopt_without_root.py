@@ -12,8 +12,9 @@ from omcore.errors import NotMovable, OmError, Refused, UsageError
 from omcore.host.forking.client import OPTIONS
 from omcore.host.linux import procfs
 from omcore.host.linux.kernel import yama
+from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.moves.adopting import adopt
-from omcore.moves.adopting.ptrace_hold import PtraceHold
+from omcore.moves.adopting.hold import Hold
 from omcore.types import ProcKey, replace
 from tests.support.adoptkit import CAN_ADOPT, adopted, asking, goes_on, is_deputy, job_on
 from tests.support.engines.kit import pair, until
@@ -23,7 +24,6 @@ from tests.support.userkit import as_nobody
 pytestmark = [pytest.mark.io, *CAN_ADOPT]
 HERE = Path(__file__).parent
 FAULTY_SHIM = str(HERE.parent / "support/scenes/faulty_shim.py")
-as_user = pytest.mark.skipif(os.geteuid() == 0, reason="root runs it as another user, in this file")
 FILTERED = """
 import ctypes, struct, threading
 def filtered():
@@ -78,7 +78,7 @@ async def test_a_node_that_may_not_have_its_memory_cannot_ask(root, ash, birch, 
     await goes_on(ash, pid, shell)
 
 
-@as_user
+@pytest.mark.skipif(os.geteuid() == 0, reason="the CRIU of root saves such a filter")
 async def test_the_filter_of_one_thread_is_not_hidden(root, ash, shell):
     (root / "filtered.py").write_text(FILTERED)
     pid = await shell.run(asking(root).replace("asking", "filtered"))
@@ -97,21 +97,20 @@ async def locking_before_freezes(root, shell, monkeypatch, times):
         os.kill(pid, number)
         await until(lambda: locked == ("FLOCK" in Path(f"/proc/{pid}/fdinfo/3").read_text()))
 
-    async def freeze(hold, real=PtraceHold.freeze):
+    async def freeze(hold, real=Hold.freeze):
         if next(left, None) is not None:
             await tell(signal.SIGUSR1, True)
         await real(hold)
 
-    async def thaw(hold, real=PtraceHold.thaw):
+    async def thaw(hold, real=Hold.thaw):
         await real(hold)
         await tell(signal.SIGUSR2, False)
 
-    monkeypatch.setattr(PtraceHold, "freeze", freeze)
-    monkeypatch.setattr(PtraceHold, "thaw", thaw)
+    monkeypatch.setattr(Hold, "freeze", freeze)
+    monkeypatch.setattr(Hold, "thaw", thaw)
     return pid, left
 
 
-@as_user
 async def test_freezes_that_meet_a_lock_do_not_use_up_the_wait_for_its_release(root, ash, shell, monkeypatch):
     pid, left = await locking_before_freezes(root, shell, monkeypatch, 3)
     monkeypatch.setattr(adopt, "UNLOCKED_S", 0.01)
@@ -121,7 +120,6 @@ async def test_freezes_that_meet_a_lock_do_not_use_up_the_wait_for_its_release(r
     await shell.ends_with("42")
 
 
-@as_user
 async def test_a_program_that_has_a_lock_at_every_freeze_is_given_up(root, ash, shell, monkeypatch):
     pid, _ = await locking_before_freezes(root, shell, monkeypatch, 1000)
     monkeypatch.setattr(adopt, "RELOCKED_S", 0.5)
@@ -130,21 +128,18 @@ async def test_a_program_that_has_a_lock_at_every_freeze_is_given_up(root, ash, 
     await goes_on(ash, pid, shell)
 
 
-@as_user
 async def test_a_killed_holder_costs_only_the_adoption(root, ash, shell, monkeypatch):
-    async def kill(hold, *words, real=PtraceHold.replace):
-        hold.tracer.kill()
-        await hold.tracer.wait()
+    async def kill(hold, *words, real=Hold.replace_with):
+        hold.kill()
         return await real(hold, *words)
 
     pid = await shell.run(asking(root))
-    monkeypatch.setattr(PtraceHold, "replace", kill)
+    monkeypatch.setattr(Hold, "replace_with", kill)
     with pytest.raises(OmError, match="No deputy"):
         await ash.client.adopt(pid, "home")
     await goes_on(ash, pid, shell)
 
 
-@as_user
 @pytest.mark.timeout(1500)
 @pytest.mark.parametrize("count", [3, pytest.param(None, marks=pytest.mark.long)])
 async def test_no_fault_of_the_holder_harms_the_program(root, ash, shell, monkeypatch, count):
@@ -169,8 +164,8 @@ async def test_no_fault_of_the_holder_harms_the_program(root, ash, shell, monkey
     )
     await until(output.read_text)
     with monkeypatch.context() as patch:
-        patch.setattr("omcore.moves.adopting.ptrace_hold.HOLDER", (*OPTIONS, FAULTY_SHIM, str(root)))
-        patch.setattr(PtraceHold, "save", refuse)
+        patch.setattr("omcore.moves.adopting.hold.HOLDER", (*OPTIONS, FAULTY_SHIM, str(root)))
+        patch.setattr(LocalCopy, "adopt", refuse)
         await attempt("list")
         steps, met = (root / "steps").read_text().splitlines(), 0
         steps = random.Random(1).sample(steps, count or len(steps))

@@ -145,8 +145,7 @@ def test_what_the_engine_cannot_do() -> None:
     assert codes(surroundings(), replace(ENGINE, uid=1000)) == ["other_user"]
     assert codes(surroundings(), replace(ENGINE, arch="riscv64")) == ["arch"]
     assert codes(surroundings(), replace(ENGINE, has_criu=False)) == ["no_criu"]
-    assert codes(surroundings(), replace(ENGINE, no_freezer="no cgroups")) == ["no_freezer"]
-    assert codes(surroundings(), replace(ENGINE, no_freezer="x", lacks=("CAP_SYS_PTRACE",))) == ["no_capability"]
+    assert codes(surroundings(), replace(ENGINE, lacks=("CAP_SYS_PTRACE",))) == ["no_capability"]
     assert codes(surroundings(), replace(ENGINE, asker=4242)) == ["asker"]
 
 
@@ -167,7 +166,7 @@ def test_what_the_engine_cannot_do() -> None:
 )
 def test_what_an_ordinary_user_adopts(program, engine, refusals):
     own = surroundings(uids=(1000,) * 4, users=(1000,), gid=1000, groups=(20,))
-    adopter = replace(ENGINE, uid=1000, groups=(1000, 20), no_freezer="no cgroup", **engine)
+    adopter = replace(ENGINE, uid=1000, groups=(1000, 20), **engine)
     assert codes(replace(own, **program), adopter) == refusals
 
 

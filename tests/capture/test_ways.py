@@ -49,14 +49,6 @@ SHORT = {
     ("opened_links", "separate"),
 }
 """These run with the short tests."""
-IN_A_FROZEN_CGROUP = {
-    "attributes": "sealed memory that it cannot read makes the dump fail",
-    "stops": "a stop by SIGTTIN makes the dump fail",
-    "peak_of_children": "/proc does not show it",
-    "all_locked": "MCL_FUTURE is not seen",
-    **dict.fromkeys(("interrupted_sleeps", "moments_of_timers", "overruns", "ticks"), "sleeps and timers are late"),
-}
-"""An engine of root adopts a program frozen, so that it cannot be asked.  adoption.md names these."""
 
 WITH_INNER_TCP = ("half_closed_connection", "peek_offsets", "connection_that_shares_its_port")
 WITH_TERMINALS = ("hangups", "terminals", "pager")
@@ -87,7 +79,6 @@ REFUSED = {
         **dict.fromkeys((*WITH_INNER_TCP, "socket_options"), "tcp_inside:"),
         **dict.fromkeys(("locks", "leases"), ".* holds a lock all the time"),
         **dict.fromkeys(("abandoned_connection", "closed_listener"), "socket:"),
-        **dict.fromkeys(("sharing", "renamed", "files") if ROOT else (), "other_name:"),
         "segments": "sysv:",
         "at_limits": "limit:",
         "unread_datagrams": "transient: .* has not yet read a datagram",
@@ -100,16 +91,12 @@ REFUSED = {
 """By way and scene, the pattern with which each "code: text" of its refusals begins.  No other case may be refused."""
 MOVES_ANYWAY = {("pager", "part"): 3, ("pager", "adoption"): 3, **{(scene, "part"): 1 for scene in RETURNED}}
 """How many moves of a refused case succeed, if any do.  Of the two programs of `pager`, only one makes a terminal."""
-BY_CHANCE = {("timers_that_run_out", "adoption"): "one of its timers has just expired"} if ROOT else {}
-"""A refusal that depends on the moment of the freeze."""
 
 
 def case(scene: str, way: str):
     marks = [pytest.mark.skipif(not POSSIBLE.get(scene, True), reason="not on this machine, or not for this user")]
     if way == "separate":
         marks.append(pytest.mark.skipif(not fuse.may_mount(), reason="home's files need /dev/fuse"))
-    if way == "adoption" and ROOT and scene in IN_A_FROZEN_CGROUP:
-        marks.append(pytest.mark.xfail(reason=IN_A_FROZEN_CGROUP[scene]))
     return pytest.param(scene, way, marks=marks if (scene, way) in SHORT else [*marks, pytest.mark.long])
 
 
@@ -118,8 +105,7 @@ async def test_it_is_exact_or_refused(scene, way, ash, birch):
     await pair(ash, birch)
     with (taken := ways.Way(way, ash, birch)).taken():
         await SCENES[scene]()
-    chance = BY_CHANCE.get((scene, way))
-    refusals = [one for one in taken.refusals if not (chance and chance in one)]
+    refusals = taken.refusals
     if expected := REFUSED[way].get(scene):
         assert refusals, "it is no longer refused: take it out of REFUSED"
         assert [one for one in refusals if not re.match(expected, one)] == []
@@ -130,7 +116,7 @@ async def test_it_is_exact_or_refused(scene, way, ash, birch):
 
 def test_every_listed_case_exists():
     listed = {(scene, way) for way, scenes in REFUSED.items() for scene in scenes}
-    assert {scene for scene, _ in listed | set(BY_CHANCE)} <= set(SCENES)
+    assert {scene for scene, _ in listed} <= set(SCENES)
     assert set(MOVES_ANYWAY) <= listed
     assert not listed & SHORT, "the short tests must really move"
 

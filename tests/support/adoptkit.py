@@ -125,11 +125,6 @@ def pss_bytes(pid: int) -> int:
     return next(int(line.split()[1]) << 10 for line in lines if line.startswith("Pss:"))
 
 
-def no_group_left(pid: int) -> bool:
-    """Whether the control group that held it still is gone, and it is where it was."""
-    return "omview-" not in Path(f"/proc/{pid}/cgroup").read_text()
-
-
 def job_on(engine: Engine, number: int) -> bool:
     """Whether the one job of this home runs on that node."""
     (job,) = engine.node.jobs.homes.values()
@@ -167,12 +162,10 @@ async def adopted(engine: Engine, pid: int, to: str) -> None:
     assert result.ok
     assert is_deputy(pid)
     assert parent_of(pid) == parent
-    assert no_group_left(pid)
 
 
 async def goes_on(engine: Engine, pid: int, shell: Shell) -> None:
     assert not is_deputy(pid)
-    assert no_group_left(pid)
     assert not engine.node.jobs.homes
     assert not engine.node.jobs.copies
     assert not [*engine.node.jobs.jobs.homes_store.root.iterdir(), *engine.node.images.glob("*-0.1")]

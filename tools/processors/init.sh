@@ -22,7 +22,7 @@ native() { # by pivot_root, because the kernel makes no user namespace in a chro
 
 guest() {
     modprobe -a virtio_net fuse {unix,tcp,udp,netlink,af_packet}_diag nf_tables nft_ct veth tun
-    mount -t cgroup2 cgroup2 /sys/fs/cgroup # adoption needs its freezer
+    mount -t cgroup2 cgroup2 /sys/fs/cgroup # as on any machine
     echo 4194304 >/proc/sys/kernel/pid_max
 }
 

@@ -30,12 +30,6 @@ def _holder(text: str) -> None:
             os.write(0, frames.frame(frames.K_REPLY, reply))
 
 
-def _replacer(text: str) -> None:
-    """Leave the program as it is.  Replacing it would be the commit, so the engine still rolls the adoption back."""
-    if sys.stdin.buffer.read():
-        os.write(1, frames.pack({"problem": text}))
-
-
 def _home_files(text: str) -> None:
     sys.stdin.buffer.readline()
     print(json.dumps({"failed": text}))
@@ -44,7 +38,6 @@ def _home_files(text: str) -> None:
 
 REFUSALS: dict[str, Callable[[str], None]] = {
     "adoption.holder": _holder,
-    "adoption.replace_program": _replacer,
     "files.home_worker": _home_files,
     "shim.fork_server": _pod_server,
     "shim.main": _shim,

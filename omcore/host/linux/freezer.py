@@ -11,7 +11,6 @@ import os
 import time
 from pathlib import Path
 
-from omcore.common.credentials import FileUser
 from omcore.errors import CheckpointFailed
 from omcore.host.linux import cgroups, procfs
 from omcore.host.linux.proc import tree
@@ -20,8 +19,7 @@ from omcore.types import JobId
 PIPE_BYTES = 256 * 1024 * 1024
 """CRIU keeps the pages that it will send in pipes of up to this size."""
 _FROZEN_S = 10.0
-_CAP_SYS_RESOURCE, _CAP_SYS_ADMIN, _CAP_SYS_PTRACE, _CAP_CHECKPOINT_RESTORE = 24, 21, 19, 40
-_USERS = "held"
+_CAP_SYS_RESOURCE, _CAP_SYS_ADMIN = 24, 21
 
 
 def why_not_send() -> tuple[str, str]:
@@ -64,14 +62,14 @@ def freeze(shim: int, root: int, job: JobId) -> Path:
     return place
 
 
-def _move_in(place: Path, root: int, owned: Path | None = None) -> None:
-    """Move a tree into a cgroup, as the owner of `owned`.  Each process is tried once: zombies have no cgroup."""
+def _move_in(place: Path, root: int) -> None:
+    """Move a tree into a cgroup.  Each process is tried once: zombies have no cgroup."""
     if root <= 0:  # writing 0 to cgroup.procs would move the writer itself
         raise CheckpointFailed("the job has just ended")
     left, tried = {root}, set[int]()
     while left:  # a child that was just forked is in its parent's cgroup, old or new
         for pid in left:
-            with contextlib.suppress(ProcessLookupError), _as_owner(owned) if owned else contextlib.nullcontext():
+            with contextlib.suppress(ProcessLookupError):
                 (place / "cgroup.procs").write_text(str(pid))
         tried |= left
         left = set(tree(root)) - tried - set(map(int, (place / "cgroup.procs").read_text().split()))
@@ -114,9 +112,8 @@ def _thaw(place: Path) -> None:
 
 def remove(place: Path) -> None:
     """Remove the empty freezer cgroup of a job that has ended."""
-    for path in dict.fromkeys((place, _outer(place))):
-        with contextlib.suppress(OSError), _as_owner(path.parent):
-            path.rmdir()
+    with contextlib.suppress(OSError):
+        place.rmdir()
 
 
 def forget(job: JobId) -> None:
@@ -134,94 +131,3 @@ def _place(shim: int, job: JobId) -> Path | None:
 
 def _is_mounted() -> bool:
     return any(mount.kind == "cgroup2" for mount in cgroups.mounts())
-
-
-def why_not_hold() -> str:
-    """Return why this engine cannot freeze a process tree on the host, or "" if it can."""
-    if os.geteuid() != 0:
-        return "only root can freeze a control group"
-    return "" if _is_mounted() else "cgroup v2 is not mounted on this system"
-
-
-def lacking_capabilities(of_root: bool) -> tuple[str, ...]:
-    """Return the capabilities this engine lacks to dump and replace a process owned by root or by another user."""
-    saving = ("CAP_SYS_ADMIN", _CAP_SYS_ADMIN) if of_root else ("CAP_CHECKPOINT_RESTORE", _CAP_CHECKPOINT_RESTORE)
-    needed = (("CAP_SYS_PTRACE", _CAP_SYS_PTRACE), saving)
-    return tuple(name for name, number in needed if not procfs.is_capable(number))
-
-
-def place_below(pid: int, job: JobId, uid: int) -> Path:
-    """Return the path for a job's freezer cgroup below that of `pid`, without creating it.  Raises CheckpointFailed.
-
-    An ordinary user owns that cgroup, nested in one of root's, so that CRIU can thaw and freeze it as that user.
-    """
-    place = _place(pid, job)
-    if place is None:
-        raise CheckpointFailed("cgroup v2 is not mounted on this system")
-    return place / _USERS if uid else place
-
-
-def procs_files(pids: list[int]) -> tuple[tuple[int, str], ...]:
-    """Return each process's current cgroup.procs path, so that the process can be moved back later."""
-    mounted, found = cgroups.mounts(), []
-    for pid in pids:
-        with contextlib.suppress(OSError, LookupError):
-            found.append((pid, f"{cgroups.group_of(pid, mounted=mounted).directory}/cgroup.procs"))
-    return tuple(found)
-
-
-def gather(place: Path, root: int, uid: int) -> list[int]:
-    """Freeze the process tree below `root`, owned by `uid`, in the cgroup `place`, and return its PIDs.
-
-    Raises CheckpointFailed or OSError.  `scatter` resumes the tree whether or not this succeeds.
-    """
-    outside = _outside(place)
-    with _as_owner(outside):
-        _outer(place).mkdir(exist_ok=True)
-    if uid:
-        _give(place, uid)
-    _move_in(place, root, outside)
-    hold(place)
-    return tree(root)
-
-
-def _give(place: Path, uid: int) -> None:
-    """Create the inner freezer cgroup as `uid`, group-writable so that root needs no capability to use it."""
-    outer = _outer(place)
-    with _as_owner(outer):
-        outer.chmod(0o775)
-    with FileUser(uid):
-        place.mkdir(exist_ok=True)
-        place.chmod(0o775)
-        for name in ("cgroup.procs", "cgroup.freeze"):
-            (place / name).chmod(0o664)
-
-
-def _outer(place: Path) -> Path:
-    return place.parent if place.name == _USERS else place
-
-
-def _outside(place: Path) -> Path:
-    """Return the cgroup that the processes were in before they were moved to the freezer cgroup `place`."""
-    return _outer(place).parent
-
-
-def _as_owner(path: Path) -> contextlib.AbstractContextManager[None]:
-    """Act as the owner of a cgroup: where systemd has delegated one to a user, only that user may change it."""
-    return FileUser(path.stat().st_uid)
-
-
-def scatter(place: Path, back: tuple[tuple[int, str], ...]) -> None:
-    """Undo `gather`: return the processes to their cgroups and let them run; harmless if there are none."""
-    procs = dict(back)
-    with contextlib.suppress(OSError):
-        (place / "cgroup.freeze").write_text("0")
-        for pid in map(int, (place / "cgroup.procs").read_text().split()):
-            for path in (procs.get(pid, ""), str(_outside(place) / "cgroup.procs")):
-                try:
-                    with _as_owner(Path(path)):
-                        Path(path).write_text(str(pid))
-                    break
-                except OSError:
-                    continue  # it ended, or its cgroup did
-    remove(place)

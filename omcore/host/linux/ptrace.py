@@ -1,4 +1,4 @@
-"""ptrace(2) operations for the shim and `adoption/replace_program.py`, on each supported architecture.
+"""ptrace(2) operations for the shim and `adoption/holder.py`, on each supported architecture.
 
 The shim traces a stopped copy (`shim/lifecycle/hold.py`) and the CRIU that restores a job.  It must learn of
 CRIU's death before the kernel releases CRIU's tracees, and must inject one call into the job's root process before that

@@ -13,7 +13,6 @@ import os
 import struct
 import time
 
-from omcore.common.credentials import EffectiveUser, FileUser
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import (
     ALL_SIGNALS,
@@ -70,9 +69,9 @@ def block(at: int, path: bytes, argv: list[bytes], env: list[bytes]) -> tuple[by
 class Maps:
     """A stopped process's memory, searched for a system call instruction and for scratch space."""
 
-    def __init__(self, pid: int, uid: int) -> None:
+    def __init__(self, pid: int) -> None:
         self.pid = pid
-        self._memory = open_as(uid, f"/proc/{pid}/mem", os.O_RDWR)
+        self._memory = os.open(f"/proc/{pid}/mem", os.O_RDWR | os.O_CLOEXEC)
         self._mappings = procfs.maps(pid)
 
     def call(self, machine: Machine) -> int:
@@ -117,28 +116,12 @@ class Maps:
 class Seizure:
     """Holds all threads of a frozen tree, in order to replace its root and kill the rest."""
 
-    def __init__(self, root: int, pids: list[int], uid: int, hold: ThreadHold | None = None) -> None:
+    def __init__(self, root: int, pids: list[int], hold: ThreadHold) -> None:
         self.root = root
-        self.uid = uid
         self.pids = pids
-        self.hold = hold or ThreadHold()
+        self.hold = hold
         self.late: list[int] = []  # signals that cannot be blocked and came meanwhile: sent again at the end
         self._options = _SYSGOOD | _TRACEEXEC
-
-    def take(self, freeze: str) -> None:
-        """Seize every thread of the frozen tree, thaw its cgroup, and await the stops; raises SeizeError, OSError."""
-
-        def thaw() -> None:
-            with open(freeze, "w", encoding="ascii") as file:
-                file.write("0")
-
-        self.pids = [pid for pid in self.pids if pid == self.root or not _has_ended(pid)]
-        self.hold.take_frozen(self.pids, thaw, _WAIT_S)
-        for pid in self.pids:  # a process may have died, and its PID been reused, before it was seized
-            if pid not in self.hold.threads.values():
-                raise SeizeError(f"process {pid} has ended")
-            if set(procfs.status(pid)["Uid"].split()) != {str(self.uid)}:
-                raise SeizeError(f"PID {pid} now belongs to a different process")
 
     def tie_to_us(self) -> None:
         """Make the kernel kill the tree, and not resume it, if we die while we hold it; raises SeizeError."""
@@ -162,7 +145,7 @@ class Seizure:
         They are in the order of the first.
         """
         root = self.root
-        maps = Maps(root, self.uid)
+        maps = Maps(root)
         try:
             before, blocked = registers(root, machine), mask(root)
             call = maps.call(machine)
@@ -170,7 +153,7 @@ class Seizure:
             at = maps.room(machine.get(before, "sp"), size)
             kept = maps.read(at, size)
             own = [fd for fd, pid, _ in keeps if pid == root]
-            closing = [fd for fd in (0, 1, 2, *own) if _closes_on_exec(root, fd, self.uid)]  # 0 to 2 in Node.js
+            closing = [fd for fd in (0, 1, 2, *own) if _closes_on_exec(root, fd)]  # 0 to 2 in Node.js
             ptrace(_SETOPTIONS, root, 0, self._options)
             undo: list[tuple[str, tuple[int, ...]]] = []
 
@@ -219,7 +202,7 @@ class Seizure:
             while self._next_stop("execve") != _SYSCALL_STOP:
                 pass
             before = registers(root, machine)
-            with contextlib.closing(Maps(root, self.uid)) as maps:
+            with contextlib.closing(Maps(root)) as maps:
                 call, never = maps.call(machine), maps.room(machine.get(before, "sp"), _ITIMERVAL)
                 maps.write(never, bytes(_ITIMERVAL))
             try:
@@ -235,7 +218,7 @@ class Seizure:
 
     def _fill(self, fd: int, code: bytes) -> None:
         try:
-            with open(open_as(self.uid, f"/proc/{self.root}/fd/{fd}", os.O_WRONLY), "wb") as file:
+            with open(os.open(f"/proc/{self.root}/fd/{fd}", os.O_WRONLY | os.O_CLOEXEC), "wb") as file:
                 file.write(code)
         except OSError as error:
             raise SeizeError(f"its deputy cannot be written: {error.strerror}") from error
@@ -306,7 +289,7 @@ class Seizure:
         """Kill all processes of the tree except its root; they resume elsewhere."""
         for pid in self.pids:
             if pid != self.root:
-                _kill(pid, _SIGKILL, self.uid)
+                _kill(pid, _SIGKILL)
         until = time.monotonic() + _WAIT_S
         while self.hold.threads.keys() - {self.root} and time.monotonic() < until:
             try:
@@ -322,7 +305,7 @@ class Seizure:
         """Release all held threads."""
         self.hold.release()
         for number in self.late:
-            _kill(self.root, number, self.uid)
+            _kill(self.root, number)
 
 
 def _borrow(run: Callable[..., int], fd: int, pid: int, theirs: int) -> None:
@@ -342,30 +325,13 @@ def _borrow(run: Callable[..., int], fd: int, pid: int, theirs: int) -> None:
         run("close", borrowed)
 
 
-def open_as(uid: int, path: str, flags: int) -> int:
-    """Open a file as `uid` while keeping the ptrace capability: a restricted service may deny root access."""
-    with FileUser(uid):
-        return os.open(path, flags | os.O_CLOEXEC)
-
-
-def _closes_on_exec(pid: int, fd: int, uid: int) -> bool:
+def _closes_on_exec(pid: int, fd: int) -> bool:
     try:
-        with open(open_as(uid, f"/proc/{pid}/fdinfo/{fd}", os.O_RDONLY), "rb") as file:
-            return bool(procfs.parse_flags(file.read()) & os.O_CLOEXEC)
+        return bool(procfs.parse_flags(procfs.read(pid, f"fdinfo/{fd}")) & os.O_CLOEXEC)
     except FileNotFoundError:
         return False  # it is closed
 
 
-def _has_ended(pid: int) -> bool:
-    """Return whether a process is a zombie, which cannot be traced and need not be killed."""
-    found = procfs.stat(pid)
-    return found.ended and found.threads == 1
-
-
-def _kill(pid: int, number: int, uid: int) -> None:
-    """Send a signal as the process's owner: a restricted service may not allow root to send it."""
-    try:
-        with EffectiveUser(uid):
-            os.kill(pid, number)
-    except ProcessLookupError:
-        return
+def _kill(pid: int, number: int) -> None:
+    with contextlib.suppress(ProcessLookupError):
+        os.kill(pid, number)

@@ -73,17 +73,6 @@ class ThreadHold:
                     changed |= procfs.state(thread) != "Z"
         return changed
 
-    def take_frozen(self, pids: Iterable[int], thaw: Callable[[], None], within_s: float = STOPS_S) -> None:
-        """Hold all threads of processes in a frozen cgroup, which cannot stop for us before `thaw`."""
-        until = time.monotonic() + within_s
-        for pid in pids:
-            for thread in procfs.threads(pid):
-                self._seize(thread, pid, until)
-        thaw()
-        for thread in list(self.threads):
-            if not self._arrive(thread, until):
-                raise SeizeError(f"thread {thread} has ended")
-
     def release(self) -> None:
         """Release all held processes in reverse order.  One that a signal has stopped stays stopped."""
         held: dict[int, list[int]] = {}

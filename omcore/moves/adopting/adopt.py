@@ -18,7 +18,6 @@ import platform
 import random
 import secrets
 import shutil
-import signal
 import time
 from collections.abc import AsyncIterator
 
@@ -33,7 +32,7 @@ from omcore.common.text import clean
 from omcore.errors import NEEDS_CRIU, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.files import scratch
 from omcore.handoff.records import FIRST, first_record
-from omcore.host.linux import freezer
+from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.kernel import yama
 from omcore.host.linux.proc import TICKS_PER_S
 from omcore.host.linux.user_name import user_name
@@ -44,9 +43,7 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.start import shown_command
 from omcore.jobs.store import Meta, new_job_id
 from omcore.moves.adopting import ancestors
-from omcore.moves.adopting.cgroup_hold import CgroupHold
 from omcore.moves.adopting.hold import Hold, Look
-from omcore.moves.adopting.ptrace_hold import PtraceHold
 from omcore.moves.driver.destination_places import Mover, ask_with_places
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.node_checks import no_way_back
@@ -62,7 +59,7 @@ from omcore.types.losses import Accepted
 from omcore.users.accounts import account_of_process
 from omcore.users.run_as import DUMP_S
 
-ASK_S, SETTLE_S = 10.0, 0.5
+ASK_S = 10.0
 UNASKED_MOVES = 3  # per hour, for a program that the balancer adopted
 UNLOCKED_S, LOCK_PAUSE_S = 5.0, 0.03
 """How long to wait for a moment in which a program holds no file lock, and how long it runs between checks."""
@@ -102,7 +99,7 @@ class Adoptions:
         looked = self._preflight.answered(seen)
         checks = with_preflight((*refusals, *inspection.checks), looked.checks)
         noted = () if first_obstacle(checks, allow_unknown=True) else notes(surroundings)
-        return Look(account, surroundings, looked, (*noted, *checks), inspection.waits)
+        return Look(account, surroundings, looked, (*noted, *checks))
 
     @contextlib.asynccontextmanager
     async def _close_look(self, pid: int, container: bool, asker: int) -> AsyncIterator[tuple[Look, int]]:
@@ -134,8 +131,7 @@ class Adoptions:
             uid=os.geteuid(),
             arch=platform.machine(),
             has_criu=self._jobs.criu is not None,
-            no_freezer=freezer.why_not_hold(),
-            lacks=freezer.lacking_capabilities(of_root=account is None),
+            lacks=_lacking_capabilities(of_root=account is None),
             group_path=group_path(os.getpid()),
             asker=asker,
             system=self._jobs.permissions.system,
@@ -285,7 +281,6 @@ class Adoptions:
         images = jobs.records.images(job, FIRST)
         hold = self._hold(job, look, ancestor)
         adopted = Adopted(surroundings.pid, surroundings.start, boot=jobs.incarnation.decode(), nice=surroundings.nice)
-        adopted = await hold.recorded(adopted)
         wishes = JobWishes(only=self._only_hosts(), moves_hour=UNASKED_MOVES) if unasked else JobWishes()
         meta = replace(self._meta(job, surroundings, files), wishes=wishes)
         async with contextlib.AsyncExitStack() as undo:
@@ -293,7 +288,7 @@ class Adoptions:
             self._deputies.write(job, adopted)  # first, or a crash would leave orphaned files
             jobs.homes_store.save(meta)
             await hold.start()
-            undo.push_async_callback(hold.end, False)
+            undo.push_async_callback(hold.end)
             home = jobs.new_home(meta, self._context.me, token)
             undo.callback(jobs.forget_home, home)
             copy = jobs.new_copy(job, undo)
@@ -302,23 +297,21 @@ class Adoptions:
             undo.callback(shutil.rmtree, images, ignore_errors=True)
             await copy.pod_options.images(FIRST)
             surroundings, losses = await self._freeze(hold, look, terms)
-            size = await hold.save(surroundings)
 
             async def replace_it() -> None:
                 faults.point("source.adopt.armed")
                 try:
                     await self._replace(hold, surroundings, job)
                 except asyncio.CancelledError:
-                    if _has_committed(hold.tracer, surroundings, job):
+                    if _has_committed(hold, surroundings, job):
                         undo.pop_all()  # the next engine resumes the copy
                     raise
                 undo.pop_all()  # this is the commit
-                self._deputies.in_place(job, replace(adopted, in_place=True, back=()))
+                self._deputies.in_place(job, replace(adopted, in_place=True))
                 faults.point("source.adopt.execed")
 
             await copy.adopt(images, record, replace_it)
         frozen_s = self._context.now() - hold.frozen_at
-        await hold.end(replaced=True)
         await asyncio.to_thread(shutil.rmtree, images, True)
         home.launched()
         jobs.events.runs(job)
@@ -327,7 +320,7 @@ class Adoptions:
         by = {"by": "balancer", "user": meta.user} if unasked else {}
         self._context.audit.note("adopted", job=job, pid=surroundings.pid, program=home.meta.name, **by)
         self._context.changed()
-        result = MoveResult(job, name, name, True, frozen_s, self._context.now() - began, size)
+        result = MoveResult(job, name, name, True, frozen_s, self._context.now() - began, hold.image_bytes)
         texts, codes = tuple(check.text for check in losses), tuple(check.code for check in losses)
         return home, replace(result, losses=texts, loss_codes=codes)
 
@@ -351,9 +344,7 @@ class Adoptions:
     def _hold(self, job: JobId, look: Look, ancestor: int) -> Hold:
         if (criu := self._jobs.criu) is None:
             raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix", code=NEEDS_CRIU)
-        if os.geteuid() == 0:
-            return CgroupHold(self._jobs, criu, job, look)
-        return PtraceHold(self._jobs, criu, job, look, ancestor)
+        return Hold(self._jobs, criu, job, look, ancestor)
 
     async def _freeze_without_lock(self, hold: Hold, look: Look, unasked: bool) -> Inspection:
         """Freeze a program at a moment when it holds no file lock, and inspect it; raises Refused."""
@@ -361,13 +352,12 @@ class Adoptions:
         lock, locked_since = _lock(look.checks), now()
         until = locked_since + (UNLOCKED_S if unasked else RELOCKED_S) * patience
         while True:
-            was_free = lock is None
-            if frozen := hold.is_cheap or was_free:
+            if frozen := lock is None:
                 await hold.freeze()
             inspection = await self._inspect(look.standing.pid, look.account)
             if (lock := _lock(inspection.checks)) is None and frozen:
                 return inspection
-            if was_free:
+            if frozen:
                 locked_since = now()
             if lock is not None and now() > locked_since + UNLOCKED_S * patience:
                 text = f"{name} cannot be adopted: it holds a lock all the time, so its copy cannot take it."
@@ -388,8 +378,7 @@ class Adoptions:
         if not now.alive or _fixed_facts(now) != _fixed_facts(surroundings):
             raise Refused(f"{_name(surroundings)} has just changed what it is connected to.", "Try again.")
         checks = with_preflight(inspection.checks, inspection.seen.checks if inspection.seen else ())
-        if isinstance(hold, PtraceHold):
-            checks = tuple(check for check in checks if check.code not in _OF_THE_HOLD)
+        checks = tuple(check for check in checks if check.code not in _OF_THE_HOLD)
         if (fatal := first_obstacle(checks, terms.allow_unknown, terms.unasked, terms.accept)) is not None:
             raise Refused(
                 f"{_name(surroundings)} cannot be adopted now: {fatal.text}.", fatal.hint, code=fatal.error_code
@@ -399,15 +388,21 @@ class Adoptions:
     async def _replace(self, hold: Hold, surroundings: Surroundings, job: JobId) -> None:
         """Replace the program with its deputy.  Raises CheckpointFailed if the program is still there."""
         deputy = deputy_program.program(surroundings, job, self._deputies.socket)
-        problem = await hold.replace(surroundings, deputy) or "no reason was given"
+        problem = await hold.replace_with(deputy) or "no reason was given"
         # Trust what the kernel shows, whatever happened to the tracer.
-        if not await asyncio.to_thread(_has_committed, hold.tracer, surroundings, job):
+        if not await asyncio.to_thread(_has_committed, hold, surroundings, job):
             raise CheckpointFailed(f"No deputy can be put in its place: {clean(problem, 200)}.")
 
 
 def _scope() -> int:
     """Return the scope of Yama, where that applies to this engine."""
     return yama.scope() if os.geteuid() else 0
+
+
+def _lacking_capabilities(of_root: bool) -> tuple[str, ...]:
+    """Return the capabilities that an engine of root lacks to adopt a program of root, or of another user."""
+    needed = "CAP_SYS_PTRACE", "CAP_SYS_ADMIN" if of_root else "CAP_CHECKPOINT_RESTORE"
+    return tuple(name for name in needed if not procfs.is_capable(getattr(syscalls, name)))
 
 
 def _lock(checks: tuple[Check, ...]) -> Check | None:
@@ -421,12 +416,9 @@ def _with_losses_of(adoption: MoveResult, move: MoveResult) -> MoveResult:
     return replace(move, losses=(*only, *move.losses), loss_codes=(*only.values(), *move.loss_codes))
 
 
-def _has_committed(replacer: asyncio.subprocess.Process, surroundings: Surroundings, job: JobId) -> bool:
+def _has_committed(hold: Hold, surroundings: Surroundings, job: JobId) -> bool:
     """Kill the process that replaces a program, then return whether the program has become its deputy.  Blocking."""
-    if replacer.returncode is None:
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(replacer.pid, signal.SIGKILL)  # the kernel lets go of what it held
-        time.sleep(SETTLE_S)
+    hold.kill()
     return is_deputy_in_place(surroundings.pid, surroundings.start, job)
 
 

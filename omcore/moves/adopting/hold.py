@@ -1,21 +1,39 @@
-"""What an adoption needs of the way in which its program is held: by a cgroup for root, by ptrace for others."""
+"""Holds the program of an adoption: `adoption/holder.py` traces it as its owner, and lets go if the engine dies."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import Protocol
+import os
+import signal
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
 
 import msgspec
 
-from omcore.adoption.deputy_registry import Adopted
-from omcore.capture.tracing import interrupted_calls
+from omcore.adoption import holder, image
+from omcore.adoption.rules import parent_to_hold
+from omcore.capture import processes
+from omcore.errors import TRANSIENT, CheckpointFailed, OmError, PodError
+from omcore.handoff.records import FIRST
+from omcore.host.criu import Criu
+from omcore.host.forking.client import OPTIONS, STANDALONE
+from omcore.host.linux import procfs
+from omcore.jobs.registry import Jobs
 from omcore.moves.driver.preflight import PreflightResult
+from omcore.pods.control.part import HolderLine
 from omcore.preflight.obstacles import first_obstacle
 from omcore.preflight.surroundings import Surroundings
-from omcore.shim.protocol import DeputyProgram
-from omcore.types import Account, Check
+from omcore.shim.protocol import DeputyProgram, ReplaceProgramCall, SaveProgramCall
+from omcore.types import Account, Check, JobId
+from omcore.users import helper
+from omcore.users.run_as import DUMP_S
 
-REPLACE_S = 60.0
+HOLDER = (*OPTIONS, str(STANDALONE), "adoption.holder")
+REPLACE_S, SETTLE_S = 60.0, 0.5
+_TRIES = 5
 
 
 class Look(msgspec.Struct, frozen=True):
@@ -25,7 +43,6 @@ class Look(msgspec.Struct, frozen=True):
     standing: Surroundings
     looked: PreflightResult
     checks: tuple[Check, ...]
-    waits: interrupted_calls.Seen = ()
 
     @property
     def fatal(self) -> Check | None:
@@ -33,30 +50,124 @@ class Look(msgspec.Struct, frozen=True):
         return first_obstacle(self.checks)
 
 
-class Hold(Protocol):
-    """Holds one program.  The methods raise OmError or OSError."""
+class Hold:
+    """Holds one program.  The methods raise OmError or OSError.
 
-    tracer: asyncio.subprocess.Process  # replaces the program
-    frozen_at: float
-    is_cheap: bool  # so it may be taken just to see whether the program has a lock
+    `ancestor`: the connection by which Yama allows the tracing, or -1.
+    """
 
-    async def recorded(self, adopted: Adopted) -> Adopted:
-        """Add to the record of the adoption what the next engine needs for a rollback."""
+    _line: HolderLine
+    _ended: asyncio.Future[object]  # with the holder
+
+    def __init__(self, jobs: Jobs, criu: Criu, job: JobId, look: Look, ancestor: int) -> None:
+        self._jobs, self._context, self._criu, self._look, self._ancestor = jobs, jobs.context, criu, look, ancestor
+        self._images = jobs.records.images(job, FIRST)
+        self._holder = (0, 0)  # its PID and start time, once it holds the program
+        self.image_bytes = 0
+        self.frozen_at = 0.0
 
     async def start(self) -> None:
-        """Start `tracer`, early enough to keep that out of the freeze."""
+        """Start the holder, early enough to keep that out of the freeze."""
+        program, account = (self._look.standing.pid, self._look.standing.start), self._look.account
+        ours, theirs = socket.socketpair()
+        with ours, theirs:
+            if account is None:
+                process = await asyncio.create_subprocess_exec(
+                    *(sys.executable, *HOLDER, *map(str, (*program, self._ancestor))),
+                    stdin=theirs.fileno(),
+                    stdout=subprocess.DEVNULL,
+                    stderr=subprocess.DEVNULL,
+                    pass_fds=[self._ancestor] if self._ancestor >= 0 else [],
+                    start_new_session=True,
+                )
+                self._ended = asyncio.ensure_future(process.wait())
+            else:
+                as_owner = self._jobs.permissions.as_user(account)
+                self._ended = asyncio.ensure_future(as_owner.do(holder.as_owner, program, os.dup(theirs.fileno())))
+            self._line = HolderLine(*await asyncio.open_unix_connection(sock=ours.dup()), self._images)
 
     async def freeze(self) -> None:
-        """Freeze the program with all its processes."""
+        """Freeze the program with all its processes, and save it.  Only CRIU stops it, so the two are one step."""
+        for left in reversed(range(_TRIES)):
+            before = self._tasks()
+            try:
+                await self._dump()
+                break
+            except CheckpointFailed as error:
+                # Yama protects a child that was born after the ancestor's last answer.
+                has_new_child = self._ancestor >= 0 and self._look.standing.has_children
+                if not left or not (error.code == TRANSIENT or has_new_child):
+                    text = f"It cannot be saved: {error.text}."
+                    raise CheckpointFailed(text, error.hint, error.log_tail, code=error.code) from error
+                await self.thaw()
+            except PodError as error:
+                await self.end()
+                self._continue_all_but(processes.stopped_by_user(before))
+                if self._ended.done() and isinstance(refusal := self._ended.exception(), OmError):
+                    raise refusal from error
+                raise CheckpointFailed(
+                    "It cannot be saved: the process that held it has ended.", "Try again."
+                ) from error
+
+    def _tasks(self) -> list[procfs.Stat]:
+        found = procfs.stats(procfs.family(self._look.standing.pid))
+        return found if found and found[0].start == self._look.standing.start else []
+
+    def _continue_all_but(self, asleep: list[int]) -> None:
+        """Resume what CRIU has left stopped for a holder that was killed."""
+        for task in reversed(tasks := self._tasks()):
+            if task.pid in processes.stopped_by_user(tasks) and task.pid not in asleep:
+                self._signal(task.pid, task.start, signal.SIGCONT)
+
+    def _signal(self, pid: int, start: int, number: int) -> None:
+        helper.signal(self._jobs.permissions.helper, self._look.account, pid, start, number)
+
+    async def _dump(self) -> None:
+        standing, patience = self._look.standing, round(self._context.patience())
+        account = self._look.account
+        own = self._jobs.records.user_directory(account) if account else self._context.paths.runtime
+        call = SaveProgramCall(
+            op="save",
+            images=str(self._images),
+            argv=image.dump_argv(self._criu, standing, self._images, rootless=bool(account or os.geteuid())),
+            timeout=round(DUMP_S) * patience,
+            tree=image.describe(standing, self._look.looked.needs.processor.history),
+            parent=parent_to_hold(standing),
+            patience=patience,
+            probes=str(own / "adopting"),
+        )
+        done = await self._line.ask((DUMP_S + REPLACE_S) * patience, call)
+        self.image_bytes, self.frozen_at = done["bytes"], self._context.now() - done["frozen"] / 1e6
+        self._holder = done["holder"], done["start"]
 
     async def thaw(self) -> None:
         """Let it run until the next `freeze`."""
+        await self.end()
+        await asyncio.to_thread(_empty, self._images)
+        await self.start()
 
-    async def save(self, now: Surroundings) -> int:
-        """Complete the image of the frozen program, and return its size."""
-
-    async def replace(self, now: Surroundings, deputy: DeputyProgram) -> str:
+    async def replace_with(self, deputy: DeputyProgram) -> str:
         """Try to make it execute its deputy; return the reason for a failure, if one is known."""
+        problem = ""
+        try:
+            await self._line.ask(REPLACE_S, ReplaceProgramCall(op="replace", **deputy))
+        except OmError as error:
+            problem = error.text
+        await self.end()
+        return problem
 
-    async def end(self, replaced: bool) -> None:
-        """Clean up.  A program that was not replaced resumes."""
+    def kill(self) -> None:
+        """Kill the holder unless it has ended, so that it replaces nothing later.  Blocking."""
+        if not self._ended.done():
+            self._signal(*self._holder, signal.SIGKILL)  # the kernel lets go of what it held
+            time.sleep(SETTLE_S)
+
+    async def end(self) -> None:
+        """Let the holder end.  A program that was not replaced resumes."""
+        await self._line.close()
+        await asyncio.wait([self._ended], timeout=REPLACE_S)
+
+
+def _empty(images: Path) -> None:
+    for path in images.iterdir():
+        path.unlink()

@@ -76,13 +76,6 @@ ROWS = (
         state("epoll"),
     ),
     refused(
-        "other_name",
-        "in an adoption by an engine of root, a file that has lost the name it was opened by, and has another",
-        "{owner} uses a file that was deleted and has another name, which an engine of root cannot adopt",
-        CLOSED,
-        io("ways", "it_is_exact_or_refused[renamed-adoption]", "capture"),
-    ),
-    refused(
         "io_uring",
         "any other io_uring",
         "{owner} uses {thing}, which cannot be saved",

@@ -212,7 +212,7 @@ ROWS = (
         "The mapping counts as another opening of the file: a later write lease fails with `EAGAIN`, and closing the "
         "descriptor releases a `flock()` or open file description lock that the mapping would have kept.",
     ),
-    unseen("in a lazy move or an adoption by an engine of root, `mlockall(MCL_FUTURE)`", "New memory is not locked."),
+    unseen("in a lazy move, `mlockall(MCL_FUTURE)`", "New memory is not locked."),
     unseen("in a lazy move or an adoption, the ban on writable code", "**The program is no longer protected by it.**"),
     unseen("the adjustments of `SEM_UNDO`", "A process that ends after the move does not give its semaphores back."),
     unseen(

@@ -115,7 +115,7 @@ class HeldTree:
         self.undo = Transaction(self.tell_user)
         self._around = around
         self._held = ThreadHold()
-        self._seizure = Seizure(root, self.pids, os.getuid(), self._held)
+        self._seizure = Seizure(root, self.pids, self._held)
         self._stopping = False  # CRIU leaves the tree stopped, and we do not hold all of it yet
 
     def tasks(self) -> list[processes.Task]:

@@ -54,7 +54,7 @@ class ScriptedCriu:
             self._pid = exec.start_criu(argv, images, None, more=more, first=first)
             return self._pid
 
-        self._calls.start(spawn, None, lookups, capget=not self._in_pod)
+        self._calls.start(spawn, None, lookups, capget=not self._in_pod and os.geteuid() != 0)
 
     def reaches_next_step(self) -> bool:
         """Wait until CRIU waits for `go_on`; False: it has ended, or took too long.

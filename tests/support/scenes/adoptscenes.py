@@ -11,16 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from omcore.adoption import shared_ports
+from omcore.adoption import deputy_program, shared_ports
 from omcore.client import connect
 from omcore.decisions import explain
 from omcore.engine.node.node import Node
 from omcore.errors import Refused
-from omcore.host.linux import freezer
 from omcore.protocol import messages, requests
 from omcore.scheduling.driver import busy_processes
 from omcore.types import replace
-from tests.support.adoptkit import ASKING, Shell, is_deputy, no_group_left, parent_of, pss_bytes
+from tests.support.adoptkit import ASKING, Shell, is_deputy, parent_of, pss_bytes
 from tests.support.engines.balancing import balanced, told
 from tests.support.engines.kit import Engine, attached, seen, spec, until
 from tests.support.engines.service import Service, struck_at
@@ -65,7 +64,7 @@ async def a_users_program_becomes_her_job() -> None:
         await refused(bob.adopt(pid, "birch"), "You may not adopt process")
         result = await ana.adopt(pid, "birch")
         assert result.ok
-        assert (is_deputy(pid), parent_of(pid), no_group_left(pid)) == (True, parent, True)
+        assert (is_deputy(pid), parent_of(pid)) == (True, parent)
         assert pss_bytes(pid) <= MOST_DEPUTY_BYTES
         (held,) = birch.node.jobs.copies.values()
         status = status_of(held.root_pid())
@@ -94,11 +93,10 @@ async def an_engine_dies_over_it() -> None:
         for point, replaced in (("source.adopt.armed", False), ("source.adopt.execed", True)):
             async with shell_of(ANA, place / point) as shell:
                 pid = await shell.run(ASK)
-                async with await struck_at(point, service, pid) as client:
+                async with await struck_at(point, service, pid):
                     shell.type("on\n")
                     await shell.see(rf"got on {pid}")
-                    assert (is_deputy(pid), no_group_left(pid)) == (replaced, True)
-                    assert not [job for job in (await client.snapshot()).jobs if freezer.frozen(pid, job.id)]
+                    assert is_deputy(pid) == replaced
                     shell.type("quit\n")
                     await shell.ends_with("42")
             service.close_engine()
@@ -121,9 +119,7 @@ async def root_adopts_for_its_owner() -> None:
         ana = await as_user(ash, ANA)
         pid = await shell.run("/usr/bin/python3 serving.py")
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(
-                "omcore.moves.adopting.cgroup_hold.standalone", lambda _: ("true",)
-            )  # nobody puts a deputy there
+            patch.setattr(deputy_program, "code", lambda: b"no program")
             await refused(ash.client.adopt(pid, "home"), "No deputy can be put in its place")
         shell.type("zero\n")
         await shell.see(rf"got zero {pid}")
