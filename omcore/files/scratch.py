@@ -8,12 +8,14 @@ from __future__ import annotations
 import contextlib
 import os
 import pwd
+import subprocess
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import msgspec
 
 from omcore.capture.nfs import image as network_paths
+from omcore.capture.temp_files import on_disk
 from omcore.capture.temp_files import places as scratch
 from omcore.capture.temp_files.files import (
     PLACES,
@@ -153,6 +155,15 @@ def _too_large(images: int) -> bool:
         if in_memory and not entry.link and not entry.state().same_content(history.get(entry.path, [None])[0]):
             size += _PER_FILE + sum(length for _, length in entry.extents)
     return size > max(0, room - _SPARE)
+
+
+def sweep(tag: str) -> None:
+    """Delete the private directories that this user's dead pods have left on the node's disk.  Blocking."""
+    if paths := on_disk.abandoned(tag):
+        # A job can nest directories deeper than Python recurses, and can close them to itself.
+        remove = 'rm -rf -- "$@" || { chmod -R u+rwx -- "$@"; rm -rf -- "$@"; }'
+        words = ["sh", "-c", remove, "sh", *paths]
+        subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, env={"PATH": os.defpath}, check=False)
 
 
 def keep(order: Keeping) -> str:

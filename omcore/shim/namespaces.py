@@ -148,7 +148,7 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     _mounts(config["masks"], uid, _shown_of_run(config["linked"], at_home["names"] if at_home else None))
     confirm(config, "masks")
     if config["apart"]:
-        scratch.give(config["apart"], config["kept"])
+        scratch.give(config["apart"], config["kept"], config["disk_tag"])
         confirm(config, "apart")
     points = []
     if home:

@@ -11,6 +11,7 @@ import errno
 import os
 import stat
 
+from omcore.capture.temp_files import on_disk
 from omcore.capture.temp_files.files import PLACES, RUN, TempFile, Wanted, place_of, survey
 from omcore.capture.temp_files.image import FILE, History, add, read, read_with_earlier, write_list
 from omcore.capture.temp_files.merge import Merge
@@ -31,18 +32,21 @@ UNPLACED = "some of its files in /tmp cannot be put in their places, and are kep
 _MOST_STATES = 32
 
 
-def give(apart: list[str], kept: list[str]) -> None:
-    """Mount an empty tmpfs on each of these temporary directories of the pod.
+def give(apart: list[str], kept: list[str], disk_tag: str = "") -> None:
+    """Mount an empty directory on each of these temporary directories of the pod.
 
+    With a `disk_tag` it is on the node's disk where the node's own is (`on_disk.py`), and otherwise in memory.
     Mounts below these directories remain visible, and so do the directories in `kept`.
     """
-    mounts = [mount.point for mount in procfs.mounts() if mount.source != "omview-mask"]
+    table = procfs.mounts()
+    mounts = [mount.point for mount in table if mount.source != "omview-mask"]
     for place in apart:
         inner = [path for path in (*mounts, *kept) if path.startswith(place + "/")]
         inner = [path for path in inner if not any(path.startswith(other + "/") for other in inner)]
         visible = filter(os.path.exists, dict.fromkeys(inner))
         held = [(path, os.open(path, os.O_PATH | os.O_CLOEXEC)) for path in visible]
-        syscalls.mount("omview-scratch", place, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=1777")
+        if not (disk_tag and on_disk.is_on_disk(place, table) and on_disk.cover(place, disk_tag)):
+            syscalls.mount("omview-scratch", place, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=1777")
         before = os.umask(0o022)
         for path, fd in held:
             _mount_again(path, fd)

@@ -51,7 +51,7 @@ async def rehearse(
     try:
         spec = await copy.pod_options.spec(move, context.me, None)
         # In a network of its own the copy finds its ports free, and nobody can reach it.
-        spec = replace(spec, own_net=True, apart=tuple({*spec.apart, *apart}))
+        spec = replace(spec, own_net=True, apart=tuple({*spec.apart, *apart}), disk_tag="")
         pod = await Pod.create(spec, lambda _: None, jobs.pod_fork_server)
         if of_move:  # a move's rollback must not end the rehearsal of a save
             if not copy.freezes(move):

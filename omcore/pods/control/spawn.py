@@ -69,6 +69,7 @@ class PodSpec(msgspec.Struct, frozen=True):
     tap: TapSpec | None = None  # its own network leads to its home
     processor: str = ""  # this node's, see `omcore.host.processor.kind`
     spool: str = ""  # the directory for output that the job's home does not take; "": the job waits
+    disk_tag: str = ""  # names the directories of `apart` on the node's disk; "": they are in memory
 
 
 @contextlib.contextmanager
@@ -193,6 +194,7 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> dict[str, 
             "home": root_of(spec.home, spec.view, spec.criu, *spec.call_back) if spec.home else {},
             "processor": spec.processor,
             "spool": spec.spool,
+            "disk_tag": spec.disk_tag,
             "lock": -1,
             "maps": [],
         }
