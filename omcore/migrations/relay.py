@@ -14,7 +14,7 @@ _LISTS = (
     "loopback", "masks", "owed", "peers", "readers", "reuse", "rings", "socket_options", "terminals", "timers",
     "trapless", "unread_pipes", "unreadable", "waits", "writers",
 )  # fmt: skip
-_TABLES = ("memory", "settings", "socket_names", "socket_times")
+_TABLES = ("file_locks", "memory", "settings", "socket_names", "socket_times")
 _REPORTS = ("stopped", "continued", "heard", "unread", "pending")
 
 

@@ -7,7 +7,7 @@ A new field must be confirmed: see `safeguards.py`.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Literal, TypedDict
+from typing import Any, Literal, NotRequired, TypedDict
 
 Phase = Literal["empty", "running", "dumping", "frozen", "restoring", "restored", "ended"]
 
@@ -85,6 +85,8 @@ class DumpCall(CriuCall, ImagesCall):
     verify: bool
     hand_over: bool  # its copy will use home's files too, and gets its locks without a gap
     to_file: bool
+    awaits_locks: NotRequired[bool]  # refuse with `short_lock` while it holds one
+    passes_locks: NotRequired[bool]  # list them for the guards of its copy
 
 
 class RecordCall(Call):

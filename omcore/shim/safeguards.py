@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 _PLAIN = {
-    "pod": "directory listener pages lock maps kdat linked kept in_slurm spool processor",
+    "pod": "directory listener pages lock maps kdat linked kept in_slurm spool processor disk_tag",
     # Whether a job with `checkpoints` has got its trap shows in the answer to each "record".
     "start": "run run.command run.cwd run.env run.tty run.rows run.cols run.term run.umask run.limits run.first "
     "run.task run.batch run.programs run.checkpoints run.ignored run.blocked run.settings run.descriptors",
@@ -21,7 +21,8 @@ _PLAIN = {
     "address": "address gateway",
     "memory": "count",
     # The checksums of `verify` travel in the fingerprint, and the restore confirms that they were there.
-    "dump": "tcp lazy scratch ahead to_file verify",
+    # Most jobs have no lock, and the engine finds a transaction of SQLite in the images of any shim.
+    "dump": "tcp lazy scratch ahead to_file verify awaits_locks passes_locks",
     "record": "serial within room",  # its answer names the new segment, or the checkpoint has no undo log
     "restore": "fetch tested_criu last_copy",
     "part": "root",

@@ -72,6 +72,7 @@ class Comparison:
             {descriptors.identity(os.fstat(fd)) for fd in streams}, outsider, rehearsal
         )
         self.home_locks: list[Lock] = []  # of the copy
+        self.owed_locks: list[Lock] = []  # that it gets before it runs, if it ever does
         self.momentary = False  # a signal's frame on a stack may explain the result, so another try may succeed
         self._mapped: dict[int, list[procfs.Mapping]] | None = None
         self.mappings: dict[int, list[procfs.Mapping]] = {}  # of the copy, if `result` has read them
@@ -97,6 +98,7 @@ class Comparison:
             return ""
         copy = fingerprint.take(found, self._mapped, of_copy=True)
         fingerprint.add_locks(copy, self.home_locks)
+        fingerprint.count_as_held(copy, self.owed_locks)
         self.mappings = copy.mapped
         told = list(islice(self._differences(self._original, copy), _COUNTED))
         if told and self._mapped is not None:  # the copy was given more since then

@@ -98,6 +98,13 @@ def take(
     return taken
 
 
+def count_as_held(taken: Fingerprint, locks: list[Lock]) -> None:
+    """Make these the only locks of their descriptors."""
+    for lock in locks:
+        taken.processes[lock.pid].descriptors[str(lock.fd)]["locks"] = ""
+    add_locks(taken, locks)
+
+
 def add_locks(taken: Fingerprint, locks: list[Lock]) -> None:
     """Add the locks that /proc does not show."""
     for lock in locks:

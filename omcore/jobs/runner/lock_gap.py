@@ -31,6 +31,18 @@ _DATABASE_LOCKED = (
 
 def check_databases(images: str) -> None:
     """Raise `CheckpointFailed` if the dumped job has locked an SQLite database: another writer would undo its work."""
+    if _of_databases(images):
+        raise CheckpointFailed(*_DATABASE_LOCKED, code=TRANSIENT)
+
+
+def check_transactions(images: str) -> None:
+    """Raise `CheckpointFailed` if the job was dumped while it wrote to an SQLite database, whatever its shim knows."""
+    if any(lock.kind == fcntl.F_WRLCK for lock in _of_databases(images)):
+        text = "it is in a transaction on an SQLite database, which a move would open to other programs"
+        raise CheckpointFailed(text, "Try again when the transaction has ended.", code=TRANSIENT)
+
+
+def _of_databases(images: str) -> list[home_locks.Lock]:
     directory = os.open(images, os.O_RDONLY | os.O_DIRECTORY)
     try:
         locks = home_locks.read(directory, home_locks.OF_CRIU)
@@ -38,8 +50,7 @@ def check_databases(images: str) -> None:
         raise CheckpointFailed(f"its locks cannot be read: {error}") from error
     finally:
         os.close(directory)
-    if any(str(lock.start) in LOCKED_BYTES for lock in locks):
-        raise CheckpointFailed(*_DATABASE_LOCKED, code=TRANSIENT)
+    return [lock for lock in locks if str(lock.start) in LOCKED_BYTES]
 
 
 def foreseen(needs: Needs, table: PlaceTable) -> tuple[Check, ...]:

@@ -6,6 +6,7 @@ import os
 
 from omcore.capture import processes
 from omcore.capture.failures import Refused
+from omcore.capture.file_locks.moments import LockAges
 from omcore.capture.kind import WholeJob
 from omcore.capture.kinds.memory import vdso
 from omcore.capture.kinds.process import settings
@@ -40,6 +41,7 @@ class Freezer:
         self.usual = settings.usual()
         self.missing = settings.Missing()
         self.reads_clocks = False  # so often that a dump has found the job in the vDSO
+        self.lock_ages = LockAges()
         self._stopped: Literal["no", "perhaps", "yes"] = "no"  # by us or by CRIU
         self._half = ""  # the fault point in the middle of resuming
         self._hold = Hold()
@@ -241,6 +243,21 @@ class Freezer:
             ("the stop of its processes", self._hold.leave),
             *self._waking(),
             ("the phase of its pod", job.runs_again),
+        ]
+
+    def plan_end(self, reason: str) -> list[Repair]:
+        """Return what ends the job instead, before its stopped copy has run."""
+        job = self._job
+        self._stopped = "no"
+        return [
+            ("the place of its output", job.note_beginning),
+            ("the note that it has run", self._mark_resumed),
+            ("the stop of its processes", self._hold.leave),
+            ("the phase of its pod", job.runs_again),
+            (
+                "its end",
+                lambda: job.abort(f"the job was ended, because {reason}. Check its files, and start it again."),
+            ),
         ]
 
     def wake_new_job(self) -> None:

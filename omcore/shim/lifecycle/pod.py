@@ -75,6 +75,7 @@ class Pod:
             "start": ("empty", self._start),
             "address": ("empty", self._address),
             "probe": ("empty", self._probe),
+            "await_locks": ("empty", self.restorer.await_locks),
             "restore": ("empty", self.restorer.begin),
             "system_v": ("running", self._system_v),
             "pause": ("running", self._pause),

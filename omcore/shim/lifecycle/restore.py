@@ -10,6 +10,7 @@ from omcore.capture import criu_images, failures, processes
 from omcore.capture.compare import fingerprint, rehearsal, stand_ins
 from omcore.capture.compare.check import Comparison
 from omcore.capture.failures import Refused
+from omcore.capture.file_locks.handover import Handover
 from omcore.capture.kind import WholeJob
 from omcore.capture.kinds.descriptors import listings, proc_files
 from omcore.capture.kinds.memory import inherited, library_numbers, vdso
@@ -44,7 +45,7 @@ if TYPE_CHECKING:
 
     from omcore.capture.transaction import Repair
     from omcore.forwarding.server import Server
-    from omcore.shim.protocol import Call, RestoreCall
+    from omcore.shim.protocol import Call, ImagesCall, RestoreCall
     from omcore.shim.trapped.calls import TrappedCalls
 
 NOT_COMPARED = "the job has resumed without being compared with its original, because an early release has saved it"
@@ -62,6 +63,7 @@ class Restorer:
     """Runs CRIU's restore, and checks the restored processes before any of them runs."""
 
     _call: RestoreCall  # the latest
+    _locks: Handover  # of that restore
 
     def __init__(
         self,
@@ -82,6 +84,21 @@ class Restorer:
         self._stand_ins = proc_files.StandIns()
         self._until_restored = Transaction()  # what is needed only while CRIU restores
         self._resuming: list[Repair] = []
+        self._awaited: Handover | None = None
+
+    def await_locks(self, call: ImagesCall) -> None:
+        """Begin to ask for the locks of a job whose original is about to end."""
+        if self._hardening.home:
+            self._hardening.home.barrier(arriving=True)
+        images = self._files.open_images(call)
+        try:
+            self._awaited = self._awaited or Handover(criu_images.read_relay(images), self._hardening.apart)
+        except (ValueError, LookupError, TypeError) as error:
+            raise Refused(f"the relay state is damaged: {error}") from error
+        finally:
+            os.close(images)
+        self._awaited.await_original()
+        self._engine.succeed(call)
 
     def begin(self, call: RestoreCall) -> None:
         """Prepare the pod and start `criu restore`; `finish` replies to the engine later."""
@@ -131,6 +148,7 @@ class Restorer:
         confirm(call, "free_bytes")  # only a streamed job can exceed it
         carried = self._freezer.begin_restore(saved["root"], WholeJob(tap=hardening.tap >= 0))
         carried.on_discard(restore)
+        self._prepare_locks(restore, images, saved)
         restore.on_rollback("its server", job.forwarder.end)
         restore.on_rollback("the preparations for CRIU", self._until_restored.roll_back)
         self._files.load_network_paths(images, not call["last_copy"], bool(saved.get("outsider")))
@@ -153,6 +171,17 @@ class Restorer:
             self._until_restored.on_rollback("its network", lambda: pod_interface.narrow(False))
             pod_interface.narrow(True)
         return saved
+
+    def _prepare_locks(self, restore: Transaction, images: int, saved: dict[str, Any]) -> None:
+        listed = saved | {"file_locks": {}} if self._call["rehearsal"] else saved
+        self._locks, self._awaited = self._awaited or Handover(listed, self._hardening.apart), None
+        restore.on_rollback("its locks", self._locks.close)
+        self._locks.leave_out(images)
+        if self._locks.is_late:
+            self._locks.await_original()
+        else:
+            self._locks.secure()
+            self._locks.excuse_sizes(images)
 
     def _put_in_stand_ins(self, images: int) -> None:
         inherited = [word.partition("]:")[2] for word in self._call["argv"] if word.startswith("fd[")]
@@ -289,6 +318,8 @@ class Restorer:
         """Return the processes that CRIU has restored; raises Refused if they cannot be the job."""
         saved = work.saved
         faults.point("dest.restore.failed" if failed else "dest.restore.done")
+        if failed and self._locks.problem:
+            raise Refused(self._locks.problem, "Check that file.")
         if failed:
             raise work.failure("restore.log", "criu could not restore the job")
         found = self._job.tasks()
@@ -330,8 +361,11 @@ class Restorer:
             raise Refused("the transfer of its memory stalled", "Try again.")
         carried.load(work.images, saved, job.clock())
         carried.give(work.images, saved, found, self._freezer.missing)
+        if not self._locks.is_late:
+            self._locks.give()
         if home := self._hardening.home:
             comparison.home_locks = home.locks_of([task.pid for task in found if not task.ended])
+        comparison.owed_locks = [*self._locks.locks] if self._locks.is_late or self._locks.problem else []
         self._compare(comparison, found)
         if original or not saved["has_fingerprint"]:  # only a migration says so, of an old release's file
             confirm(call, "compare")
@@ -400,7 +434,11 @@ class Restorer:
 
     def resume(self, call: Call) -> None:
         """Let the restored copy run."""
-        repair(self._resuming, self._job.tell_user)
+        if self._locks.is_late:
+            self._locks.give_late()
+        problem = self._locks.problem
+        self._freezer.lock_ages.arrived(self._locks.locks)
+        repair(self._freezer.plan_end(problem) if problem else self._resuming, self._job.tell_user)
         self._engine.succeed(call)
         self._files.after_resume()
 

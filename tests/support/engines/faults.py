@@ -30,13 +30,17 @@ class Reader:
     def __init__(self, stream: Stream) -> None:
         self.stream = stream
         self.text = bytearray()
+        self.errors = bytearray()
         self.notices: list[str] = []
         self.rewound = 0
         self.task = asyncio.create_task(self._read())
 
     async def _read(self) -> requests.JobEnded:
         async for item in self.stream:
-            if isinstance(item, requests.Output):
+            if isinstance(item, requests.Output) and item.stream == "err":
+                self.errors += item.data[len(self.errors) - item.offset :]
+                self.stream.send(requests.Consumed(item.stream, len(self.errors)))
+            elif isinstance(item, requests.Output):
                 self.text += item.data[len(self.text) - item.offset :]
                 self.stream.send(requests.Consumed(item.stream, len(self.text)))
             elif isinstance(item, requests.Rewound):

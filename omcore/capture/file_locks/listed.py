@@ -1,0 +1,136 @@
+"""Lists the locks of `flock()` and `fcntl()` that other programs could take, and stamps what they protect."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import stat
+import zlib
+
+from omcore.capture.compare.databases import LOCKED_BYTES
+from omcore.capture.kinds.descriptors.home_locks import FLOCK, OFD, POSIX, Lock
+from omcore.capture.kinds.memory import record_locks
+from omcore.capture.temp_files.files import RUN, place_of
+from omcore.host.linux import procfs
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from typing import Any
+
+ENTRY = "file_locks"
+"""Of relay.img: what `describe` returns."""
+_STYLES = {"POSIX": POSIX, "FLOCK": FLOCK, "OFDLCK": OFD}
+_MOST_SUMMED = 1 << 16
+
+
+class FileLock(Lock):
+    """A lock with the path of its file.  `writes`: its descriptor may write.  `stamp`: see `stamp_of`."""
+
+    def __init__(self, lock: Lock, path: str, writes: bool = True, stamp: str = "") -> None:
+        super().__init__(lock.style, lock.kind, lock.pid, lock.fd, lock.start, lock.length)
+        self.path, self.writes, self.stamp = path, writes, stamp
+
+    @property
+    def exclusive(self) -> bool:
+        """Whether it keeps out readers too."""
+        return self.kind == fcntl.F_WRLCK
+
+    @property
+    def claim(self) -> tuple[str, bool, int, int, int]:
+        """What it means to other programs.  All descriptors that share one lock have the same."""
+        return self.path, self.style == FLOCK, self.kind, self.start, self.length
+
+    @property
+    def is_transaction(self) -> bool:
+        """Whether it is SQLite's, for writing."""
+        return self.exclusive and self.style != FLOCK and (str(self.start) in LOCKED_BYTES or self.path[-4:] == "-shm")
+
+
+def held_by(pids: list[int], private: Iterable[str] = (), unseen: Iterable[Lock] = ()) -> list[FileLock]:
+    """Return the locks of these processes, which may be running, and those `unseen` by /proc.
+
+    Left out are those on deleted files and in the `private` directories, which a copy has to itself.
+    """
+    found, hidden, more = [], (*private, RUN), list(unseen)
+    for pid, fd, path in procfs.descriptors(pids):
+        if not path.startswith("/") or path.endswith(procfs.DELETED) or place_of(path) in hidden:
+            continue
+        try:
+            rows = procfs.fdinfo_rows(pid, fd)
+        except OSError:
+            continue  # it was closed
+        lines = [value.split() for name, value in rows if name == "lock"]
+        locks = [_parsed(pid, fd, words) for words in lines if words[1] in _STYLES]
+        for lock in (*locks, *(one for one in more if (one.pid, one.fd) == (pid, fd))):
+            found.append(FileLock(lock, path, bool(int(dict(rows).get("flags", "0"), 8) & os.O_ACCMODE)))
+    return found
+
+
+def _parsed(pid: int, fd: int, words: list[str]) -> Lock:
+    kind = fcntl.F_WRLCK if words[3] == "WRITE" else fcntl.F_RDLCK
+    return Lock(_STYLES[words[1]], kind, pid, fd, *record_locks.range_of(*words[-2:]))
+
+
+def stamp_of(lock: FileLock) -> str:
+    """Return three words: the device and inode at the lock's path, and a mark of the locked content.
+
+    Others may write beside a lock on a range.  SQLite's range stands for the whole file.
+    """
+    try:
+        info = os.stat(lock.path)
+        if not stat.S_ISREG(info.st_mode):
+            return f"{info.st_dev} {info.st_ino} -"
+        if not os.access(lock.path, os.R_OK):
+            return f"{info.st_dev} {info.st_ino} {info.st_size}:{info.st_mtime_ns}"
+        with open(os.open(lock.path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC), "rb", buffering=0) as file:
+            info = os.fstat(file.fileno())  # NFS asks its server at each open()
+            mark = f"{info.st_size}:{info.st_mtime_ns}"
+            if 0 < lock.length <= _MOST_SUMMED and str(lock.start) not in LOCKED_BYTES:
+                mark = str(zlib.crc32(os.pread(file.fileno(), lock.length, lock.start)))
+    except OSError:
+        return "- - -"
+    return f"{info.st_dev} {info.st_ino} {mark}"
+
+
+def has_changed(lock: FileLock, before: str) -> bool:
+    """Return whether a locked file differs from a stamp.  Another node's namesake on another disk does not."""
+    (device, inode, mark), (new_device, new_inode, new_mark) = before.split(), stamp_of(lock).split()
+    return mark != new_mark if inode == new_inode else new_device in (device, "-")
+
+
+def stamped(locks: list[FileLock]) -> list[FileLock]:
+    """Stamp the locks of stopped processes, but for those on a file with a lease, which opening it would break."""
+    leased = {
+        path
+        for pid, fd, path in procfs.descriptors({lock.pid for lock in locks})
+        if any(name == "lock" and " LEASE " in value for name, value in procfs.fdinfo_rows(pid, fd))
+    }
+    kept = [lock for lock in locks if lock.path not in leased]
+    stamps = {claim: stamp_of(lock) for claim, lock in {lock.claim: lock for lock in kept}.items()}
+    return [FileLock(lock, lock.path, lock.writes, stamps[lock.claim]) for lock in kept]
+
+
+def describe(locks: list[FileLock], *, viewed: bool = False, late: bool = False) -> dict[str, Any]:
+    """Return the entry of relay.img for stamped locks.
+
+    `viewed`: the original uses its home's files.  `late`: it keeps its locks until its copy resumes.
+    """
+    rows = [
+        [one.style, one.kind, one.pid, one.fd, one.start, one.length, os.fsencode(one.path), one.writes, one.stamp]
+        for one in locks
+    ]
+    return {"locks": rows, "viewed": viewed, "late": late} if rows else {}
+
+
+def read(saved: dict[str, Any]) -> list[FileLock]:
+    """Return the locks in the entries of relay.img; raises ValueError, LookupError or TypeError."""
+    found = []
+    for *numbers, path, writes, stamp in dict(saved[ENTRY]).get("locks", ()):
+        lock = FileLock(Lock(*map(int, numbers)), os.fsdecode(path), bool(writes), str(stamp))
+        fits = 0 <= lock.fd < 1 << 31 and 0 <= lock.start < 1 << 63 and 0 <= lock.length < 1 << 63
+        known = lock.style in _STYLES.values() and lock.kind in (fcntl.F_RDLCK, fcntl.F_WRLCK)
+        if not (fits and known and lock.pid in saved["pids"] and len(lock.stamp.split()) == 3):
+            raise ValueError("its list of locks is damaged")
+        found.append(lock)
+    return found
