@@ -20,6 +20,8 @@ MOUNTS_NOTE = "/run/omview/mounts"
 """In a pod of root: the IDs of the mounts that were there before the job."""
 TRAP_NOTE = "/run/omview/trapped"
 """Exists in a pod whose job has the seccomp filter of `trapped/`."""
+SEEKS_NOTE = "/run/omview/seeks"
+"""The same for the filter of `trapped/seeks.py`."""
 _OF_TIMERS = 1 << 13 | 1 << 25 | 1 << 26  # SIGALRM, SIGVTALRM, SIGPROF
 _HARMLESS = 1 << 16 | 1 << 17 | 1 << 22 | 1 << 27  # SIGCHLD, SIGCONT, SIGURG, SIGWINCH
 _TICKS = os.sysconf("SC_CLK_TCK")
@@ -147,10 +149,14 @@ def filters_calls(thread: int) -> bool:
     return seccomp_mode(thread, procfs.status(thread)) != "0"
 
 
+def are_own_filters(thread: int, count: int) -> bool:
+    """Return whether a thread with so many seccomp filters has omview's, and no other."""
+    return count > 0 and count <= sum(os.path.exists(f"/proc/{thread}/root{note}") for note in (TRAP_NOTE, SEEKS_NOTE))
+
+
 def seccomp_mode(thread: int, status: dict[str, str]) -> str:
     """Return the line `Seccomp` of a thread's status, as it would be without omview's own filter."""
-    ours = status.get("Seccomp_filters") == "1" and os.path.exists(f"/proc/{thread}/root{TRAP_NOTE}")
-    mode = "0" if ours else status.get("Seccomp", "0")
+    mode = "0" if are_own_filters(thread, int(status.get("Seccomp_filters", 0))) else status.get("Seccomp", "0")
     return "0" if mode != "0" and _is_ending(thread) else mode
 
 

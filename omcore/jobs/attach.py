@@ -216,6 +216,7 @@ class Attach:
             ended.cancel()
             self._sessions.unseat(pid)
             job.terminal.detach(seat)
+            job.streams.descriptors.redirections.detach(seat)
             if seat.late_eof and job.suspended:  # the logout or ^C may also have killed the writer of its pipe
                 job.terminal.withdraw_eof()
 
@@ -232,6 +233,8 @@ def _heard(job: HomeJob, seat: Seat, message: Any) -> None:
             job.terminal.type(message.offset, message.data, message.eof)
             if message.eof and not job.suspended:
                 job.note_end_of_input(job.streams.taken)
+        case requests.Piece():
+            job.streams.descriptors.redirections.from_viewer(seat, message.data)
         case requests.Resize():
             job.streams.resize(message.rows, message.cols)
         case requests.SendSignal():

@@ -33,6 +33,16 @@ NICE = 2
 """In place of a descriptor, from the home of an adopted job: the offset is the nice value of its deputy, plus 20."""
 FILE_CALL = 0xFFFFFFFF
 """In place of a descriptor: a call on a file that an adopted job's deputy writes (`shim/trapped/deputy_files.py`)."""
+INPUT_AT, INPUT_FROM = 0xFFFFFFF0, 0xFFFFFFF1
+"""In place of a descriptor (`shim/inherited/shared_input.py`): the job reads its standard input at this position; it
+needs the file's bytes from this position on, with END if all of the file had come once."""
+STEPS = {1: 0xFFFFFFF2, 2: 0xFFFFFFF3}
+"""In place of descriptor 1 and 2 (`shim/inherited/file_output.py`): the steps from this number on.  The answer has the
+number of the next."""
+OF_REDIRECTIONS = (INPUT_AT, INPUT_FROM, *STEPS.values())
+SEEKS, TRUNCATES, SYNCS = range(3)
+STEP = struct.Struct("<BQQQ")
+"""What is done to an output file, at which offset of its stream, and its position and size afterwards."""
 
 _HEAD = struct.Struct("<IQB")
 

@@ -117,7 +117,7 @@ class EngineConnection:
                 return False
             if not self._send_output(relay):
                 if status is not None and not self._told_end and self._all_told(relay):
-                    status = status or int(relay.channels.failed)
+                    status = status or int(relay.channels.failed or relay.redirections.failed)
                     totals = {s.name: s.made for s in relay.streams.values()}
                     end = {"status": status, "totals": totals, "lost": lost, "task": task, "shut_down": self.shut_down}
                     self._waiting += frames.frame(frames.K_ENDED, frames.pack(end | {"remains": self.remains}))
@@ -192,7 +192,8 @@ class EngineConnection:
 
     def _all_told(self, relay: Relay) -> bool:
         terminal_is_restored = relay.keyboard is None or relay.keyboard.settled()
-        return all(s.eof_sent for s in relay.streams.values()) and relay.channels.settled() and terminal_is_restored
+        is_settled = relay.channels.settled() and relay.redirections.settled()
+        return all(s.eof_sent for s in relay.streams.values()) and is_settled and terminal_is_restored
 
     def close(self) -> None:
         """Close the connection to the engine."""

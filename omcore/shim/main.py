@@ -92,6 +92,7 @@ class Loop:
             self._stay_paused()
         due = self._tend_running_job() if job.phase == "running" else []
         due.append(self._attempt(self._look_at_channels))
+        due.append(self._attempt(self._look_at_redirections))
         due.append(self._attempt(self._look_at_keyboard))
         due.append(self._attempt(self._tend_spools))
         self._attempt(self._push, self._hang_up)
@@ -157,6 +158,14 @@ class Loop:
             return None
         return channels.look(self._job.phase == "ended", self._job.killed, self._piece_sender())
 
+    def _look_at_redirections(self) -> int | None:
+        job = self._job
+        if job.relay is None or job.phase not in ("running", "ended"):
+            return None
+        if job.leftovers.root_status is not None:
+            job.relay.redirections.root_has_ended()
+        return job.relay.redirections.look(job.phase == "ended", job.killed, self._piece_sender())
+
     def _keyboard(self) -> Keyboard | None:
         relay = self._job.relay
         return relay.keyboard if relay and self._job.phase in ("running", "ended") else None
@@ -192,6 +201,8 @@ class Loop:
             return lambda: job.family.hear(job.root), None
         if job.tracer.trap and fd == job.tracer.trap.ready.fileno():
             return job.tracer.serve, job.abort_for
+        if (seeks := pod.recording.seeks) and fd == seeks.ready.fileno():
+            return lambda: seeks.serve() if job.phase == "running" else None, None
         if fd == job.pages.status:
             return pod.reaper.pages_ready, None
         if fd == rounds.fd and job.phase == "running":
@@ -231,6 +242,8 @@ class Loop:
             wanted[job.family.fd] = select.POLLIN
         if job.tracer.trap:
             wanted[job.tracer.trap.ready.fileno()] = select.POLLIN
+        if (seeks := pod.recording.seeks) and job.phase == "running" and seeks.takes_calls:
+            wanted[seeks.ready.fileno()] = select.POLLIN
         if job.pages.status >= 0:
             wanted[job.pages.status] = select.POLLIN
         if pod.dumper.rounds.fd >= 0 and job.phase == "running":  # lifting the protection would lengthen the freeze
@@ -366,6 +379,8 @@ class Loop:
                 channels.answered(payload, self._job.phase == "ended")
             if keyboard := self._keyboard():
                 keyboard.answered(payload, self._job.phase == "ended")
+            if self._job.phase in ("running", "ended"):
+                relay.redirections.answered(payload)
             self._job.follow_deputy(payload)
         elif kind == frames.K_SIGNAL and self._job.phase == "ended":
             self._job.killed |= frames.SIGNAL.unpack_from(payload)[1] == KILL  # its end may be waiting for a channel

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import fcntl
 import os
-import select
 import termios
 import time
 
 from omcore.capture.terminal import Pty
-from omcore.host.linux.polling import events
 from omcore.protocol.frames import MAX_DATA, STREAMS, WINDOW
 from omcore.shim.inherited.channels import Channels
+from omcore.shim.inherited.redirections import Redirections
+from omcore.shim.job_input import Input
 from omcore.shim.keyboard import Keyboard
 from omcore.shim.spool import AFTER_S, MOST_BYTES, Spool
 
@@ -26,9 +26,6 @@ if TYPE_CHECKING:
     from omcore.shim.namespaces import Host
 
 F_SETPIPE_SZ, F_GETPIPE_SZ = 1031, 1032
-MOST_QUEUED = 4 * WINDOW
-"""The limit on queued input: two windows in flight from home, plus as much from a saved job's image.  Dropped input is
-resent only a second later."""
 
 
 class Stream:
@@ -123,109 +120,6 @@ class Stream:
         self.eof_sent = False
 
 
-class Input:
-    """A job's standard input.  `taken` counts bytes handed to pipe or pty; the rest waits in `queue`."""
-
-    def __init__(self, fd: int, is_pty: bool) -> None:
-        self.fd = fd  # our writing end; -1: closed
-        self.is_pty = is_pty
-        self.taken = 0
-        self.queue = bytearray()
-        self.eof_at = -1
-        self.shared = False  # with the job of which this one is a part: see `input_demand.py`
-        self.wanted = (0, 0)
-        self.refused = False  # the job has closed its end
-        self.unread = b""  # pulled back: to be re-sent before anything else
-        # a name for the pipe that keeps neither end open: what is unread can be pulled back after the end, too
-        self.handle = os.open(f"/proc/self/fd/{fd}", os.O_PATH | os.O_CLOEXEC)
-
-    @property
-    def received(self) -> int:
-        """The offset of the next expected input byte."""
-        return self.taken + len(self.queue)
-
-    @property
-    def awaited(self) -> int:
-        """The poll() event for which `serve` waits: room for queued input, or else the close of the job's end."""
-        return select.POLLOUT if self.queue else 0 if self.is_pty or self.refused else select.POLLERR
-
-    def serve(self) -> None:
-        """Write queued input, or note that the job has closed its end."""
-        if self.queue:
-            self.write()
-        elif not self.is_pty and events(self.fd) & select.POLLERR:
-            self.refused = True
-
-    def accept(self, offset: int, data: bytes) -> None:
-        """Queue input for the job, dropping bytes already received, data after a gap, and any beyond `MOST_QUEUED`."""
-        skip = self.received - offset
-        if 0 <= skip < len(data):
-            self.queue += data[skip : skip + max(0, MOST_QUEUED - len(self.queue))]
-
-    def write(self) -> bool:
-        """Write queued input to the job; return whether `taken` advanced.  Input without a reader is discarded."""
-        before = self.taken
-        try:
-            with memoryview(self.queue) as view:
-                count = os.write(self.fd, view[:MAX_DATA]) if self.fd >= 0 else len(view)
-        except BlockingIOError:
-            return False
-        except OSError:  # EPIPE: the job closed its stdin
-            count, self.refused = len(self.queue), not self.is_pty
-        del self.queue[:count]
-        self.taken += count
-        self.finish()
-        return self.taken != before
-
-    def end(self, offset: int) -> None:
-        """End the input at `offset`; only the first call counts."""
-        if self.eof_at < 0 and offset >= self.received:
-            self.eof_at = offset
-            self.finish()
-
-    def finish(self) -> None:
-        """Close the job's input pipe once all input is written; a pty cannot be half-closed, and stays open."""
-        if self.taken == self.eof_at and not self.is_pty and self.fd >= 0:
-            os.close(self.fd)
-            self.fd = -1
-
-    def pull_back(self, pty: Pty | None) -> None:
-        """Read the unread input back out of the stopped job's pipe or pty, so that it can be saved."""
-        if self.is_pty and pty:
-            self.unread = pty.pull_back()
-            return
-        reader = os.open(f"/proc/self/fd/{self.handle}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-        data = bytearray()
-        try:
-            while piece := os.read(reader, 1 << 20):
-                data += piece
-        except BlockingIOError:
-            pass
-        finally:
-            os.close(reader)
-        self.unread = bytes(data)
-
-    def push_back(self, pty: Pty | None) -> None:
-        """Write the input from `pull_back` to the job again; what does not fit goes to the head of the queue."""
-        data, self.unread = self.unread, b""
-        if self.is_pty and pty:
-            pty.push_back(data)
-        elif data:
-            try:
-                writer = os.open(f"/proc/self/fd/{self.handle}", os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-            except OSError:
-                return  # no reader is left
-            try:
-                count = os.write(writer, data)
-            except BlockingIOError:
-                count = 0
-            finally:
-                os.close(writer)
-            self.queue[:0] = data[count:]
-            self.taken -= len(data) - count
-        self.finish()
-
-
 class Relay:
     """All stdio of one job: which descriptors are the pty (`tty`), the input, the outputs, and the foreground group."""
 
@@ -235,6 +129,7 @@ class Relay:
         self.job_fds: dict[int, int] = {}  # the job's ends; closed once the job has them
         self.streams: dict[str, Stream] = {}
         self.channels = Channels(self.say)
+        self.redirections = Redirections(self)
         self.keyboard: Keyboard | None = None
         self.signals_taken = 0
         self.output_waits = False  # the home takes none, and the job or its end must wait for that
@@ -271,11 +166,14 @@ class Relay:
         except OSError:
             return  # the node's limit: unread input then waits in the queue
 
+    @property
+    def _errors(self) -> Stream | None:
+        return self.streams.get("out" if self.redirections.joined else "err") or self.streams.get("tty")
+
     def say(self, text: str) -> None:
         """Add a line with the prefix "omview:" to the job's standard error, unless that stream is closed."""
-        stream = self.streams.get("err") or self.streams["tty"]
-        if stream.fd >= 0:
-            stream.append(f"omview: {text}".encode() + (b"\n" if stream.name == "err" else b"\r\n"))
+        if (stream := self._errors) and stream.fd >= 0:
+            stream.append(f"omview: {text}".encode() + (b"\r\n" if stream.name == "tty" else b"\n"))
 
     def close_job_ends(self) -> None:
         """Close our copies of the job's pipe ends, which would hide end-of-file from both sides."""
@@ -292,15 +190,13 @@ class Relay:
             stream.close()
             if stream.spool is not None:
                 stream.spool.close()
-        if self.input.fd >= 0 and not self.input.is_pty:
-            os.close(self.input.fd)
-        os.close(self.input.handle)
+        self.input.close()
         if self.pty:
             self.pty.close_slave()
 
     def add_error(self, text: str) -> None:
         """Add a line to what the job has written on its standard error, unless that has ended."""
-        if (stream := self.streams.get("err") or self.streams.get("tty")) and not stream.eof_sent:
+        if (stream := self._errors) and not stream.eof_sent:
             stream.append(os.fsencode(text + ("\r\n" if stream.name == "tty" else "\n")))
 
     def tend_spools(self, host: Host, directory: str, ended: bool) -> int | None:
@@ -361,6 +257,7 @@ class Relay:
             "signals": self.signals_taken,
             "channels": self.channels.save(),
             "channel_failed": self.channels.failed,
+            "redirections": self.redirections.save(),
             "keyboard": self.keyboard.save() if self.keyboard else None,
             "pty": [pty.key, pty.pack(), *pty.size(), pty.foreground()] if pty else None,
         }
@@ -375,6 +272,8 @@ class Relay:
             stream.kept += kept
             if at_end:
                 stream.close()
+        if redirections := saved.get("redirections"):
+            relay.redirections.load(redirections)
         entry = relay.input
         entry.taken, entry.eof_at, entry.unread = saved["taken"], saved["eof_at"], saved["unread"]
         entry.shared = saved.get("shared") is True

@@ -11,6 +11,7 @@ from omcore.types.balance import FileUse
 from omcore.types.checkpoints import CheckpointPolicy, Protection
 from omcore.types.ids import Files, JobId, NodeId
 from omcore.types.queue import STALLED, OutputFiles, QueueView, Resources, TimeLimit
+from omcore.types.redirections import Redirections
 from omcore.types.saved import SUSPENDED
 
 SHARE_MEMORY = "OMVIEW_SHARE_MEMORY"
@@ -267,3 +268,4 @@ class RunSpec(msgspec.Struct, frozen=True):
     script: bytes = b""  # the job finds it as the executable file `omcore.types.batches.SCRIPT`
     restart: str = ""  # "always": also when its node is silent, see `omcore.leases`; "" is that for a queued list
     remains_since_ns: int = 0  # set by the queue: it fails if it adds to a file that has changed since then
+    redirections: Redirections | None = None

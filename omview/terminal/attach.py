@@ -25,6 +25,8 @@ from omview.terminal.caller import Caller, window_size
 from omview.terminal.courier import Connect, Courier, DescriptorSession
 from omview.terminal.delivery import DIFFERS, Deliveries
 from omview.terminal.input_feed import InputFeed
+from omview.terminal.redirections import Redirected
+from omview.terminal.steps import Steps
 from omview.terminal.witness import Witness
 from omview.terminal.writer import Writer
 
@@ -96,8 +98,9 @@ class Attachment:
         self._received = dict.fromkeys(ORDER, 0)  # next offset we expect
         self._written = dict.fromkeys(ORDER, 0)
         self._broken: set[str] = set()
-        self._lost_output = False  # a write failed, so exit status 0 becomes 1
+        self._lost_output = False  # a read or write failed, so exit status 0 becomes 1
         self._input = InputFeed(self._send_input, self._say, self._input_changed)
+        self._redirected = Redirected(self._input, self._writer, self._send_piece, self._lose)
         self._reading = False
         self._foreground_timer: asyncio.TimerHandle | None = None
         self._may_leave = False  # ^C ends this command, because the job is queued or no engine answers
@@ -116,6 +119,8 @@ class Attachment:
         """Start a job and stay attached; return its exit code, or minus its signal."""
         courier = Courier(spec.descriptors, self._connect, self._say)
         self._serve_descriptors = lambda item: courier.begin(client, item)
+        if spec.redirections:
+            self._redirected.begin(spec.redirections)
         return await self._live(client, requests.Run(spec))
 
     async def attach(
@@ -164,6 +169,7 @@ class Attachment:
             if self._witness:
                 self._witness.close()
             self._input.close()
+            self._redirected.close()
             if self._descriptors:
                 self._descriptors.cancel()
             self._stop_reading()
@@ -208,11 +214,15 @@ class Attachment:
                     self._rewound(item)
                 case requests.InputState():
                     self._input_state(item)
+                case requests.Piece():
+                    self._redirected.heard(item.data)
                 case requests.Stopped():
                     self._suspend(item.signum)
                 case requests.Notice():
                     self._say(item.text, item.routine)
                 case requests.JobEnded():
+                    if item.saved:
+                        self._redirected.saved()
                     await asyncio.gather(*(writer.finish() for writer in self._writers.values()))
                     self._say_end(item)
                     failed = self._descriptors is not None and self._descriptors.failed
@@ -241,6 +251,7 @@ class Attachment:
             self._stream_signal(pending.signum, pending.alone)
         self._pending_signals.clear()
         self._input.connected(item)
+        self._redirected.connected()
         if first:
             self._descriptors = self._serve_descriptors(item)
             if 0 in self._caller.tty and 0 in self._tty:
@@ -268,6 +279,8 @@ class Attachment:
             # A terminal that carries the job's standard output follows the caller's redirection of that.
             fd = STREAM_FDS.get(name, 1 if 1 in self._tty else self._caller.screen)
             delivery = self._deliveries.open(name, 1 if fd is None else fd)
+            if file := self._redirected.outputs.get(name):
+                delivery.steps = Steps(file)
             self._writers[name] = Writer(delivery, lambda size, error: self._wrote(name, size, error))
         return self._writers[name]
 
@@ -287,8 +300,7 @@ class Attachment:
             self._broken.add(name)
             gone = isinstance(error, BrokenPipeError)
             if not gone:
-                self._lost_output = True
-                self._say(f"its output cannot be written: {error.strerror}")
+                self._lose(f"its output cannot be written: {error.strerror}")
             if self._own:
                 self._close_output(name)
             else:  # others may still read the job's output, so only detach
@@ -296,6 +308,14 @@ class Attachment:
         if self._writers[name].delivery.differs and not self._differs:
             self._differs = True
             self._say(f"{DIFFERS} See: omview logs {self._job}")
+
+    def _lose(self, text: str) -> None:
+        self._lost_output = True
+        self._say(text)
+
+    def _send_piece(self, piece: bytes) -> None:
+        if self._stream is not None:  # else the job asks again
+            self._stream.send(requests.Piece(piece))
 
     def _close_output(self, name: str) -> None:
         if self._stream is not None:
@@ -312,9 +332,12 @@ class Attachment:
             self._stop_reading()
             self._left.set()
         else:
+            self._redirected.connected()
             self._start_reading()
 
     def _start_reading(self) -> None:
+        if self._redirected.reads_input():
+            return
         if self._reading or self._input.eof or (self._input.held and 0 not in self._caller.tty):
             return
         background = not self._raw.enter() if self._raw else 0 in self._caller.tty and not foreground(0)

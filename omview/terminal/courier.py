@@ -62,7 +62,7 @@ class Source:
             return os.pread(self._fd, pieces.MOST_DATA, os.lseek(self._fd, 0, os.SEEK_CUR))
         while True:
             with contextlib.suppress(BlockingIOError):
-                return self._through_pipe(syscalls.tee, 1 if self._tokens else pieces.MOST_DATA)
+                return through_pipe(self._fd, syscalls.tee, 1 if self._tokens else pieces.MOST_DATA)
             await readable(self._fd)
 
     async def take(self, count: int) -> None:
@@ -71,26 +71,27 @@ class Source:
             os.lseek(self._fd, count, os.SEEK_CUR)
             return
         if count >= USUAL_PIPE // 2:
-            _widen(self._fd)
+            widen(self._fd)
         while count:
             try:
-                count -= len(self._through_pipe(_splice, count)) or count
+                count -= len(through_pipe(self._fd, splice, count)) or count
             except BlockingIOError:
                 if not self._tokens:
                     return
                 await readable(self._fd)
 
-    def _through_pipe(self, call: Callable[[int, int, int], int], most: int) -> bytes:
-        """Read with tee or splice, which can be non-blocking without changing flags that the caller shares."""
-        reader, writer = os.pipe()
-        try:
-            if fcntl.fcntl(self._fd, fcntl.F_GETPIPE_SZ) > USUAL_PIPE:
-                _widen(writer)
-            count = call(self._fd, writer, most)
-            return os.read(reader, count) if count else b""
-        finally:
-            os.close(reader)
-            os.close(writer)
+
+def through_pipe(pipe: int, call: Callable[[int, int, int], int], most: int) -> bytes:
+    """Read with tee or splice, which can be non-blocking without changing flags that the caller shares."""
+    reader, writer = os.pipe()
+    try:
+        if fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ) > USUAL_PIPE:
+            widen(writer)
+        count = call(pipe, writer, most)
+        return os.read(reader, count) if count else b""
+    finally:
+        os.close(reader)
+        os.close(writer)
 
 
 async def readable(pipe: int) -> None:
@@ -105,14 +106,15 @@ async def readable(pipe: int) -> None:
         os.close(fd)
 
 
-def _widen(pipe: int) -> None:
+def widen(pipe: int) -> None:
     """Enlarge a pipe to `pieces.MOST_DATA` bytes, because each read of it costs a round trip to the job's node."""
     with contextlib.suppress(OSError):
         if fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ) < pieces.MOST_DATA:
             fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, pieces.MOST_DATA)
 
 
-def _splice(source: int, target: int, most: int) -> int:
+def splice(source: int, target: int, most: int) -> int:
+    """Move bytes between two pipes without blocking."""
     return os.splice(source, target, most, flags=os.SPLICE_F_NONBLOCK)
 
 

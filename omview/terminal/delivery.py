@@ -17,6 +17,7 @@ from omcore.protocol.codec import CHUNK
 from omview.terminal.line_ends import LineEnds, WithoutReturns, WithReturns
 from omview.terminal.output_file import OutputFile
 from omview.terminal.repeats import Repeats
+from omview.terminal.steps import Steps
 
 DIFFERS = "after its restart the job's output is not what the reader already has, so the reader gets both versions."
 
@@ -32,6 +33,7 @@ class Delivery:
         self._fd = fd
         self._file = file
         self._repeats = repeats
+        self.steps: Steps | None = None  # of a file in which the job can seek
         self._shown = 0
         self._found_bytes = os.fstat(fd).st_size if file else 0
 
@@ -44,13 +46,21 @@ class Delivery:
         if (shown := self._shown) and self._file and self._repeats:
             self._shown = 0
             self._expect_own_end(self._repeats, offset, shown)
-        self._write(self._repeats.take(offset, data) if self._repeats else data)
+        for start, run in self.steps.divide(offset, data) if self.steps else ((offset, data),):
+            self._write(self._repeats.take(start, run) if self._repeats else run)
+
+    def plan(self, serial: int, steps: bytes) -> None:
+        """Take the job's seeks from number `serial` on."""
+        if self.steps:
+            self.steps.plan(serial, steps)
 
     def rewind(self, offset: int) -> None:
         """Prepare for a restarted job to repeat its output from `offset`: truncate the file, or filter the repeats."""
         if self._repeats is None or (count := self._repeats.delivered - offset) <= 0:
             return
-        if self._file and self._file.cut(self._name, self._fd, count):
+        if self.steps:
+            self.steps.rewind(offset)
+        if (self.steps and self.steps.has_moved) or (self._file and self._file.cut(self._name, self._fd, count)):
             self._repeats.begin_at(offset)
         else:
             self._repeats.rewind(offset)
@@ -77,6 +87,8 @@ class Delivery:
         """At the end of the stream, write any bytes that were held back for comparison with earlier output."""
         if self._repeats:
             self._write(self._repeats.finish(), is_last=True)
+        if self.steps:
+            self.steps.finish()
 
     def _write(self, data: bytes, is_last: bool = False) -> None:
         view = memoryview(self._ends.convert(data, is_last) if self._ends else data)

@@ -25,6 +25,7 @@ class InputFeed:
         self._send, self._say, self._changed = send, say, changed
         self.window = InputWindow()
         self.eof = False
+        self.size: int | None = None  # of a file that is read without moving its position
         self.held = False  # nothing is sent: it is not known yet where the input continues, or we only watch
         self.skipped: InputMark | None = None  # the input was given again, and is the job's up to here
         self.error: OmError | None = None  # with which to leave, without ending the job's input
@@ -101,10 +102,11 @@ class InputFeed:
         """Tell the engine that we provide the input, and how much of it there is."""
         if self._announced or self.held or not self.window.numbered:
             return
-        if (left := left_in_file()) or expected:
+        left = left_in_file() if self.size is None else max(0, self.size - self.window.end)
+        if left or self.size or expected:
             self._announced = True
             least = self.skipped.size if self.skipped else 0
-            self._send(requests.Input(0, b"", size=self.window.end + left if left else least))
+            self._send(requests.Input(0, b"", size=self.window.end + left if left else self.size or least))
 
     @property
     def _hint(self) -> str:

@@ -33,6 +33,10 @@ class Writer(threading.Thread):
         """Tell the writer thread that the job's output will be repeated from an earlier offset."""
         self._steps.put((partial(self.delivery.rewind, offset), 0))
 
+    def plan(self, serial: int, steps: bytes) -> None:
+        """Tell the writer thread where the job has sought in its file, before the output that follows that."""
+        self._steps.put((partial(self.delivery.plan, serial, steps), 0))
+
     def catch_up(self, shown: int) -> None:
         """Tell the writer thread that the job may have written the next output while no client was attached."""
         self._steps.put((partial(self.delivery.catch_up, shown), 0))

@@ -57,8 +57,8 @@ class Call:
 
     def __init__(self, trap: int, notice: bytearray) -> None:
         self._trap = trap
-        self._id, self.pid, number, *self.arguments = _NOTICE.unpack(notice)
-        self.name = next((name for name, known in _NUMBERS.items() if known == number), "")
+        self._id, self.pid, self.number, *self.arguments = _NOTICE.unpack(notice)
+        self.name = next((name for name, known in _NUMBERS.items() if known == self.number), "")
         self._result: int | None = None
 
     def answer(self, result: int) -> None:

@@ -7,6 +7,7 @@ import contextlib
 import os
 from collections.abc import Callable, Iterator
 
+from omcore.jobs.home.redirections import RedirectionRelay
 from omcore.protocol import pieces, requests
 from omcore.runtime.control_socket import Channel
 
@@ -20,6 +21,7 @@ class DescriptorRelay:
     def __init__(self, to_runner: Callable[[bytes], None], adopted: bool = False) -> None:
         self._adopted = adopted
         self._to_runner = to_runner
+        self.redirections = RedirectionRelay(to_runner, ABSENT_S)
         self._waiting: asyncio.Queue[bytes] | None = None
         self.has_deputy = False  # which is waited for as long as it lives: it may be stopped
         self._to_deputy: Callable[[bytes], None] | None = None
@@ -28,6 +30,8 @@ class DescriptorRelay:
 
     def from_runner(self, piece: bytes, now: float) -> None:
         """Forward descriptor data from the runner to `omview run`; if that has gone, have the runner end them all."""
+        if self.redirections.from_runner(piece, now):
+            return
         if self._to_deputy is not None:
             self._to_deputy(piece)
         if self.has_deputy:

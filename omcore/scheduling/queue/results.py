@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import sys
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
@@ -27,6 +28,7 @@ from omcore.users.visibility import FIGURES
 
 KEEP_S = 30 * 86400.0
 USER_BYTES = 1 << 30
+"""Each user's quota for results in the database, on a system engine."""
 ANSWER_S, DISK_S = 3.0, 60.0
 PAGE_ENTRIES = 200
 MOST_DELETED = 200
@@ -67,7 +69,8 @@ class Results:
 
     async def keep(self, uid: int, view: JobView, output: Sequence[Chunk] = ()) -> None:
         """Store a result; raises `Refused`."""
-        await result_store.keep(self._store, uid, view, output, USER_BYTES)
+        is_shared = self._jobs.permissions.system
+        await result_store.keep(self._store, uid, view, output, USER_BYTES if is_shared else sys.maxsize)
 
     def remember(self, view: JobView) -> None:
         """Keep the last view of a list that is deleted at its end, for those who wait for it by its id."""

@@ -170,7 +170,8 @@ class Dumper:
             )
         if not any(task.pid == root and task.state not in "ZX" for task in found):
             raise Refused("the job has just ended")
-        if self._job.tracer.trap and criu_calls.filtered([task for task in found if not task.ended]):
+        has_ours = self._job.tracer.trap or self._recording.seeks
+        if has_ours and criu_calls.filtered([task for task in found if not task.ended]):
             raise Refused("one of its processes is debugged, or has a seccomp filter", "Try again when that has ended.")
         counts = processes.system_v(root)
         if self._hardening.userns and (any(counts[1:]) or system_v.apart(task.pid for task in found)):

@@ -1,4 +1,4 @@
-"""Gives a job the trap for its undo log, and carries both through checkpoints, moves and restarts."""
+"""Gives a job the traps for its undo log and its seeks, and carries them through checkpoints, moves and restarts."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from omcore.shim.lifecycle.engine import Engine
 from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import Job
 from omcore.shim.trapped import deputy_files
+from omcore.shim.trapped.seeks import Seeks
 from omcore.shim.undo_log import journal, recorder, records
 from omcore.shim.undo_log.recorder import Recorder
 from omcore.shim.undo_log.remains import Remains
@@ -35,6 +36,17 @@ class Recording:
         self._job, self._engine, self._freezer, self._apart = job, engine, freezer, apart
         self._room = 0
         self._remains: Remains | None = None
+        self.seeks: Seeks | None = None
+
+    def trap_seeks(self) -> None:
+        """Trap the seeks of the stopped job, if a standard stream of its stands for a file."""
+        if (relay := self._job.relay) and relay.redirections.files:
+            self.seeks = Seeks(relay, self._missed_truncation)
+            self.seeks.install([task.pid for task in self._job.tasks() if not task.ended])
+
+    def _missed_truncation(self) -> None:
+        if found := self._job.tracer.recorder:
+            found.missed_truncation()
 
     def trap(self, temporary: list[str]) -> Recorder | None:
         """Trap the file calls of the stopped job, unless that is done or impossible."""
@@ -111,6 +123,7 @@ class Recording:
     def load(self, restore: Transaction, saved: dict[str, Any]) -> None:
         """Trap the file calls of a restored copy if its original had the trap."""
         restore.on_rollback("its trapped calls", self._forget)
+        self.trap_seeks()
         if (files := saved.get(deputy_files.ENTRY)) and self._job.relay:
             self._job.tracer.deputy_files = deputy_files.DeputyFiles(self._job.relay, files)
         if ENTRY in saved or files:
@@ -119,7 +132,9 @@ class Recording:
             self.watch(Remains.load(saved[_REMAINS]))
 
     def _forget(self) -> None:
-        self._job.tracer.deputy_files = self._remains = None
+        if self.seeks:
+            self.seeks.close()
+        self._job.tracer.deputy_files = self._remains = self.seeks = None
         if found := self._job.tracer.recorder:
             self._job.tracer.recorder = None
             found.ready.close()

@@ -59,6 +59,14 @@ def for_calls(
     return b"".join(_STEP.pack(*step) for step in steps)
 
 
+def for_only(action: int, rows: dict[str, table.Condition]) -> bytes:
+    """Return the instructions of a filter that traps these calls, and no others."""
+    allow = (_RETURN, 0, 0, _ALLOW)
+    rules = _rules({X86_64[name]: cases for name, cases in rows.items()}, action)
+    steps = [(_LOAD, 0, 0, _MACHINE_AT), (_IF_EQUAL, 1, 0, _AUDIT_ARCH_X86_64), allow, *rules, allow]
+    return b"".join(_STEP.pack(*step) for step in steps)
+
+
 def _rules(rows: dict[int, table.Condition], action: int) -> list[Step]:
     """Return instructions that decide about these calls, and go on with the number of any other."""
     steps = [(_LOAD, 0, 0, _NUMBER_AT)]
@@ -81,7 +89,7 @@ def fits(pid: int) -> bool:
     """Return whether a process can be given the filter, and has none that ours could be mistaken for."""
     own = procfs.status(pid)
     allowed = own["NoNewPrivs"] == "1" or bool(int(own["CapEff"], 16) >> _CAP_SYS_ADMIN & 1)
-    return allowed and all(procfs.status(thread).get("Seccomp") == "0" for thread in procfs.threads(pid))
+    return allowed and not any(map(processes.filters_calls, procfs.threads(pid)))
 
 
 def install(agent: Agent, code: bytes, listens: bool = False) -> int:

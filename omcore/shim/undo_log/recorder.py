@@ -194,6 +194,10 @@ class Recorder:
                 self.unprotected, self._open.has_unprotected = f"{record.path} {record.other}{more}", True
         return True
 
+    def missed_truncation(self) -> None:
+        """Note an ftruncate() that the filter of `trapped/seeks.py` has kept from us."""
+        self._note_gap("it has truncated a file that it had as its standard output")
+
     def executed(self, thread: int) -> None:
         """Note that a thread runs another program."""
         if self._open and _is_32_bit(thread):

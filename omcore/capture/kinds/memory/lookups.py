@@ -152,11 +152,10 @@ def _link_by_path(opened: str, directory: str, name: str) -> None:
 
 def _hide_own_filter(call: Call) -> None:
     thread = _directory(call).rpartition("/")[2]
-    if (
-        thread.isdigit()
-        and int(thread) != call.pid
-        and b"\nSeccomp_filters:\t1\n" in (data := procfs.read(thread, "status"))
-    ):
+    if not thread.isdigit() or int(thread) == call.pid:
+        return
+    data = procfs.read(thread, "status")
+    if processes.are_own_filters(int(thread), int(data.partition(b"\nSeccomp_filters:")[2].partition(b"\n")[0] or 0)):
         _answer_with_text(call, data.replace(b"\nSeccomp:\t2\n", b"\nSeccomp:\t0\n"))
 
 

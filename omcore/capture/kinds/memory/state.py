@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 from omcore.capture import processes
 from omcore.capture.kinds.memory import (
     attributes,
@@ -47,6 +49,7 @@ class Memory:
         `trapped`: it has omview's own seccomp filter.
         """
         pids = [task.pid for task in found]
+        trapped = trapped or os.path.exists(processes.SEEKS_NOTE)
         needed = trapped or (self._rootless and (thorough or nameless.any_in(pids)))
         if needed or (self._trap_helps(pids, thorough) and not filtered(found)):
             self._lookups = Lookups(root, self._rootless, thorough, trapped)

@@ -1,0 +1,114 @@
+"""What the caller of `omview run` has redirected the job's standard streams to.
+
+The job has pipes wherever it runs, and only `omview run` touches the caller's files.  So their positions stay shared
+with the caller, and no node needs to open them.  `trapped/seeks.py` answers the calls that a pipe would refuse.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omcore.protocol import pieces
+from omcore.shim.inherited.file_output import FileOutput
+from omcore.shim.inherited.repetition import NEVER
+from omcore.shim.inherited.shared_input import CountedInput, FileInput
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+    from omcore.shim.stdio import Relay
+
+_STREAMS = {1: "out", 2: "err"}
+_KILLED_S = 2.0  # then a killed job ends although nobody answers
+
+
+class Redirections:
+    """Those of one relay, usually none.  `joined`: the job's errors go into the pipe of its output."""
+
+    def __init__(self, relay: Relay) -> None:
+        self._relay = relay
+        self.joined = False
+        self._input: CountedInput | None = None
+        self._outputs: list[FileOutput] = []
+        self._told: set[int] = set()
+        self._give_up = NEVER
+
+    def begin(self, wanted: dict[str, Any]) -> None:
+        """Set up a `types.Redirections` before the job starts."""
+        relay, files = self._relay, {one["number"]: one for one in wanted["files"]}
+        if wanted["joined"] and {1, 2} <= relay.job_fds.keys():
+            self.joined = True
+            os.dup2(relay.job_fds[1], relay.job_fds[2], inheritable=False)
+        if wanted["shares_input"] and not relay.input.is_pty:
+            file, fd = files.get(0), relay.input.fd
+            self._replace_input(FileInput(fd, file["position"], file["size"]) if file else CountedInput(fd))
+        for number, name in _STREAMS.items():
+            if (file := files.get(number)) and (stream := relay.streams.get(name)):
+                self._outputs.append(FileOutput(stream, number, file["position"], file["size"], file["appends"]))
+
+    def _replace_input(self, entry: CountedInput) -> None:
+        os.close(self._relay.input.handle)
+        self._relay.input = self._input = entry
+
+    @property
+    def files(self) -> dict[int, FileInput | FileOutput]:
+        """The streams that are files, by their descriptors."""
+        found: dict[int, FileInput | FileOutput] = {one.number: one for one in self._outputs}
+        return found | {0: self._input} if isinstance(self._input, FileInput) else found
+
+    @property
+    def _ends(self) -> list[CountedInput | FileOutput]:
+        return [*self._outputs, self._input] if self._input else [*self._outputs]
+
+    @property
+    def failed(self) -> bool:
+        """Whether a seek was lost, so that the job must not end with status 0."""
+        return bool(self._told)
+
+    def look(self, ended: bool, killed: bool, send: Callable[[bytes], None] | None) -> int | None:
+        """Send the pieces that are due; return the milliseconds until the next call, or None."""
+        now = time.monotonic()
+        if ended and killed:
+            self._give_up = min(self._give_up, now + _KILLED_S)
+        for output in self._outputs if now >= self._give_up else ():
+            output.give_up()
+        times = [one.look(now, ended, send) for one in self._ends] if send else []
+        first = min(*times, self._give_up if now < self._give_up else NEVER, NEVER)
+        return None if first == NEVER else int((first - now) * 1000) + 1
+
+    def root_has_ended(self) -> None:
+        """Report the input's position at once, because `omview run` may return before the job's end."""
+        if self._input:
+            self._input.report_now()
+
+    def answered(self, piece: bytes) -> None:
+        """Handle a piece from the job's home."""
+        subject, offset, flag, data = pieces.unpack(piece) or (-1, 0, 0, b"")
+        for one in self._ends:
+            one.answered(subject, offset, flag, data)
+        for number, file in self.files.items():
+            if file.is_cut_off and number not in self._told:
+                self._told.add(number)
+                why = "only the omview run that started it had that file"
+                self._relay.say(f"the job cannot seek in its {'output' if number else 'input'} any more: {why}")
+
+    def settled(self) -> bool:
+        """Return whether the end of the job may be reported."""
+        return time.monotonic() >= self._give_up or not any(one.owes() for one in self._ends)
+
+    def save(self) -> list[Any]:
+        """Return the state for relay.img."""
+        entry = self._input.save() if self._input else []
+        return [self.joined, entry, [one.save() for one in self._outputs], sorted(self._told)]
+
+    def load(self, saved: list[Any]) -> None:
+        """Continue a saved state with a new relay; raises ValueError, LookupError or TypeError if it is damaged."""
+        joined, entry, outputs, told = saved
+        self.joined, self._told = bool(joined), set(map(int, told))
+        if entry:
+            fd = self._relay.input.fd
+            self._replace_input(FileInput.load(fd, entry) if entry[1:] else CountedInput(fd, int(entry[0])))
+        self._outputs = [FileOutput.load(self._relay.streams[_STREAMS[one[0]]], one) for one in outputs]

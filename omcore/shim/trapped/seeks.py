@@ -1,0 +1,152 @@
+"""Answers a job's seeks in the standard streams that stand for its caller's files (`inherited/redirections.py`).
+
+The filter notifies the shim, and needs no tracer.  So the job can still be debugged, move lazily, and have parts.
+Every call is answered at once.  CRIU never sees the filter, and each new pod installs its own.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import select
+
+from omcore.capture import failures, processes
+from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.temp_files.files import DEPUTY
+from omcore.host.linux import call_trap, ptrace
+from omcore.host.linux.call_numbers import X86_64
+from omcore.shim.inherited.file_output import FileOutput
+from omcore.shim.trapped import call_filter, table
+from omcore.shim.undo_log.recorder import can_trap
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from omcore.shim.inherited.shared_input import FileInput
+    from omcore.shim.stdio import Relay
+
+_NAMES = {X86_64[name]: name for name, (kind, _) in table.TRAPPED.items() if kind == table.ON_OUTPUT}
+_MOST_WRITTEN = 16 << 20
+_LARGEST = 1 << 62
+
+
+class Seeks:
+    """The trap of one job.  `ready` becomes readable when `serve` has work.
+
+    `truncates` is called when an ftruncate() of another file runs, which this filter hides from that of the undo log.
+    """
+
+    def __init__(self, relay: Relay, truncates: Callable[[], None]) -> None:
+        self._files = {f"pipe:[{relay.inodes[fd]}]": file for fd, file in relay.redirections.files.items()}
+        self._truncates = truncates
+        self._listeners: set[int] = set()
+        self.ready = select.epoll()
+
+    @property
+    def takes_calls(self) -> bool:
+        """False while the output is so far behind that calls must wait."""
+        return not any(isinstance(file, FileOutput) and file.is_behind for file in self._files.values())
+
+    def install(self, pids: list[int]) -> None:
+        """Give the stopped processes the filter.  Where that is impossible, their seeks fail as on any pipe."""
+        if not can_trap(pids):
+            return
+        kinds = {isinstance(file, FileOutput) for file in self._files.values()}
+        outputs = [1, 2] if True in kinds else []
+        rows = dict.fromkeys(_NAMES.values() if outputs else (), call_filter.on_descriptors(outputs))
+        rows["lseek"] = call_filter.on_descriptors([0, *outputs] if False in kinds else outputs)
+        code = call_filter.for_only(call_filter.NOTIFY, rows)
+        os.makedirs(processes.SEEKS_NOTE, exist_ok=True)
+        try:
+            for pid in pids:
+                with Inside(pid) as agent:
+                    listener = processes.borrow(pid, call_filter.install(agent, code, listens=True))
+                self.ready.register(listener, select.POLLIN)
+                self._listeners.add(listener)
+        except (ptrace.SeizeError, OSError, ValueError) as error:
+            failures.log(f"its seeks cannot be trapped: {error}")
+
+    def serve(self) -> None:
+        """Answer the calls that wait."""
+        for listener, _ in self.ready.poll(0):
+            try:
+                call = call_trap.take(listener)
+            except EOFError:
+                self._listeners.remove(listener)
+                self.ready.unregister(listener)
+                os.close(listener)
+                continue
+            if call:
+                try:
+                    self._answer(call)
+                finally:
+                    call.finish()
+
+    def _answer(self, call: call_trap.Call) -> None:
+        name, file = _NAMES[call.number], self._file_of(call)
+        if file is None:
+            if name == "ftruncate":
+                self._truncates()
+        elif not isinstance(file, FileOutput):
+            if name == "lseek":
+                call.answer(_seek(file, call))
+        elif file.is_served:
+            call.answer(_seek(file, call) if name == "lseek" else _change(file, name, call))
+
+    def _file_of(self, call: call_trap.Call) -> FileInput | FileOutput | None:
+        try:
+            file = self._files.get(os.readlink(f"/proc/{call.pid}/fd/{call.arguments[0] & table.ALL_BITS}"))
+            # A deputy tells by a seek whether its write can block.
+            return file if file and not os.readlink(f"/proc/{call.pid}/exe").startswith(DEPUTY) else None
+        except OSError:
+            return None
+
+    def close(self) -> None:
+        """Drop the trap of a copy that never ran."""
+        while self._listeners:
+            os.close(self._listeners.pop())
+        self.ready.close()
+        if os.path.exists(processes.SEEKS_NOTE):
+            os.rmdir(processes.SEEKS_NOTE)
+
+
+def _signed(argument: int) -> int:
+    return argument - (argument >> 63 << 64)
+
+
+def _seek(file: FileInput | FileOutput, call: call_trap.Call) -> int:
+    offset, whence = _signed(call.arguments[1]), call.arguments[2] & table.ALL_BITS
+    if whence in (os.SEEK_DATA, os.SEEK_HOLE) and not 0 <= offset < file.size:
+        return -errno.ENXIO
+    position = {
+        os.SEEK_SET: offset,
+        os.SEEK_CUR: file.position + offset,
+        os.SEEK_END: file.size + offset,
+        os.SEEK_DATA: offset,
+        os.SEEK_HOLE: file.size,
+    }.get(whence, -1)
+    if not 0 <= position < _LARGEST:
+        return -errno.EINVAL
+    if offset or whence != os.SEEK_CUR:  # another process may read or write meanwhile
+        file.seek(position)
+    return position
+
+
+def _change(file: FileOutput, name: str, call: call_trap.Call) -> int:
+    if name in ("fsync", "fdatasync"):
+        file.sync()
+        return 0
+    place = _signed(call.arguments[1 if name == "ftruncate" else 3])
+    if not 0 <= place < _LARGEST:
+        return -errno.EINVAL
+    if name == "ftruncate":
+        file.truncate(place)
+        return 0
+    size = min(call.arguments[2], _MOST_WRITTEN)
+    try:
+        data = processes.peek(call.pid, call.arguments[1] % _LARGEST, size)
+    except OSError:
+        return -errno.EFAULT
+    file.write_at(place, data)
+    return len(data)

@@ -1,0 +1,93 @@
+"""Reads the caller's standard input for a job, and takes out of it only what the job has read.
+
+See `omcore/shim/inherited/shared_input.py` for the job's side.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import os
+import select
+import socket
+import stat
+import sys
+import termios
+from collections.abc import Callable
+
+from omcore.host.linux import syscalls
+from omcore.host.linux.polling import events
+from omcore.protocol import pieces
+from omcore.protocol.input_window import CHUNK
+from omview.terminal.courier import USUAL_PIPE, splice, through_pipe, widen
+
+
+class SharedFile:
+    """A file whose byte `start` is the first of the job's input.  The methods raise OSError."""
+
+    def __init__(self, start: int) -> None:
+        self.start = start
+
+    def peek(self, offset: int) -> bytes | None:
+        """Return the job's input from `offset` on; b"" at its end."""
+        return os.pread(0, CHUNK, self.start + offset)
+
+    def take_until(self, position: int) -> None:
+        """Leave the file at the position that the job has."""
+        os.lseek(0, position, os.SEEK_SET)
+
+    def close(self) -> None:
+        """Do nothing."""
+
+
+class SharedPipe:
+    """A pipe or a socket.  `changed` is called when it has got more, or has ended.  The methods raise OSError."""
+
+    start = 0
+
+    def __init__(self, changed: Callable[[], None]) -> None:
+        self._taken = 0
+        self._socket = socket.socket(fileno=os.dup(0)) if stat.S_ISSOCK(os.fstat(0).st_mode) else None
+        self._changes = select.epoll()  # it stays readable while the job reads nothing, so only edges count
+        self._changes.register(0, select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET)
+
+        def hear() -> None:
+            self._changes.poll(0)
+            changed()
+
+        asyncio.get_running_loop().add_reader(self._changes, hear)
+
+    def peek(self, offset: int) -> bytes | None:
+        """Return the job's input from `offset` on; b"" at its end, and None if the pipe does not show that yet."""
+        has_ended = events(0, select.POLLRDHUP) & (select.POLLHUP | select.POLLRDHUP)
+        sent, unread = offset - self._taken, int.from_bytes(fcntl.ioctl(0, termios.FIONREAD, bytes(4)), sys.byteorder)
+        if sent and unread <= sent:
+            return b"" if has_ended else None
+        if sent >= pieces.MOST_DATA:
+            return None
+        try:
+            if self._socket:
+                data = self._socket.recv(pieces.MOST_DATA, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+            else:
+                data = through_pipe(0, syscalls.tee, pieces.MOST_DATA)
+        except BlockingIOError:
+            return None
+        return data[sent:] or (None if data else b"")
+
+    def take_until(self, position: int) -> None:
+        """Remove what the job has read.  A job that is restarted reads some of that again, from its home."""
+        count, self._taken = position - self._taken, max(self._taken, position)
+        if count >= USUAL_PIPE // 2 and not self._socket:
+            widen(0)
+        with contextlib.suppress(BlockingIOError):  # another reader was quicker
+            while count > 0:
+                data = self._socket.recv(count, socket.MSG_DONTWAIT) if self._socket else through_pipe(0, splice, count)
+                count -= len(data) or count
+
+    def close(self) -> None:
+        """Stop watching the pipe."""
+        asyncio.get_running_loop().remove_reader(self._changes)
+        self._changes.close()
+        if self._socket:
+            self._socket.close()

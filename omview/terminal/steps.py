@@ -1,0 +1,80 @@
+"""Makes a job's seeks in the caller's output file, each at its offset of the stream.  Blocking.
+
+See `omcore/shim/inherited/file_output.py` for the job's side.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+
+from omcore.protocol.pieces import STEP, SYNCS, TRUNCATES
+from omcore.types.redirections import RedirectedFile
+
+
+class Steps:
+    """The steps of one file.  All are kept, because a restart may go back behind any.  The methods raise OSError."""
+
+    def __init__(self, file: RedirectedFile) -> None:
+        self._fd = file.number
+        self._first = 0, file.size if file.appends else file.position, file.size
+        self._steps = bytearray()
+        self._done = 0  # bytes of `_steps`
+        self._reached = 0  # of the stream
+        self._end = file.size  # as the job's output so far has made it
+        self.has_moved = False
+
+    def plan(self, serial: int, steps: bytes) -> None:
+        """Take the steps from number `serial` on, in place of those that a restart has undone."""
+        start = min(serial * STEP.size, len(self._steps))
+        if not steps.startswith(self._steps[start : self._done]):
+            self._done = min(self._done, start)
+        self._steps[start:] = steps
+
+    def divide(self, offset: int, data: bytes) -> Iterator[tuple[int, bytes]]:
+        """Yield the offset and bytes of each run of this output, when the file is ready for it."""
+        end = offset + len(data)
+        while data:
+            size = min(self.take_until(offset), end) - offset
+            yield offset, data[:size]
+            offset, data = offset + size, data[size:]
+            self._reached = offset
+            self._end = self._place_at(offset)[1]
+
+    def take_until(self, offset: int) -> int:
+        """Take the steps up to this offset, and return that of the next one."""
+        while self._done < len(self._steps):
+            kind, at, position, size = STEP.unpack_from(self._steps, self._done)
+            if at > offset:
+                return int(at)
+            self._done, self._end = self._done + STEP.size, size
+            if kind == SYNCS:
+                os.fsync(self._fd)
+                continue
+            if kind == TRUNCATES:
+                os.ftruncate(self._fd, size)
+            os.lseek(self._fd, position, os.SEEK_SET)
+            self.has_moved = True
+        return 1 << 63
+
+    def finish(self) -> None:
+        """Take the steps that follow the last output."""
+        self.take_until(self._reached)
+
+    def _place_at(self, offset: int) -> tuple[int, int]:
+        """Return the file's position and size at an offset that no step but those done precedes."""
+        at, position, size = STEP.unpack_from(self._steps, self._done - STEP.size)[1:] if self._done else self._first
+        position += offset - at
+        return position, max(size, position) if offset > at else size
+
+    def rewind(self, offset: int) -> None:
+        """Prepare for a restarted job to repeat its output from `offset`.  What others have added stays."""
+        self._reached = offset
+        while self._done and STEP.unpack_from(self._steps, self._done - STEP.size)[1] >= offset:
+            self._done -= STEP.size
+        position, size = self._place_at(offset)
+        if self.has_moved:
+            if size < os.fstat(self._fd).st_size == self._end:
+                os.ftruncate(self._fd, size)
+            os.lseek(self._fd, position, os.SEEK_SET)
+        self._end = size
