@@ -70,6 +70,8 @@ class Engine:
             return
         self.closed = True
         await self.client.close()
+        self.node.jobs.queue.stop()
+        await self.node.jobs.starting.settle()  # an engine finishes its starts when it stops, which makes further pods
         pods = [pod for copy in self.node.jobs.copies.values() for pod in copy.pods.values()]
         await asyncio.gather(*(pod.retire() for pod in pods))
         await self.node.close()
