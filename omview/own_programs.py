@@ -1,57 +1,153 @@
-"""The user's programs on a node that are not jobs, and that a drain can take along by adopting them."""
+"""The user's programs on a node that are not jobs: those that a drain can adopt, and why the others stay.
+
+The topmost process that can move is taken, so that a pipeline or the rest of a command line goes along with its shell.
+"""
 
 from __future__ import annotations
 
-import contextlib
 import os
+import re
 from collections.abc import Container, Iterable, Sequence
+
+import msgspec
 
 from omcore.client import Client
 from omcore.common.text import USER_LIMIT, clean
 from omcore.errors import OmError, PeerUnreachable
+from omcore.host.linux.kernel.yama import ANCESTOR
 from omcore.host.linux.proc import stat
 from omcore.host.linux.user_name import user_name
 from omcore.language.programs import MULTIPLEXERS, SHELLS, WITNESS
-from omcore.types import ProcView
+from omcore.types import Check, ProcView
+from omcore.types.losses import Accepted, unaccepted
+from omcore.types.moves import AT_PROMPT, RELAYED_PIPE, WHOLE_TERMINAL
 from omview import format as fmt
-from omview.model.system_processes import BUSY_PERCENT, is_kernel, is_ours
+from omview.model.system_processes import is_kernel, is_ours
 
 LEAST_CPU_S = 10.0
 """A program without a terminal counts only if it or a descendant has computed this long."""
-MOST_CHECKS = 100
+MOST_CHECKS = 200
+ACCEPTED: Accepted = (WHOLE_TERMINAL, "stdio_file")
+"""The losses that a user accepts by asking a drain to adopt."""
 _OF_LOGINS = ("sshd", "sshd-session", "login", "script", "systemd", "dbus-daemon", "dbus-broker", "mosh-server")
+_HOSTS = (*MULTIPLEXERS, *_OF_LOGINS, ANCESTOR)
+_WAITS_FOR_WORK = re.compile(r" (?:run|wait|batch|resume|restore|srun|mosrun)(?: |$)")
+_UNCHECKED = Check.refusal("unchecked", "There are too many programs to check them all", "Drain the node again.")
 
 
-async def find(client: Client, node: int) -> list[ProcView]:
-    """Return the topmost processes that can be adopted without a loss; fewer if the node does not answer."""
-    found: list[ProcView] = []
-    with contextlib.suppress(OmError):
-        listed = [proc async for delta in client.processes((node,), once=True) for proc in delta.changed]
-        listed = [proc for proc in listed if not _in_our_pipeline(proc)]
-        own = candidates(listed, clean(user_name(os.getuid()), USER_LIMIT))
-        waiting = [proc for proc in own.values() if proc.ppid not in own]
-        for _, proc in zip(range(MOST_CHECKS), waiting, strict=False):  # grows
-            checks = await client.adoptable(proc.key)
-            if any(one.fatal or one.code == "service" or (one.loss and one.code != "stdio_file") for one in checks):
-                waiting += [child for child in own.values() if child.ppid == proc.key.pid]
-            else:
-                found.append(proc)
-    return found
+class Left(msgspec.Struct, frozen=True):
+    """A program that a reboot would end, and why it is not taken along."""
+
+    proc: ProcView
+    why: str
+    hint: str = ""
 
 
-async def every(client: Client, node: int) -> list[ProcView]:
-    """Return the topmost programs that a reboot would end, whether or not they can move.  Raises OmError."""
-    user = clean(user_name(os.getuid()), USER_LIMIT)
-    deltas = [delta async for delta in client.processes((node,), once=True)]
-    seen = await client.sessions(node)
-    if node in seen.silent or not deltas or any(node in delta.missing for delta in deltas):
-        raise PeerUnreachable("The node did not say which programs run on it.")
-    listed = [proc for delta in deltas for proc in delta.changed if not _in_our_pipeline(proc)]
-    deputies = {proc.ppid for proc in listed if proc.command == WITNESS}
-    of_sessions = {proc.key.pid for one in seen.sessions for proc in one.procs if proc.program}
-    own = candidates(_outside_pods(listed), user, of_sessions)
-    work = {pid: one for pid, one in own.items() if pid not in deputies and not _only_hosts_programs(one)}
-    return [one for one in work.values() if one.ppid not in work]
+class Programs(msgspec.Struct, frozen=True):
+    """What a reboot of a node would end, besides jobs."""
+
+    movable: tuple[ProcView, ...] = ()
+    failed: tuple[Left, ...] = ()  # they seemed movable
+    unmovable: tuple[Left, ...] = ()
+    error: str = ""  # why nothing is known
+
+    @property
+    def every(self) -> list[ProcView]:
+        return [*self.movable, *(one.proc for one in (*self.failed, *self.unmovable))]
+
+    @property
+    def are_none(self) -> bool:
+        """Whether it is known that a reboot would end no program."""
+        return not (self.every or self.error)
+
+
+async def find(client: Client, node: int, accept: Accepted = ()) -> Programs:
+    """Check the user's programs on a node.  One with a loss is movable only if `accept` has that."""
+    try:
+        return await (await _Search.of(client, node)).programs((*ACCEPTED, *accept))
+    except OmError as error:
+        return Programs(error=error.text)
+
+
+class _Search:
+    """One search through the process tree of a node."""
+
+    def __init__(self, client: Client, listed: Sequence[ProcView], of_sessions: Container[int]) -> None:
+        self._client = client
+        listed = [proc for proc in _outside_pods(listed) if proc.state != "Z" and not _in_our_pipeline(proc)]
+        user = clean(user_name(os.getuid()), USER_LIMIT)
+        self._deputies = {proc.ppid for proc in listed if proc.command == WITNESS}
+        self._own = candidates(listed, user, of_sessions)
+        self._below: dict[int, list[ProcView]] = {}
+        for proc in listed:
+            self._below.setdefault(proc.ppid, []).append(proc)
+        self._checks: dict[int, Sequence[Check]] = {}
+
+    @classmethod
+    async def of(cls, client: Client, node: int) -> _Search:
+        deltas = [delta async for delta in client.processes((node,), once=True)]
+        seen = await client.sessions(node)
+        if node in seen.silent or any(node in delta.missing for delta in deltas):
+            raise PeerUnreachable("The node did not say which programs run on it.")
+        of_sessions = {proc.key.pid for one in seen.sessions for proc in one.procs if proc.program}
+        return cls(client, [proc for delta in deltas for proc in delta.changed], of_sessions)
+
+    async def programs(self, accept: Accepted) -> Programs:
+        movable, unmovable = [], []
+        waiting = [(proc, True) for proc in self._own.values() if proc.ppid not in self._own]
+        for proc, is_named in waiting:  # grows
+            pid = proc.key.pid
+            if pid in self._deputies:
+                continue
+            if not _has_started_us(proc) and await self._has_work(proc):
+                checks = await self._checked(proc)
+                if (left := self._why_stays(proc, checks, accept)) is None:
+                    movable.append(proc)
+                    continue
+                if is_named and not _has(checks, AT_PROMPT):
+                    unmovable.append(left)
+                is_named = is_named and _has(checks, WHOLE_TERMINAL)  # else it speaks for those below it
+            waiting += [(child, is_named) for child in self._below.get(pid, ()) if child.key.pid in self._own]
+        return Programs(tuple(movable), unmovable=tuple(unmovable))
+
+    async def _checked(self, proc: ProcView) -> Sequence[Check]:
+        if (pid := proc.key.pid) not in self._checks:
+            has_room = len(self._checks) < MOST_CHECKS
+            self._checks[pid] = await self._client.adoptable(proc.key) if has_room else (_UNCHECKED,)
+        return self._checks[pid]
+
+    async def _has_work(self, proc: ProcView) -> bool:
+        """Return whether a process does more than to show or hold terminals.  A shell has the work of its children."""
+        if proc.name in _HOSTS:
+            return False
+        if is_ours(proc):
+            return _WAITS_FOR_WORK.search(proc.command) is not None
+        if proc.name not in SHELLS or self._is_job(proc):
+            return True
+        if children := self._below.get(proc.key.pid):
+            return any([await self._has_work(child) for child in children])
+        return not _has(await self._checked(proc), AT_PROMPT)
+
+    def _is_job(self, proc: ProcView) -> bool:
+        return proc.job is not None or proc.key.pid in self._deputies
+
+    def _why_stays(self, proc: ProcView, checks: Sequence[Check], accept: Accepted) -> Left | None:
+        for child in self._below.get(proc.key.pid, ()):
+            if self._is_job(child) or (is_ours(child) and _WAITS_FOR_WORK.search(child.command)):
+                return Left(proc, f"It waits for a job, through {label(child)}", "Reboot when that has ended.")
+        if fatal := next((one for one in checks if one.fatal), None):
+            return Left(proc, fatal.text, fatal.hint)
+        if pipe := next((one for one in checks if one.code == RELAYED_PIPE), None):
+            return Left(proc, pipe.text, "A pipeline moves only together with the shell that has started it.")
+        if service := next((one for one in checks if one.code == "service"), None):
+            return Left(proc, service.text, f"To move it anyway, on its node: omview migrate {proc.key.pid} best")
+        if losses := unaccepted(checks, accept):
+            return Left(proc, "; ".join(one.text for one in losses), "To accept that, drain with: --adopt --yes")
+        return None
+
+
+def _has(checks: Iterable[Check], code: str) -> bool:
+    return any(check.code == code for check in checks)
 
 
 def _outside_pods(listed: Sequence[ProcView]) -> list[ProcView]:
@@ -62,13 +158,11 @@ def _outside_pods(listed: Sequence[ProcView]) -> list[ProcView]:
     return [proc for proc in listed if proc.key.pid not in inside]
 
 
-def _only_hosts_programs(proc: ProcView) -> bool:
-    """Return whether a process is a part of a login, or one of those that have started this command."""
+def _has_started_us(proc: ProcView) -> bool:
     pid = os.getppid()
     while (above := stat(pid)) is not None and (pid, above.start) != (proc.key.pid, proc.key.start):
         pid = above.ppid
-    is_idle_shell = proc.name in SHELLS and proc.cpu_percent < BUSY_PERCENT
-    return above is not None or is_idle_shell or proc.state == "Z" or proc.name in (*MULTIPLEXERS, *_OF_LOGINS)
+    return above is not None
 
 
 def _in_our_pipeline(proc: ProcView) -> bool:
@@ -86,18 +180,41 @@ def candidates(listed: Iterable[ProcView], user: str, also: Container[int] = ())
     return chosen
 
 
-async def adopt_all(client: Client, programs: Iterable[ProcView]) -> list[tuple[ProcView, OmError]]:
-    """Make the programs jobs where they are; return those that stay as they were."""
+async def adopt_all(client: Client, programs: Programs, accept: Accepted = ()) -> Programs:
+    """Make the movable programs jobs where they are; return what is left."""
     failed = []
-    for proc in programs:
+    for proc in programs.movable:
         try:
-            await client.adopt_at(proc.key, "home")
+            await client.adopt_at(proc.key, "home", accept=(*ACCEPTED, *accept))
         except OmError as error:
-            failed.append((proc, error))
-    return failed
+            failed.append(Left(proc, error.text.rstrip("."), error.hint))
+    return msgspec.structs.replace(programs, movable=(), failed=tuple(failed))
+
+
+async def foresee(client: Client, programs: Programs) -> Programs:
+    """Return what `adopt_all` and the drain would leave; change nothing."""
+    failed = []
+    for proc in programs.movable:
+        try:
+            plan = await client.plan_process_at(proc.key)
+        except OmError as error:
+            failed.append(Left(proc, error.text.rstrip("."), error.hint))
+            continue
+        others = [target for target in plan.targets if target.node != plan.source]
+        if fatal := next((check for check in plan.checks if check.fatal), None):
+            failed.append(Left(proc, fatal.text, fatal.hint))
+        elif not others:
+            failed.append(Left(proc, "There is no other node"))
+        elif not any(target.ok for target in others):
+            failed.append(Left(proc, f"No node takes it: {others[0].reason}", others[0].hint))
+    return msgspec.structs.replace(programs, movable=(), failed=tuple(failed))
+
+
+def label(proc: ProcView) -> str:
+    """Return "awk 12"."""
+    return f"{clean(proc.name, 30)} {proc.key.pid}"
 
 
 def named(programs: Sequence[ProcView]) -> str:
     """Return "2 programs of yours (awk 12, xz 17)"."""
-    names = fmt.some([f"{clean(one.name, 30)} {one.key.pid}" for one in programs])
-    return f"{fmt.count(len(programs), 'program')} of yours ({names})"
+    return f"{fmt.count(len(programs), 'program')} of yours ({fmt.some([label(one) for one in programs])})"

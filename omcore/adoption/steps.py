@@ -13,6 +13,7 @@ from omcore.adoption import idle_files, own_positions, paged_memory, system_v, t
 from omcore.adoption.part_rules import may_leave, needs_forwarding
 from omcore.adoption.rules import replaceable
 from omcore.capture.kinds.descriptors import datagrams
+from omcore.capture.kinds.descriptors.fish_notifier import is_notifier
 from omcore.preflight import live_tmp, relayed_sockets, workers
 from omcore.preflight.connections import neighbours, stdin_at_eof
 from omcore.preflight.descriptors import READS_KEYS
@@ -99,6 +100,8 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
         surroundings.ends = first, second, third
         surroundings.unrest = workers.unrest(question.pid) if question.samples else 0.0
     findings.files = [file for file in findings.files if file.path not in surroundings.outputs]
+    if not question.part:
+        findings.files = [file for file in findings.files if not is_notifier(file.path)]
     if question.part and not forwards_streams and stdin_at_eof(question.pid):  # its copy's input is at EOF too
         surroundings.outside.pop(surroundings.ends[0].inode, None)
         surroundings.ends = (End("null"), *surroundings.ends[1:])

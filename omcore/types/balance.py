@@ -68,6 +68,14 @@ class DrainRow(msgspec.Struct, frozen=True):
     losses: tuple[Check, ...] = ()  # of its move; if it stays, those that keep it until they are accepted
 
 
+class DependentJob(msgspec.Struct, frozen=True):
+    """A job or list that needs a process of its home, and so would be harmed by a reboot of that."""
+
+    job: JobId
+    name: str
+    why: str
+
+
 class DrainView(msgspec.Struct, frozen=True):
     """The progress of a drain or similar action on a node, job by job.
 
@@ -87,6 +95,7 @@ class DrainView(msgspec.Struct, frozen=True):
     networks: int = 0  # its own jobs with `--net home`, wherever they run: their connections are here
     pausing: tuple[str, ...] = ()  # names of its own jobs that use its files from elsewhere, or will after the drain
     bound: int = 0  # those of `away` that use its files
+    dependent: tuple[DependentJob, ...] = ()  # its own jobs that need a process here; known at the end
 
     @property
     def staying(self) -> tuple[DrainRow, ...]:

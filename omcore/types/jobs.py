@@ -184,14 +184,6 @@ class JobView(msgspec.Struct, frozen=True):
         return self.note if self.note_about == "files" else ""
 
 
-class DependentJob(msgspec.Struct, frozen=True):
-    """A job or list that needs a process of its home, and so would be harmed by a reboot of that."""
-
-    job: JobId
-    name: str
-    why: str
-
-
 class StoppedCopy(msgspec.Struct, frozen=True):
     """A stopped copy of a job, or its images, which a node keeps until it is told what to do."""
 

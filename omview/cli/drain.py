@@ -9,18 +9,21 @@ import click
 from omcore.client import Client
 from omcore.common.text import clean
 from omcore.errors import OmError
-from omcore.types import ClusterView, DrainRow, DrainView, Leaving, NodeState, ProcView
+from omcore.types import ClusterView, DrainRow, DrainView, Leaving, NodeState
+from omcore.types.losses import ANY_LOSS
 from omview import format as fmt
 from omview import own_programs
+from omview.cli import drain_programs
 from omview.cli.connect import first_view, with_client
 from omview.cli.drain_to_disk import DrainToDisk
-from omview.cli.errors import complain
 from omview.cli.find import find_node, find_nodes, is_node_list, node_name
 from omview.cli.losses import drain_asking, yes_option
 from omview.cli.output import Cell, Column, as_json, print_json, print_table
 from omview.cli.sizes import seconds
 from omview.json_text import Json
 from omview.model.home_files import pausing_words
+from omview.model.terminals import way_back, without_terminal
+from omview.own_programs import Programs
 
 
 @click.command()
@@ -29,8 +32,12 @@ from omview.model.home_files import pausing_words
 @click.option("--dry-run", is_flag=True, help="Show the plan; change nothing.")
 @click.option("--last", is_flag=True, help="Show what happened to the jobs at the last shutdown or drain.")
 @click.option("--suspend", is_flag=True, help="Suspend the node's own jobs that cannot leave; undrain resumes them.")
-@click.option("--adopt", is_flag=True, help="Take along your programs that are not jobs; they cannot use sudo then.")
-@click.option("--strict", is_flag=True, help="Exit with status 1 also if a reboot would end other programs of yours.")
+@click.option(
+    "--adopt", is_flag=True, help="Take along your other programs and busy shells; they cannot use sudo then."
+)
+@click.option(
+    "--strict", is_flag=True, help="Exit with status 1 also if a reboot would end a program, or a pipe of a job."
+)
 @yes_option
 @as_json
 def drain(
@@ -60,7 +67,7 @@ def drain(
         deadline,
         as_json,
         suspend=suspend and not dry_run,
-        adopt=adopt and not dry_run,
+        adopt=adopt,
         strict=strict,
         yes=yes,
     )
@@ -125,18 +132,22 @@ def _follow(
 ) -> tuple[int, Json]:
     """Run a drain or similar operation on one node. Return the exit status, and the report for --json or None."""
     disk = DrainToDisk(quiet=as_json)
-    programs: list[ProcView] = []
-    unmovable: list[ProcView] = []
+    before = after = Programs()
 
     async def session(client: Client) -> tuple[ClusterView, DrainView | None]:
+        nonlocal before, after
         view = await first_view(client)
         found = find_node(view, word) if word else next(node for node in view.nodes if node.me)
         if what in ("drain", "plan") and found.state is not NodeState.LOST:  # the engine refuses that one
-            movable = await own_programs.find(client, found.number)
-            # Before any adoption, because the list of processes would show its program for a moment longer.
-            unmovable.extend(await _unmovable(client, found.number, movable, strict))
-            programs.extend(await _not_adopted(client, movable) if adopt else movable)
-        printer = None if as_json else _DrainPrinter(view, what, programs, unmovable)
+            losses = ANY_LOSS if yes else ()
+            before = after = await own_programs.find(client, found.number, losses)
+            if adopt and what == "plan":
+                after = await own_programs.foresee(client, before)
+            elif adopt:
+                after = await own_programs.adopt_all(client, before, losses)
+        for proc in () if as_json else drain_programs.taken(before, after):
+            click.echo(f"{'would adopt' if what == 'plan' else 'adopted'}  {own_programs.label(proc)}")
+        printer = None if as_json else _DrainPrinter(view, what, after)
         last, accept = await drain_asking(
             partial(client.drain_node, str(found.number)), what, deadline_s, printer.tell if printer else None, yes=yes
         )
@@ -146,44 +157,25 @@ def _follow(
             printer.tell(last)
         if what == "undrain":
             await disk.resume(client, found.number)
+            for job in () if as_json else without_terminal(view):
+                if job.home == found.number:
+                    click.echo(way_back(view, job))
         return view, last
 
     view, last = with_client(session)
     if last is None:
         return 1, None
-    would_end = ((adopt or strict) and programs) or (strict and unmovable)
-    status = 1 if last.staying or last.late or last.unseen or disk.failed or would_end else 0
-    report: dict[str, Json] = {**drain_fields(view, last), "programs": [one.key.pid for one in programs]}
-    if strict:
-        report["unmovable"] = [one.key.pid for one in unmovable]
+    is_unsafe = last.dependent or after.failed or after.error or (strict and after.every)
+    status = 1 if last.staying or last.late or last.unseen or disk.failed or ((adopt or strict) and is_unsafe) else 0
+    report = {**drain_fields(view, last), **drain_programs.fields(last, before, after, strict)}
     return status, {**report, "suspended": [*disk.suspended], "resumed": [*disk.resumed]}
-
-
-async def _not_adopted(client: Client, programs: list[ProcView]) -> list[ProcView]:
-    """Try to make the user's programs jobs, and return those that the drain will leave behind."""
-    failed = await own_programs.adopt_all(client, programs)
-    for _, error in failed:
-        complain(error.text, error.hint)
-    return [proc for proc, _ in failed]
-
-
-async def _unmovable(client: Client, node: int, movable: list[ProcView], strict: bool) -> list[ProcView]:
-    """Return the user's other programs.  With `strict`, a node that does not name them is an error."""
-    try:
-        every = await own_programs.every(client, node)
-    except OmError:
-        if strict:
-            raise
-        return []
-    known = {one.key.pid for one in movable}
-    return [one for one in every if not known & {one.key.pid, one.ppid}]
 
 
 class _DrainPrinter:
     """Prints the plan, then each job when it has left or failed, then the result."""
 
-    def __init__(self, view: ClusterView, what: str, programs: list[ProcView], unmovable: list[ProcView]) -> None:
-        self._programs, self._unmovable = programs, unmovable
+    def __init__(self, view: ClusterView, what: str, programs: Programs) -> None:
+        self._programs = programs
         self._view = view
         self._what = what
         self._planned = False
@@ -270,19 +262,16 @@ class _DrainPrinter:
         elif self._what in ("drain", "shutdown"):
             them = "it" if left == 1 else "them"
             back = f" {_jobs(left)} moved away; omview undrain {name} brings {them} back." if left else ""
-            click.echo(
-                f"{name} {'is drained' if self._programs or self._unmovable else 'is empty and safe to reboot'}.{back}"
-            )
+            is_safe = self._programs.are_none and not now.dependent
+            click.echo(f"{name} {'is empty and safe to reboot' if is_safe else 'is drained'}.{back}")
         else:
             click.echo(DONE[self._what].format(name=name, jobs=_jobs(left)))
             before = [word for node in self._view.nodes if node.name == name for word in node.info.settings.words]
             ended = {"undrain": "drain", "rejoin": "isolated"}.get(self._what)
             if ended and (still := [word for word in before if word != ended]):
                 click.echo(f"Still set there: {', '.join(still)}. See: omview node {name}")
-        if self._programs or self._unmovable:
-            click.echo(f"A reboot would end {own_programs.named(self._programs + self._unmovable)}.")
-        if self._programs:
-            click.echo(f"To take such programs along: omview drain {name} --adopt")
+        for line in drain_programs.harm_lines(now, self._programs):
+            click.echo(line)
         if self._what in ("drain", "plan", "shutdown") and now.pausing:
             click.echo(clean(pausing_words(now, most=20), 2000))
         if self._what in ("drain", "plan") and (free := now.away - now.bound) > 0:

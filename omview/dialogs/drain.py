@@ -7,12 +7,13 @@ from typing import ClassVar
 
 from textual.binding import Binding, BindingType
 
-from omcore.types import ClusterView, DrainRow, DrainView, JobView, Leaving, NodeState, NodeView, ProcView, SessionView
+from omcore.types import ClusterView, DrainRow, DrainView, JobView, Leaving, NodeState, NodeView, SessionView, replace
 from omview import format as fmt
 from omview import own_programs
 from omview.dialogs.base import Confirm, buttons
 from omview.model.cluster import job_sign, live_jobs, node_name
 from omview.model.home_files import pausing_words
+from omview.own_programs import Programs
 from omview.widgets.bars import level, nice_top, plain_bar
 from omview.widgets.sheet import Ink, Sheet, ink_width
 
@@ -33,7 +34,7 @@ class DrainDialog(Confirm):
         self.node = node
         self.plan: DrainView | None = None
         self.people: tuple[SessionView, ...] = ()
-        self.programs: Sequence[ProcView] = ()
+        self.programs: Programs | None = None  # until they are known
         self.adopts = False
         self.first = 0
 
@@ -44,7 +45,7 @@ class DrainDialog(Confirm):
 
     def action_adopt(self) -> None:
         """Choose whether the user's programs that are not jobs are taken along."""
-        self.adopts = bool(self.programs) and not self.adopts
+        self.adopts = bool(self.programs and self.programs.movable) and not self.adopts
         self.redraw()
 
     def seen(self, people: tuple[SessionView, ...]) -> None:
@@ -70,18 +71,21 @@ class DrainDialog(Confirm):
 
     def _words(self, width: int) -> Ink:
         """Return the drain's summary as wrapped (line, style) pairs, with the first sentence in bold."""
-        first, _, rest = summary(self.node.name, self.plan, self.adopts or not self.programs).partition(". ")
+        left = self.programs and replace(self.programs, movable=() if self.adopts else self.programs.movable)
+        first, _, rest = summary(self.node.name, self.plan, left is not None and left.are_none).partition(". ")
         lines = fmt.wrap(first + ("." if rest else ""), width, 2)
-        parts = (lines, "text b"), (fmt.wrap(rest, width, 3), "muted"), (fmt.wrap(self._offer(), width, 2), "busy")
+        parts = (lines, "text b"), (fmt.wrap(rest, width, 3), "muted"), (fmt.wrap(self._offer(), width, 4), "busy")
         return [(line, spec) for some, spec in parts for line in some if line]
 
     def _offer(self) -> str:
-        if not self.programs:
-            return ""
-        which, them = own_programs.named(self.programs), "them" if self.programs[1:] else "it"
+        """Return what a reboot would harm, and the key that takes programs along."""
+        programs, said = self.programs or Programs(), []
+        which, them = own_programs.named(programs.movable), "them" if programs.movable[1:] else "it"
         if self.adopts:
-            return f"{which} will be adopted and move too, and cannot use sudo then. Press a to leave {them}."
-        return f"A reboot would end {which}. Press a to take {them} along."
+            said.append(f"{which} will be adopted and move too, and cannot use sudo then. Press a to leave {them}.")
+        elif programs.movable:
+            said.append(f"A reboot would end {which}. Press a to take {them} along.")
+        return " ".join((*said, harm(self.plan, replace(programs, movable=())))).strip()
 
     def _below(self) -> int:
         """Return the number of rows needed below the job list, for the resulting loads and the logged-in users."""
@@ -169,6 +173,16 @@ class DrainDialog(Confirm):
             x = sheet.ink(x, y + 1, ink) + 4
 
 
+def harm(drained: DrainView | None, programs: Programs) -> str:
+    """Return the first reason why a reboot is not safe although all jobs have left, or ""."""
+    if drained is not None and drained.dependent:
+        return f"{drained.dependent[0].name} still depends on {drained.name}: {drained.dependent[0].why}."
+    if programs.error:
+        return f"A reboot may end programs of yours. {programs.error}"
+    reasons = [f" {own_programs.label(one.proc)} stays: {one.why}." for one in (*programs.failed, *programs.unmovable)]
+    return f"A reboot would end {own_programs.named(programs.every)}.{''.join(reasons[:1])}" if programs.every else ""
+
+
 def _mark(stays: bool, job: JobView | None) -> tuple[str, str]:
     if not stays:
         return "✓", "accent"
@@ -201,7 +215,7 @@ def summary(name: str, plan: DrainView | None, safe: bool = True) -> str:
         text = f"No job runs on {name}. None will come or start there until it is undrained."
     elif not stay:
         text = f"{fmt.count(go, 'job')} leave {name}, about {fmt.about(plan.expected_s)}."
-        text += " Then it is safe to reboot." * safe
+        text += " Then it is safe to reboot." * (safe and not plan.dependent)
         text = text.replace("1 job leave ", "1 job leaves ")
     else:
         names = fmt.some([row.name for row in plan.staying])

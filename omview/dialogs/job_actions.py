@@ -6,6 +6,7 @@ import asyncio
 import signal
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from omcore.errors import OmError
 from omcore.language.signals import signal_name
@@ -33,6 +34,9 @@ from omview.model import typed
 from omview.model.cluster import as_job, forbidden, job_label, move_share, node_name, running_moves
 from omview.widgets.sheet import Ink
 
+if TYPE_CHECKING:
+    from omview.dialogs.migrate import Offer
+
 Answer = tuple[int, MoveChoice] | None
 """The result of the move dialog: the destination's number and the move options, or None if cancelled."""
 
@@ -40,12 +44,16 @@ Answer = tuple[int, MoveChoice] | None
 # ---- move
 
 
-def ask_migrate(om: AppContext, job: JobView, to: int | None = None, child: ProcView | None = None) -> None:
+def ask_migrate(
+    om: AppContext, job: JobView, to: int | None = None, child: ProcView | None = None, *, then: Offer | None = None
+) -> None:
     """Open the move dialog for a job, with node `to` preselected. It also offers to move only the process `child`."""
-    om.ask(_ask_migrate(om, job, to, child), "plan")
+    om.ask(_ask_migrate(om, job, to, child, then), "plan")
 
 
-async def _ask_migrate(om: AppContext, job: JobView, to: int | None, child: ProcView | None) -> None:
+async def _ask_migrate(
+    om: AppContext, job: JobView, to: int | None, child: ProcView | None, then: Offer | None
+) -> None:
     from omview.dialogs.migrate import MigrateDialog
 
     if om.view is None:
@@ -65,6 +73,7 @@ async def _ask_migrate(om: AppContext, job: JobView, to: int | None, child: Proc
             move(om, job, *answer, dialog.shown)
 
     dialog = MigrateDialog(job, om.view, to, lambda choice: om.ask(planned(choice), "plan"))
+    dialog.next = then
     if child is not None:
         dialog.alone = (
             fmt.with_pid(child.name, child.key.pid),
@@ -163,10 +172,10 @@ async def _show_reply(om: AppContext, note: str, ask: Callable[[], Awaitable[str
 # ---- adopt
 
 
-def ask_adopt(om: AppContext, proc: ProcView) -> None:
+def ask_adopt(om: AppContext, proc: ProcView, *, then: Offer | None = None) -> None:
     """Open the dialog for a move of a process that is not a job, which would be adopted first."""
     if om.view is not None and _can_adopt(om, proc):
-        om.ask(_ask_adopt(om, proc, om.view), "plan")
+        om.ask(_ask_adopt(om, proc, om.view, then=then), "plan")
 
 
 def ask_make_job(om: AppContext, proc: ProcView) -> None:
@@ -195,7 +204,9 @@ def _can_adopt(om: AppContext, proc: ProcView) -> bool:
     return not is_thread
 
 
-async def _ask_adopt(om: AppContext, proc: ProcView, view: ClusterView, whole: JobView | None = None) -> None:
+async def _ask_adopt(
+    om: AppContext, proc: ProcView, view: ClusterView, whole: JobView | None = None, then: Offer | None = None
+) -> None:
     """Ask where to move a single process: either an ordinary one, or a member of the job `whole`."""
     from omview.dialogs.migrate import MigrateDialog
 
@@ -206,6 +217,7 @@ async def _ask_adopt(om: AppContext, proc: ProcView, view: ClusterView, whole: J
             om.ask(_adopt(om, job, proc, answer[0], dialog.shown), "migrate")
 
     dialog = MigrateDialog(job, view, None, adopts=whole is None)
+    dialog.next = then
     dialog.instead = lambda above: ask_adopt(om, replace(above, key=replace(above.key, node=proc.key.node)))
     om.push_screen(dialog, answered)
     try:

@@ -22,6 +22,7 @@ from omcore.types import (
     replace,
 )
 from omcore.types.losses import Accepted, word_for
+from omcore.types.moves import WHOLE_TERMINAL
 from omview import format as fmt
 from omview.dialogs.base import Question, buttons, choice_row
 from omview.model.cluster import job_label, node_name
@@ -34,6 +35,8 @@ _FILE_CODES = frozenset(
 _TCP_CODES = frozenset({"tcp_established", "tcp_inside", "tcp_closes"})
 BIG_BYTES = 256 << 20
 """From this memory size on, a lazy move is offered: the user may prefer a slow job to a long freeze."""
+Offer = tuple[str, Callable[[], object]]
+"""The label of another thing to move, and the callback that opens its dialog."""
 
 
 class MigrateDialog(Question[tuple[int, MoveChoice]]):
@@ -51,6 +54,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         Binding("l", "other('lazy')", show=False),
         Binding("p", "alone", show=False),
         Binding("a", "ancestor", show=False),
+        Binding("s", "next", show=False),
     ]
 
     def __init__(
@@ -64,8 +68,9 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
     ) -> None:
         super().__init__()
         self.job, self.view, self.adopts, self.ask = job, view, adopts, ask
-        self.alone: tuple[str, Callable[[], object]] | None = None  # label and callback to move just one process
+        self.alone: Offer | None = None  # to move just one process
         self.instead: Callable[[ProcView], object] | None = None  # callback to move the plan's ancestor
+        self.next: Offer | None = None  # what else of a login session could move
         self.choice = NO_CHOICE
         self.asking = False  # waiting for a new plan after an option changed
         self.preferred = to
@@ -155,6 +160,12 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         if self.alone is not None:
             self.dismiss(None)
             self.alone[1]()
+
+    def action_next(self) -> None:
+        """Switch to the dialog of the session's next shell, or back to its busiest program."""
+        if self.next is not None:
+            self.dismiss(None)
+            self.next[1]()
 
     def action_ancestor(self) -> None:
         """Switch to a dialog that moves the ancestor which the plan offers."""
@@ -258,7 +269,9 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         if job.tasks:
             facts.append(fmt.count(job.tasks, "thread"))
         text = ", ".join(facts) + "."
-        if self.adopts:
+        if self.plan is not None and any(check.code == WHOLE_TERMINAL for check in self.plan.checks):
+            text += " Its window stays, and shows it as before."
+        elif self.adopts:
             text += " Not a job yet: a deputy replaces it in its shell."
         elif job.part_of:
             text += " It moves alone; a deputy replaces it in its job."
@@ -269,6 +282,10 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
             offer = fmt.cut(f"move only {self.alone[0]}", room)
             sheet.hit(x, y + 1, fmt.cells(offer) + 2, 1, "key", "p")
             sheet.ink(x, y + 1, [("p ", "accent b"), (offer, "text")])
+        if self.next is not None:
+            offer = fmt.cut(self.next[0], sheet.width - 8)
+            sheet.hit(3, y + 2, fmt.cells(offer) + 2, 1, "key", "s")
+            sheet.ink(3, y + 2, [("s ", "accent b"), (offer, "text")])
 
     def _targets(self, sheet: Sheet, y: int, plan: MovePlan) -> int:
         wide = sheet.width >= 100

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from omcore.errors import OmError
-from omcore.types import DrainView, Leaving, NodeView, ProcView
+from omcore.types import DrainView, Leaving, NodeView
 from omcore.types.losses import Accepted
 from omview import format as fmt
 from omview import own_programs
@@ -16,6 +16,8 @@ from omview.commands import key_for
 from omview.context import AppContext, confirm
 from omview.dialogs.job_actions import agrees_to
 from omview.losses import consent_to, kept_by_losses
+from omview.model.terminals import way_back, without_terminal
+from omview.own_programs import Programs
 
 if TYPE_CHECKING:
     from omview.dialogs.many_nodes import Setting
@@ -74,7 +76,8 @@ def _ask_nodes(om: AppContext, name: Setting, tagged: Sequence[NodeView]) -> Non
             om.ask(_set_all(om, nodes, (name, "on" if on else "off"), DONE[name, on], f"node.{name}"), "settings")
             return
         for node in nodes:
-            om.ask(_follow(om, node, "drain" if on else "undrain"), f"drain {node.number}")
+            work = _drain(om, node, None, adopts=False) if on else _follow(om, node, "undrain", Programs())
+            om.ask(work, f"drain {node.number}")
 
     om.push_screen(NodesDialog(name, on, tagged), answered)
 
@@ -140,14 +143,11 @@ async def _plan(om: AppContext, node: NodeView) -> None:
     dialog.redraw()
 
 
-async def _drain(om: AppContext, node: NodeView, programs: Sequence[ProcView], adopts: bool) -> None:
-    if adopts:
-        failed = await own_programs.adopt_all(om.feed.client, programs)
-        programs = [proc for proc, _ in failed]
-        for proc, error in failed:
-            om.sentence(f"adopt {proc.key.pid}", error.text, spec="busy")
-    elif not programs:  # the user may have answered before they were found
+async def _drain(om: AppContext, node: NodeView, programs: Programs | None, adopts: bool) -> None:
+    if programs is None:  # the user has answered before they were found
         programs = await own_programs.find(om.feed.client, node.number)
+    if adopts:
+        programs = await own_programs.adopt_all(om.feed.client, programs)
     await _follow(om, node, "drain", programs)
 
 
@@ -155,15 +155,13 @@ async def _undrain(om: AppContext, node: NodeView) -> None:
     from omview.dialogs.drain import UndrainDialog
 
     dialog = UndrainDialog(node)
-    confirm(om, dialog, lambda: _follow(om, node, "undrain"), "drain")
+    confirm(om, dialog, lambda: _follow(om, node, "undrain", Programs()), "drain")
     with suppress(OmError):  # then the jobs are not named
         async for last in om.feed.client.drain_node(str(node.number), "look"):
             dialog.arrived(last)
 
 
-async def _follow(
-    om: AppContext, node: NodeView, what: str, programs: Sequence[ProcView] = (), accept: Accepted = ()
-) -> None:
+async def _follow(om: AppContext, node: NodeView, what: str, programs: Programs, accept: Accepted = ()) -> None:
     """Show the progress of a drain, and its result.  Then ask about the jobs that a loss has kept."""
     key, last = f"drain {node.number}", None
     async for last in om.feed.client.drain_node(str(node.number), what, accept=accept):
@@ -172,8 +170,11 @@ async def _follow(
         words = f"  {gone} of {fmt.count(len(last.rows), 'job')}"
         om.toast(key, [[(f"» {verb} ", "move b"), (node.name, "text b"), (words, "text")]], spec="move", sticky=True)
     if last is not None:
-        unsafe = last.staying or last.late or last.unseen or programs
+        unsafe = last.staying or last.late or last.unseen or last.dependent or not programs.are_none
         om.sentence(key, ending(last, what, programs), spec="busy" if unsafe else "accent")
+        if what == "undrain" and om.view is not None:
+            for job in [job for job in without_terminal(om.view) if job.home == node.number][:3]:
+                om.sentence(f"attach {job.id}", way_back(om.view, job))
         agreed = [
             row
             for row in kept_by_losses(last, accept)
@@ -183,8 +184,10 @@ async def _follow(
             await _follow(om, node, what, programs, accept + consent_to(agreed))
 
 
-def ending(last: DrainView, what: str, programs: Sequence[ProcView] = ()) -> str:
+def ending(last: DrainView, what: str, programs: Programs) -> str:
     """Return how a drain ended, and how to undo it.  `programs` are not jobs, and have stayed."""
+    from omview.dialogs.drain import harm
+
     gone, name = sum(row.state is Leaving.LEFT for row in last.rows), last.name
     stay = len(last.staying)
     if stay:
@@ -198,6 +201,6 @@ def ending(last: DrainView, what: str, programs: Sequence[ProcView] = ()) -> str
     if what == "undrain":
         return f"{name} is no longer drained. {fmt.count(gone, 'job')} came back."
     left = f" {fmt.count(gone, 'job')} left it." if gone else ""
-    if programs:
-        return f"{name} has no jobs.{left} A reboot would end {own_programs.named(programs)}."
+    if words := harm(last, programs):
+        return f"{name} has no jobs.{left} {words}"
     return f"{name} is empty and safe to reboot.{left} Press {key_for('node.drain')} to undrain."

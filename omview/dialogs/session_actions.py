@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from omcore.types import ProcKey, ProcView, SessionView
+from omcore.types import ProcKey, ProcView, SessionProc, SessionView
 from omview.context import AppContext, ProcessesToShow, confirm
 from omview.dialogs import job_actions
 from omview.disconnecting import end_session
 from omview.model.cluster import live_job, node_name
 from omview.model.sessions import to_move
+from omview.model.terminals import program_name, shells_of
 
 
 def show(om: AppContext, session: SessionView, key: ProcKey) -> None:
@@ -18,16 +19,30 @@ def show(om: AppContext, session: SessionView, key: ProcKey) -> None:
     om.go("processes")
 
 
-def ask_migrate(om: AppContext, session: SessionView) -> None:
-    """Open the move dialog of the session's busiest movable program; if none is known, show its processes."""
-    if (proc := to_move(session)) is None:
+def ask_migrate(om: AppContext, session: SessionView, at: int = 0) -> None:
+    """Open the move dialog of the session's busiest movable program, which leads on to those of its shells.
+
+    `at` counts through them.  If none is known, show the session's processes.
+    """
+    busiest = to_move(session)
+    choices = [(busiest, f"move only {_label(busiest)}")] if busiest else []
+    for shell, runs in shells_of(session, busiest):
+        choices.append((shell, f"move the shell {_label(shell)} with all that runs in it" + f" ({runs})" * bool(runs)))
+    if not choices:
         show(om, session, session.key)
-    elif job := live_job(om.view, proc.job):
-        job_actions.ask_migrate(om, job)
+        return
+    proc, following = choices[at][0], (at + 1) % len(choices)
+    then = None if following == at else (choices[following][1], lambda: ask_migrate(om, session, following))
+    if job := live_job(om.view, proc.job):
+        job_actions.ask_migrate(om, job, then=then)
     else:
-        name = proc.command.partition(" ")[0].rpartition("/")[2]
+        name = program_name(proc)
         row = ProcView(proc.key, 0, session.user, "S", proc.cpu_percent, proc.rss_bytes, 0.0, 1, name, proc.command)
-        job_actions.ask_adopt(om, row)
+        job_actions.ask_adopt(om, row, then=then)
+
+
+def _label(proc: SessionProc) -> str:
+    return f"{program_name(proc)} {proc.key.pid}"
 
 
 def ask_disconnect(om: AppContext, session: SessionView) -> None:

@@ -536,7 +536,6 @@ async def refusal(engine: Engine, pid: int) -> str:
 
 async def test_guard_rails(root: Path, ash: Engine, shell: Shell) -> None:
     pid = await shell.run(asking(root))
-    assert "leads the session" in await refusal(ash, shell.pid)
     assert "this engine" in await refusal(ash, os.getpid())
     sleeper = await asyncio.create_subprocess_exec("sleep", "1000")
     assert "works for this engine" in await refusal(ash, sleeper.pid)

@@ -136,7 +136,7 @@ def test_refusals_are_sentences(cluster: Cluster, shell: Screen) -> None:
     shell.type("echo pid=$$.\r")
     found = re.search(r"pid=(\d+)\.", shell.wait(r"pid=\d+\."))
     assert found is not None
-    for pid, why in ((found[1], "leads the session"), ("1", "never moves"), (cluster.engine("node1")[0], "engine")):
+    for pid, why in ((found[1], "add: --yes"), ("1", "never moves"), (cluster.engine("node1")[0], "engine")):
         said = cluster.omview("node1", "migrate", pid, "node2")
         assert said.returncode == 1
         assert why in said.stderr, said.stderr

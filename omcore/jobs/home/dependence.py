@@ -16,7 +16,8 @@ from omcore.host.linux.kernel.yama import ANCESTOR
 from omcore.host.linux.proc import stat
 from omcore.jobs.home.home_job import HomeJob
 from omcore.preflight.process_state import controls_jobs
-from omcore.types.jobs import DependentJob, JobView
+from omcore.types import JobView
+from omcore.types.balance import DependentJob
 
 _TAKE_IN_ORPHANS = ("systemd", ANCESTOR)
 _IN_FOREGROUND = "it runs in the foreground of an omview command there"
@@ -32,7 +33,7 @@ def dependent_jobs(homes: Iterable[HomeJob], queued: Iterable[JobView]) -> tuple
 def _need(home: HomeJob) -> str:
     """Return how a job depends on this node's processes, as in "bash 12 waits for it"; "" if it does not."""
     meta, terminal = home.meta, home.terminal
-    if home.end is not None or meta.part_of or meta.task_of:
+    if (home.end is not None and not home.suspended) or meta.part_of or meta.task_of:
         return ""
     if meta.ties.home_ports:
         return f"it uses the service at port {meta.ties.home_ports[0]} there"

@@ -34,7 +34,7 @@ from omcore.files import scratch
 from omcore.handoff.records import FIRST, first_record
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.kernel import yama
-from omcore.host.linux.proc import TICKS_PER_S
+from omcore.host.linux.proc import TICKS_PER_S, stat
 from omcore.host.linux.user_name import user_name
 from omcore.jobs.guests import refuse_job
 from omcore.jobs.home.home_job import HomeJob
@@ -134,6 +134,7 @@ class Adoptions:
             lacks=_lacking_capabilities(of_root=account is None),
             group_path=group_path(os.getpid()),
             asker=asker,
+            asker_session=now.session if asker and (now := stat(asker)) else 0,
             system=self._jobs.permissions.system,
             scope=(scope := _scope()),
             has_ancestor=scope == 1 and bool(permission.ancestor_of(pid)),

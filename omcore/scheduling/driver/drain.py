@@ -19,6 +19,7 @@ from omcore.decisions.before_shutdown import WAYS
 from omcore.decisions.drain import AT_ONCE, TO_ONE, takes_s
 from omcore.errors import OmError, Refused, RemoteProtocolError, UsageError
 from omcore.jobs.end_all import end_all
+from omcore.jobs.home.dependence import dependent_jobs
 from omcore.jobs.registry import Jobs
 from omcore.monitor.overview import Overview
 from omcore.moves.driver.at_home import AtHome
@@ -37,6 +38,7 @@ from omcore.scheduling.driver.node_settings import NodeSettingsStore
 from omcore.scheduling.driver.seen_nodes import seen_nodes
 from omcore.scheduling.driver.shutdown import Evacuation
 from omcore.types import DrainRow, DrainView, JobId, Leaving, NodeId, NodeSettings, replace
+from omcore.types.balance import DependentJob
 from omcore.types.losses import ANY_LOSS, Accepted
 
 log = logging.getLogger(__name__)
@@ -254,7 +256,12 @@ class Draining:
             networks=sum(home.meta.ties.at_home and home.end is None for home in self._jobs.homes.values()),
             pausing=pausing[:MOST_ROWS],
             bound=bound,
+            dependent=self._dependent()[:MOST_ROWS] if what == "drain" and not running else (),
         )
+
+    def _dependent(self) -> tuple[DependentJob, ...]:
+        queued = (one.view() for one in self._jobs.queued.listed() if not one.ended)
+        return dependent_jobs(self._jobs.homes.values(), queued)
 
     # -- the moves
 

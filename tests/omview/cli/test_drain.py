@@ -6,7 +6,9 @@ import json
 
 import pytest
 
-from omcore.types import DrainRow, DrainView, Leaving, ProcDelta, replace
+from omcore.types import Check, DrainRow, DrainView, Forecast, Leaving, ProcDelta, replace
+from omcore.types.balance import DependentJob
+from omcore.types.losses import unaccepted
 from tests.omview.cli.fake import TWIN_A, WORKER, FakeClient, Omview, proc
 
 MIB = 1 << 20
@@ -35,19 +37,90 @@ def test_the_plan_then_each_job_then_safe_to_reboot(client: FakeClient, omview: 
     assert client.told == [("drain", "2", "drain", 300.0)]
 
 
-@pytest.mark.parametrize(("name", "safe"), [("train", False), ("bash", True), ("tmux: server", True)])
-def test_with_strict_the_status_agrees_with_the_words(client, omview, monkeypatch, name, safe) -> None:
-    async def cannot_move(*_):
-        return []
+SHELL, IDLE = Check.warning("shell", "It all moves", loss=True), Check.passed("at_prompt", "It waits")
+STUCK, PIPED = Check.refusal("device", "It uses a GPU", "Wait."), Check.passed("relayed_pipe", "Its pipe stays")
+PORT = Check.warning("tcp_listen", "Its port closes", loss=True)
 
-    monkeypatch.setattr("omview.own_programs.find", cannot_move)
+
+@pytest.fixture
+def runs(client, monkeypatch):
+    """Give birch these processes of ours, each as PID, parent, name and checks; return the list of adopted PIDs."""
+
+    def give(*rows):
+        checks, adopted = {pid: more for pid, _, _, *more in rows}, []
+
+        async def adoptable(key):
+            return tuple(checks[key.pid])
+
+        async def adopt_at(key, to, *, accept):
+            assert not unaccepted(checks[key.pid], accept)
+            adopted.append(key.pid)
+
+        async def plan_process_at(key):
+            return replace(client.planned, source=2, targets=(Forecast(1, True, 0, 0, 0.1, 0, 2, ""),), checks=())
+
+        procs = (replace(proc(2, pid, 0.0, name), ppid=ppid, tty="pts/1") for pid, ppid, name, *_ in rows)
+        client.drained, client.deltas = [BEGUN, LEFT], [ProcDelta((2,), tuple(procs))]
+        client.adoptable, client.adopt_at, client.plan_process_at = adoptable, adopt_at, plan_process_at
+        return adopted
+
     monkeypatch.setattr("omview.own_programs.user_name", lambda _: "ana")
-    client.drained, client.deltas = [BEGUN, LEFT], [ProcDelta((2,), (replace(proc(2, 77, 0.0, name), tty="pts/1"),))]
+    return give
+
+
+TMUX = 10, 1, "tmux: server"
+
+
+@pytest.mark.parametrize(
+    ("rows", "taken", "staying"),
+    [
+        ([TMUX, (11, 10, "bash", SHELL, IDLE)], [], []),
+        ([(11, 1, "bash", SHELL), (12, 11, "tmux: client")], [], []),
+        ([TMUX, (11, 10, "bash", SHELL)], [11], []),
+        ([TMUX, (11, 10, "bash", SHELL), (12, 11, "sim", PIPED), (13, 11, "tee", PIPED)], [11], []),
+        ([(11, 1, "bash", SHELL, IDLE), (12, 11, "sim")], [11], []),
+        ([(11, 1, "bash", SHELL), (12, 11, "zsh", SHELL), (13, 12, "sim")], [11], []),
+        ([(11, 1, "bash", STUCK, SHELL), (12, 11, "sim", PIPED), (13, 11, "tee", PIPED)], [], [11, 12, 13]),
+        ([(11, 1, "bash", STUCK, SHELL, IDLE), (12, 11, "sim"), (13, 11, "train", STUCK)], [12], [13]),
+        ([(11, 1, "sh", STUCK), (12, 11, "train", STUCK)], [], [11]),
+        ([(11, 1, "bash", SHELL, PORT), (12, 11, "server", PORT)], [], [11, 12]),
+    ],
+)
+def test_a_drain_takes_the_topmost_process_that_has_work_and_can_move(runs, omview, rows, taken, staying):
+    adopted = runs(*rows)
+    for dry_run in (["--dry-run"], []):
+        assert not adopted
+        said = omview("drain", "birch", "--adopt", "--strict", "--json", *dry_run)
+        found = json.loads(said.out)
+        assert (found["adopted"], found["unmovable"], said.code) == (taken, staying, int(bool(staying)))
+        assert all(one["why"] for one in found["staying"])
+    assert adopted == taken
+
+
+def test_with_yes_a_shell_is_taken_in_spite_of_a_loss(runs, omview):
+    adopted = runs((11, 1, "bash", SHELL, PORT), (12, 11, "server", PORT))
+    assert "  bash 11 stays: Its port closes. To accept that" in omview("drain", "birch", "--adopt").out
+    assert ("safe to reboot" in omview("drain", "birch", "--adopt", "--yes").out, adopted) == (True, [11])
+
+
+def test_a_job_that_needs_a_process_of_the_node_keeps_it_from_being_called_safe(client, omview):
+    client.drained = [BEGUN, replace(LEFT, dependent=(DependentJob(WORKER, "worker", "bash 7 waits for it there"),))]
+    said = omview("drain", "birch", "--strict")
+    assert (said.code, "safe to reboot" in said.out) == (1, False)
+    assert said.out.splitlines()[-1] == "The job worker still depends on birch: bash 7 waits for it there."
+
+
+@pytest.mark.parametrize(
+    ("row", "safe"), [(("train", STUCK), False), (("bash", SHELL, IDLE), True), (("tmux: server",), True)]
+)
+def test_with_strict_the_status_agrees_with_the_words(client, omview, runs, row, safe) -> None:
+    runs((77, 1, *row))
     said = omview("drain", "birch", "--strict")
     assert (said.code == 0, "safe to reboot" in said.out, "would end 1 program" not in said.out) == (safe,) * 3
     assert omview("drain", "birch").code == 0
     client.deltas = [ProcDelta((), missing=(2,))]
     assert omview("drain", "birch", "--strict").code != 0
+    assert "safe to reboot" not in omview("drain", "birch").out
 
 
 def test_what_stays_is_named_with_its_reason_and_the_exit_status_says_so(client: FakeClient, omview: Omview) -> None:
@@ -80,8 +153,11 @@ def test_a_dry_run_asks_for_the_plan_only(client: FakeClient, omview: Omview) ->
 def test_json_has_the_promised_fields(client: FakeClient, omview: Omview) -> None:
     client.drained = [BEGUN, LEFT]
     found = json.loads(omview("drain", "birch", "--json").out)
-    assert " ".join(found) == "node what empty late expected_s away pausing jobs programs suspended resumed"
-    assert " ".join(found["jobs"][0]) == "job name home to state rss_bytes freeze_s total_s why hint unseen"
+    assert (
+        " ".join(found)
+        == "node what empty late expected_s away pausing jobs programs adopted staying dependent suspended resumed"
+    )
+    assert " ".join(found["jobs"][0]) == "job name home to state rss_bytes freeze_s total_s why hint unseen losses"
     assert (found["empty"], found["jobs"][0]["to"], found["jobs"][0]["state"]) == (True, "ash", "left")
 
 

@@ -18,9 +18,11 @@ from omcore.types import (
     Rule,
     replace,
 )
+from omcore.types.balance import DependentJob
 from omview.dialogs.drain import loads_after, summary
 from omview.dialogs.node_actions import ending
 from omview.dialogs.node_settings import changed, words
+from omview.own_programs import Programs
 from tests.support import demo
 from tests.support.appkit import asked, running, shows, text
 
@@ -111,7 +113,8 @@ async def test_a_drain_shows_its_plan_and_the_default_is_no() -> None:
         assert [call for call in client.calls if call[0] == "drain"] == [("drain", "1", "plan", 0.0)]
 
 
-async def test_yes_drains_and_says_when_it_is_safe_to_reboot() -> None:
+async def test_yes_drains_and_says_when_it_is_safe_to_reboot(monkeypatch) -> None:
+    monkeypatch.setattr("omview.own_programs.user_name", lambda _: "guest")  # who has no programs there
     client = demo.DemoClient()
     client.drained = {"plan": (replace(PLAN, rows=(GOES,)),), "drain": (replace(PLAN, running=True), LEFT)}
     async with running(client, "D") as (app, pilot):
@@ -176,12 +179,18 @@ def test_a_job_takes_its_tasks_along_when_its_node_is_drained() -> None:
     assert [(node.name, round(load, 2)) for node, load in after] == [("atlas", 1.81), ("delta", 0.37)]
 
 
+def test_a_job_that_depends_on_the_node_takes_the_word_safe_away():
+    needy = (DependentJob(GOES.job, "sim", "bash 7 waits for it there"),)
+    assert "safe" not in summary("atlas", replace(PLAN, rows=(GOES,), dependent=needy))
+    assert ending(replace(LEFT, dependent=needy), "drain", Programs()).endswith("bash 7 waits for it there.")
+
+
 def test_sentences_of_a_drain() -> None:
     assert summary("atlas", None).startswith("Asking where")
     empty = replace(PLAN, rows=(), away=2)
     assert "None will come or start there" in summary("atlas", empty)
     assert "2 jobs of atlas on other nodes keep" in summary("atlas", empty)
-    assert ending(replace(PLAN, late=True), "drain") == (
+    assert ending(replace(PLAN, late=True), "drain", Programs()) == (
         "atlas: 1 job stays. The deadline passed. mysqld: mysqld is locked."
     )
 

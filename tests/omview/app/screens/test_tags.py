@@ -94,7 +94,8 @@ async def test_settings_that_differ_stay_so_until_they_are_changed() -> None:
         assert told(client, "set_node") == [("1", ("stay", "on")), ("2", ("stay", "on"))]
 
 
-async def test_a_drain_of_many_says_of_each_what_would_leave() -> None:
+async def test_a_drain_of_many_says_of_each_what_would_leave(monkeypatch) -> None:
+    monkeypatch.setattr("omview.own_programs.user_name", lambda _: "guest")  # who has no programs there
     row = DrainRow(JobId("1" * 32), "ffmpeg", 1, 4, Leaving.WAITS, 64 << 20, 0.2, 0.9)
     held = DrainRow(JobId("2" * 32), "mysqld", 1, None, Leaving.STAYS, why="it is locked")
     lost = replace(NODES[2], state=NodeState.LOST)
