@@ -225,6 +225,10 @@ class _Examination:
         mounts = procfs.read(root, "mountinfo")
         found.worker |= is_worker(mounts)
         found.paging = is_mounted(mounts)
+        with contextlib.suppress(OSError):  # the parent may be another user's
+            is_timed = not (found.in_pod or found.worker) and readers.times_children(stat.ppid)
+            if is_timed and not process_state.is_shell(stat.ppid):
+                found.hold("parent_clock", _name(root), _name(stat.ppid))
         self._descriptors.mount_ids = {line.split(b" ", 1)[0].decode() for line in mounts.splitlines() if line}
         self._cgroup = control_groups(root)
         if found.in_pod:

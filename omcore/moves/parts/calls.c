@@ -301,6 +301,7 @@ static int outlives(int signal) {
     dismiss_witness();
     witness = 0;
     leaving = 0;
+    hand_in_usage();
     number((uint8_t *)usage, call(SYS_getpid, 0, 0, 0, 0, 0));
     if (call(SYS_clone, SIGCHLD, 0, 0, 0, 0)) end(s->ask.arguments[0]);
     sending = 0;

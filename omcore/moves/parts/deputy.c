@@ -456,7 +456,15 @@ static long value(long size, const char *word, int *none) { /* what `pack` wrote
     return 0;
 }
 
+/* The pod serves this file.  Before it does, it gives our ancestors the CPU time that the part has used. */
+static void hand_in_usage(void) {
+    if (!usage || (*usage != '0' && *usage != '1')) return;
+    *usage = '2';
+    call(SYS_close, call(SYS_openat, AT_FDCWD, (long)"/proc/self/stat", O_RDONLY, 0, 0), 0, 0, 0, 0);
+}
+
 static __attribute__((noreturn)) void end(long status) {
+    hand_in_usage();
     dismiss_witness();
     if (status < 0) {
         uint64_t none[2] = {0, 0};

@@ -54,10 +54,17 @@ ROWS = (
     carried((), "CPU clocks and the peak of memory, with glibc on x86-64", scene("cpu_clocks")),
     lost(
         "cpu_clock",
-        "the CPU clocks of a program that reads them, in Go, with musl, or on aarch64",
+        "the CPU clocks of a program that reads them: in Go, with musl or an unknown glibc, or on aarch64",
         "{owner} reads its CPU time with {thing}(), and that counts from 0 again",
         _LOCK,
         io("clock_readers", "a_loss_needs_evidence[not carried]"),
+    ),
+    lost(
+        "parent_clock",
+        "for a parent such as `time`, the CPU time of an adopted program, or of a part without trapped calls",
+        "{thing} measures the CPU time of {owner}, and would miss what that uses elsewhere",
+        "If that figure matters, move the parent instead.",
+        io("clock_readers", "a_parent_that_times_its_child_is_a_loss"),
     ),
     refused(
         "hidden",

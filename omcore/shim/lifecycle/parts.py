@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import processes
+from omcore.capture import failures, processes
+from omcore.capture.compare import clock_patch
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.proc_view import deputy_looks, stat_files
+from omcore.capture.kinds.time.cpu.ancestors import Ancestors
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.capture.transaction import Transaction
@@ -48,6 +50,8 @@ class Parts:
         self._memory = JobMemory(self._loans.outstanding, self._loans.sharers)
         self._semaphores = SemaphoreFiles()
         self._told_obstacle = False
+        self._workers: set[int] = set()  # of the senders
+        self._ancestors = Ancestors(clock_patch.watch)
 
     @property
     def busy(self) -> bool:
@@ -100,6 +104,7 @@ class Parts:
             raise
         self.senders |= {sender}
         if shared:
+            self._workers.add(call["root"])
             confirm(call, "worker", "memory")
         if shared and shared.keeper >= 0:
             os.close(shared.keeper)
@@ -142,6 +147,15 @@ class Parts:
             edited = stat_files.edited()
             deputies = {task.pid for task in deputy_looks.as_they_are(edited) if task.name == deputy_looks.NAME}
             stat_files.stop_editing([one for one in edited if one not in deputies])
+            self._prepare_ancestors(sorted(deputies & self._workers))
+            self._workers.clear()
+
+    def _prepare_ancestors(self, deputies: list[int]) -> None:
+        if self._job.phase == "running" and self._ancestors.unprepared(deputies):
+            try:
+                self._freezer.while_stopped(lambda: self._ancestors.prepare(deputies))
+            except (Refused, OSError, ptrace.SeizeError) as error:
+                failures.log(f"the parents of its parts will lack their CPU time: {error}")
 
     def _trace_again(self) -> None:
         if self._job.tracer.wanted and self._job.phase == "running" and not self.senders:

@@ -8,12 +8,12 @@ import time
 
 from omcore.capture import processes
 from omcore.capture.kinds.memory.calls import Inside
-from omcore.capture.kinds.proc_view import deputy_looks
+from omcore.capture.kinds.proc_view import deputy_looks, stat_files
 from omcore.capture.temp_files.files import SERVED
 from omcore.forwarding import errands, files, restarts
 from omcore.forwarding.holdings import is_in_view
 from omcore.forwarding.recall import Recall
-from omcore.host.linux import procfs, ptrace
+from omcore.host.linux import ptrace
 from omcore.host.linux.call_numbers import X86_64
 from omcore.shim.trapped import call_filter, table
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, WAITS, Caller, DeputyCall
@@ -42,7 +42,7 @@ class TrappedCalls:
     ) -> None:
         """`changed` gets the paths that the worker changes on network file systems."""
         self.recall = Recall()
-        self.earlier_ticks = [0] * 4  # what the root's CPU times in /proc lack
+        self.earlier_ticks: Callable[[], list[int]] = lambda: [0] * 4  # what the root's CPU times in /proc lack
         self.ready = select.epoll()  # readable when `serve` has work
         self.ready.register(forwarder.errands, select.POLLIN)
         self._root, self._forwarder = root, forwarder
@@ -166,11 +166,13 @@ class TrappedCalls:
         """Tell the deputy what to show as its CPU time and memory; return the milliseconds until the next call."""
         if (now := time.monotonic()) >= self._usage_at:
             self._usage_at = now + _USAGE_S
-            for found in procfs.stats([self._root]):
-                usage = deputy_looks.usage(found, self.earlier_ticks)
-                if usage != self._usage:
-                    self._usage = usage
-                    errands.send(self._forwarder.errands, errands.USAGE, usage)
+            try:
+                usage = deputy_looks.usage(stat_files.unedited(self._root), self.earlier_ticks())
+            except (FileNotFoundError, ProcessLookupError):
+                usage = self._usage
+            if usage != self._usage:
+                self._usage = usage
+                errands.send(self._forwarder.errands, errands.USAGE, usage)
         return int((self._usage_at - now) * 1000) + 1
 
     def outlive(self, status: int) -> None:

@@ -11,13 +11,15 @@ import os
 
 from omcore.capture import failures, processes
 from omcore.capture.kinds.proc_view import start_times, stat_files
+from omcore.capture.kinds.time.cpu import ancestors
 from omcore.capture.temp_files.files import DEPUTY
 from omcore.host.linux import procfs
 
 NAME = os.path.basename(DEPUTY)
 _USAGE_BYTES = 127  # as in moves/parts/calls.c
 _MOST_COMMAND_BYTES = 16 << 10
-_TIMES, _SIZE, _RESIDENT = (14, 15, 16, 17), 23, 24  # fields of proc_pid_stat(5)
+_TIMES, _SIZE, _RESIDENT = stat_files.TIMES, 23, 24  # fields of proc_pid_stat(5)
+_ENDS = 2  # in place of whether it runs: see `end` in moves/parts/deputy.c
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 
 
@@ -104,6 +106,8 @@ class _Looks:
         except ValueError:
             return stat_files.with_fields(real, {stat_files.START: self._start}) if name == "stat" else real
         if name == "stat":
+            if runs == _ENDS:
+                ancestors.credit(procfs.Stat(real), times, resident * _PAGE >> 10)
             fields = dict(zip(_TIMES, times, strict=False))
             fields |= {stat_files.START: self._start, _SIZE: size, _RESIDENT: resident}
             line = stat_files.with_fields(real, fields).replace(b") S ", b") R " if runs else b") S ")

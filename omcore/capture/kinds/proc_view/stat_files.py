@@ -1,4 +1,4 @@
-"""Shows a job /proc/PID/stat with another start time, and edited files for its deputies, each as of that moment.
+"""Shows a job /proc/PID/stat with its old start and CPU times, and edited files for its deputies, as of that moment.
 
 A symbolic link is mounted on the kernel's file.  It leads to a file in the pod's /run on which the pod holds a lease,
 so whoever opens it waits.  A thread of the pod then puts a new file in its place for the next reader, fills the old one
@@ -32,7 +32,7 @@ File = tuple[int, str]
 """A PID, and the name of a file in its directory."""
 PLACE = "/run/omview/stat"
 _REAL = f"{PLACE}/proc"
-START = 22  # the field of proc_pid_stat(5)
+TIMES, START = (14, 15, 16, 17), 22  # fields of proc_pid_stat(5)
 _EDITED = ("stat", "status", "statm", "comm", "cmdline")
 _REFRESH_S = 0.1
 _SPARE_FDS = 512
@@ -41,8 +41,9 @@ _plain_fork = os.fork
 
 # SIGIO goes to the thread itself.  The pod of a part reads signals for its parent, and could take one for the process.
 _server: list[int] = []  # its thread ID, once it runs
-_lock = _thread.allocate_lock()  # for the four below
+_lock = _thread.allocate_lock()  # for the five below
 _starts: dict[int, int] = {}
+_earlier_ticks: dict[int, Callable[[], list[int]]] = {}
 _editors: dict[int, Callable[[str, bytes], bytes]] = {}
 _leased: dict[File, int] = {}  # what the next reader gets
 _given: dict[int, File] = {}  # what a reader may still have open
@@ -91,6 +92,18 @@ def cover(starts: dict[int, int]) -> None:
     files = [(pid, "stat") for pid in starts]
     _offer(files)
     _mount_links(files)
+
+
+def add_times(pid: int, earlier_ticks: Callable[[], list[int]]) -> None:
+    """Add these to the four CPU times of a process, if `cover` has given it a file."""
+    with _lock:
+        if pid in _starts:
+            _earlier_ticks[pid] = earlier_ticks
+
+
+def unedited(pid: int) -> procfs.Stat:
+    """Return what the kernel has in /proc/PID/stat; raises OSError."""
+    return procfs.Stat(procfs.read_file(f"{_REAL}/{pid}/stat")) if pid in _starts else procfs.stat(pid)
 
 
 def edit(pid: int, editor: Callable[[str, bytes], bytes]) -> None:
@@ -265,10 +278,12 @@ def _fill(file: int, which: File) -> None:
         if pid in _editors:
             text = _editors[pid](name, text)
         elif name == "stat" and pid in _starts:
-            text = with_fields(text, {START: _starts[pid]})
+            earlier, now = _earlier_ticks[pid]() if pid in _earlier_ticks else [], procfs.Stat(text)
+            times = {field: now.field(field) + ticks for field, ticks in zip(TIMES, earlier, strict=False)}
+            text = with_fields(text, times | {START: _starts[pid]})
         if os.pread(file, len(text) + 1, 0) != text:
             os.ftruncate(file, os.pwrite(file, text, 0))
-    except (OSError, IndexError):
+    except (OSError, IndexError, ValueError):
         return
 
 

@@ -8,6 +8,7 @@ import time
 
 from omcore.capture import processes
 from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.kinds.proc_view import stat_files
 from omcore.capture.kinds.time.cpu.table import CHILD, OWN, REAPED, THREAD, Rows, Times, key
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
@@ -45,7 +46,7 @@ def _of_process(task: processes.Task, can_call: bool) -> tuple[Times, Times]:
             pass  # it has 32 bits, or is at its limit of memory
         else:
             return _unrounded(own, _exact(task.pid)), _unrounded(reaped, 0)
-    now = procfs.stat(task.pid)
+    now = stat_files.unedited(task.pid)
     peak = procfs.bytes_in(procfs.status(task.pid), "VmHWM") >> 10
     children = _rounded(now, _TIMES_OF_CHILDREN, None, 0) if now.field(_FAULTS_OF_CHILDREN) else Times()
     return _rounded(now, _OWN_TIMES, _exact(task.pid), peak), children

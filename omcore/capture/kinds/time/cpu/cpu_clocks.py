@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
+from functools import partial
 
-from omcore.capture import failures, processes
+from omcore.capture import processes
 from omcore.capture.kind import Kind, Tree
-from omcore.capture.kinds.time.cpu import counted, patch, table
-from omcore.host.linux import syscalls
-from omcore.host.linux.ptrace import SeizeError
+from omcore.capture.kinds.proc_view import stat_files
+from omcore.capture.kinds.time.cpu import counted, in_process, patch, table
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 _IS_X86 = os.uname().machine == "x86_64"
 
@@ -26,7 +29,7 @@ class CpuClocks(Kind):
     def save(self, tree: Tree) -> None:
         """Add what each process has used on all nodes to relay.img."""
         found = counted.of_tree(tree.tasks, can_call=not tree.frozen) if _IS_X86 else {}
-        totals = ((pid, table.totals(rows, _table_of(pid))) for pid, rows in found.items())
+        totals = ((pid, table.totals(rows, in_process.Table(pid).rows)) for pid, rows in found.items())
         tree.saved["cpu_times"] = [row for pid, total in totals for row in table.save(pid, total)]
 
     def load(self, tree: Tree) -> None:
@@ -40,40 +43,23 @@ class CpuClocks(Kind):
         This changes its memory, so it follows the comparison.  A process that cannot be patched stays as it is.
         """
         known: patch.Symbols = {}
-        places = {task.pid: self._place(task, known) for task in found if task.pid in self._totals and _IS_X86}
+        saved = [task for task in found if task.pid in self._totals and _IS_X86]
+        places = {task.pid: in_process.patched(task, known, self._former, self._check) for task in saved}
         for pid, rows in counted.of_tree(found, can_call=True).items() if places else ():
             self._tables[pid] = table.following(self._totals.get(pid, {}), rows)
             if place := places.get(pid):
-                _write(pid, place + patch.PAGE, self._tables[pid])
+                in_process.replace(pid, place, self._tables[pid])
+            stat_files.add_times(pid, self.earlier_ticks(pid))
 
-    def earlier_ticks(self, pid: int) -> list[int]:
-        """Return what the four CPU times in /proc/PID/stat of a restored process lack."""
-        rows = (self._tables.get(pid, {}).get(table.key(kind), table.Times()) for kind in (table.OWN, table.REAPED))
-        return [max(0, one // counted.TICK) for times in rows for one in (times.user, times.system)]
-
-    def _place(self, task: processes.Task, known: patch.Symbols) -> int:
-        try:
-            return patch.place_in(task.pid) or patch.install(task.pid, known, self._former, self._check)
-        except (patch.Unknown, OSError, ValueError, SeizeError) as error:
-            failures.log(f"the CPU clocks of {task.name} {task.pid} start again: {error}")
-            return patch.place_in(task.pid)  # what has been patched before an error needs its table
+    def earlier_ticks(self, pid: int) -> Callable[[], list[int]]:
+        """Return a function for what the four CPU times in the kernel's /proc/PID/stat of a restored process lack."""
+        return partial(_lacking_ticks, dict(self._tables.get(pid, {})))
 
 
-def _head(pid: int, address: int) -> tuple[int, ...]:
-    return table.HEAD.unpack(patch.read(pid, address, table.HEAD.size) or bytes(table.HEAD.size))
-
-
-def _table_of(pid: int) -> table.Rows:
-    """Return the table of a process; nothing if it has none, or that of the process which has forked it."""
-    if not (place := patch.place_in(pid)):
-        return {}
-    _, owner, further = _head(pid, place + patch.PAGE)
-    if owner != pid or not 0 <= further <= table.MOST_ROWS - 2:
-        return {}
-    return table.unpack(patch.read(pid, place + patch.PAGE + table.HEAD.size, (2 + further) * table.ROW.size))
-
-
-def _write(pid: int, address: int, rows: table.Rows) -> None:
-    data = table.pack((_head(pid, address)[0] + 1) % 2**62, pid, rows)
-    if not syscalls.transfer_memory("process_vm_writev", pid, address, ctypes.create_string_buffer(data, len(data))):
-        failures.log(f"the CPU clocks of process {pid} go back: its table cannot be written")
+def _lacking_ticks(rows: table.Rows) -> list[int]:
+    own, reaped = (rows.get(table.key(kind), table.Times()) for kind in (table.OWN, table.REAPED))
+    for which, times in list(rows.items()):
+        if which % table.KINDS == table.CHILD and not os.path.exists(f"/proc/{which // table.KINDS}"):
+            rows[table.key(table.REAPED)] = reaped = reaped.plus(times)
+            del rows[which]  # its PID may be given again
+    return [max(0, -(-one // counted.TICK)) for times in (own, reaped) for one in (times.user, times.system)]

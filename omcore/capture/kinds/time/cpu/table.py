@@ -100,8 +100,13 @@ def pack(moves: int, owner: int, table: Rows) -> bytes:
     """Return a table as the process has it in its memory."""
     first = key(OWN), key(REAPED)
     further = [which for which in table if which not in first][: MOST_ROWS - len(first)]
-    rows = (ROW.pack(which, *msgspec.structs.astuple(table.get(which, Times()))) for which in (*first, *further))
+    rows = (pack_row(which, table.get(which, Times())) for which in (*first, *further))
     return HEAD.pack(moves, owner, len(further)) + b"".join(rows)
+
+
+def pack_row(which: int, times: Times) -> bytes:
+    """Return one row of a table."""
+    return ROW.pack(which, *msgspec.structs.astuple(times))
 
 
 def unpack(data: bytes) -> Rows:
