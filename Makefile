@@ -52,6 +52,7 @@ test-rest: venv apt criu ## What CI runs after make test: all other tests that a
 test-all: venv apt criu ## Every test, also those marked `long`
 	@$(MAKE) -j2 check compile-tests
 	@bash tools/setup/apt.sh g++ parallel zsh tcsh fish mosh dbus-daemon screen bzip2 /usr/bin/time=time $(SLURM) chromium mkfs.btrfs=btrfs-progs slapd nscd nslcd=libnss-ldapd Rscript=r-base-core node=nodejs python3-sklearn python3-tqdm python3-torch python3-mpi4py
+	@[ -d build/apptainer ] || ! command -v micromamba >/dev/null || micromamba create -qy -p $(CURDIR)/build/apptainer -c conda-forge apptainer
 	@$(PYTEST)
 
 # Once and beside the checks; otherwise each worker would compile all tests. The run itself reports errors.

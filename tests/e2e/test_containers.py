@@ -4,6 +4,7 @@ import os
 import shlex
 import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -20,6 +21,7 @@ pytestmark = [
     pytest.mark.skipif(not fuse.may_mount(), reason="home's files need /dev/fuse"),
     pytest.mark.skipif(not shutil.which("bwrap"), reason="needs bubblewrap"),
 ]
+PATH = f"{os.environ['PATH']}:{Path(__file__).parents[2]}/build/apptainer/bin"
 WORK = "/var/cache/ana/work"
 BWRAP = f"bwrap --ro-bind / / --bind {WORK} {WORK} --tmpfs {WORK}/private --dev /dev --proc /proc --unshare-all"
 POOL = f"""
@@ -62,8 +64,9 @@ def test_bubblewrap_works_on_homes_files(lab, node):
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not shutil.which("apptainer"), reason="needs Apptainer, which conda-forge has")
-def test_so_does_apptainer(lab):
+@pytest.mark.skipif(not shutil.which("apptainer", path=PATH), reason="needs Apptainer: make test-all")
+def test_so_does_apptainer(lab, monkeypatch):
+    monkeypatch.setenv("PATH", PATH)
     lab.type("ana", f"cd {WORK}; {IMAGE}")
     for node in ("node1", "node2"):
         for image in ("image.sif", "root"):

@@ -15,6 +15,7 @@ import time
 
 from omcore.capture import clocks, criu_images, failures, processes
 from omcore.capture.failures import Refused
+from omcore.capture.kinds.process import landlock
 from omcore.capture.kinds.signals import early_signals, ignored_traps, waking
 from omcore.capture.state import CarriedState, criu_words
 from omcore.capture.tracing import interrupted_calls, stops
@@ -169,9 +170,24 @@ class HeldTree:
             if criu.reaches_next_step():
                 self.carried.collect_again(images, self.tasks())
             if not take_over():
+                self._refuse_landlock()
                 raise Refused("criu could not save it", log=criu_images.log_of(images, "dump.log"))
         run.roll_back()
         return above.held_s
+
+    def _refuse_landlock(self) -> None:
+        """Raise Refused if CRIU has failed because the tree, which runs again, is confined."""
+        hold = ThreadHold()
+        try:
+            hold.take(lambda: [task.pid for task in self.tasks()])
+            landlock.explain_failure(self.tasks())
+        except (SeizeError, OSError):
+            return  # CRIU's own words must do
+        finally:
+            try:
+                _forget_stops(hold, self.carried.asleep, self.carried.waits, self.carried.reports.news)
+            finally:
+                hold.release()
 
     def _take_over(self, criu: ScriptedCriu, above: _Parent, within_s: float) -> bool:
         """Let criu leave the saved tree stopped, and hold it by ptrace instead; False if criu has failed.

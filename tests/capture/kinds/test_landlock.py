@@ -42,7 +42,7 @@ async def test_a_confined_program_stays(way, how, ash, birch):
         async with home() as here:
             job = await here.start([sys.executable, "-c", CONFINES, how])
             await job.sink.until(job.sink.out)
-            with pytest.raises(OmError, match="confined by Landlock"):
+            with pytest.raises(OmError, match="is confined by Landlock"):
                 await job._move()
             if way != "adoption":
                 assert "landlock" in [check.code for check in judge(examine(job.pid))[1] if check.fatal]

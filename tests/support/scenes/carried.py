@@ -376,8 +376,7 @@ usage = os.wait4(end(*by_wait4), 0)[2]
 told, first = sum(usage[:2]), children() - before
 os.waitid(os.P_PID, end(*by_waitid), os.WEXITED)
 second = children() - before - first
-rounding = 0.011  # an adoption by root has only the ticks of /proc
-good = told >= 0.15 and abs(first - told) < rounding and 0.15 <= second < 0.4 and usage.ru_maxrss > 40 << 10
+good = told >= 0.15 and abs(first - told) < 0.001 and 0.15 <= second < 0.4 and usage.ru_maxrss > 40 << 10
 print(good or (told, first, second, usage.ru_maxrss), os.waitpid(child(1, False)[0], 0)[1])
 """
 """Each line typed makes it compare its clocks and peaks of memory with the last reading.  At the end it reaps."""
