@@ -40,7 +40,7 @@ from omcore.capture.kinds.descriptors import (
 from omcore.capture.kinds.memory import library_numbers
 from omcore.capture.kinds.memory.state import Memory
 from omcore.capture.kinds.network import loopback, socket_names, socket_options, tcp
-from omcore.capture.kinds.proc_view import start_times
+from omcore.capture.kinds.proc_view import start_times, stat_files
 from omcore.capture.kinds.process import exit_statuses, labels, landlock, limits, settings
 from omcore.capture.kinds.signals import early_signals, ignored_traps, stop_reports, waking
 from omcore.capture.kinds.time import alarms, signal_timers
@@ -93,7 +93,7 @@ class CarriedState:
         self._trapless = Pids("trapless", lambda tree: ignored_traps.find(tree.living))
         self._calls = interrupted_calls.InterruptedCalls()
         self._settings = settings.ThreadSettings()
-        self.cpu_clocks = CpuClocks(clock_patch.watch)
+        self.cpu_clocks = CpuClocks(clock_patch.watch, stat_files.unedited, stat_files.add_times)
         self._kinds = self._list_kinds(whole)
 
     def _list_kinds(self, whole: WholeJob | None) -> list[Kind]:

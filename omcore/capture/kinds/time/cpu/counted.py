@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 import struct
 import time
+from collections.abc import Callable
 
 from omcore.capture import processes
 from omcore.capture.kinds.memory.calls import Inside
-from omcore.capture.kinds.proc_view import stat_files
 from omcore.capture.kinds.time.cpu.table import CHILD, OWN, REAPED, THREAD, Rows, Times, key
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
@@ -19,12 +19,15 @@ _SELF, _CHILDREN = 0, 2**64 - 1
 _FAULTS_OF_CHILDREN, _OWN_TIMES, _TIMES_OF_CHILDREN = 11, 14, 16  # fields of proc_pid_stat(5)
 _EXACT = 2  # the low bits of a clock that names its process
 
+ReadStat = Callable[[int], procfs.Stat]
+"""Returns the kernel's own stat of a process, in which a pod may show other times."""
 
-def of_tree(tasks: list[processes.Task], can_call: bool) -> dict[int, Rows]:
+
+def of_tree(tasks: list[processes.Task], can_call: bool, stat: ReadStat) -> dict[int, Rows]:
     """Return the counts of each living process; raises OSError.  `can_call`: no cgroup holds the processes."""
     found: dict[int, Rows] = {task.pid: {} for task in tasks}
     for task in processes.leaves_first(tasks):
-        own, reaped = _of_process(task, can_call)
+        own, reaped = _of_process(task, can_call, stat)
         rows = found[task.pid]
         whole = Times()
         for times in (own, reaped, *rows.values()):
@@ -37,7 +40,7 @@ def of_tree(tasks: list[processes.Task], can_call: bool) -> dict[int, Rows]:
     return {task.pid: found[task.pid] for task in tasks if not task.ended}
 
 
-def _of_process(task: processes.Task, can_call: bool) -> tuple[Times, Times]:
+def _of_process(task: processes.Task, can_call: bool, stat: ReadStat) -> tuple[Times, Times]:
     """Return the times of a process and of its reaped children.  Only the process itself is told them exactly."""
     if can_call and not task.ended and not processes.filters_calls(task.pid):
         try:
@@ -46,7 +49,7 @@ def _of_process(task: processes.Task, can_call: bool) -> tuple[Times, Times]:
             pass  # it has 32 bits, or is at its limit of memory
         else:
             return _unrounded(own, _exact(task.pid)), _unrounded(reaped, 0)
-    now = stat_files.unedited(task.pid)
+    now = stat(task.pid)
     peak = procfs.bytes_in(procfs.status(task.pid), "VmHWM") >> 10
     children = _rounded(now, _TIMES_OF_CHILDREN, None, 0) if now.field(_FAULTS_OF_CHILDREN) else Times()
     return _rounded(now, _OWN_TIMES, _exact(task.pid), peak), children

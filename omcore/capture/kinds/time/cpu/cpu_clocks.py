@@ -7,12 +7,13 @@ from functools import partial
 
 from omcore.capture import processes
 from omcore.capture.kind import Kind, Tree
-from omcore.capture.kinds.proc_view import stat_files
 from omcore.capture.kinds.time.cpu import counted, in_process, patch, table
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    Ticks = Callable[[], list[int]]
 
 _IS_X86 = os.uname().machine == "x86_64"
 
@@ -20,15 +21,16 @@ _IS_X86 = os.uname().machine == "x86_64"
 class CpuClocks(Kind):
     """The CPU times and the peak memory of a tree's processes, of their threads and of their children."""
 
-    def __init__(self, check: patch.Check) -> None:
-        self._check = check
+    def __init__(self, check: patch.Check, stat: counted.ReadStat, show: Callable[[int, Ticks], None]) -> None:
+        """`show` adds a restored process's earlier times to its /proc/PID/stat."""
+        self._check, self._stat, self._show = check, stat, show
         self._totals: dict[int, table.Rows] = {}
         self._former: list[int] = []
         self._tables: dict[int, table.Rows] = {}
 
     def save(self, tree: Tree) -> None:
         """Add what each process has used on all nodes to relay.img."""
-        found = counted.of_tree(tree.tasks, can_call=not tree.frozen) if _IS_X86 else {}
+        found = counted.of_tree(tree.tasks, can_call=not tree.frozen, stat=self._stat) if _IS_X86 else {}
         totals = ((pid, table.totals(rows, in_process.Table(pid).rows)) for pid, rows in found.items())
         tree.saved["cpu_times"] = [row for pid, total in totals for row in table.save(pid, total)]
 
@@ -45,13 +47,13 @@ class CpuClocks(Kind):
         known: patch.Symbols = {}
         saved = [task for task in found if task.pid in self._totals and _IS_X86]
         places = {task.pid: in_process.patched(task, known, self._former, self._check) for task in saved}
-        for pid, rows in counted.of_tree(found, can_call=True).items() if places else ():
+        for pid, rows in counted.of_tree(found, can_call=True, stat=self._stat).items() if places else ():
             self._tables[pid] = table.following(self._totals.get(pid, {}), rows)
             if place := places.get(pid):
                 in_process.replace(pid, place, self._tables[pid])
-            stat_files.add_times(pid, self.earlier_ticks(pid))
+            self._show(pid, self.earlier_ticks(pid))
 
-    def earlier_ticks(self, pid: int) -> Callable[[], list[int]]:
+    def earlier_ticks(self, pid: int) -> Ticks:
         """Return a function for what the four CPU times in the kernel's /proc/PID/stat of a restored process lack."""
         return partial(_lacking_ticks, dict(self._tables.get(pid, {})))
 
