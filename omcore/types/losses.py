@@ -14,14 +14,14 @@ ANY_LOSS: Accepted = ("*",)
 
 _BY_AN_OPTION = ("tcp_closes",)  # only `--tcp close` brings it about
 _RESTLESS = ("file_numbers", "datagrams", "inotify_unread")  # these name another file or port from moment to moment
-_PID = re.compile(r"(?<=\S) \d+(?= |$)")  # a process has another number once it is adopted, and as a part
+_PROCESS = re.compile(r"^\S+ \d+(?= )| \d+(?= |$)")  # a script's children come and go, and adoption changes PIDs
 
 
 def word_for(loss: Check) -> str:
     """Return the word that accepts this loss, but not a further one of its kind, such as of a second file."""
     if loss.code in _RESTLESS:
         return loss.code
-    return f"{loss.code}:{zlib.crc32(_PID.sub('', loss.text).encode(errors='replace')):08x}"
+    return f"{loss.code}:{zlib.crc32(_PROCESS.sub('', loss.text).encode(errors='replace')):08x}"
 
 
 def words_for(losses: Iterable[Check]) -> Accepted:

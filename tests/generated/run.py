@@ -264,7 +264,7 @@ class Job(Plain):
         return result
 
     def _suspend(self):
-        suspended = self._try("suspend", self.hosts.client.suspend(requests.Suspend(self._id)))
+        suspended = self._try("suspend", self.hosts.client.suspend(requests.Suspend(self._id, accept=("*",))))
         if suspended and not self._try("resume", self.hosts.client.resume(requests.Resume(self._id, "home"))):
             raise Stuck(f"it was suspended, and does not resume: {self.events[-1].reason}")
 

@@ -32,8 +32,8 @@ def test_consent_covers_neither_another_kind_nor_a_second_file_or_port():
     assert unaccepted([PORT, other_port], words_for([PORT])) == (other_port,)
 
 
-def test_consent_outlasts_a_new_pid_and_the_next_directory_of_a_walk():
-    assert not unaccepted([replace(LOG, text=LOG.text.replace("41", "5000"))], words_for([LOG]))
+def test_consent_outlasts_a_process_and_the_next_directory_of_a_walk():
+    assert not unaccepted([replace(LOG, text=LOG.text.replace("sh 41", "sleep 5000"))], words_for([LOG]))
     assert not unaccepted([loss("file_numbers", "find knows /b")], words_for([loss("file_numbers", "find knows /a")]))
 
 

@@ -192,7 +192,7 @@ class Saved(Job):
     """`suspend` and `resume` run the code of `save` and `resume FILE`, and keep the job's streams."""
 
     async def _move(self):
-        await self.client.suspend(requests.Suspend(self.id))
+        await self.client.suspend(requests.Suspend(self.id, accept=("*",)))
         try:
             await self.client.resume(requests.Resume(self.id, "home"))
         except OmError as error:
