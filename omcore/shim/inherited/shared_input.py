@@ -31,6 +31,8 @@ _AHEAD_BYTES = 1 << 20  # further than this, asking is quicker than reading thro
 class CountedInput(Input):
     """A pipe that stands for the caller's pipe.  `confirmed` is the position that the job's home knows."""
 
+    _reports_progress = True  # the caller's pipe gives more only when what the job has read is taken out
+
     def __init__(self, fd: int, confirmed: int = 0) -> None:
         super().__init__(fd, is_pty=False)
         self.confirmed = confirmed
@@ -55,7 +57,7 @@ class CountedInput(Input):
 
     def look(self, now: float, ended: bool, send: Callable[[bytes], None]) -> float:
         """Send what is due, and return when to look again."""
-        if ended or self._reported == self.confirmed:
+        if ended or (self._reports_progress and self._reported == self.confirmed):
             self.report_now()
         due = NEVER
         if self._reported != self.confirmed:
@@ -63,10 +65,10 @@ class CountedInput(Input):
         return due if ended else min(due, self._next_count(now, self._reported))
 
     def _next_count(self, now: float, position: int) -> float:
-        """The caller's pipe gives more only when it has room, and the kernel does not tell when ours gets empty."""
+        """Return when to count again.  The kernel does not tell when a pipe gets empty."""
         if (position, self.taken) != self._seen:
             self._seen, self._seen_at = (position, self.taken), now
-        if position == self.taken or self.eof_at >= 0:
+        if not self._reports_progress or position == self.taken or self.eof_at >= 0:
             return NEVER
         return now + min(max(_LOOK_S, (now - self._seen_at) / 4), _LOOK_MOST_S)
 
@@ -93,6 +95,8 @@ class FileInput(CountedInput):
 
     The file comes as any input does, until the job seeks far.  From then on it `asks` for each part.
     """
+
+    _reports_progress = False
 
     def __init__(self, fd: int, start: int, size: int) -> None:
         super().__init__(fd, start)
@@ -187,9 +191,6 @@ class FileInput(CountedInput):
         flag = pieces.MORE if self.eof_at < 0 else pieces.END
         question = pieces.pack(pieces.INPUT_FROM, self._at, flag, struct.pack("<Q", self._start))
         return min(due, self._question.send_if_due(now, lambda: send(question)))
-
-    def _next_count(self, now: float, position: int) -> float:
-        return NEVER
 
     def answered(self, subject: int, offset: int, flag: int, data: bytes) -> None:
         super().answered(subject, offset, flag, data)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import select
+import time
 
 from omcore.capture import failures, processes
 from omcore.capture.kinds.memory.calls import Inside
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 
 _NAMES = {X86_64[name]: name for name, (kind, _) in table.TRAPPED.items() if kind == table.ON_OUTPUT}
 _MOST_WRITTEN = 16 << 20
+_BURST_S, _PAUSE_S = 0.01, 0.001
 _LARGEST = 1 << 62
 
 
@@ -68,8 +70,13 @@ class Seeks:
             failures.log(f"its seeks cannot be trapped: {error}")
 
     def serve(self) -> None:
-        """Answer the calls that wait."""
-        for listener, _ in self.ready.poll(0):
+        """Answer the calls that wait, and those that follow at once: a shell seeks after each line that it reads."""
+        until = time.monotonic() + _BURST_S
+        while time.monotonic() < until and self.takes_calls and (ready := self.ready.poll(_PAUSE_S)):
+            self._serve([listener for listener, _ in ready])
+
+    def _serve(self, listeners: list[int]) -> None:
+        for listener in listeners:
             try:
                 call = call_trap.take(listener)
             except EOFError:
