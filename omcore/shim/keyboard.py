@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from omcore.capture.terminal import Pty
 
     class Screen(Protocol):
-        """The output of the job's terminal: a `stdio.Stream`."""
+        """The output of the job's terminal: a `job_output.Stream`."""
 
         fd: int
 

@@ -143,7 +143,7 @@ async def test_a_restore_that_fails_anywhere_leaves_an_empty_pod(monkeypatch, me
         "shim.input_demand:Demand.look",
         "shim.lifecycle.family:Family.look",
         "shim.lifecycle.series:Series.left_ms 3",
-        "shim.stdio:Stream.read 3",
+        "shim.job_output:Stream.read 3",
         "shim.engine_link:EngineConnection.tell_history 1",
     ],
 )

@@ -55,7 +55,7 @@ ROWS = (
     ("a request to the engine", "omcore.protocol.codec:MAX_CONTROL_BYTES", "bytes", REFUSED),
     ("a message between nodes", "omcore.protocol.codec:MAX_PEER_BYTES", "bytes", REFUSED),
     ("a user's open requests", "omcore.runtime.user_shares:OPEN_REQUESTS", "requests", REFUSED),
-    ("a user's results of queued jobs", "omcore.scheduling.queue.results:USER_BYTES", "bytes", OLDEST),
+    ("a user's results, in an engine for all", "omcore.scheduling.queue.results:USER_BYTES", "bytes", OLDEST),
     ("a user's other ended jobs, with their output", "omcore.engine.node.job_manager:KEEP_ENDED", "jobs", OLDEST),
     ("a user's records of ended jobs that never moved", "omcore.engine.node.spent_records:KEPT", "records", OLDEST),
     ("a user's records of moved jobs, each kept for an hour", "omcore.jobs.guests:MOST_RECORDS", "records", REFUSED),

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-    from omcore.shim.stdio import Stream
+    from omcore.shim.job_output import Stream
 
 _MOST_STEPS = 4096
 

@@ -17,9 +17,21 @@ from omcore.shim.inherited.shared_input import CountedInput, FileInput
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Any
+    from typing import Any, Protocol
 
-    from omcore.shim.stdio import Relay
+    from omcore.shim.job_input import Input
+    from omcore.shim.job_output import Stream
+
+    class Relay(Protocol):
+        """The job's streams: a `stdio.Relay`."""
+
+        input: Input
+        streams: dict[str, Stream]
+        job_fds: dict[int, int]
+
+        def say(self, text: str) -> None:
+            """Add a line to the job's standard error."""
+
 
 _STREAMS = {1: "out", 2: "err"}
 _KILLED_S = 2.0  # then a killed job ends although nobody answers

@@ -153,6 +153,9 @@ class Pod:
         if relay.pty:
             relay.pty.resize(run["rows"], run["cols"])
             relay.pty.apply(run["term"])
+        if redirections := run.get("redirections"):
+            relay.redirections.begin(redirections)
+            confirm(call, "run.redirections")
         if run["first"]:
             processes.count_from(run["first"] - 1)
         if self._kind and not self.series.task:
@@ -160,7 +163,7 @@ class Pod:
         if self._kind and history_of(run["processor"]):
             confirm(call, "run.processor")
         since_ns = run.get("remains_since_ns", 0)
-        stopped = self.job.tracer.wanted or run["checkpoints"] or bool(since_ns)
+        stopped = self.job.tracer.wanted or run["checkpoints"] or bool(since_ns or relay.redirections.files)
         pid = 0 if stopped else exec.launch_task(run, relay, self._launcher)
         if not pid:
             pid, number, step, subject = exec.start_job(run, relay, self._hardening, stopped)
@@ -174,6 +177,7 @@ class Pod:
             relay.input.end(0)
         self.job.relay, self.job.root, self.job.phase, self.job.status = relay, pid, "running", None
         self.job.leftovers = Leftovers(of_task=run["batch"])
+        self.recording.trap_seeks()
         if run["checkpoints"]:
             self.recording.trap([])
         if since_ns:

@@ -39,10 +39,12 @@ class Recording:
         self.seeks: Seeks | None = None
 
     def trap_seeks(self) -> None:
-        """Trap the seeks of the stopped job, if a standard stream of its stands for a file."""
-        if (relay := self._job.relay) and relay.redirections.files:
+        """Trap the seeks of the stopped job, if a standard stream of its stands for a file, and that is possible."""
+        if not ((relay := self._job.relay) and relay.redirections.files):
+            return
+        if recorder.can_trap(pids := [task.pid for task in self._job.tasks() if not task.ended]):
             self.seeks = Seeks(relay, self._missed_truncation)
-            self.seeks.install([task.pid for task in self._job.tasks() if not task.ended])
+            self.seeks.install(pids)
 
     def _missed_truncation(self) -> None:
         if found := self._job.tracer.recorder:

@@ -18,7 +18,6 @@ from omcore.host.linux import call_trap, ptrace
 from omcore.host.linux.call_numbers import X86_64
 from omcore.shim.inherited.file_output import FileOutput
 from omcore.shim.trapped import call_filter, table
-from omcore.shim.undo_log.recorder import can_trap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -51,9 +50,7 @@ class Seeks:
         return not any(isinstance(file, FileOutput) and file.is_behind for file in self._files.values())
 
     def install(self, pids: list[int]) -> None:
-        """Give the stopped processes the filter.  Where that is impossible, their seeks fail as on any pipe."""
-        if not can_trap(pids):
-            return
+        """Give the stopped processes the filter."""
         kinds = {isinstance(file, FileOutput) for file in self._files.values()}
         outputs = [1, 2] if True in kinds else []
         rows = dict.fromkeys(_NAMES.values() if outputs else (), call_filter.on_descriptors(outputs))
