@@ -13,7 +13,7 @@ class EventView(msgspec.Struct, frozen=True):
 
     serial: int
     age_s: float
-    kind: str  # "moved" "taken back" "refused" "joined" "lost" "back" "started" "ended" "error"
+    kind: str  # "moved" "taken back" "refused" "joined" "lost" "back" "started" "ended" "failed" "error"
     subject: str
     text: str
     node: int = 0  # the other node that told of it; 0: the viewing node

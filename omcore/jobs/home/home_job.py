@@ -691,7 +691,8 @@ class HomeJob:
             self.context.cluster.event("home", self.meta.name, self.note)
         elif not (self.meta.part_of or (self.meta.task_of and outcome.kind == "done")):  # its list has one event
             self.note = end.text
-            self.context.cluster.event("ended", self.meta.name, outcome.words)
+            failed = outcome.kind in ("failed", "out of time", "interrupted")
+            self.context.cluster.event("failed" if failed else "ended", self.meta.name, outcome.words)
         self.context.changed()
 
     def state(self) -> JobState:

@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from omcore.common import faults
 from omcore.common.text import clean
+from omcore.decisions.time_left import time_left
 from omcore.errors import Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.scheduling.queue import checkpointed, series
@@ -40,7 +41,7 @@ class TaskStates(Queued):
         self._lock = asyncio.Lock()
         self._trouble = ""
         self._short = False  # the latest task has succeeded quickly
-        self._took_s, self._timed = 0.0, 0  # total duration and number of the runs that ended under this engine
+        self._took_s, self._timed = 0.0, 0  # total duration and number of the runs that succeeded under this engine
         self._places = 0.0  # moving average of the number of running tasks
         self._choice = TaskChoice()
         self._cancelled: dict[int, int] = {}  # the signals for single tasks that still run
@@ -82,11 +83,14 @@ class TaskStates(Queued):
     def _left_s(self) -> float | None:
         if self.settings.held or not (self._timed and self.counts["running"]):
             return None
-        return self._took_s / self._timed * (self.counts["waiting"] / max(1.0, self._places) + 0.5)
+        now = time.time()
+        ages = [max(0.0, now - home.meta.started) for home in self.running.values()]
+        return time_left(self._took_s, self._timed, ages, waiting=self.counts["waiting"], places=self._places)
 
     def _note_time(self, task: TaskView) -> None:
-        self._took_s, self._timed = self._took_s + task.took_s, self._timed + 1
-        self._places += (self.counts["running"] - self._places) / min(self._timed, 20)
+        if task.status == 0:  # how soon a task has failed says nothing about the others
+            self._took_s, self._timed = self._took_s + task.took_s, self._timed + 1
+            self._places += (self.counts["running"] - self._places) / min(self._timed, 20)
         self._short = task.status == 0 and task.took_s < series.SHORT_S
 
     # -- changes that the user asks for
@@ -180,7 +184,8 @@ class TaskStates(Queued):
                 await self.change(lambda old: replace(old, ended=time.time() * self.ended, failing=failing))
             view = self.view()
             assert view.queue is not None
-            self._context.cluster.event("ended", self.name, view.queue.words if view.queue.is_list else "did not start")
+            words = view.queue.words if view.queue.is_list else "did not start"
+            self._context.cluster.event("failed" if view.queue.failed else "ended", self.name, words)
 
     def _count(self, old: TaskState, new: TaskState) -> None:
         self.counts[old] -= 1
