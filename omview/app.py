@@ -298,6 +298,7 @@ class OmView(App[int]):
             behind_s=max(0.0, self.clock() - self._arrived),
             node=self.node,
             live=self.live,
+            dismissed=self.memory.dismissed,
         )
 
     def state_words(self) -> Ink:

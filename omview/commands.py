@@ -60,7 +60,9 @@ COMMANDS: tuple[Command, ...] = (
     Command("job.checkpoints", ("V",), "checkpoints", "", "list its checkpoints", "job", ("processes", "jobs"), when.checkpoints, 0, "Checkpoints of {job}", True),
     Command("job.restore", ("W",), "restore", "restore", "restore a lost job", "job", ("cluster", *LISTS), when.restore, 1, "Restore a lost job from its checkpoint …", True),
     Command("job.suspend", ("Z",), "suspend_job", "suspend", "suspend to disk, resume", "job", ("processes", "jobs"), when.suspend, 0, "Suspend {job} to disk, or resume it", True),
-    Command("job.failure", ("enter",), "next_failure", "next failure", "its next failed task", "job", ("jobs",), when.failures, 2, "Select the next failed task of {job}", True),
+    Command("job.describe", ("enter",), "describe", "describe", "describe it in full", "job", ("jobs",), when.rows, 1, "Describe {job}", True),
+    Command("job.dismiss", ("X",), "dismiss_failure", "dismiss", "dismiss its failure", "job", ("jobs",), when.news, 1, "Dismiss the failure of {job}", True),
+    Command("job.failure", ("f",), "next_failure", "next failure", "its next failed task", "job", ("jobs",), when.failures, 2, "Select the next failed task of {job}", True),
     Command("job.retry", ("r",), "retry", "retry", "retry its failed tasks", "job", ("jobs",), when.retry, 1, "Retry the failed tasks of {job} …", True),
     # on a node
     Command("node.open", ("enter",), "open", "open node", "open this node", "node", ("cluster",), when.rows, 1, "Open {node}"),
@@ -96,6 +98,7 @@ COMMANDS: tuple[Command, ...] = (
     Command("show.filter", ("slash", "f4"), "filter", "filter", "filter, live", "shown", FILTERED, when.always, 6, "Filter what is listed"),
     Command("show.find", ("f3",), "find", "", "find, find next", "shown", FOUND, when.always, 0, "Find, and go to the next one"),
     Command("show.order", ("o", "f6"), "order", "sort", "sort by the next column", "shown", ("processes",), when.always, 6, "Sort by the next column"),
+    Command("show.job_order", ("o", "f6"), "order", "sort", "sort by the next column", "shown", ("jobs",), when.always, 6, "Sort jobs by the next column", True),
     Command("order.cpu", ("P",), "order_by('cpu')", "", "sort by cpu", "shown", ("processes",), when.always, 0, "Sort processes by cpu", True),
     Command("order.memory", ("M",), "order_by('mem')", "", "sort by memory", "shown", ("processes",), when.always, 0, "Sort processes by memory", True),
     Command("order.time", ("T",), "order_by('time')", "", "sort by cpu time", "shown", ("processes",), when.always, 0, "Sort processes by cpu time", True),

@@ -1,4 +1,4 @@
-"""The layout of screens and the saved views, kept between runs.
+"""The layout of screens, the saved views and the dismissed failures, kept between runs.
 
 A damaged file is put aside.  If the file cannot be written, the layout is lost without an error.
 """
@@ -22,6 +22,7 @@ State = dict[str, Value]
 """The stored layout of one screen.  It comes from a file, so screens must tolerate any keys and values."""
 
 MOST_VIEWS = 30
+MOST_DISMISSED = 2000
 
 
 class View(msgspec.Struct):
@@ -38,6 +39,7 @@ class Memory(msgspec.Struct):
     theme: str = ""
     states: dict[str, State] = {}
     views: dict[str, View] = {}
+    dismissed: frozenset[str] = frozenset()  # by `failure_key`
     _due: set[str] = set()
     _read_views: dict[str, View] = {}  # as the file had them
     _stored: dict[str, State] | None = None  # written instead of `states`
@@ -56,6 +58,8 @@ class Memory(msgspec.Struct):
             for name, view in views.items():
                 if isinstance(view, dict):
                     found.views[name] = View(_text(view.get("screen")), _state(view.get("state")))
+        if isinstance(dismissed := told.get("dismissed"), list):
+            found.dismissed = frozenset(map(_text, dismissed))
         found._read_views = dict(found.views)
         return found
 
@@ -89,10 +93,12 @@ class Memory(msgspec.Struct):
             make_private(self.path.parent)
             with open(self.path.with_suffix(".lock"), "wb", opener=_private) as lock:
                 fcntl.flock(lock, fcntl.LOCK_EX)
-                views = self._merged(Memory.read(self.path).views)
+                theirs = Memory.read(self.path)
+                views = self._merged(theirs.views)
+                newest = sorted(self.dismissed | theirs.dismissed, key=lambda key: key.partition(" ")[2])
                 states = self.states if self._stored is None else self._stored
-                data = stored.encode({"theme": self.theme, "states": states, "views": views})
-                replace_file(self.path, data, sync=False)
+                kept = {"theme": self.theme, "states": states, "views": views, "dismissed": newest[-MOST_DISMISSED:]}
+                replace_file(self.path, stored.encode(kept), sync=False)
             self.views, self._read_views = views, dict(views)
 
     def _merged(self, theirs: dict[str, View]) -> dict[str, View]:

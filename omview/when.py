@@ -53,6 +53,7 @@ class Situation(msgspec.Struct, frozen=True):
     adoptable: bool = False  # the process is no job, and known to be able to move
     just_run: bool = False  # the toast about a job started from this app is visible
     restorable: int = 0  # jobs that are lost, or may be, and have checkpoints
+    news: bool = False  # the job under the cursor has failed, and that is not dismissed
 
 
 When = Callable[[Situation], str]
@@ -106,6 +107,10 @@ def output(now: Situation) -> str:
     if now.job is not None:
         return _no_process(now.job) or live(now)
     return "only the output of jobs is kept" if now.proc is not None else HIDDEN
+
+
+def news(now: Situation) -> str:
+    return "" if now.news else HIDDEN
 
 
 def failures(now: Situation) -> str:

@@ -25,6 +25,11 @@ def parse_signal(text: str) -> int | None:
     return _NUMBERS.get(f"SIG{text.upper().removeprefix('SIG')}")
 
 
+def passed_on(status: int) -> str:
+    """Return the name of the signal that a shell reports by this exit code, such as SIGKILL for 137; else ""."""
+    return _NAMES.get(status - 128, "") if status - 128 < signal.SIGRTMIN else ""
+
+
 def ending(status: int, exited: str = "", killed: str = "by ") -> str:
     """Return the exit code after the words `exited`, or for a negative status the signal's name after `killed`."""
     return f"{exited}{status}" if status >= 0 else killed + signal_name(-status)

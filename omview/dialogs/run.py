@@ -50,11 +50,13 @@ class HomeNetDialog(Confirm):
 class RunDialog(ChosenDialog[None]):
     """Asks for a command and a node to run it on. Stays open until the engine has started the job."""
 
-    WIDTH, HEIGHT = 90, 22
+    WIDTH, HEIGHT = 90, 24
     LONGEST = 4000
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("enter", "start", show=False),
         Binding("tab", "queue", show=False),
+        Binding("ctrl+t", "name", show=False),
+        Binding("ctrl+r", "request", show=False),
         Binding("ctrl+k", "network", show=False),
         Binding("ctrl+o", "ports", show=False),
     ]
@@ -65,6 +67,10 @@ class RunDialog(ChosenDialog[None]):
         self.best, self.error, self.asked = "", "", False
         self.net, self.queued = "", False
         self.ports: tuple[JobPort, ...] = ()
+        self.job_name, self.request = "", Resources()
+        self.directory = "it has been removed"
+        with suppress(FileNotFoundError):
+            self.directory = os.getcwd()
         own = [node for node in nodes if node.number == here]
         others = [node for node in nodes if node.number != here]
         others.sort(key=lambda node: (bool(_why_not(node)), node.sample.load / (node.sample.speed or 1.0)))
@@ -99,8 +105,29 @@ class RunDialog(ChosenDialog[None]):
 
     def action_queue(self) -> None:
         """Choose whether the job starts at once or waits for a free core."""
-        self.queued = not self.queued
+        self.queued, self.request = not self.queued, Resources()
         self.redraw()
+
+    def action_name(self) -> None:
+        """Ask for the job's name."""
+
+        def answered(name: str | None) -> None:
+            self.job_name = self.job_name if name is None else name
+            self.redraw()
+
+        about = "Commands such as omview logs take it. Without one, the job is named after its program."
+        self.om.push_screen(Prompt("Name of the job", about, "accept", str), answered)
+
+    def action_request(self) -> None:
+        """Ask for the cores and the memory that the job needs.  The queue reserves them."""
+
+        def answered(request: Resources | None) -> None:
+            if request is not None:
+                self.request, self.queued = request, self.queued or bool(request)
+                self.redraw()
+
+        about = "For example: 4 8G. The job is queued until a node has that much free."
+        self.om.push_screen(Prompt("Cores and memory that the job needs", about, "accept", typed.request), answered)
 
     def action_network(self) -> None:
         """Choose the next kind of network."""
@@ -137,14 +164,17 @@ class RunDialog(ChosenDialog[None]):
                 self.om.push_screen(HomeNetDialog(), self._agreed)
             elif words:
                 self.asked, self.error = True, ""
-                self.om.ask(self._start(words, name, self.places[self.at][0]), "run")
+                self.om.ask(self._start(words, self.job_name or name, self.places[self.at][0]), "run")
         self.redraw()
+
+    def _needs(self) -> Resources:
+        return replace(self.request, cores=self.request.cores or 1)
 
     async def _start(self, words: tuple[str, ...], name: str, on: str) -> None:
         try:
             spec = _spec(words, name, on)
             if self.queued:  # to the queue, no node means any node
-                spec = replace(spec, queue=Resources(cores=1), on=on or str(self._here))
+                spec = replace(spec, queue=self._needs(), mem_bytes=self.request.mem_bytes, on=on or str(self._here))
             if self.net:
                 spec = replace(spec, net=self.net, net_chosen=True, ports=tuple(port.word for port in self.ports))
             begun = await self.om.feed.client.start(spec)
@@ -176,13 +206,22 @@ class RunDialog(ChosenDialog[None]):
         text, spec = self._said()
         sheet.paragraph(3, 5, text, width, 2, spec)
         net = f"home, ports {' '.join(port.word for port in self.ports)}" if self.ports else NETS[self.net]
-        sheet.ink(3, 7, [("network  ", "muted"), (fmt.cut(net, width - 9), "text b" if self.net else "faint")])
-        sheet.hit(3, 7, width, 1, "key", "ctrl+k")
-        start = ("queued: when a core is free", "text b") if self.queued else ("at once", "faint")
-        sheet.ink(3, 8, [("start    ", "muted"), start])
-        sheet.hit(3, 8, width, 1, "key", "tab")
-        sheet.title(3, 9, width, "Where", [("↑ ↓", "accent b")])
-        for row, index in enumerate(self.seen(sheet.height - 13), 10):
+        start = f"queued: when {self._needs()} {'are' if self._needs() != Resources(1) else 'is'} free"
+        rows = (
+            ("directory", self.directory, False, ""),
+            ("name", self.job_name or "that of its program", bool(self.job_name), "ctrl+t"),
+            ("needs", str(self.request) if self.request else "no cores or memory stated", bool(self.request), "ctrl+r"),
+            ("start", start if self.queued else "at once", self.queued, "tab"),
+            ("network", net, bool(self.net), "ctrl+k"),
+        )
+        for y, (label, value, chosen, key) in enumerate(rows, 7):
+            sheet.put(3, y, label, "muted")
+            sheet.put(14, y, fmt.cut_middle(value, width - 19), "text b" if chosen else "faint" if key else "text")
+            if key:
+                sheet.right(sheet.width - 3, y, [(key, "accent b")])
+                sheet.hit(3, y, width, 1, "key", key)
+        sheet.title(3, 12, width, "Where", [("↑ ↓", "accent b")])
+        for row, index in enumerate(self.seen(sheet.height - 16), 13):
             _, name, figures, why_not = self.places[index]
             if index == self.at:
                 sheet.fill(2, row, sheet.width - 4, 1, "sel")
@@ -194,7 +233,7 @@ class RunDialog(ChosenDialog[None]):
             sheet.put(28, row, fmt.cut(why_not or figures, sheet.width - 31), "busy" if why_not else "muted")
         draw_keys(
             sheet,
-            (("enter", "start"), ("tab", "queue"), ("ctrl+k", "network"), ("ctrl+o", "ports"), ("esc", "clear, close")),
+            (("enter", "start"), ("ctrl+o", "ports"), ("esc", "clear, close")),
         )
 
     def _said(self) -> tuple[str, str]:

@@ -261,7 +261,7 @@ def sums(view: ClusterView) -> Sums:
     """Add up the metrics of all nodes but lost ones."""
     known = [node for node in view.nodes if node.state is not NodeState.LOST and node.age_s is not None]
     cores = sum(node.sample.cores for node in known) or 1.0
-    jobs = live_jobs(view)
+    jobs = [job for job in live_jobs(view) if job.state is not JobState.LOST]
     away = sum(job.node != job.home for job in jobs)
     return Sums(
         load=sum(node.sample.load * node.sample.cores for node in known) / cores,

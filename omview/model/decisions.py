@@ -40,6 +40,7 @@ _EVENTS = {
     "taken back": ("!", "busy"),
     "refused": ("×", "busy"),
     "lost": ("×", "bad"),
+    "failed": ("×", "bad"),
     "error": ("×", "bad"),
     "doubt": ("!", "busy"),
 }
@@ -190,7 +191,7 @@ def _of_event(event: EventView, at: float) -> LogEntry:
 
 def without_kind(kind: str, text: str) -> str:
     """Return the text of an event for a line that shows its kind already."""
-    return "successfully" if text == "ended well" else text.removeprefix(f"{kind} ")
+    return "successfully" if text == "ended well" else text.removeprefix("ended " if kind == "failed" else f"{kind} ")
 
 
 def event_text(event: EventView | PastEvent, view: ClusterView | None) -> str:

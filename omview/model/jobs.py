@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from itertools import chain
 from signal import SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM
 
@@ -12,9 +12,9 @@ import msgspec
 
 from omcore.language.fields import PROCESSES, Seen, root_of
 from omcore.language.query import Number, Vocabulary
-from omcore.language.signals import ending
+from omcore.language.signals import ending, passed_on
 from omcore.language.task_lines import as_typed
-from omcore.types import ClusterView, JobId, JobState, JobView, NodeState, QueueView, TaskView
+from omcore.types import ClusterView, JobState, JobView, NodeState, QueueView, TaskView
 from omview import format as fmt
 
 STATES = {
@@ -103,38 +103,34 @@ def list_of(job: JobView | None) -> QueueView | None:
     return job.queue if job is not None and job.queue is not None and job.queue.is_list else None
 
 
-def recent_failures(jobs: Iterable[JobView], now: float) -> list[JobView]:
+def has_failed(job: JobView) -> bool:
+    """Return whether a job has failed, is lost, or was killed as happens when memory runs out."""
+    return state_of(job) in ("failed", "lost") or (job.status == -SIGKILL and not job.cancelled and not job.queue)
+
+
+def state_style(job: JobView) -> str:
+    """Return the text style of a job's state."""
+    return "bad b" if has_failed(job) else STATES[state_of(job)]
+
+
+def failure_key(job: JobView) -> str:
+    """Return what stands for one failure of a job.  A list that is retried and fails again gets another."""
+    return f"{job.id} {job.ended_at:.0f}"
+
+
+def is_news(job: JobView, now: float, dismissed: Collection[str] = ()) -> bool:
+    """Return whether a job has failed lately, and the user has not dismissed that."""
+    is_recent = not job.ended_at or now - job.ended_at < RECENT_S
+    return has_failed(job) and is_recent and failure_key(job) not in dismissed
+
+
+def recent_failures(jobs: Iterable[JobView], now: float, dismissed: Collection[str] = ()) -> list[JobView]:
     """Return the lists and jobs that have failed lately, newest first, unless their name was used again."""
     own = (job for job in jobs if not (job.task_of or job.part_of))
     by_end = sorted(own, key=lambda job: job.ended_at if job.state is JobState.ENDED else math.inf)
     newest = {(job.user, job.name): job for job in by_end}.values()
-    failed = [job for job in newest if state_of(job) == "failed" and now - job.ended_at < RECENT_S]
+    failed = [job for job in newest if job.state is JobState.ENDED and job.ended_at and is_news(job, now, dismissed)]
     return sorted(failed, key=lambda job: -job.ended_at)
-
-
-def _place(job: JobView) -> tuple[float, ...]:
-    """Return a job's sort key. It is stable during moves and between a list's tasks, so that rows do not jump."""
-    if job.state in (JobState.ENDED, JobState.LOST):
-        return 5, job.age_s
-    if job.queue is not None:
-        return 1 if job.queue.is_list else 4, -job.wishes.priority, job.queue.submitted
-    if job.state is JobState.DOUBT:
-        return (0,)
-    return (3 if job.frozen or job.state is JobState.STOPPED else 2,)
-
-
-def ordered(view: ClusterView) -> list[JobView]:
-    """Return all jobs, each list followed by its tasks."""
-    tasks: dict[JobId, list[JobView]] = {job.id: [] for job in view.jobs if list_of(job) and not job.task_of}
-    others: list[JobView] = []
-    for job in view.jobs:
-        tasks.get(job.task_of, others).append(job)
-    found = []
-    for job in sorted(others, key=lambda job: (_place(job), job.name, job.id)):
-        found.append(job)
-        if job.id in tasks:
-            found += sorted(tasks[job.id], key=lambda task: (len(task.name), task.name))  # LIST.9 before LIST.10
-    return found
 
 
 def as_seen(job: JobView, names: dict[int, str]) -> Seen:
@@ -173,6 +169,10 @@ def explanation(job: JobView) -> str:
     elif job.state is JobState.ENDED:
         exited = job.queue is None and job.status is not None and state_of(job) != "cancelled"
         state = f"it ended with {status_words(job.status)}" if exited else ""
+        if exited and (name := passed_on(job.status or 0)):
+            state += f", which is how a shell says that {name} has ended its command"
+        if exited and job.status in (-SIGKILL, 128 + SIGKILL) and not (job.cancelled or job.note):
+            state += "; the kernel sends that signal when memory runs out, and so does kill -9"
     elif job.suspended:
         state = f"it is suspended {job.suspended}"
     elif job.frozen and not job.note:
@@ -194,5 +194,7 @@ JOBS: Vocabulary[Seen] = Vocabulary(
         "list": lambda seen: list_of(seen.job) is not None,
         "task": lambda seen: bool(seen.job and seen.job.task_of),
     },
-    search=lambda seen, needle: needle in _states(seen) or PROCESSES.search(seen, needle),
+    search=lambda seen, needle: (
+        any(state.startswith(needle) for state in _states(seen)) or PROCESSES.search(seen, needle)
+    ),
 )

@@ -9,6 +9,8 @@ from datetime import datetime, timedelta
 from omcore.errors import UsageError
 from omcore.language import units
 from omcore.language.signals import parse_signal
+from omcore.types import Resources, replace
+from omcore.types.queue import MOST_CORES
 
 TIMES = "For example 03:00, 3am, yesterday 22:15, 2026-11-20 14:00, or 90m, 2h, 3d ago."
 _AGO_UNITS = {unit: size for unit, size in units.SECONDS.items() if unit}  # a bare number is a time of day
@@ -60,6 +62,19 @@ def needs_shell(line: str) -> bool:
     """Return True if a shell would do more with a line than split it into words."""
     bare = _QUOTED.sub(lambda quoted: "$" if re.search(r"[$`]", quoted[1] or "") else "-", line)
     return _FOR_A_SHELL.search(bare) is not None
+
+
+def request(text: str) -> Resources:
+    """Parse a number of cores and a size of memory, such as "4 8G".  Either may be missing."""
+    found = Resources()
+    for word in text.replace(",", " ").split():
+        if word.isdecimal() and len(word) < 10 and 0 < int(word) <= MOST_CORES and not found.cores:
+            found = replace(found, cores=int(word))
+        elif not word.isdecimal() and 0 < (size := units.parse(word, units.BYTES) or 0) < 1 << 50:
+            found = replace(found, mem_bytes=int(size))
+        else:
+            raise UsageError(f"{word[:20]} is no number of cores, and no size.", "For example: 4 8G")
+    return found
 
 
 def command(line: str, shell: str) -> tuple[tuple[str, ...], str]:

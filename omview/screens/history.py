@@ -342,7 +342,7 @@ class HistoryScreen(FilteredScreen):
         name = 24 if sheet.width - left >= 100 else 14
         for row, event in enumerate(events, y + 1):
             x = sheet.put(left, row, f"{fmt.day(event.at)} {fmt.clock(event.at)}", "faint") + 2
-            sheet.put(x, row, fmt.cut(event.kind, 10), "move" if event.kind == "moved" else "muted")
+            sheet.put(x, row, fmt.cut(event.kind, 10), {"moved": "move", "failed": "bad b"}.get(event.kind, "muted"))
             text = event_text(event, self.om.view)
             sheet.put(x + 12, row, fmt.cut_middle(event.subject, name), "text")
             sheet.put(x + name + 14, row, fmt.cut(text, sheet.width - x - name - 16), "muted")

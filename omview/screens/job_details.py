@@ -10,6 +10,7 @@ from omcore.types import ClusterView, JobState, JobView, QueueView, TaskView
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import job_label, node_name
+from omview.model.job_facts import ended, request
 from omview.model.jobs import KnownTasks, command_line, explanation, first_shown, list_of, reserved_cores, status_words
 from omview.widgets.bars import share_bar
 from omview.widgets.sheet import Ink, Sheet, ink_width
@@ -30,12 +31,10 @@ def draw_details(
     roomy, queue = sheet.height > 12, list_of(job)
     sheet.title(0, 0, width, job_label(job), [(f"{job.user}, home {node_name(view, job.home)}", "muted")])
     y = sheet.paragraph(0, 1, explanation(job), width, 4 if roomy else 2)
-    request = [f"{job.request}{' for each task' if queue else ''}"] if job.request else []
-    ended = f"at {fmt.clock(job.ended_at)}, " * bool(job.ended_at) + f"after {fmt.age(job.age_s)}"
     for label, text in (
-        ("request" if request else "rules", "; ".join((*request, *job.wishes.words))),
+        ("request" if job.request else "rules", "; ".join(filter(None, (request(job), *job.wishes.words)))),
         ("command", command_line(job) if roomy or not queue else ""),
-        ("ended", ended if job.state is JobState.ENDED else ""),
+        ("ended", ended(job) if job.state is JobState.ENDED else ""),
     ):
         if text:
             sheet.put(0, y, label, "muted")

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from omcore.language.fields import Seen
-from omcore.types import ClusterView, JobId, JobView, QueueView, TaskView
+from omcore.types import ClusterView, JobId, JobView, QueueView, TaskView, replace
 from omview import format as fmt
-from omview.commands import key_for
+from omview.commands import Situation, key_for
 from omview.context import confirm
 from omview.dialogs.base import Confirm, buttons
 from omview.model import jobs as logic
 from omview.model.cluster import job_label
+from omview.model.job_order import ORDERS, ordered
 from omview.model.processes import Filter
+from omview.saved_layouts import State
 from omview.screens import job_details
 from omview.screens import jobs_picture as drawing
 from omview.screens.base import bindings
 from omview.screens.filtered import FilteredScreen
+from omview.screens.job_description import JobDescriptionDialog
 from omview.screens.output_tail import OutputTail
 from omview.screens.task_reader import TaskReader
 from omview.widgets.draw_context import DrawContext
@@ -54,6 +57,7 @@ class JobScreen(FilteredScreen):
         self.filter: Filter[Seen] = Filter(logic.JOBS, EXAMPLES)
         self._view: ClusterView | None = None  # from which the rows were made
         self._hides = self.filter.hides  # and with which filter
+        self._order = "state"
         self._jobs: list[JobView] = []
         self._seen: list[Seen] | None = None  # the same rows, made only when a filter needs them
         self._counts: list[tuple[str, int]] = []
@@ -72,12 +76,25 @@ class JobScreen(FilteredScreen):
             return
         place = self._at if hides is self._hides else 0
         self._view, self._hides, self._seen = view, hides, None
-        self._jobs, self._counts = logic.ordered(view), logic.counts(view)
+        self._jobs = ordered(view, self._order, self.om.clock(), self.om.memory.dismissed)
+        self._counts = logic.counts(view)
         if hides is not None:
             self._seen = list(filter(hides, self.listed()))
             self._jobs = [seen.job for seen in self._seen if seen.job]
         found = (index for index, job in enumerate(self._jobs) if chosen and job.id == chosen.id)
         self._at = next(found, max(0, min(place, len(self._jobs) - 1)))
+
+    def state(self) -> State:
+        return {**super().state(), "order": self._order}
+
+    def restore(self, state: State) -> None:
+        super().restore(state)
+        self._order, self._view = next((one for one in ORDERS if one == state.get("order")), "state"), None
+
+    def situation(self) -> Situation:
+        job = self.job_at_cursor()
+        news = job is not None and logic.is_news(job, self.om.clock(), self.om.memory.dismissed)
+        return replace(super().situation(), news=news)
 
     def on_screen_suspend(self) -> None:
         """Stop following output that nobody sees."""
@@ -146,7 +163,7 @@ class JobScreen(FilteredScreen):
         plan, room = drawing.columns(width), bottom - y - 1
         self._top = max(0, self._at - room + 1, min(self._top, self._at, len(self._jobs) - room))
         self.cursor_y, self._room = y + 1 + self._at - self._top, room
-        drawing.draw_head(sheet, y, plan)
+        drawing.draw_head(sheet, y, plan, self._order)
         sheet.fill(0, self.cursor_y, width, 1, "selrow")
         sheet.put(0, self.cursor_y, "▌", "accent")
         for line, job in enumerate(self._jobs[self._top : self._top + room], y + 1):
@@ -165,6 +182,27 @@ class JobScreen(FilteredScreen):
         """Select the next or previous task of the list."""
         if task := self._chosen_task():
             self._pick(self._known.beside(task.number, cells))
+
+    def action_order(self) -> None:
+        """Sort by the next column."""
+        orders = list(ORDERS)
+        self._order, self._view = orders[(orders.index(self._order) + 1) % len(orders)], None
+        self.redraw()
+
+    def action_describe(self) -> None:
+        """Show all that is known of the job."""
+        if job := self.job_at_cursor():
+            self.om.push_screen(JobDescriptionDialog(job))
+
+    def action_dismiss_failure(self) -> None:
+        """Put a failed job among the ended ones.  The cursor stays in its row, where the next failure comes."""
+        if self.may("dismiss_failure") and (job := self.job_at_cursor()) and (view := self._view):
+            memory, row = self.om.memory, self._at
+            memory.dismissed |= {logic.failure_key(job)}
+            memory.save()
+            self._view = None
+            self._collect(view)
+            self.go_to_row(row)
 
     def action_next_failure(self) -> None:
         """Select the next failed task of the list, or the first again."""
@@ -192,6 +230,8 @@ class JobScreen(FilteredScreen):
         self.action_down(pages * max(1, self._room - 1))
 
     def clicked(self, hit: Hit, count: int) -> None:
+        if hit[0] == "order" and hit[1] in ORDERS:
+            self._order, self._view = str(hit[1]), None
         self.go_to_row(next((index for index, job in enumerate(self._jobs) if hit == ("row", job.id)), self._at))
 
     def uncut(self, hit: Hit) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from omcore.types import ClusterView, JobState, JobView, QueueView
 from omview import format as fmt
 from omview.model.cluster import job_label, job_sign, node_name
-from omview.model.jobs import STATES, Reservation, command_line, list_of, state_of, time_left
+from omview.model.jobs import Reservation, command_line, has_failed, list_of, state_of, state_style, time_left
 from omview.widgets.bars import share_bar
 from omview.widgets.sheet import Sheet, ink_width
 
@@ -39,28 +39,35 @@ def draw_counts(sheet: Sheet, y: int, counts: Sequence[tuple[str, int]], reserve
     x = 2
     for state, count in counts:
         if x + len(f"{count} {state}") < sheet.width:
-            x = sheet.ink(x, y, [(str(count), "text b"), (f" {state}", "muted")]) + 2
+            bad = state in ("failed", "lost")
+            x = (
+                sheet.ink(x, y, [(str(count), "bad b" if bad else "text b"), (f" {state}", "bad" if bad else "muted")])
+                + 2
+            )
     cores = sum(one.cores for one in reserved)
     ink = [(str(cores), "text b"), (f" of {sum(one.of for one in reserved)} cores reserved", "muted")]
     if cores and x + ink_width(ink) <= sheet.width - 2:
         sheet.right(sheet.width - 2, y, ink)
 
 
-def draw_head(sheet: Sheet, y: int, plan: Columns) -> None:
-    """Draw the titles of the columns."""
-    for title in plan:
-        _cell(sheet, y, plan, title, title, "faint")
+def draw_head(sheet: Sheet, y: int, plan: Columns, order: str) -> None:
+    """Draw the titles of the columns; the rows are in the `order` of one."""
+    for title, (x, width) in plan.items():
+        _cell(sheet, y, plan, title, title + "▾" * (title == order), "accent" if title == order else "faint")
+        sheet.hit(x, y, width, 1, "order", title)
 
 
 def draw_row(sheet: Sheet, y: int, plan: Columns, job: JobView, view: ClusterView, now: float) -> None:
     """Draw one job, task or list."""
     state, ended, queue = state_of(job), job.state is JobState.ENDED, list_of(job)
-    sign = ("×", "bad") if state == "failed" else job_sign(None if ended or job.queue else job)
+    sign = ("×", "bad") if has_failed(job) else job_sign(None if ended or job.queue else job)
     sheet.put(2, y, *(("▾", "accent") if queue and not ended else sign))
     name = "  " * bool(job.task_of) + job_label(job)
-    _cell(sheet, y, plan, "name", name, "muted" if ended else "text" if job.task_of else "text b")
+    _cell(
+        sheet, y, plan, "name", name, "muted" if ended and not has_failed(job) else "text" if job.task_of else "text b"
+    )
     _cell(sheet, y, plan, "user", job.user, "muted")
-    _cell(sheet, y, plan, "state", state, STATES[state])
+    _cell(sheet, y, plan, "state", state, state_style(job))
     if queue is not None:
         x, cells = plan["node"]
         _progress(

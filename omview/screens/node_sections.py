@@ -122,4 +122,4 @@ def _figures_line(sheet: Sheet, x: int, y: int, width: int, figures: Sequence[Fi
 def _event_line(sheet: Sheet, x: int, y: int, width: int, event: EventView, look: DrawContext) -> None:
     at = sheet.put(x, y, fmt.stamp(look.moments.of_event(event, look.now), look.now), "faint") + 2
     text = f"{event.kind} {event.subject}  {without_kind(event.kind, event.text)}"
-    sheet.put(at, y, fmt.cut(text, x + width - at), "muted")
+    sheet.put(at, y, fmt.cut(text, x + width - at), "bad" if event.kind == "failed" else "muted")

@@ -51,6 +51,7 @@ class DrawContext(msgspec.Struct, frozen=True):
     window_s: float = WINDOW_S  # how far the charts of one node go back
     load_top: float = 0.0  # the common scale of the nodes' load graphs; 0: each has its own
     pane: str = ""  # which of them has the cursor
+    dismissed: frozenset[str] = frozenset()  # the failures that the user has seen
 
     @property
     def when(self) -> str:

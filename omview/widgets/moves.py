@@ -122,7 +122,7 @@ def steps_line(sheet: Sheet, x: int, y: int, width: int, move: MoveView) -> None
 
 def event_line(sheet: Sheet, x: int, y: int, width: int, look: DrawContext, event: EventView) -> None:
     """Draw an event: time, kind, name, and the rest in words."""
-    specs = {"moved": "text", "lost": "bad", "error": "bad", "taken back": "busy", "refused": "busy"}
+    specs = {"moved": "text", "failed": "bad b", "lost": "bad", "error": "bad", "taken back": "busy", "refused": "busy"}
     narrow = width < 90
     at = sheet.put(x, y, fmt.stamp(look.moments.of_event(event, look.now), look.now), "faint") + 2
     sheet.put(at, y, fmt.cut(event.kind, 10), specs.get(event.kind, "muted"))
@@ -130,7 +130,9 @@ def event_line(sheet: Sheet, x: int, y: int, width: int, look: DrawContext, even
     subject = 16 if narrow else 28
     sheet.put(at, y, fmt.cut_middle(event.subject, subject), "text")
     at += subject + 2
-    sheet.put(at, y, fmt.cut(event_text(event, look.view), x + width - at), "muted")
+    sheet.put(
+        at, y, fmt.cut(event_text(event, look.view), x + width - at), "text" if event.kind == "failed" else "muted"
+    )
 
 
 def now_section(sheet: Sheet, y: int, height: int, look: DrawContext) -> None:

@@ -19,7 +19,7 @@ def list_lines(sheet: Sheet, y: int, most: int, look: DrawContext) -> int:
     """Draw up to `most` lists that are unfinished or have failed lately; return the number of rows."""
     lists = [] if look.past else [job for job in look.view.jobs if list_of(job)]
     unfinished = [job for job in lists if job.state is not JobState.ENDED]
-    lists = [*sorted(unfinished, key=lambda job: -job.age_s), *recent_failures(lists, look.now)]
+    lists = [*sorted(unfinished, key=lambda job: -job.age_s), *recent_failures(lists, look.now, look.dismissed)]
     if not lists:
         return 0
     shown, x = lists[:most], 2 if sheet.width >= 100 else 1

@@ -15,7 +15,9 @@ from omview import commands
 from omview.commands import Situation
 from omview.keymap import in_force
 from omview.model import cluster, jobs
+from omview.model.job_order import ordered
 from omview.model.move_log import asked_by
+from omview.saved_layouts import Memory
 from tests.support import demo
 from tests.support.appkit import asked, running, shows, text, until
 from tests.support.demo import SWEEP, WAITING
@@ -24,13 +26,75 @@ VIEW = demo.with_queue()
 NAMED = {job.name: job for job in VIEW.jobs}
 
 
-def test_tasks_follow_their_list_and_ended_jobs_come_last():
-    names = " ".join(job.name for job in jobs.ordered(VIEW))
-    assert names == "sweep sweep.99 sweep.217 ffmpeg povray nap render assemble resize tests"
+def names(*how):
+    return " ".join(job.name for job in ordered(*how))
+
+
+def test_failures_come_first_tasks_follow_their_list_and_ended_jobs_come_last():
+    assert names(VIEW) == "tests sweep sweep.99 sweep.217 ffmpeg povray nap render assemble resize"
+
+
+def test_ended_jobs_are_in_the_order_of_their_ends_and_old_or_dismissed_failures_are_among_them():
+    def ended(number, name, status, ago_s):
+        job = replace(NAMED["tests"], id=demo.job_id(number), name=name, status=status)
+        return replace(job, ended_at=demo.NOW - ago_s, age_s=1000.0 * number)
+
+    seen = ended(1, "seen", 1, 30)
+    rest = ended(2, "old", 1, 4e5), ended(3, "good", 0, 60), ended(4, "last", 0, 10), ended(5, "shot", -9, 900)
+    view = demo.view(jobs=(seen, *rest, ended(6, "bad", 2, 600)))
+    assert names(view, "state", demo.NOW, {jobs.failure_key(seen)}) == "bad shot last seen good old"
+    assert names(view, "age", demo.NOW) == "last seen good bad shot old"
+
+
+def test_screen_1_does_not_count_a_lost_job_as_present():
+    view = demo.view(jobs=(NAMED["ffmpeg"], replace(NAMED["povray"], state=JobState.LOST)))
+    assert (cluster.sums(view).jobs, jobs.counts(view)) == (1, [("running", 1), ("lost", 1)])
+
+
+def test_status_137_is_explained():
+    said = jobs.explanation(replace(NAMED["tests"], status=137, note=""))
+    assert "a shell says that SIGKILL has ended its command" in said
+    assert "when memory runs out" in said
+
+
+async def test_a_dismissed_failure_goes_to_the_ended_jobs_and_stays_there(tmp_path):
+    async with running(demo.DemoClient(VIEW), "8", memory=Memory(tmp_path / "face.json")) as (app, pilot):
+        assert app.screen.job_at_cursor().name == "tests"
+        await pilot.press("X")
+        assert app.screen.job_at_cursor().name == "sweep"
+    async with running(demo.DemoClient(VIEW), "8", memory=Memory.read(tmp_path / "face.json")) as (app, pilot):
+        assert app.screen.job_at_cursor().name == "sweep"
+
+
+async def test_o_sorts_by_the_next_column_and_the_cursor_stays_on_its_job():
+    async with running(demo.DemoClient(VIEW), "8", "o", "o") as (app, pilot):
+        await shows(app, pilot, "name▾")
+        assert text(app).index("assemble") < text(app).index("ffmpeg") < text(app).index("sweep")
+        assert app.screen.job_at_cursor().name == "tests"
+
+
+async def test_enter_describes_a_job():
+    job = replace(NAMED["tests"], output="/work/tests.log", request=Resources(2, 1 << 30), cpu_s=90.0)
+    async with running(demo.DemoClient(demo.view(jobs=(job,))), "8", "enter", size=(80, 24)) as (app, pilot):
+        await shows(app, pilot, "output     /work/tests.log")
+        assert "request    2 cores and 1 GiB" in text(app)
+
+
+async def test_a_new_job_takes_a_name_cores_and_memory_and_shows_its_directory(monkeypatch):
+    monkeypatch.chdir("/usr/lib")
+    client = demo.DemoClient(demo.view(nodes=(demo.node(1),)))
+    async with running(client, "R", "w", "ctrl+t", *"fit", "enter", "ctrl+r", *"4 8x", "enter") as (app, pilot):
+        await shows(app, pilot, "8x is no number of cores, and no size")
+        await pilot.press("backspace", "G", "enter")
+        await shows(app, pilot, "queued: when 4 cores and 8 GiB are free")
+        assert "directory  /usr/lib" in text(app)
+        await pilot.press("enter")
+        await until(pilot, lambda: client.specs)
+        assert (client.specs[0].name, client.specs[0].queue) == ("fit", Resources(4, 8 << 30))
 
 
 def test_a_task_is_listed_even_if_its_list_is_unknown():
-    assert jobs.ordered(demo.view(jobs=(NAMED["sweep.99"],))) == [NAMED["sweep.99"]]
+    assert ordered(demo.view(jobs=(NAMED["sweep.99"],))) == [NAMED["sweep.99"]]
 
 
 def test_a_list_counts_as_its_tasks():
@@ -51,7 +115,7 @@ def test_a_cancelled_job_has_not_failed():
         (End(How.EXITED, 0), "ended", "It ended with status 0."),
         (End(How.EXITED, SAVED_STATUS), "failed", "It ended with status 75."),
         (End(How.EXITED, SAVED_STATUS, text="saved in /a.om", cause="saved"), "saved", "It was saved in /a.om."),
-        (End(How.KILLED, -9), "killed", "It ended with SIGKILL."),
+        (End(How.KILLED, -9), "killed", "It ended with SIGKILL; the kernel sends"),
         (End(How.KILLED, -11), "failed", "It ended with SIGSEGV."),
         (End(How.DROPPED, text=GIVEN_UP), "cancelled", f"{GIVEN_UP}."),
         (End(How.SUPERSEDED), "ended", "birch has taken it over"),
@@ -67,13 +131,13 @@ def test_each_kind_of_end_is_named(end, state, words):
 
 
 async def test_a_superscript_digit_chooses_no_signal():
-    async with running(demo.DemoClient(VIEW), "8", "K", "²") as (app, pilot):
+    async with running(demo.DemoClient(VIEW), "8", "down", "K", "²") as (app, pilot):
         await shows(app, pilot, "Yes, send SIGTERM")
 
 
 @pytest.mark.parametrize(
     ("typed", "names"),
-    [("state=waiting", "assemble"), ("list !ended", "sweep"), ("failed", "tests"), ("task node=birch", "sweep.217")],
+    [("state=waiting", "assemble"), ("list !ended", "sweep"), ("fail", "tests"), ("task node=birch", "sweep.217")],
 )
 def test_the_filter_knows_states_lists_and_tasks(typed, names):
     test = parse(typed, jobs.JOBS)
@@ -83,7 +147,7 @@ def test_the_filter_knows_states_lists_and_tasks(typed, names):
 @pytest.mark.parametrize(
     ("name", "keys"),
     [
-        ("sweep", [*"LKwr", "enter"]),
+        ("sweep", "LKwrf"),
         ("assemble", "Kw"),
         ("resize", "L"),
         ("tests", "Ly"),
@@ -94,7 +158,7 @@ def test_the_filter_knows_states_lists_and_tasks(typed, names):
 def test_only_keys_that_can_work_are_offered(name, keys):
     now = Situation("jobs", nodes=4, job=NAMED[name], rows=1)
     able = [one for one in commands.of_screen("jobs") if one.group == "job" and not commands.why_not(one, now)]
-    assert {one.keys[0] for one in able} == set(keys)
+    assert {one.keys[0] for one in able} == {*keys, "enter"}
 
 
 def test_the_new_keys_yield_to_the_users_own():
@@ -108,7 +172,7 @@ def test_moves_of_the_queue_are_explained(by, words):
 
 @pytest.mark.parametrize("size", [(80, 24), (200, 55)])
 async def test_a_list_shows_its_progress_and_failed_tasks(size):
-    async with running(demo.DemoClient(VIEW), "8", size=size) as (app, pilot):
+    async with running(demo.DemoClient(VIEW), "8", "down", size=size) as (app, pilot):
         await shows(app, pilot, "2 × ValueError: matrix is singular  tasks 7, 21")
         assert "1 × ended by SIGKILL  task 14" in text(app)
         for words in ("1 Cluster", "8 Jobs", "212/500 done", "25 min left", "atlas lacks 1 core", "2 cores and 4 GiB"):
@@ -116,11 +180,11 @@ async def test_a_list_shows_its_progress_and_failed_tasks(size):
 
 
 async def test_arrows_select_a_task_whose_output_can_be_read_after_its_end():
-    async with running(demo.DemoClient(VIEW), "8") as (app, pilot):
+    async with running(demo.DemoClient(VIEW), "8", "down") as (app, pilot):
         await shows(app, pilot, "task 216  running")
-        await pilot.press("enter")
+        await pilot.press("f")
         await shows(app, pilot, "task 7  status 2  birch")
-        await pilot.press("enter")
+        await pilot.press("f")
         await shows(app, pilot, "task 14  SIGKILL  birch")
         await pilot.press("left")
         await shows(app, pilot, "task 13  done")
@@ -157,7 +221,7 @@ def test_a_part_of_a_list_includes_the_next_task(ended, rows):
 async def test_reserved_cores_and_live_output_are_beside_the_details():
     node = replace(demo.node(1), gauges=Gauges(reserved=Resources(6)))
     client = demo.DemoClient(replace(VIEW, nodes=(node,)))
-    async with running(client, "8") as (app, pilot):
+    async with running(client, "8", "down") as (app, pilot):
         await shows(app, pilot, "Output of sweep.216")
         assert "─     6 of 8" in text(app)
         client.printed += b"\x1b[31m[bold]later\n"
@@ -175,13 +239,13 @@ async def test_a_new_job_can_be_queued():
 async def test_the_details_say_why_tasks_cannot_be_read():
     client = demo.DemoClient(VIEW)
     client.refuse = UsageError("It belongs to ana.")
-    async with running(client, "8") as (app, pilot):
+    async with running(client, "8", "down") as (app, pilot):
         await shows(app, pilot, "It belongs to ana.")
 
 
 async def test_retry_asks_first():
     client = demo.DemoClient(VIEW)
-    async with running(client, "8", "r", "enter", "r") as (app, pilot):
+    async with running(client, "8", "down", "r", "enter", "r") as (app, pilot):
         await shows(app, pilot, "Run 3 tasks of sweep again?")
         assert ("retry", SWEEP.id) not in client.calls
         await pilot.press("y")
@@ -190,7 +254,7 @@ async def test_retry_asks_first():
 
 async def test_the_dialogs_of_a_list_offer_what_the_queue_takes():
     client = demo.DemoClient(VIEW)
-    async with running(client, "8", "K") as (app, pilot):
+    async with running(client, "8", "down", "K") as (app, pilot):
         await shows(app, pilot, "cancels 283 waiting tasks")
         await pilot.press("4", "9", "y")
         assert await asked(client, pilot, "signal") == ("signal", SWEEP.id, signal.SIGKILL)
@@ -201,7 +265,7 @@ async def test_the_dialogs_of_a_list_offer_what_the_queue_takes():
 async def test_the_cursor_stays_on_its_job_among_thousands():
     client = demo.DemoClient(VIEW)
     many = [replace(NAMED["sweep.99"], id=demo.job_id(10**6 + n), name=f"sweep.{n}") for n in range(4000)]
-    async with running(client, "8", "down", "down", "down") as (app, pilot):
+    async with running(client, "8", *["down"] * 4) as (app, pilot):
         client.push(replace(VIEW, jobs=(*many, *VIEW.jobs)))
         await shows(app, pilot, "4004 running")
         await pilot.press("l")

@@ -64,8 +64,8 @@ CASES: dict[str, tuple[Callable[[], ClusterView], tuple[str, ...], tuple[int, in
     "decisions_small": (still, ("6", "down"), SMALL, {}),
     "history": (demo.view, ("7", "left", "left", "left"), (160, 50), {}),
     "history_small": (demo.view, ("7",), SMALL, {}),
-    "jobs_small": (demo.with_queue, ("8",), SMALL, {}),
-    "jobs_256": (demo.with_queue, ("8",), (120, 36), {}),
+    "jobs_small": (demo.with_queue, ("8", "down"), SMALL, {}),
+    "jobs_256": (demo.with_queue, ("8", "down"), (120, 36), {}),
     "disconnect": (demo.view, ("5", "X"), SMALL, {}),
     "help": (demo.view, ("3", "question_mark"), LARGE, {}),
     "palette": (demo.view, ("3", "ctrl+p", *"mo"), LARGE, {}),
@@ -110,9 +110,10 @@ def test_picture(case: str, snap_compare: Callable[..., bool], monkeypatch: pyte
             "2": "swap",
             "4": "median freeze",
             "5": "ffmpeg",
-            "8": "task 14",
             "X": "lose",
         }.get(keys[-1] if keys else "")
+        while case.startswith("jobs") and "task 14" not in drawn():
+            await pilot.pause()
         while case == "jobs_256" and "frame 200" not in drawn():
             await pilot.pause()
         while wanted and wanted not in drawn():

@@ -1,0 +1,50 @@
+"""The facts about a job, each as a label and a text.  Pure."""
+
+from __future__ import annotations
+
+from omcore.types import ClusterView, JobState, JobView
+from omview import format as fmt
+from omview.model.cluster import node_name
+from omview.model.jobs import command_line, list_of
+
+
+def facts(job: JobView, view: ClusterView) -> list[tuple[str, str]]:
+    """Return all that applies to a job, the most wanted first."""
+    queue = list_of(job)
+    place = "" if job.queue else f"on {node_name(view, job.node)}"
+    moves = fmt.count(job.moves, "move") if job.moves else ""
+    found = (
+        ("command", command_line(job)),
+        ("output", job.output),
+        ("tasks", queue.words if queue else ""),
+        ("request", request(job)),
+        ("rules", "; ".join(job.wishes.words)),
+        ("use", _use(job)),
+        ("place", ", ".join(filter(None, (place, f"home {node_name(view, job.home)}", moves)))),
+        ("ended", ended(job)) if job.state is JobState.ENDED else ("age", fmt.age(job.age_s)),
+        ("user", job.user),
+        ("id", job.id),
+    )
+    return [(label, text) for label, text in found if text]
+
+
+def request(job: JobView) -> str:
+    """Return what is reserved for a job, or for each task of a list."""
+    return f"{job.request}{' for each task' if list_of(job) else ''}" if job.request else ""
+
+
+def ended(job: JobView) -> str:
+    """Return when a job has ended, and after how long."""
+    return (
+        f"{fmt.day(job.ended_at)} at {fmt.clock(job.ended_at)}, " * bool(job.ended_at) + f"after {fmt.age(job.age_s)}"
+    )
+
+
+def _use(job: JobView) -> str:
+    runs = job.state is not JobState.ENDED
+    parts = (
+        f"{fmt.cpu(job.cpu_percent)} % of a core" if runs and job.cpu_percent is not None else "",
+        f"{fmt.mem(job.rss_bytes)} of memory" if runs and job.rss_bytes else "",
+        f"{fmt.age(job.cpu_s)} of CPU time" if job.cpu_s else "",
+    )
+    return ", ".join(filter(None, parts))
