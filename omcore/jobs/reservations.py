@@ -12,7 +12,7 @@ from omcore.common.text import USER_LIMIT, clean
 from omcore.decisions.admission import Claim, Grant, Usage, Want, capacity_of
 from omcore.errors import Refused, RemoteProtocolError
 from omcore.handoff.messages import Prepare
-from omcore.host.sensors.gpus import cuda_devices
+from omcore.host.sensors.gpus import cuda_devices, name_of
 from omcore.host.sensors.reserved_memory import UnreservedMemory
 from omcore.jobs.guests import refuse_guest, refuse_move
 from omcore.jobs.move_terms import MoveTerms
@@ -20,6 +20,7 @@ from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.oom_scores import OomScores
 from omcore.jobs.store import valid_job_id
+from omcore.language.gpu_types import is_of_type
 from omcore.preflight.room import to_arrive
 from omcore.protocol.messages import Reserve, Reserved, RoomFree, Unreserve
 from omcore.runtime.handlers import Handlers
@@ -116,15 +117,13 @@ class Reservations:
         usage = self.usage()
         try:
             self._check(home, asked, usage.capacity)
+            gpus = self._free_cards(asked, usage)
         except Refused as error:
             return Reserved(False, error.text.rstrip("."))
         user = clean(asked.actor.name, USER_LIMIT) or str(asked.actor.uid)
         want = Want(user, asked.request, asked.priority, now - asked.waited_s, now + asked.lasts_s, asked.holds)
         admission.wants[ticket] = want
         if granted := not admission.lacks(usage)[ticket]:
-            taken = {gpu for claim in admission.claims(usage).values() for gpu in claim.gpus}
-            cards = cuda_devices(self._context.config.queue_gpus, self._context.gpu_users)
-            gpus = [gpu for gpu in cards if gpu not in taken]
             self._grant(asked.job, home, Claim(user, asked.request, tuple(gpus[: asked.request.gpus])))
             want.since = now
         waits = bool(admission.lacks(usage)[ticket])
@@ -134,6 +133,17 @@ class Reservations:
         why = f"{name} lacks {lack}" if lack else f"other jobs go first on {name}"
         lasting = lack - sum((request for _, request in self.outranked(want, usage)), Resources())
         return Reserved(granted, why * waits, lasting.share_of(usage.capacity))
+
+    def _free_cards(self, asked: Reserve, usage: Usage) -> list[str]:
+        """Return the free cards of the wanted type.  The ledger only counts cards, so it must not count on others."""
+        if not asked.request.gpus:
+            return []
+        context, taken = self._context, {gpu for claim in self.admission.claims(usage).values() for gpu in claim.gpus}
+        free = [gpu for gpu in cuda_devices(context.config.queue_gpus, context.gpu_users) if gpu not in taken]
+        fitting = [gpu for gpu in free if is_of_type(name_of(gpu, context.gpu_names), asked.gpu_type)]
+        if len(fitting) < asked.request.gpus <= len(free):
+            raise Refused(f"{context.info.name} has too few free GPUs of that type")
+        return fitting
 
     def _check(self, home: NodeId, asked: Reserve, capacity: Resources) -> None:
         name = self._context.info.name

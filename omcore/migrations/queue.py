@@ -1,7 +1,7 @@
 """queue.db, which e597673c introduced with the tables of entries, tasks and their output.
 
-1b011be7 added the results of ended jobs, and 0.2.0 the batch jobs.  Up to 0.2.0, only the text of a task's note said
-what it is about.  A new file is made in the first form too, so that every file takes the same steps.
+1b011be7 added the results of ended jobs, 0.2.0 the batch jobs, and 0.3.0 their details.  Up to 0.2.0, only the text of
+a task's note said what it is about.  A new file is made in the first form too, so that every file takes the same steps.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ create index if not exists batches_by_label on batches (label);
 create index if not exists batches_by_user on batches (uid, ended);
 create index if not exists batches_by_end on batches (ended);
 create table if not exists batch_reasons (job text primary key, number integer, reason text);
+create table if not exists batch_details (number integer primary key, details blob);
 create index if not exists reasons_by_number on batch_reasons (number);
 create index if not exists by_array_index on tasks (key, command) where length(command) <= 6;
 """

@@ -55,7 +55,9 @@ class Gauging:
         self._read_at = now
         context = self._context
         context.gpu_users = self.gpus.nvidia_users if self.gpus else ()
-        if len(gpus.cuda_devices(context.config.queue_gpus, context.gpu_users)) != context.info.queue_gpus:
+        context.gpu_names = self.gpus.nvidia_names if self.gpus else ()
+        cards = gpus.cuda_devices(context.config.queue_gpus, context.gpu_users)
+        if (len(cards), gpus.kinds_of(cards, context.gpu_names)) != (context.info.queue_gpus, context.info.gpu_kinds):
             self._announce()
 
     def _measure(self, now: float, watched: bool, roots: Mapping[int, JobId]) -> Gauges:

@@ -25,6 +25,8 @@ ALONE = 0x80
 """Added to a signal that is for the job's first process, and not for its group."""
 OTHERS, ONLY_OTHERS = 0x100, 0x200
 """Added at home to a signal that is also, or only, for the job's process groups other than its root's."""
+STEPS = 0x400
+"""Added to `ONLY_OTHERS`: in a job with a script, only the steps of `srun` get it."""
 STOPPED_LIKE_PART = "M"
 """The state letter of a deputy that has stopped itself because its part had stopped."""
 OUTLIVED_S = 300.0
@@ -46,7 +48,7 @@ K_CALL = 1  # packed {"id", "op", ...}: start, dump, undo, restore, resume; answ
 K_IN = 2  # IN, bytes
 K_IN_EOF = 3  # IN
 K_ACK = 4  # OUT
-K_SIGNAL = 5  # SIGNAL, and perhaps one byte: the signal for the other process groups
+K_SIGNAL = 5  # SIGNAL, and perhaps two bytes: the signal for the other process groups, and 1 if only for steps
 K_RESIZE = 6  # SIZE
 K_CLOSE = 7  # OUT; the offset means nothing
 K_PIECE = 8  # a piece of `pieces.py`; in both directions
@@ -203,4 +205,4 @@ def _unpack(data: bytes, at: int, depth: int) -> tuple[Any, int]:
 
 def is_signal(number: int) -> bool:
     """Return whether this is the number of a signal, with or without the flags that say whom it is for."""
-    return 1 <= number & ~(ALONE | OTHERS | ONLY_OTHERS) <= 64
+    return 1 <= number & ~(ALONE | OTHERS | ONLY_OTHERS | STEPS) <= 64

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from omcore.common.file_server import deferred
 from omcore.common.stored import replace_file
-from omcore.common.text import clean
+from omcore.common.text import PROGRAM_LIMIT, clean
 from omcore.errors import Refused, RemoteProtocolError, UsageError
 from omcore.host.linux.net.firewall import FIREWALLS, PORTS, firewall_here, opening
 from omcore.host.processor.kind import kind_of
@@ -20,6 +20,7 @@ from omcore.language.node_settings import checked as settings_within
 from omcore.migrations import known_nodes
 from omcore.protocol.codec import from_json, to_json
 from omcore.types import EventView, NodeId, NodeInfo, Series, replace
+from omcore.types.nodes import MOST_GPU_KINDS
 
 HISTORY_S = 600
 MAX_EVENTS = 200
@@ -70,6 +71,9 @@ def checked(info: NodeInfo) -> NodeInfo:
         forbids_pods=info.forbids_pods,
         processor=str(kind_of(info.processor) or ""),
         queue_gpus=max(0, min(info.queue_gpus, 64)),
+        gpu_kinds=tuple(
+            (clean(name, PROGRAM_LIMIT), max(0, min(count, 64))) for name, count in info.gpu_kinds[:MOST_GPU_KINDS]
+        ),
     )
 
 

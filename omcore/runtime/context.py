@@ -75,6 +75,7 @@ class Context:
         self.warnings: tuple[str, ...] = ()  # shown to users until cleared
         self.sample = LoadSample()  # of this machine, a second old at most
         self.gpu_users: tuple[int, ...] = ()  # the number of processes on each of this machine's NVIDIA cards
+        self.gpu_names: tuple[str, ...] = ()  # of those cards
         self.gauges: dict[NodeId, Gauges] = {}  # of the nodes that told them lately, this one included
         self.speeds: dict[NodeId, float] = {}  # of the other nodes that respond; 1.0: a standard core
         self.news = asyncio.Event()

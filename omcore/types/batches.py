@@ -1,6 +1,7 @@
 """Batch jobs: lists that have a number, a label and a stored script, as the tools of batch systems expect them.
 
-A single batch job is a list of one task, and an array has a task for each index.
+A single batch job is a list of one task, and an array has a task for each index.  As under Slurm, an array's last task
+has the array's number, and the others have the numbers that follow it.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ SCRIPT = "/run/batch-script"
 """Where a job finds `RunSpec.script`, on whichever node it runs."""
 LONGEST_SCRIPT = 128 << 10
 LONGEST_LABEL = 1024
+LONGEST_DETAILS = 32 << 10
 MOST_NUMBERS = 100_000  # in one request
 
 Number = Annotated[int, msgspec.Meta(ge=1, le=1 << 53)]
@@ -49,3 +51,4 @@ class BatchRow(msgspec.Struct, frozen=True):
     limit_s: float  # 0: none
     cores: int
     mem_bytes: int
+    own_number: int = 0  # of the task; in a job that is no array, the same as `number`

@@ -193,6 +193,9 @@ class NodeSettings(msgspec.Struct, frozen=True):
         return flags + speed + lend + ((f"max-guests {self.guests_most}",) if self.guests_most >= 0 else ())
 
 
+MOST_GPU_KINDS = 4
+
+
 class NodeInfo(msgspec.Struct, frozen=True):
     """What changes seldom about a node: spread on change, never with every load figure."""
 
@@ -214,6 +217,7 @@ class NodeInfo(msgspec.Struct, frozen=True):
     live_tmp: bool = False  # a part can see its job's /tmp live here
     queue_gpus: int = 0  # that jobs can reserve
     forbids_pods: bool = False  # its system forbids user namespaces, so no job can run there
+    gpu_kinds: tuple[tuple[str, int], ...] = ()  # the names of the `queue_gpus`, each with its count
 
 
 class NodeView(msgspec.Struct, frozen=True):

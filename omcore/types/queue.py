@@ -27,7 +27,12 @@ Count = Annotated[int, msgspec.Meta(ge=0, le=MOST_TASKS)]
 SignalNumber = Annotated[int, msgspec.Meta(ge=1, le=64)]
 Seconds = Annotated[float, msgspec.Meta(ge=0, le=1e10)]
 Whom = Literal["all", "first", "others"]
-"""Who gets a signal: all processes of a job, only its first, or only those outside of the first one's group."""
+"""Who gets a signal: all processes of a job, only its first, or the others.
+
+In a job with a script, the others are the steps of `srun`.  Elsewhere they are all outside of the first one's group.
+"""
+GpuType = Annotated[str, msgspec.Meta(max_length=64)]
+"""See `omcore.language.gpu_types`."""
 
 GRACE_S = 30.0
 """From SIGTERM to SIGKILL, for a job that the queue ends."""

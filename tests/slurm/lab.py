@@ -17,6 +17,7 @@ from pathlib import Path
 from omcore.common.paths import find_paths
 from omcore.setup import lab
 from tests.support import covering
+from tests.support.slurmkit import path_without_slurm
 from tests.support.systemkit import GROUP, PASSWD
 from tools.bench.lab import Hosts, wait_for
 
@@ -136,6 +137,25 @@ def slurm_site(name, strict=CAN_BE_STRICT):
         site.root(f"install -d -o ana -g ana {HOME}")
         wait_for(lambda: site.root("sinfo -h -p main -o '%t %D' || :").strip() == "idle 3", 120)
         yield site
+
+
+@contextmanager
+def side_by_side(name):
+    """A site, and two shells of ana: one with the real Slurm and one with ours.  Both use only node1."""
+    with slurm_site(name, strict=False) as site:
+        site.root("scontrol create PartitionName=omview Nodes=node1 Default=YES MaxTime=INFINITE")
+        path = path_without_slurm(site.disk, "/usr/bin").replace(str(site.disk), "/srv")
+        site.ana("mkdir real ours")
+
+        def real(script):
+            script = f'export SINFO_PARTITION=omview; sacct() {{ command sacct --completion "$@"; }}\n{script}'
+            return site.ana(script, f"{HOME}/real")
+
+        def ours(script):
+            return site.ana(f"PATH={HOME}/bin:${{PATH%%:*}}:{path}\n{script}", f"{HOME}/ours")
+
+        ours(f"omview slurm install {HOME}/bin")
+        yield site, real, ours
 
 
 def _renew_namespace_ids():

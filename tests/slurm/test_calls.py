@@ -63,7 +63,7 @@ def test_submitit_is_warned_before_the_limit_and_requeues_itself(sh):
     sh.write(
         "task",
         """#!/bin/bash
-echo $SLURM_ARRAY_TASK_ID run $SLURM_RESTART_COUNT rank $SLURM_PROCID of $SLURM_NTASKS
+echo $SLURM_ARRAY_TASK_ID run ${SLURM_RESTART_COUNT:=0} rank $SLURM_PROCID of $SLURM_NTASKS
 [ $SLURM_ARRAY_TASK_ID$SLURM_RESTART_COUNT = 10 ] || exit 0
 trap 'scontrol requeue ${SLURM_ARRAY_JOB_ID}_1; exit 255' USR2
 while :; do sleep 0.1; done 2>/dev/null
@@ -155,7 +155,45 @@ def test_names_stay_text_and_a_tilde_is_the_home_directory(sh):
 def test_what_the_queue_refuses_is_not_submitted(sh):
     for options in ("-c 60000", "--mem 900T", "-w nowhere", "-d afterok:999999"):
         assert sh(f"sbatch {options} --wrap true", 1).startswith("sbatch: error: ")
+    assert "--cpus-per-task" in sh("sbatch -c 60000 --wrap true", 1)
+    assert "GPU of the type a100" in sh("sbatch --gres=gpu:a100:1 --wrap true", 1)
     assert sh("squeue -h") == ""
+
+
+def test_a_task_is_known_by_its_own_number(sh):
+    array = int(sh(f"sbatch --parsable -a 5,7,9 -w node1 --wrap '{GATE}'"))
+    assert sh(f"squeue -h -j {array + 2},{array}_7,{array}_9 -r -o %i | sort") == f"{array}_7\n{array}_9"
+    assert f"whole array: {array}" in sh(f"sbatch -d afterok:{array + 1} --wrap true", 1)
+    sh(f"scancel {array + 2}")
+    sh.until(lambda: sh.state(array + 2) == "CANCELLED")
+    assert sh("touch go; sbatch --parsable --wrap true") == str(array + 3)
+    sh.becomes(array, "COMPLETED", "CANCELLED", "COMPLETED")
+    assert sh(f"sacct -nP -o jobidraw -j {array}").split() == [str(array + one) for one in (1, 2, 0)]
+
+
+def test_a_job_fails_whose_directory_is_missing_and_a_waiting_one_has_an_id(sh):
+    job = sh("sbatch --parsable -D missing -a 1-3 -o $PWD/out --wrap true")
+    sh.becomes(job, "FAILED", "FAILED", "FAILED")
+    reason, own = sh(f"squeue -h -t all -j {job}_2 -o '%r %Y'").split()
+    assert reason == "JobLaunchFailure"
+    assert "missing: No such file" in sh(f"omview tasks {own}", None)
+    first = sh(f"sbatch --parsable --wrap '{GATE}'")
+    assert "waits for" in sh(f"omview why $(squeue -h -o %Y -j $(sbatch --parsable -d afterok:{first} --wrap true))")
+
+
+def test_steps_keep_their_shares_and_their_signals_through_a_move(sh):
+    sh.write("step", f"#!/bin/sh\ntrap 'touch heard' USR1; touch began.$1; {GATE} 2>/dev/null\n")
+    script = "timeout 600 ./step plain & srun ./step 0 & until [ -e began.0 ]; do sleep 0.1; done"
+    script += "; srun ./step $SLURM_JOB_ID 2>waits; wait; sacct -j $SLURM_JOB_ID -n -o MaxRSS,TotalCPU"
+    job = sh(f"sbatch --parsable --wrap '{script}'")
+    sh.until(lambda: sh.read("waits") and (sh.dir / "began.plain").exists())
+    sh.move(job)
+    sh(f"scancel --signal=USR1 {job}")
+    sh.until((sh.dir / "heard").exists)
+    assert not (sh.dir / f"began.{job}").exists()
+    sh("touch go")
+    sh.becomes(job, "COMPLETED")
+    assert (sh.dir / f"began.{job}").exists()
 
 
 @long
@@ -181,7 +219,7 @@ def test_polls_wait_for_an_engine_that_restarts(sh):
 def test_a_job_on_a_dead_node_is_requeued_or_fails(shared):
     for lab in lab_of_three(shared, settings=("restart_after_s = 20",)):
         sh = slurmkit.Desk(lab, slurmkit.install(lab))
-        script = f"--wrap 'echo $SLURM_RESTART_COUNT $SLURMD_NODENAME; {GATE}'"
+        script = f"--wrap 'echo ${{SLURM_RESTART_COUNT-0}} $SLURMD_NODENAME; {GATE}'"
         sh("omview node node2 block on")  # node2 is to be the witness
         again = sh(f"sbatch --parsable -x node1 -o again --open-mode append {script}")
         never = sh(f"sbatch --parsable -x node1 -o never --no-requeue {script}")

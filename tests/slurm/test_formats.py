@@ -8,8 +8,7 @@ import re
 
 import pytest
 
-from tests.slurm.lab import CAN_RUN, HOME, slurm_site
-from tests.support.slurmkit import path_without_slurm
+from tests.slurm.lab import CAN_RUN, side_by_side
 from tools.bench.lab import wait_for
 
 pytestmark = [
@@ -31,7 +30,7 @@ sbatch -t 5 --mem 100 -d afterok:3 -J cancelled --wrap true; scancel 5
 sbatch -t 5 --mem 100 -d afterok:3 -a 1-3,5 --wrap true
 sbatch -t 5 --mem 100 -a 4 -o 'out-%A-%3a' --wrap 'env | grep ^SLURM_ARRAY | sort; sleep 900'
 """
-VARIABLES = """JOB_ID JOBID JOB_NAME JOB_USER JOB_PARTITION JOB_NODELIST NODELIST JOB_NUM_NODES NNODES NODEID
+VARIABLES = """JOB_ID JOBID JOB_NAME JOB_USER JOB_PARTITION JOB_NUM_NODES NNODES NODEID
 PROCID LOCALID NTASKS NPROCS TASKS_PER_NODE CPUS_PER_TASK CPUS_ON_NODE JOB_CPUS_PER_NODE MEM_PER_CPU SUBMIT_HOST"""
 CALLS = [
     "squeue",
@@ -73,22 +72,10 @@ def timeless(text):
 @pytest.fixture(scope="module")
 def both():
     """For the real Slurm and for ours: a shell, and what it has printed for the submissions."""
-    with slurm_site(f"formats{os.getpid()}", strict=False) as site:
-        site.root("scontrol create PartitionName=omview Nodes=node1 Default=YES MaxTime=INFINITE")
-        path = path_without_slurm(site.disk, "/usr/bin").replace(str(site.disk), "/srv")
-        site.ana("mkdir real ours")
-
-        def real(script):
-            script = f'export SINFO_PARTITION=omview; sacct() {{ command sacct --completion "$@"; }}\n{script}'
-            return site.ana(script, f"{HOME}/real")
-
-        def ours(script):
-            return site.ana(f"PATH={HOME}/bin:${{PATH%%:*}}:{path}\n{script}", f"{HOME}/ours")
-
-        ours(f"omview slurm install {HOME}/bin")
+    with side_by_side(f"formats{os.getpid()}") as (site, real, ours):
         printed = [shell(JOBS) for shell in (real, ours)]
         for shell in (real, ours):
-            wait_for(lambda shell=shell: "TASK_STEP" in shell("cat out-7-* || :"), 120)
+            wait_for(lambda shell=shell: "TASK_STEP" in shell("cat out-10-* || :"), 120)
         wait_for(lambda: "None" not in real("squeue -h -t PD -o %r"), 120)
         site.root("chown ana /srv/completed")
         yield real, ours, printed

@@ -58,7 +58,7 @@ from omcore.gossip.gossip import Gossip
 from omcore.host.criu import Criu, find_criu, stamp
 from omcore.host.linux.net.firewall import firewall_here
 from omcore.host.processor.cpuid import this_kind
-from omcore.host.sensors.gpus import cuda_devices
+from omcore.host.sensors.gpus import cuda_devices, kinds_of
 from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.processes import ProcessSensor
 from omcore.host.sensors.speed import known_speed
@@ -577,7 +577,8 @@ class Node:
             addresses=addresses,
             system=self.permissions.system,
         )
-        info = replace(info, queue_gpus=len(cuda_devices(context.config.queue_gpus, context.gpu_users)))
+        cards = cuda_devices(context.config.queue_gpus, context.gpu_users)
+        info = replace(info, queue_gpus=len(cards), gpu_kinds=kinds_of(cards, context.gpu_names))
         info = replace(info, forbids_pods=self._pod_rights.forbidden)
         self.duplicate_key.said(serial)
         context.cluster.update_me(info)
@@ -782,7 +783,8 @@ def own_info(
         settings=settings,
         ports=open_ports(config, addresses),
         firewall=firewall_here(),
-        queue_gpus=len(cuda_devices(config.queue_gpus)),
+        queue_gpus=len(cards := cuda_devices(config.queue_gpus)),
+        gpu_kinds=kinds_of(cards, ()),
         live_tmp=not system and platform.machine() == holdings.MACHINE and fuse.may_mount(),
         processor=str(this_kind() or ""),
     )

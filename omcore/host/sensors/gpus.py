@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import cache
 from pathlib import Path
@@ -13,6 +14,7 @@ from typing import Any, Literal
 from omcore.common.text import PROGRAM_LIMIT, clean
 from omcore.host.linux.proc import read_bytes
 from omcore.types import GpuView
+from omcore.types.nodes import MOST_GPU_KINDS
 
 MOST = 32
 _VENDORS = {"0x1002": "AMD", "0x8086": "Intel"}
@@ -27,15 +29,27 @@ def cuda_devices(chosen: tuple[int, ...] | Literal["auto"], users: Sequence[int]
 
     `users` is `GpuSensor.nvidia_users`.  Unused cards come first, and among equals those that the engine was given.
     """
-    found = range(len(users) or _listed_by_driver()) if chosen == "auto" else sorted(set(chosen))
+    found = range(len(users or _listed_by_driver())) if chosen == "auto" else sorted(set(chosen))
     given, busy = os.environ.get("CUDA_VISIBLE_DEVICES", "").split(","), dict(enumerate(users))
     return tuple(map(str, sorted(found, key=lambda card: (busy.get(card, 0), str(card) not in given))))
 
 
+def name_of(device: str, names: Sequence[str]) -> str:
+    """Return the name of one of the `cuda_devices`, or "".  `names` is `GpuSensor.nvidia_names`."""
+    return dict(enumerate(names or _listed_by_driver())).get(int(device), "")
+
+
+def kinds_of(devices: Sequence[str], names: Sequence[str]) -> tuple[tuple[str, int], ...]:
+    """Return `NodeInfo.gpu_kinds` for these `cuda_devices`."""
+    known = filter(None, (name_of(device, names) for device in devices))
+    return tuple(sorted(Counter(known).items()))[:MOST_GPU_KINDS]
+
+
 @cache
-def _listed_by_driver() -> int:
-    """Count the cards without NVML, which has not answered yet or is switched off."""
-    return len(list(Path("/proc/driver/nvidia/gpus").glob("*")))
+def _listed_by_driver() -> tuple[str, ...]:
+    """Name the cards without NVML, which has not answered yet or is switched off."""
+    texts = (_text(card / "information") for card in sorted(Path("/proc/driver/nvidia/gpus").glob("*")))
+    return tuple(clean(text.partition("\n")[0].removeprefix("Model:").strip(), PROGRAM_LIMIT) for text in texts)
 
 
 class GpuSensor:
@@ -49,6 +63,7 @@ class GpuSensor:
         """Percent of one GPU and bytes by PID, as of the last reading.  Other drivers tell that in /proc."""
         self.nvidia_users: tuple[int, ...] = ()
         """How many processes compute on each NVIDIA card, as of the last reading."""
+        self.nvidia_names: tuple[str, ...] = ()
         self._counters: dict[Path, tuple[float, int]] = {}
 
     def read(self, now: float) -> tuple[GpuView, ...]:
@@ -58,6 +73,7 @@ class GpuSensor:
         found = self._nvidia.cards() if self._nvidia else []
         self.nvidia_processes = self._nvidia.processes() if self._nvidia else {}
         self.nvidia_users = self._nvidia.users() if self._nvidia else ()
+        self.nvidia_names = self._nvidia.names() if self._nvidia else ()
         for card in sorted(self._root.glob("sys/class/drm/card*")):
             if re.fullmatch(r"card\d+", card.name) and (vendor := _VENDORS.get(_text(card / "device/vendor"))):
                 found.append(self._card(card, vendor, now))
@@ -120,6 +136,11 @@ class _Nvidia:
     def users(self) -> tuple[int, ...]:
         ask = self._nvml.nvmlDeviceGetComputeRunningProcesses_v3
         return tuple(_LOST if card is None else len(self._call(ask, card) or ()) for card in self._by_number())
+
+    def names(self) -> tuple[str, ...]:
+        ask = self._nvml.nvmlDeviceGetName
+        found = (None if card is None else self._call(ask, card) for card in self._by_number())
+        return tuple(clean(name or "", PROGRAM_LIMIT) for name in found)
 
     def cards(self) -> list[GpuView]:
         nvml, found = self._nvml, []

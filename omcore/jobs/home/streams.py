@@ -16,7 +16,7 @@ from omcore.jobs.home.interfaces import JobAtHome
 from omcore.jobs.home.terminal import Terminal
 from omcore.jobs.store import Meta
 from omcore.protocol import requests
-from omcore.protocol.frames import ALONE, ONLY_OTHERS, OTHERS, STREAMS
+from omcore.protocol.frames import ALONE, ONLY_OTHERS, OTHERS, STEPS, STREAMS
 from omcore.protocol.messages import (
     AskOwner,
     Owner,
@@ -43,11 +43,10 @@ ASKS_HERE_PER_S = 2
 
 
 def _stream_signal(meta: Meta, seq: int, flagged: int) -> StreamSignal:
-    signum = flagged & ~(ALONE | OTHERS | ONLY_OTHERS)
+    signum = flagged & ~(ALONE | OTHERS | ONLY_OTHERS | STEPS)
     others = signum if flagged & (OTHERS | ONLY_OTHERS) else 0
-    return StreamSignal(
-        meta.id, seq, 0 if flagged & ONLY_OTHERS else signum, bool(flagged & ALONE), others, meta.causes
-    )
+    to_root, alone = 0 if flagged & ONLY_OTHERS else signum, bool(flagged & ALONE)
+    return StreamSignal(meta.id, seq, to_root, alone, others, causes=meta.causes, steps=bool(flagged & STEPS))
 
 
 class HomeStreams:

@@ -241,7 +241,7 @@ class RunnerStreams:
             case StreamSignal():
                 if message.seq <= pod.counters.signals_taken:
                     self.say_runner()
-                pod.signal(message.seq, message.signum, message.alone, message.others)
+                pod.signal(message.seq, message.signum, message.alone, message.others, message.steps)
             case StreamResize():
                 pod.resize(message.rows, message.cols)
             case StreamClose():

@@ -376,13 +376,13 @@ class Pod:
         self.counters.acked[stream] = max(self.counters.acked.get(stream, 0), offset)
         self.link.write(frames.frame(frames.K_ACK, frames.OUT.pack(frames.STREAMS.index(stream), offset)))
 
-    def signal(self, seq: int, signum: int, alone: bool = False, others: int = 0) -> None:
+    def signal(self, seq: int, signum: int, alone: bool = False, others: int = 0, steps: bool = False) -> None:
         """Signal the job's root `alone` or its group (SIGKILL: the whole job).  Ignored if `seq` is out of order.
 
-        The job's other process groups get the signal `others`.
+        The job's other process groups get the signal `others`; with `steps`, only those of `srun` do.
         """
         signum |= frames.ALONE if alone else 0
-        more = bytes([others]) if 0 < others <= 64 else b""
+        more = bytes([others, steps]) if 0 < others <= 64 else b""
         self.link.write(frames.frame(frames.K_SIGNAL, frames.SIGNAL.pack(seq, signum) + more))
 
     def close_output(self, stream: str) -> None:
@@ -790,6 +790,8 @@ def _files_of(run: RunSpec) -> Iterator[dict[str, Any]]:
     """Describe the script and the output files for `omcore.shim.inherited.first_process`, after other descriptors."""
     if run.script:
         yield {"kind": "script", "number": 0, "path": SCRIPT, "data": run.script}
+        if run.detach and not run.tty:
+            yield {"kind": "no input", "number": 0}
     if files := run.output:
         yield {"kind": "output", "number": 1, "path": files.out, "append": files.append}
         yield {"kind": "output", "number": 2, "path": files.err or files.out, "append": files.append}

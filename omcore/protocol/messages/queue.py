@@ -8,7 +8,7 @@ import msgspec
 
 from omcore.protocol.frames import MAX_TASK_OUTPUT
 from omcore.types import Actor, JobId, Resources
-from omcore.types.queue import MOST_RESULT_WORDS, MOST_TASKS
+from omcore.types.queue import MOST_RESULT_WORDS, MOST_TASKS, GpuType
 
 MOST_LASTS_S = 3600.0
 TaskNumber = Annotated[int, msgspec.Meta(ge=0, le=MOST_TASKS)]
@@ -27,6 +27,7 @@ class Reserve(msgspec.Struct, frozen=True):
     holds: bool = False  # what becomes free is to be kept for it
     more: bool = False  # further jobs wait under this ticket
     life: int = 0  # another number after the home has restarted, and forgotten its requests
+    gpu_type: GpuType = ""
 
 
 class Reserved(msgspec.Struct, frozen=True):

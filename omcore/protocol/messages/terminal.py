@@ -56,6 +56,7 @@ class StreamSignal(msgspec.Struct, frozen=True):
     alone: bool = False  # for the job's first process, and not for its group
     others: int = 0  # the signal for the job's other process groups, if any; `signum` may then be 0
     causes: Causes | None = None
+    steps: bool = False  # see `omcore.protocol.frames.STEPS`
 
 
 class StreamResize(msgspec.Struct, frozen=True):

@@ -8,7 +8,17 @@ import msgspec
 
 from omcore.types import JobId, JobView, RunSpec, TaskState, TaskView
 from omcore.types.batches import LONGEST_LABEL, BatchRow, Index, Indexes, Number, Numbers
-from omcore.types.queue import MOST_ASKED, MOST_AT_ONCE, MOST_RESULT_WORDS, MOST_RETRIES, Count, SignalNumber, Whom
+from omcore.types.queue import (
+    MOST_ASKED,
+    MOST_AT_ONCE,
+    MOST_CORES,
+    MOST_RESULT_WORDS,
+    MOST_RETRIES,
+    Count,
+    GpuType,
+    SignalNumber,
+    Whom,
+)
 
 _Offset = Annotated[int, msgspec.Meta(ge=0, le=1 << 60)]
 
@@ -160,6 +170,10 @@ class SubmitBatch(msgspec.Struct, frozen=True):
     after_ok: Numbers = ()  # it waits until these have succeeded, and is cancelled if one fails
     after_any: Numbers = ()  # it waits until these have ended
     rerun: bool = True  # it is queued again if its node is lost; else it then fails
+    whole_node: bool = False  # it reserves all cores of whichever node has those of `spec.queue`
+    cores_per_task: Annotated[int, msgspec.Meta(ge=1, le=MOST_CORES)] = 1  # for the placeholder %T
+    gpu_type: GpuType = ""
+    details: dict[str, str] = {}  # only kept for `AskBatches`; up to `LONGEST_DETAILS` bytes
 
 
 class Submitted(msgspec.Struct, frozen=True):
@@ -174,17 +188,19 @@ class Submitted(msgspec.Struct, frozen=True):
 class AskBatches(msgspec.Struct, frozen=True):
     """Send, in several `Batches`, the caller's batch jobs at this home that meet all conditions."""
 
-    numbers: Numbers = ()  # (): any.  Unknown ones are left out.
+    numbers: Numbers = ()  # (): any.  Unknown ones are left out.  That of a task selects this task.
     labels: Annotated[tuple[str, ...], msgspec.Meta(max_length=1000)] = ()  # (): any
     unended: bool = False
     since: float = 0.0  # leaves out the jobs that had ended by then, in seconds since 1970
     indexes: Annotated[tuple[Index, ...], msgspec.Meta(max_length=10_000)] = ()  # only these tasks of arrays; (): all
+    details: bool = False
 
 
 class Batches(msgspec.Struct, frozen=True):
     """Batch jobs by number, and the tasks of an array in the order of their submission.  Answers `AskBatches`."""
 
     rows: tuple[BatchRow, ...]
+    details: dict[int, dict[str, str]] = {}  # by number, if asked for; they follow all rows
 
 
 class SteerBatch(msgspec.Struct, frozen=True):
@@ -193,7 +209,7 @@ class SteerBatch(msgspec.Struct, frozen=True):
     "cancel" and "requeue" send SIGTERM to what runs, and SIGKILL after `GRACE_S`.  "signal" only sends `signum`.
     """
 
-    number: Number
+    number: Number  # of a job, or of a task
     action: Literal["cancel", "requeue", "signal"]
     index: Index | None = None  # None: all
     signum: SignalNumber = 15

@@ -24,11 +24,15 @@ where key = ?"""
 
 
 @transaction
-def create(_: QueueStore, db: sqlite3.Connection, settings: Settings, start: Start, tasks: Sequence[str]) -> Settings:
+def create(
+    _: QueueStore, db: sqlite3.Connection, settings: Settings, start: Start, tasks: Sequence[str], details: bytes
+) -> Settings:
     """Store a new batch job.  Return its settings with its number, which also ends its name."""
     row = settings.id, settings.actor.uid, settings.label
     number = db.execute("insert into batches (entry, uid, label) values (?, ?, ?)", row).lastrowid or 0
-    settings = replace(settings, number=number, name=f"{settings.name}-{number}")
+    settings = replace(settings, number=number, numbers=len(tasks), name=f"{settings.name}-{number}")
+    db.execute("update sqlite_sequence set seq = ? where name = 'batches'", (number + len(tasks) - 1,))
+    db.execute("insert into batch_details values (?, ?)", (number, details))
     entry = settings.id, pack(settings), pack(start)
     key = db.execute("insert into entries (id, settings, start) values (?, ?, ?)", entry).lastrowid
     rows = ((key, *task) for task in enumerate(tasks, 1))
@@ -41,6 +45,27 @@ def entries_of(_: QueueStore, db: sqlite3.Connection, uid: int, numbers: Sequenc
     """Return the ids of those of a user's numbers that are known."""
     query = "select number, entry from batches where number = ? and uid = ?"
     return dict(row for number in numbers for row in db.execute(query, (number, uid)))
+
+
+@transaction
+def indexes_of(_: QueueStore, db: sqlite3.Connection, uid: int, numbers: Sequence[int]) -> dict[int, tuple[int, int]]:
+    """Return the array's number and the index for those of a user's numbers that only a task has."""
+    found = {}
+    before = "select number, entry, uid from batches where number <= ? order by number desc limit 1"
+    of_task = "select settings, command from entries join tasks using (key) where id = ? and number = ?"
+    for number in numbers:
+        array, entry, owner = db.execute(before, (number,)).fetchone() or (0, "", -1)
+        row = db.execute(of_task, (entry, number - array)).fetchone() if owner == uid else None
+        if row and unpack(row[0], Settings).number_of(number - array) == number:
+            found[number] = array, int(row[1])
+    return found
+
+
+@transaction
+def details_of(_: QueueStore, db: sqlite3.Connection, numbers: Sequence[int]) -> dict[int, dict[str, str]]:
+    """Return `SubmitBatch.details` of these batch jobs."""
+    query = "select number, details from batch_details where number in (select value from json_each(?))"
+    return {number: unpack(data, dict[str, str]) for number, data in db.execute(query, (json.dumps(numbers),))}
 
 
 @transaction
@@ -132,6 +157,7 @@ def _row(
         limit_s=settings.limit_s,
         cores=settings.request.cores,
         mem_bytes=settings.request.mem_bytes,
+        own_number=settings.number_of(task),
     )
 
 
@@ -148,5 +174,5 @@ def expire(_: QueueStore, db: sqlite3.Connection, before: float) -> None:
     query = "select number, entry from batches join entries on id = entry where ended between 1 and ? and start is null"
     for number, entry in db.execute(query, (before,)).fetchall():
         delete_entry(db, entry)
-        db.execute("delete from batches where number = ?", (number,))
-        db.execute("delete from batch_reasons where number = ?", (number,))
+        for table in ("batches", "batch_reasons", "batch_details"):
+            db.execute(f"delete from {table} where number = ?", (number,))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import bisect
 import signal
 import time
+from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence
 
 from omcore.errors import Refused, UsageError
@@ -17,6 +18,8 @@ from omcore.scheduling.queue.entry import StoredQueueEntry
 from omcore.scheduling.queue.queued import Shared
 from omcore.types import JobId, TaskState, replace
 from omcore.types.batches import BatchRow
+
+PAGE_DETAILS = 100  # so that the longest fit in one message
 
 
 class Batches:
@@ -33,13 +36,34 @@ class Batches:
         uid = self._shared.starter.owner(caller.actor).uid
         found = await batch_store.entries_of(self._store, uid, numbers) if numbers and self._store.exists else {}
         if unknown := next((number for number in numbers if number not in found), None):
+            if task := await self._task_numbered(caller, unknown):
+                raise UsageError(f"{unknown} is only one task of a job.", f"Name the whole array: {task[0]}")
             raise UsageError(f"You have no batch job {unknown} on {self._jobs.context.info.name}.", "See: squeue")
         return tuple(found.values())
+
+    async def _task_numbered(self, caller: Caller, number: int) -> tuple[int, int] | None:
+        uid = self._shared.starter.owner(caller.actor).uid
+        return (await batch_store.indexes_of(self._store, uid, [number])).get(number) if self._store.exists else None
 
     async def _ask(self, caller: Caller, asked: requests.AskBatches) -> AsyncIterator[requests.Batches]:
         if not self._store.exists:
             return
-        numbers = await batch_store.matching(self._store, self._shared.starter.owner(caller.actor).uid, asked)
+        uid = self._shared.starter.owner(caller.actor).uid
+        singled_out: defaultdict[int, list[int]] = defaultdict(list)
+        for array, index in (await batch_store.indexes_of(self._store, uid, asked.numbers)).values():
+            singled_out[array].append(index)
+        questions = [asked]
+        for array in sorted(singled_out.keys() - asked.numbers):
+            questions.append(replace(asked, numbers=(array,), indexes=tuple(singled_out[array])))
+        found: list[int] = []
+        for question in questions:
+            found += (numbers := await batch_store.matching(self._store, uid, question))
+            async for page in self._pages(numbers, question):
+                yield page
+        for at in range(0, len(found) * asked.details, PAGE_DETAILS):
+            yield requests.Batches((), await batch_store.details_of(self._store, found[at : at + PAGE_DETAILS]))
+
+    async def _pages(self, numbers: list[int], asked: requests.AskBatches) -> AsyncIterator[requests.Batches]:
         at = after = 0
         while at < len(numbers):
             rows = await batch_store.rows(self._store, numbers[at : at + PAGE_ROWS], after, asked)
@@ -58,9 +82,12 @@ class Batches:
             state="suspended" if stands else "running",
             node=self._jobs.context.cluster.name(home.runner),
             ran_s=home.meta.clock.ran_s_at(now) if home.meta.clock else max(0.0, now - row.started),
+            cores=home.meta.request.cores if home.meta.request else row.cores,
         )
 
     async def _steer(self, caller: Caller, order: requests.SteerBatch) -> None:
+        if order.index is None and (task := await self._task_numbered(caller, order.number)):
+            order = replace(order, number=task[0], index=task[1])
         (job,) = await self.ids_of(caller, (order.number,))
         name = f"{order.number}" + (f"_{order.index}" if order.index is not None else "")
         if not isinstance(entry := self._shared.entries.get(job), StoredQueueEntry):

@@ -23,6 +23,7 @@ from omcore.decisions.admission import capacity_of
 from omcore.errors import HOME_DISK, OmError
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
+from omcore.language.gpu_types import is_of_type
 from omcore.language.job_settings import numbers
 from omcore.protocol.messages import MOST_LASTS_S, Reserve, Reserved, Unreserve
 from omcore.runtime.node_views import node_views
@@ -47,6 +48,19 @@ class Demand(NamedTuple):
     wishes: JobWishes
     on: int = 0
     avoided: frozenset[NodeId] = frozenset()
+    whole_node: bool = False
+    gpu_type: str = ""
+
+    def offer_of(self, node: NodeView) -> Resources:
+        """Return what an empty node has for this demand: of its GPUs, only those of the wanted type."""
+        if not self.gpu_type:
+            return capacity(node)
+        cards = sum(count for name, count in node.info.gpu_kinds if is_of_type(name, self.gpu_type))
+        return replace(capacity(node), gpus=cards)
+
+    def fits(self, node: NodeView) -> bool:
+        """Return whether a node could meet this demand when it is empty."""
+        return not self.request - self.offer_of(node)
 
 
 class Waiter(ABC):
@@ -133,7 +147,7 @@ class Dispatcher:
             return round(max(1.0, load) / node.sample.speed, 1), round(load, 1), not node.me
 
         nodes = (node for key, node in self._look().items() if key not in demand.avoided and wanted(key))
-        able = (node for node in self.allowed(demand, nodes) if not demand.request - capacity(node))
+        able = (node for node in self.allowed(demand, nodes) if demand.fits(node))
         return [node.id for node in sorted(able, key=pace)]
 
     def _look(self) -> dict[NodeId, NodeView]:
@@ -156,9 +170,13 @@ class Dispatcher:
 
     def names_for(self, demand: Demand) -> list[str]:
         """Return the names of the nodes that take jobs now, and could meet a demand."""
-        return [
-            node.name for node in self.allowed(demand, self._look().values()) if not demand.request - capacity(node)
-        ]
+        return [node.name for node in self.allowed(demand, self._look().values()) if demand.fits(node)]
+
+    def request_on(self, demand: Demand, node: NodeId) -> Resources:
+        """Return what a job reserves on this node."""
+        if demand.whole_node and node in self._open:
+            return replace(demand.request, cores=max(demand.request.cores, capacity(self._open[node]).cores))
+        return demand.request
 
     def cores_for(self, waiter: Waiter) -> int:
         """Count the cores of the nodes that a waiter may use now, and on which its last start has not failed."""
@@ -267,7 +285,8 @@ class Dispatcher:
         again_s = min(MOST_LASTS_S / 3, max(AGAIN_S, len(self._open) * len(self._lines) / QUESTIONS_PER_S))
         job, line.due[node] = waiter.next_id(), now + again_s
         waiting = line.ticket, now - line.since, 3 * again_s, node in line.holders, len(ready) + waiter.ready > 2
-        answer = await self._ask(node, Reserve(job, demand.request, demand.actor, demand.wishes.priority, *waiting))
+        question = Reserve(job, self.request_on(demand, node), demand.actor, demand.wishes.priority, *waiting)
+        answer = await self._ask(node, replace(question, gpu_type=demand.gpu_type))
         line.answers[node] = answer
         if not answer.granted:
             return
@@ -339,7 +358,7 @@ class Dispatcher:
         line = self._lines.get(demand := self._demand(waiter))
         if not waiter.ready or (not line.reasons if line else self._grouping):
             return ""
-        wanted = demand.request or "a node"
+        wanted = "a whole node" if demand.whole_node else demand.request or "a node"
         if line is None:
             return f"it waits for {wanted}, behind other jobs of yours"
         reasons = [*(why for _, _, why in waiter.failures.values()), *line.reasons]

@@ -23,7 +23,7 @@ from omcore.jobs.waiting import until
 from omcore.language import task_lines
 from omcore.language.failures import TAIL_BYTES
 from omcore.language.job_variables import TASK, with_values
-from omcore.language.placeholders import filled
+from omcore.language.placeholders import variables
 from omcore.protocol.messages import NextTask, TaskDone
 from omcore.runtime.tasks import origin
 from omcore.scheduling.queue import batch_store, checkpointed, large_output, second_runs, series, time_limits
@@ -158,9 +158,13 @@ class StoredQueueEntry(TaskStates):
         if settings.is_list and not (spec.checkpoints and spec.checkpoints.restart == "ask"):
             spec = replace(spec, restart=spec.restart or ALWAYS)
         values = {"r": task.runs - 1}
+        if settings.whole_node:
+            spec = replace(spec, queue=shared.dispatcher.request_on(self.demand, node))
         if settings.number:
             values |= {"j": settings.number, "a": int(task.command) if settings.is_array else 0}
-            given = dict(filled(one, {**values, "N": name}).partition("=")[::2] for one in how.variables)
+            values["J"], cores = settings.number_of(task.number), (spec.queue or settings.request).cores
+            of_run = {"N": name, "R": task.runs - 1 or "", "C": cores, "T": max(1, cores // how.cores_per_task)}
+            given = variables(how.variables, {**values, **of_run})
             env = with_values(spec.env, {**given, TASK: task.number})
             spec = replace(spec, name=series.name_of(self.name, task), env=env)
         elif settings.is_list:
@@ -179,6 +183,10 @@ class StoredQueueEntry(TaskStates):
             return
         except OmError as error:
             self._unable.add(name)
+            is_nowhere = settings.number and error.missing == clean(spec.cwd, 300) and not self._nodes()
+            if job not in shared.jobs.homes and is_nowhere:
+                await self._fail(replace(task, job=JobId("")), error.text)
+                return
             if job not in shared.jobs.homes and self.gives_up(error, node):
                 await self._fail(task, error.text)
                 return
@@ -215,6 +223,7 @@ class StoredQueueEntry(TaskStates):
         if error.missing in spec.programs and error.missing != spec.command[0]:
             await self._put_back(task)
         else:
+            task = replace(task, job=JobId("")) if self.settings.number else task  # it shows that nothing has run
             await self._record(replace(task, state="failed", status=error.exit_code, note=clean(error.text, 400)))
 
     async def _follow(self, task: TaskView) -> None:

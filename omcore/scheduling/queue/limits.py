@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from omcore.common.text import clean
 from omcore.errors import Refused, RemoteProtocolError
 from omcore.runtime.node_views import node_views
-from omcore.scheduling.queue.dispatch import Demand, capacity
+from omcore.scheduling.queue.dispatch import Demand
 from omcore.scheduling.queue.entries import Entries
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.store import ROW_BYTES
@@ -15,22 +16,29 @@ MOST_OF_A_USER, MOST_ENTRIES = 20_000, 50_000
 """Limits on unfinished entries in one queue, per user and in total."""
 
 
-def check_possible(shared: Shared, demand: Demand) -> None:
+def check_possible(shared: Shared, demand: Demand, is_batch: bool = False) -> None:
     """Raise `Refused` if no allowed node could ever run a queued job.  A node of unknown size counts as able to."""
     nodes = shared.dispatcher.allowed(demand, node_views(shared.jobs.context))
     if any(node.age_s is None for node in nodes):
         return
     if not nodes:
-        raise Refused("--on, --only and --not leave no node.", "Leave one of them out.")
+        options = "--nodelist and --exclude" if is_batch else "--on, --only and --not"
+        raise Refused(f"{options} leave no node.", "Leave one of them out.")
     context = shared.jobs.context
     if all(context.other_release(node.id) for node in nodes):
         context.refuse_other_release(nodes[0].id)
     check_some_allow_pods(nodes)
     able = [node for node in nodes if not node.info.forbids_pods]
-    nearest = min(able, key=lambda node: (demand.request - capacity(node)).share_of(demand.request))
-    if demand.request - capacity(nearest):
-        text = f"No node that it may use has {demand.request}; {nearest.name} can offer {capacity(nearest)}."
-        raise Refused(text, "Ask for less with --cores, --mem and --gpus.")
+    if demand.gpu_type and not any(demand.offer_of(node).gpus for node in able):
+        names = ", ".join(sorted({name for node in able for name, _ in node.info.gpu_kinds})[:6])
+        text = f"No node that it may use has a GPU of the type {clean(demand.gpu_type, 64)}"
+        hint = "Remove the type from --gres or --gpus." if names else "Remove --gres or --gpus."
+        raise Refused(f"{text}; they have: {names}." if names else f"{text}.", hint)
+    nearest = min(able, key=lambda node: (demand.request - demand.offer_of(node)).share_of(demand.request))
+    if not demand.fits(nearest):
+        text = f"No node that it may use has {demand.request}; {nearest.name} can offer {demand.offer_of(nearest)}."
+        options = "--ntasks, --cpus-per-task" if is_batch else "--cores"
+        raise Refused(text, f"Ask for less with {options}, --mem and --gpus.")
 
 
 def check_count(entries: Entries[Queued], uid: int) -> None:

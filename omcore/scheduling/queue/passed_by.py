@@ -9,7 +9,7 @@ from omcore.jobs.registry import Jobs
 from omcore.runtime.handlers import Caller
 from omcore.runtime.node_views import node_views
 from omcore.scheduling.file_reach import FileReach, Where
-from omcore.scheduling.queue.dispatch import Demand, Dispatcher, Waiter, capacity
+from omcore.scheduling.queue.dispatch import Demand, Dispatcher, Waiter
 from omcore.types import Check, NodeId, RunSpec
 
 
@@ -24,7 +24,7 @@ class PassedBy(NamedTuple):
     def check(self, demand: Demand) -> None:
         """Raise `Refused` if only these nodes could meet a demand."""
         allowed = self.dispatcher.allowed(demand, node_views(self.jobs.context)) if self.refusals else []
-        able = [node for node in allowed if node.age_s is None or not demand.request - capacity(node)]
+        able = [node for node in allowed if node.age_s is None or demand.fits(node)]
         if able and all(node.id in self.refusals for node in able):
             first = self.refusals[able[0].id]
             raise Refused(f"No node that it may use can take it. {able[0].name}: {first.text}.", first.hint)

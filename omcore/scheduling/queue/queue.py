@@ -41,6 +41,7 @@ from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.results import KEEP_S, Results
 from omcore.scheduling.queue.store import ROW_BYTES, QueueStore, Settings, Start, Summary
 from omcore.types import JobId, NodeId, Resources, RunSpec, replace
+from omcore.types.batches import LONGEST_DETAILS
 from omcore.types.leases import OldCopy
 from omcore.users.rules import ROOT
 
@@ -211,6 +212,8 @@ class Queue:
         line, need = caller.channel, request.spec.queue or Resources(1)
         if len(set(request.indexes)) < len(request.indexes):
             raise UsageError("An array cannot have an index twice.")
+        if len(details := pack(request.details)) > LONGEST_DETAILS:
+            raise UsageError("The job's paths and options are too long.", "Shorten its comment or its paths.")
         after = (*request.spec.after, *await self.batches.ids_of(caller, request.after_ok))
         after_any = await self.batches.ids_of(caller, request.after_any)
         await self._dependencies.check(after + after_any)
@@ -218,7 +221,7 @@ class Queue:
         spec = replace(request.spec, name="", detach=True, tty=(), queue=need, env=env, after=after)
         passed = await self._passed_by(caller, spec)
         settings = replace(
-            self._accept(caller, spec, passed),
+            self._accept(caller, spec, passed, batch=request),
             name=name_of((request.label or spec.command[0]).replace("/", "-"))[:LABEL_CHARS],
             is_list=True,
             at_once=request.at_once,
@@ -226,21 +229,30 @@ class Queue:
             label=request.label.encode(errors="replace").decode(),
             is_array=bool(request.indexes),
             rerun=request.rerun,
+            whole_node=request.whole_node,
+            gpu_type=request.gpu_type,
             limit_s=spec.time.seconds if spec.time else 0.0,
         )
         tasks = [str(index) for index in request.indexes] or [" ".join(settings.command)]
-        start, uid = Start(spec, line.gid, line.confinement, request.variables), settings.actor.uid
-        size = len(pack(start)) + ROW_BYTES * len(tasks)
+        start = Start(spec, line.gid, line.confinement, request.variables, request.cores_per_task)
+        uid, size = settings.actor.uid, len(pack(start)) + len(details) + ROW_BYTES * len(tasks)
         self._arriving[uid] += size
         try:
             await self._make_space(uid)
-            settings = await batch_store.create(self._store, settings, start, tasks)
+            settings = await batch_store.create(self._store, settings, start, tasks, details)
         finally:
             self._arriving[uid] -= size
         remark = passed.apply(self._add_stored(settings, Summary({"waiting": len(tasks)}, size)))
         return requests.Submitted(settings.number, settings.id, settings.name, remark)
 
-    def _accept(self, caller: Caller, spec: RunSpec, passed: PassedBy, may_reserve_nothing: bool = False) -> Settings:
+    def _accept(
+        self,
+        caller: Caller,
+        spec: RunSpec,
+        passed: PassedBy,
+        may_reserve_nothing: bool = False,
+        batch: requests.SubmitBatch | None = None,
+    ) -> Settings:
         starter, cluster = self._shared.starter, self._context.cluster
         if spec.queue is None or not (spec.queue or may_reserve_nothing):
             raise UsageError("A queued job must ask for cores, memory or GPUs.")
@@ -251,7 +263,8 @@ class Queue:
         wishes = starter.check(spec, caller.actor, caller.channel.gid).wishes
         on = cluster.number(cluster.find(spec.on)) if spec.on not in ("", "best") else 0
         actor = starter.owner(caller.actor)
-        limits.check_possible(self._shared, demand := Demand(actor, spec.queue, wishes, on))
+        demand = Demand(actor, spec.queue, wishes, on, gpu_type=batch.gpu_type if batch else "")
+        limits.check_possible(self._shared, demand, is_batch=batch is not None)
         passed.check(demand)
         limits.check_count(self.entries, actor.uid)
         shown = shown_command(spec.command, SHOWN_CHARS)

@@ -45,6 +45,12 @@ class Shared(NamedTuple):
     changed: Callable[[Queued], None]  # to be called when an entry's settings or its ready jobs have changed
 
 
+def demand_of(settings: Settings) -> Demand:
+    """Return what each job of an entry needs."""
+    demand = Demand(settings.actor, settings.request, settings.wishes, settings.on)
+    return demand._replace(whole_node=settings.whole_node, gpu_type=settings.gpu_type)
+
+
 class Queued(Waiter):
     """A queued job or task list, which has a row in `omview jobs` but no process."""
 
@@ -74,7 +80,7 @@ class Queued(Waiter):
 
     @property
     def demand(self) -> Demand:
-        return Demand(self.settings.actor, self.settings.request, self.settings.wishes, self.settings.on)
+        return demand_of(self.settings)
 
     @property
     def failed_too_often(self) -> bool:

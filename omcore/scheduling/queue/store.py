@@ -86,11 +86,18 @@ class Settings(msgspec.Struct, frozen=True):
     late_writes: str = ""  # the warning about the old copy of a task
     reader: Reader | None = None
     replaced: dict[JobId, int] = {}  # lost jobs whose copies may still exist, and the numbers of their tasks
+    numbers: int = 1  # how many a batch job has taken for its tasks
+    whole_node: bool = False
+    gpu_type: str = ""
 
     @property
     def awaited(self) -> tuple[JobId, ...]:
         """The jobs that must end before this one starts."""
         return self.after + self.after_any
+
+    def number_of(self, task: int) -> int:
+        """Return the number that a task of a batch job has among all batch jobs."""
+        return self.number + task if task < self.numbers else self.number
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -100,6 +107,7 @@ class Start(msgspec.Struct, frozen=True):
     gid: int
     caller: Confinement
     variables: tuple[str, ...] = ()  # as in `SubmitBatch`
+    cores_per_task: int = 1
 
 
 class Summary(msgspec.Struct):

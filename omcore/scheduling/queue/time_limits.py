@@ -15,7 +15,7 @@ from omcore.handoff.outcome import OUT_OF_TIME, Why
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Clock, Ending
-from omcore.protocol.frames import ALONE, ONLY_OTHERS
+from omcore.protocol.frames import ALONE, ONLY_OTHERS, STEPS
 from omcore.types import replace
 from omcore.types.queue import GRACE_S, Whom
 
@@ -49,7 +49,7 @@ def send(jobs: Jobs, home: HomeJob, signum: int, whom: Whom) -> bool:
     """Send a signal that does not count as a cancel.  Return False if too many are pending."""
     if whom == "all" or signum == signal.SIGKILL:
         return jobs.signal_all(home, signum, cancels=False)
-    return home.signal(signum | (ALONE if whom == "first" else ONLY_OTHERS))
+    return home.signal(signum | (ALONE if whom == "first" else ONLY_OTHERS | STEPS))
 
 
 def is_running(home: HomeJob) -> bool:

@@ -9,6 +9,7 @@ import os
 
 from omcore.capture.kinds.process import settings
 from omcore.capture.tracing import in_child
+from omcore.common import batch_steps
 from omcore.host.linux import syscalls
 from omcore.host.linux.thread_settings import CPUS, DUMP, IO, OOM, PERSONALITY, SCHEDULER, SLACK, Settings, look
 
@@ -87,12 +88,16 @@ def take_files(descriptors: list[dict[str, Any]], step: list[str]) -> None:
         if one["kind"] in ("script", "output"):
             step[:] = [one["kind"], one["path"]]
             (_write_script if one["kind"] == "script" else _open_output)(one)
+        elif one["kind"] == "no input":  # some programs would take an empty pipe for their input
+            os.dup2(null := os.open(os.devnull, os.O_RDONLY), 0)
+            os.close(null)
 
 
 def _write_script(one: dict[str, Any]) -> None:
     with open(one["path"], "xb") as file:
         os.fchmod(file.fileno(), 0o700)
         file.write(one["data"])
+    os.mknod(batch_steps.TABLE)
 
 
 def _open_output(one: dict[str, Any]) -> None:

@@ -10,7 +10,7 @@ from omcore.protocol import frames, pieces
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.lifecycle.family import Family
 from omcore.shim.lifecycle.leftovers import Leftovers
-from omcore.shim.lifecycle.other_groups import OtherGroups
+from omcore.shim.lifecycle.other_groups import OtherGroups, signal_steps
 from omcore.shim.processor.tracer import Tracer
 from omcore.shim.stdio import Relay
 
@@ -43,7 +43,7 @@ class Job:
         self.own_time = clocks.offset()
         self._began: dict[str, int] = {}  # what each output stream had made when this copy began to run
         self._nice: int | None = None  # the last that its deputy had
-        self._signals: list[tuple[int, int, int]] = []  # numbered signals that wait for the end of a dump
+        self._signals: list[tuple[int, int, int, bool]] = []  # numbered signals that wait for the end of a dump
         self._other_groups = OtherGroups()
 
     def history(self) -> str:
@@ -100,7 +100,8 @@ class Job:
         """Accept the payload of a signal frame, and send the signal as soon as the job runs."""
         if len(self._signals) < _MAX_WAITING_SIGNALS:
             seq, number = frames.SIGNAL.unpack_from(payload)
-            self._signals.append((seq, number, int.from_bytes(payload[frames.SIGNAL.size :][:1], "little")))
+            others, steps = payload[frames.SIGNAL.size :].ljust(2, b"\0")[:2]
+            self._signals.append((seq, number, others, bool(steps)))
         self.apply_signals()
 
     def apply_signals(self) -> None:
@@ -108,9 +109,11 @@ class Job:
         if self.phase != "running" or self.relay is None:
             return
         waiting, self._signals = self._signals, []
-        for seq, number, others in waiting:
+        for seq, number, others, steps in waiting:
             if seq == self.relay.signals_taken + 1:
                 self.relay.signals_taken = seq
+                if steps and signal_steps(self.tasks(), others):
+                    continue
                 self.leftovers.tell_all(others)
                 if self.leftovers.root_status is None:  # else `_signal` reaches all that is left
                     self._other_groups.signal(self.tasks, self.root, number, others)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 
 from omcore.capture import processes
+from omcore.common import batch_steps
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -29,10 +30,27 @@ class OtherGroups:
         found = tasks()
         of_root = next((task.pgid for task in found if task.pid == root), None)
         found = [task for task in found if task.pgid != of_root and not processes.is_fork_of_shim(task.pid)]
-        # A whole group, so that a child that is just being forked gets it too; but never the shim's.
-        ours = (0, 1, os.getpgrp())
-        for target in {task.pid if task.pgid in ours else -task.pgid for task in found}:
-            try:
-                os.kill(target, number)
-            except (ProcessLookupError, PermissionError):
-                continue  # it has ended
+        _signal_groups(found, number)
+
+
+def signal_steps(tasks: list[processes.Task], number: int) -> bool:
+    """Signal the tasks that `srun` has started, and their descendants.  Return False if the job has no script."""
+    if (pids := batch_steps.task_pids()) is None:
+        return False
+    found = []
+    for task in reversed(processes.leaves_first(tasks)):
+        if task.pgid in pids or task.ppid in pids:
+            pids.add(task.pid)
+            found.append(task)
+    _signal_groups(found, number)
+    return True
+
+
+def _signal_groups(tasks: list[processes.Task], number: int) -> None:
+    """Signal whole groups, so that a child that is just being forked gets it too; but never the shim's."""
+    ours = (0, 1, os.getpgrp())
+    for target in {task.pid if task.pgid in ours else -task.pgid for task in tasks}:
+        try:
+            os.kill(target, number)
+        except (ProcessLookupError, PermissionError):
+            continue  # it has ended

@@ -26,15 +26,27 @@ def check(script: bytes) -> None:
         )
 
 
+def check_no_other_system(script: bytes) -> None:
+    """Refuse the lines of PBS and LSF, which Slurm would translate."""
+    for number, line in _head(script):
+        if line[:4] == b"#PBS" or line[:5] == b"#BSUB":
+            text = f"omview does not support {os.fsdecode(line.split()[0])}, as in line {number} of the script."
+            raise UsageError(text, "Write those options in #SBATCH lines, or add --ignore-pbs.")
+
+
 def option_words(script: bytes) -> list[str]:
     """Return the words of the #SBATCH lines that come before the first command."""
-    words = []
+    lines = ((number, line) for number, line in _head(script) if line.startswith(_MARK))
+    return [word for number, line in lines for word in _words(os.fsdecode(line.removeprefix(_MARK)), number)]
+
+
+def _head(script: bytes) -> list[tuple[int, bytes]]:
+    found = []
     for number, line in enumerate(script.split(b"\n"), 1):
-        if line.startswith(_MARK):
-            words += _words(os.fsdecode(line.removeprefix(_MARK)), number)
-        elif line.strip() and not line.lstrip().startswith(b"#"):
+        if line.strip() and not line.lstrip().startswith(b"#"):
             break
-    return words
+        found.append((number, line))
+    return found
 
 
 def _words(text: str, line: int) -> list[str]:

@@ -39,9 +39,9 @@ def _give_way(name: str, words: list[str]) -> None:
     folders, ours = os.get_exec_path(), os.path.dirname(os.path.abspath(sys.argv[0]))
     place = next((at for at, folder in enumerate(folders) if os.path.abspath(folder) == ours), len(folders))
     if real := links.other_program(name, folders[place:]):
-        from omview.cli.slurm.inherited import become
+        from omview.cli.slurm.inherited import become, environment
 
-        become([real, *words], {})
+        become([real, *words], environment())
     if "SLURM_JOB_ID" in os.environ:  # its numbers would name other jobs here
         text = f"This is omview's {name}, but it was called from a job of a real Slurm."
         raise Refused(text, "Put the directory of that Slurm's commands on the PATH.")

@@ -17,8 +17,8 @@ def for_queue(pattern: str, is_array: bool, name: str, user: str) -> str:
 
     def field(letter: str, width: int) -> str | None:
         padded = f"%{width or ''}"
-        if letter in "jJ" and is_array:  # tasks have no numbers of their own, but need files of their own
-            return f"{padded}j_%a"
+        if letter in "jJ" and is_array:
+            return f"{padded}J"
         if letter in "jJA":
             return f"{padded}j"
         if letter == "a" and is_array:
@@ -36,7 +36,7 @@ def for_step(pattern: str, known: dict[str, str]) -> str:
 
 
 def _padded(value: str, letter: str, width: int) -> str:
-    return value if letter in "xuNs" else value.zfill(width)
+    return value if value == "batch" or letter in "xuN" else value.zfill(width)
 
 
 def _filled(pattern: str, field: Callable[[str, int], str | None], percent: str = "%") -> str:

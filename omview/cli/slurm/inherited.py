@@ -10,27 +10,69 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import NoReturn
 
+_LOGIN_S = 60
+
 
 def environment() -> dict[str, str]:
     """Return the caller's variables.  `os.environ` has an LC_CTYPE of Python's own where the locale is "C"."""
     with open("/proc/self/environ", "rb") as file:
-        entries = os.fsdecode(file.read()).split("\0")
-    return {name: value for name, equals, value in (entry.partition("=") for entry in entries) if name and equals}
+        return _parsed(file.read())
 
 
-def become(command: list[str], variables: dict[str, str]) -> NoReturn:
-    """Replace this process with a program that has the caller's variables, and these."""
+def of_a_login(env: dict[str, str]) -> dict[str, str]:
+    """Return the variables that the start-up files of the user's login shell set."""
+    import subprocess
+    import tempfile
+
+    shell, mark = env.get("SHELL") or "/bin/sh", "OMVIEW_LOGIN"
+    words = [f"-{os.path.basename(shell)}", "-c", f"echo {mark}; env -0"]
+    fresh = {name: env[name] for name in ("HOME", "USER", "LOGNAME", "SHELL") if name in env} | {"PATH": os.defpath}
+    with tempfile.TemporaryFile() as printed:  # an agent that those files start would keep a pipe open
+        try:
+            subprocess.run(
+                words,
+                executable=shell,
+                env=fresh,
+                stdin=subprocess.DEVNULL,
+                stdout=printed,
+                stderr=subprocess.DEVNULL,
+                start_new_session=True,
+                timeout=_LOGIN_S,
+            )
+        except (OSError, subprocess.TimeoutExpired) as error:
+            raise OmError(f"Your login shell {shell} did not tell its variables.", "Use --export=ALL.") from error
+        printed.seek(0)
+        found = _parsed(printed.read().partition(f"{mark}\n".encode())[2])
+    return {name: value for name, value in found.items() if name not in ("PWD", "OLDPWD", "SHLVL", "_")}
+
+
+def _parsed(data: bytes) -> dict[str, str]:
+    entries = (entry.partition("=") for entry in os.fsdecode(data).split("\0"))
+    return {name: value for name, equals, value in entries if name and equals}
+
+
+def become(command: list[str], env: dict[str, str]) -> NoReturn:
+    """Replace this process with a program."""
     import signal
 
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them
         signal.signal(number, signal.SIG_DFL)
     try:
-        os.execvpe(command[0], command, environment() | variables)
+        os.execvpe(command[0], command, env)
     except OSError as error:
-        raise not_started(command[0], error) from error
+        raise _not_started(command[0], error) from error
 
 
-def not_started(program: str, error: OSError) -> OmError:
+def become_task(command: list[str], env: dict[str, str], streams: tuple[int, int, int]) -> NoReturn:
+    """Replace this process with a task of a step, in a process group of its own."""
+    os.setpgid(0, 0)
+    for number, fd in enumerate(streams):
+        if fd != number:
+            os.dup2(fd, number)
+    become(command, env | {"SLURM_TASK_PID": str(os.getpid())})
+
+
+def _not_started(program: str, error: OSError) -> OmError:
     """Return the error for a program that cannot be executed; Slurm exits with the error's number."""
     failure = OmError(f"execve(): {program}: {error.strerror}")
     failure.exit_code = error.errno or 1

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import pwd
+import time
 
 from omview.cli.slurm import engine, values
+from omview.cli.slurm.layout import size
 from omview.cli.slurm.options import Given, unsupported
 
 TYPE_CHECKING = False
@@ -24,6 +26,10 @@ _STATES = {
 _FAILURES = {"time": "TIMEOUT", "node": "NODE_FAIL"}
 _REASONS = {"PENDING": "Resources", "FAILED": "NonZeroExitCode", "TIMEOUT": "TimeLimit", "NODE_FAIL": "NodeDown"}
 _MOST_INDEXES = 10_000  # in one question
+ENDED_S = 300
+"""How long `squeue` and `scontrol` know a job after its end."""
+NOT_STARTED = "JobLaunchFailure"
+UNKNOWN = "slurm_load_jobs error: Invalid job id specified"  # batchspawner looks for these words
 UNENDED = frozenset(("PENDING", "RUNNING"))
 LETTERS = {
     "PENDING": "PD",
@@ -48,7 +54,8 @@ class Job:
         self.number: int = row["number"]
         self.index: int | None = None if row["index"] < 0 else row["index"]
         self.task = "" if self.index is None else str(self.index)  # squeue puts several in one line
-        self.own_id: str = row["job"] or row["entry"]  # for omview's commands
+        self.own_number: int = row.get("own_number") or self.number
+        self.own_id: str = row["entry"] if row["state"] == "waiting" else row["job"] or row["entry"]  # for omview
         self.name: str = _as_text(row["label"])
         self.state = _FAILURES.get(row["reason"], "FAILED") if row["state"] == "failed" else _STATES[row["state"]]
         self.reason = _reason(row, self.state)
@@ -61,6 +68,8 @@ class Job:
         self.limit_s = int(row["limit_s"])
         self.cores: int = row["cores"]
         self.mem_bytes: int = row["mem_bytes"]
+        self.restarts: int = max(0, row["runs"] - (self.state != "PENDING"))
+        self.details: dict[str, str] = {}  # what `sbatch` has noted, if `find` was asked for it
 
     @property
     def id(self) -> str:
@@ -68,6 +77,39 @@ class Job:
         if self.index is None:
             return str(self.number)
         return f"{self.number}_{self.task}" if self.task.isdecimal() else f"{self.number}_[{self.task}]"
+
+    @property
+    def exit_code(self) -> str:
+        """The exit status and the signal, as 3:0."""
+        return f"{max(0, self.status)}:{max(0, -self.status)}"
+
+    @property
+    def latest_end(self) -> float:
+        """When it has ended, or will have used up its time; 0: not known."""
+        return self.ended or (self.started + self.limit_s if self.started and self.limit_s else 0.0)
+
+    @property
+    def dependency(self) -> str:
+        """What it still waits for."""
+        return self.told("dependency") if self.reason == "Dependency" else "(null)"
+
+    @property
+    def resources(self) -> str:
+        """What it has reserved, as cpu=2,mem=1G,node=1."""
+        return f"cpu={self.cores},{f'mem={size(self.mem_bytes)},' if self.mem_bytes else ''}node=1"
+
+    def told(self, detail: str, otherwise: str = "(null)") -> str:
+        """Return one of the details."""
+        return _as_text(self.details.get(detail, otherwise))
+
+    def file(self, stream: str) -> str:
+        """Return the path of its "out" or "err"."""
+        from omcore.language.placeholders import filled
+
+        if not (pattern := self.details.get(stream) or self.details.get("out")):
+            return "(null)"
+        known = {"j": self.number, "J": self.own_number, "a": self.index, "N": self.node or "%N"}
+        return _as_text(os.path.join(self.details.get("cwd", ""), filled(pattern, known)))
 
 
 def _as_text(name: str) -> str:
@@ -81,20 +123,38 @@ def _as_text(name: str) -> str:
 def _reason(row: dict[str, Any], state: str) -> str:
     if row["reason"] == "dependency":
         return "Dependency" if state == "PENDING" else "DependencyNeverSatisfied"
+    if state == "FAILED" and not row["job"]:
+        return NOT_STARTED
     return "Suspended" if row["state"] == "suspended" else _REASONS.get(state, "None")
 
 
-def find(ids: dict[int, set[int] | None], names: list[str], unended: bool = False, since: float = 0.0) -> list[Job]:
+def find(
+    ids: dict[int, set[int] | None], names: list[str], unended: bool = False, since: float = 0.0, details: bool = False
+) -> list[Job]:
     """Return the jobs that meet all conditions, by number.  `ids` is what `values.job_ids` returns."""
-    labels = [values.label(name) for name in names]
+    conditions = {"labels": list(map(values.label, names)), "unended": unended, "since": since, "details": details}
     whole = [number for number, wanted in ids.items() if wanted is None or len(wanted) > _MOST_INDEXES]
     parts = [([number], sorted(ids[number] or ())) for number in ids.keys() - whole]
-    jobs: list[Job] = []
+    found: dict[tuple[int, int], Job] = {}  # a task may be named by its index and by its number
+    noted: dict[int, dict[str, str]] = {}
     for numbers, indexes in parts if parts and not whole else [(whole, []), *parts]:
-        asked = {"numbers": numbers, "labels": labels, "unended": unended, "since": since, "indexes": indexes}
-        jobs += (Job(row) for page in engine.ask("AskBatches", asked) for row in page["rows"])
-    jobs.sort(key=lambda job: job.number)
-    return [job for job in jobs if (wanted := ids.get(job.number)) is None or job.index in wanted]
+        for page in engine.ask("AskBatches", {"numbers": numbers, "indexes": indexes, **conditions}):
+            found |= {(row["number"], row["task"]): Job(row) for row in page["rows"]}
+            noted |= page.get("details", {})
+    for job in found.values() if noted else ():
+        job.details = noted.get(job.number, {})
+    return [found[key] for key in sorted(found) if not ids or _is_named(found[key], ids)]
+
+
+def _is_named(job: Job, ids: dict[int, set[int] | None]) -> bool:
+    wanted = ids.get(job.number, set())
+    return wanted is None or job.index in wanted or ids.get(job.own_number, set()) is None
+
+
+def recent(ids: dict[int, set[int] | None], names: list[str], unended: bool, details: bool) -> list[Job]:
+    """Like `find`, without what has ended more than `ENDED_S` ago.  Tools wait until a job is unknown."""
+    since = time.time() - ENDED_S
+    return [job for job in find(ids, names, unended, since, details) if job.state in UNENDED or job.ended > since]
 
 
 def states(words: list[str]) -> set[str]:

@@ -27,13 +27,28 @@ class Format:
             if letter == "%":
                 self._template += "%"
             elif letter in known and len(size) < 6 and not rest.startswith("all"):
-                width = int(size.lstrip(".") or 0)
-                self._template += f"{{:{'>' if size[0] == '.' else '<'}{width}.{width}}}" if width else "{}"
-                self.letters.append(letter)
+                self._add(letter, size)
             else:
                 raise unsupported(f"the field %{'all' if rest.startswith('all') else size + letter}")
             before, sign, rest = after[1:].partition("%")
         self._template += _literal(before)
+
+    @classmethod
+    def of_names(cls, text: str, letters: dict[str, str]) -> Format:
+        """Read a value of `--Format`, such as "JobID:.18,Name"; `letters` has the key of each name in lower case."""
+        form = cls("", ())
+        for name, colon, rest in (field.partition(":") for field in text.split(",") if field):
+            suffix = rest.removeprefix(".").lstrip("0123456789")
+            if name.lower() not in letters or len(size := rest[: len(rest) - len(suffix)]) > 5:
+                raise unsupported(f"the field {name}{colon}{rest}")
+            form._add(letters[name.lower()], size if colon else "20")
+            form._template += _literal(suffix)
+        return form
+
+    def _add(self, letter: str, size: str) -> None:
+        width = int(size.lstrip(".") or 0)
+        self._template += f"{{:{'>' if size[0] == '.' else '<'}{width}.{width}}}" if width else "{}"
+        self.letters.append(letter)
 
     def line(self, cells: Iterable[str]) -> str:
         """Return a line that has a cell for each of `letters`."""

@@ -8,11 +8,16 @@ from __future__ import annotations
 from omcore.errors import UsageError
 
 SEE_MANUAL = "What omview's commands for Slurm support: omview help slurm"
+_OLD_NAMES = {"tasks-per-node": "ntasks-per-node"}
 
 
 def unsupported(what: str) -> UsageError:
     """Return the error for something that a real Slurm may know."""
     return UsageError(f"omview does not support {what}.", SEE_MANUAL)
+
+
+def _unknown(option: str) -> UsageError:
+    return UsageError(f"omview does not support the option {option}.", f"Remove {option}. {SEE_MANUAL}")
 
 
 class Given:
@@ -66,6 +71,10 @@ class Options:
             self._takes[name] = entry[-1] if entry[-1] in "=?" else ""
             self._letters[letter] = name
 
+    def takes(self, name: str) -> str | None:
+        """Return an option's mark, "" for one without a value, and None if there is no such option."""
+        return self._takes.get(name)
+
     def help(self) -> str:
         """Return a line for each option."""
         parts = (entry.rstrip("?").replace("=", "=VALUE").rpartition(",") for entry in self._table)
@@ -91,8 +100,8 @@ class Options:
         typed, equals, value = word.partition("=")
         names = [typed] if typed in self._takes else [name for name in self._takes if name.startswith(typed)]
         if len(names) != 1:
-            raise unsupported(f"the option --{typed}")
-        name = names[0]
+            raise _unknown(f"--{typed}")
+        name = _OLD_NAMES.get(names[0], names[0])
         if equals and not self._takes[name]:
             raise unsupported(f"a value for --{name}")
         return name, _value(name, left) if self._takes[name] == "=" and not equals else value
@@ -101,10 +110,12 @@ class Options:
         pairs: list[tuple[str, str]] = []
         for at, letter in enumerate(letters):
             if letter not in self._letters:
-                raise unsupported(f"the option -{letter}")
+                raise _unknown(f"-{letter}")
             name = self._letters[letter]
             if self._takes[name] == "=":
                 return [*pairs, (name, letters[at + 1 :] or _value(name, left))]
+            if self._takes[name]:
+                return [*pairs, (name, letters[at + 1 :])]
             pairs.append((name, ""))
         return pairs
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import time
 
-from omview.cli.slurm import jobs, values
+from omview.cli.slurm import jobs, option_variables, values
 from omview.cli.slurm.jobs import Job
 from omview.cli.slurm.layout import duration, moment, show, size
 from omview.cli.slurm.options import Given, Options, unsupported
@@ -17,50 +18,76 @@ if TYPE_CHECKING:
 USAGE = "sacct [OPTIONS]"
 OPTIONS = Options(
     "j,jobs= name= s,state= u,user= S,starttime= E,endtime= o,format= b,brief n,noheader p,parsable P,parsable2 "
-    "X,allocations M,clusters="
+    "X,allocations M,clusters= units= e,helpformat"
 )
 USUAL = ["JobID", "JobName", "Partition", "Account", "AllocCPUS", "State", "ExitCode"]
 BRIEF = ["JobID", "State", "ExitCode"]
 _UNITS_S = {"seconds": 1, "minutes": 60, "hours": 3600, "days": 86400, "weeks": 604800}
+_NOT_RECORDED = """MaxRSS AveRSS MaxVMSize AveVMSize MaxDiskRead MaxDiskWrite AveDiskRead AveDiskWrite MaxPages AvePages
+AveCPU MinCPU TotalCPU UserCPU SystemCPU NTasks"""
+"""These are empty, as most of them are in Slurm's line for a whole job."""
+_NEED_DETAILS = {"Account", "QOS", "Comment", "WorkDir"}
 
 
-def _fields(user: str) -> dict[str, tuple[int, Callable[[Job], str]]]:
+def _memory(size_bytes: int, unit: str) -> str:
+    if not (unit and size_bytes):
+        return size(size_bytes)
+    return f"{size_bytes / (1024 << 10 * 'KMGTP'.index(unit)):.2f}".removesuffix(".00") + unit
+
+
+def _fields(user: str, unit: str) -> dict[str, tuple[int, Callable[[Job], str]]]:
     """Return the width of each field, negative if it is aligned to the left, and how to write it."""
     return {
         "JobID": (-12, lambda job: job.id),
-        "JobIDRaw": (-12, lambda job: job.id),
+        "JobIDRaw": (-12, lambda job: str(job.own_number)),
         "JobName": (10, lambda job: job.name),
         "Partition": (10, lambda _: CLUSTER),
         "Cluster": (10, lambda _: CLUSTER),
-        "Account": (10, lambda _: ""),
+        "Account": (10, lambda job: job.told("account", "")),
+        "QOS": (10, lambda job: job.told("qos", "")),
+        "Comment": (14, lambda job: job.told("comment", "")),
+        "WorkDir": (20, lambda job: job.told("cwd", "")),
         "User": (9, lambda _: user),
         "AllocCPUS": (10, lambda job: str(job.cores if job.started else 0)),
         "NCPUS": (10, lambda job: str(job.cores)),
+        "ReqCPUS": (8, lambda job: str(job.cores)),
+        "AllocNodes": (10, lambda job: "1" if job.started else "0"),
+        "ReqTRES": (10, lambda job: job.resources),
+        "AllocTRES": (10, lambda job: job.resources if job.started else ""),
+        "CPUTime": (10, lambda job: duration(job.ran_s * job.cores, padded=True)),
+        "CPUTimeRAW": (10, lambda job: str(job.ran_s * job.cores)),
         "NNodes": (8, lambda _: "1"),
         "NodeList": (15, lambda job: job.node or "None assigned"),
-        "ReqMem": (10, lambda job: size(job.mem_bytes)),
+        "ReqMem": (10, lambda job: _memory(job.mem_bytes, unit)),
         "State": (10, lambda job: job.state),
         "Reason": (22, lambda job: job.reason),
-        "ExitCode": (8, lambda job: f"{max(0, job.status)}:{max(0, -job.status)}"),
+        "ExitCode": (8, lambda job: job.exit_code),
         "Elapsed": (10, lambda job: duration(job.ran_s, padded=True)),
         "ElapsedRaw": (10, lambda job: str(job.ran_s)),
         "Timelimit": (10, lambda job: duration(job.limit_s, padded=True) if job.limit_s else "UNLIMITED"),
         "Submit": (19, lambda job: moment(job.submitted, "Unknown")),
         "Start": (19, lambda job: moment(job.started, "Unknown")),
         "End": (19, lambda job: moment(job.ended, "Unknown")),
+        **dict.fromkeys(_NOT_RECORDED.split(), (10, lambda _: "")),
     }
 
 
 def main(words: list[str]) -> int:
     """Print the jobs that the options select."""
-    given = OPTIONS.parse(words)
+    given = option_variables.added(OPTIONS.parse(words), OPTIONS, option_variables.SACCT, os.environ)
     if given.rest:
         raise unsupported(f"the argument {given.rest[0]}")
     jobs.check_users(given)
-    fields = _fields(jobs.user())
-    columns = [_column(word, fields) for word in given.items("format") or (BRIEF if "brief" in given else USUAL)]
+    if (unit := given.get("units").upper()) not in ("", *"KMGTP"):
+        raise values.invalid("units", unit, "G")
+    fields = _fields(jobs.user(), unit)
+    if "helpformat" in given:
+        show(sorted(fields))
+        return 0
+    columns = [_column(word, fields) for word in _field_names(given)]
     cells = [fields[name][1] for name, _ in columns]
-    table = [[cell(job) for cell in cells] for job in _selected(given)]
+    found = _selected(given, details=any(name in _NEED_DETAILS for name, _ in columns))
+    table = [[cell(job) for cell in cells] for job in found]
     heading = [] if "noheader" in given else [[name for name, _ in columns]]
     if style := given.last_of("parsable", "parsable2"):
         show("|".join(row) + "|" * (style == "parsable") for row in heading + table)
@@ -71,6 +98,10 @@ def main(words: list[str]) -> int:
         show([_line(cut, widths), _line(["-" * abs(width) for width in widths], widths)])
     show(_line(row, widths) for row in table)
     return 0
+
+
+def _field_names(given: Given) -> list[str]:
+    return BRIEF if given.last_of("format", "brief") == "brief" else given.items("format") or USUAL
 
 
 def _column(word: str, fields: dict[str, tuple[int, Callable[[Job], str]]]) -> tuple[str, int]:
@@ -90,7 +121,7 @@ def _line(cells: list[str], widths: list[int]) -> str:
     return line
 
 
-def _selected(given: Given) -> list[Job]:
+def _selected(given: Given, details: bool) -> list[Job]:
     asked = given.items("jobs")
     ids = values.job_ids([one for one in asked if "." not in one])  # steps are not recorded
     now = time.time()
@@ -98,7 +129,7 @@ def _selected(given: Given) -> list[Job]:
     until = given.get("endtime", "now")
     last = float("inf") if until == "now" else moment_of("endtime", until, now)  # the home's clock may be ahead
     states = jobs.states(given.items("state") or ["all"])
-    found = jobs.find(ids, given.items("name"), since=since) if ids or not asked else []
+    found = jobs.find(ids, given.items("name"), since=since, details=details) if ids or not asked else []
     return [job for job in found if job.state in states and job.submitted <= last]
 
 

@@ -8,14 +8,17 @@ import sys
 import time
 
 from omcore.errors import UsageError
-from omview.cli.slurm import batch_script, engine, inherited, jobs, needs, submission
+from omview.cli.slurm import batch_script, engine, environment, inherited, jobs, needs, option_variables, submission
 from omview.cli.slurm.options import Given, Options, unsupported
 
 USAGE = "sbatch [OPTIONS] [SCRIPT [ARGUMENT...]]"
-WITHOUT_EFFECT = "p,partition= A,account= q,qos= M,clusters= comment= wckey= mail-type= mail-user= get-user-env?"
+WITHOUT_EFFECT = "M,clusters= wckey= mail-type= mail-user="
+ONLY_NAMES = "p,partition= A,account= q,qos= comment="
+"""The job's variables or `scontrol show job` repeat these."""
 OPTIONS = Options(
-    "J,job-name= o,output= e,error= open-mode= D,chdir= export= t,time= signal= a,array= d,dependency= requeue "
-    f"no-requeue wrap= parsable W,wait Q,quiet exclusive {needs.OPTIONS} {WITHOUT_EFFECT}",
+    "J,job-name= o,output= e,error= open-mode= D,chdir= export= get-user-env? t,time= signal= a,array= d,dependency= "
+    "requeue no-requeue wrap= parsable W,wait Q,quiet exclusive nice? ignore-pbs x,exclude= "
+    f"{needs.OPTIONS} {ONLY_NAMES} {WITHOUT_EFFECT}",
     ends_at_word=True,
 )
 _LIMITS = range(16)
@@ -24,17 +27,13 @@ _POLL_S = 1.0
 
 def main(words: list[str]) -> int:
     """Submit the job; with --wait, return its exit code."""
-    given = OPTIONS.parse(words)
+    given = option_variables.added(OPTIONS.parse(words), OPTIONS, option_variables.SBATCH, os.environ)
     name, script = _script(given)
     batch_script.check(script)
     if "wrap" not in given:
         given = _with_script_options(given, script)
     wanted = needs.Needs(given)
-    if "exclusive" in given:
-        from omview.cli.slurm.sinfo import largest_node
-
-        wanted.cores = max(wanted.cores, largest_node(given.get("nodelist"), given.get("exclude")))
-    number = _submit(submission.request(given, given.get("job-name") or name, script, wanted, _caller()))
+    number = _submit(submission.request(given, given.get("job-name") or name, script, wanted, _caller(given)))
     if "quiet" not in given:
         print(number if "parsable" in given else f"Submitted batch job {number}", flush=True)
     return _wait(number) if "wait" in given else 0
@@ -57,20 +56,22 @@ def _script(given: Given) -> tuple[str, bytes]:
 
 
 def _with_script_options(given: Given, script: bytes) -> Given:
-    """Put the options of the #SBATCH lines first, so that the command line overrides them."""
+    """Put the options of the #SBATCH lines first, so that variables and the command line override them."""
     written = OPTIONS.parse(batch_script.option_words(script))
     if written.rest or "wrap" in written:
         raise unsupported(f"`{written.rest[0] if written.rest else '--wrap'}` in an #SBATCH line")
+    if "ignore-pbs" not in given and "ignore-pbs" not in written:
+        batch_script.check_no_other_system(script)
     return Given(written.pairs + given.pairs, given.rest)
 
 
-def _caller() -> submission.Caller:
+def _caller(given: Given) -> submission.Caller:
     try:
         cwd = os.getcwd()
     except FileNotFoundError as error:
         raise UsageError("The current directory no longer exists.", "cd to another one first.") from error
     os.umask(umask := os.umask(0))
-    return submission.Caller(
+    caller = submission.Caller(
         user=jobs.user(),
         host=os.uname().nodename,
         cwd=cwd,
@@ -78,6 +79,9 @@ def _caller() -> submission.Caller:
         umask=umask,
         limits=[(what, *resource.getrlimit(what)) for what in _LIMITS],
     )
+    if "get-user-env" in given or not environment.exports_all(given):
+        caller.of_login = inherited.of_a_login(caller.env)
+    return caller
 
 
 def _submit(request: dict[str, object]) -> int:
@@ -97,4 +101,7 @@ def _wait(number: int) -> int:
     while jobs.find({number: None}, [], unended=True):
         time.sleep(pause_s)
         pause_s = min(2 * pause_s, _POLL_S)
-    return max((max(job.status, int(job.state != "COMPLETED")) for job in jobs.find({number: None}, [])), default=1)
+    ended = jobs.find({number: None}, [])
+    if job := next((job for job in ended if job.reason == jobs.NOT_STARTED), None):
+        print(f"sbatch: job {job.id} could not start. The reason: omview tasks {job.own_id}", file=sys.stderr)
+    return max((max(job.status, int(job.state != "COMPLETED")) for job in ended), default=1)

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import os
+import sys
+
 from omcore.errors import Refused, UsageError
-from omview.cli.slurm import engine, jobs, values
+from omview.cli.slurm import engine, jobs, option_variables, values
 from omview.cli.slurm.options import Given, Options, listed
 
 USAGE = "scancel [OPTIONS] [JOB[_INDEX]...]"
-OPTIONS = Options("n,name= jobname= t,state= u,user= me s,signal= b,batch f,full Q,quiet M,clusters=")
+OPTIONS = Options("n,name= jobname= t,state= u,user= me s,signal= b,batch f,full Q,quiet v,verbose M,clusters=")
 _KILL = 9
 
 
 def main(words: list[str]) -> int:
     """Act on all selected jobs.  As with Slurm, it is no error to cancel a job that has ended or is unknown."""
-    given = OPTIONS.parse(words)
+    given = option_variables.added(OPTIONS.parse(words), OPTIONS, option_variables.SCANCEL, os.environ)
     jobs.check_users(given)
     ids = values.job_ids(listed(given.rest))
     names = [value for option, value in given.pairs if option in ("name", "jobname") and value]
@@ -26,8 +29,11 @@ def main(words: list[str]) -> int:
     found.sort(key=lambda job: (job.state != "PENDING", -job.number))
     if signum not in (0, _KILL):
         found = [job for job in found if job.state == "RUNNING"]
-    by_task = "state" in given
-    targets = list({(job.number, job.index if by_task or ids.get(job.number) else None): None for job in found})
+    whole = {job.number for job in found if "state" not in given and (not ids or ids.get(job.number, ()) is None)}
+    targets = list({(job.number, None if job.number in whole else job.index): None for job in found})
+    for number, index in targets if "verbose" in given else ():
+        action = "Terminating" if signum in (0, _KILL) else f"Signal {signum} to"
+        print(f"scancel: {action} job {number}{'' if index is None else f'_{index}'}", file=sys.stderr)
     if signum in (0, _KILL):
         _cancel(targets, at_once=signum == _KILL)
     elif not _signal(targets, signum, _whom(given)) and ids and "quiet" not in given:

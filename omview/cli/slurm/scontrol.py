@@ -1,30 +1,35 @@
-"""`scontrol`: requeues a job, and answers the questions that tools ask about a cluster."""
+"""`scontrol`: requeues a job, and answers the questions that tools ask about jobs and the cluster."""
 
 from __future__ import annotations
 
 import os
 
 from omcore.errors import UsageError
-from omview.cli.slurm import engine, values
+from omview.cli.slurm import engine, jobs, show_job, values
+from omview.cli.slurm.layout import show
 from omview.cli.slurm.options import Options, listed, unsupported
-from omview.cli.slurm.squeue import ENDED_S
 from omview.own_slurm import CLUSTER
 
-USAGE = "scontrol requeue JOB[_INDEX]... | show config | show hostnames [LIST]"
-OPTIONS = Options("Q,quiet")
+USAGE = "scontrol requeue JOB[_INDEX]... | show job [JOB] | show config | show hostnames [LIST]"
+OPTIONS = Options("o,oneliner d,details a,all Q,quiet")
 CONFIG = {
     "ClusterName": CLUSTER,
     "KillWait": "30 sec",
     "MaxArraySize": values.MOST_INDEX + 1,
-    "MinJobAge": f"{ENDED_S} sec",
+    "MinJobAge": f"{jobs.ENDED_S} sec",
 }
 
 
 def main(words: list[str]) -> int:
-    """Carry out one of the three commands."""
-    match OPTIONS.parse(words).rest:
+    """Carry out one of the commands."""
+    given = OPTIONS.parse(words)
+    match given.rest:
         case ["requeue", *ids] if ids:
             _requeue(values.job_ids(listed(ids)))
+        case ["show", "job" | "jobs" | "jobid", *ids] if len(ids) < 2:
+            _show_jobs(values.job_ids(ids), on_one_line="oneliner" in given)
+        case ["show", word] if word.lower().startswith(("job=", "jobid=")):
+            _show_jobs(values.job_ids([word.partition("=")[2]]), on_one_line="oneliner" in given)
         case ["show", "config"]:
             print(*(f"{name:23} = {value}" for name, value in CONFIG.items()), sep="\n")
         case ["show", "hostname" | "hostnames", *lists] if len(lists) < 2:
@@ -38,6 +43,14 @@ def _requeue(ids: dict[int, set[int] | None]) -> None:
     for number, indexes in ids.items():
         for index in [None] if indexes is None else sorted(indexes):
             engine.ask("SteerBatch", {"number": number, "index": index, "action": "requeue"}, may_repeat=False)
+
+
+def _show_jobs(ids: dict[int, set[int] | None], on_one_line: bool) -> None:
+    found = jobs.recent(ids, [], unended=False, details=True)
+    if ids and not found:
+        raise UsageError(jobs.UNKNOWN)
+    between, end = (" ", "") if on_one_line else ("\n   ", "\n")
+    show([between.join(show_job.lines_of(job)) + end for job in found] or ["No jobs in the system"])
 
 
 def _show_hosts(text: str) -> None:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 
 from omcore.engine.launch import connect_or_start
-from omcore.language.hostlist import expand, fold
+from omcore.language.hostlist import fold
 from omcore.types import NodeState, NodeView
 from omview.cli.connect import first_view
 from omview.cli.slurm.layout import Format, show
@@ -14,7 +14,7 @@ from omview.cli.slurm.options import Options, unsupported
 from omview.own_slurm import CLUSTER
 
 USAGE = "sinfo [OPTIONS]"
-OPTIONS = Options("o,format= h,noheader")
+OPTIONS = Options("o,format= h,noheader a,all")
 USUAL = "%9P %.5a %.10l %.6D %.6t %N"
 _SHORT = {"mixed": "mix", "drained": "drain"}
 
@@ -41,6 +41,8 @@ _FIELDS: dict[str, tuple[str, Callable[[list[NodeView]], str]]] = {
     "n": ("HOSTNAMES", lambda nodes: nodes[0].name),
     "c": ("CPUS", lambda nodes: str(_cores(nodes[0]))),
     "m": ("MEMORY", lambda nodes: str(nodes[0].sample.mem_total_bytes >> 20)),
+    "G": ("GRES", lambda nodes: f"gpu:{nodes[0].info.queue_gpus}" if nodes[0].info.queue_gpus else "(null)"),
+    "p": ("PRIO_TIER", lambda _: "1"),
     "D": ("NODES", lambda nodes: str(len(nodes))),
     "N": ("NODELIST", lambda nodes: fold(node.name for node in nodes)),
 }
@@ -60,13 +62,6 @@ def main(words: list[str]) -> int:
     show([] if "noheader" in given else [form.line(_FIELDS[letter][0] for letter in form.letters)])
     show(form.line(_FIELDS[letter][1](nodes) for letter in form.letters) for nodes in alike.values())
     return 0
-
-
-def largest_node(only: str, never: str) -> int:
-    """Return the cores of the largest node that takes jobs; a job that reserves them has any node to itself."""
-    nodes = [node for node in asyncio.run(_nodes()) if _state(node) in ("idle", "mixed")]
-    names = set(expand(only) if only else (node.name for node in nodes)) - set(expand(never) if never else ())
-    return max((_cores(node) for node in nodes if node.name in names), default=1)
 
 
 async def _nodes() -> list[NodeView]:

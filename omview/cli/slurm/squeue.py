@@ -2,28 +2,33 @@
 
 from __future__ import annotations
 
+import os
 import time
 
 from omcore.errors import UsageError
-from omview.cli.slurm import jobs, values
+from omview.cli.slurm import jobs, option_variables, values
 from omview.cli.slurm.jobs import Job
 from omview.cli.slurm.layout import Format, duration, moment, show, size
-from omview.cli.slurm.options import Options, unsupported
+from omview.cli.slurm.options import Given, Options, unsupported
 from omview.own_slurm import CLUSTER
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Container
 
 USAGE = "squeue [OPTIONS]"
 OPTIONS = Options(
-    "j,jobs= n,name= t,states= u,user= me o,format= l,long h,noheader r,array a,all p,partition= M,clusters= "
+    "j,jobs= n,name= t,states= u,user= me o,format= O,Format= l,long h,noheader r,array a,all p,partition= M,clusters= "
     "only-job-state"
 )
-ENDED_S = 300
-"""How long `--states` finds a job after its end, unless it is asked for by id or name."""
 USUAL = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R"
 LONG = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R"
+_NAMES = """JobArrayID=i JobID=A ArrayJobID=F ArrayTaskID=K Name=j UserName=u UserID=U Partition=P StateCompact=t
+State=T Reason=r ReasonList=R NodeList=N BatchHost=B NumNodes=D NumCPUs=C MinMemory=m TimeUsed=M TimeLimit=l
+TimeLeft=L SubmitTime=V StartTime=S EndTime=e WorkDir=Z tres-per-node=b Command=o Comment=k Account=a QOS=q
+Dependency=E Nice=y NumTasks cpus-per-task RestartCnt StdOut StdErr"""
+"""The fields of --Format, each with its letter if it has one."""
+_NEED_DETAILS = {*"ZbokaqEy", "NumTasks", "cpus-per-task", "StdOut", "StdErr"}
 
 
 def _node_or_reason(job: Job) -> str:
@@ -33,7 +38,7 @@ def _node_or_reason(job: Job) -> str:
 def _fields(user: str) -> dict[str, tuple[str, Callable[[Job], str]]]:
     return {
         "i": ("JOBID", lambda job: job.id),
-        "A": ("JOBID", lambda job: job.id if job.task.isdecimal() else str(job.number)),
+        "A": ("JOBID", lambda job: str(job.own_number if job.task.isdecimal() else job.number)),
         "F": ("ARRAY_JOB_ID", lambda job: str(job.number)),
         "K": ("ARRAY_TASK_ID", lambda job: job.task or "N/A"),
         "j": ("NAME", lambda job: job.name),
@@ -53,19 +58,34 @@ def _fields(user: str) -> dict[str, tuple[str, Callable[[Job], str]]]:
         "L": ("TIME_LEFT", lambda job: duration(max(0, job.limit_s - job.ran_s)) if job.limit_s else "UNLIMITED"),
         "V": ("SUBMIT_TIME", lambda job: moment(job.submitted, "N/A")),
         "S": ("START_TIME", lambda job: moment(job.started, "N/A")),
+        "e": ("END_TIME", lambda job: moment(job.latest_end, "N/A")),
+        "U": ("UID", lambda _: str(os.getuid())),
+        "Z": ("WORK_DIR", lambda job: job.told("cwd")),
+        "b": ("TRES_PER_NODE", lambda job: job.told("gres", "N/A")),
+        "o": ("COMMAND", lambda job: job.told("command")),
+        "k": ("COMMENT", lambda job: job.told("comment")),
+        "a": ("ACCOUNT", lambda job: job.told("account")),
+        "q": ("QOS", lambda job: job.told("qos")),
+        "E": ("DEPENDENCY", lambda job: job.dependency),
+        "y": ("NICE", lambda job: job.told("nice", "0")),
+        "NumTasks": ("TASKS", lambda job: job.told("ntasks", "1")),
+        "cpus-per-task": ("CPUS_PER_TASK", lambda job: job.told("cpus-per-task", "1")),
+        "RestartCnt": ("RESTART_COUNT", lambda job: str(job.restarts)),
+        "StdOut": ("STDOUT", lambda job: job.file("out")),
+        "StdErr": ("STDERR", lambda job: job.file("err")),
         "Y": ("OMVIEW", lambda job: job.own_id),  # Slurm's planned nodes, which no tool asks for
     }
 
 
 def main(words: list[str]) -> int:
     """Print the jobs that the options select."""
-    given = OPTIONS.parse(words)
+    given = option_variables.added(OPTIONS.parse(words), OPTIONS, option_variables.SQUEUE, os.environ)
     if given.rest:
         raise unsupported(f"the argument {given.rest[0]}")
     jobs.check_users(given)
     fields = _fields(jobs.user())
-    form = Format(given.get("format", LONG if "long" in given else USUAL), fields)
-    found = _selected(values.job_ids(given.items("jobs")), given.items("name"), given.items("states"))
+    form = _format(given, fields)
+    found = _selected(given, details=not _NEED_DETAILS.isdisjoint(form.letters))
     found = sorted(found if "array" in given else _folded(found), key=lambda job: job.state != "PENDING")
     lines = [f"CLUSTER: {CLUSTER}"] if "clusters" in given else []
     if "noheader" not in given:
@@ -76,12 +96,20 @@ def main(words: list[str]) -> int:
     return 0
 
 
-def _selected(ids: dict[int, set[int] | None], names: list[str], state_words: list[str]) -> list[Job]:
-    states = jobs.states(state_words) if state_words else jobs.UNENDED
-    since = 0.0 if ids or names else time.time() - ENDED_S
-    found = jobs.find(ids, names, unended=states <= jobs.UNENDED and len(ids) != 1, since=since)
+def _format(given: Given, letters: Container[str]) -> Format:
+    option = given.last_of("format", "Format", "long")
+    if option == "Format":
+        names = {name.lower(): key or name for name, _, key in (one.partition("=") for one in _NAMES.split())}
+        return Format.of_names(given.get(option), names)
+    return Format(given.get("format") if option == "format" else LONG if option else USUAL, letters)
+
+
+def _selected(given: Given, details: bool) -> list[Job]:
+    ids, names = values.job_ids(given.items("jobs")), given.items("name")
+    states = jobs.states(given.items("states")) if given.items("states") else jobs.UNENDED
+    found = jobs.recent(ids, names, unended=states <= jobs.UNENDED and len(ids) != 1, details=details)
     if len(ids) == 1 and not found and not names:
-        raise UsageError("slurm_load_jobs error: Invalid job id specified")  # batchspawner looks for these words
+        raise UsageError(jobs.UNKNOWN)
     return [job for job in found if job.state in states]
 
 

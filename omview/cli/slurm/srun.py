@@ -1,4 +1,4 @@
-"""`srun`: runs a step of the current job, as one or several tasks in that job.
+"""`srun`: runs a step of the current job, as one or several tasks in that job, once it has room for them.
 
 Each task leads a process group, so that a signal for the steps does not reach the script's shell.
 """
@@ -6,92 +6,107 @@ Each task leads a process group, so that a signal for the steps does not reach t
 from __future__ import annotations
 
 import os
+import sys
 
 from omcore.errors import OmError, UsageError
 from omcore.language.home_directory import split_home
-from omview.cli.slurm import file_names, inherited, needs, submission, values
+from omview.cli.slurm import environment, file_names, inherited, needs, option_variables, step_table, submission, values
 from omview.cli.slurm.options import Given, Options, unsupported
+from omview.cli.slurm.step_needs import Step
+from omview.cli.slurm.step_table import Share
 from omview.own_slurm import in_own_job
 
 USAGE = "srun [OPTIONS] COMMAND [ARGUMENT...]"
-WITHOUT_EFFECT = (
-    "J,job-name= c,cpus-per-task= cpus-per-gpu= G,gpus= gres= mem= mem-per-cpu= cpu-bind= u,unbuffered exclusive "
-    "exact overlap Q,quiet"
-)
+WITHOUT_EFFECT = "J,job-name= p,partition= A,account= u,unbuffered"
+"""Steps are not recorded, they run in their job, and their output is never held back."""
 OPTIONS = Options(
-    "n,ntasks= ntasks-per-node= N,nodes= o,output= e,error= open-mode= l,label D,chdir= export= mpi= " + WITHOUT_EFFECT,
+    f"{needs.OPTIONS} exact exclusive overlap O,overcommit cpu-bind= i,input= o,output= e,error= open-mode= l,label "
+    f"D,chdir= export= mpi= K,kill-on-bad-exit? Q,quiet {WITHOUT_EFFECT}",
     ends_at_word=True,
 )
+_UNBOUND = {"", "q", "quiet", "v", "verbose", "no", "none"}
+_BOUND_ANYWHERE = {"threads", "cores", "sockets", "ldoms", "rank"}
 
 
 def main(words: list[str]) -> int:
     """Run the tasks, and return the highest of their exit codes."""
-    given = OPTIONS.parse(words)
-    count = _count_tasks(given)
+    env = inherited.environment()
+    given = option_variables.added(OPTIONS.parse(words), OPTIONS, option_variables.SRUN, env)
+    _check(given, env)
+    step, passed_on = Step(given, env), environment.exported(given, env)
     try:
         os.chdir("".join(split_home(given.get("chdir", "."))))
-        outputs = _open_outputs(given, count)
+        number = step_table.new_number()
+        streams = _open_streams(given, step.tasks, number)
+        share = step_table.take(
+            number, Share() if step.overlaps else step.wanted, step.job, lambda: _say_waiting(given)
+        )
     except OSError as error:
-        raise OmError(f"{error.filename}: {error.strerror}") from error
-    variables = [_variables(rank, count) for rank in range(count)]
-    if count == 1 and "label" not in given and os.getpid() != os.getpgrp():
+        raise OmError(f"{error.filename or 'The step cannot start'}: {error.strerror}") from error
+    cards = step.wanted.cards if step.overlaps else share.cards
+    envs = [passed_on | step.variables(number, rank, cards) for rank in range(step.tasks)]
+    if step.tasks == 1 and "label" not in given and os.getpid() != os.getpgrp():
         # Nothing stays beside a single task, so the job has no more to move than without srun.
-        os.setpgid(0, 0)
-        out, err = outputs[0]
-        os.dup2(out, 1)
-        os.dup2(err, 2)
-        inherited.become(given.rest, variables[0])
+        step_table.note_tasks([os.getpid()])
+        inherited.become_task(given.rest, envs[0], streams[0])
     from omview.cli.slurm.step import run_tasks
 
-    return run_tasks(given.rest, variables, outputs, labelled="label" in given)
+    ends_together = given.get("kill-on-bad-exit", "0") != "0"
+    return run_tasks(given.rest, envs, streams, labelled="label" in given, ends_together=ends_together)
 
 
-def _count_tasks(given: Given) -> int:
-    """Check the call, and return how many tasks it starts."""
+def _check(given: Given, env: dict[str, str]) -> None:
     if not in_own_job():
         raise UsageError("omview's srun works only in a job of sbatch.", "omview run -q -- COMMAND")
     if not given.rest:
         raise UsageError("No command given to execute.")
-    for option, only in (("export", "ALL"), ("mpi", "none")):
-        if given.get(option, only).lower() != only.lower():
-            raise unsupported(f"srun --{option}={given.get(option)}")
-    needs.check_one_node(given)
-    count = needs.tasks_of(given) or values.count("ntasks", os.environ.get("SLURM_NTASKS", "1"))
-    if count > values.count("ntasks", os.environ.get("SLURM_CPUS_ON_NODE", "1")):
-        raise UsageError("More processors requested than permitted", f"sbatch --ntasks={count}")
-    return count
+    if given.get("mpi", "none").lower() != "none":
+        raise UsageError(f"omview does not support srun --mpi={given.get('mpi')}.", "Start the program with mpirun.")
+    if given.get("nodelist") not in ("", environment.NODE, os.uname().nodename, env.get("SLURMD_NODENAME")):
+        raise unsupported(f"srun --nodelist={given.get('nodelist')}: a step runs on the node of its job")
+    binding = set(given.get("cpu-bind").lower().split(",")) - _UNBOUND
+    if binding - _BOUND_ANYWHERE:
+        raise unsupported(f"srun --cpu-bind={given.get('cpu-bind')}: a job has a number of cores, and no certain ones")
+    if binding:
+        print(f"srun: warning: omview binds no task to its cores, despite --cpu-bind={min(binding)}", file=sys.stderr)
 
 
-def _variables(rank: int, count: int) -> dict[str, str]:
-    found = dict.fromkeys(("SLURM_PROCID", "SLURM_LOCALID"), str(rank))
-    return found | dict.fromkeys(("SLURM_NTASKS", "SLURM_NPROCS", "SLURM_STEP_NUM_TASKS"), str(count))
+def _say_waiting(given: Given) -> None:
+    if "quiet" not in given:
+        text = "step creation temporarily disabled, retrying (Requested nodes are busy)"
+        sys.stderr.write(f"srun: Job {os.environ['SLURM_JOB_ID']} {text}\n")
 
 
-def _open_outputs(given: Given, count: int) -> list[tuple[int, int]]:
-    """Return the descriptors of each task's output and errors.  A file that several use is opened once."""
+def _open_streams(given: Given, count: int, number: int) -> list[tuple[int, int, int]]:
+    """Return the descriptors of each task's input, output and errors.  A file that several write is opened once."""
     appends = submission.appends(given) if "open-mode" in given else os.environ.get("SLURM_OPEN_MODE") == "a"
     flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | (0 if appends else os.O_TRUNC)
     opened: dict[str, int] = {}
 
     def descriptor(option: str, rank: int, otherwise: int) -> int:
-        if not (pattern := given.get(option)):
+        pattern = given.get(option, "all")
+        if pattern.lower() in ("", "all") or pattern == str(rank):
             return otherwise
-        if "%s" in pattern or "%J" in pattern:
-            raise unsupported(f"srun --{option}={pattern}, because steps have no numbers")
         home, rest = split_home(pattern)
-        name = os.devnull if pattern.lower() == "none" else home + file_names.for_step(rest, _letters(rank))
+        is_nothing = pattern.lower() == "none" or (values.is_number(pattern) and int(pattern) < count)
+        name = os.devnull if is_nothing else home + file_names.for_step(rest, _letters(rank, number))
+        if option == "input":
+            return os.open(name, os.O_RDONLY)
         if name not in opened:
             opened[name] = os.open(name, flags, 0o666)
         return opened[name]
 
     outs = [descriptor("output", rank, 1) for rank in range(count)]
-    return [(out, descriptor("error", rank, out if given.get("output") else 2)) for rank, out in enumerate(outs)]
+    errs = [descriptor("error", rank, 2 if out == 1 else out) for rank, out in enumerate(outs)]
+    return [(descriptor("input", rank, 0), outs[rank], errs[rank]) for rank in range(count)]
 
 
-def _letters(rank: int) -> dict[str, str]:
+def _letters(rank: int, number: int) -> dict[str, str]:
     env = os.environ
     return {
         "j": env["SLURM_JOB_ID"],
+        "J": f"{env['SLURM_JOB_ID']}.{number}",
+        "s": str(number),
         "A": env.get("SLURM_ARRAY_JOB_ID", env["SLURM_JOB_ID"]),
         "a": env.get("SLURM_ARRAY_TASK_ID", file_names.NO_INDEX),
         "x": env.get("SLURM_JOB_NAME", ""),

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+import os
+
 from omcore.language.home_directory import split_home
-from omview.cli.slurm import file_names, values
+from omview.cli.slurm import environment, file_names, values
 from omview.cli.slurm.needs import Needs
 from omview.cli.slurm.options import Given, unsupported
-from omview.own_slurm import CLUSTER
 
 SCRIPT = "/run/batch-script"
 LONGEST_NAME = 1024
-_OF_A_LOGIN = ("HOME", "USER", "LOGNAME", "SHELL", "PATH", "LANG")
-"""What a job keeps without --export=ALL, where Slurm would log in to get it."""
+_LONGEST_DETAIL = 1000
 
 
 class Caller:
@@ -26,6 +26,7 @@ class Caller:
         self.env = env
         self.umask = umask
         self.limits = limits
+        self.of_login: dict[str, str] = {}  # the variables of a new login, if the options ask for them
 
 
 def request(given: Given, name: str, script: bytes, needs: Needs, caller: Caller) -> dict[str, object]:
@@ -35,30 +36,40 @@ def request(given: Given, name: str, script: bytes, needs: Needs, caller: Caller
     indexes, at_once = _array(given)
     after = _dependencies(given)
     directory = "".join(split_home(given.get("chdir")))
-    env = _exported(given, caller.env) | _fixed_variables(given, name, needs, indexes, caller)
-    rules = {"only": given.get("nodelist"), "not": given.get("exclude")}
+    cwd = directory if directory.startswith("/") else f"{caller.cwd}/{directory}".rstrip("/") or "/"
+    of_caller: dict[str, object] = {"JOB_NAME": name, "SUBMIT_DIR": caller.cwd, "SUBMIT_HOST": caller.host}
+    of_caller |= {"JOB_USER": caller.user, "JOB_UID": os.getuid(), "JOB_GID": os.getgid()}
+    env = environment.inherited(given, caller.env, caller.of_login)
+    env |= environment.fixed(given, needs, indexes, of_caller)
+    rules = {"only": given.get("nodelist"), "not": given.get("exclude"), "priority": _priority(given)}
+    files = _output(given, bool(indexes), name, caller.user)
     spec = {
         "command": [SCRIPT, *given.rest[1:]],
         "script": script,
-        "cwd": directory if directory.startswith("/") else f"{caller.cwd}/{directory}".rstrip("/") or "/",
+        "cwd": cwd,
         "env": [f"{key}={value}" for key, value in env.items()],
         "umask": caller.umask,
         "limits": caller.limits,
         "queue": {"cores": needs.cores, "mem_bytes": needs.mem_bytes, "gpus": needs.gpus},
         "mem_bytes": needs.mem_bytes,
-        "wishes": [word for rule, nodes in rules.items() if nodes for word in (rule, nodes)],
-        "output": _output(given, bool(indexes), name, caller.user),
+        "wishes": [word for rule, value in rules.items() if value for word in (rule, str(value))],
+        "output": {**files, "append": appends(given)},
         "time": _time(given),
     }
+    details = _details(given, needs, caller) | files | {"cwd": cwd}
     return {
         "spec": spec,
         "label": values.label(name),
         "indexes": indexes,
         "at_once": at_once,
-        "variables": _variables_of_a_run(bool(indexes)),
+        "variables": environment.of_a_run(given, needs, env),
         "after_ok": after["afterok"],
         "after_any": after["afterany"],
-        "rerun": given.last_of("requeue", "no-requeue") != "no-requeue",
+        "rerun": _may_rerun(given),
+        "whole_node": "exclusive" in given or needs.all_memory,
+        "cores_per_task": needs.cores_per_task,
+        "gpu_type": needs.gpu_type,
+        "details": {key: values.label(value[:_LONGEST_DETAIL]) for key, value in details.items() if value},
     }
 
 
@@ -90,7 +101,7 @@ def _dependencies(given: Given) -> dict[str, list[int]]:
     return found
 
 
-def _output(given: Given, is_array: bool, name: str, user: str) -> dict[str, object]:
+def _output(given: Given, is_array: bool, name: str, user: str) -> dict[str, str]:
     def path(pattern: str) -> str:
         if pattern.lower() == "none":
             return "/dev/null"
@@ -98,7 +109,7 @@ def _output(given: Given, is_array: bool, name: str, user: str) -> dict[str, obj
         return home.replace("%", "%%") + file_names.for_queue(rest, is_array, name, user)
 
     usual = "slurm-%A_%a.out" if is_array else "slurm-%j.out"
-    return {"out": path(given.get("output") or usual), "err": path(given.get("error")), "append": appends(given)}
+    return {"out": path(given.get("output") or usual), "err": path(given.get("error"))}
 
 
 def _time(given: Given) -> dict[str, object] | None:
@@ -108,7 +119,7 @@ def _time(given: Given) -> dict[str, object] | None:
 
 
 def _warning(text: str) -> dict[str, object]:
-    """Read [B:]SIGNAL[@SECONDS].  Without B: it is for the steps, which `srun` puts in groups of their own."""
+    """Read [B:]SIGNAL[@SECONDS].  Without B: it is for the steps."""
     name, sign, before = text.removeprefix("B:").partition("@")
     if sign and not (values.is_number(before) and int(before) < 1 << 16):
         raise values.invalid("signal", text, "B:USR1@60")
@@ -116,51 +127,28 @@ def _warning(text: str) -> dict[str, object]:
     return {"warning": values.signal_number(name), "before_s": int(before or 60), "whom": whom}
 
 
-def _exported(given: Given, env: dict[str, str]) -> dict[str, str]:
-    """Return the caller's variables that --export selects, without those that describe the caller's own job."""
-    own = {key: value for key, value in env.items() if not key.startswith(("SLURM_", "SLURMD_"))}
-    if "SLURM_CPUS_ON_NODE" in env and env.get("OMP_NUM_THREADS") == env["SLURM_CPUS_ON_NODE"]:
-        del own["OMP_NUM_THREADS"]  # the queue has set it for that job's cores
-    words = given.get("export", "ALL").split(",")
-    if "ALL" not in map(str.upper, words):
-        own = {key: value for key, value in own.items() if key in words or key in _OF_A_LOGIN}
-    return own | {key: value for key, equals, value in (word.partition("=") for word in words) if key and equals}
+def _priority(given: Given) -> int:
+    """Turn --nice into the queue's priority, one lower for each digit."""
+    text = given.get("nice", "0") or "100"
+    if not values.is_number(text):
+        raise values.invalid("nice", text, "100")
+    return -min(9, len(text.lstrip("0")))
 
 
-def _fixed_variables(given: Given, name: str, needs: Needs, indexes: list[int], caller: Caller) -> dict[str, str]:
-    known: dict[str, object] = {
-        "CLUSTER_NAME": CLUSTER,
-        "JOB_PARTITION": CLUSTER,
-        "JOB_NAME": name,
-        "JOB_USER": caller.user,
-        "SUBMIT_DIR": caller.cwd,
-        "SUBMIT_HOST": caller.host,
-        **dict.fromkeys(("JOB_NUM_NODES", "NNODES"), 1),
-        **dict.fromkeys(("NODEID", "PROCID", "LOCALID"), 0),
-        **dict.fromkeys(("CPUS_ON_NODE", "JOB_CPUS_PER_NODE"), needs.cores),
-        "TASKS_PER_NODE": needs.tasks,
-    }
-    if given.last_of("ntasks", "ntasks-per-node", "ntasks-per-gpu"):
-        known |= dict.fromkeys(("NTASKS", "NPROCS"), needs.tasks)
-    if "cpus-per-task" in given:
-        known["CPUS_PER_TASK"] = needs.cores_per_task
-    if needs.mem_bytes and given.last_of("mem", "mem-per-cpu") == "mem":
-        known["MEM_PER_NODE"] = -(-needs.mem_bytes >> 20)
-    elif needs.mem_bytes:
-        known["MEM_PER_CPU"] = -(-values.size_bytes("mem-per-cpu", given.get("mem-per-cpu")) >> 20)
+def _details(given: Given, needs: Needs, caller: Caller) -> dict[str, str]:
+    """Return what `squeue` and `scontrol` show beyond what the queue knows."""
+    found = {one: given.get(one) for one in ("account", "qos", "comment", "dependency", "nodelist", "exclude", "nice")}
+    found |= {"ntasks": str(needs.tasks), "cpus-per-task": str(needs.cores_per_task)}
+    if given.rest:
+        found["command"] = os.path.normpath(os.path.join(caller.cwd, given.rest[0]))
+    if needs.mem_option == "mem-per-cpu":
+        found["mem-per-cpu"] = str(needs.mem_each_bytes)
     if needs.gpus:
-        known |= dict.fromkeys(("GPUS", "GPUS_ON_NODE"), needs.gpus)
-    if appends(given):
-        known["OPEN_MODE"] = "a"
-    if indexes:
-        known |= {"ARRAY_TASK_MIN": indexes[0], "ARRAY_TASK_MAX": indexes[-1], "ARRAY_TASK_COUNT": len(indexes)}
-        known["ARRAY_TASK_STEP"] = indexes[1] - indexes[0] if len(indexes) > 1 else 1
-    return {f"SLURM_{key}": str(value) for key, value in known.items()}
+        found["gres"] = ":".join(filter(None, ("gres:gpu", needs.gpu_type, str(needs.gpus))))
+    if not _may_rerun(given):
+        found["requeue"] = "0"
+    return found
 
 
-def _variables_of_a_run(is_array: bool) -> list[str]:
-    """Return the variables that have the queue's placeholders."""
-    job = "%j_%a" if is_array else "%j"
-    found = [f"SLURM_JOB_ID={job}", f"SLURM_JOBID={job}", "SLURM_RESTART_COUNT=%r"]
-    found += ["SLURM_JOB_NODELIST=%N", "SLURM_NODELIST=%N", "SLURMD_NODENAME=%N"]
-    return found + ["SLURM_ARRAY_JOB_ID=%j", "SLURM_ARRAY_TASK_ID=%a"] * is_array
+def _may_rerun(given: Given) -> bool:
+    return given.last_of("requeue", "no-requeue") != "no-requeue"

@@ -12,14 +12,34 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from omcore.errors import UsageError
+from omcore.language import job_variables
 from omcore.protocol import requests
 from omcore.protocol.codec import MAX_CONTROL_BYTES
 from omcore.types import OutputFiles, Resources, TimeLimit, batches
 from omcore.types.queue import GRACE_S, MOST_TASKS
 from omview.batch.slurm import Allocation
-from omview.cli.slurm import batch_script, engine, file_names, layout, sacct, sbatch, scontrol, submission, values
+from omview.cli.slurm import (
+    batch_script,
+    engine,
+    environment,
+    file_names,
+    inherited,
+    jobs,
+    layout,
+    option_variables,
+    sacct,
+    sbatch,
+    scontrol,
+    squeue,
+    srun,
+    step,
+    submission,
+    values,
+)
 from omview.cli.slurm.needs import Needs
 from omview.cli.slurm.packing import packed, unpacked
+from omview.cli.slurm.step_needs import Step
+from omview.cli.slurm.step_table import Share, Table
 from omview.own_slurm import COMMANDS
 
 OMVIEW = str(Path(sys.executable).with_name("omview"))
@@ -28,7 +48,10 @@ WITHOUT_SERVICE = pytest.mark.skipif(os.path.exists("/run/omview/engine.sock"), 
 
 def submitted(line, env=None, script=b"#!/bin/sh\n"):
     """What the engine decodes for a call of sbatch."""
-    options = sbatch._with_script_options(sbatch.OPTIONS.parse(line.split()), script)
+    options = option_variables.added(
+        sbatch.OPTIONS.parse(line.split()), sbatch.OPTIONS, option_variables.SBATCH, env or {}
+    )
+    options = sbatch._with_script_options(options, script)
     caller = submission.Caller("ana", "ash", "/home/ana", env or {}, 0o22, [(7, 1024, -1)])
     request = submission.request(options, options.get("job-name", "wrap"), script, Needs(options), caller)
     return requests.CONTROL.decode(bytes([engine.KINDS["SubmitBatch"]]) + packed(request))
@@ -43,6 +66,7 @@ def submitted(line, env=None, script=b"#!/bin/sh\n"):
         ("--gres=gpu:2 --cpus-per-gpu=4", Resources(8, 0, 2)),
         ("--ntasks=2 --gpus-per-task=1", Resources(2, 0, 2)),
         ("--gpus=2 --ntasks-per-gpu=2", Resources(4, 0, 2)),
+        ("--tasks-per-node 3 --gres=gpu:a100:2 --mem-per-gpu=1G", Resources(3, 2 << 30, 2)),
     ],
 )
 def test_options_become_a_reservation(line, wanted):
@@ -81,7 +105,7 @@ def test_arrays_dependencies_and_nodes():
 @pytest.mark.parametrize(
     ("pattern", "single", "array"),
     [
-        ("%j.%J", "%j.%j", "%j_%a.%j_%a"),
+        ("%j.%J", "%j.%j", "%J.%J"),
         ("%4A_%3a", "%4j_4294967294", "%4j_%3a"),
         ("%x-%u-%N-%2t", "5%%j-ana-%N-00", "5%%j-ana-%N-00"),
         ("%%j %r %", "%%j %%r %%", "%%j %%r %%"),
@@ -93,17 +117,118 @@ def test_file_names_become_the_placeholders_of_the_queue(pattern, single, array)
 
 
 def test_a_job_inherits_nothing_that_describes_the_job_which_submits_it():
-    outer = {"SLURM_ARRAY_TASK_ID": "3", "SLURM_NTASKS": "2", "SLURM_CPUS_ON_NODE": "2", "OMP_NUM_THREADS": "2"}
+    outer = {"SLURM_ARRAY_TASK_ID": "3", "SLURM_NTASKS": "2", "SLURM_CPUS_ON_NODE": "2", "SLURM_STEP_ID": "0"}
+    outer |= {"OMP_NUM_THREADS": "2", "OMVIEW_THREADS": "2"}
     env = dict(one.split("=", 1) for one in submitted("-c 8", outer | {"RAW": "\udcff"}).spec.env)
     assert (env.keys() & outer.keys(), env["SLURM_CPUS_ON_NODE"], env["RAW"]) == ({"SLURM_CPUS_ON_NODE"}, "8", "\udcff")
 
 
 @pytest.mark.parametrize(
-    ("export", "kept"), [("NONE", "PATH=p"), ("A,C=3", "PATH=p A=1 C=3"), ("ALL,A=4", "PATH=p A=4 B=2")]
+    ("export", "kept"),
+    [
+        ("NONE", "PATH=p"),
+        ("A,C=3", "PATH=p A=1 C=3"),
+        ("ALL,A=4", "PATH=p A=4 B=2"),
+        ("'A=1,2',B=\"3,4\"", 'PATH=p A=1,2 B="3,4"'),
+    ],
 )
 def test_export_selects_variables(export, kept):
     env = submitted(f"--export={export}", {"PATH": "p", "A": "1", "B": "2"}).spec.env
-    assert [one for one in env if not one.startswith("SLURM")] == kept.split()
+    assert [one for one in env if one.partition("=")[0] in ("PATH", "A", "B", "C")] == kept.split()
+
+
+@pytest.mark.parametrize(
+    ("line", "whole", "gpu_type", "wishes"),
+    [
+        ("--exclusive", True, "", ()),
+        ("--mem=0", True, "", ()),
+        ("--gres=gpu:a100 --nice", False, "a100", ("priority", "-3")),
+        ("--gpus=rtx_3090:2 --nice=0 -N 1 -w a,b", False, "rtx_3090", ("only", "a,b")),
+    ],
+)
+def test_whole_nodes_types_of_cards_and_niceness(line, whole, gpu_type, wishes):
+    made = submitted(line)
+    assert (made.whole_node, made.gpu_type, made.spec.wishes) == (whole, gpu_type, wishes)
+
+
+def test_variables_override_the_script_and_the_command_line_overrides_them():
+    env = {"SBATCH_JOB_NAME": "b", "SBATCH_TIMELIMIT": "2", "SBATCH_EXCLUSIVE": "", "SBATCH_NO_REQUEUE": "0"}
+    made = submitted("-t 3", env | {"SBATCH_OPTS": "-N 9", "SBATCH_QOS": ""}, b"#!/bin/sh\n#SBATCH -J a -t 1\n")
+    assert (made.label, made.spec.time.seconds, made.whole_node, made.rerun) == ("b", 180, True, True)
+
+
+@pytest.mark.parametrize("name", ["SBATCH_CONSTRAINT", "SBATCH_INPUT", "SBATCH_EXCLUSIVE", "SLURM_HINT"])
+def test_a_variable_for_what_is_not_supported_is_refused_by_name(name):
+    with pytest.raises(UsageError, match=name):
+        submitted("", {name: "user"})
+
+
+def test_the_lines_of_pbs_are_refused_unless_they_are_to_be_ignored():
+    script = b"#!/bin/sh\n#PBS -l walltime=1:00\n"
+    with pytest.raises(UsageError, match="#PBS, as in line 2"):
+        submitted("", script=script)
+    assert submitted("--ignore-pbs", script=script).spec.time is None
+
+
+@pytest.mark.io
+def test_a_login_shell_tells_its_variables_whatever_else_it_prints(tmp_path):
+    (tmp_path / ".profile").write_text("echo hello; export FROM_PROFILE='a b'")
+    found = inherited.of_a_login({"HOME": str(tmp_path), "SHELL": "/bin/sh", "MINE": "x"})
+    assert (found["FROM_PROFILE"], found["HOME"], "MINE" in found) == ("a b", str(tmp_path), False)
+
+
+JOB = {"SLURM_JOB_CPUS_PER_NODE": "8", "OMP_NUM_THREADS": "8", "OMVIEW_THREADS": "8"}
+CARDS = {"SLURM_GPUS_ON_NODE": "2", "CUDA_VISIBLE_DEVICES": "1,3"}
+
+
+@pytest.mark.parametrize(
+    ("line", "env", "cores", "threads"),
+    [
+        ("", {}, 8, "8"),
+        ("", {"SLURM_NTASKS": "8"}, 8, "1"),
+        ("-n 1", {"SLURM_NTASKS": "8"}, 1, "1"),
+        ("-n 1 --exact", {}, 1, "1"),
+        ("-n 1 --exclusive", {"SLURM_NTASKS": "2", "SLURM_CPUS_PER_TASK": "4"}, 4, "4"),
+        ("-n 4", {"SLURM_CPUS_PER_TASK": "8"}, 8, "2"),
+        ("-n 2 -c 3", {}, 6, "3"),
+        ("-n 20 -O", {}, 8, "1"),
+        ("-n 1 --cpus-per-gpu=3", CARDS, 6, "6"),
+        ("-n 8", {"OMP_NUM_THREADS": "5"}, 8, None),
+    ],
+)
+def test_a_step_takes_the_cores_of_its_tasks(line, env, cores, threads):
+    made = Step(srun.OPTIONS.parse(line.split()), JOB | env)
+    assert (made.wanted.cores, made.variables(0, 0, []).get("OMP_NUM_THREADS")) == (cores, threads)
+
+
+def test_steps_get_different_cards_and_the_share_of_one_that_has_ended():
+    made = Step(srun.OPTIONS.parse(["-c1", "--gres=gpu:1"]), JOB | CARDS)
+    table = Table("", bool)
+    for pid in (10, 11):
+        table.rows.append(([pid + 10], pid, table.room_for(made.wanted, made.job)))
+    assert [made.variables(0, 0, share.cards)["CUDA_VISIBLE_DEVICES"] for *_, share in table.rows] == ["1", "3"]
+    assert Table(str(table), lambda pid: pid in (10, 21)).room_for(made.wanted, made.job) is None
+    assert Table(str(table), lambda pid: pid == 10).room_for(made.wanted, made.job).cards == ["3"]
+    assert table.room_for(Share(6), made.job)
+    assert not table.room_for(Share(7), made.job)
+
+
+def test_each_task_sees_only_its_own_cards():
+    made = Step(srun.OPTIONS.parse(["-n2", "--gpus-per-task=1"]), JOB | CARDS)
+    assert [made.variables(0, rank, ["1", "3"])["CUDA_VISIBLE_DEVICES"] for rank in (0, 1)] == ["1", "3"]
+
+
+def test_squeue_forgets_a_job_that_ended_long_ago(monkeypatch, capsys):
+    def row(ago_s):
+        when = {"submitted": 1.0, "started": 1.0, "ended": time.time() - ago_s, "ran_s": 0.0, "limit_s": 0.0}
+        more = {"node": "ash", "entry": "e", "task": 1, "job": "j", "runs": 1, "cores": 1, "mem_bytes": 0}
+        return msgspec.to_builtins(batches.BatchRow(7, -1, "a", "done", "", 0, **when, **more))
+
+    monkeypatch.setattr(engine, "ask", lambda *_: [{"rows": [row(jobs.ENDED_S - 60)]}])
+    assert (squeue.main(["-h", "-j", "7", "-t", "all", "-O", "State:4|"]), capsys.readouterr().out) == (0, "COMP|\n")
+    monkeypatch.setattr(engine, "ask", lambda *_: [{"rows": [row(jobs.ENDED_S + 1)]}])
+    with pytest.raises(UsageError, match="Invalid job id specified"):
+        squeue.main(["-j", "7"])
 
 
 def test_sacct_reads_the_times_that_tools_write():
@@ -131,7 +256,8 @@ def test_the_constants_are_those_of_the_engine():
     assert {name: requests.CONTROL.number(getattr(requests, name)) for name in engine.KINDS} == engine.KINDS
     assert (engine.LONGEST_REQUEST, values.MOST_INDEX + 1) == (MAX_CONTROL_BYTES, MOST_TASKS)
     assert (batch_script.LONGEST, submission.LONGEST_NAME) == (batches.LONGEST_SCRIPT, batches.LONGEST_LABEL)
-    assert scontrol.CONFIG["KillWait"] == f"{GRACE_S:g} sec"
+    assert scontrol.CONFIG["KillWait"] == f"{GRACE_S:g} sec" == f"{step.KILL_WAIT_S} sec"
+    assert (environment.THREADS, environment.OUR_THREADS) == (job_variables.THREADS, job_variables.OUR_THREADS)
 
 
 def run(*words, path, **env):
@@ -156,14 +282,15 @@ def real(tmp_path_factory):
 @pytest.mark.parametrize(
     ("line", "named"),
     [
-        ("sbatch --constraint=fast", "the option --constraint"),
+        ("sbatch --constraint=fast", "Remove --constraint"),
         ("sbatch -H", "the option -H"),
-        ("sbatch --mem-per-gpu 1G", "the option --mem-per-gpu"),
+        ("sbatch --nice=-5", "Invalid --nice"),
+        ("sbatch --export=A='b", "unfinished quote"),
         ("sbatch --exclusive=user", "a value for --exclusive"),
         ("sbatch -N 2", "several nodes, which --nodes=2"),
         ("sbatch -n 4 --ntasks-per-node 2", "several nodes"),
         ("sbatch -w node[1-2]", "several nodes, which --nodelist=node[1-2]"),
-        ("sbatch --gres gpu:a100:1", "--gres=gpu:a100:1"),
+        ("sbatch --gres gpu:a100:1,gpu:t4:1", "GPUs of one type"),
         ("sbatch --gres scratch:5", "--gres=scratch:5"),
         ("sbatch -d afternotok:3", "--dependency=afternotok:3"),
         ("sbatch -d afterok:3_1", "--dependency=afterok:3_1"),
@@ -172,11 +299,11 @@ def real(tmp_path_factory):
         ("sbatch -a 5-1", "Invalid --array"),
         ("sbatch -a 0-99999999999", "go up to 999999"),
         ("sbatch --signal NOPE", "Invalid --signal"),
-        ("squeue -O jobid", "the option -O"),
-        ("squeue -o %.9q", "the field %.9q"),
+        ("squeue -O jobid,licenses", "the field licenses"),
+        ("squeue -o %.9W", "the field %.9W"),
         ("squeue -j x", "Invalid job id: x"),
         ("squeue -u somebody-else", "only your own jobs"),
-        ("sacct -o jobid,maxrss", "the field maxrss"),
+        ("sacct -o jobid,layout", "the field layout"),
         ("sacct -S yesterday", "Invalid --starttime"),
         ("scancel", "No job identification"),
         ("scancel --name= --user=", "No job identification"),

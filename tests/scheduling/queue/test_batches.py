@@ -5,12 +5,14 @@ import time
 
 import pytest
 
-from omcore.errors import UsageError
-from omcore.protocol.requests import SteerBatch
-from omcore.scheduling.queue import batch_store
-from omcore.types import OutputFiles, TimeLimit
-from tests.support.engines.kit import pair, until
-from tests.support.queuekit import GATE, batch, batch_rows, batch_until, lines, wait
+from omcore.errors import Refused, UsageError
+from omcore.protocol.requests import SteerBatch, SubmitBatch
+from omcore.runtime.node_views import node_views
+from omcore.scheduling.queue import batch_store, dispatch
+from omcore.types import OutputFiles, Resources, TimeLimit, replace
+from omcore.types.batches import SCRIPT
+from tests.support.engines.kit import pair, spec, until
+from tests.support.queuekit import GATE, batch, batch_rows, batch_until, lines, wait, waits
 
 pytestmark = pytest.mark.criu
 
@@ -56,11 +58,11 @@ async def test_a_long_array_comes_in_pages(ash, work):
     for _ in range(2):
         await batch(ash, work, "true", indexes=tuple(range(749)), after_ok=(gate.number,))
     await batch(ash, work, "true", after_any=(gate.number,))
-    rows = await batch_rows(ash, numbers=(2, 3, 4))
-    assert [(row.number, row.index) for row in rows] == [(n, i) for n in (2, 3) for i in range(749)] + [(4, -1)]
+    rows = await batch_rows(ash, numbers=(2, 751, 1500))
+    assert [(row.number, row.index) for row in rows] == [(n, i) for n in (2, 751) for i in range(749)] + [(1500, -1)]
     assert {(row.state, row.reason) for row in rows} == {("waiting", "dependency")}
-    chosen = await batch_rows(ash, numbers=(2, 3, 4), indexes=(*range(700, 100, -1), 9999))
-    assert [(row.number, row.index) for row in chosen] == [(n, i) for n in (2, 3) for i in range(101, 701)]
+    chosen = await batch_rows(ash, numbers=(2, 751, 1500), indexes=(*range(700, 100, -1), 9999))
+    assert [(row.number, row.index) for row in chosen] == [(n, i) for n in (2, 751) for i in range(101, 701)]
 
 
 async def test_the_work_for_one_index_does_not_grow_with_its_array(ash, work):
@@ -106,8 +108,8 @@ async def test_a_cancel_ends_a_job_that_ignores_sigterm_or_exits_with_0(ash, wor
     rows = await batch_until(ash, "cancelled", "cancelled", "cancelled")
     assert [row.status for row in rows] == [-signal.SIGKILL, -signal.SIGTERM, None]
     await ash.client.steer_batch(SteerBatch(1, "cancel"))
-    with pytest.raises(UsageError, match="no batch job 2"):
-        await ash.client.steer_batch(SteerBatch(2, "cancel"))
+    with pytest.raises(UsageError, match="no batch job 4"):
+        await ash.client.steer_batch(SteerBatch(4, "cancel"))
 
 
 async def test_a_warning_comes_before_the_limit_and_a_requeued_job_keeps_its_number(ash, work):
@@ -156,3 +158,34 @@ async def test_old_batch_jobs_leave_the_view_and_can_still_be_asked_for(ash, wor
     assert await batch_rows(ash) == []
     assert (await batch(ash, work, "true")).number == 6
     await batch_until(ash, "done")
+
+
+async def test_a_job_for_a_whole_node_takes_any_and_all_of_its_cores(ash, birch, work, monkeypatch):
+    await pair(ash, birch)
+    real = dispatch.capacity
+    monkeypatch.setattr(
+        dispatch, "capacity", lambda node: replace(real(node), cores=1) if node.name == "birch" else real(node)
+    )
+    cores = real(node_views(ash.node.context)[0]).cores
+    script = f"echo $WHERE >>places; {GATE}"
+    await batch(ash, work, script, indexes=(1, 2), whole_node=True, variables=("WHERE=%N:%C",))
+    await until(lambda: len(lines(work / "places")) == 2)
+    assert sorted(lines(work / "places")) == [f"ash:{cores}", "birch:1"]
+    await waits(ash, (await batch(ash, work, "true", on="ash")).job, "ash lacks 1 core")
+
+
+async def test_a_type_of_gpu_gets_only_cards_of_that_name(ash, work, monkeypatch):
+    async def start(gpu_type):
+        script = f"#!/bin/sh\necho $CUDA_VISIBLE_DEVICES >>cards; {GATE}\n".encode()
+        run = replace(spec(SCRIPT), cwd=str(work), script=script, queue=Resources(1, gpus=1))
+        return await ash.client.submit_batch(SubmitBatch(run, gpu_type=gpu_type))
+
+    monkeypatch.setattr("omcore.host.sensors.gpus._listed_by_driver", lambda: ("Tesla T4", "NVIDIA A100-SXM4-40GB"))
+    await ash.again()
+    with pytest.raises(Refused, match="type a10; they have: NVIDIA A100-SXM4-40GB, Tesla T4"):
+        await start("a10")
+    await start("a100")
+    await until(lambda: lines(work / "cards") == ["1"])
+    await waits(ash, (await start("a100")).job, "too few free GPUs of that type")
+    await start("")
+    await until(lambda: lines(work / "cards") == ["1", "0"])
