@@ -15,9 +15,9 @@ import pytest
 from omcore.host.linux.proc import stat
 from omview.disconnecting import end_session
 from omview.model.sessions import in_front
-from tests.host.test_sessions import logged_in, pytestmark, running, seen, there
+from tests.support.logins import NEEDS_SSHD, logged_in, running, seen
 
-__all__ = ["pytestmark", "there"]
+pytestmark = NEEDS_SSHD
 
 MARK = f"{os.getpid()}7"  # tests that run side by side see each other's sessions
 PYTHON = os.path.realpath(sys.executable)

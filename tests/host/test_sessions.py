@@ -9,13 +9,10 @@ import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 
-from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import OmError, UsageError
 from omcore.host.linux.proc import stat
 from omcore.host.sensors.sessions import parse_connection
@@ -24,53 +21,12 @@ from omcore.types import Connection, SessionView, replace
 from omview import disconnecting
 from omview.disconnecting import end_session
 from omview.model.sessions import paths, to_move
-from tests.support import sshkit
 from tests.support.addkit import OMVIEW
 from tests.support.engines.kit import Engine, pair
+from tests.support.logins import NEEDS_SSHD, logged_in, running, seen
 from tests.support.sshkit import Sshd
 
-pytestmark = [
-    pytest.mark.io,
-    pytest.mark.slow,
-    pytest.mark.skipif(not os.access(SHARED_MEMORY, os.W_OK), reason="images need a tmpfs"),
-    pytest.mark.skipif(sshkit.SSHD is None or shutil.which("ssh") is None, reason="no sshd: make apt"),
-    pytest.mark.xdist_group("sshd"),  # they share /run/sshd
-]
-
-
-@pytest.fixture
-def there(root: Path) -> Iterator[Sshd]:
-    place = root / "ssh"
-    place.mkdir(mode=0o700)
-    with sshkit.sshd(place) as server:
-        yield server
-
-
-@asynccontextmanager
-async def logged_in(*words: str, stdout=subprocess.DEVNULL) -> AsyncIterator[asyncio.subprocess.Process]:
-    """An ssh that is there for as long as the context lasts, unless it ends by itself."""
-    client = await asyncio.create_subprocess_exec(
-        *words, stdin=subprocess.PIPE, stdout=stdout, stderr=subprocess.DEVNULL
-    )
-    try:
-        yield client
-    finally:
-        if client.returncode is None:
-            client.kill()
-        await client.wait()
-
-
-async def seen(engine: Engine, true: Callable[[SessionsSeen], object]) -> SessionsSeen:
-    """Ask until it is as wished."""
-    async with asyncio.timeout(30):
-        while True:
-            answer = await engine.client.sessions()
-            if true(answer):
-                return answer
-
-
-def running(answer: SessionsSeen, command: str) -> list[SessionView]:
-    return [one for one in answer.sessions if one.front.endswith(command)]
+pytestmark = NEEDS_SSHD
 
 
 def deepest(answer: SessionsSeen) -> list[SessionView]:
