@@ -61,6 +61,13 @@ class Measured(msgspec.Struct, frozen=True):
     files: int = 0
 
 
+class Settled(msgspec.Struct, frozen=True):
+    """What became of a job's scratch files where other programs use the same directories."""
+
+    told: tuple[str, ...] = ()  # notices for the user
+    conflict: str = ""  # the first of them about a file that both sides have written to
+
+
 class Keeping(msgspec.Struct, frozen=True):
     """A request to store an image's scratch files; `anywhere` also allows directories that a reboot clears."""
 
@@ -129,14 +136,17 @@ def files_of(question: Question) -> tuple[tuple[str, ...], Iterable[TempFile]]:
     return others, survey(question.apart, wanted, root)
 
 
-def settle(directory: str) -> tuple[str, ...]:
-    """Put a finished job's scratch files in place at home, and return notices for the user.  Raises `Refused`."""
+def settle(directory: str) -> Settled:
+    """Put a finished job's scratch files in place at home.  Raises `Refused`."""
     with _images(directory, "they can be neither placed nor kept at home: ") as images:
         network_paths.load(images)
         if _too_large(images):  # the kernel would end this process in the middle of a file, and then the user's others
             kept = scratch.keep(images, _keeping(anywhere=False))
-            return (f"its files in /tmp and /dev/shm do not fit your memory limit here, and are kept in {kept}",)
-        return tuple(scratch.bring(images))
+            return Settled(
+                (f"its files in /tmp and /dev/shm do not fit your memory limit here, and are kept in {kept}",)
+            )
+        told, conflict = scratch.bring(images)
+        return Settled(tuple(told), conflict)
 
 
 def _too_large(images: int) -> bool:

@@ -114,8 +114,8 @@ class JobEvents(Protocol):
         """Send the scratch files of an ended job home; return when they are there."""
         ...
 
-    def kept_both(self, job: JobId, told: tuple[str, ...]) -> None:
-        """Tell the user about scratch files of which two versions were kept."""
+    def kept_both(self, job: JobId, told: tuple[str, ...], conflict: str = "") -> None:
+        """Tell the user about scratch files of which two versions were kept.  A conflict fails the job."""
         ...
 
     def stream_broke(self, source: NodeId) -> None:

@@ -88,6 +88,7 @@ class Merge:
         self._linked = {path for entry in entries if entry.link for path in (entry.path, entry.link)}
         self._taken: set[tuple[int, int]] = set()  # files that were here, and are one of the job's now
         self.told: list[str] = []
+        self.conflict = ""  # the first notice about a file that both sides have written to
         self.failed: list[tuple[TempFile, Misplaced]] = []
 
     def run(self) -> None:
@@ -253,6 +254,7 @@ class Merge:
         theirs = name.written_here and not name.here.same_content(name.job)
         if theirs or not _discard(spot, old, name.info):
             self.told.append(f"{name.path} was changed here while the job was away: that one is {spot.beside(old)} now")
+            self.conflict = self.conflict or self.told[-1]
 
     def _step_aside(self, name: Name, spot: Spot) -> None:
         """Place the job's file or tree under a new name, because another user owns the original one."""

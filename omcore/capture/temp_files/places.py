@@ -71,6 +71,7 @@ class Scratch:
 
     def __init__(self, apart: list[str]) -> None:
         self.apart = apart
+        self.conflict = ""  # of the last `load`, as in `Merge`
         self._history: History = {}
         self._earlier: History = {}  # only passed on, for the engine that resumes the job next
         self._groups: dict[str, int] = {}  # of files whose group the user lacks on this node, by path
@@ -135,6 +136,7 @@ class Scratch:
             merge = _merge(fd, entries, self._history, [place for place in PLACES if place not in self.apart])
             for _, problem in merge.failed:
                 raise problem
+            self.conflict = merge.conflict
             return merge.told
         finally:
             os.close(fd)
@@ -194,8 +196,8 @@ def _merge(image: int, entries: list[TempFile], history: History, shared: Iterab
 # -- after the job has ended
 
 
-def bring(images: int) -> list[str]:
-    """Put the files of a job that ended elsewhere into their places here; returns notices for the user.
+def bring(images: int) -> tuple[list[str], str]:
+    """Put the files of a job that ended elsewhere into their places here; returns notices, and `Merge.conflict`.
 
     Those that cannot be placed are kept in a new directory.  Raises OSError where even that fails, or ValueError.
     """
@@ -203,10 +205,10 @@ def bring(images: int) -> list[str]:
     try:
         merge = _merge(fd, *read(fd), PLACES)
         if not merge.failed:
-            return merge.told
+            return merge.told, merge.conflict
         kept = _keep(fd, [entry for entry, _ in merge.failed], KEEPING)
         problems = dict.fromkeys(problem for _, problem in merge.failed)
-        return [f"{UNPLACED} {kept}", *(f"{one.path}: {one.why}" for one in problems), *merge.told]
+        return [f"{UNPLACED} {kept}", *(f"{one.path}: {one.why}" for one in problems), *merge.told], merge.conflict
     finally:
         os.close(fd)
 

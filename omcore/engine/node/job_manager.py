@@ -496,8 +496,8 @@ class JobManager:
     async def bring_home(self, job: JobId, epoch: Epoch) -> None:
         await self.scratch_home.bring(self.copies[job], epoch)
 
-    def kept_both(self, job: JobId, told: tuple[str, ...]) -> None:
-        self.scratch_home.tell(job, told)
+    def kept_both(self, job: JobId, told: tuple[str, ...], conflict: str = "") -> None:
+        self.scratch_home.tell(job, told, conflict)
 
     def stream_broke(self, source: NodeId) -> None:
         self._reachability.forget(source)

@@ -24,7 +24,7 @@ from omcore.protocol import requests
 from omcore.protocol.messages import BringFiles, ParkDoor
 from omcore.runtime.handlers import Handlers
 from omcore.transfer.stream import ImageReceiver, reserve_bytes
-from omcore.types import Account, Actor, JobId, NodeId
+from omcore.types import Account, Actor, JobId, NodeId, replace
 
 MOST_TOLD = 40
 MOVING_S = 0.2
@@ -36,7 +36,7 @@ class ScratchHome:
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
         self._context = jobs.context
-        self._taking: PolledTasks[tuple[str, ...]] = PolledTasks()
+        self._taking: PolledTasks[scratch.Settled] = PolledTasks()
 
     def handlers(self) -> Handlers:
         return Handlers(nodes={BringFiles: self._answer})
@@ -73,7 +73,7 @@ class ScratchHome:
                 ParkDoor,
                 ASK_S / 2,
             )
-        self.tell(home.id, _few(reply.told))
+        self.tell(home.id, _few(reply.told), reply.conflict)
         return reply
 
     async def _receive(self, question: BringFiles, source: NodeId, account: Account | None) -> ParkDoor:
@@ -85,7 +85,7 @@ class ScratchHome:
                 raise Refused(f"{self._context.info.name} cannot receive them: {error.strerror}.") from error
         if (task := await self._taking.collect(key)) is None:
             return ParkDoor()
-        return ParkDoor(done=True, told=_few(task.result()))
+        return ParkDoor(done=True, told=_few(task.result().told), conflict=clean(task.result().conflict, 600))
 
     async def _open(self, question: BringFiles, source: NodeId, account: Account | None) -> ParkDoor:
         size = question.size
@@ -110,7 +110,7 @@ class ScratchHome:
 
     async def _take(
         self, question: BringFiles, receiver: ImageReceiver, directory: Path, account: Account | None
-    ) -> tuple[str, ...]:
+    ) -> scratch.Settled:
         try:
             await receiver.connected()
             await receiver.sealed()
@@ -120,7 +120,7 @@ class ScratchHome:
                 await receiver.close()
             self._discard(directory)
 
-    async def _settle(self, into: JobId, directory: Path, account: Account | None) -> tuple[str, ...]:
+    async def _settle(self, into: JobId, directory: Path, account: Account | None) -> scratch.Settled:
         """Unpack an ended job's scratch files to their paths on this machine, or in the pod of the job `into`."""
         if not into:
             return await self._jobs.permissions.as_user(account).do(scratch.settle, str(directory))
@@ -129,7 +129,7 @@ class ScratchHome:
         if (pod := self._jobs.running_pod(into)) is None:
             raise Refused(MOVING)
         try:
-            return await pod.merge(directory)
+            return scratch.Settled(await pod.merge(directory))
         except CheckpointFailed as error:
             raise Refused(error.text if pod.phase == "running" else MOVING) from error
 
@@ -144,10 +144,15 @@ class ScratchHome:
         home = self._jobs.homes.get(job)
         return home.meta.name if home else self._jobs.records.about(job).name or job[:8]
 
-    def tell(self, job: JobId, told: tuple[str, ...]) -> None:
-        """Say what became of a job's files: in the events, and on its terminal or on that of the job that it left."""
+    def tell(self, job: JobId, told: tuple[str, ...], conflict: str = "") -> None:
+        """Say what became of a job's files: in the events, and on its terminal or on that of the job that it left.
+
+        After a conflict that job fails, since no version of the file is what one machine would have had.
+        """
         home = self._jobs.homes.get(job)
         whole = self._jobs.ancestry(home)[-1] if home else None
+        if conflict and whole is not None and not whole.meta.spoiled:
+            whole.write_down(replace(whole.meta, spoiled=clean(conflict, 400)))
         for sentence in told:
             self._context.cluster.event("kept", self._name(whole.id if whole else job), sentence)
             if whole is not None:

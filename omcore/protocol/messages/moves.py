@@ -210,6 +210,7 @@ class ParkDoor(msgspec.Struct, frozen=True):
     address: str = ""
     key: bytes = b""
     told: tuple[str, ...] = ()  # with `done`: reports on scratch files that now exist twice
+    conflict: str = ""  # the first of them about a file that both sides have written to
 
     def __repr__(self) -> str:
         return f"ParkDoor({self.done})"

@@ -97,7 +97,8 @@ class UsedFiles:
         images = self.open_images(call)
         try:
             self.watch.note(network_paths.load(images)[0], time.time())
-            self._engine.succeed(call, told=scratch.bring(images))
+            told, conflict = scratch.bring(images)
+            self._engine.succeed(call, told=told, conflict=conflict)
         except (ValueError, KeyError, TypeError) as error:
             raise Refused(f"its files arrived damaged: {error}") from error
         finally:

@@ -311,7 +311,7 @@ class Restorer:
                 confirm(call, "leased")
             if not call["fetch"]:  # pages that were fetched lazily cannot be fetched again
                 self._freezer.mark_held()
-            self._engine.succeed(call, criu_s=micro(took), told=self._told)
+            self._engine.succeed(call, criu_s=micro(took), told=self._told, conflict=self._files.scratch.conflict)
             restore.commit()  # the engine discards a copy by killing its pod
 
     def _restored_tasks(self, work: CriuRun, failed: bool) -> list[processes.Task]:

@@ -66,5 +66,5 @@ def test_what_was_written_through_a_mapping_comes_home(tmp_path: Path) -> None:
         write_list(image.fileno(), [entry], {entry.path: [State(*entry.state().pack()[:3])]})
         path.write_text("old")
         os.utime(path, ns=(entry.mtime, entry.mtime))
-        assert bring(os.open(tmp_path, os.O_RDONLY)) == []
+        assert bring(os.open(tmp_path, os.O_RDONLY)) == ([], "")
         assert path.read_text() == "new"

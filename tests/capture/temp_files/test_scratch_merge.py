@@ -54,7 +54,7 @@ class Trip:
         return os.open(self.images, os.O_RDONLY)
 
     def end(self):
-        return scratch.bring(self.pack())
+        return scratch.bring(self.pack())[0]
 
     def end_as(self, uid):
         images, (answer, ours) = self.pack(), os.pipe()
@@ -64,7 +64,7 @@ class Trip:
                 os.setgroups([])
                 os.setgid(uid)
                 os.setuid(uid)
-                os.write(ours, frames.pack(scratch.bring(images)))
+                os.write(ours, frames.pack(scratch.bring(images)[0]))
             finally:
                 os._exit(0)
         os.close(ours)

@@ -218,7 +218,7 @@ async def travel(seed):
             await job.pod.bring(images := here.images())
             fd = os.open(images, os.O_RDONLY)
             for _ in range(2):  # the answer may be lost, and then the files come again
-                assert bring(fd) == [], story
+                assert bring(fd) == ([], ""), story
                 compare(snapshot(top), tree, [*story, "END"])
             os.close(fd)
     finally:
