@@ -20,7 +20,8 @@ from tests.kinds import trial
 NOT_ADOPTED = "not_adopted"
 OWN = "/run/omview-lab-user"
 REOPEN = 'exec "$@" >"$0.out" 2>"$0.err"'  # they were opened outside the host
-SHELL = '"$@" <&0 & exec <&-; echo $! >"$0"; wait $!'
+SHELL = '"$@" <&0 & exec <&- >&- 2>&-; echo $! >"$0"; wait $!'
+"""As after `PROGRAM <in >out 2>err &` at a prompt, only the program has those files."""
 
 
 def typed(where, python, *words):
