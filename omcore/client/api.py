@@ -402,13 +402,22 @@ class Client:
         """
         return await self._one(requests.AskProcess(pid, container), MovePlan)
 
-    async def adopt_at(self, key: ProcKey, to: str, *, accept: Accepted = ()) -> MoveResult:
+    async def adopt_at(
+        self,
+        key: ProcKey,
+        to: str,
+        files: Files | None = None,
+        container: bool = False,
+        allow_unknown: bool = False,
+        *,
+        accept: Accepted = (),
+    ) -> MoveResult:
         """As `adopt`, for a process of any node.  That node becomes the job's home."""
-        return await self._one(requests.AdoptAt(key, to, accept), MoveResult)
+        return await self._one(requests.AdoptAt(key, to, accept, files, container, allow_unknown), MoveResult)
 
-    async def plan_process_at(self, key: ProcKey) -> MovePlan:
+    async def plan_process_at(self, key: ProcKey, container: bool = False) -> MovePlan:
         """As `plan_process`, for a process of any node."""
-        return await self._one(requests.AskProcessAt(key), MovePlan)
+        return await self._one(requests.AskProcessAt(key, container), MovePlan)
 
     async def moves_of(self, program: str) -> requests.MovesCounted:
         """Count the successful and failed moves of jobs that run this program, across the cluster."""

@@ -52,7 +52,8 @@ def print_dry_run(
 
 
 def _home(view: ClusterView, plan: MovePlan) -> int:
-    return next((job.home for job in view.jobs if job.id == (plan.job or plan.part_of)), view.number)
+    whole = plan.job or plan.part_of
+    return next((job.home for job in view.jobs if job.id == whole), view.number if whole else plan.source)
 
 
 def _steps(view: ClusterView, plan: MovePlan, dest: int) -> list[str]:

@@ -36,7 +36,16 @@ from omview.cli.dry_run import print_dry_run
 from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
 from omview.cli.help_links import NOT_MOVED
 from omview.cli.losses import asking, yes_option
-from omview.cli.move_arguments import best_for, check_order, checks_for, is_process, means_best, plan_for
+from omview.cli.move_arguments import (
+    best_for,
+    check_order,
+    checks_for,
+    find_process,
+    is_process,
+    is_process_of_node,
+    means_best,
+    plan_for,
+)
 from omview.cli.output import as_json, paint, print_json, wants_colour
 from omview.json_text import Json
 
@@ -130,7 +139,7 @@ def migrate(
     keeps its place. Moving the job `home` brings such processes back.
 
     Any other PID (up to 7 digits) is first adopted as a job, and leaves a deputy in its shell. It cannot use sudo
-    afterwards. With `home`, it is adopted but not moved.
+    afterwards. With `home`, it is adopted but not moved. NODE:PID is a process of any node, as in `omview ps`.
     """
     if node and to:
         raise click.UsageError("Give either NODE or --to, not both.")
@@ -167,7 +176,7 @@ def migrate(
                 steps_shown.clear()
             return await checks_for(client, view, word, node, choice, container, allow_unknown=allow_unknown)
 
-        label = f"process {word}" if is_process(view, word) else name
+        label = f"process {word}" if _is_any_process(view, word) else name
         return await asking(attempt, checks, name=label, verb="move", yes=yes)
 
     async def session(client: Client) -> tuple[str, MoveResult]:
@@ -180,21 +189,23 @@ def migrate(
             node = await best_for(client, view, plan)
         part, word = find_part(view, job), job
         only_for_jobs = tcp or paced or lazy is not None or park
-        if only_for_jobs and is_process(view, job):
-            plan = plan or await client.plan_process(int(job), container)
+        if only_for_jobs and _is_any_process(view, job):
+            plan = plan or await plan_for(client, view, job, choice, container)
             word = plan.job if plan.job and not plan.part_of else job
-        if part is not None or is_process(view, word):
+        if part is not None or _is_any_process(view, word):
             if only_for_jobs:
                 raise UsageError(
                     "--tcp, --limit, --compress, --freeze, --no-ahead, --verify, --lazy and --park-images"
                     " are for jobs.",
-                    "Move it without them." if part else "Adopt it first: omview migrate PID home",
+                    "Move it without them." if part else f"Adopt it first: omview migrate {job} home",
                 )
             if part is None:
                 to = "home" if node == "home" else find_node(view, node).name
-                adopt = partial(client.adopt, int(job), to, files, container, allow_unknown)
+                key = None if is_process(view, job) else await find_process(client, view, job)
+                target = partial(client.adopt_at, key) if key else partial(client.adopt, int(job))
+                adopt = partial(target, to, files, container, allow_unknown)
                 adoption = agreed(client, view, job, lambda accept: adopt(accept=accept))
-                return f"process {job}", await _adopted(adoption, node_name(view, view.number), to)
+                return f"process {job}", await _adopted(adoption, node_name(view, key.node if key else view.number), to)
             leave = partial(client.move_part, part[0].id, part[1], node, files, allow_unknown)
             return job, await agreed(client, view, job, lambda accept: leave(accept=accept))
         found = find_job(view, word)
@@ -237,6 +248,10 @@ def migrate(
         reason = result.error or f"{name} was not moved, and no reason was given."
         raise OmError(reason, result.hint, code=result.code or NOT_MOVED)
     return 0 if result.ok else 1
+
+
+def _is_any_process(view: ClusterView, word: str) -> bool:
+    return is_process(view, word) or is_process_of_node(view, word)
 
 
 async def _adopted(adoption: Awaitable[MoveResult], here: str, to: str) -> MoveResult:

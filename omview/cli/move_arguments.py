@@ -5,7 +5,7 @@ from __future__ import annotations
 from omcore.client import Client
 from omcore.client.waiting import has_ended
 from omcore.errors import Refused, UsageError
-from omcore.types import NO_CHOICE, Check, ClusterView, MoveChoice, MovePlan
+from omcore.types import NO_CHOICE, Check, ClusterView, MoveChoice, MovePlan, ProcKey
 from omcore.types.losses import checks_on
 from omview.cli.find import SHORT_ID, find_job, find_node, find_part, names_live_job
 
@@ -13,6 +13,25 @@ from omview.cli.find import SHORT_ID, find_job, find_node, find_part, names_live
 def is_process(view: ClusterView, word: str) -> bool:
     """Return True if `word` is a local PID: a number that is not a job's name and is too short for a job id."""
     return word.isdecimal() and len(word) < SHORT_ID and all(job.name != word for job in view.jobs)
+
+
+def is_process_of_node(view: ClusterView, word: str) -> bool:
+    """Return True if `word` has the form NODE:PID, and is not a job's name."""
+    node, _, pid = word.rpartition(":")
+    return bool(node) and pid.isdecimal() and len(pid) < SHORT_ID and all(job.name != word for job in view.jobs)
+
+
+async def find_process(client: Client, view: ClusterView, word: str) -> ProcKey:
+    """Return the process that NODE:PID names; raises OmError."""
+    name, _, pid = word.rpartition(":")
+    node = find_node(view, name)
+    deltas = [delta async for delta in client.processes((node.number,), once=True)]
+    for proc in (proc for delta in deltas for proc in delta.changed):
+        if (proc.key.node, proc.key.pid) == (node.number, int(pid)):
+            return proc.key
+    if any(delta.missing for delta in deltas):
+        raise Refused(f"{node.name} is not responding.", "See: omview nodes")
+    raise UsageError(f"There is no process {pid} on {node.name}.", f"See: omview ps node={node.name}")
 
 
 def check_order(view: ClusterView, job: str, node: str) -> None:
@@ -23,9 +42,11 @@ def check_order(view: ClusterView, job: str, node: str) -> None:
 
 
 async def plan_for(client: Client, view: ClusterView, word: str, choice: MoveChoice, container: bool) -> MovePlan:
-    """Ask where a JOB, a JOB/PID or a PID could move."""
+    """Ask where a JOB, a JOB/PID, a PID or a NODE:PID could move."""
     if is_process(view, word):
         return await client.plan_process(int(word), container)
+    if is_process_of_node(view, word):
+        return await client.plan_process_at(await find_process(client, view, word), container)
     if (part := find_part(view, word)) is not None:
         return await client.plan_part(part[0].id, part[1])
     return await client.plan(find_job(view, word).id, choice)
@@ -44,7 +65,7 @@ async def checks_for(
     """Return the checks of one move to `node`.  A job that goes home takes its parts along."""
     plan = await plan_for(client, view, word, choice, container)
     whole = plan.job or plan.part_of
-    home = next((job.home for job in view.jobs if job.id == whole), view.number)
+    home = next((job.home for job in view.jobs if job.id == whole), view.number if whole else plan.source)
     dest = home if node == "home" else find_node(view, node).number
     plans, family = [plan], {plan.job} if node == "home" and plan.job else set()
     while parts := [job for job in view.jobs if job.part_of and job.part_of in family and job.id not in family]:

@@ -36,36 +36,45 @@ class ProcessRequests:
                 requests.AskProcess: lambda caller, request: self._plan(caller.actor, request, caller.channel.pid),
                 requests.Adopt: lambda caller, request: self._adopt(caller.actor, request, caller.channel.pid),
                 requests.AskAdoptable: lambda caller, request: self._check_at(caller, request.key, targets=False),
-                requests.AskProcessAt: lambda caller, request: self._check_at(caller, request.key, targets=True),
+                requests.AskProcessAt: lambda caller, request: self._check_at(
+                    caller, request.key, True, request.container
+                ),
                 requests.AdoptAt: self._adopt_at,
             },
         )
 
     # -- on any node
 
-    async def _check_at(self, caller: Caller, key: ProcKey, targets: bool) -> object:
+    async def _check_at(self, caller: Caller, key: ProcKey, targets: bool, container: bool = False) -> object:
+        question = messages.CheckHere(key, targets, caller.actor, container)
         if (node := self._node_of(key)) == self._context.me:
-            return await self._check_or_plan(caller.actor, key, targets, caller.channel.pid)
-        plan = await self._context.ask_for_user(
-            node, messages.CheckHere(key, targets, caller.actor), MovePlan, ANSWER_S
-        )
+            return await self._check_or_plan(caller.actor, question, caller.channel.pid)
+        plan = await self._context.ask_for_user(node, question, MovePlan, ANSWER_S)
         return marked(plan, self._context.cluster.name(node))
 
     async def _check_for(self, sender: NodeId, question: messages.CheckHere) -> object:
-        return await self._check_or_plan(self._admitted(question.actor, sender), question.key, question.targets, 0)
+        return await self._check_or_plan(self._admitted(question.actor, sender), question, 0)
 
-    async def _check_or_plan(self, actor: Actor, key: ProcKey, targets: bool, asker: int) -> object:
-        if targets:
-            return await self._plan(actor, requests.AskProcess(_pid_of(key)), asker)
-        return await self._check(actor, key, asker)
+    async def _check_or_plan(self, actor: Actor, question: messages.CheckHere, asker: int) -> object:
+        if question.targets:
+            return await self._plan(actor, requests.AskProcess(_pid_of(question.key), question.container), asker)
+        return await self._check(actor, question.key, asker)
 
     async def _adopt_at(self, caller: Caller, request: requests.AdoptAt) -> object:
         key, cluster = request.key, self._context.cluster
         if (node := self._node_of(key)) == self._context.me:
-            here = requests.Adopt(_pid_of(key), request.to, accept=request.accept)
-            return await self._adopt(caller.actor, here, caller.channel.pid)
+            return await self._adopt(caller.actor, _here(request, request.to), caller.channel.pid)
         to = "home" if request.to == "home" else cluster.find(request.to)
-        order = messages.AdoptHere(key, to, caller.actor, new_receipt(), request.accept)
+        order = messages.AdoptHere(
+            key,
+            to,
+            caller.actor,
+            new_receipt(),
+            accept=request.accept,
+            files=request.files,
+            container=request.container,
+            allow_unknown=request.allow_unknown,
+        )
         return marked(await self._context.ask_for_user(node, order, MoveResult, MIGRATE_S), cluster.name(node))
 
     async def _adopt_for(self, sender: NodeId, order: messages.AdoptHere) -> object:
@@ -73,7 +82,7 @@ class ProcessRequests:
         self._permissions.check_runs(actor)
         if to != "home":
             self._check_trusted(to := self._context.cluster.find(to))
-        return await self._adopt(actor, requests.Adopt(_pid_of(order.key), to, accept=order.accept), 0)
+        return await self._adopt(actor, _here(order, to), 0)
 
     def _node_of(self, key: ProcKey) -> NodeId:
         cluster = self._context.cluster
@@ -154,6 +163,10 @@ class ProcessRequests:
             if pid in await asyncio.to_thread(tree, root):
                 return part_behind(pid) or job
         return None
+
+
+def _here(order: requests.AdoptAt | messages.AdoptHere, to: str) -> requests.Adopt:
+    return requests.Adopt(_pid_of(order.key), to, order.files, order.container, order.allow_unknown, order.accept)
 
 
 def _pid_of(key: ProcKey) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore.types import Actor, JobId, ProcDelta, ProcKey, ProcSection
+from omcore.types import Actor, Files, JobId, ProcDelta, ProcKey, ProcSection
 from omcore.types.losses import Accepted
 
 
@@ -60,6 +60,7 @@ class CheckHere(msgspec.Struct, frozen=True):
     key: ProcKey
     targets: bool
     actor: Actor | None = None
+    container: bool = False
 
 
 class AdoptHere(msgspec.Struct, frozen=True):
@@ -70,6 +71,9 @@ class AdoptHere(msgspec.Struct, frozen=True):
     actor: Actor | None = None
     receipt: bytes = b""  # see `omcore.runtime.receipts`
     accept: Accepted = ()  # the losses that the user has accepted
+    files: Files | None = None
+    container: bool = False
+    allow_unknown: bool = False
 
 
 class ReadOutput(msgspec.Struct, frozen=True):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore.types import JobId, ProcKey, ProcSection
+from omcore.types import Files, JobId, ProcKey, ProcSection
 from omcore.types.losses import Accepted
 
 
@@ -59,6 +59,7 @@ class AskProcessAt(msgspec.Struct, frozen=True):
     """As `AskProcess`, for a process of any node."""
 
     key: ProcKey
+    container: bool = False
 
 
 class AdoptAt(msgspec.Struct, frozen=True):
@@ -67,3 +68,6 @@ class AdoptAt(msgspec.Struct, frozen=True):
     key: ProcKey
     to: str
     accept: Accepted = ()  # the losses that the user has accepted
+    files: Files | None = None
+    container: bool = False
+    allow_unknown: bool = False
