@@ -24,6 +24,10 @@ create index if not exists batches_by_end on batches (ended);
 create table if not exists batch_reasons (job text primary key, number integer, reason text);
 create table if not exists batch_details (number integer primary key, details blob);
 create index if not exists reasons_by_number on batch_reasons (number);
+create table if not exists shelved (id text primary key, name text, uid integer, ended real, size integer, view blob);
+create index if not exists shelved_by_name on shelved (name);
+create index if not exists shelved_by_end on shelved (ended);
+create index if not exists shelved_by_user on shelved (uid, ended, size);
 create index if not exists by_array_index on tasks (key, command) where length(command) <= 6;
 """
 _SUBJECTS = """

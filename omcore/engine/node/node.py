@@ -286,7 +286,14 @@ class Node:
         context = self.context
         permissions = self.permissions
         jobs = self.jobs
-        to_home = ToHome(jobs.jobs, jobs.at_home, jobs.takeovers, self.overview)
+        to_home = ToHome(
+            jobs.jobs,
+            jobs.at_home,
+            jobs.takeovers,
+            self.overview,
+            recall=jobs.queue.old.recall,
+            kept_elsewhere=jobs.queue.results.elsewhere,
+        )
         self.attach = Attach(
             jobs.jobs, jobs.queue.run, self.sessions, to_home.home_name, jobs.queue.results.send_output
         )

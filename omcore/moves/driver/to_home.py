@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, TypeGuard
 
 from omcore.errors import PeerUnreachable, Refused, RemoteProtocolError, UsageError
@@ -41,6 +42,7 @@ SAID_AT_HOME = (
     requests.CancelTask,
     requests.CorrectTasks,
 )
+_OF_LISTS = (requests.AskTasks, requests.AskTaskOutput, requests.Retry, requests.RetryTask)
 _QUESTIONS = (requests.AskPlan, requests.AskPart, requests.AskTasks, requests.AskTaskOutput)
 
 
@@ -63,7 +65,17 @@ class KnownJobs(Protocol):
 class ToHome:
     """Forwards requests to their jobs' homes, and handles those forwarded by other nodes."""
 
-    def __init__(self, jobs: Jobs, at_home: AtHome, takeovers: Takeovers, known: KnownJobs) -> None:
+    def __init__(
+        self,
+        jobs: Jobs,
+        at_home: AtHome,
+        takeovers: Takeovers,
+        known: KnownJobs,
+        recall: Callable[[JobId], Awaitable[None]],
+        kept_elsewhere: Callable[[JobId], Awaitable[JobView | None]],
+    ) -> None:
+        """`recall` loads an old list of this home, and `kept_elsewhere` finds one of another home."""
+        self._recall, self._kept_elsewhere = recall, kept_elsewhere
         self._context = jobs.context
         self._permissions = jobs.permissions
         self._jobs = jobs
@@ -80,6 +92,7 @@ class ToHome:
     async def say(self, request: Any, actor: Actor) -> object | None:
         """Have a request about a job carried out at its home, here or elsewhere.  Raises `OmError`."""
         context = self._context
+        await self._recall(request.job)
         if self._ends_orphan(request):
             return await self._end_orphan(request, actor)
         takes = isinstance(request, requests.Resolve) and request.choice == "takeover"
@@ -87,7 +100,11 @@ class ToHome:
         if ends and self._view(request.job).queue:
             await self._end_tasks(request, actor)
             return None
-        home = self._runs_at(request.job) if takes or ends else self._home_of(request.job)
+        home = (
+            self._runs_at(request.job)
+            if takes or ends
+            else await self._home_of_old_list(request) or self._home_of(request.job)
+        )
         if home == context.me:
             return await self._at_home.obey(request, actor)
         if context.gossip.state(context.cluster.number(home), context.now()) is NodeState.LOST:
@@ -108,6 +125,14 @@ class ToHome:
                 await asyncio.wait({watching})
                 context.spawn(self._known.ask(home))
         return marked(CONTROL.decode(answer.answer), context.cluster.name(home)) if answer.answer else None
+
+    async def _home_of_old_list(self, request: Any) -> NodeId | None:
+        """Return the home of a list that has left the cluster view."""
+        job = request.job
+        if not isinstance(request, _OF_LISTS) or job in self._jobs.queued or job in self._jobs.homes:
+            return None
+        view = None if any(one.id == job for one in self._known.jobs()) else await self._kept_elsewhere(job)
+        return self._context.cluster.numbers.get(view.home) if view else None
 
     def _home_of(self, job: JobId) -> NodeId:
         if job in self._jobs.queued:
@@ -180,6 +205,7 @@ class ToHome:
         if self._ends_orphan(request):
             await self._end_orphan(request, actor)
             return messages.Forwarded(b"")
+        await self._recall(request.job)
         self._at_home.check(request, actor)
         if isinstance(request, requests.CorrectTasks):  # it would let another node choose what runs here
             raise Refused("The commands of a list can be changed only at its home.", f"Run this on {cluster.me.name}.")

@@ -18,6 +18,7 @@ from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
 from omcore.jobs.start import JobStarter, shown_command
 from omcore.jobs.store import new_job_id
+from omcore.language.appends import CommonAppends
 from omcore.language.job_variables import with_threads
 from omcore.language.task_lines import POSIX_SHELL, with_variables
 from omcore.moves.driver.migrate import Migrator
@@ -36,16 +37,18 @@ from omcore.scheduling.queue.entries import Entries
 from omcore.scheduling.queue.entry import StoredQueueEntry
 from omcore.scheduling.queue.foreground import Foreground
 from omcore.scheduling.queue.foreground_list import ForegroundList, reader_of
+from omcore.scheduling.queue.lists.common_file import arrange
+from omcore.scheduling.queue.lists.old_entries import OldEntries
 from omcore.scheduling.queue.passed_by import PassedBy, passed_by
 from omcore.scheduling.queue.queued import Queued, Shared
-from omcore.scheduling.queue.results import KEEP_S, Results
+from omcore.scheduling.queue.results import Results
 from omcore.scheduling.queue.store import ROW_BYTES, QueueStore, Settings, Start, Summary
 from omcore.types import JobId, NodeId, Resources, RunSpec, replace
 from omcore.types.batches import LONGEST_DETAILS
 from omcore.types.leases import OldCopy
 from omcore.users.rules import ROOT
 
-KEEP_ENDED, TIDY_S = 50, 60.0
+TIDY_S = 60.0
 USER_BYTES = 1 << 30
 """Each user's quota for queued commands and their output, on a system engine."""
 SHOWN_CHARS = 200
@@ -84,6 +87,7 @@ class Queue:
             changed=self._changed,
         )
         self.results = Results(jobs, store, self.entries)
+        self.old = OldEntries(self._shared, self.results, self._add_stored)
         self.batches = Batches(self._shared)
         self._dependencies = Dependencies(jobs, self.results)
         jobs.series = self._shared.series
@@ -132,7 +136,10 @@ class Queue:
 
     async def obey(self, job: JobId, order: object) -> object:
         """Carry out a request about a queue entry."""
-        entry = self.entries[job]
+        with self.old.using(job):
+            return await self._obey(self.entries[job], order)
+
+    async def _obey(self, entry: Queued, order: object) -> object:
         if not isinstance(order, requests.Retry | requests.RetryTask):
             return await orders.obey(self._shared, entry, order)
         await self._dependencies.check_retry(entry)
@@ -142,8 +149,10 @@ class Queue:
 
     async def judge_old_copy(self, old: OldCopy) -> None:
         """Pass what is known of a task's old copy to its list; raises `Refused`."""
+        await self.old.recall(old.entry)
         if isinstance(entry := self.entries.get(old.entry), StoredQueueEntry):
-            await second_runs.judge_old_copy(self._shared, entry, old)
+            with self.old.using(entry.id):
+                await second_runs.judge_old_copy(self._shared, entry, old)
 
     def task_done(self, sender: NodeId, result: TaskDone) -> None:
         """Pass a task's result to its series.  If that is over, let the job end, which brings the result again."""
@@ -283,6 +292,7 @@ class Queue:
     async def _keep(self, caller: Caller, spec: RunSpec, settings: Settings, passed: PassedBy) -> None:
         """Store a new queue entry.  If the caller disconnects before sending the last command, none runs."""
         line, store, uid, count, size = caller.channel, self._store, settings.actor.uid, 0, 0
+        appends = CommonAppends(spec.cwd, spec.env)
 
         async def take(more: int) -> None:
             nonlocal size
@@ -296,13 +306,23 @@ class Queue:
                 commands, more = limits.commands_in(piece, count)
                 await take(more)
                 await store.add(settings.id, count + 1, commands)
+                await asyncio.to_thread(appends.add, commands)
                 count += len(commands)
             if not count:
                 raise UsageError("The list has no commands.")
+            remark = ""
+            if appends.found:
+                demand = Demand(settings.actor, settings.request, settings.wishes, settings.on)
+                files, wishes, remark = arrange(
+                    self._jobs, self.dispatcher, self.reach, demand, spec.files, appends.found
+                )
+                settings = replace(settings, wishes=wishes)
+                await store.set_start(settings.id, Start(replace(spec, files=files), line.gid, line.confinement))
             async with self._naming:
                 settings = replace(settings, name=self._shared.starter.name(spec))
                 await store.save(settings)
-                remark = passed.apply(self._add_stored(settings, Summary({"waiting": count}, size)))
+                entry = self._add_stored(settings, Summary({"waiting": count}, size))
+                remark = f"{remark} {passed.apply(entry)}".strip()
         except BaseException:
             if not self._closed:
                 self._context.spawn(self._delete(settings.id))
@@ -345,20 +365,16 @@ class Queue:
     def _room(self, uid: int) -> float:
         if not self._jobs.permissions.system or uid == ROOT:
             return math.inf
-        return USER_BYTES - self._arriving[uid] - sum(one.size_bytes for one in self.entries.values() if one.uid == uid)
-
-    def _ended(self) -> list[Queued]:
-        ended = (one for one in self.entries.ended.values() if one.settings.ended and not one.settings.reader)
-        return sorted(ended, key=lambda one: one.settings.ended)
+        loaded = sum(one.size_bytes for one in self.entries.values() if one.uid == uid)
+        return USER_BYTES - self._arriving[uid] - loaded - self.old.shelved_bytes.get(uid, 0)
 
     async def _make_space(self, uid: int) -> None:
         """Delete a user's oldest results until there is space for a new task list."""
         while self._room(uid) < USER_BYTES / 4:
-            if (oldest := next((one for one in self._ended() if one.uid == uid), None)) is None:
+            if not await self.old.delete_oldest(uid):
                 raise Refused(
                     "Your lists have used up their quota in this engine.", "Try again when one of them has ended."
                 )
-            await (self._retire(oldest) if oldest.settings.number else self._delete(oldest.id))
 
     def tick(self, now: float) -> None:
         """Requeue displaced jobs and delete old finished entries; called once a second."""
@@ -368,30 +384,8 @@ class Queue:
         for in_front in self._in_foreground:
             in_front.tick(now)
         if now - self._tidied >= TIDY_S:
-            self._tidied, newer = now, Counter[tuple[int, bool, bool]]()
-            old = []
-            for entry in reversed(self._ended()):
-                newer[kind := (entry.uid, entry.settings.is_list, bool(entry.settings.number))] += 1
-                if newer[kind] > KEEP_ENDED or entry.settings.ended < time.time() - KEEP_S:
-                    old.append(entry)
-            self._context.spawn(self._tidy(old))
-
-    async def _retire(self, entry: Queued) -> None:
-        """Take an ended entry out of the queue; raises `Refused`.  A single job or batch job leaves its result."""
-        if entry.settings.number or not entry.settings.is_list:
-            await self.results.keep(entry.uid, entry.view())
-        if entry.ended and entry.settings.number:
-            self.entries.remove(entry.id)
-            await batch_store.retire(self._store, entry.id)
-        elif entry.ended:
-            await self._delete(entry.id)
-
-    async def _tidy(self, old: list[Queued]) -> None:
-        with contextlib.suppress(Refused):
-            for entry in old:
-                if entry.ended and entry.id in self.entries:
-                    await self._retire(entry)
-        await self.results.expire()
+            self._tidied = now
+            self._context.spawn(self.old.tidy())
 
 
 async def _pieces(caller: Caller, is_list: bool) -> AsyncIterator[bytes]:

@@ -20,6 +20,7 @@ from omcore.protocol.frames import STREAMS
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.scheduling.queue import batch_store, large_output, result_store
 from omcore.scheduling.queue.entries import Entries
+from omcore.scheduling.queue.lists import shelf
 from omcore.scheduling.queue.queued import Queued
 from omcore.scheduling.queue.store import Chunk, QueueStore
 from omcore.types import JobId, JobView, NodeId
@@ -39,6 +40,7 @@ class Results:
 
     def __init__(self, jobs: Jobs, store: QueueStore, entries: Entries[Queued]) -> None:
         self._jobs, self._context, self._store, self._entries = jobs, jobs.context, store, entries
+        self._of_others: dict[JobId, JobView] = {}  # the latest, since `logs` asks for each task of a list
         self._taken: set[JobId] = set()
         self._deleted: deque[JobView] = deque(maxlen=MOST_DELETED)
         self._writing = asyncio.Lock()  # so that the output of only one job is in memory
@@ -76,10 +78,15 @@ class Results:
         """Keep the last view of a list that is deleted at its end, for those who wait for it by its id."""
         self._deleted.append(view)
 
+    @property
+    def kept_s(self) -> float:
+        """How long results and lists are kept."""
+        return max(KEEP_S, self._context.config.keep_log_hours * 3600)
+
     async def expire(self) -> None:
         """Delete the results whose time is over."""
         if self._store.is_open:
-            kept_s = max(KEEP_S, self._context.config.keep_log_hours * 3600)
+            kept_s = self.kept_s
             with contextlib.suppress(Refused):
                 await result_store.expire(self._store, time.time() - kept_s)
                 await batch_store.expire(self._store, time.time() - kept_s)
@@ -88,16 +95,27 @@ class Results:
 
     async def view_of(self, job: JobId) -> JobView | None:
         """Return the kept result of a job, or None; raises `Refused`."""
-        found = await result_store.named(self._store, (job,)) if self._store.exists else ()
+        found = await self._stored((job,)) if self._store.exists else ()
         return next((view for view in (*found, *self._deleted) if view.id == job), None)
 
     async def kept(self, words: Sequence[str]) -> list[JobView]:
         """Return the kept results with these names or ids."""
-        return await result_store.named(self._store, words) if self._store.is_open and not stalled() else []
+        return await self._stored(words) if self._store.is_open and not stalled() else []
+
+    async def _stored(self, words: Sequence[str]) -> list[JobView]:
+        return [*await result_store.named(self._store, words), *await shelf.named(self._store, _with_lists(words))]
+
+    async def elsewhere(self, job: JobId) -> JobView | None:
+        """Return an ended job or list that another home keeps, or None."""
+        if job not in self._of_others:
+            async for page in self._of_other_homes((job,)):
+                self._of_others = {view.id: view for view in page if view.id == job} or self._of_others
+        return self._of_others.get(job)
 
     async def _named(self, words: Sequence[str]) -> list[JobView]:
         """Return the jobs with these names or ids that a view of the cluster may lack."""
-        waiting = (view for view in self._jobs.views_of(*words) if view.queue and view.status is None)
+        queued = self._jobs.views_of(*_with_lists(words))
+        waiting = (view for view in queued if view.queue and (view.status is None or view.queue.is_list))
         deleted = [view for view in self._deleted if view.id in words]
         return [*waiting, *deleted, *await self.kept(words)]
 
@@ -117,20 +135,25 @@ class Results:
             yield requests.Results(caller.sight.jobs(page))
 
     async def _all_here(self) -> AsyncIterator[Sequence[JobView]]:
-        after = JobId("")
-        while self._store.is_open and not stalled() and (page := await result_store.listed(self._store, after)):
-            yield page
-            after = page[-1].id
+        for listed in (result_store.listed, shelf.listed):
+            after = JobId("")
+            while self._store.is_open and not stalled() and (page := await listed(self._store, after)):
+                yield page
+                after = page[-1].id
 
     async def _everywhere(self, words: tuple[str, ...]) -> AsyncIterator[Sequence[JobView]]:
-        context = self._context
         yield (ours := await self._named(words))
         known = {word for job in ours for word in (job.id, job.name)}
         if missing := tuple(word for word in words if word not in known):
-            nodes = set(context.others()) - context.lost()
-            answers = await context.ask_all(nodes, messages.FindResults(missing), messages.Jobs, ANSWER_S)
-            for answer in answers.told.values():
-                yield answer.homes
+            async for page in self._of_other_homes(missing):
+                yield page
+
+    async def _of_other_homes(self, words: tuple[str, ...]) -> AsyncIterator[Sequence[JobView]]:
+        context = self._context
+        nodes = set(context.others()) - context.lost()
+        answers = await context.ask_all(nodes, messages.FindResults(words), messages.Jobs, ANSWER_S)
+        for answer in answers.told.values():
+            yield answer.homes
 
     async def send_output(self, caller: Caller, request: requests.AskLogs) -> bool:
         """Send what a job has printed.  Return False if its result is not kept here."""
@@ -152,3 +175,9 @@ class Results:
                 await caller.channel.send(requests.Output(name, *found[:2]))
                 offset = found[0] + len(found[1])
         return True
+
+
+def _with_lists(words: Sequence[str]) -> list[str]:
+    """Add the names of the lists whose tasks these words may be."""
+    lists = (name for name, _, number in (word.rpartition(".") for word in words) if name and number.isdecimal())
+    return list(dict.fromkeys((*words, *lists)))

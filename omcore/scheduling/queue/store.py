@@ -39,7 +39,7 @@ create index if not exists by_state on tasks (key, state, number);
 create table if not exists output (
     key integer, number integer, stream integer, offset integer, data blob, primary key (key, number, stream, offset));
 """
-_NOT_RETIRED = "select key, id, settings from entries where start is not null order by key"
+_NOT_RETIRED = "select key, id, settings from entries where start is not null"
 _KEY = "(select key from entries where id = ?)"
 _TASK = f"key = {_KEY} and number = ?"
 
@@ -189,24 +189,24 @@ class QueueStore:
 
     @transaction
     def load(self, db: sqlite3.Connection) -> list[tuple[Settings, Summary]]:
-        """Return all queue entries.  Those without settings were never fully submitted, and are deleted."""
-        found = []
-        for key, entry, settings in db.execute(_NOT_RETIRED).fetchall():
+        """Return the entries that are not shelved.  Those without settings were never submitted, and are deleted."""
+        found, loaded = [], _NOT_RETIRED + " and id not in (select id from shelved)" * has_shelf(db)
+        for key, entry, settings in db.execute(f"{loaded} order by key").fetchall():
             if settings is None:
                 delete_entry(db, entry)
                 continue
-            counts = dict(db.execute("select state, count(*) from tasks where key = ? group by state", (key,)))
-            sizes = f"total(length(command) + {ROW_BYTES}) from tasks", "total(length(data)) from output"
-            size = sum(int(db.execute(f"select {one} where key = ?", (key,)).fetchone()[0]) for one in sizes)
-            running = list(_tasks(db, "key = ? and state = 'running'", key))
-            summary = Summary(counts, size, running, _task(db, entry, 1))
-            found.append((unpack(settings, Settings), summary))
+            found.append((unpack(settings, Settings), summary_of(db, key, entry)))
         return found
 
     @transaction
     def create(self, db: sqlite3.Connection, entry: JobId, start: Start) -> None:
         """Create a queue entry, which becomes valid with its first `save`."""
         db.execute("insert into entries (id, start) values (?, ?)", (entry, pack(start)))
+
+    @transaction
+    def set_start(self, db: sqlite3.Connection, entry: JobId, start: Start) -> None:
+        """Replace the parameters with which an entry's jobs start."""
+        db.execute("update entries set start = ? where id = ?", (pack(start), entry))
 
     @transaction
     def add(self, db: sqlite3.Connection, entry: JobId, first: int, commands: Sequence[str]) -> None:
@@ -269,6 +269,7 @@ class QueueStore:
     def spoil(self, db: sqlite3.Connection, entry: JobId, task: TaskView, note: str) -> bool:
         """Let a task that has ended count as failed, with its output; return False if it has changed meanwhile."""
         change = f"update tasks set state = 'failed', status = ?, note = ? where {_TASK} and state = ? and runs = ?"
+        _unshelve(db, entry)
         status = 1 if task.state == "done" else task.status
         return bool(db.execute(change, (status, note, entry, task.number, task.state, task.runs)).rowcount)
 
@@ -319,6 +320,25 @@ class QueueStore:
         return dict(db.execute(query, (entry, number)))
 
 
+def summary_of(db: sqlite3.Connection, key: int, entry: JobId) -> Summary:
+    """Count the tasks of an entry, within a transaction."""
+    counts = dict(db.execute("select state, count(*) from tasks where key = ? group by state", (key,)))
+    sizes = f"total(length(command) + {ROW_BYTES}) from tasks", "total(length(data)) from output"
+    size = sum(int(db.execute(f"select {one} where key = ?", (key,)).fetchone()[0]) for one in sizes)
+    running = list(_tasks(db, "key = ? and state = 'running'", key))
+    return Summary(counts, size, running, _task(db, entry, 1))
+
+
+def has_shelf(db: sqlite3.Connection) -> bool:
+    """Return whether the table of shelved lists exists.  An older file lacks it while its disk is full."""
+    return bool(db.execute("pragma table_info(shelved)").fetchall())
+
+
+def _unshelve(db: sqlite3.Connection, entry: JobId) -> None:
+    if has_shelf(db):
+        db.execute("delete from shelved where id = ?", (entry,))
+
+
 def _afresh(settings: Settings) -> str:
     """Return the assignments that give a task all its tries back.  A batch job still counts its runs, as in Slurm."""
     return "failures = runs" if settings.number else "runs = 0, failures = 0"
@@ -365,11 +385,13 @@ def _tasks(db: sqlite3.Connection, where: str, *values: str | int) -> Iterator[T
 
 def _write(db: sqlite3.Connection, settings: Settings) -> None:
     db.execute("update entries set settings = ? where id = ?", (pack(settings), settings.id))
+    _unshelve(db, settings.id)
     if settings.number:
         db.execute("update batches set ended = ? where number = ?", (settings.ended, settings.number))
 
 
 def delete_entry(db: sqlite3.Connection, entry: JobId) -> None:
     """Delete an entry with its tasks and their output, within a transaction."""
+    _unshelve(db, entry)
     for table in ("output", "tasks", "entries"):
         db.execute(f"delete from {table} where key = {_KEY}", (entry,))

@@ -142,7 +142,7 @@ async def test_a_lost_node_requeues_a_job_unless_it_forbids_that(ash, birch, wor
 
 
 async def test_old_batch_jobs_leave_the_view_and_can_still_be_asked_for(ash, work, monkeypatch):
-    monkeypatch.setattr("omcore.scheduling.queue.queue.KEEP_ENDED", 0)
+    monkeypatch.setattr("omcore.scheduling.queue.lists.old_entries.KEEP_LOADED", 0)
     monkeypatch.setattr("omcore.scheduling.queue.queue.TIDY_S", 0)
     await batch(ash, work, "exit 0")
     failed = await batch(ash, work, "exit 1")

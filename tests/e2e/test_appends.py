@@ -1,0 +1,38 @@
+"""Tasks that append to one file lose no line, on hosts that cache a network disk and have a /tmp each."""
+
+import os
+
+import pytest
+
+from tests.support.lab.making import lab_of_three
+
+pytestmark = [
+    pytest.mark.lab,
+    pytest.mark.criu,
+    pytest.mark.timeout(240),
+    pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="home's files need /dev/fuse"),
+]
+
+
+@pytest.fixture(scope="module")
+def typed(shared):
+    (cached := shared / "cached-appends").mkdir()
+    for cluster in lab_of_three(shared, cached=str(cached)):
+        yield lambda line, cluster=cluster: cluster.on("node1", "sh", "-c", f"cd {cached}; {line}", timeout=180)
+
+
+@pytest.mark.parametrize("file", ["table", "/tmp/table"])
+def test_tasks_on_several_nodes_append_through_home(typed, file):
+    done = typed(f"seq 24 | omview run -j 6 --each - -- 'sleep 0.2; echo {{}} $(hostname) >>{file}' && cat {file}*")
+    assert "get their files through node1" in done.stderr
+    rows = [line.split() for line in done.stdout.splitlines()]
+    assert sorted(int(number) for number, _ in rows) == list(range(1, 25))
+    assert len({node for _, node in rows}) > 1
+
+
+@pytest.mark.parametrize(("options", "file"), [("", "/dev/shm/table"), ("--files check", "checked")])
+def test_a_list_stays_on_one_node_if_home_cannot_serve_the_file(typed, options, file):
+    done = typed(
+        f"seq 6 | omview run {options} --each - -- 'sleep 0.2; hostname >>{file}; : {{}}'; cat {file}*; rm {file}"
+    )
+    assert ("stay on node1" in done.stderr, done.stdout) == (True, "node1\n" * 6)
