@@ -14,11 +14,11 @@ import struct
 
 from omcore.capture import failures, processes
 from omcore.capture.kind import Tree
-from omcore.capture.kinds.memory.calls import Inside
-from omcore.capture.tracing.agent import CallFailed
+from omcore.capture.tracing import stops
+from omcore.capture.tracing.agent import Agent, CallFailed
 from omcore.common import credentials
 from omcore.common.libc import libc
-from omcore.host.linux import procfs, syscalls
+from omcore.host.linux import procfs, ptrace, syscalls
 from omcore.host.linux.call_numbers import NATIVE
 from omcore.host.linux.ptrace import SeizeError
 
@@ -57,21 +57,42 @@ def _ask(tasks: list[processes.Task], can_call: bool) -> list[tuple[str, dict[st
     unasked = []
     try:
         for task in (task for task in tasks if not task.ended and _sees_us(task.pid)):
+            who = f"{task.name} {task.pid}"
+            answers = _answers(task.pid, witnesses) if can_call else {}
             for thread in procfs.threads(task.pid):
-                who, status = f"{task.name} {task.pid}", procfs.status(thread)
-                try:
-                    is_free = _is_free(thread, status, witnesses) if can_call else None
-                except SeizeError:  # it has 32 bits, or a filter that we may not suspend
-                    is_free = None
-                if is_free is None:
-                    unasked.append((who, status))
-                elif not is_free:
+                if thread not in answers:
+                    unasked.append((who, procfs.status(thread)))
+                elif not answers[thread]:
                     _note(thread)
                     raise failures.Refused(TEXT.format(owner=who), HINT)
     finally:
         for witness in witnesses.values():
             os.waitpid(witness, 0)
     return unasked
+
+
+def _answers(pid: int, witnesses: dict[Identity, int]) -> dict[int, bool]:
+    """Return whether each thread of a stopped process is free.  One with 32 bits or a filter may give no answer.
+
+    All are held at once, since a wait for the whole process after each would take quadratic time.
+    """
+    threads, taken, answers = {one: procfs.status(one) for one in procfs.threads(pid)}, [], {}
+    if unheld := [one for one, status in threads.items() if int(status["TracerPid"]) != os.getpid()]:
+        stops.wait_until_stopped(pid)
+    try:
+        for thread, status in threads.items():
+            with contextlib.suppress(SeizeError):
+                if thread in unheld:
+                    ptrace.hold(thread)
+                    taken.append(thread)
+                    stops.arrive(thread)
+                answers[thread] = _is_free(thread, status, witnesses)
+    finally:
+        for thread in taken:
+            ptrace.let_go(thread)
+        if taken:
+            stops.wait_until_stopped(pid)
+    return answers
 
 
 def _sees_us(pid: int) -> bool:
@@ -92,7 +113,7 @@ def _inherits_switch(tree: Tree) -> bool:
 
 def _is_free(thread: int, status: dict[str, str], witnesses: dict[Identity, int]) -> bool:
     identity = int(status["Uid"].split()[0]), int(status["Gid"].split()[0])
-    with Inside(thread) as agent:
+    with Agent(thread, thread) as agent:
 
         def may_inspect(pid: int) -> bool:
             try:
