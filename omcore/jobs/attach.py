@@ -115,7 +115,7 @@ class Attach:
             notice = await asyncio.to_thread(start_notice, request.spec.cwd, disk)
             await line.send(requests.Notice(notice, routine=True))
         if not request.spec.detach:
-            await self.sit(job, line, (0, 0, 0), 0, feeds=True)
+            await self.sit(job, line, (0, 0, 0), 0, feeds=True, first_end=request.first_end)
 
     async def _attach(self, caller: Caller, request: requests.Attach) -> None:
         job = self._here(request.job, caller.actor)
@@ -126,7 +126,8 @@ class Attach:
         )
         if request.rows and request.cols and job.meta.tty:
             job.streams.resize(request.rows, request.cols)
-        await self.sit(job, caller.channel, request.offsets, REPLAY if job.meta.tty else 0)
+        replay = REPLAY if job.meta.tty else 0
+        await self.sit(job, caller.channel, request.offsets, replay, first_end=request.first_end)
 
     async def _serve_descriptors(self, caller: Caller, request: requests.ServeDescriptors) -> None:
         job = self._here(request.job, caller.actor)
@@ -176,7 +177,13 @@ class Attach:
         raise UsageError(f"The terminal of that job is at its home, {home}.", f"Run this on {home}.")
 
     async def sit(
-        self, job: HomeJob, line: TerminalConnection, offsets: tuple[int, int, int], replay: int, feeds: bool = False
+        self,
+        job: HomeJob,
+        line: TerminalConnection,
+        offsets: tuple[int, int, int],
+        replay: int,
+        feeds: bool = False,
+        first_end: bool = False,
     ) -> None:
         """Keep a deputy attached until the job has ended and all its output has been sent."""
         seat = Seat(line)
@@ -187,7 +194,14 @@ class Attach:
         self._sessions.seat(pid, job.id)
         seat.write(job.terminal.input_state())
         ended = asyncio.create_task(job.ended.wait())
+
+        def tell_first_end() -> None:
+            if first_end and (end := job.streams.family.root_end) and not job.ended.is_set():
+                seat.write(requests.FirstEnded(end.status, end.printed, end.closed))
+
+        job.streams.on_family.add(tell_first_end)
         try:
+            tell_first_end()
             if job.notice:
                 seat.write(requests.Notice(job.notice))
             if job.streams.stopped:
@@ -214,6 +228,7 @@ class Attach:
             await line.send(requests.JobEnded(job.status, text, saved=cause == "saved", silenced=silenced, task=task))
         finally:
             ended.cancel()
+            job.streams.on_family.discard(tell_first_end)
             self._sessions.unseat(pid)
             job.terminal.detach(seat)
             job.streams.descriptors.redirections.detach(seat)

@@ -72,6 +72,12 @@ class EngineConnection:
         self._told_stop = state["stopped"]
         self.ready = True
 
+    def tell_state(self, state: dict[str, Any]) -> None:
+        """Queue the pod's state again, because the job has another root, or has left daemons."""
+        if self.ready:
+            self._waiting += frames.frame(frames.K_STATE, frames.pack(state))
+            self._told_waits = False
+
     def tell_whole(self) -> None:
         """Queue a message that all of the job's memory has arrived after a lazy move."""
         self._waiting += frames.frame(frames.K_WHOLE)

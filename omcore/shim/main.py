@@ -56,6 +56,7 @@ class Loop:
         self._watched: dict[int, int] = {}
         self._demand, self._keys_demand = Demand(), KeysDemand()
         self._blocked = False
+        self._told_rest = 0, ""  # the heir and the daemons, as the engine knows them
         self._shutting_down = self._over = False
         self._failed = self._hurry = False  # something has raised in this turn; in the one before
         self._ends_at = 0.0  # 0: it was not asked to end yet
@@ -63,7 +64,7 @@ class Loop:
     # -- the loop
 
     def run(self) -> None:
-        """Run the shim's main loop until killed; returns only if the pod stays empty with no engine connected."""
+        """Run the shim's main loop until killed; returns only if the pod is of no further use to anybody."""
         while not self._over:
             self._attempt(self._turn)
             if self._failed:
@@ -100,6 +101,9 @@ class Loop:
             self._attempt(pod.restorer.store.close)
             if pod.files.watching:
                 self._attempt(pod.files.watch.work, pod.files.stop_watching)
+        if job.leftovers.daemons and self._engine.link is None and job.daemons.are_over():
+            self._over = True
+            return
         self._watch()
         alone = self._engine.link is None and job.phase == "empty"
         stands = job.phase == "restored" and not pod.freezer.holds
@@ -197,6 +201,8 @@ class Loop:
             return self._hear_children, None
         if fd == self._listener:
             return self._accept, self._hang_up
+        if fd in job.daemons.outputs:
+            return lambda: job.daemons.discard(fd), None
         if fd == job.family.fd:
             return lambda: job.family.hear(job.root), None
         if job.tracer.trap and fd == job.tracer.trap.ready.fileno():
@@ -238,6 +244,7 @@ class Loop:
         """Poll only the descriptors that can be served now, or poll() would spin on hang-ups."""
         pod, job = self._pod, self._job
         wanted = {self._children: select.POLLIN, self._listener: select.POLLIN}
+        wanted |= dict.fromkeys(job.daemons.outputs, select.POLLIN)
         if job.family.fd >= 0:
             wanted[job.family.fd] = select.POLLIN
         if job.tracer.trap:
@@ -282,7 +289,12 @@ class Loop:
             try:
                 self._engine.tell_bugs()
                 self._engine.link.tell_history(job.tracer.history)
-                self._engine.link.family = (*job.family.report(job.leftovers.killed), job.leftovers.root_end(job.relay))
+                rest = job.root if job.leftovers.has_heir else 0, job.leftovers.daemons
+                if rest != self._told_rest and job.phase in ("running", "ended"):
+                    self._told_rest = rest
+                    self._engine.link.tell_state(self._pod.state())
+                root_end = job.leftovers.root_end(job.relay if job.phase == "running" else None)
+                self._engine.link.family = (*job.family.report(job.leftovers.killed), root_end)
                 self._engine.link.awaited, self._engine.link.shut_down = job.leftovers.awaited, job.shut_down
                 self._engine.link.unprotected = job.tracer.recorder.unprotected if job.tracer.recorder else ""
                 self._engine.link.remains = self._pod.recording.verdict()

@@ -96,6 +96,7 @@ class DrainView(msgspec.Struct, frozen=True):
     pausing: tuple[str, ...] = ()  # names of its own jobs that use its files from elsewhere, or will after the drain
     bound: int = 0  # those of `away` that use its files
     dependent: tuple[DependentJob, ...] = ()  # its own jobs that need a process here; known at the end
+    daemons: tuple[str, ...] = ()  # the name and PID of those that ended jobs have left there
 
     @property
     def staying(self) -> tuple[DrainRow, ...]:

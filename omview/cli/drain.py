@@ -262,7 +262,7 @@ class _DrainPrinter:
         elif self._what in ("drain", "shutdown"):
             them = "it" if left == 1 else "them"
             back = f" {_jobs(left)} moved away; omview undrain {name} brings {them} back." if left else ""
-            is_safe = self._programs.are_none and not now.dependent
+            is_safe = self._programs.are_none and not now.dependent and not now.daemons
             click.echo(f"{name} {'is empty and safe to reboot' if is_safe else 'is drained'}.{back}")
         else:
             click.echo(DONE[self._what].format(name=name, jobs=_jobs(left)))
@@ -272,6 +272,8 @@ class _DrainPrinter:
                 click.echo(f"Still set there: {', '.join(still)}. See: omview node {name}")
         for line in drain_programs.harm_lines(now, self._programs):
             click.echo(line)
+        if now.daemons:
+            click.echo(clean(daemon_words(now), 2000))
         if self._what in ("drain", "plan", "shutdown") and now.pausing:
             click.echo(clean(pausing_words(now, most=20), 2000))
         if self._what in ("drain", "plan") and (free := now.away - now.bound) > 0:
@@ -303,6 +305,7 @@ def drain_fields(view: ClusterView, now: DrainView) -> dict[str, Json]:
         "expected_s": round(now.expected_s, 3),
         "away": now.away,
         "pausing": [*now.pausing],
+        "daemons": [*now.daemons],
         "jobs": [
             {
                 "job": row.job,
@@ -321,6 +324,12 @@ def drain_fields(view: ClusterView, now: DrainView) -> dict[str, Json]:
             for row in now.rows
         ],
     }
+
+
+def daemon_words(now: DrainView) -> str:
+    """Return a sentence on the daemons that ended jobs have left on the node."""
+    left = "a job has left" if len(now.daemons) == 1 else "jobs have left"
+    return f"A reboot would end {fmt.count(len(now.daemons), 'daemon')} that {left} ({fmt.some([*now.daemons])})."
 
 
 def _why(row: DrainRow) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import shlex
 import sys
@@ -26,6 +25,7 @@ from omview.cli.losses import asking, yes_option
 from omview.cli.move_arguments import checks_for, is_process
 from omview.terminal.attach import Attachment
 from omview.terminal.caller import fill_standard_fds
+from omview.terminal.rest import Rest, run_to_first_end
 from omview.terminal.resumed import (
     attach_request,
     input_missing,
@@ -126,7 +126,7 @@ def resume(
     request = ResumeFile(os.path.abspath(job), detach, again, as_is, put_back, dry_run)
     is_path = os.path.lexists(job) or "/" in job
 
-    async def session() -> int:
+    async def session(rest: Rest) -> int:
         async with await connect_or_start() as client:
             if found := _job_meant(await client.snapshot(), job, is_path):
                 click.echo(clean(await client.resume(Resume(found.id, on, as_is, put_back, dry_run)), 2000))
@@ -135,9 +135,9 @@ def resume(
                 raise UsageError(
                     "A job from a file resumes on this node.", "Leave out --on, and move the job afterwards."
                 )
-            return await _from_file(client, request, new_input)
+            return await _from_file(client, request, new_input, rest)
 
-    sys.exit(end_like(asyncio.run(session())))
+    sys.exit(run_to_first_end(session, end_like))
 
 
 async def _job_or_adopted(client: Client, word: str, yes: bool, directory: str = "") -> tuple[ClusterView, JobView]:
@@ -200,7 +200,7 @@ def _job_meant(view: ClusterView, word: str, is_path: bool) -> JobView | None:
     return find_job(view, word) if any(job.suspended and job.name == word for job in view.jobs) else None
 
 
-async def _from_file(client: SocketClient, request: ResumeFile, new_input: bool) -> int:
+async def _from_file(client: SocketClient, request: ResumeFile, new_input: bool, rest: Rest) -> int:
     mark = None
     if not (request.dry or new_input):
         saved = await client.inspect_saved(request.path)
@@ -218,7 +218,8 @@ async def _from_file(client: SocketClient, request: ResumeFile, new_input: bool)
     if request.detach:
         click.echo(saved.job)
         return 0
-    return await Attachment(connect, own=True, escape=False).attach(client, attach_request(saved), mark, new_input)
+    attachment = Attachment(connect, own=True, escape=False, rest=rest)
+    return await attachment.attach(client, attach_request(saved), mark, new_input)
 
 
 def _warn(text: str) -> None:

@@ -19,13 +19,14 @@ from omcore.errors import EngineUnreachable, OmError
 from omcore.host.linux.raw_terminal import RawTerminal, foreground
 from omcore.protocol import requests
 from omcore.protocol.input_window import CHUNK
-from omcore.types import JobId, RunSpec
+from omcore.types import JobId, RunSpec, replace
 from omcore.types.input_mark import InputMark
 from omview.terminal.caller import Caller, window_size
 from omview.terminal.courier import Connect, Courier, DescriptorSession
 from omview.terminal.delivery import DIFFERS, Deliveries
 from omview.terminal.input_feed import InputFeed
 from omview.terminal.redirections import Redirected
+from omview.terminal.rest import Rest, release
 from omview.terminal.steps import Steps
 from omview.terminal.witness import Witness
 from omview.terminal.writer import Writer
@@ -81,7 +82,19 @@ class Escape:
 class Attachment:
     """Relays input, output and signals between this process and a job, until the job ends or the user detaches."""
 
-    def __init__(self, connect: Connect, *, own: bool, escape: bool, deliveries: Deliveries | None = None) -> None:
+    def __init__(
+        self,
+        connect: Connect,
+        *,
+        own: bool,
+        escape: bool,
+        deliveries: Deliveries | None = None,
+        rest: Rest | None = None,
+    ) -> None:
+        """With `rest`, the command returns when the job's first process has ended, and a fork of it stays."""
+        self._rest = rest
+        self._first_end: requests.FirstEnded | None = None
+        self._has_returned = False
         self._connect = connect
         self._own = own  # we started the job, so ^C and other signals are forwarded to it
         self._escape = Escape() if escape else None
@@ -121,7 +134,7 @@ class Attachment:
         self._serve_descriptors = lambda item: courier.begin(client, item)
         if spec.redirections:
             self._redirected.begin(spec.redirections)
-        return await self._live(client, requests.Run(spec))
+        return await self._live(client, requests.Run(spec, first_end=self._rest is not None))
 
     async def attach(
         self, client: SocketClient, request: requests.Attach, skipped: InputMark | None = None, new_input: bool = False
@@ -131,7 +144,7 @@ class Attachment:
         `skipped`: the caller has called `skip_input` already.  `new_input`: our input is only the rest.
         """
         self._input.skipped, self._input.held = skipped, not (skipped or new_input)
-        return await self._live(client, request)
+        return await self._live(client, replace(request, first_end=self._rest is not None))
 
     async def _live(self, client: SocketClient, request: requests.Run | requests.Attach) -> int:
         loop = asyncio.get_running_loop()
@@ -188,7 +201,8 @@ class Attachment:
                 # Resume after the last byte received: output that is not written yet is still queued here.
                 offsets = (self._received["out"], self._received["err"], self._received["tty"])
                 rows, cols = window_size(self._caller.screen or 0)
-                return client, client.attach(requests.Attach(self._job, offsets, rows, cols))
+                again = requests.Attach(self._job, offsets, rows, cols, first_end=self._rest is not None)
+                return client, client.attach(again)
             if waited > 3 and not self._may_leave:
                 self._may_leave = True
                 self._say("the engine is gone; the job keeps running. Waiting for an engine (omview serve --daemon).")
@@ -220,16 +234,52 @@ class Attachment:
                     self._suspend(item.signum)
                 case requests.Notice():
                     self._say(item.text, item.routine)
+                case requests.FirstEnded():
+                    self._first_end = item
                 case requests.JobEnded():
                     if item.saved:
                         self._redirected.saved()
                     await asyncio.gather(*(writer.finish() for writer in self._writers.values()))
                     self._say_end(item)
-                    failed = self._descriptors is not None and self._descriptors.failed
-                    if item.status == 0 and (self._lost_output or self._differs or failed):
-                        return 1
-                    return 255 if item.status is None else item.status
+                    return self._result(item.status)
+            if self._rest and self._first_end:
+                await self._follow_rest(self._rest, self._first_end)
         raise EngineUnreachable("The engine ended the terminal.", "omview attach JOB connects again")
+
+    def _result(self, status: int | None) -> int:
+        failed = self._descriptors is not None and self._descriptors.failed
+        if status == 0 and (self._lost_output or self._differs or failed):
+            return 1
+        return 255 if status is None else status
+
+    async def _follow_rest(self, rest: Rest, end: requests.FirstEnded) -> None:
+        """Return to the caller once the first process's output is here.  Then give up each stream as the job does."""
+        if any(self._received[name] < size for name, size in zip(ORDER, end.printed, strict=True)):
+            return
+        self._first_end = None
+        await Writer.pause_all()  # so that the output is written, and a fork has no thread to miss
+        if end.closed[0]:
+            self._stop_reading()
+            self._redirected.close()
+        if not self._has_returned:
+            self._has_returned, status = True, self._with_group(self._result(end.status))
+            self._leave_terminal()
+            await rest.hand_over(status)
+        for fd in (fd for fd, is_closed in enumerate(end.closed) if is_closed and fd not in self._caller.tty):
+            release(fd)
+        Writer.resume_all()
+
+    def _leave_terminal(self) -> None:
+        """Give the keyboard and signals back to the caller."""
+        if 0 in self._caller.tty:
+            self._stop_reading()
+        if self._raw:
+            self._raw.leave()
+        if self._witness:
+            self._witness.close()
+        for number in self._watched:
+            asyncio.get_running_loop().remove_signal_handler(number)
+        self._raw, self._watched = None, ()
 
     def _waits(self, text: str) -> None:
         """Show that the job is queued.  Until it starts, signals apply to this command."""
@@ -336,6 +386,8 @@ class Attachment:
             self._start_reading()
 
     def _start_reading(self) -> None:
+        if self._has_returned and 0 in self._caller.tty:
+            return
         if self._redirected.reads_input():
             return
         if self._reading or self._input.eof or (self._input.held and 0 not in self._caller.tty):
@@ -464,7 +516,7 @@ class Attachment:
 
     def _suspend(self, signum: int) -> None:
         """Stop as the job was stopped, so that the shell notices; when we are continued, so is the job."""
-        if not self._own or self._caller.screen is None:
+        if not self._own or self._has_returned or self._caller.screen is None:
             return
         if writer := self._writers.get("tty"):
             writer.flush()

@@ -156,6 +156,7 @@ class Redirected:
             self._reading.cancel()
         if self._input:
             self._input.close()
+        self._input = self._reading = None
 
 
 def _start_in_file(feed: InputFeed) -> int:

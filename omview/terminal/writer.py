@@ -6,14 +6,18 @@ import asyncio
 import contextlib
 import queue
 import threading
+import weakref
 from collections.abc import Callable
 from functools import partial
+from typing import ClassVar
 
 from omview.terminal.delivery import Delivery
 
 
 class Writer(threading.Thread):
     """Writes one of a job's output streams in a thread, so that a paused pager does not block signal forwarding."""
+
+    _all: ClassVar[weakref.WeakSet[Writer]] = weakref.WeakSet()
 
     def __init__(self, delivery: Delivery, done: Callable[[int, OSError | None], None]) -> None:
         super().__init__(daemon=True)
@@ -23,7 +27,26 @@ class Writer(threading.Thread):
         self._steps: queue.SimpleQueue[tuple[Callable[[], None], int] | None] = queue.SimpleQueue()
         self._broken: OSError | None = None
         self._ended = asyncio.Event()
+        self._all.add(self)
         self.start()
+
+    @classmethod
+    async def pause_all(cls) -> None:
+        """Wait until what is queued so far is written, and end all threads.  Later output waits for `resume_all`."""
+        while running := [writer for writer in cls._all if not writer._ended.is_set()]:
+            writer = running[0]
+            if writer.delivery.steps:
+                writer._steps.put((writer.delivery.steps.finish, 0))
+            writer._steps.put(None)
+            await writer._ended.wait()
+            writer.join()
+
+    @classmethod
+    def resume_all(cls) -> None:
+        """Continue in new threads."""
+        for writer in list(cls._all):
+            writer._ended.clear()
+            threading.Thread(target=writer.run, daemon=True).start()
 
     def put(self, offset: int, data: bytes) -> None:
         """Queue output for the writer thread."""

@@ -220,7 +220,7 @@ def test_the_settings_choose_the_net_and_limit_it(scene: Scene) -> None:
 
 @pytest.mark.long
 def test_a_job_without_traffic_has_no_passt_and_its_children_stay_with_it(scene: Scene) -> None:
-    job = scene.job("family", "sh", "-c", "sleep 4711 & echo up; read go")
+    job = scene.job("family", "sh", "-c", "sleep 4711 & echo up; read go; kill $!")
     eventually(lambda: not scene.sh("node1", "pgrep -f 'pass[t].* --fd' || true"))
     child = scene.sh("node1", "pgrep -xf 'sleep 4711'").strip()
     refused(scene.cluster.omview("node1", "migrate", child, "node2"), "network of its own", "Move all of the job")

@@ -383,7 +383,7 @@ sh -c 'nohup sleep 1002 >/dev/null 2>&1 &'
 setsid sh -c 'sh -c "sleep 1003 &"; exec sleep 1004' &
 family() { for p in $(pgrep -x sleep); do cut -d ' ' -f 1,4,5,6 /proc/$p/stat; done; }
 until [ "$(family | wc -l)" = 4 ] && [ "$(family | cut -d ' ' -f 2 | sort -u)" = $$ ]; do sleep 0.01; done
-echo up; while read x; do family; echo .; done; exit 7
+echo up; while read x; do family; echo .; done; kill $(family | cut -d ' ' -f 1); exit 7
 """
     async with home() as here:
         job = await here.start(["bash", "-c", script])

@@ -208,11 +208,13 @@ class HomeJob:
 
     def with_remark(self, text: str) -> str:
         """Append the remarks about the job's time limit, leftovers and checkpoints to a text."""
-        killed = "" if self.meta.part_of else left_behind(self.end)  # a part's job is told instead
+        rest = "" if self.meta.part_of else left_behind(self.end)  # a part's job is told instead
         unprotected = "" if self.end else self.streams.unprotected
         late = "" if self.outcome else OUT_OF_TIME * self.meta.timed_out
         of_checkpoints = self.checkpoints.remark if self.checkpoints else ""
-        return "; ".join(filter(None, (text, late, killed, unprotected, self.meta.late_writes, of_checkpoints)))
+        if self.end is None and self.streams.family.root_end:
+            rest = "it waits for what it has left in the background"
+        return "; ".join(filter(None, (text, late, rest, unprotected, self.meta.late_writes, of_checkpoints)))
 
     def runner_is(self, runner: NodeId, epoch: Epoch) -> None:
         """Record the job's current runner and epoch."""

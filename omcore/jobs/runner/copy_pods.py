@@ -15,6 +15,7 @@ from omcore.handoff.records import CopyState, Epoch
 from omcore.host.linux import freezer
 from omcore.jobs.addresses import GATEWAY
 from omcore.jobs.context import JobContext
+from omcore.jobs.runner import daemons
 from omcore.jobs.runner.network import RunnerNetwork
 from omcore.jobs.runner.pod_options import PodOptions
 from omcore.pods.control.events import PodEvent
@@ -93,6 +94,9 @@ class CopyPods(dict[Epoch, Pod]):
         """Kill the pod of this epoch, if any, with all its processes."""
         pod = self.pop(epoch, None)
         if pod is not None:
+            if pod.phase == "ended" and pod.state.get("has_daemons"):
+                daemons.remember(self._context.paths.runtime, pod.shim_pid)
+                pod.link.let_go()
             pod.kill()
             self._reapers[epoch] = self._context.spawn(
                 self._reap(pod, epoch, self._jobs.records.network(self._job).address)

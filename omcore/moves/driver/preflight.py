@@ -150,7 +150,7 @@ class Preflight:
                 seen = copy.part.seen()
                 looked = self.answered(seen if may_stream else replace(seen, streamed_bytes=0))
             elif copy is not None and copy.pod is not None and copy.pod.awaited:
-                raise NotMovable(_only_background(copy.pod.awaited), "End such a line with `wait`, or leave out the &.")
+                raise NotMovable(_only_background(copy.pod.awaited), "Next time, end the script with `wait`.")
             else:
                 network = self._jobs.records.network(job)
                 tcp_fate = "keep" if network.at_home else tcp or network.tcp
@@ -358,4 +358,4 @@ class Preflight:
 
 
 def _only_background(names: str) -> str:
-    return f"its shell has ended, and it waits for programs in the background: {clean(names, 100)}"
+    return f"its first process has ended, and has left programs without a common parent: {clean(names, 100)}"

@@ -198,6 +198,10 @@ class ShimLink:
             # PID 1 is reaped only after all of its namespace
             asyncio.get_running_loop().add_reader(self.pidfd, self._clean_up)
 
+    def let_go(self) -> None:
+        """Leave the pod to the processes that are in it.  For the engine it is gone then, and `kill` does nothing."""
+        self._clean_up()
+
     def _request_kill(self) -> None:
         """Have `on_forbidden` kill another user's pod.  There is no reply, so repeat until the pod is dead."""
         self._kill_requested = True
@@ -206,9 +210,9 @@ class ShimLink:
             asyncio.get_running_loop().call_later(_AGAIN_MOST_S, self._request_kill)
 
     def _clean_up(self) -> None:
-        self.close()
-        for name in (SOCKET, LOCK):
+        for name in (SOCKET, LOCK):  # first: a shim that is let go looks for its lock when we hang up
             (self.directory / name).unlink(missing_ok=True)
+        self.close()
         self._dead.set()
 
     async def retire(self) -> None:

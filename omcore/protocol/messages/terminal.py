@@ -98,10 +98,11 @@ class PartStop(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RootEnd(msgspec.Struct, frozen=True, array_like=True):
-    """The end of an adopted program whose job goes on, because it has left other processes running."""
+    """The end of the first process of a job that goes on, because it has left other processes running."""
 
     status: int  # the exit code, or minus the signal
     printed: tuple[int, int, int]  # on each stream
+    closed: tuple[bool, bool, bool] = (False, False, False)  # the standard descriptors that no process has any more
 
 
 class Family(msgspec.Struct, frozen=True):
@@ -112,7 +113,7 @@ class Family(msgspec.Struct, frozen=True):
     signals: bytes = b""  # the last of those
     killed: str = ""  # the names of the processes that it has left running
     stop: PartStop | None = None
-    root_end: RootEnd | None = None  # of an adopted program
+    root_end: RootEnd | None = None
 
 
 class Owner(msgspec.Struct, frozen=True):

@@ -250,6 +250,7 @@ ITEMS: dict[int, type] = {
     34: terminal.CloseOutput,
     35: terminal.Rewound,
     142: terminal.Piece,
+    230: terminal.FirstEnded,
 }
 """Replies and follow-up frames, by kind byte."""
 

@@ -14,6 +14,7 @@ class Run(msgspec.Struct, frozen=True):
 
     names_files: ClassVar[bool] = True
     spec: RunSpec
+    first_end: bool = False  # also send `FirstEnded`
 
 
 class SetJob(msgspec.Struct, frozen=True):

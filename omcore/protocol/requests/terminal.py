@@ -20,6 +20,7 @@ class Attach(msgspec.Struct, frozen=True):
     rows: int = 0
     cols: int = 0
     view_only: bool = False
+    first_end: bool = False  # also send `FirstEnded`
 
 
 class AskLogs(msgspec.Struct, frozen=True):
@@ -135,6 +136,14 @@ class Notice(msgspec.Struct, frozen=True):
 
     text: str
     routine: bool = False  # better left out than mixed into the job's output
+
+
+class FirstEnded(msgspec.Struct, frozen=True):
+    """The job's first process has ended, and the job goes on.  Repeated when `closed` changes."""
+
+    status: int  # the exit code, or minus the signal
+    printed: tuple[int, int, int]  # this counts once so much of (out, err, tty) has arrived
+    closed: tuple[bool, bool, bool]  # the standard descriptors that no process has any more
 
 
 class JobEnded(msgspec.Struct, frozen=True):

@@ -21,6 +21,7 @@ from omcore.errors import OmError, Refused, RemoteProtocolError, UsageError
 from omcore.jobs.end_all import end_all
 from omcore.jobs.home.dependence import dependent_jobs
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner import daemons
 from omcore.monitor.overview import Overview
 from omcore.moves.driver.at_home import AtHome
 from omcore.moves.driver.home_files import HomeFiles
@@ -256,6 +257,7 @@ class Draining:
             networks=sum(home.meta.ties.at_home and home.end is None for home in self._jobs.homes.values()),
             pausing=pausing[:MOST_ROWS],
             bound=bound,
+            daemons=daemons.running(self._context.paths.runtime)[:MOST_ROWS] if what in EMPTIES else (),
             dependent=self._dependent()[:MOST_ROWS] if what == "drain" and not running else (),
         )
 

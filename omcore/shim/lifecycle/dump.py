@@ -370,9 +370,7 @@ class Dumper:
             "outsider": False,
             "stopped": job.stopped,
             "family": job.family.save(job.root),
-            "is_task": job.leftovers.of_task,
-            "is_adopted": job.leftovers.of_adopted,
-            "told": job.leftovers.save(),
+            **job.leftovers.save(),
             "relay": relay.save(),
             "lazy": call["lazy"],
         }

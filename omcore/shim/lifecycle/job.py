@@ -8,6 +8,7 @@ from omcore.capture import clocks, failures, processes
 from omcore.forwarding.forwarder import Forwarder
 from omcore.protocol import frames, pieces
 from omcore.shim.lazy_pages import Pages
+from omcore.shim.lifecycle.daemons import Daemons
 from omcore.shim.lifecycle.family import Family
 from omcore.shim.lifecycle.leftovers import Leftovers
 from omcore.shim.lifecycle.other_groups import OtherGroups, signal_steps
@@ -32,6 +33,7 @@ class Job:
         self.tracer, self.pages, self.forwarder = tracer, pages, Forwarder()
         self.family = Family()
         self.leftovers = Leftovers()
+        self.daemons = Daemons()
         self.phase: Phase = "empty"
         self.root = 0
         self.stopped = 0  # signal that stopped the root; 0: it runs
@@ -65,6 +67,7 @@ class Job:
             "fetching": self.pages.fetching,
             "lost": self.pages.lost,
             "processor": self.history(),
+            "has_daemons": bool(self.leftovers.daemons),
             "is_worker": bool(self.forwarder.pid),
             "lender": self.forwarder.places.lender,
             **counters,
@@ -188,12 +191,16 @@ class Job:
             self.abort(f"{why} {failures.where_to_look()}")
 
     def end(self, status: int) -> None:
-        """Kill the rest of the pod after the root has exited.  The remaining output is still read."""
+        """Kill the rest of the pod but its daemons, after the root has exited.  The remaining output is still read."""
         self.status, self.stopped = status, 0
         if self.phase == "running":
             self.phase = "ended"
         self.pages.lost = self.pages.lost or (self.pages.fetching and self.pages.failed())
-        kill_all()
+        if self.leftovers.daemons and self.relay and not self.pages.lost:
+            self.daemons.take_outputs(self.relay)
+        else:
+            self.leftovers.daemons = ""
+            kill_all()
         self.forwarder.places.drop()
         self.pages.over()
 

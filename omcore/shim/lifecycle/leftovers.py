@@ -1,9 +1,13 @@
 """Decides when a job is over whose root has exited while other processes still run.
 
-A task of a list lasts as long as its programs in the background, except daemons with a session of their own.  What a
-worker leaves runs as long as its job.  What an adopted program leaves runs to its end, as it would have without omview.
-So does all of a job that was told to end, since a script dies long before its program has saved its work; whoever has
-set a time for that sends SIGKILL.  All other processes get a moment to finish, and are then killed and named.
+A job lasts as long as its programs in the background.  If they form one tree, its top becomes the root, the *heir*, so
+that the job can still move.  Daemons with a session of their own are not awaited, and live on (`daemons.py`).  A root
+that a signal has killed leaves its helpers behind too, so then only what a shell or nohup has detached is awaited.
+
+What a worker leaves runs as long as its job.  What an adopted program leaves runs to its end, as it would have without
+omview.  So does all of a job that was told to end, since a script dies long before its program has saved its work;
+whoever has set a time for that sends SIGKILL.  All other processes, as those of a batch script, get a moment to finish,
+and are then killed and named.
 """
 
 from __future__ import annotations
@@ -13,7 +17,10 @@ import os
 import time
 
 from omcore.capture import processes
+from omcore.host.linux import procfs
 from omcore.protocol import frames
+from omcore.shim.inherited.channels import Output
+from omcore.shim.lifecycle.daemons import writes_at_home
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -24,25 +31,31 @@ if TYPE_CHECKING:
     from omcore.shim.stdio import Relay
 
 LOOK_MS = 250  # nothing announces that a process has detached itself
-_GRACE_S = 2.0  # for a `tee` or a signal handler to finish; a daemon delays the job's end by as much
+_MOMENT_S = 0.2  # a job whose rest ends as quickly, such as a `tee`, ends in one piece
+_GRACE_S = 2.0  # for a `tee` or a signal handler to finish before it is killed
 _MOST_NAMES = 5
 _ENDING = (1, 2, 3, 9, 15)
-_SIGHUP, _SIGPIPE, _SIGTERM = 1, 13, 15
+_SIGHUP, _SIGINT, _SIGKILL, _SIGPIPE, _SIGTERM = 1, 2, 9, 13, 15
 _IGNORED = 33  # the field of /proc/PID/stat
 
 
 class Leftovers:
-    """The processes that outlive the root of one job."""
+    """The processes that outlive the root of one job.  `awaits`: the job lasts as long as they do."""
 
-    def __init__(self, of_task: bool = False) -> None:
-        self.of_task = of_task
+    def __init__(self, awaits: bool = False, spares_daemons: bool = True) -> None:
+        self.awaits = awaits
         self.of_adopted = False
-        self.root_status: int | None = None  # the wait status of a root whose leftovers still run
-        self.awaited = ""  # the names of those for which the job has waited more than a moment
+        self.spares_daemons = spares_daemons
+        self.root_status: int | None = None  # the job's wait status while it has no root, but leftovers
+        self.has_heir = False
+        self.awaited = ""  # the names of those for which a job without a root has waited more than a moment
         self.killed = ""
+        self.daemons = ""  # the names of those that live on after the job's end
         self.outlive: Callable[[int], None] | None = None  # tells a worker's job the wait status of its root
         self._outlived = False
+        self._first, self._first_at = 0, 0.0  # the wait status of the first process, and when it ended; 0: it runs
         self._root_end: list[Any] | None = None
+        self._reads_input, self._input_due = True, 0.0
         self._until = 0.0
         self._failure = 0  # the wait status of an awaited program that was killed
         self._told = 0  # the signal by which all processes were told to end
@@ -54,70 +67,133 @@ class Leftovers:
         is_outlived = self._told != _SIGTERM and (self._until or time.monotonic()) - self._told_at > frames.OUTLIVED_S
         return 0 if is_outlived else self._told
 
-    def may_wait(self, status: int) -> bool:
-        """Return whether the job can last for more than a moment after its root has exited with `status`."""
-        return self.of_adopted or bool(self.told) or (self.of_task and os.WIFEXITED(status))
+    def may_wait(self) -> bool:
+        """Return whether the job can last for more than a moment after its root has exited."""
+        return self.awaits or self.of_adopted or bool(self.told)
 
     def final_status(self, status: int, found: list[processes.Task]) -> int | None:
         """Return the wait status of the job whose root has exited with `status`, or None if it must not end yet."""
         now = time.monotonic()
+        if self.has_heir:
+            self.ended(status)
+            self.has_heir, status = False, self._first
+        elif not self._first_at:
+            self._first, self._first_at = status, now
         self._until = self._until or now + _GRACE_S
         # Zombies count: their status is still to come, or only their first thread has ended.
         left = [one for one in found if not processes.is_fork_of_shim(one.pid)]
-        waits = self.of_task and os.WIFEXITED(status)
-        awaited = [one for one in left if waits and one.sid == os.getsid(0) and (one.ppid == 1 or not one.ended)]
-        if self.of_adopted or self.told == _SIGTERM:
-            awaited = left
-        elif told := self.told:  # a shell has its background processes ignore SIGINT and SIGQUIT
-            awaited += [one for one in left if not one.field(_IGNORED) >> told - 1 & 1]
-        if awaited and now >= self._until:
+        awaited = self._awaited(status, left)
+        if awaited and now >= (self._first_at + _MOMENT_S if self.awaits and not self.told else self._until):
             self.awaited = _names(awaited)
         if left and self.outlive and not self._outlived and now >= self._until:
             self._outlived = True
             self.outlive(status)
-        if awaited or (left and (self._outlived or now < self._until)):
+        daemons = [one for one in left if self._is_daemon(one)]
+        doomed = [one for one in left if one not in daemons]
+        if awaited or (doomed and (self._outlived or now < self._until)):
             self.root_status = status
             return None
-        self.root_status, self.killed = None, _names(left)
+        for one in doomed if daemons else ():  # otherwise the job's end kills all
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(one.pid, _SIGKILL)
+        self.root_status, self.killed, self.daemons = None, _names(doomed), _names(daemons)
         return status or self._failure
 
-    def root_end(self, relay: Relay | None) -> list[Any] | None:
-        """Return the fields of the message `RootEnd` once the deputy of an adopted program may end before its job.
+    def _awaited(self, status: int, left: list[processes.Task]) -> list[processes.Task]:
+        if self.of_adopted or self.told == _SIGTERM:
+            return left
+        if told := self.told:  # a shell has its background processes ignore SIGINT and SIGQUIT
+            return [one for one in left if not _ignores(one, told)]
+        living = [one for one in left if self.awaits and (one.ppid == 1 or not one.ended)]
+        ours = [one for one in living if one.sid == os.getsid(0) or writes_at_home(one.pid)]
+        return [one for one in ours if os.WIFEXITED(status) or _ignores(one, _SIGINT) or _ignores(one, _SIGHUP)]
 
-        It must stay while another process can still write to one of its pipes or files.
+    def _is_daemon(self, task: processes.Task) -> bool:
+        return self.awaits and self.spares_daemons and not (self.told or task.ended) and task.sid != os.getsid(0)
+
+    def take_heir(self, found: list[processes.Task]) -> int:
+        """Return the process that becomes the root of a job without one, or 0.  CRIU saves only a single tree."""
+        tops = [one for one in found if one.ppid == 1]
+        may = self.awaits and self.awaited and self.root_status == self._first and not self.told
+        if not may or len(tops) != 1 or tops[0].ended or not self._awaited(self._first, tops):
+            return 0
+        self.has_heir, self.root_status, self.awaited, self._until = True, None, "", 0.0
+        return tops[0].pid
+
+    def watch_heir(self, root: int) -> None:
+        """Leave the job without a root again if its heir has become a daemon."""
+        with contextlib.suppress(ProcessLookupError):
+            if self.has_heir and os.getsid(root) != os.getsid(0) and not writes_at_home(root):
+                self.has_heir, self.root_status = False, self._first
+
+    def root_end(self, relay: Relay | None) -> list[Any] | None:
+        """Return the fields of the message `RootEnd` once whoever stands for the first process may end before its job.
+
+        `relay`: None unless the job runs.  The deputy of an adopted program must stay while another process can still
+        write to one of its pipes or files.
         """
-        if not (self.of_adopted and self.awaited and relay) or self.root_status is None:
+        if relay is None or not (self.has_heir or (self.awaited and self.root_status is not None)):
             return self._root_end
         streams = [relay.streams.get(name) for name in frames.STREAMS]
+        status = os.waitstatus_to_exitcode(self._first)
+        if self.awaits and not self.told and (self._root_end or self._has_delivered(relay)):
+            before = self._root_end[1] if self._root_end else [one.made + one.unread() if one else 0 for one in streams]
+            closed = [one is not None and one.fd < 0 for one in streams]
+            printed = [one.made if one and one.fd < 0 else old for one, old in zip(streams, before, strict=True)]
+            self._root_end = [status, printed, [not self._holds_input(relay), *closed[:2]]]
         in_use = relay.channels.open or any(one and one.fd >= 0 for one in streams[:2])
-        if self._root_end is None and not in_use:
-            self._root_end = [os.waitstatus_to_exitcode(self.root_status), [one.made if one else 0 for one in streams]]
+        if self.of_adopted and self._root_end is None and not in_use:
+            self._root_end = [status, [one.made if one else 0 for one in streams]]
         return self._root_end
+
+    def _has_delivered(self, relay: Relay) -> bool:
+        """Return whether the caller has what the first process wrote to further descriptors, or has had time for it."""
+        pending = any(isinstance(one, Output) and one.kept for one in relay.channels.all())
+        return (relay.redirections.settled() and not pending) or time.monotonic() > self._first_at + _GRACE_S
+
+    def _holds_input(self, relay: Relay) -> bool:
+        if self._reads_input and (now := time.monotonic()) >= self._input_due:
+            pipe = f"pipe:[{relay.inodes[0]}]"
+            self._reads_input = any(link == pipe for _, _, link in procfs.descriptors(processes.pids()))
+            self._input_due = now + LOOK_MS / 1000
+        return self._reads_input
 
     def tell_all(self, number: int) -> None:
         """Note that every process of the job gets this signal, whatever its process group."""
         if number in _ENDING and self._told != _SIGTERM:
             self._told, self._told_at = number, time.monotonic()
 
-    def save(self) -> list[int]:
-        """Return the entry for relay.img: the signal by which the job was told to end, and how many ms ago."""
-        return [self.told, int((time.monotonic() - self._told_at) * 1000) if self.told else 0]
+    def save(self) -> dict[str, Any]:
+        """Return the entries for relay.img."""
+        told_ms = int((time.monotonic() - self._told_at) * 1000) if self.told else 0
+        first = [self._first, self._failure] if self.has_heir else []
+        return {"is_task": self.awaits, "is_adopted": self.of_adopted, "told": [self.told, told_ms], "first": first}
 
     def load(self, saved: dict[str, Any]) -> None:
         """Continue from relay.img; raises ValueError or TypeError if it is damaged."""
-        self.of_task, self.of_adopted = bool(saved.get("is_task")), bool(saved.get("is_adopted"))
+        self.awaits, self.of_adopted = bool(saved.get("is_task")), bool(saved.get("is_adopted"))
         number, age_ms = map(int, saved.get("told", (0, 0)))
         self._told, self._told_at = number * (number in _ENDING), time.monotonic() - age_ms / 1000
+        first = [int(status) & 0xFFFF for status in saved.get("first", ())]
+        self.has_heir, self._first_at = bool(first), time.monotonic() - _GRACE_S if first else 0.0
+        self._first, self._failure = first or (0, 0)
 
     def signalled(self, number: int) -> None:
-        """Note that the whole job gets this signal.  A task that it cuts short is not done."""
-        if self.of_task and self.root_status is not None and number in _ENDING:
+        """Note that the whole job gets this signal.  A job whose background it cuts short is not done."""
+        if self.awaits and self.root_status is not None and number in _ENDING:
             self.root_status, self._until = number, time.monotonic() + _GRACE_S
+        elif self.has_heir and number == _SIGKILL:
+            self._failure = number
 
     def ended(self, status: int) -> None:
-        """Note the end of an orphan.  In the first moment, its task may have killed it on purpose."""
-        if self.of_task and self.awaited and os.WIFSIGNALED(status) and os.WTERMSIG(status) != _SIGPIPE:
+        """Note the end of an orphan or an heir.  In the first moment, its job may have killed it on purpose."""
+        counts = self._first_at and (self.told or time.monotonic() >= self._first_at + _GRACE_S)
+        if self.awaits and counts and os.WIFSIGNALED(status) and os.WTERMSIG(status) != _SIGPIPE:
             self._failure = status
+
+
+def _ignores(task: processes.Task, number: int) -> bool:
+    return bool(task.field(_IGNORED) >> number - 1 & 1)
 
 
 def hang_up_orphans(found: list[processes.Task], root: int, pty: Pty | None) -> None:

@@ -19,6 +19,7 @@ from omcore.shim import exec, part
 from omcore.shim.launch.launcher import Launcher
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.lifecycle.criu import Criu
+from omcore.shim.lifecycle.daemons import Daemons
 from omcore.shim.lifecycle.dump import Dumper
 from omcore.shim.lifecycle.engine import Engine
 from omcore.shim.lifecycle.files import UsedFiles
@@ -59,6 +60,7 @@ class Pod:
         self.pause = Pause()
         self.engine = engine = Engine(self.state)
         self.job = job = Job(Tracer(lambda: self.reaper.reap()), Pages(pages))
+        job.daemons = Daemons(lock)
         self.series = Series(job, hardening.apart)
         self.criu = criu = Criu(host, hardening, kdat)
         self.files = files = UsedFiles(engine, host, hardening)
@@ -176,7 +178,8 @@ class Pod:
             self.job.forget()
             relay.input.end(0)
         self.job.relay, self.job.root, self.job.phase, self.job.status = relay, pid, "running", None
-        self.job.leftovers = Leftovers(of_task=run["batch"])
+        is_batch_script = any(one["kind"] == "script" for one in run["descriptors"])  # which ends the rest, as in Slurm
+        self.job.leftovers = Leftovers(not is_batch_script, self.job.leftovers.spares_daemons)
         self.recording.trap_seeks()
         if run["checkpoints"]:
             self.recording.trap([])
@@ -189,6 +192,7 @@ class Pod:
 
     def _address(self, call: AddressCall) -> None:
         pod_interface.configure(call["address"], call["gateway"])
+        self.job.leftovers.spares_daemons = False  # another job gets the address next
         self.engine.succeed(call)
 
     def _tap(self, call: Call) -> None:

@@ -94,11 +94,12 @@ class Reaper:
 
     def tend_family(self) -> int | None:
         """Watch a part's processes, and a job's leftovers; return the milliseconds until the next call, or None."""
-        if self._job.leftovers.root_status is not None:
-            self.reap()
         job = self._job
+        job.leftovers.watch_heir(job.root)
+        if job.leftovers.root_status is not None:
+            self.reap()
         job.family.look()
-        leftovers_ms = None if job.leftovers.root_status is None else LOOK_MS
+        leftovers_ms = LOOK_MS if job.leftovers.has_heir or job.leftovers.root_status is not None else None
         due = job.family.look_at_stop(job.stopped, job.relay, job.needs_no_deputy), leftovers_ms
         return min((one for one in due if one is not None), default=None)
 
@@ -162,9 +163,11 @@ class Reaper:
             job.stopped = 0
             if job.leftovers.of_adopted and job.leftovers.root_status is None:
                 hang_up_orphans(job.tasks(), job.root, job.relay.pty if job.relay else None)
-            if (final := job.leftovers.final_status(status, job.tasks())) is not None:
+            if (final := job.leftovers.final_status(status, found := job.tasks())) is not None:
                 self._finish(final)
-        elif job.phase == "dumping" and job.leftovers.may_wait(status):
+            elif heir := job.leftovers.take_heir(found):
+                job.root = heir
+        elif job.phase == "dumping" and job.leftovers.may_wait():
             job.leftovers.root_status = status  # the dump fails, and `reap` comes back to this
         elif job.phase == "dumping":
             self._finish(status)
