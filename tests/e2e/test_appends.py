@@ -5,6 +5,7 @@ import os
 import pytest
 
 from tests.support.lab.making import lab_of_three
+from tests.support.lab.netkit import eventually
 
 pytestmark = [
     pytest.mark.lab,
@@ -36,3 +37,18 @@ def test_a_list_stays_on_one_node_if_home_cannot_serve_the_file(typed, options, 
         f"seq 6 | omview run {options} --each - -- 'sleep 0.2; hostname >>{file}; : {{}}'; cat {file}*; rm {file}"
     )
     assert ("stay on node1" in done.stderr, done.stdout) == (True, "node1\n" * 6)
+
+
+@pytest.mark.parametrize("returns", [False])
+def test_a_conflict_in_tmp_fails_the_task_and_wait_names_it(typed, returns, shared):
+    name, gates = f"both{returns:d}", shared / f"both{returns:d}"
+    line = f"echo up; until test -e {gates}.go; do sleep 0.1; done; echo task >>/tmp/{name}; echo wrote"
+    line += f"; until test -e {gates}.end; do sleep 0.1; done"
+    typed(f"echo '{line}' | omview run -d --on node1 --name {name} --each -")
+    eventually(lambda: "up" in typed(f"omview logs {name}.1").stdout)
+    assert typed(f"omview migrate {name}.1 node2 && echo home >>/tmp/{name} && touch {gates}.go").returncode == 0
+    eventually(lambda: "wrote" in typed(f"omview logs {name}.1").stdout)
+    done = typed(f"omview migrate {name}.1 home; " * returns + f"touch {gates}.end; omview wait {name}")
+    assert done.returncode == 1
+    assert f"task 1: /tmp/{name} was changed here" in " ".join(done.stderr.split())
+    assert typed(f"cat /tmp/{name} /tmp/{name}.home").stdout == "task\nhome\n"

@@ -86,6 +86,7 @@ class Settings(msgspec.Struct, frozen=True):
     late_writes: str = ""  # the warning about the old copy of a task
     reader: Reader | None = None
     replaced: dict[JobId, int] = {}  # lost jobs whose copies may still exist, and the numbers of their tasks
+    spoiled: str = ""  # why the results of the first such task cannot be trusted
     numbers: int = 1  # how many a batch job has taken for its tasks
     whole_node: bool = False
     gpu_type: str = ""

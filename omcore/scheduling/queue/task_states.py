@@ -78,7 +78,8 @@ class TaskStates(Queued):
         stopped = self.failed_too_often and self.counts["cancelled"]
         limit = f"it was stopped by --max-fails {settings.max_fails}" if stopped else ""
         failing = self._choice.failing.remark() or settings.failing
-        return "; ".join(filter(None, (limit, failing, settings.killed, settings.late_writes, note)))
+        spoiled = settings.spoiled if self.counts["failed"] and not settings.late_writes else ""
+        return "; ".join(filter(None, (limit, failing, settings.killed, settings.late_writes, spoiled, note)))
 
     def _left_s(self) -> float | None:
         if self.settings.held or not (self._timed and self.counts["running"]):
@@ -111,7 +112,7 @@ class TaskStates(Queued):
 
         def reopened(old: Settings) -> Settings:
             others = self.counts["failed"] if number else 0
-            return replace(old, cancelled=0, ended=0.0, earlier_fails=others, failing="", failed_before="")
+            return replace(old, cancelled=0, ended=0.0, earlier_fails=others, failing="", failed_before="", spoiled="")
 
         self.failures.clear()
         self._choice.failing.try_again(self._context.now())
@@ -168,6 +169,9 @@ class TaskStates(Queued):
                 if self.ready and not was_ready:
                     self._shared.changed(self)
 
+        if (home := self.running.get(task.number)) and home.meta.spoiled and not self.settings.spoiled:
+            spoiled = f"task {task.number}: {home.meta.spoiled}"
+            await self._retry(lambda: self.change(lambda old: replace(old, spoiled=spoiled)))
         await self._retry(write)
         await self.conclude()
 
