@@ -84,6 +84,8 @@ class Parts:
             raise Refused(*TRACED_WORKER)
         if self._memory.leases.files and not call["worker"]:
             raise Refused("it would get a copy of /dev/shm, which workers share", "Start it with OMVIEW_TMP=live.")
+        if call["worker"] and not self.senders:  # else after the last of them, which may hold processes
+            self._prepare_ancestors([call["root"]])
         self._criu.fetch_kdat()
         self._files.watch_directories()
         deputy_looks.prepare(self._job.root, [call["root"]])

@@ -1,6 +1,6 @@
 """Gives the processes above a deputy the CPU time that its part has used elsewhere.
 
-The kernel would give them only the deputy's own.  So they get the patch when the part has left.  Just before the deputy
+The kernel would give them only the deputy's own.  So they get the patch when the part leaves.  Just before the deputy
 ends, each gets the difference in the row of its child on the way there.
 """
 
