@@ -258,7 +258,7 @@ def _draw_ways_back(sheet: Sheet, y: int, view: ClusterView) -> int:
     jobs, most = without_terminal(view), max(2, sheet.height // 10)
     lines = [way_back(view, job) for job in jobs]
     if len(lines) > most:
-        lines[most - 1 :] = [f"So have {len(lines) - most + 1} more jobs. See: omview jobs"]
+        lines[most - 1 :] = [f"{len(lines) - most + 1} more jobs have lost theirs. See: omview jobs"]
     for row, line in enumerate(lines, y):
         sheet.put(2, row, fmt.cut_middle(line, sheet.width - 4), "busy")
     return y + len(lines)

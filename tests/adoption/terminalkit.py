@@ -16,7 +16,7 @@ signal.signal(signal.SIGHUP, signal.SIG_DFL)
 os.closerange(3, 1024)
 usual = {name: value for name, value in os.environ.items() if not name.startswith("XDG_")}
 words = ["script", "-qec", f"exec {sys.argv[1]} -i", "/dev/null"]
-os.execvpe("script", words, {**usual, "HOME": os.getcwd(), "SHELL": "/bin/sh"})
+os.execvpe("script", words, {**usual, "HOME": os.getcwd(), "XDG_RUNTIME_DIR": os.getcwd(), "SHELL": "/bin/sh"})
 """
 
 

@@ -182,12 +182,19 @@ def test_a_drain_offers_to_take_a_program_along(cluster, shell):
     pid = waiting_program(shell)
     try:
         said = cluster.omview("node2", "drain", "node1").stdout
-        assert (f"python3 {pid}" in said, "--adopt" in said, "safe to reboot" in said) == (True, True, False), said
+        assert ("1 program of yours (bash " in said, "--adopt" in said, "safe to reboot" in said) == (
+            True,
+            True,
+            False,
+        ), said
         done = cluster.omview("node2", "drain", "node1", "--adopt")
         assert (done.returncode, "safe to reboot" in done.stdout) == (0, True), done.stdout + done.stderr
-        cluster.on("node1", "kill", "-USR1", pid)
+        shell.type("\x1a")
+        shell.wait("Stopped")
+        shell.type(f"kill -USR1 {pid}; fg\r")
         shell.wait("NODE[23]")
     finally:
+        cluster.end_jobs()
         cluster.omview("node2", "undrain", "node1")
 
 
