@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import stat
 
 from omcore.capture import processes
 
@@ -23,6 +24,16 @@ class Duplicate:
     def __exit__(self, *_: object) -> None:
         if self._ours >= 0:
             os.close(self._ours)
+
+
+def open_as_owner(path: str) -> int:
+    """Open a stopped process's file that its mode keeps us, its owner, from reading; raises OSError."""
+    mode = stat.S_IMODE(os.stat(path).st_mode)
+    os.chmod(path, mode | stat.S_IRUSR)
+    try:
+        return os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+    finally:
+        os.chmod(path, mode)
 
 
 def borrow_each(rows: Iterable[Sequence[int]]) -> Iterator[tuple[Sequence[int], int]]:

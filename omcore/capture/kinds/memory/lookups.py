@@ -14,11 +14,13 @@ And /proc/PID/status does not show it the seccomp filter of `trapped/`.
 from __future__ import annotations
 
 import os
+import stat
 import sys
 
 from omcore.capture import processes
 from omcore.capture.kinds.memory import first_code, nameless, unreadable
 from omcore.capture.kinds.memory.system_v import MARK
+from omcore.capture.open_files import open_as_owner
 from omcore.host.linux import procfs
 
 TYPE_CHECKING = False
@@ -58,6 +60,8 @@ class Lookups:
                 self._smaps(call)
             elif name == "status" and self._trapped:
                 _hide_own_filter(call)
+            elif name.startswith("fd/"):
+                _open_unreadable(call, f"{_descriptor(call, 0)}/{name}")
             elif "-" in name:
                 self._map_file(call, name)
         except (OSError, ValueError) as error:
@@ -140,6 +144,13 @@ class Lookups:
         elif nameless.is_kept_by_nfs(lost):
             _link_by_path(opened, _descriptor(call, 2), _text(call, 3))
             call.answer(0)
+
+
+def _open_unreadable(call: Call, path: str) -> None:
+    """Give CRIU a deleted file that its owner may not read.  gunicorn's workers toggle the mode of one as a pulse."""
+    about = os.stat(path)
+    if stat.S_ISREG(about.st_mode) and not about.st_nlink and not os.access(path, os.R_OK, effective_ids=True):
+        _hand_over(call, open_as_owner(path))
 
 
 def _link_by_path(opened: str, directory: str, name: str) -> None:
