@@ -112,6 +112,7 @@ def place_below(path: str) -> str:
 def elsewhere(needs: Needs, places: tuple[str, ...]) -> Needs:
     """Return a job's needs without the files in these scratch directories, which move with it."""
     files = tuple(file for file in needs.files if place_of(file.path) not in places)
+    needs = replace(needs, locked=tuple(path for path in needs.locked if place_of(path) not in places))
     return replace(
         needs, files=files, directories=tuple(one for one in needs.directories if place_of(one) not in places)
     )

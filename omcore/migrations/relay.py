@@ -11,8 +11,8 @@ from typing import Any
 
 _LISTS = (
     "attributes", "busy_ports", "datagrams", "epolls", "exit_words", "leases", "libraries", "limits", "listings",
-    "loopback", "masks", "owed", "peers", "readers", "reuse", "rings", "socket_options", "terminals", "timers",
-    "trapless", "unread_pipes", "unreadable", "waits", "writers",
+    "loopback", "masks", "owed", "peers", "queues", "readers", "reuse", "rings", "socket_options", "terminals",
+    "timers", "trapless", "unread_pipes", "unreadable", "waits", "writers",
 )  # fmt: skip
 _TABLES = ("file_locks", "memory", "settings", "socket_names", "socket_times")
 _REPORTS = ("stopped", "continued", "heard", "unread", "pending")

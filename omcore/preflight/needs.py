@@ -99,6 +99,7 @@ class Needs(msgspec.Struct, frozen=True):
     has_workers: bool = False
     limits: tuple[NeededLimit, ...] = ()
     compared: tuple[ComparedFile, ...] = ()  # some of the files that it knows by their numbers
+    locked: tuple[str, ...] = ()  # a file that it has locked, for each place like /tmp
 
 
 def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | None = None) -> Needs:
@@ -152,7 +153,23 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
         has_workers=any(task.name == DEPUTY and task.threads > 1 for task in findings.tasks),
         limits=tuple(findings.limits.values()),
         compared=compared,
+        locked=_locked_in_places(findings),
     )
+
+
+def _locked_in_places(findings: Findings) -> tuple[str, ...]:
+    named = {file.path for file in findings.files if not file.deleted}
+    paths = (held.thing for held in findings.locks if held.thing in named and place_of(held.thing))
+    return tuple({place_of(path): clean(path, 200) for path in paths}.values())
+
+
+def copied_locks(needs: Needs, apart: tuple[str, ...]) -> Iterator[Check]:
+    """Name the loss of each lock in these scratch directories, which are copied."""
+    row = row_of("lock_copied")
+    for path in () if needs.worker else needs.locked:
+        if place_of(path) in apart:
+            text = row.text.format(owner=needs.name, thing=clean(path, 200))
+            yield Check.warning(row.code, text, row.hint, loss=True)
 
 
 def copied_databases(needs: Needs, apart: tuple[str, ...]) -> Iterator[Check]:

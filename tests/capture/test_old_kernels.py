@@ -85,7 +85,7 @@ def test_the_users_own_tunables_stay_and_win():
 NUMBERED = """
 import sys
 from omcore.capture.kinds.memory import segment_numbers, system_v
-segment_numbers._ask_for = lambda _: False
+segment_numbers._ask_for = lambda *_: False
 wanted = [(1000 + at, int(word), 4096 * (1 + at), 0o640) for at, word in enumerate(sys.argv[1:])]
 segment_numbers.make(wanted)
 assert sorted(map(tuple, system_v.segments())) == wanted, system_v.segments()

@@ -15,7 +15,13 @@ ROLLBACK, WAL = "rollback", "wal"
 _MAGIC, _VERSION_AT, _WAL_VERSION = b"SQLite format 3\0", 18, b"\2"
 _SMALLEST_PAGE = 512
 LOCKED_BYTES = ("1073741824", "1073741825", "1073741826")  # where SQLite's locks begin
+_OF_THE_LOG = tuple(map(str, range(120, 129)))
 _ENDINGS = (".sqlite", ".sqlite3", ".db")
+
+
+def is_its_lock(path: str, start: str) -> bool:
+    """Return whether a record lock that begins at this byte is SQLite's, on a database or on the index of its log."""
+    return start in LOCKED_BYTES or (path.endswith("-shm") and start in _OF_THE_LOG)
 
 
 def has_log(path: str) -> bool:

@@ -7,7 +7,7 @@ import os
 import stat
 import zlib
 
-from omcore.capture.compare.databases import LOCKED_BYTES
+from omcore.capture.compare.databases import LOCKED_BYTES, is_its_lock
 from omcore.capture.kinds.descriptors.home_locks import FLOCK, OFD, POSIX, Lock
 from omcore.capture.kinds.memory import record_locks
 from omcore.capture.temp_files.files import RUN, place_of
@@ -44,7 +44,7 @@ class FileLock(Lock):
     @property
     def is_transaction(self) -> bool:
         """Whether it is SQLite's, for writing."""
-        return self.exclusive and self.style != FLOCK and (str(self.start) in LOCKED_BYTES or self.path[-4:] == "-shm")
+        return self.exclusive and self.style != FLOCK and is_its_lock(self.path, str(self.start))
 
 
 def held_by(pids: list[int], private: Iterable[str] = (), unseen: Iterable[Lock] = ()) -> list[FileLock]:

@@ -7,6 +7,8 @@ from omcore.capture.file_locks.listed import FileLock
 
 LASTING_S = 2.0
 """A lock counts as held for good once every look has found it for this long."""
+WAIT_S = LASTING_S + 1.0
+"""For a moment without short locks.  The job runs, but this counts towards the limit of its freeze, 10 s or more."""
 _BLIND_S = 1.0  # between two looks; after that a lock may well be a new one
 _FOR_GOOD = float("-inf")
 

@@ -9,11 +9,10 @@ from __future__ import annotations
 import fcntl
 import os
 
-from omcore.capture.nfs.network_mounts import NetworkMounts, mount_at
 from omcore.host.linux import procfs, syscalls
 
 PLACES = ("/tmp", "/var/tmp")
-_IN_MEMORY = ("tmpfs", "ramfs", "rootfs")
+_LOCAL_DISKS = ("ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "bcachefs", "jfs", "overlay")
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
@@ -23,10 +22,9 @@ def _prefix(tag: str) -> str:
 
 def is_on_disk(place: str, mounts: list[procfs.Mount]) -> bool:
     """Return whether one of the node's temporary directories is on a local disk."""
-    mount = mount_at(place, mounts)
-    if place not in PLACES or mount is None or mount.kind.startswith((*_IN_MEMORY, "fuse")):
-        return False
-    return not NetworkMounts([mount]).kind_at(place)
+    kinds = {mount.point: mount.kind for mount in mounts}
+    above = (kinds[path] for path in (place, os.path.dirname(place), "/") if path in kinds)
+    return place in PLACES and next(above, "") in _LOCAL_DISKS
 
 
 def cover(place: str, tag: str) -> bool:
