@@ -13,7 +13,7 @@ from omcore.adoption.rules import manager_of
 from omcore.adoption.shells import is_shell
 from omcore.config import Config
 from omcore.preflight.obstacles import first_obstacle
-from omcore.preflight.surroundings import Surroundings
+from omcore.preflight.surroundings import ELSEWHERE, Surroundings
 from omcore.types import Check
 
 MOST_BYTES_A_SECOND = 4 << 20
@@ -78,6 +78,8 @@ def why_not_adopted(surroundings: Surroundings, config: Config, user: str, ordin
         return "somebody has raised its priority"
     if surroundings.sockets:
         return "it has a socket open"
-    if surroundings.tty_group == surroundings.group if 0 in surroundings.tty_fds else shares_input(surroundings):
+    takes_keys = 0 in surroundings.tty_fds or ELSEWHERE in surroundings.terminal_at or surroundings.makes_terminal
+    in_front = takes_keys and surroundings.tty_group == surroundings.group
+    if in_front or (0 not in surroundings.tty_fds and shares_input(surroundings)):
         return "it is in the foreground of a terminal, or shares its input"
     return ""

@@ -31,7 +31,7 @@ def program(surroundings: Surroundings, job: str, engine: Path) -> DeputyProgram
         "OMVIEW_DEPUTY_OF": job,
         "NAME": procfs.stat(surroundings.pid).name,
         "ENGINE": str(engine),
-        "TERMINAL": "".join(map(str, surroundings.tty_fds)),
+        "TERMINAL": "".join(map(str, surroundings.terminal_at)),
         "STREAMS": "".join(map(str, surroundings.pipe_fds)),
         "INPUT": "shared" if surroundings.shares_pipe else "own",
         "PLACE": "front" if pod_image.front_group(found) else "behind",

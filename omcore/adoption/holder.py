@@ -6,22 +6,25 @@ a new user namespace into its parent.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import sys
 import time
+from collections.abc import Iterator
 
 from omcore.adoption import pod_image, shared_ports
 from omcore.adoption.yama import permission
 from omcore.capture.failures import Refused
 from omcore.capture.kind import Changed
+from omcore.capture.kinds.network.loopback import InFlux
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.shim.exec import CRIU_ENVIRONMENT
 from omcore.shim.leaving.held_tree import HeldTree, serve
 from omcore.shim.leaving.scripted_criu import ScriptedCriu
-from omcore.shim.protocol import ReplaceProgramCall, SaveProgramCall
+from omcore.shim.protocol import CompleteProgramCall, ReplaceProgramCall, SaveProgramCall
 
 
 class Holder:
@@ -30,8 +33,9 @@ class Holder:
     def __init__(self, root: int, start: int, ancestor: int) -> None:
         self._root, self._start, self._ancestor = root, start, ancestor
         self._frozen_at = 0.0
+        self._images = -1
         self._rootless = os.geteuid() != 0
-        self.tree = HeldTree(root, self._rootless, self._around)
+        self.tree = HeldTree(root, self._rootless, self._around, adopted=True)
 
     def _around(self) -> list[procfs.Stat]:
         parents = [task.ppid for task in procfs.stats([self._root]) if task.start == self._start]
@@ -47,19 +51,13 @@ class Holder:
             os.makedirs(call["probes"], exist_ok=True)
             os.chmod(call["probes"], 0o770)  # so that a system engine can remove it through its group
             CRIU_ENVIRONMENT["XDG_RUNTIME_DIR"] = call["probes"]
-        images = os.open(call["images"], os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        with self.tree.undo:
-            try:
-                criu = ScriptedCriu(call["argv"], call["timeout"], in_pod=False)
-                self._cover_new_children()
-                self.tree.dump(criu, images, call["parent"], call["patience"], self._before_stop)
-                size = self._finish(call, images)
-            except Changed as error:
-                raise Refused.for_now(str(error)) from error
-            except (ValueError, SeizeError) as error:
-                raise Refused(str(error)) from error
+        self._images = os.open(call["images"], os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        with self.tree.undo, _as_refusals():
+            criu = ScriptedCriu(call["argv"], call["timeout"], in_pod=False)
+            self._cover_new_children()
+            self.tree.dump(criu, self._images, call["parent"], call["patience"], self._before_stop)
         frozen_us, me = int((time.monotonic() - self._frozen_at) * 1e6), procfs.stat(os.getpid())
-        return {"bytes": size, "frozen": frozen_us, "holder": me.pid, "start": me.start}
+        return {"frozen": frozen_us, "holder": me.pid, "start": me.start}
 
     def _cover_new_children(self) -> None:
         if self._ancestor >= 0:
@@ -70,13 +68,15 @@ class Holder:
         self._frozen_at = time.monotonic()
         return True
 
-    def _finish(self, call: SaveProgramCall, images: int) -> int:
-        tree = self.tree
-        size = pod_image.convert(images, procfs.stats(tree.pids), tree.carried, call["tree"], self._rootless)
-        tree.signals = stops.saved_signals(images, self._root)
-        shared = shared_ports.share(tree.pids)
-        tree.undo.on_rollback("the options of its sockets", lambda: shared_ports.keep(shared))
-        return size
+    def complete(self, call: CompleteProgramCall) -> dict[str, object]:
+        """Convert the images of the held program for a pod."""
+        tree, images = self.tree, self._images
+        with tree.undo, _as_refusals():
+            size = pod_image.convert(images, procfs.stats(tree.pids), tree.carried, call["tree"], self._rootless)
+            tree.signals = stops.saved_signals(images, self._root)
+            shared = shared_ports.share(tree.pids)
+            tree.undo.on_rollback("the options of its sockets", lambda: shared_ports.keep(shared))
+        return {"bytes": size}
 
     def replace(self, call: ReplaceProgramCall) -> dict[str, object]:
         """Replace the program with its deputy.  On failure it is unchanged and still held."""
@@ -85,11 +85,23 @@ class Holder:
         return {}
 
 
+@contextlib.contextmanager
+def _as_refusals() -> Iterator[None]:
+    try:
+        yield
+    except (Changed, InFlux) as error:
+        raise Refused.for_now(str(error)) from error
+    except (ValueError, SeizeError) as error:
+        raise Refused(str(error)) from error
+
+
 def _serve(holder: Holder, line: int) -> None:
     syscalls.set_name(b"omview-holder")
     syscalls.forbid_new_privileges()
     signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGHUP, signal.SIGINT))  # it must roll back first
-    serve(line, {"save": holder.save, "replace": holder.replace}, holder.tree.undo.roll_back)
+    serve(
+        line, {"save": holder.save, "complete": holder.complete, "replace": holder.replace}, holder.tree.undo.roll_back
+    )
 
 
 def as_owner(program: tuple[int, int], line: int) -> None:

@@ -4,28 +4,34 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from omcore.host.criu import COMMON, Criu
+from omcore.host.criu import COMMON, TCP, Criu
 from omcore.preflight.surroundings import End, Surroundings
 from omcore.shim.protocol import AdoptedTree
 
 
 def dump_argv(criu: Criu, surroundings: Surroundings, images: Path, rootless: bool) -> list[str]:
     """Return the command line that saves a tree of this host, and leaves it stopped."""
-    argv = [*criu.command, "dump", *COMMON, "--shell-job", "-t", str(surroundings.pid)]
+    argv = [*criu.command, "dump", *COMMON, *TCP["inner"], "--shell-job", "-t", str(surroundings.pid)]
     argv += ["-D", str(images), "-o", "dump.log"]
-    for key in sorted({end.key for end in surroundings.ends if end.kind == "tty"} | {*surroundings.dead_terminals}):
+    for key in sorted({surroundings.tty_key, *surroundings.dead_terminals} - {""}):
         argv += ["--external", f"tty[{key}]"]
     return [*argv, "--unprivileged"] if rootless else argv
 
 
 def describe(surroundings: Surroundings, history: str) -> AdoptedTree:
     """Return what `pod_image.convert` must know of a tree."""
-    tty = list(surroundings.tty_fds)
-    key = surroundings.ends[tty[0]].key if tty else ""
     channels = [[one.fd, "in" if one.reads else "out", one.inode, 0, 0, b""] for one in surroundings.further_pipes]
     relay = {"shared": surroundings.shares_pipe, "channels": channels}
     seekable = list(surroundings.seekable) if surroundings.traps_seeks else []
-    return AdoptedTree(tty=tty, key=key, names=names(surroundings), history=history, relay=relay, seekable=seekable)
+    return AdoptedTree(
+        tty=list(surroundings.terminal_at),
+        key=surroundings.tty_key if surroundings.tty_holder else "",
+        terminal=list(surroundings.tty_holder or ()),
+        names=names(surroundings),
+        history=history,
+        relay=relay,
+        seekable=seekable,
+    )
 
 
 def names(surroundings: Surroundings) -> list[int | str]:

@@ -35,7 +35,7 @@ def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: 
     root, names = found[0], os.listdir(images)
     terminal_files.replace_dead(images)
     fish_notifier.make_private(images, root.pid)
-    terminal_files.correct(images, [task.pid for task in found], tree["key"], keys_come=0 in tree["tty"])
+    terminal_files.correct(images, [task.pid for task in found], tree["key"])
     outsider.join_pod(images, root.pid, root.sid, root.pgid, has_terminal=bool(root.field(_TERMINAL)))
     if _FIFO_DATA in names:  # what is in them is still there for the restored program
         os.truncate(f"/proc/self/fd/{images}/{_FIFO_DATA}", _HEADER)
@@ -61,7 +61,8 @@ def relay_state(found: list[procfs.Stat], tree: AdoptedTree) -> dict[str, object
     tty, pty, keyboard = tree["tty"], None, None
     if tty:
         root, front = found[0], front_group(found)
-        pty = outsider.terminal(root.pid, tty[0], tree["key"], root.pid if front in (0, root.pgid) else front)
+        pid, fd = tree["terminal"]
+        pty = outsider.terminal(pid, fd, tree["key"], root.pid if front in (0, root.pgid) else front)
         if not front:  # the terminal has the mode of the shell, or of another program
             pty[1] = in_line_mode(pty[1])
         keyboard = [0, pty[1]]

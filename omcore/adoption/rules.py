@@ -18,6 +18,7 @@ from omcore.adoption.hints import AS_JOB, NEXT_TIME
 from omcore.capture.temp_files.files import PLACES, place_of
 from omcore.common.text import clean
 from omcore.host.linux.kernel.yama import ANCESTOR, SETTING
+from omcore.host.linux.procfs import DELETED
 from omcore.host.linux.ptrace import MACHINES
 from omcore.host.linux.removable import is_on_disks
 from omcore.preflight.descriptors import PSEUDOTERMINALS
@@ -243,7 +244,7 @@ def replaceable(surroundings: Surroundings, findings: Findings) -> Iterator[Chec
 
 
 def inner_connections(findings: Findings, hint: str) -> Iterator[Check]:
-    """Refuse a tree that has both ends of a TCP connection: only the pod of a whole job saves those."""
+    """Refuse a part that has both ends of a TCP connection."""
     for sock in [one for one in findings.sockets if one.inside][:1]:
         text = f"{clean(sock.owner, 40)} has a TCP connection inside the program, to {clean(sock.peer, 60)}"
         yield Check.refusal("tcp_inside", f"{text}, which only a whole job can take along", hint)
@@ -256,7 +257,10 @@ def _sockets(findings: Findings) -> Iterator[Check]:
             text = f"{clean(sock.owner, 40)} has a {sock.kind} socket ({clean(sock.local or 'no address yet', 60)})"
             yield Check.refusal("socket", f"{text}, which its copy cannot share", _ONCE_CLOSED)
             break
-    yield from inner_connections(findings, AS_JOB)
+    if not findings.rootless:  # preflight lets root's jobs keep any of them
+        for sock in [one for one in findings.sockets if one.inside and not one.renewable][:1]:
+            text = f"{clean(sock.owner, 40)} has a TCP connection inside the program, to {clean(sock.peer, 60)}"
+            yield Check.refusal("tcp_inside", f"{text}, which is full or has no loopback address", AS_JOB)
     served = next((sock for sock in findings.sockets if sock.kind == "tcp" and sock.port), None)
     if served is not None:
         text = f"{clean(served.owner, 40)} serves port {served.port}: connections may be refused briefly"
@@ -269,7 +273,7 @@ def _stdio(surroundings: Surroundings, who: str) -> Iterator[Check]:
         if end.kind == "other":
             text = f"Its standard {names[fd]} is {clean(end.path, 80)}, which a deputy cannot forward"
             yield Check.refusal("stdio", text, AS_JOB)
-        elif end.kind == "file" and place_of(end.path) in PLACES:
+        elif end.kind == "file" and place_of(end.path) in PLACES and not end.path.endswith(DELETED):
             fate, hint = _TRAVELS
             text = f"Its standard {names[fd]} is the file {clean(end.path, 120)}, {fate}"
             yield Check.warning("stdio_file", text, hint, loss=True)
@@ -283,6 +287,9 @@ def _stdio(surroundings: Surroundings, who: str) -> Iterator[Check]:
     for path in surroundings.terminals[:1]:
         text = f"{who} has a terminal open that is not its own: {clean(path, 60)}"
         yield Check.refusal("terminal", text, _ONCE_CLOSED)
+    for path, other in surroundings.shared_terminals[:1]:
+        text = f"{who} has made the terminal {clean(path, 60)}, which {clean(other, 60)} has open too"
+        yield Check.refusal("terminal", text, "It can move when that process has ended.")
     for path, other in surroundings.fifos[:1]:
         text = f"{who} is connected with {clean(other, 60)} by the named pipe {clean(path, 120)}"
         yield Check.refusal("fifo", text, _ONCE_CLOSED)

@@ -9,7 +9,7 @@ import os
 
 import msgspec
 
-from omcore.adoption import idle_files, own_positions, paged_memory, system_v, trapping
+from omcore.adoption import idle_files, own_positions, paged_memory, system_v, terminals, trapping
 from omcore.adoption.part_rules import may_leave, needs_forwarding
 from omcore.adoption.rules import replaceable
 from omcore.capture.kinds.descriptors import datagrams
@@ -42,6 +42,7 @@ def stand(question: Look) -> Inspection:
         return Inspection(surroundings)
     if not question.part:
         idle_files.set_aside(surroundings)
+        terminals.sort_out(surroundings)
     if question.from_outside:
         return _from_outside(surroundings, question)
     if question.workers and surroundings.sockets:
@@ -99,7 +100,8 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
         )
         surroundings.ends = first, second, third
         surroundings.unrest = workers.unrest(question.pid) if question.samples else 0.0
-    findings.files = [file for file in findings.files if file.path not in surroundings.outputs]
+    unseen = () if question.part else [file for file in findings.files if file.foreign_mount]  # CRIU looks those up
+    findings.files = [file for file in findings.files if file.path not in surroundings.outputs or file in unseen]
     if not question.part:
         findings.files = [file for file in findings.files if not is_notifier(file.path)]
     if question.part and not forwards_streams and stdin_at_eof(question.pid):  # its copy's input is at EOF too
@@ -109,7 +111,7 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
         add_shared_objects(findings, surroundings.pids, neighbours(question.pid, question.part))
     if findings.alive and not question.part:
         _add_what_adoption_loses(findings, surroundings)
-    if 0 not in surroundings.tty_fds:
+    if question.part and 0 not in surroundings.tty_fds:
         for held in findings.holds.get("fd tty", ()):
             if held.thing == READS_KEYS:
                 findings.hold("tty_keys", held.owner)

@@ -68,7 +68,7 @@ class CarriedState:
     """The state of one process tree that CRIU leaves behind or restores inexactly.
 
     `rootless`: CRIU runs in a user namespace.  `verify`: the fingerprint covers all memory.  `whole`: None
-    where a part or an adopted process is dumped.  The methods raise OSError or ValueError; those of the destination
+    where a part or an `adopted` process is dumped.  The methods raise OSError or ValueError; those of the destination
     also KeyError or TypeError for a damaged image.
     """
 
@@ -79,6 +79,7 @@ class CarriedState:
         frozen: bool = False,
         verify: bool = False,
         whole: WholeJob | None = None,
+        adopted: bool = False,
     ) -> None:
         self.root = root
         self.rootless = rootless
@@ -94,6 +95,8 @@ class CarriedState:
         self._calls = interrupted_calls.InterruptedCalls()
         self._settings = settings.ThreadSettings()
         self.cpu_clocks = CpuClocks(clock_patch.watch, stat_files.unedited, stat_files.add_times)
+        self.adopted = adopted
+        self.terminals = inner_terminals.InnerTerminals()
         self._kinds = self._list_kinds(whole)
 
     def _list_kinds(self, whole: WholeJob | None) -> list[Kind]:
@@ -111,7 +114,9 @@ class CarriedState:
             Step(Kind.before_restore, lambda tree: unnamed_files.prepare(tree.images, tree.hold)),
             Step(Kind.before_restore, lambda tree: start_times.prepare(tree.images, tree.saved["starts"])),
             Step(Kind.before_restore, lambda tree: clocks.go_on(tree.images) if tree.rootless else None),
-            *(_kinds_of_a_whole_job(whole) if whole else ()),  # early: leaving repair mode resets SO_REUSEADDR
+            # Early: leaving repair mode resets SO_REUSEADDR.
+            *(_kinds_of_a_whole_job(whole, self.terminals) if whole else ()),
+            *((connections.InnerConnections("inner", adopted=True), self.terminals) if self.adopted else ()),
             Step(Kind.give, lambda tree: memory.give(tree.images, tree.saved, tree.living)),
             Step(Kind.fix_images, lambda tree: memory.correct_names(tree.images, tree.living)),
             Step(Kind.before_restore, lambda tree: memory.before_restore(tree.images, tree.saved)),
@@ -331,13 +336,13 @@ class CarriedState:
         return self._settings.wanted
 
 
-def _kinds_of_a_whole_job(job: WholeJob) -> list[Kind]:
-    """Return the kinds that a part or an adopted process cannot have, or for which `outsider.py` does otherwise."""
+def _kinds_of_a_whole_job(job: WholeJob, terminals: Kind) -> list[Kind]:
+    """Return the kinds that a part cannot have, or for which `outsider.py` does otherwise."""
     return [
-        connections.InnerConnections(job),
+        connections.InnerConnections(job.tcp),
         connections.KeptConnections(job),
         rings.Rings(),
-        inner_terminals.InnerTerminals(),
+        terminals,
         Step(Kind.fix_images, lambda tree: terminal_files.correct(tree.images, tree.living, job.terminal)),
         Step(Kind.fix_images, lambda tree: criu_images.free_terminal(tree.images)),
     ]

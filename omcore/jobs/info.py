@@ -7,6 +7,7 @@ from typing import Annotated, get_args
 import msgspec
 
 from omcore.common.text import clean
+from omcore.preflight.surroundings import ELSEWHERE
 from omcore.protocol.messages import Causes
 from omcore.runtime.peer_text import plain_name
 from omcore.types import CheckpointPolicy, Files, JobId, Resources, replace
@@ -59,7 +60,7 @@ def checked_about(about: About) -> About:
         command=tuple(words),
         user=clean(about.user, NAME_CHARS),
         cwd=clean(about.cwd, CWD_CHARS),
-        tty=tuple(sorted({one for one in about.tty if one in (0, 1, 2)})),
+        tty=tuple(sorted({one for one in about.tty if one in (0, 1, 2, ELSEWHERE)})),
         files=about.files if about.files in get_args(Files) else "check",
         wishes=tuple(clean(word, WISH_CHARS) for word in about.wishes[:WISH_WORDS]),
         moves=max(0, min(about.moves, 1 << 31)),

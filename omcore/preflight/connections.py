@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from functools import cache, partial
 
 from omcore.capture.kinds.descriptors.fish_notifier import is_notifier
+from omcore.capture.terminal import MASTERS
 from omcore.host.linux import procfs
 from omcore.host.linux.polling import events
 from omcore.host.linux.proc import children, read_bytes, stat, tree
@@ -21,6 +22,7 @@ from omcore.preflight.surroundings import End, FurtherPipe, Holder, Surroundings
 from omcore.protocol.pieces import MOST_DESCRIPTORS
 
 _TTY_ALIAS = os.makedev(5, 0)  # /dev/tty
+_MEMORY_DEVICES = 1  # the major number of /dev/null
 _SENDERS = ("omview-part", "omview-pod")  # a fork of the pod's PID 1 has its name for a moment
 
 
@@ -42,16 +44,18 @@ def read_connections(found: Surroundings, part: bool) -> None:
                 found.places.setdefault(inode, f"Descriptor {fd} of {name_of(pid)} {pid}")
             elif path.startswith("socket:["):
                 found.sockets = True
-            elif path == "/dev/ptmx":
+            elif path in MASTERS:
                 found.makes_terminal = True
             elif path.startswith(("/dev/pts/", "/dev/tty")):
                 about = os.stat(f"/proc/{pid}/fd/{fd}")
                 key = f"{about.st_rdev:x}:{about.st_dev:x}"
+                if about.st_rdev == _TTY_ALIAS or not _is_terminal(about):  # the latter: it was replaced meanwhile
+                    continue
                 if about.st_rdev == found.tty or key in (found.ends[one].key for one in found.tty_fds):
                     found.tty_key = key
                 elif path.endswith(procfs.DELETED) and not part:
                     found.dead_terminals = tuple(sorted({*found.dead_terminals, key}))
-                elif about.st_rdev != _TTY_ALIAS and path not in terminals:
+                elif path not in terminals:
                     terminals.append(path)
             elif is_notifier(path) and not part:
                 continue
@@ -203,6 +207,19 @@ def _holders(
         except (OSError, ValueError):
             continue
     return found, tuple(named.items()), tuple(turns.values())
+
+
+def slaves_of_masters(opened: Iterable[tuple[int, int, str]]) -> Iterator[str]:
+    """Yield the path of the slave for each terminal master among these rows of `procfs.descriptors`."""
+    for pid, fd, link in opened:
+        if link in MASTERS:
+            with contextlib.suppress(OSError, KeyError):  # it was closed
+                yield f"/dev/pts/{procfs.fdinfo(pid, fd)['tty-index']}"
+
+
+def _is_terminal(about: os.stat_result) -> bool:
+    """Return whether a file that was just seen as /dev/tty* or /dev/pts/* can still be that."""
+    return st.S_ISCHR(about.st_mode) and os.major(about.st_rdev) != _MEMORY_DEVICES
 
 
 def name_of(pid: int) -> str:

@@ -12,6 +12,9 @@ import msgspec
 
 from omcore.preflight.file_positions import SharedPosition
 
+ELSEWHERE = 3
+"""Among the streams that are a terminal: it is none of them, but is open at another descriptor."""
+
 
 class End(msgspec.Struct, frozen=True):
     """The target of the root process's stdin, stdout or stderr."""
@@ -60,6 +63,7 @@ class Surroundings(msgspec.Struct):
     group: int = 0
     tty: int = 0  # device of the controlling terminal; 0: none
     tty_key: str = ""  # CRIU's name for that, if the tree has it open
+    tty_holder: tuple[int, int] | None = None  # a process of an adopted tree that has it open, and its descriptor
     tty_group: int = 0  # in the foreground there
     kernel: bool = False
     bits32: bool = False
@@ -74,7 +78,8 @@ class Surroundings(msgspec.Struct):
     users: tuple[int, ...] = ()  # all uids in the tree
     ends: tuple[End, End, End] = (End("closed"), End("closed"), End("closed"))
     makes_terminal: bool = False
-    terminals: tuple[str, ...] = ()  # other terminals than its own that the tree has open
+    terminals: tuple[str, ...] = ()  # other terminals than its own that the tree has open, and cannot take along
+    shared_terminals: tuple[tuple[str, str], ...] = ()  # those that it has made, and that an outsider has: as `fifos`
     dead_terminals: tuple[str, ...] = ()  # CRIU's names for those whose window has been closed
     fifos: tuple[tuple[str, str], ...] = ()  # named pipes that a process outside has open, too: path, "cat 4711"
     outside: dict[int, list[Holder]] = {}  # by inode: who else holds that pipe
@@ -132,6 +137,11 @@ class Surroundings(msgspec.Struct):
     def tty_fds(self) -> tuple[int, ...]:
         """The standard descriptors that refer to the process's terminal."""
         return tuple(fd for fd, end in enumerate(self.ends) if end.kind == "tty")
+
+    @property
+    def terminal_at(self) -> tuple[int, ...]:
+        """Where an adopted program has its terminal: `tty_fds`, or `ELSEWHERE`."""
+        return self.tty_fds or ((ELSEWHERE,) if self.tty_holder else ())
 
     @property
     def pipe_fds(self) -> tuple[int, ...]:

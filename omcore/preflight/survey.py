@@ -10,13 +10,13 @@ import stat as st
 import termios
 from collections.abc import Mapping
 
+from omcore.capture.kinds.descriptors.terminal_files import ALIAS
 from omcore.capture.kinds.memory import first_code
 from omcore.capture.processes import seccomp_mode
-from omcore.capture.terminal import MASTERS
 from omcore.host.linux import cgroups, procfs
 from omcore.host.linux.proc import Stat, io_counters, read_bytes, stat, tree
 from omcore.preflight import process_state
-from omcore.preflight.connections import link_target, name_of, read_connections
+from omcore.preflight.connections import link_target, name_of, read_connections, slaves_of_masters
 from omcore.preflight.surroundings import End, Surroundings
 from omcore.types import replace
 
@@ -113,10 +113,13 @@ def _read_context(found: Surroundings, machine: Mapping[str, str]) -> None:
 
 def _end(pid: int, fd: int, tty: int) -> End:
     try:
-        path = link_target(f"/proc/{pid}/fd/{fd}")
-        s = os.stat(f"/proc/{pid}/fd/{fd}")
+        handle = os.open(f"/proc/{pid}/fd/{fd}", os.O_PATH | os.O_CLOEXEC)  # the process may replace it at any moment
     except FileNotFoundError:
         return End("closed")
+    try:
+        path, s = link_target(f"/proc/self/fd/{handle}"), os.fstat(handle)
+    finally:
+        os.close(handle)
     if path.startswith("pipe:["):
         return End("pipe", path, s.st_ino)
     if path == "/dev/null":
@@ -132,8 +135,11 @@ def _choose_terminal(found: Surroundings) -> None:
     """Count a dead terminal as /dev/null.  Without a controlling terminal, the first live one is forwarded."""
     others = [end for end in found.ends if end.kind == "other" and end.key and end.path.startswith("/dev/pts/")]
     kinds = {end.key: "null" for end in others if end.path.endswith(procfs.DELETED)}
-    if others and not found.tty and not any(link in MASTERS for _, _, link in procfs.descriptors(found.pids)):
-        kinds |= dict.fromkeys([end.key for end in others if end.key not in kinds][:1], "tty")
+    if found.tty:
+        kinds |= {end.key: "tty" for end in found.ends if end.path == ALIAS}
+    elif others:
+        made = set(slaves_of_masters(procfs.descriptors(found.pids)))
+        kinds |= dict.fromkeys([end.key for end in others if end.key not in kinds and end.path not in made][:1], "tty")
     first, second, third = (replace(end, kind=kinds.get(end.key, end.kind)) for end in found.ends)
     found.ends = first, second, third
 

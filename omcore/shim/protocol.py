@@ -172,6 +172,7 @@ class AdoptedTree(TypedDict):
 
     tty: list[int]
     key: str
+    terminal: list[int]  # a process that has it open, and its descriptor
     names: list[int | str]
     history: str
     relay: dict[str, Any]  # further entries for the state of its streams
@@ -181,10 +182,15 @@ class AdoptedTree(TypedDict):
 class SaveProgramCall(CriuCall, ImagesCall):
     """Have `adoption/holder.py` save and hold its program."""
 
-    tree: AdoptedTree
     parent: int  # to be held; 0: none
     patience: int
     probes: str  # the directory for CRIU's cache of kernel features
+
+
+class CompleteProgramCall(Call):
+    """Have it complete the image, for the surroundings that the held program was found in."""
+
+    tree: AdoptedTree
 
 
 class DeputyProgram(TypedDict):

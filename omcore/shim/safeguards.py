@@ -29,7 +29,8 @@ _PLAIN = {
     "deputies": "pids wake",
     "waive": "vital",
     "borrow": "lender",
-    "save": "first scratch wrappers patience tty key names shared relayed tree parent probes",
+    "save": "first scratch wrappers patience tty key names shared relayed parent probes",
+    "complete": "tree",
     "replace": "program words environment name code keeps",
 }
 """The fields that only say what to work on, or that allow something, by the name of their call."""

@@ -469,16 +469,15 @@ async def test_ports_locks_and_named_pipes_go_along(root: Path, ash: Engine, she
     writer.close()
 
 
-async def test_a_connection_to_itself_is_named_beforehand(root: Path, ash: Engine, shell: Shell) -> None:
+async def test_a_full_connection_to_itself_is_named_beforehand(root: Path, ash: Engine, shell: Shell) -> None:
     door = "import socket; door = socket.create_server(('127.0.0.1', 0))"
     ends = "ends = socket.create_connection(door.getsockname()), door.accept()"
-    (root / "talking.py").write_text(f"{door}\n{ends}\nimport asking")
+    fill = "ends[0].send(bytes(64 << 20), socket.MSG_DONTWAIT)"
+    (root / "talking.py").write_text(f"{door}\n{ends}\n{fill}\nimport asking")
     pid = await shell.run(asking(root).replace("asking", "talking"))
     plan = await ash.client.plan_process(pid)
-    assert [(one.code, one.hint) for one in plan.checks if one.fatal] == [
-        ("tcp_inside", "It has to finish here. Next time, start it with: omview run COMMAND")
-    ]
-    with pytest.raises(NotMovable, match="TCP connection inside the program"):
+    assert [one.code for one in plan.checks if one.fatal] == ["tcp_inside"]
+    with pytest.raises(NotMovable, match="TCP connection inside"):
         await ash.client.adopt(pid, "home")
     await goes_on(ash, pid, shell)
 

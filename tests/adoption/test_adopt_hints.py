@@ -6,14 +6,16 @@ import resource
 import shutil
 import socket
 import subprocess
+import sys
 
 import pytest
 
 from omcore.adoption.hints import for_running_program
 from omcore.errors import NotMovable
+from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
 from omcore.preflight.table import ROWS
-from omcore.types import Check
+from omcore.types import Check, ProcKey
 from tests.support.adoptkit import CAN_ADOPT, asking
 from tests.support.engines.kit import pair
 from tests.support.startkit import Row, play, play_plainly
@@ -47,6 +49,24 @@ async def test_the_ancestor_that_is_offered_moves(how, work, ash, birch):
     row = Row(how, line, "program\nparent", files={"writer.py": WRITER, "passer.pl": PASSER})
     await pair(ash, birch)
     assert await play(row, work / "moved", move) == await play_plainly(row, work)
+
+
+async def test_the_only_child_that_is_offered_moves(root, ash, birch, shell):
+    await pair(ash, birch)
+    with socket.create_server(("127.0.0.1", 0)) as door:
+        starter = f"import socket, subprocess, sys\nline = socket.create_connection({door.getsockname()})\n"
+        (root / "starter.py").write_text(f"{starter}sys.exit(subprocess.call(sys.argv[1:]))")
+        pid = await shell.run(f"{sys.executable} starter.py {asking(root)}")
+        parent = procfs.stat(pid).ppid
+        with pytest.raises(NotMovable) as caught:
+            await ash.client.adopt(parent, "birch")
+        assert re.fullmatch(rf"Move its child \S+ {pid} alone: omview migrate {pid} birch", caught.value.hint)
+        with pytest.raises(NotMovable) as caught:
+            await birch.client.adopt_at(ProcKey(ash.node.info.number, parent, procfs.stat(parent).start), "birch")
+        assert caught.value.hint.endswith(f"omview migrate ash:{pid} birch")
+        assert (await ash.client.adopt(pid, "birch")).ok
+        shell.type("quit\n")
+        await shell.ends_with("42")
 
 
 async def test_neither_a_prompt_nor_an_ancestor_that_is_refused_too_is_offered(root, ash, shell):

@@ -75,8 +75,8 @@ REFUSED = {
         "unnamed_file_and_idle_pipe": "fifo:",
     },
     "adoption": {
-        **dict.fromkeys(WITH_TERMINALS, "terminal:"),
-        **dict.fromkeys((*WITH_INNER_TCP, "socket_options"), "tcp_inside:"),
+        **dict.fromkeys(WITH_INNER_TCP, "one_network:"),
+        "socket_options": "port_taken:",
         **dict.fromkeys(("locks", "leases"), ".* holds a lock all the time"),
         **dict.fromkeys(("abandoned_connection", "closed_listener"), "socket:"),
         "segments": "sysv:",
@@ -89,7 +89,11 @@ REFUSED = {
     },
 }
 """By way and scene, the pattern with which each "code: text" of its refusals begins.  No other case may be refused."""
-MOVES_ANYWAY = {("pager", "part"): 3, ("pager", "adoption"): 3, **{(scene, "part"): 1 for scene in RETURNED}}
+MOVES_ANYWAY = {
+    **{(scene, "adoption"): 1 for scene in (*WITH_INNER_TCP, "socket_options")},
+    ("pager", "part"): 3,
+    **{(scene, "part"): 1 for scene in RETURNED},
+}
 """How many moves of a refused case succeed, if any do.  Of the two programs of `pager`, only one makes a terminal."""
 
 

@@ -21,7 +21,7 @@ if not os.fork():
     os._exit(7)
 print(os.waitstatus_to_exitcode(os.wait()[1]))
 """
-STARTS_CRIU = "            criu.start(criu_words(found, self.root), images, lookups)\n"
+STARTS_CRIU = "            criu.start(criu_words(found, self.root), images, lookups, self._terminals(found))\n"
 SIGNALS_ONCE = """\
             if not hasattr(self, "signalled"):
                 self.signalled = os.kill(self.root, 10)

@@ -13,21 +13,22 @@ from omcore.common.libc import checked, libc
 from omcore.host.linux.call_numbers import NATIVE
 
 _NUMBERS: dict[str, int] = {
-    name: NATIVE[name] for name in ("seccomp", "ioctl", "openat", "linkat", "capget") if name in NATIVE
+    name: NATIVE[name] for name in ("seccomp", "ioctl", "openat", "linkat", "capget", "ptrace") if name in NATIVE
 }
 _SET_FILTER, _LISTENER, _KEEP_SPECULATION = 1, 8, 4
 _LOAD, _IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
 _NUMBER_AT, _FIRST_AT, _SECOND_AT, _THIRD_AT = 0, 16, 24, 32
 _NOTIFY, _ALLOW = 0x7FC00000, 0x7FFF0000
-_AT_FDCWD = 2**32 - 100
+_AT_FDCWD, _PTRACE_DETACH = 2**32 - 100, 17
 _RECEIVE, _SEND, _ADD_FD, _CONTINUE = 0xC0502100, 0xC0182101, 0x40182103, 1
 _NOTICE = struct.Struct("=QI4xI12x6Q")
 
 
-def install(request: int, lookups: bool, capget: bool = False) -> int:
+def install(request: int, lookups: bool, capget: bool = False, detach: bool = False) -> int:
     """Trap calls of this thread and its future children; returns the descriptor to poll.  Raises OSError.
 
     `request`: the ioctl() to trap, or 0.  `lookups`: trap linkat(), and openat() for reading below a descriptor.
+    `detach`: trap PTRACE_DETACH.
     A process can have only one such trap, even if a container's runtime has set it.
     """
     if not _NUMBERS:
@@ -36,6 +37,8 @@ def install(request: int, lookups: bool, capget: bool = False) -> int:
     rules = {"capget": [notify]} if capget else {}
     if request:
         rules["ioctl"] = [(_LOAD, 0, 0, _SECOND_AT), (_IF_EQUAL, 0, 1, request), notify, allow]
+    if detach:
+        rules["ptrace"] = [(_LOAD, 0, 0, _FIRST_AT), (_IF_EQUAL, 0, 1, _PTRACE_DETACH), notify, allow]
     if lookups:
         rules["linkat"] = [notify]
         rules["openat"] = [

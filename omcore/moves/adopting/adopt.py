@@ -29,7 +29,7 @@ from omcore.adoption.steps import Inspection, stand
 from omcore.adoption.yama import permission
 from omcore.common import build, faults
 from omcore.common.text import clean
-from omcore.errors import NEEDS_CRIU, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
+from omcore.errors import NEEDS_CRIU, TRANSIENT, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.files import scratch
 from omcore.handoff.records import FIRST, first_record
 from omcore.host.linux import procfs, syscalls
@@ -43,7 +43,7 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.start import shown_command
 from omcore.jobs.store import Meta, new_job_id
 from omcore.moves.adopting import ancestors
-from omcore.moves.adopting.hold import Hold, Look
+from omcore.moves.adopting.hold import TRIES, Hold, Look
 from omcore.moves.driver.destination_places import Mover, ask_with_places
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.node_checks import no_way_back
@@ -162,17 +162,24 @@ class Adoptions:
             pid=look.standing.pid,
             auto_files=True,
         )
-        if look.fatal and (above := await self._movable_ancestor(look, container, asker)):
-            checks = ancestors.with_offer(look.checks, above, "NODE", container)
-            return replace(plan, checks=checks, ancestor=ancestors.as_row(above, number))
+        if look.fatal and (offer := await self._offer(look, container, asker)):
+            checks = ancestors.with_offer(
+                look.checks, offer, node=self._seen_from(asker), to="NODE", container=container
+            )
+            above = ancestors.as_row(offer.look, number) if offer.is_ancestor else None
+            return replace(plan, checks=checks, ancestor=above)
         return plan
 
-    async def _movable_ancestor(self, refused: Look, container: bool, asker: int) -> Look | None:
+    def _seen_from(self, asker: int) -> str:
+        """Return the name of this node if the request has come from another one."""
+        return "" if asker else self._context.info.name
+
+    async def _offer(self, refused: Look, container: bool, asker: int) -> ancestors.Offer | None:
         async def look_closely(pid: int) -> Look:
             async with self._close_look(pid, container, asker) as (look, _):
                 return look
 
-        return await ancestors.nearest(refused.standing, look_closely)
+        return await ancestors.offer(refused, look_closely)
 
     async def _check_destination(self, look: Look, dest: NodeId, files: Files, terms: MoveTerms) -> None:
         """Raise Refused if the destination cannot run the process."""
@@ -238,8 +245,11 @@ class Adoptions:
                 if (fatal := first_obstacle(look.checks, allow_unknown, terms.unasked, terms.accept)) is None:
                     return await adopt_checked(look, ancestor)
             # Only now: under Yama, one permission is given at a time.
-            if not unasked and fatal.fatal and (above := await self._movable_ancestor(look, container, asker)):
-                (fatal,) = ancestors.with_offer((fatal,), above, to, container)
+            if not unasked and fatal.fatal and (offer := await self._offer(look, container, asker)):
+                goal = to if to == "home" else self._context.cluster.name(dest)
+                (fatal,) = ancestors.with_offer(
+                    (fatal,), offer, node=self._seen_from(asker), to=goal, container=container
+                )
             raise NotMovable(f"{name} cannot be adopted: {fatal.text}.", fatal.hint, code=fatal.error_code)
 
         async def adopt_checked(look: Look, ancestor: int) -> tuple[HomeJob, MoveResult]:
@@ -297,7 +307,8 @@ class Adoptions:
             undo.push_async_callback(copy.give_up, record)
             undo.callback(shutil.rmtree, images, ignore_errors=True)
             await copy.pod_options.images(FIRST)
-            surroundings, losses = await self._freeze(hold, look, terms)
+            surroundings, losses = await self._save(hold, look, terms)
+            home.write_down(replace(home.meta, tty=surroundings.terminal_at))
 
             async def replace_it() -> None:
                 faults.point("source.adopt.armed")
@@ -337,7 +348,7 @@ class Adoptions:
             uid=uid,
             cwd=clean(surroundings.cwd, 4096),
             started=time.time() - age_s,  # what it has made in /tmp since then goes along
-            tty=surroundings.tty_fds,
+            tty=surroundings.terminal_at,
             files=files,
             deputy=surroundings.pid,
         )
@@ -371,13 +382,26 @@ class Adoptions:
             # Its sleep runs out while it is frozen, so equal pauses would meet the same point of its cycle each time.
             await asyncio.sleep(random.uniform(0, 2 * LOCK_PAUSE_S))
 
+    async def _save(self, hold: Hold, look: Look, terms: MoveTerms) -> tuple[Surroundings, list[Check]]:
+        """Freeze the process tree and complete its image; returns as `_freeze` does."""
+        left = TRIES
+        while True:
+            now, losses = await self._freeze(hold, look, terms)
+            try:
+                await hold.complete(now)
+                return now, losses
+            except CheckpointFailed as error:
+                if error.code != TRANSIENT or not (left := left - 1):
+                    raise
+            await hold.thaw()
+
     async def _freeze(self, hold: Hold, look: Look, terms: MoveTerms) -> tuple[Surroundings, list[Check]]:
         """Freeze the process tree, and return its surroundings and losses now; raises Refused if it must stay."""
         surroundings, inspection = look.standing, await self._freeze_without_lock(hold, look, terms.unasked)
         faults.point("source.adopt.held")
         now = inspection.standing
         if not now.alive or _fixed_facts(now) != _fixed_facts(surroundings):
-            raise Refused(f"{_name(surroundings)} has just changed what it is connected to.", "Try again.")
+            raise Refused(f"{_name(surroundings)} has just changed its session, terminal or user.", "Try again.")
         checks = with_preflight(inspection.checks, inspection.seen.checks if inspection.seen else ())
         checks = tuple(check for check in checks if check.code not in _OF_THE_HOLD)
         if (fatal := first_obstacle(checks, terms.allow_unknown, terms.unasked, terms.accept)) is not None:
@@ -427,9 +451,6 @@ def _fixed_facts(surroundings: Surroundings) -> tuple[object, ...]:
     """Return the facts that must not change between the inspection and the freeze."""
     return (
         surroundings.start,
-        surroundings.ends,
-        [(pipe.inode, pipe.reads) for pipe in surroundings.further_pipes],
-        surroundings.shares_pipe,
         surroundings.session,
         surroundings.tty,
         surroundings.uids,

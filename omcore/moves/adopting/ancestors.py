@@ -1,21 +1,61 @@
-"""Finds an ancestor that can be adopted where a program alone cannot, because the two share a pipe or a file."""
+"""Finds a relative that can be adopted where a program cannot.
+
+That is an ancestor with which it shares a pipe or a file, or the only child of a program that merely starts it.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+import msgspec
+
 from omcore.adoption.rules import LOCKED
 from omcore.common.text import clean
 from omcore.errors import OmError
+from omcore.host.linux import procfs
 from omcore.host.linux.user_name import user_name
 from omcore.moves.adopting.hold import Look
 from omcore.preflight.surroundings import Surroundings
 from omcore.types import Check, ProcKey, ProcView, replace
 
 _GENERATIONS = 4
+_NO_STARTERS = frozenset(("asker", "engine", "init", "session_leader", "sshd"))  # these refusals say what to name
 
 
-async def nearest(program: Surroundings, look: Callable[[int], Awaitable[Look]]) -> Look | None:
+class Offer(msgspec.Struct, frozen=True):
+    """A process to name instead."""
+
+    look: Look
+    is_ancestor: bool
+
+
+async def offer(refused: Look, look: Callable[[int], Awaitable[Look]]) -> Offer | None:
+    """Return what to name instead.  An ancestor comes first, because it takes the program along."""
+    if above := await _nearest(refused.standing, look):
+        return Offer(above, is_ancestor=True)
+    if refused.standing.controls_jobs or any(check.code in _NO_STARTERS for check in refused.checks):
+        return None
+    below = await _only_child(refused.standing, look)
+    return Offer(below, is_ancestor=False) if below else None
+
+
+async def _only_child(program: Surroundings, look: Callable[[int], Awaitable[Look]]) -> Look | None:
+    pid = program.pid
+    for _ in range(_GENERATIONS):
+        if len(children := procfs.children(pid)) != 1:
+            return None
+        try:
+            found = await look(pid := children[0])
+        except OmError:  # it has ended, or cannot be traced
+            return None
+        if found.standing.uids != program.uids:
+            return None
+        if not found.fatal:
+            return found
+    return None
+
+
+async def _nearest(program: Surroundings, look: Callable[[int], Awaitable[Look]]) -> Look | None:
     """Return the look at the nearest ancestor that nothing keeps here.  It is part of the same command."""
     child = program
     for _ in range(_GENERATIONS):
@@ -33,10 +73,14 @@ async def nearest(program: Surroundings, look: Callable[[int], Awaitable[Look]])
     return None
 
 
-def with_offer(checks: tuple[Check, ...], ancestor: Look, to: str, container: bool) -> tuple[Check, ...]:
-    """Return the checks, with the command that moves the ancestor as the hint of each refusal."""
-    pid, name = ancestor.standing.pid, clean(ancestor.standing.name, 40)
-    hint = f"Move it together with {name} {pid}: omview migrate{' --container' * container} {pid} {to}"
+def with_offer(checks: tuple[Check, ...], offered: Offer, *, node: str, to: str, container: bool) -> tuple[Check, ...]:
+    """Return the checks, with the command that moves the relative as the hint of each refusal.
+
+    `node`: the name of its node, unless the user is there.
+    """
+    pid, name = offered.look.standing.pid, clean(offered.look.standing.name, 40)
+    what = f"Move it together with {name} {pid}" if offered.is_ancestor else f"Move its child {name} {pid} alone"
+    hint = f"{what}: omview migrate{' --container' * container} {f'{node}:' * bool(node)}{pid} {to}"
     return tuple(replace(check, hint=hint) if check.fatal else check for check in checks)
 
 

@@ -26,14 +26,15 @@ from omcore.moves.driver.preflight import PreflightResult
 from omcore.pods.control.part import HolderLine
 from omcore.preflight.obstacles import first_obstacle
 from omcore.preflight.surroundings import Surroundings
-from omcore.shim.protocol import DeputyProgram, ReplaceProgramCall, SaveProgramCall
+from omcore.shim.protocol import CompleteProgramCall, DeputyProgram, ReplaceProgramCall, SaveProgramCall
 from omcore.types import Account, Check, JobId
 from omcore.users import helper
 from omcore.users.run_as import DUMP_S
 
 HOLDER = (*OPTIONS, str(STANDALONE), "adoption.holder")
 REPLACE_S, SETTLE_S = 60.0, 0.5
-_TRIES = 5
+TRIES = 5
+_HOLDER_ENDED = "It cannot be saved: the process that held it has ended."
 
 
 class Look(msgspec.Struct, frozen=True):
@@ -88,7 +89,7 @@ class Hold:
 
     async def freeze(self) -> None:
         """Freeze the program with all its processes, and save it.  Only CRIU stops it, so the two are one step."""
-        for left in reversed(range(_TRIES)):
+        for left in reversed(range(TRIES)):
             before = self._tasks()
             try:
                 await self._dump()
@@ -97,17 +98,14 @@ class Hold:
                 # Yama protects a child that was born after the ancestor's last answer.
                 has_new_child = self._ancestor >= 0 and self._look.standing.has_children
                 if not left or not (error.code == TRANSIENT or has_new_child):
-                    text = f"It cannot be saved: {error.text}."
-                    raise CheckpointFailed(text, error.hint, error.log_tail, code=error.code) from error
+                    raise _not_saved(error) from error
                 await self.thaw()
             except PodError as error:
                 await self.end()
                 self._continue_all_but(processes.stopped_by_user(before))
                 if self._ended.done() and isinstance(refusal := self._ended.exception(), OmError):
                     raise refusal from error
-                raise CheckpointFailed(
-                    "It cannot be saved: the process that held it has ended.", "Try again."
-                ) from error
+                raise CheckpointFailed(_HOLDER_ENDED, "Try again.") from error
 
     def _tasks(self) -> list[procfs.Stat]:
         found = procfs.stats(procfs.family(self._look.standing.pid))
@@ -131,14 +129,24 @@ class Hold:
             images=str(self._images),
             argv=image.dump_argv(self._criu, standing, self._images, rootless=bool(account or os.geteuid())),
             timeout=round(DUMP_S) * patience,
-            tree=image.describe(standing, self._look.looked.needs.processor.history),
             parent=parent_to_hold(standing),
             patience=patience,
             probes=str(own / "adopting"),
         )
         done = await self._line.ask((DUMP_S + REPLACE_S) * patience, call)
-        self.image_bytes, self.frozen_at = done["bytes"], self._context.now() - done["frozen"] / 1e6
+        self.frozen_at = self._context.now() - done["frozen"] / 1e6
         self._holder = done["holder"], done["start"]
+
+    async def complete(self, now: Surroundings) -> None:
+        """Complete the image.  A running program may change its streams at any time, so only `now` describes them."""
+        call = CompleteProgramCall(op="complete", tree=image.describe(now, self._look.looked.needs.processor.history))
+        try:
+            done = await self._line.ask(DUMP_S * self._context.patience(), call)
+        except CheckpointFailed as error:
+            raise _not_saved(error) from error
+        except PodError as error:
+            raise CheckpointFailed(_HOLDER_ENDED, "Try again.") from error
+        self.image_bytes = done["bytes"]
 
     async def thaw(self) -> None:
         """Let it run until the next `freeze`."""
@@ -166,6 +174,10 @@ class Hold:
         """Let the holder end.  A program that was not replaced resumes."""
         await self._line.close()
         await asyncio.wait([self._ended], timeout=REPLACE_S)
+
+
+def _not_saved(error: CheckpointFailed) -> CheckpointFailed:
+    return CheckpointFailed(f"It cannot be saved: {error.text}.", error.hint, error.log_tail, code=error.code)
 
 
 def _empty(images: Path) -> None:

@@ -4,7 +4,7 @@ It keeps the program's name and words, so that ps and pgrep find it.  Its own wo
 the enumeration below: see omcore/adoption/deputy_program.py.  */
 
 enum { OF_JOB, OF_NAME, OF_ENGINE, OF_TERMINAL, OF_STREAMS, OF_INPUT, OF_PLACE, OF_PIPES, SETTINGS };
-enum { ALONE_MS = 3000, BY_KERNEL = 0x80 };
+enum { ALONE_MS = 3000, BY_KERNEL = 0x80, ELSEWHERE = 3 /* as in omcore/preflight/surroundings.py */ };
 
 static uint64_t alone_since;
 static uint8_t told_alone;
@@ -115,6 +115,11 @@ static void release_streams(const char *of_terminal, const char *served) {
         }
 }
 
+static int terminal_at(char digit) { /* if it is no standard stream, it is the controlling one */
+    if (digit - '0' != ELSEWHERE) return digit - '0';
+    return (int)call(SYS_openat, AT_FDCWD, (long)"/dev/tty", O_RDWR | O_CLOEXEC | O_NOCTTY, 0, 0);
+}
+
 /* The tracer lets go after the call that sets the name.  So all before that is done also for a stopped program. */
 static void begin_adopted(char **words, char **settings) {
     int group = (int)call(SYS_getpgid, 0, 0, 0, 0, 0);
@@ -131,7 +136,7 @@ static void begin_adopted(char **words, char **settings) {
     job = settings[OF_JOB];
     door_path = settings[OF_ENGINE];
     if (!*settings[OF_TERMINAL]) return;
-    terminal = own(*settings[OF_TERMINAL] - '0', O_RDONLY);
+    terminal = own(terminal_at(*settings[OF_TERMINAL]), O_RDONLY);
     has_terminal_input = *settings[OF_TERMINAL] == '0';
     owns_mode = has_terminal_input && has(settings[OF_TERMINAL], '1');
     /* One of the program's other process groups had the foreground. */

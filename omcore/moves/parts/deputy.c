@@ -592,7 +592,7 @@ static void begin_streams(const char *of_terminal, const char *served, const cha
         if (*c == '0') input = own(0, O_RDONLY);
         else begin_stream(*c - '1', *c - '0');
     }
-    for (const char *c = of_terminal; *c; c++) begin_stream(2, *c - '0');
+    for (const char *c = of_terminal; *c; c++) begin_stream(2, terminal_at(*c));
     shared = *whose_input == 's';
     at_end = input < 0 && !has_terminal_input;
 }

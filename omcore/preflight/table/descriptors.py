@@ -72,7 +72,8 @@ ROWS = (
     changed(
         (),
         "an epoll event that was reported, and whose file is still ready",
-        "It may be reported once more for a listener, a UDP socket, a timer, a terminal or a full socket.",
+        "It may be reported once more for a listener, a UDP socket, a timer, a terminal, a full socket, "
+        "or a connection inside a program that is being adopted.",
         state("epoll"),
     ),
     refused(
@@ -120,7 +121,7 @@ ROWS = (
     ),
     refused(
         "tty_keys",
-        "`/dev/tty` in an adopted process or a part whose standard input is not the terminal",
+        "`/dev/tty` in a part whose standard input is not the terminal",
         "{owner} reads keys from /dev/tty, and only its standard input would reach it",
         "Run the whole pipeline as a job: omview run -- sh -c 'A | B'",
         io("table", "a_pager_cannot_leave_its_pipeline"),

@@ -15,6 +15,8 @@ import time
 
 from omcore.capture import clocks, criu_images, failures, processes
 from omcore.capture.failures import Refused
+from omcore.capture.kinds.descriptors.inner_terminals import WhileHeld
+from omcore.capture.kinds.memory.criu_calls import filtered
 from omcore.capture.kinds.process import landlock
 from omcore.capture.kinds.signals import early_signals, ignored_traps, waking
 from omcore.capture.state import CarriedState, criu_words
@@ -107,11 +109,11 @@ class HeldTree:
     `rootless`: CRIU has no capability on the machine.  `around` lists at least the tree, its parent and its siblings.
     """
 
-    def __init__(self, root: int, rootless: bool, around: Tasks = processes.tasks) -> None:
+    def __init__(self, root: int, rootless: bool, around: Tasks = processes.tasks, adopted: bool = False) -> None:
         self.root = root
         self.clock = clocks.Clock(clocks.offset(), root)  # a fork has the clocks of PID 1's children, not its own
         self.pids: list[int] = []  # once it is held
-        self.carried = CarriedState(root, rootless)
+        self.carried = CarriedState(root, rootless, adopted=adopted)
         self.signals: list[int] = []  # pending for the root, and in its image
         self.undo = Transaction(self.tell_user)
         self._around = around
@@ -144,7 +146,8 @@ class HeldTree:
         `may_stop` is asked just before CRIU stops the tree.  If it says no, nothing is touched, and the result is None.
         The tree runs until CRIU stops it: if we did, and then died, nobody would resume it.
         """
-        found, self.carried = self.tasks(), CarriedState(self.root, self.carried.rootless)
+        found = self.tasks()
+        self.carried = CarriedState(self.root, self.carried.rootless, adopted=self.carried.adopted)
         self._resume_on_rollback()
         self.carried.look_while_running(found)
         self.carried.collect(found, interrupted_calls.Waits((task.pid for task in found), self.clock))
@@ -158,7 +161,7 @@ class HeldTree:
             run.on_rollback("the waiting calls of its parent", above.release)
             run.on_rollback("the stop of its processes", criu.end)
             lookups = self.carried.memory.lookups(self.root, found, thorough=True)
-            criu.start(criu_words(found, self.root), images, lookups)
+            criu.start(criu_words(found, self.root), images, lookups, self._terminals(found))
             if criu.reaches_next_step():
                 self.carried.collect(self.tasks(), self.carried.waits)  # as late as possible
                 if not may_stop():
@@ -188,6 +191,17 @@ class HeldTree:
                 _forget_stops(hold, self.carried.asleep, self.carried.waits, self.carried.reports.news)
             finally:
                 hold.release()
+
+    def _terminals(self, found: list[processes.Task]) -> WhileHeld | None:
+        """Return what guards the terminals that an adopted program has made, if CRIU's calls can be trapped for it."""
+        if not self.carried.adopted:
+            return None
+        terminals = WhileHeld(self.carried.terminals, lambda: [task.pid for task in self.tasks() if not task.ended])
+        if not filtered(found):
+            return terminals
+        if terminals.expected:
+            raise Refused("it has made a terminal, and one of its threads has a seccomp filter")
+        return None
 
     def _take_over(self, criu: ScriptedCriu, above: _Parent, within_s: float) -> bool:
         """Let criu leave the saved tree stopped, and hold it by ptrace instead; False if criu has failed.

@@ -12,6 +12,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from omcore.capture.kinds.descriptors.inner_terminals import WhileHeld
     from omcore.host.linux.call_trap import Call
 
 _KILL = 9
@@ -39,7 +40,9 @@ class ScriptedCriu:
         if not in_pod:  # each directory that the user may write could be mounted with noexec
             self._script = f"/proc/{os.getpid()}/fd/{os.memfd_create('action')}"
 
-    def start(self, options: list[str], images: int, lookups: Callable[[Call], None] | None) -> None:
+    def start(
+        self, options: list[str], images: int, lookups: Callable[[Call], None] | None, terminals: WhileHeld | None
+    ) -> None:
         """Start CRIU with these further options; raises OSError."""
         with open(os.open(self._script, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o700), "w", encoding="ascii") as file:
             file.write(_SCRIPT)
@@ -54,7 +57,7 @@ class ScriptedCriu:
             self._pid = exec.start_criu(argv, images, None, more=more, first=first)
             return self._pid
 
-        self._calls.start(spawn, None, lookups, capget=not self._in_pod and os.geteuid() != 0)
+        self._calls.start(spawn, None, lookups, capget=not self._in_pod and os.geteuid() != 0, terminals=terminals)
 
     def reaches_next_step(self) -> bool:
         """Wait until CRIU waits for `go_on`; False: it has ended, or took too long.

@@ -12,7 +12,7 @@ from omcore.capture.compare.check import Comparison
 from omcore.capture.failures import Refused
 from omcore.capture.file_locks.handover import Handover
 from omcore.capture.kind import WholeJob
-from omcore.capture.kinds.descriptors import listings, proc_files
+from omcore.capture.kinds.descriptors import inner_terminals, listings, proc_files, terminal_files
 from omcore.capture.kinds.memory import inherited, library_numbers, vdso
 from omcore.capture.kinds.network import socket_names, tcp
 from omcore.capture.kinds.proc_view import deputy_looks
@@ -163,7 +163,10 @@ class Restorer:
         groups.prepare(images, saved["papers"], hardening.userns)
         job.family.load(saved)
         job.leftovers.load(saved)
-        job.relay = Relay.load(saved["relay"])
+        spare: list[int] = []
+        self._until_restored.on_rollback("the spare terminals", lambda: _close_all(spare))
+        with inner_terminals.numbers_reserved(terminal_files.numbers(images), spare):
+            job.relay = Relay.load(saved["relay"])
         carried.before_restore(images, saved, call["last_copy"], self._until_restored, self._stand_ins.hold)
         if call["tested_criu"] and not call["fetch"] and len(saved["pids"]) > 1:
             inherited.mark(images)
@@ -441,6 +444,11 @@ class Restorer:
         repair(self._freezer.plan_end(problem) if problem else self._resuming, self._job.tell_user)
         self._engine.succeed(call)
         self._files.after_resume()
+
+
+def _close_all(fds: list[int]) -> None:
+    while fds:
+        os.close(fds.pop())
 
 
 def _fingerprint_if_readable(images: int) -> fingerprint.Fingerprint | None:

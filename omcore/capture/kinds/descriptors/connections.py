@@ -1,12 +1,13 @@
-"""Takes a whole job's TCP connections through a dump and a restore."""
+"""Takes the TCP connections of a whole job or an adopted program through a dump and a restore."""
 
 from __future__ import annotations
 
 import os
+from typing import Any
 
 from omcore.capture import processes
 from omcore.capture.kind import Kind, Tree, WholeJob
-from omcore.capture.kinds.network import both_ends, loopback, round_trips, tcp, tcp_windows
+from omcore.capture.kinds.network import both_ends, loopback, round_trips, socket_options, tcp, tcp_windows
 
 
 class KeptConnections(Kind):
@@ -63,11 +64,17 @@ class KeptConnections(Kind):
 
 
 class InnerConnections(Kind):
-    """The TCP connections inside a job that has no address of its own.  They are made again after the restore."""
+    """The TCP connections inside a job that has no address of its own.  They are made again after the restore.
 
-    def __init__(self, job: WholeJob) -> None:
-        self._job = job
+    `adopted`: the copy will be restored beside its original, which has the addresses until it is replaced.  So the
+    copy gets other ports first.  That shows that it can be connected, while a failure still costs nothing.
+    """
+
+    def __init__(self, tcp_mode: str, adopted: bool = False) -> None:
+        self._tcp_mode, self._adopted = tcp_mode, adopted
         self._borrowed = loopback.Borrowed()
+        self._tasks: list[processes.Task] = []
+        self._displaced: list[list[Any]] = []  # the pairs that have yet to get their own ports
 
     @property
     def name(self) -> str:
@@ -76,7 +83,9 @@ class InnerConnections(Kind):
 
     def save(self, tree: Tree) -> None:
         """Add both ends of each connection, with their unread bytes, to relay.img."""
-        tree.saved["loopback"] = loopback.save(tree.tasks, self._borrowed) if self._job.tcp == "inner" else []
+        tree.saved["loopback"] = loopback.save(tree.tasks, self._borrowed) if self._tcp_mode == "inner" else []
+        if self._adopted:
+            tree.saved |= {"tcp": self._tcp_mode, "beside_original": True}
 
     def roll_back(self, tree: Tree) -> None:
         """Give the sockets their options back."""
@@ -84,5 +93,18 @@ class InnerConnections(Kind):
 
     def give(self, tree: Tree) -> None:
         """Connect the restored sockets again."""
+        is_beside, rows = tree.saved.get("beside_original") is True, tree.saved["loopback"]
         if tree.saved["tcp"] in ("inner", "close"):
-            loopback.restore(tree.tasks, tree.saved["loopback"])
+            loopback.restore(tree.tasks, rows, any_ports=is_beside)
+        self._tasks, self._displaced = tree.tasks, [row for row in rows if is_beside and len(row) > 1]
+
+    def before_resume(self, tree: Tree) -> None:
+        """Give the connections of an adopted program their own ports, which its original has freed."""
+        pairs, self._displaced = self._displaced, []
+        options = socket_options.look([task.pid for task in self._tasks if not task.ended]) if pairs else []
+        for pair in pairs:
+            try:
+                loopback.connect(self._tasks, [pair])
+            except (OSError, ValueError):  # another program has taken a port in that moment
+                loopback.connect(self._tasks, [pair], any_ports=True)
+        socket_options.give(options)  # a disconnect resets SO_PEEK_OFF

@@ -3,10 +3,12 @@
 CRIU reads these bytes and writes them back through the line discipline, even after a dump that is abandoned.  Line
 ends are translated twice then, input is echoed twice, an unfinished line is lost, and the header byte of packet mode
 becomes data.  So the pod empties the terminals of the stopped job first, and refills them before the job resumes.
+An adopted program runs until CRIU stops it, so there this happens in trapped calls of CRIU.
 """
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 import select
@@ -20,12 +22,12 @@ from omcore.host.linux.polling import events
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable, Iterator
 
 Unread = tuple[int, int, bytes, bytes]
 """PID and descriptor of a master, the output that it has not read, and the input that its slave has not read."""
 
-_TIOCGPTN, _TIOCGPKT, _TIOCGPTPEER = 0x80045430, 0x80045438, 0x5441
+TIOCGPTN, _TIOCGPKT, _TIOCGPTPEER = 0x80045430, 0x80045438, 0x5441
 _ROOM_MS, _TRIES = 10, 100  # a kernel thread makes room in a terminal, and wakes nobody for it
 _SMALL, _LARGE = 256, 1792
 """A terminal holds 12 to 23 KB, depending on the sizes of the writes.  Small ones and then two large ones fit most."""
@@ -36,20 +38,29 @@ class InnerTerminals(Kind):
 
     def __init__(self) -> None:
         self._unread: list[Unread] = []
+        self._taken: list[Unread] | None = None  # the same, also after a refill; None: we have not looked
 
     def prepare_images(self, tree: Tree) -> None:
         """Empty the terminals."""
         if not tree.running:
-            _empty(tree.living, self._unread)
+            self.empty(tree.living)
+
+    def empty(self, pids: list[int]) -> None:
+        """Empty the terminals of stopped processes.  Only the first call counts."""
+        if self._taken is None:
+            _empty(pids, self._unread)
+            self._taken = list(self._unread)
 
     def collect_again(self, tree: Tree) -> None:
         """Refuse a job that had no terminal when it was left running."""
-        if masters(tree.living):
+        if self._taken is not None:
+            self.refill()
+        elif masters(tree.living):
             raise Changed("it has just made a terminal")
 
     def save(self, tree: Tree) -> None:
         """Add the unread bytes to relay.img."""
-        tree.saved["terminals"] = [list(row) for row in self._unread]
+        tree.saved["terminals"] = [list(row) for row in self._taken or ()]
 
     def load(self, tree: Tree) -> None:
         """Load the unread bytes; raises ValueError or TypeError."""
@@ -68,6 +79,12 @@ class InnerTerminals(Kind):
                 pty.slave()
 
     def roll_back(self, tree: Tree) -> None:
+        """Refill the terminals."""
+        self.refill()
+
+    before_resume = roll_back
+
+    def refill(self) -> None:
         """Write the unread bytes back into all terminals that take them, and then raise the error of another."""
         failure = None
         while self._unread:
@@ -81,7 +98,48 @@ class InnerTerminals(Kind):
         if failure:
             raise failure
 
-    before_resume = roll_back
+
+class WhileHeld:
+    """Keeps the terminals of a running tree empty while CRIU holds it.  `pids` lists its processes.
+
+    CRIU asks for the number of a terminal before it reads there.  If it fails, it resumes the tree itself.
+    """
+
+    def __init__(self, terminals: InnerTerminals, pids: Callable[[], list[int]]) -> None:
+        self.expected = bool(masters(pids()))
+        self.refill = terminals.refill
+        self._terminals, self._pids = terminals, pids
+
+    def empty(self) -> None:
+        """Empty the terminals, now that CRIU has come to one."""
+        self._terminals.empty(self._pids())
+
+
+@contextlib.contextmanager
+def numbers_reserved(wanted: set[int], others: list[int]) -> Iterator[None]:
+    """Keep these numbers of a new /dev/pts from one terminal that is opened meanwhile; raises OSError.
+
+    CRIU reaches a number by opening at most 32 terminals.  So masters that take up all other low numbers are added to
+    `others`, which the caller closes after the restore.
+    """
+    held: dict[int, int] = {}
+    try:
+        while wanted and max(held, default=0) <= max(wanted):
+            fd = os.open(terminal.MASTERS[0], os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
+            held[_number(fd)] = fd
+        if held:
+            os.close(held.pop(min(held.keys() - wanted)))
+        yield
+    finally:
+        for number, fd in held.items():
+            if number in wanted:
+                os.close(fd)
+            else:
+                others.append(fd)
+
+
+def _number(master: int) -> int:
+    return int(struct.unpack("I", fcntl.ioctl(master, TIOCGPTN, bytes(4)))[0])
 
 
 def masters(pids: Iterable[int]) -> list[tuple[int, int]]:
@@ -131,8 +189,7 @@ class _Borrowed:
         os.close(self.master)
 
     def path(self) -> str:
-        (number,) = struct.unpack("I", fcntl.ioctl(self.master, _TIOCGPTN, bytes(4)))
-        return f"/dev/pts/{number}"
+        return f"/dev/pts/{_number(self.master)}"
 
     def slave(self) -> int:
         if self._slave < 0:

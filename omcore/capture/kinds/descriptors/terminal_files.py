@@ -80,12 +80,14 @@ def correct(images: int, pids: Iterable[int], key: str, keys_come: bool = True) 
 
 
 def replace_dead(images: int) -> None:
-    """Edit the images so that a terminal that has hung up is restored as /dev/null; raises OSError or ValueError.
+    """Edit the images so that a dead external terminal is restored as /dev/null; raises OSError or ValueError.
 
     Both are at the end of their input.  Writes to the terminal failed, and now succeed.
     """
     infos = _infos(images)
-    if not (dead := {number for number, info in infos.items() if _SETTINGS not in info}):
+    if not (
+        dead := {number for number, info in infos.items() if _SETTINGS not in info and info[_TYPE] == _IS_EXTERNAL}
+    ):
         return
     files, regular = criu_images.entries(images, _FILES), set()
     for at, file in _terminals(files).items():
@@ -93,6 +95,12 @@ def replace_dead(images: int) -> None:
             files[at] = _regular(file, int(file[1]), os.devnull)
             regular.add(file[1])
     _write(images, files, {number: info for number, info in infos.items() if number not in dead}, regular)
+
+
+def numbers(images: int) -> set[int]:
+    """Return the numbers of the terminals that the saved processes have made themselves."""
+    made = (info for info in _infos(images).values() if info[_TYPE] == _IS_PTY)
+    return {int(dict(criu_images.fields(info[_PTY]))[1]) for info in made}
 
 
 def _infos(images: int) -> dict[Any, ImageEntry]:

@@ -1,7 +1,8 @@
 """Lets the shim intercept some of CRIU's system calls during a dump.
 
 `ahead/skipping.py` narrows CRIU's search for pages, and `lookups.py` opens files that CRIU may not open.
-They share one trap, because a process can have only one.
+`inner_terminals.py` must know when CRIU comes to a terminal, and when it lets go.  They share one trap, because a
+process can have only one.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import sys
 import time
 
 from omcore.capture import processes
+from omcore.capture.kinds.descriptors.inner_terminals import TIOCGPTN, WhileHeld
 from omcore.host.linux import call_trap, procfs, syscalls, written_pages
 
 TYPE_CHECKING = False
@@ -50,6 +52,7 @@ class CriuCalls:
         self.fd = -1  # readable when CRIU waits for `serve`
         self._scan: Handler | None = None
         self._lookup: Handler | None = None
+        self._terminals: WhileHeld | None = None
 
     def start(
         self,
@@ -57,21 +60,24 @@ class CriuCalls:
         scan: Handler | None,
         lookup: Handler | None,
         capget: bool = False,
+        terminals: WhileHeld | None = None,
     ) -> int:
         """Start CRIU and return its PID; raises OSError.  Where no trap can be set, CRIU runs without it.
 
         `start_criu` takes a function that the new process must call before it executes CRIU.
-        `capget`: CRIU has no capability, and is to start all the same.
+        `capget`: CRIU has no capability, and is to start all the same.  `terminals` excludes `scan`.
         """
         self.close()
-        if not (scan or lookup):
+        if not (scan or lookup or terminals):
             return start_criu(None)
-        self._scan, self._lookup = scan, lookup
+        self._scan, self._lookup, self._terminals = scan, lookup, terminals
+        request = written_pages.SCAN if scan else TIOCGPTN if terminals else 0
+        detach = terminals is not None and terminals.expected
         ours, theirs = syscalls.socketpair()
 
         def install() -> None:
             try:
-                syscalls.send_fds(theirs, [call_trap.install(written_pages.SCAN if scan else 0, bool(lookup), capget)])
+                syscalls.send_fds(theirs, [call_trap.install(request, bool(lookup), capget, detach)])
             except OSError as error:
                 print(f"the calls of CRIU cannot be trapped: {error}", file=sys.stderr, flush=True)
 
@@ -97,6 +103,10 @@ class CriuCalls:
         try:
             if call.name == "capget":
                 _answer_capget(call)
+            elif self._terminals and call.name == "ioctl":
+                self._terminals.empty()
+            elif self._terminals and call.name == "ptrace":
+                self._terminals.refill()
             elif handler := self._scan if call.name == "ioctl" else self._lookup:
                 handler(call)
         finally:
@@ -118,4 +128,4 @@ class CriuCalls:
         """Drop the trap; a CRIU that still runs fails at its next trapped call."""
         if self.fd >= 0:
             os.close(self.fd)
-        self.fd, self._scan, self._lookup = -1, None, None
+        self.fd, self._scan, self._lookup, self._terminals = -1, None, None, None

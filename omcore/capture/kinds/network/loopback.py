@@ -170,17 +170,26 @@ def _until(done: Callable[[], bool], complaint: str) -> None:
         time.sleep(0.0005)
 
 
-def restore(tasks: list[Task], pairs: list[list[Any]]) -> None:
+def restore(tasks: list[Task], pairs: list[list[Any]], any_ports: bool = False) -> None:
     """Reconnect the saved pairs of TCP sockets, which CRIU restored closed.  Raises OSError, ValueError or TypeError.
 
     All other closed connections are made to report a reset.  CRIU leaves them at a clean end of file, so a program
-    would take half a download for all of it.
+    would take half a download for all of it.  `any_ports`: see `connect`.
     """
     borrowed, saved = Borrowed(), {(end[0], end[1]) for pair in pairs for end in pair[:2]}
     try:
         for one in tcp.connections(tasks, (tcp.CLOSED,)):
             if (one.pid, one.fd) not in saved:
                 _reset(borrowed, one.pid, one.fd)
+    finally:
+        borrowed.give_back()
+    connect(tasks, pairs, any_ports)
+
+
+def connect(tasks: list[Task], pairs: list[list[Any]], any_ports: bool = False) -> None:
+    """Connect the saved pairs, and send their unread data.  After one with `any_ports`, another call may follow."""
+    borrowed = Borrowed()
+    try:
         for one in tcp.connections(tasks, (_LISTEN,)) if pairs else ():  # accepted connections have the ports of these
             _deafen(borrowed.take(one.pid, one.fd), borrowed)
         for first, *rest in pairs:
@@ -188,7 +197,8 @@ def restore(tasks: list[Task], pairs: list[list[Any]]) -> None:
                 _finish(borrowed, *first)
                 continue
             second, shut = rest
-            near, far = _connected(borrowed, first[:-1], second[:-1])
+            ends = [[*end[:3], 0 if any_ports else end[3], *end[4:-1]] for end in (first, second)]
+            near, far = _connected(borrowed, *ends)
             _send(near, second[-1])
             _send(far, first[-1])
             for sock, what in zip((near, far), shut, strict=True):
@@ -283,7 +293,7 @@ def _reset(borrowed: Borrowed, pid: int, fd: int) -> None:
 
 
 def _bound(borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares: int, reuses: int) -> _socket.socket:
-    if not isinstance(host, str) or not is_loopback(host) or not 0 < port < 1 << 16:
+    if not isinstance(host, str) or not is_loopback(host) or not 0 <= port < 1 << 16:
         raise ValueError("a TCP connection in the image leads out of the job")
     sock = borrowed.take(pid, fd)
     os.set_blocking(sock.fileno(), False)
