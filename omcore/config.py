@@ -108,6 +108,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Alert rules that the engine watches."""
     alerts_act: bool = False
     """Alert rules may lock and move jobs. Otherwise they only say what they would do."""
+    on_end: Annotated[str, Meta(max_length=4000, pattern=r"^[^\x00]*$")] = ""
+    """A command that is run when a detached job or a list of this home ends, fails or is lost."""
     guest_tasks: Limit = 0
     """Maximum processes and threads per guest. With a limit, an engine that cannot create cgroups takes no guests."""
     guest_memory: Limit = 0
@@ -197,6 +199,7 @@ ALLOWED = {
     "adopt_programs": 'a list of names of programs, e.g. ["blender"]; none named: all',
     "alerts": 'a list of at most 64 rules, e.g. ["load>4 for 60s -> notify"]',
     "alerts_act": "true or false",
+    "on_end": 'a program and its arguments, e.g. "mail -s omview ana"',
     "keys": 'a table of ids and keys, e.g. job.lock = "L"; F12 in the app lists the ids',
     "guest_tasks": "a whole number from 0 up; 0: no limit",
     "guest_memory": "a whole number of bytes from 0 up; 0: no limit",

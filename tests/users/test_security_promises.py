@@ -53,6 +53,10 @@ def test_rules_see_what_their_asker_sees() -> None:
     in_own_world(SCENES, "rules_see_what_their_asker_sees", hidepid=True)
 
 
+def test_the_command_for_an_end_runs_as_the_owner_without_the_engines_environment() -> None:
+    in_own_world(SCENES, "on_end_runs_as_the_owner")
+
+
 @pytest.mark.long
 def test_output_niceness_and_busy_programs_are_their_owners() -> None:
     in_own_world(SCENES, "output_and_niceness_are_the_owners", hidepid=True)

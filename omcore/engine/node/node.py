@@ -75,6 +75,7 @@ from omcore.monitor.alerts import Alerting, configured_rules
 from omcore.monitor.busiest import BusiestPrograms
 from omcore.monitor.decisions import Decisions
 from omcore.monitor.diagnostics import Diagnostics
+from omcore.monitor.ends import Ends
 from omcore.monitor.follow import Follow
 from omcore.monitor.gauges import Gauging
 from omcore.monitor.hardware import Hardware
@@ -248,6 +249,7 @@ class Node:
             context, jobs.jobs, jobs.home_files, jobs.takeovers, jobs.at_home, self.overview, self.node_settings
         )
         self.sessions = Sessions(context, self.permissions, self.overview, jobs.deputies, jobs.adopting)
+        self.ends = Ends(jobs.jobs)
         self.move_counts = MoveCounts(jobs.jobs, jobs.migrator)
         self.hardware = Hardware(context, self.host)
         self.journal = Journal(context, self.past, self.recorder, jobs.migrator.moves)
@@ -395,6 +397,7 @@ class Node:
         await self.membership.changed()
         self._sense()
         await self.jobs.start()
+        await self.ends.start()
         front_ends = FrontEnds(self.context, self.permissions, self.answers)
         self.control = ControlServer(
             self.places.socket, front_ends.handle, self.permissions.system, self.context.audit.hung_up, self.context.cpu
@@ -513,6 +516,7 @@ class Node:
         self.job_sockets.close()
         await self.control.close()
         await self.deputies.close()
+        await self.ends.close()
         await self.context.tasks.end()
         self.calls.close()
         await self.jobs.close()
@@ -696,6 +700,7 @@ class Node:
             lambda: self.hardware.tick(now),
             lambda: self.news.tick(now),
             lambda: self.move_counts.tick(now),
+            self.ends.tick,
         )
         if not self._skipped:
             tick_each(lambda: self.jobs.tick(now), lambda: self.processes.mark(self.jobs.jobs.roots()))

@@ -141,6 +141,16 @@ async def output_and_niceness_are_the_owners() -> None:
             assert os.getpriority(os.PRIO_PROCESS, pid) == 19
 
 
+async def on_end_runs_as_the_owner() -> None:
+    os.environ["ENGINES_OWN"] = SECRET
+    command = "sh -c 'echo $(id -u) $USER $OMVIEW_NAME $ENGINES_OWN >&2; exit 1'"
+    async with system_cluster(ash={"on_end": command}) as (ash,):
+        ana = await as_user(ash, ANA)
+        await attached(ana.run(job_spec("true", "short", detach=True)))
+        view = await ash.until(lambda view: any("on_end" in event.text for event in view.events))
+        assert view.events[0].text == f"on_end has failed: it ended with status 1: {ANA} ana short"
+
+
 async def command_lines_stay_on_their_node() -> None:
     nodes = system_cluster(ash={}, birch={"views": "names"}, cedar={"share": "look"})
     async with nodes as (ash, birch, cedar), system_cluster(oak={}) as (oak,):
