@@ -34,6 +34,7 @@ from omview.cli.sizes import long_seconds, seconds, size
 from omview.terminal import courier, descriptors
 from omview.terminal.attach import Attachment
 from omview.terminal.caller import Caller, fill_standard_fds, held_back_by, make_spec, window_size
+from omview.terminal.redirections import with_redirections
 from omview.terminal.user_shell import shell_for_lines
 
 
@@ -240,6 +241,7 @@ def run(
         spec = replace(spec, net=net or "host", net_chosen=bool(net), ports=ports, home_ports=home_ports)
         spec = replace(spec, processor=processor or "", queue=request)
         spec = replace(spec, restart=restart or (ALWAYS if each is not None else ""))
+        spec = with_redirections(spec, is_list=each is not None)
         if share_memory:
             others = (one for one in spec.env if not one.startswith(f"{SHARE_MEMORY}="))
             spec = replace(spec, env=(*others, f"{SHARE_MEMORY}=1"))

@@ -22,7 +22,12 @@ class Steps:
         self._done = 0  # bytes of `_steps`
         self._reached = 0  # of the stream
         self._end = file.size  # as the job's output so far has made it
+        self._shift: int | None = 0 if file.appends else None
         self.has_moved = False
+
+    def _real(self, place: int) -> int:
+        """Return where a byte is that the job counts as `place`.  omview's own messages may precede its first one."""
+        return place + (self._shift or 0) if place >= self._first[1] else place
 
     def plan(self, serial: int, steps: bytes) -> None:
         """Take the steps from number `serial` on, in place of those that a restart has undone."""
@@ -43,6 +48,8 @@ class Steps:
 
     def take_until(self, offset: int) -> int:
         """Take the steps up to this offset, and return that of the next one."""
+        if self._shift is None:
+            self._shift = max(0, os.lseek(self._fd, 0, os.SEEK_CUR) - self._first[1])
         while self._done < len(self._steps):
             kind, at, position, size = STEP.unpack_from(self._steps, self._done)
             if at > offset:
@@ -52,8 +59,8 @@ class Steps:
                 os.fsync(self._fd)
                 continue
             if kind == TRUNCATES:
-                os.ftruncate(self._fd, size)
-            os.lseek(self._fd, position, os.SEEK_SET)
+                os.ftruncate(self._fd, self._real(size))
+            os.lseek(self._fd, self._real(position), os.SEEK_SET)
             self.has_moved = True
         return 1 << 63
 
@@ -74,7 +81,7 @@ class Steps:
             self._done -= STEP.size
         position, size = self._place_at(offset)
         if self.has_moved:
-            if size < os.fstat(self._fd).st_size == self._end:
-                os.ftruncate(self._fd, size)
-            os.lseek(self._fd, position, os.SEEK_SET)
+            if size < self._end and os.fstat(self._fd).st_size == self._real(self._end):
+                os.ftruncate(self._fd, self._real(size))
+            os.lseek(self._fd, self._real(position), os.SEEK_SET)
         self._end = size

@@ -98,6 +98,17 @@ def test_an_output_file_ends_as_if_the_job_had_it_itself(files, seed):
     relay.close()
 
 
+def test_a_header_is_rewritten_in_its_place_behind_a_message_of_omview(files):
+    (real, _, delivery), relay = files, relay_with(1, 6, 6)
+    os.write(real, b" it waits ")
+    os.write(relay.job_fds[1], b"rows: ?")
+    relay.redirections.files[1].write_at(12, b"1")
+    deliver(relay, delivery)
+    delivery.finish()
+    assert state_of(real) == (b"before it waits rows: 1", 23)
+    relay.close()
+
+
 def test_a_restarted_job_does_not_inherit_the_seeks_of_its_lost_run(files):
     (real, _, delivery), relay = files, relay_with(1, 6, 6)
     os.write(relay.job_fds[1], b"kept")

@@ -435,6 +435,7 @@ class Pod:
                 "blocked": run.blocked,
                 "settings": run.settings,
                 "descriptors": [*(msgspec.structs.asdict(one) for one in run.descriptors), *_files_of(run)],
+                "redirections": msgspec.to_builtins(run.redirections),
             },
         )
         try:

@@ -335,11 +335,9 @@ class StoredQueueEntry(TaskStates):
         if self.keeps_output:
             output = await self._retry(lambda: large_output.keep(home, place, TAIL_BYTES))  # for its last error
         if (size := sum(len(data) for _, _, data in output)) and size > self._shared.room_bytes(self.uid):
-            task, output, size = (
-                replace(task, note="its output was not kept: your lists have used up their quota"),
-                [],
-                0,
-            )
+            task = replace(task, note="its output was not kept: your lists have used up their quota")
+            last_bytes = {stream: (stream, offset + len(data) - 1, data[-1:]) for stream, offset, data in output}
+            output, size = list(last_bytes.values()), 0  # by these, `omview logs` finds the gap
         self.size_bytes += size
         await self._record(replace(task, state=state), outcome.kind in FAILURES, output)
 

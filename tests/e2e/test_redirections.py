@@ -1,0 +1,209 @@
+"""A redirected job leaves the caller's files and pipes as the plain command does, wherever it runs."""
+
+import os
+import shlex
+import subprocess
+
+import pytest
+
+from tests.support.lab.all_users import shared_lab
+from tests.support.lab.cluster import OMVIEW, Screen, finish
+from tests.support.lab.making import lab_of_three
+from tools.bench.lab import wait_for
+
+pytestmark = [pytest.mark.lab, pytest.mark.slow]
+seeks = pytest.mark.skipif(os.uname().machine != "x86_64", reason="seeks are trapped on x86-64 only")
+LONG = pytest.mark.long
+
+TWICE = "import sys; one = sys.stdin.read(); sys.stdin.seek(0); print(len(one), one == sys.stdin.read())"
+HEADER = "import sys; at = sys.stdout.tell(); print('rows: ?'); print('row'); sys.stdout.seek(at); print('rows: 1')"
+PATCHES = "import os; os.write(1, b'a' * 99999); os.pwrite(1, b'b', 7); os.fsync(1); os.ftruncate(1, 20)"
+WARNS = "for i in $(seq 200); do echo case $i; echo warning $i >&2; done"
+SCRIPTS = {
+    "loops": "while read i; do $run echo $i; done <cases; cat cases | while read i; do $run echo $i; done",
+    "order": f"$run sh -c '{WARNS}' >log 2>&1; cat log; $run sh -c '{WARNS}' 2>&1 | cat",
+    "rewind": f'{{ read x; $run python3 -c "{TWICE}"; cat; }} <cases; $run python3 -c "{TWICE}" <large',
+    "header": f'{{ echo a; $run python3 -c "{HEADER}"; echo c; }} >out; cat out',
+    "rest of a file": "{ $run head -n 70000 >/dev/null; $run bash -c 'read a; echo $a'; cksum; } <large",
+    "rest of a pipe": "cat large | { $run dd bs=1000 count=777 iflag=fullblock status=none | cksum; cksum; }",
+    "append": f'echo a >out; $run python3 -c "{HEADER}" >>out 2>>out; cat out',
+    "patches": f'$run python3 -c "{PATCHES}" >out; cat out',
+    "nameless": f'exec 3>out 4<out; rm out; $run python3 -c "{HEADER}" >&3 3>&- 4>&-; cat <&4',
+    "at once": "for i in 1 2 3; do $run seq 99 & done >out; wait; cat out",
+    "end of a file": "$run python3 -c 'import os; os.lseek(0, -7, 2); print(os.read(0, 99), os.read(0, 9))' <large",
+}
+MOVER = """
+import os, sys, time
+def gate(name):
+    open(f"at-{name}", "w").close()
+    while not os.path.exists(name):
+        time.sleep(0.02)
+out, source = sys.stdout.buffer, sys.stdin.buffer
+out.write(b"sums: ????????????\\n")
+first = source.read(1_000_000)
+out.write(first[-20:])
+out.flush()
+gate("one")
+source.seek(10)
+second = source.read(500_000)
+out.seek(6), out.write(b"%6d" % (sum(first) % 999_983)), out.seek(0, 2), out.write(second[-20:]), out.flush()
+gate("two")
+os.write(2, b"a warning\\n")
+out.seek(12), out.write(b"%6d" % (sum(source.read(300_000)) % 999_983))
+out.seek(0, 2), out.write(b"end\\n"), out.flush()
+gate("three")
+"""
+AROUND_MOVER = "{ { echo before; $run python3 mover.py; echo after; cksum; } <large >out 2>&1; }"
+
+
+@pytest.fixture
+def expendable(shared):
+    yield from lab_of_three(shared)
+
+
+@pytest.fixture
+def place(shared, request):
+    (made := shared / "".join(filter(str.isalnum, request.node.name))).mkdir()
+    (made / "cases").write_text("1\n2\n3\n")
+    (made / "large").write_text("".join(f"{n}\n" for n in range(400_000)))
+    (made / "mover.py").write_text(MOVER)
+    return made
+
+
+def plain(place, script):
+    done = subprocess.run(["bash", "-c", script], cwd=place, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout
+
+
+def _case(name):
+    marks = [seeks] * (name not in ("loops", "order", "rest of a pipe", "at once"))
+    return pytest.param(name, marks=marks + [LONG] * (name not in ("loops", "order", "rewind", "header")))
+
+
+@pytest.mark.parametrize("name", map(_case, SCRIPTS))
+def test_a_script_gives_what_it_gives_without_omview(cluster, place, name):
+    script = f"cd {place}; run='omview run --on node2 --'; {{ {SCRIPTS[name]}; }} </dev/null"
+    done = cluster.on("node1", "bash", "-c", script)
+    assert (done.returncode, done.stderr, done.stdout) == (0, "", plain(place, SCRIPTS[name]))
+
+
+def with_gates(cluster, place, options, *steps):
+    """Run the mover, take a step at each of its gates, and compare its file with that of a plain run."""
+    script = f"cd {place}; run='omview run --name mover {options} --'; {AROUND_MOVER}"
+    job = subprocess.Popen(cluster.words("node1", "bash", "-c", script), stdin=subprocess.DEVNULL)
+    try:
+        for gate, step in zip(("one", "two", "three"), steps, strict=True):
+            wait_for((place / f"at-{gate}").exists, 60)
+            step()
+            (place / gate).touch()
+        assert job.wait(60) == 0
+    finally:
+        job.kill()
+    got = (place / "out").read_text()
+    plain(place, AROUND_MOVER)
+    assert got == (place / "out").read_text()
+
+
+def order(cluster, *words):
+    done = cluster.omview("node1", *words)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@seeks
+@pytest.mark.criu
+def test_seeks_and_positions_hold_across_moves(cluster, place):
+    moves = (lambda node=node: cluster.migrate("mover", node) for node in ("node2", "node3", "node1"))
+    with_gates(cluster, place, "", *moves)
+
+
+@seeks
+@LONG
+@pytest.mark.criu
+@pytest.mark.usefixtures("big_pipes")
+def test_seeks_hold_across_lazy_moves(cluster, place):
+    moves = (lambda node=node: order(cluster, "migrate", "mover", node, "--lazy") for node in ("node2", "node3"))
+    with_gates(cluster, place, "", *moves, lambda: None)
+
+
+@seeks
+@LONG
+@pytest.mark.criu
+def test_seeks_hold_across_a_suspension_and_a_new_engine(cluster, place):
+    def suspend():
+        order(cluster, "suspend", "mover")
+        order(cluster, "resume", "mover")
+
+    with_gates(cluster, place, "", suspend, suspend, lambda: cluster.restart("node1"))
+
+
+@seeks
+@LONG
+@pytest.mark.criu
+@pytest.mark.parametrize("gate", ["one", "two"])
+def test_seeks_are_repeated_after_a_restart_from_a_checkpoint(expendable, place, gate):
+    cluster = expendable
+
+    def checkpoint():
+        order(cluster, "checkpoint", "mover")
+
+    def restart():
+        subprocess.run([*OMVIEW, "lab", "off", "--name", cluster.name, "node2"], check=True)
+        (place / "at-three").unlink()
+        subprocess.run(cluster.words("node2", "omview", "serve", "--daemon"), check=True)
+        wait_for(lambda: cluster.omview("node1", "restore", "mover", "--as-is").returncode == 0, 90)
+        wait_for((place / "at-three").exists, 60)
+
+    steps = (checkpoint, lambda: None) if gate == "one" else (lambda: None, checkpoint)
+    with_gates(cluster, place, "--on node2 --checkpoint 1h --restart ask", *steps, restart)
+
+
+@seeks
+@LONG
+@pytest.mark.criu
+def test_a_process_can_leave_a_job_whose_output_is_a_file(cluster, place):
+    child = "echo $$ >pid; until [ -e go ]; do sleep 0.05; done; uname -n"
+    with open(place / "out", "w") as out:
+        job = cluster.start(
+            "node1", "--name", "whole", "--", "sh", "-c", f"sh -c '{child}'; echo end", cwd=place, stdout=out
+        )
+    wait_for(lambda: (place / "pid").exists() and (place / "pid").read_text(), 60)
+    cluster.migrate(f"whole/{(place / 'pid').read_text().strip()}", "node2")
+    (place / "go").touch()
+    assert (finish(job)[0], (place / "out").read_text()) == (0, "node2\nend\n")
+
+
+@seeks
+@LONG
+@pytest.mark.criu
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can make a lab with real users")
+@pytest.mark.parametrize("owner", ["ana", ""], ids=["own engines", "engines for all"])
+def test_an_ordinary_user_s_job_seeks_after_a_move(owner):
+    waits = "import os, signal; signal.pthread_sigmask(0, [10]); os.write(2, b'ready'); signal.sigwait([10])"
+    program = f"{waits}; {TWICE}; sys.stdout.seek(0); print(end='R')"
+    script = f"""cd $(mktemp -d); seq 99999 >in
+        omview run --name mover -- /usr/bin/python3 -c {shlex.quote(program)} <in >out 2>&1 &
+        until grep -qs ready out; do sleep 0.05; done
+        omview migrate mover node2 >&2 && omview kill -s USR1 mover >&2; wait $! && cat out"""
+    with shared_lab(f"seeks{os.getpid()}", owner=owner) as lab:
+        assert lab.type("ana", f"({script}) 2>/dev/null").splitlines()[-1] == "Ready588888 True"
+
+
+@LONG
+def test_the_log_of_a_job_with_a_terminal_is_what_it_wrote(cluster):
+    table = "echo a,1; echo a warning >&2; echo b,2"
+    screen = Screen(cluster.words("node1", "omview", "run", "-d", "--name", "table", "--", "sh", "-c", table))
+    try:
+        assert screen.status() == 0
+    finally:
+        screen.close()
+    done = cluster.on("node1", "sh", "-c", "omview wait table >/dev/null; omview logs table | cat -v")
+    assert (done.stdout, done.stderr) == ("a,1\nb,2\n", "a warning\n")
+
+
+@LONG
+def test_a_list_ends_like_a_plain_command_when_its_reader_leaves(cluster, place):
+    script = f"cd {place}; printf 'yes\\nyes\\n' >list; omview run --each list | head -n 1; echo ${{PIPESTATUS[0]}}"
+    done = cluster.on("node1", "bash", "-c", script)
+    assert (done.stdout, done.stderr) == ("y\n141\n", "")
+    wait_for(lambda: not cluster.living(), 60)
