@@ -9,6 +9,7 @@ import shlex
 import shutil
 import signal
 import sys
+from functools import partial
 
 import click
 
@@ -35,6 +36,7 @@ from omview.terminal import courier, descriptors
 from omview.terminal.attach import Attachment
 from omview.terminal.caller import Caller, fill_standard_fds, held_back_by, make_spec, window_size
 from omview.terminal.redirections import with_redirections
+from omview.terminal.rest import Rest, run_to_first_end
 from omview.terminal.user_shell import shell_for_lines
 
 
@@ -287,17 +289,21 @@ def run(
     if queue and detach and not shutil.which(command[0]):
         hint = _start_hint(command) or "The job fails unless another node has it."
         _say(f"{command[0]} {'cannot be run' if os.path.exists(command[0]) else 'was not found'} here. {hint}")
+
+    def leave(status: int) -> int:
+        _say(passing.failure_hint() if status > 0 else "")
+        return end_like(status)
+
     try:
         if detach:
             started = asyncio.run(_start(spec))
             courier.serve_in_background(spec.descriptors, connect, started)
             return 0
-        status = asyncio.run(_run(spec))
+        code = run_to_first_end(partial(_run, spec), leave)
     except CommandNotFound as error:
         error.hint = _start_hint(command) or error.hint
         raise
-    _say(passing.failure_hint() if status > 0 else "")
-    sys.exit(end_like(status))
+    sys.exit(code)
 
 
 def _start_hint(command: tuple[str, ...]) -> str:
@@ -359,8 +365,8 @@ async def _engine_for(spec: RunSpec) -> SocketClient:
     return client
 
 
-async def _run(spec: RunSpec) -> int:
-    return await Attachment(connect, own=True, escape=False).run(await _engine_for(spec), spec)
+async def _run(spec: RunSpec, rest: Rest) -> int:
+    return await Attachment(connect, own=True, escape=False, rest=rest).run(await _engine_for(spec), spec)
 
 
 async def _start(spec: RunSpec) -> requests.Attached:

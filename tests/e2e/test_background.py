@@ -1,0 +1,105 @@
+"""What a job leaves in the background runs on as it would without omview."""
+
+import contextlib
+import json
+import os
+import signal
+import subprocess
+
+import pytest
+
+from tests.support.lab.cluster import Screen
+from tests.support.lab.netkit import eventually
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
+
+GATE = "until [ -e go ]; do sleep .05; done"
+
+
+@pytest.fixture
+def place(cluster, request):
+    path = cluster.shared / f"background-{request.node.name}".replace("[", "-").rstrip("]")
+    path.mkdir()
+    yield path
+    (path / "go").touch()
+
+
+def run(cluster, place, name, script, *options, **streams):
+    return cluster.start("node1", "--name", name, *options, "--", "sh", "-c", script, cwd=place, **streams)
+
+
+def test_run_returns_with_the_first_status_and_the_rest_moves_and_keeps_its_output(cluster, place):
+    job = run(cluster, place, "lasts", f"({GATE}; seq 100000; echo late >&2) & echo first; exit 3")
+    assert (job.wait(60), job.stdout.readline()) == (3, b"first\n")
+    assert cluster.jobs()["lasts"]["state"] == "running"
+    for node in ("node2", "node3"):
+        cluster.migrate("lasts", node)
+    (place / "go").touch()
+    assert (job.stdout.read().split(), job.stderr.read()) == ([b"%d" % n for n in range(1, 100001)], b"late\n")
+    assert cluster.omview("node1", "wait", "lasts").returncode == 3
+
+
+def test_the_next_stage_finds_the_whole_archive(cluster, place):
+    assert run(cluster, place, "packs", f"({GATE}; seq 50000) | gzip >frames.gz &", "-d").wait(60) == 0
+    assert run(cluster, place, "counts", "zcat frames.gz | wc -l >count", "-d", "--after", "packs").wait(60) == 0
+    eventually(lambda: "in the background" in cluster.jobs()["packs"]["note"])
+    (place / "go").touch()
+    assert cluster.omview("node1", "wait", "counts").returncode == 0
+    assert (place / "count").read_text() == "50000\n"
+
+
+def test_a_reader_sees_the_end_of_a_stream_that_the_rest_does_not_hold(cluster, place):
+    job = run(cluster, place, "quiet", f"({GATE}) >/dev/null 2>&1 & echo $((6 * 7))", stdin=subprocess.PIPE)
+    assert (job.stdout.read(), job.stderr.read(), job.wait(60)) == (b"42\n", b"", 0)
+    with pytest.raises(BrokenPipeError):
+        os.write(job.stdin.fileno(), bytes(1 << 20)), os.write(job.stdin.fileno(), b"more")
+    job.stdin.close()
+    assert cluster.jobs()["quiet"]["state"] == "running"
+
+
+def test_the_rest_reads_its_input_and_writes_its_file(cluster, place):
+    with (place / "out").open("wb") as out:
+        script = "exec 3<&0; tr a-z A-Z <&3 & echo first"
+        job = run(cluster, place, "reads", script, stdin=subprocess.PIPE, stdout=out)
+    assert job.wait(60) == 0
+    job.stdin.write(b"late\n")
+    job.stdin.close()
+    assert job.stderr.read() == b""
+    eventually(lambda: (place / "out").read_bytes() == b"first\nLATE\n")
+
+
+def test_the_shell_gets_its_terminal_back_and_shows_the_late_output(cluster, place):
+    with contextlib.closing(Screen(cluster.words("node1", "bash", "--norc", "-i"), cwd=place)) as screen:
+        screen.type(f"omview run --name shown -- sh -c '({GATE}; echo late$((1 + 1))) & exit 4'; echo status$?\n")
+        screen.wait("status4")
+        screen.type("echo typed$((2 + 1))\n")
+        screen.wait("typed3")
+        cluster.migrate("shown", "node2")
+        (place / "go").touch()
+        screen.wait("late2")
+
+
+@pytest.mark.parametrize("node", ["node1", "node2"])
+def test_a_daemon_lives_on_delays_nothing_and_is_named_by_a_drain(cluster, place, node):
+    script = f"setsid sh -c '{GATE}; echo unheard; touch lived' & echo started"
+    job = run(cluster, place, f"agent-{node}", script, "--on", node, "-q", "--cores", "1")
+    assert (job.communicate(timeout=60), job.returncode) == ((b"started\n", b""), 0)
+    assert cluster.omview("node1", "wait", f"agent-{node}").returncode == 0
+
+    def daemons():
+        return json.loads(cluster.omview("node1", "drain", node, "--dry-run", "--json").stdout)["daemons"]
+
+    eventually(daemons)
+    assert f"daemon that a job has left ({daemons()[0]})" in cluster.omview("node1", "drain", node, "--dry-run").stdout
+    (place / "go").touch()
+    eventually((place / "lived").exists)
+    eventually(lambda: not daemons())
+    eventually(lambda: not cluster.leftovers())
+
+
+@pytest.mark.long
+def test_a_crash_spares_what_the_shell_had_put_in_the_background(cluster, place):
+    job = run(cluster, place, "crashes", f"({GATE}; echo late) & kill -KILL $$")
+    assert job.wait(60) in (-signal.SIGKILL, 128 + signal.SIGKILL)
+    (place / "go").touch()
+    assert job.stdout.read() == b"late\n"
