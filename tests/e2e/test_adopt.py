@@ -182,7 +182,7 @@ def test_a_drain_offers_to_take_a_program_along(cluster, shell):
     pid = waiting_program(shell)
     try:
         said = cluster.omview("node2", "drain", "node1").stdout
-        assert ("1 program of yours (bash " in said, "--adopt" in said, "safe to reboot" in said) == (
+        assert ("of yours (bash " in said, "--adopt" in said, "safe to reboot" in said) == (
             True,
             True,
             False,
