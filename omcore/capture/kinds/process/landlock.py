@@ -159,6 +159,8 @@ def _become_witness(uid: int, gid: int) -> None:
         syscalls.give_up_privileges()
     if (os.getuid(), os.getgid()) != (uid, gid):
         credentials.become(uid, gid, [])
+    if uid:
+        syscalls.pass_on()  # the holder of a system engine has capabilities that an execve() would keep
     try:
         program = os.memfd_create("omview-witness")
         os.write(program, _program_that_exits())
