@@ -27,15 +27,16 @@ class SharedFile:
     """A file whose byte `start` is the first of the job's input.  The methods raise OSError."""
 
     def __init__(self, start: int) -> None:
-        self.start = start
+        self.start = self._told = start
 
     def peek(self, offset: int) -> bytes | None:
         """Return the job's input from `offset` on; b"" at its end."""
         return os.pread(0, CHUNK, self.start + offset)
 
     def take_until(self, position: int) -> None:
-        """Leave the file at the position that the job has."""
-        os.lseek(0, position, os.SEEK_SET)
+        """Leave the file at the position that the job has.  The caller may have read on since the same report."""
+        if position != self._told:
+            self._told = os.lseek(0, position, os.SEEK_SET)
 
     def close(self) -> None:
         """Do nothing."""

@@ -35,6 +35,8 @@ class Steps:
         if not steps.startswith(self._steps[start : self._done]):
             self._done = min(self._done, start)
         self._steps[start:] = steps
+        if steps:
+            self.take_until(self._reached)
 
     def divide(self, offset: int, data: bytes) -> Iterator[tuple[int, bytes]]:
         """Yield the offset and bytes of each run of this output, when the file is ready for it."""
@@ -45,6 +47,7 @@ class Steps:
             offset, data = offset + size, data[size:]
             self._reached = offset
             self._end = self._place_at(offset)[1]
+        self.take_until(end)  # the caller may go on before the job's end, and shares the position
 
     def take_until(self, offset: int) -> int:
         """Take the steps up to this offset, and return that of the next one."""

@@ -26,10 +26,12 @@ SCRIPTS = {
     "header": f'{{ echo a; $run python3 -c "{HEADER}"; echo c; }} >out; cat out',
     "rest of a file": "{ $run head -n 70000 >/dev/null; $run bash -c 'read a; echo $a'; cksum; } <large",
     "rest of a pipe": "cat large | { $run dd bs=1000 count=777 iflag=fullblock status=none | cksum; cksum; }",
+    "loop with background": "cat cases | while read i; do $run sh -c 'sleep 1 >&- 2>&- & echo $0' $i; done",
     "append": f'echo a >out; $run python3 -c "{HEADER}" >>out 2>>out; cat out',
     "patches": f'$run python3 -c "{PATCHES}" >out; cat out',
     "nameless": f'exec 3>out 4<out; rm out; $run python3 -c "{HEADER}" >&3 3>&- 4>&-; cat <&4',
     "at once": "for i in 1 2 3; do $run seq 99 & done >out; wait; cat out",
+    "background": "{ $run sh -c 'sleep 3 >&- 2>&- & exec python3 back.py'; echo c; cat; } <cases >out; cat out",
     "end of a file": "$run python3 -c 'import os; os.lseek(0, -7, 2); print(os.read(0, 99), os.read(0, 9))' <large",
 }
 MOVER = """
@@ -66,6 +68,7 @@ def place(shared, request):
     (made := shared / "".join(filter(str.isalnum, request.node.name))).mkdir()
     (made / "cases").write_text("1\n2\n3\n")
     (made / "large").write_text("".join(f"{n}\n" for n in range(400_000)))
+    (made / "back.py").write_text(f"import os; os.read(0, 2); {HEADER}; sys.stdout.seek(0, 2)")
     (made / "mover.py").write_text(MOVER)
     return made
 
