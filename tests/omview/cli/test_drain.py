@@ -155,7 +155,7 @@ def test_json_has_the_promised_fields(client: FakeClient, omview: Omview) -> Non
     found = json.loads(omview("drain", "birch", "--json").out)
     assert (
         " ".join(found)
-        == "node what empty late expected_s away pausing jobs programs adopted staying dependent suspended resumed"
+        == "node what empty late expected_s away pausing daemons jobs programs adopted staying dependent suspended resumed"
     )
     assert " ".join(found["jobs"][0]) == "job name home to state rss_bytes freeze_s total_s why hint unseen losses"
     assert (found["empty"], found["jobs"][0]["to"], found["jobs"][0]["state"]) == (True, "ash", "left")
