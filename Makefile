@@ -13,7 +13,8 @@ PYTEST := $(BIN)/python -m pytest -n 3 --dist loadgroup --durations=8
 # Tests are chosen by their markers, which pyproject.toml explains.
 FAST := not (long or slow or criu or lab or io)
 SLURM := slurmctld slurmd sbatch=slurm-client munged=munge
-# Snakemake, submitit, Dask and Jupyter, in an environment of their own.
+MPI := mpirun.openmpi=openmpi-bin /usr/include/$$(uname -m)-linux-gnu/openmpi/mpi.h=libopenmpi-dev mpiexec.mpich=mpich /usr/include/$$(uname -m)-linux-gnu/mpich/mpi.h=libmpich-dev
+# Snakemake, Toil, Parsl and other workflow tools, in an environment of their own.
 CLIENTS := build/clients/.installed
 
 .PHONY: help venv apt criu demo test-fast test test-rest test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-queue bench-shares bench-caches bench-files bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-files test-generated test-kinds test-workloads test-arm test-kernels test-machines test-processors test-slurm chaos deputy screenshots build clean
@@ -199,9 +200,9 @@ test-processors: venv criu
 	@bash tools/setup/apt.sh mmdebstrap qemu-system-x86_64=qemu-system-x86 mke2fs=e2fsprogs
 	@$(BIN)/python -m tools.processors $(CASES)
 
-# omview batch under a real Slurm (root makes the lab), and real workflow tools on our own sbatch; as an ordinary user
+# omview batch under a real Slurm (root makes the lab), scripts under both Slurms, and real workflow tools on our own sbatch; as an ordinary user
 test-slurm: venv apt criu $(CLIENTS)
-	@bash tools/setup/apt.sh g++ $(SLURM) /usr/lib/R/site-library/batchtools/bin/linux-helper=r-cran-batchtools
+	@bash tools/setup/apt.sh g++ $(SLURM) $(MPI) /usr/lib/R/site-library/batchtools/bin/linux-helper=r-cran-batchtools
 	@$(BIN)/python -m pytest -v tests/slurm --ignore tests/slurm/test_clients.py
 	@$(BIN)/python -m tests.slurm.unprivileged -v tests/slurm/test_clients.py
 

@@ -234,3 +234,139 @@ manager.shutdown_kernel()
     client = sh.start("PATH=$PWD:$PATH JUPYTER_PATH=$PWD JUPYTER_RUNTIME_DIR=$PWD IPYTHONDIR=$PWD python client.py")
     assert "result: KeyboardInterrupt 42 True" in ends(sh, client)
     sh.until(lambda: not sh.lab.living())
+
+
+def test_psij_sees_a_job_that_moves_a_failure_and_a_cancel(sh):
+    sh.write(
+        "client.py",
+        """
+import os, time
+from pathlib import Path
+from psij import Job, JobExecutor, JobSpec, ResourceSpecV1
+from psij.executors.batch.slurm import SlurmExecutorConfig
+
+config = SlurmExecutorConfig(work_directory=Path("psij").absolute(), queue_polling_interval=1)
+executor = JobExecutor.get_instance("slurm", config=config)
+def submit(number, **more):
+    spec = JobSpec("./work", [str(number)], directory=Path.cwd(), stdout_path=Path(f"part{number}").absolute(), **more)
+    executor.submit(job := Job(spec))
+    return job
+
+jobs = [submit(1), submit(2, launcher="srun", resources=ResourceSpecV1(process_count=1)), submit(13), submit(99)]
+while not os.path.exists("began.99"):
+    time.sleep(0.2)
+jobs[-1].cancel()
+print(*(f"{job.wait().state}:{job.status.exit_code}" for job in jobs))
+""",
+    )
+    client = sh.start("python client.py")
+    first = move_task_1(sh)
+    assert re.fullmatch(r"COMPLETED:0 COMPLETED:0 FAILED:13 CANCELED:\w+\n", ends(sh, client))
+    assert sh.read("part[12]").split()[:4] == [*first, "4"]
+
+
+def test_toil_runs_a_workflow_without_complaints(sh):
+    sh.write(
+        "client.py",
+        """
+import os, subprocess
+from toil.common import Toil
+from toil.job import Job
+
+def square(place, number):
+    return subprocess.check_output(["./work", str(number)], cwd=place, text=True).split()[0]
+
+if __name__ == "__main__":
+    small = {"cores": 1, "memory": "200M", "disk": "1M"}
+    first = Job.wrapFn(square, os.getcwd(), 2, **small)
+    options = Job.Runner.getDefaultArgumentParser().parse_args()
+    with Toil(options) as toil:
+        print("result:", toil.start(first))
+""",
+    )
+    options = "--batchSystem slurm --batchLogsDir $PWD --defaultMemory 200M --defaultDisk 1M --statePollingWait 1"
+    log = ends(sh, sh.start(f"TOIL_HISTORY=0 python client.py store {options}"))
+    assert "result: 4" in log
+    assert not re.search(r"omview does not|error:|Could not retrieve|failed", log), log
+
+
+def test_parsl_has_a_block_on_each_whole_node(sh):
+    sh.write(
+        "client.py",
+        """
+import parsl
+from parsl.addresses import address_by_interface
+from parsl.config import Config
+from parsl.executors import HighThroughputExecutor
+from parsl.launchers import SrunLauncher
+from parsl.providers import SlurmProvider
+
+@parsl.bash_app
+def work(number, stdout):
+    return f"./work {number}"
+
+provider = SlurmProvider(init_blocks=3, max_blocks=3, launcher=SrunLauncher())
+executor = HighThroughputExecutor(address=address_by_interface("eth0"), provider=provider, max_workers_per_node=1)
+with parsl.load(Config(executors=[executor], strategy="none")):
+    print([one.result() for one in [work(number, stdout=f"part{number}") for number in (1, 2)]])
+""",
+    )
+    client = sh.start("python client.py")
+    sh.until(lambda: sh("squeue -h -t R -o %N | sort | xargs") == "node1 node2 node3", SECONDS)
+    sh("touch go")
+    assert ends(sh, client).splitlines()[-1] == "[0, 0]"
+    assert sh.read("part[12]").split()[::3] == ["1", "4"]
+    sh.until(lambda: not sh("squeue -h"))
+
+
+def test_qtoolkit_pysqa_and_simple_slurm_read_the_queue(sh):
+    sh.write(
+        "client.py",
+        """
+import os, sys
+from pysqa import QueueAdapter
+from qtoolkit.io.slurm import SlurmIO
+from qtoolkit.manager import QueueManager
+from simple_slurm import Slurm
+
+job, manager, simple = sys.argv[1], QueueManager(SlurmIO()), Slurm()
+found = manager.get_job(job)
+print(found.name, found.state.value, found.info.cpus, found.info.time_limit)
+print(QueueAdapter(queue_type="slurm").get_queue_status().working_directory.tolist() == [os.getcwd()])
+simple.squeue.update_squeue()
+print(simple.squeue.jobs[int(job)]["NAME"], manager.cancel(job).status.value)
+""",
+    )
+    job = sh("sbatch --parsable -J endless -t 20 --wrap './work 99'")
+    began(sh, 99)
+    assert sh(f"python client.py {job}") == "endless RUNNING 1 1200\nTrue\nendless SUCCESSFUL"
+
+
+@pytest.mark.parametrize("kind", ["openmpi", "mpich"])
+def test_mpi_runs_on_the_node_of_its_job_before_and_after_a_move(sh, kind):
+    if not shutil.which(f"mpicc.{kind}"):
+        pytest.skip(f"it needs {kind}: make test-slurm")
+    sh.write(
+        "sum.c",
+        """
+#include <mpi.h>
+#include <stdio.h>
+#include <sys/utsname.h>
+int main(void) {
+    int rank, sum, one = 1;
+    struct utsname node;
+    MPI_Init(0, 0);
+    MPI_Comm_rank(MPI_COMM_WORLD, &rank);
+    MPI_Allreduce(&one, &sum, 1, MPI_INT, MPI_SUM, MPI_COMM_WORLD);
+    uname(&node);
+    if (!rank) printf("%d %s\\n", sum, node.nodename);
+    return MPI_Finalize();
+}
+""",
+    )
+    script = f"mpirun.{kind} ./sum >sums && ./work 1 && mpiexec.{kind} ./sum >>sums"
+    as_root = "OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1"
+    job = sh(f"mpicc.{kind} -o sum sum.c; {as_root} sbatch --parsable -n 2 -o log --wrap '{script}'")
+    _, old, new = move_task_1(sh)
+    sh.becomes(job, "COMPLETED")
+    assert sh.read("sums") == f"2 {old}\n2 {new}\n"

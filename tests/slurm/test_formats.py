@@ -19,7 +19,7 @@ pytestmark = [
     pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="two jobs must run at once"),
 ]
 
-# The arrays come last, because Slurm gives each of their tasks a number too.
+# The long array comes last, because Slurm numbers its tasks only when they start.
 JOBS = r"""
 printf '#!/bin/sh\n#SBATCH -J "a#b" -n 2 # why\n#SBATCH --mem-per-cpu=50\nenv | sort >env; srun -l echo "$@"\n' >job
 sbatch --wait -t 1 -c 1 -o 'out-%j-%4j-%x-%u-%N-%a-%%-%q' job a 'b c'
@@ -27,8 +27,8 @@ sbatch --parsable -W -t 2-0 --mem 1G -J fails --wrap 'exit 3' || echo $?
 sbatch -t 90 --mem 100 -J a_long_name_of_a_job --wrap 'sleep 900'
 sbatch -t 1:01 --mem 100 -d afterok:3 --wrap true
 sbatch -t 5 --mem 100 -d afterok:3 -J cancelled --wrap true; scancel 5
-sbatch -t 5 --mem 100 -d afterok:3 -a 1-3,5 --wrap true
 sbatch -t 5 --mem 100 -a 4 -o 'out-%A-%3a' --wrap 'env | grep ^SLURM_ARRAY | sort; sleep 900'
+sbatch -t 5 --mem 100 -d afterok:3 -a 1-3,5 --wrap true
 """
 VARIABLES = """JOB_ID JOBID JOB_NAME JOB_USER JOB_PARTITION JOB_NUM_NODES NNODES NODEID
 PROCID LOCALID NTASKS NPROCS TASKS_PER_NODE CPUS_PER_TASK CPUS_ON_NODE JOB_CPUS_PER_NODE MEM_PER_CPU SUBMIT_HOST"""
@@ -43,7 +43,7 @@ CALLS = [
     "squeue --user=ana --states=PD,CF,RF,RH,RQ,SE --noheader --format=%i -r",
     "squeue --format='%i|%T' --states=all --noheader --name fails",
     "squeue -h -j 3 -o '%T %B'",
-    "squeue -j 6_2",
+    "squeue -j 7_2",
     "squeue -j 1",
     "squeue -j 998,999",
     "squeue -j 999 2>&1 | grep -o 'slurm_load_jobs.*'",
@@ -75,7 +75,7 @@ def both():
     with side_by_side(f"formats{os.getpid()}") as (site, real, ours):
         printed = [shell(JOBS) for shell in (real, ours)]
         for shell in (real, ours):
-            wait_for(lambda shell=shell: "TASK_STEP" in shell("cat out-10-* || :"), 120)
+            wait_for(lambda shell=shell: "TASK_STEP" in shell("cat out-6-* || :"), 120)
         wait_for(lambda: "None" not in real("squeue -h -t PD -o %r"), 120)
         site.root("chown ana /srv/completed")
         yield real, ours, printed

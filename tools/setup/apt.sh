@@ -9,7 +9,7 @@ declare -A owner=(
     [sshfs]=sshfs [sftp-server]=openssh-sftp-server [systemd-analyze]=systemd [gpg]=gpg [gpg-agent]=gpg-agent
     [bwrap]=bubblewrap
 )
-has() { command -v "$1" >/dev/null || [ -x "/usr/sbin/$1" ] || [ -x "/sbin/$1" ] || [ -x "/usr/lib/openssh/$1" ]; }
+has() { [[ $1 == /* && -e $1 ]] || command -v "$1" >/dev/null || [ -x "/usr/sbin/$1" ] || [ -x "/sbin/$1" ] || [ -x "/usr/lib/openssh/$1" ]; }
 for program in "$@"; do
     owner[${program%=*}]=${program#*=}
 done

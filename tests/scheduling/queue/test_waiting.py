@@ -146,3 +146,14 @@ async def test_gpus_of_another_node_are_handed_out(ash, birch, work):
         )
         == sent
     )
+
+
+async def test_a_job_whose_directory_was_removed_says_so_and_runs_when_it_is_back(ash, work):
+    full = await runs(ash, await queue(ash, "full", cores=2))
+    (place := work / "gone").mkdir()
+    job = await queue(ash, "late", "touch", "ran", cwd=str(place))
+    place.rmdir()
+    await ash.client.signal(full, signal.SIGKILL)
+    await waits(ash, job, "gone: No such file or directory")
+    place.mkdir()
+    assert ((await wait(ash, job)).status, (place / "ran").exists()) == (0, True)
