@@ -18,7 +18,7 @@ from omcore.host.linux.kernel.yama import ANCESTOR
 from omcore.host.linux.proc import stat
 from omcore.host.linux.user_name import user_name
 from omcore.language.programs import MULTIPLEXERS, SHELLS, WITNESS
-from omcore.types import Check, ProcView
+from omcore.types import Check, DrainView, ProcView
 from omcore.types.losses import Accepted, unaccepted
 from omcore.types.moves import AT_PROMPT, RELAYED_PIPE, WHOLE_TERMINAL
 from omview import format as fmt
@@ -218,3 +218,9 @@ def label(proc: ProcView) -> str:
 def named(programs: Sequence[ProcView]) -> str:
     """Return "2 programs of yours (awk 12, xz 17)"."""
     return f"{fmt.count(len(programs), 'program')} of yours ({fmt.some([label(one) for one in programs])})"
+
+
+def daemon_words(now: DrainView) -> str:
+    """Return a sentence on the daemons that ended jobs have left on the node."""
+    left = "a job has left" if len(now.daemons) == 1 else "jobs have left"
+    return f"A reboot would end {fmt.count(len(now.daemons), 'daemon')} that {left} ({fmt.some([*now.daemons])})."

@@ -273,7 +273,7 @@ class _DrainPrinter:
         for line in drain_programs.harm_lines(now, self._programs):
             click.echo(line)
         if now.daemons:
-            click.echo(clean(daemon_words(now), 2000))
+            click.echo(clean(own_programs.daemon_words(now), 2000))
         if self._what in ("drain", "plan", "shutdown") and now.pausing:
             click.echo(clean(pausing_words(now, most=20), 2000))
         if self._what in ("drain", "plan") and (free := now.away - now.bound) > 0:
@@ -324,12 +324,6 @@ def drain_fields(view: ClusterView, now: DrainView) -> dict[str, Json]:
             for row in now.rows
         ],
     }
-
-
-def daemon_words(now: DrainView) -> str:
-    """Return a sentence on the daemons that ended jobs have left on the node."""
-    left = "a job has left" if len(now.daemons) == 1 else "jobs have left"
-    return f"A reboot would end {fmt.count(len(now.daemons), 'daemon')} that {left} ({fmt.some([*now.daemons])})."
 
 
 def _why(row: DrainRow) -> str:

@@ -177,6 +177,8 @@ def harm(drained: DrainView | None, programs: Programs) -> str:
     """Return the first reason why a reboot is not safe although all jobs have left, or ""."""
     if drained is not None and drained.dependent:
         return f"{drained.dependent[0].name} still depends on {drained.name}: {drained.dependent[0].why}."
+    if drained is not None and drained.daemons:
+        return own_programs.daemon_words(drained)
     if programs.error:
         return f"A reboot may end programs of yours. {programs.error}"
     reasons = [f" {own_programs.label(one.proc)} stays: {one.why}." for one in (*programs.failed, *programs.unmovable)]
@@ -215,7 +217,7 @@ def summary(name: str, plan: DrainView | None, safe: bool = True) -> str:
         text = f"No job runs on {name}. None will come or start there until it is undrained."
     elif not stay:
         text = f"{fmt.count(go, 'job')} leave {name}, about {fmt.about(plan.expected_s)}."
-        text += " Then it is safe to reboot." * (safe and not plan.dependent)
+        text += " Then it is safe to reboot." * (safe and not plan.dependent and not plan.daemons)
         text = text.replace("1 job leave ", "1 job leaves ")
     else:
         names = fmt.some([row.name for row in plan.staying])

@@ -170,7 +170,7 @@ async def _follow(om: AppContext, node: NodeView, what: str, programs: Programs,
         words = f"  {gone} of {fmt.count(len(last.rows), 'job')}"
         om.toast(key, [[(f"» {verb} ", "move b"), (node.name, "text b"), (words, "text")]], spec="move", sticky=True)
     if last is not None:
-        unsafe = last.staying or last.late or last.unseen or last.dependent or not programs.are_none
+        unsafe = last.staying or last.late or last.unseen or last.dependent or last.daemons or not programs.are_none
         om.sentence(key, ending(last, what, programs), spec="busy" if unsafe else "accent")
         if what == "undrain" and om.view is not None:
             for job in [job for job in without_terminal(om.view) if job.home == node.number][:3]:

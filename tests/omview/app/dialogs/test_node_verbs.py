@@ -183,6 +183,7 @@ def test_a_job_that_depends_on_the_node_takes_the_word_safe_away():
     needy = (DependentJob(GOES.job, "sim", "bash 7 waits for it there"),)
     assert "safe" not in summary("atlas", replace(PLAN, rows=(GOES,), dependent=needy))
     assert ending(replace(LEFT, dependent=needy), "drain", Programs()).endswith("bash 7 waits for it there.")
+    assert "would end 1 daemon" in ending(replace(LEFT, daemons=("redis",)), "drain", Programs())
 
 
 def test_sentences_of_a_drain() -> None:
