@@ -41,6 +41,7 @@ def test_files_are_replaced_by_replace_file() -> None:
         "omcore/common/apparmor.py",  # renames a program after trying it
         "omcore/common/audit.py",  # rotates logs
         "omcore/shim/",  # cannot import msgspec, which stored.py needs
+        "omview/cli/slurm/step_table.py",  # nor can srun, which must start fast
         "omcore/setup/local/systemd.py",  # hosts that share a home directory need different temporary names
         "omcore/setup/remote/installer.py",  # switches a symbolic link
     )

@@ -65,7 +65,7 @@ def bounded(kind: Any) -> st.SearchStrategy[Any]:
 
 
 def samples(kind: Any) -> st.SearchStrategy[Any]:
-    if kind.__module__ == messages.Manifest.__module__:
+    if kind.__module__ == messages.Manifest.__module__ or kind is requests.SubmitBatch:
         return bounded(inspect.type_info(kind))
     fields = msgspec.structs.fields(kind)
     if all(field.default_factory is msgspec.NODEFAULT for field in fields):
@@ -94,7 +94,6 @@ def no_nan() -> None:
         requests.FollowList,
         requests.Input,
         requests.SteerBatch,
-        requests.SubmitBatch,
     ):
         st.register_type_strategy(kind, bounded(inspect.type_info(kind)))
     for kind in (

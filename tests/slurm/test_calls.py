@@ -160,6 +160,13 @@ def test_what_the_queue_refuses_is_not_submitted(sh):
     assert sh("squeue -h") == ""
 
 
+def test_a_job_that_asks_for_mail_is_submitted_with_a_remark(sh):
+    assert re.fullmatch(
+        r"\d+\nsbatch: omview sends no mail.* on_end .*", sh("sbatch --parsable --mail-type=END --wrap true")
+    )
+    assert sh("sbatch -Q --mail-type=NONE --mail-user=ana --wrap true") == ""
+
+
 def test_a_task_is_known_by_its_own_number(sh):
     array = int(sh(f"sbatch --parsable -a 5,7,9 -w node1 --wrap '{GATE}'"))
     assert sh(f"squeue -h -j {array + 2},{array}_7,{array}_9 -r -o %i | sort") == f"{array}_7\n{array}_9"

@@ -173,6 +173,7 @@ class SubmitBatch(msgspec.Struct, frozen=True):
     whole_node: bool = False  # it reserves all cores of whichever node has those of `spec.queue`
     cores_per_task: Annotated[int, msgspec.Meta(ge=1, le=MOST_CORES)] = 1  # for the placeholder %T
     gpu_type: GpuType = ""
+    wants_mail: bool = False  # the remark then says if nothing will tell of its end
     details: dict[str, str] = {}  # only kept for `AskBatches`; up to `LONGEST_DETAILS` bytes
 
 

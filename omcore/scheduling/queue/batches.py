@@ -19,6 +19,7 @@ from omcore.scheduling.queue.queued import Shared
 from omcore.types import JobId, TaskState, replace
 from omcore.types.batches import BatchRow
 
+NO_MAIL = "omview sends no mail. To be told of the end, set on_end in config.toml: omview help job-rules"
 PAGE_DETAILS = 100  # so that the longest fit in one message
 
 

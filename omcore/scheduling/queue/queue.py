@@ -29,7 +29,7 @@ from omcore.protocol.messages import NextTask, TaskDone
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.scheduling.file_reach import FileReach
 from omcore.scheduling.queue import batch_store, limits, orders, second_runs
-from omcore.scheduling.queue.batches import Batches
+from omcore.scheduling.queue.batches import NO_MAIL, Batches
 from omcore.scheduling.queue.dependencies import Dependencies, cancelled_with
 from omcore.scheduling.queue.dispatch import Demand, Dispatcher
 from omcore.scheduling.queue.displaced import Displaced
@@ -252,6 +252,8 @@ class Queue:
         finally:
             self._arriving[uid] -= size
         remark = passed.apply(self._add_stored(settings, Summary({"waiting": len(tasks)}, size)))
+        if request.wants_mail and not self._context.config.on_end.strip():
+            remark = f"{remark} {NO_MAIL}".lstrip()
         return requests.Submitted(settings.number, settings.id, settings.name, remark)
 
     def _accept(

@@ -12,12 +12,13 @@ from omview.cli.slurm import batch_script, engine, environment, inherited, jobs,
 from omview.cli.slurm.options import Given, Options, unsupported
 
 USAGE = "sbatch [OPTIONS] [SCRIPT [ARGUMENT...]]"
-WITHOUT_EFFECT = "M,clusters= wckey= mail-type= mail-user="
+WITHOUT_EFFECT = "M,clusters= wckey="
 ONLY_NAMES = "p,partition= A,account= q,qos= comment="
 """The job's variables or `scontrol show job` repeat these."""
 OPTIONS = Options(
     "J,job-name= o,output= e,error= open-mode= D,chdir= export= get-user-env? t,time= signal= a,array= d,dependency= "
     "requeue no-requeue wrap= parsable W,wait Q,quiet exclusive nice? ignore-pbs x,exclude= "
+    "mail-type= mail-user= "
     f"{needs.OPTIONS} {ONLY_NAMES} {WITHOUT_EFFECT}",
     ends_at_word=True,
 )

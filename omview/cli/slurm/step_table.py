@@ -10,12 +10,14 @@ import os
 import time
 
 from omcore.common import batch_steps
+from omcore.host.linux import procfs
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 _PAUSE_S, _LONGEST_PAUSE_S = 0.1, 3.0
+_THREADS = 20  # the field of /proc/PID/stat
 
 
 class Share:
@@ -114,8 +116,7 @@ def _read() -> Table:
 
 def _lives(pid: int) -> bool:
     try:
-        with open(f"/proc/{pid}/stat", "rb") as file:
-            fields = file.read().rpartition(b")")[2].split()
+        found = procfs.stat(pid)
     except OSError:
         return False
-    return fields[0] != b"Z" or fields[17] != b"1"  # a first thread may end before the others
+    return not found.ended or found.field(_THREADS) > 1  # a first thread may end before the others

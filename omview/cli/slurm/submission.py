@@ -69,6 +69,7 @@ def request(given: Given, name: str, script: bytes, needs: Needs, caller: Caller
         "whole_node": "exclusive" in given or needs.all_memory,
         "cores_per_task": needs.cores_per_task,
         "gpu_type": needs.gpu_type,
+        "wants_mail": given.get("mail-type", "ALL" if "mail-user" in given else "NONE").upper() != "NONE",
         "details": {key: values.label(value[:_LONGEST_DETAIL]) for key, value in details.items() if value},
     }
 
