@@ -105,6 +105,8 @@ class WhileHeld:
     CRIU asks for the number of a terminal before it reads there.  If it fails, it resumes the tree itself.
     """
 
+    request = TIOCGPTN
+
     def __init__(self, terminals: InnerTerminals, pids: Callable[[], list[int]]) -> None:
         self.expected = bool(masters(pids()))
         self.refill = terminals.refill

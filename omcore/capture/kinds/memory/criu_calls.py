@@ -12,9 +12,9 @@ import select
 import struct
 import sys
 import time
+from typing import Protocol
 
 from omcore.capture import processes
-from omcore.capture.kinds.descriptors.inner_terminals import TIOCGPTN, WhileHeld
 from omcore.host.linux import call_trap, procfs, syscalls, written_pages
 
 TYPE_CHECKING = False
@@ -42,6 +42,16 @@ def _answer_capget(call: call_trap.Call) -> None:
         call.answer(0)
 
 
+class Terminals(Protocol):
+    """What keeps the terminals of a tree empty while CRIU holds it."""
+
+    expected: bool  # the tree has some
+    request: int  # the ioctl by which CRIU comes to one
+
+    def empty(self) -> None: ...
+    def refill(self) -> None: ...
+
+
 class CriuCalls:
     """Intercepts system calls of the CRIU process that was started last.
 
@@ -52,7 +62,7 @@ class CriuCalls:
         self.fd = -1  # readable when CRIU waits for `serve`
         self._scan: Handler | None = None
         self._lookup: Handler | None = None
-        self._terminals: WhileHeld | None = None
+        self._terminals: Terminals | None = None
 
     def start(
         self,
@@ -60,7 +70,7 @@ class CriuCalls:
         scan: Handler | None,
         lookup: Handler | None,
         capget: bool = False,
-        terminals: WhileHeld | None = None,
+        terminals: Terminals | None = None,
     ) -> int:
         """Start CRIU and return its PID; raises OSError.  Where no trap can be set, CRIU runs without it.
 
@@ -71,7 +81,7 @@ class CriuCalls:
         if not (scan or lookup or terminals):
             return start_criu(None)
         self._scan, self._lookup, self._terminals = scan, lookup, terminals
-        request = written_pages.SCAN if scan else TIOCGPTN if terminals else 0
+        request = written_pages.SCAN if scan else terminals.request if terminals else 0
         detach = terminals is not None and terminals.expected
         ours, theirs = syscalls.socketpair()
 
