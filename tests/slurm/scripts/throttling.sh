@@ -2,8 +2,8 @@
 cat >step <<'END'
 #!/bin/bash
 touch on.$$
-until [ -e full ] || [ $(ls on.* | wc -l) -ge $1 ]; do sleep 0.05; done
-touch full; sleep 0.5; ls on.* | wc -l >>counts; rm on.$$
+until [ -e full ] || [ $(echo on.* | wc -w) -ge $1 ]; do sleep 0.05; done
+touch full; sleep 0.5; echo on.* | wc -w >>counts; rm on.$$
 END
 cat >script <<'END'
 #!/bin/bash
