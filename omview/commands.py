@@ -60,9 +60,9 @@ COMMANDS: tuple[Command, ...] = (
     Command("job.checkpoints", ("V",), "checkpoints", "", "list its checkpoints", "job", ("processes", "jobs"), when.checkpoints, 0, "Checkpoints of {job}", True),
     Command("job.restore", ("W",), "restore", "restore", "restore a lost job", "job", ("cluster", *LISTS), when.restore, 1, "Restore a lost job from its checkpoint …", True),
     Command("job.suspend", ("Z",), "suspend_job", "suspend", "suspend to disk, resume", "job", ("processes", "jobs"), when.suspend, 0, "Suspend {job} to disk, or resume it", True),
-    Command("job.describe", ("enter",), "describe", "describe", "describe it in full", "job", ("jobs",), when.rows, 1, "Describe {job}", True),
+    Command("job.describe", ("i",), "describe", "describe", "describe it in full", "job", ("jobs",), when.rows, 5, "Describe {job}", True),
     Command("job.dismiss", ("X",), "dismiss_failure", "dismiss", "dismiss its failure", "job", ("jobs",), when.news, 1, "Dismiss the failure of {job}", True),
-    Command("job.failure", ("f",), "next_failure", "next failure", "its next failed task", "job", ("jobs",), when.failures, 2, "Select the next failed task of {job}", True),
+    Command("job.failure", ("enter",), "next_failure", "next failure", "next failure, or describe", "job", ("jobs",), when.rows, 1, "Select the next failed task of {job}", True),
     Command("job.retry", ("r",), "retry", "retry", "retry its failed tasks", "job", ("jobs",), when.retry, 1, "Retry the failed tasks of {job} …", True),
     # on a node
     Command("node.open", ("enter",), "open", "open node", "open this node", "node", ("cluster",), when.rows, 1, "Open {node}"),
@@ -304,6 +304,8 @@ def footer(now: Situation) -> list[Command]:
         able = [command for command in able if not command.id.startswith("time.")]
     if now.job is None and not (now.tagged or now.adoptable):  # `m` would only explain; that is nothing to offer
         able = [command for command in able if command.id != "job.migrate"]
+    if when.failures(now):  # enter describes it
+        able = [command for command in able if command.id != "job.describe"]
     if now.zoomed:  # the list is not seen
         able = [command for command in able if command.group != "shown"]
     return sorted(able, key=lambda command: (not on_tagged(command, now), _rank(command, now) or LAST))
@@ -323,6 +325,8 @@ def label(command: Command, now: Situation) -> str:
         return "continue"
     if command.id == "job.details" and (now.typing or now.zoomed or now.program):
         return "done" if now.typing else "back to the list" if now.zoomed else "its processes"
+    if command.id == "job.failure" and when.failures(now):
+        return "describe"
     if command.id == "node.there" and now.aim:
         return "move there …"
     if command.id == "app.escape" and (now.typing or not now.filtered):

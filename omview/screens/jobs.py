@@ -205,8 +205,11 @@ class JobScreen(FilteredScreen):
             self.go_to_row(row)
 
     def action_next_failure(self) -> None:
-        """Select the next failed task of the list, or the first again."""
-        if (task := self._chosen_task()) and (failed := self._known.failed):
+        """Select the next failed task of the list, or the first again.  Describe any other job."""
+        queue = logic.list_of(self.job_at_cursor())
+        if queue is None or not queue.failed:
+            self.action_describe()
+        elif (task := self._chosen_task()) and (failed := self._known.failed):
             self._pick(next((one for one in failed if one.number > task.number), failed[0]).number)
 
     def _pick(self, number: int) -> None:

@@ -147,7 +147,7 @@ def test_the_filter_knows_states_lists_and_tasks(typed, names):
 @pytest.mark.parametrize(
     ("name", "keys"),
     [
-        ("sweep", "LKwrf"),
+        ("sweep", "LKwr"),
         ("assemble", "Kw"),
         ("resize", "L"),
         ("tests", "Ly"),
@@ -158,7 +158,7 @@ def test_the_filter_knows_states_lists_and_tasks(typed, names):
 def test_only_keys_that_can_work_are_offered(name, keys):
     now = Situation("jobs", nodes=4, job=NAMED[name], rows=1)
     able = [one for one in commands.of_screen("jobs") if one.group == "job" and not commands.why_not(one, now)]
-    assert {one.keys[0] for one in able} == {*keys, "enter"}
+    assert {one.keys[0] for one in able} == {*keys, "enter", "i"}
 
 
 def test_the_new_keys_yield_to_the_users_own():
@@ -182,9 +182,9 @@ async def test_a_list_shows_its_progress_and_failed_tasks(size):
 async def test_arrows_select_a_task_whose_output_can_be_read_after_its_end():
     async with running(demo.DemoClient(VIEW), "8", "down") as (app, pilot):
         await shows(app, pilot, "task 216  running")
-        await pilot.press("f")
+        await pilot.press("enter")
         await shows(app, pilot, "task 7  status 2  birch")
-        await pilot.press("f")
+        await pilot.press("enter")
         await shows(app, pilot, "task 14  SIGKILL  birch")
         await pilot.press("left")
         await shows(app, pilot, "task 13  done")
