@@ -130,6 +130,7 @@ class CopyPods(dict[Epoch, Pod]):
 
     async def _reap(self, pod: Pod, epoch: Epoch, address: str) -> None:
         await pod.retire()
+        self._context.spawn(self._options.sweep_disk())
         if self.cgroup is not None:
             freezer.remove(self.cgroup)  # stays where another pod of this job is in it
         if address:
@@ -148,6 +149,7 @@ class CopyPods(dict[Epoch, Pod]):
         if pod is not None and self.cgroup is not None:
             freezer.remove(self.cgroup)  # stays if the pod is alive
         self._options.remove_cgroups(epoch)
+        self._context.spawn(self._options.sweep_disk())
         self._jobs.records.drop_dead_pod(self._job, epoch)
 
     async def forget(self, epoch: Epoch) -> None:

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import os
+from collections.abc import Coroutine
 from pathlib import Path
+from typing import Any
 
-from omcore.errors import PodError
+from omcore.errors import OmError, PodError
+from omcore.files import scratch
 from omcore.files.home_mount import CALLS, cache_share, users_calls
 from omcore.files.service.control import NodeView
 from omcore.handoff.records import Epoch
@@ -31,6 +35,7 @@ class PodOptions:
         self._id = job
         self.detached = False  # known at its start; after a move its description tells
         self._unconfined: set[Epoch] = set()  # pods that this engine has put into no cgroup
+        self._disk_tag = hashlib.sha256(jobs.incarnation).hexdigest()[:8]
 
     async def spec(self, epoch: Epoch, home: NodeId | None, tap: TapSpec | None) -> PodSpec:
         """Return the specification for the pod of this epoch; raises `PodError`."""
@@ -50,6 +55,7 @@ class PodOptions:
             view=await self._view(files.home) if files.home else None,
             call_back=(str(calls / CALLS), home is not None and self._jobs.ways.to(home).closed),
             apart=files.apart,
+            disk_tag=self._disk_tag,
             account=account,
             helper=self._jobs.permissions.helper,
             tap=tap,
@@ -91,6 +97,18 @@ class PodOptions:
         if epoch not in self._unconfined:
             limits.lift(self._id, epoch)
         self._unconfined.discard(epoch)
+
+    def sweep_disk(self) -> Coroutine[Any, Any, None]:
+        """Return the work of deleting the private /tmp of its dead pods.  Call it while the job has its records."""
+        records = self._jobs.records
+        apart, account = records.files(self._id).apart, records.owner(self._id)
+
+        async def sweep() -> None:
+            if apart:
+                with contextlib.suppress(OmError, OSError):  # the end of the user's next guest tries again
+                    await self._jobs.permissions.as_user(account).do(scratch.sweep, self._disk_tag)
+
+        return sweep()
 
     async def _kdat(self, account: Account | None) -> Path:
         """Return the path of CRIU's kernel probe cache.  Each user has their own, and trusts no other."""

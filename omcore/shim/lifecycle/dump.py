@@ -9,6 +9,7 @@ import time
 
 from omcore.capture import failures, processes
 from omcore.capture.failures import Refused
+from omcore.capture.file_locks import listed, moments
 from omcore.capture.kind import Changed, WholeJob
 from omcore.capture.kinds.descriptors import inner_terminals, proc_reads, rings
 from omcore.capture.kinds.memory import criu_calls, stand_ins, system_v
@@ -20,7 +21,7 @@ from omcore.capture.nfs.watch import FINISH_S
 from omcore.capture.state import criu_words
 from omcore.capture.temp_files.files import leased_by
 from omcore.capture.tracing import interrupted_calls
-from omcore.capture.transaction import Transaction
+from omcore.capture.transaction import Transaction, repair
 from omcore.common import faults
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
@@ -68,6 +69,7 @@ class _Dump:
         self.status: int | None = None  # of CRIU, once it has ended
         self.locks: ReleasedLocks | None = None
         self.home_locks: list[Lock] = []  # those that the copy cannot take while the original has them
+        self.stamped: list[listed.FileLock] = []  # those that other programs could take meanwhile
 
 
 class Dumper:
@@ -156,6 +158,17 @@ class Dumper:
         if call["lazy"] and job.tracer.wanted:
             raise Refused("it is traced on this processor, so it cannot move lazily", "Move it with --plain.")
 
+    def _refuse_short_locks(self, call: DumpCall, **fields: object) -> None:
+        """Raise Refused, with these fields, if the job is in a transaction that this dump would open to others."""
+        if not call.get("awaits_locks"):
+            return
+        pids, home = processes.pids(), self._hardening.home
+        at_home = home.locks_of(pids) if home and not call["hand_over"] else []
+        if lock := self._freezer.lock_ages.short(
+            listed.held_by(pids, self._hardening.apart, at_home), time.monotonic()
+        ):
+            raise moments.refusal(lock, **fields)
+
     def _check_processes(self, found: list[processes.Task]) -> bool:
         """Return whether CRIU must save the System V objects of these tasks; raises Refused.
 
@@ -174,7 +187,7 @@ class Dumper:
         if has_ours and criu_calls.filtered([task for task in found if not task.ended]):
             raise Refused("one of its processes is debugged, or has a seccomp filter", "Try again when that has ended.")
         counts = processes.system_v(root)
-        if self._hardening.userns and (any(counts[1:]) or system_v.apart(task.pid for task in found)):
+        if self._hardening.userns and (counts[1] or counts[2] or system_v.apart(task.pid for task in found)):
             text = "the job uses System V queues or semaphores, or memory that none of its processes has attached"
             raise Refused(text, "A job that root starts can move with it.")
         return any(counts) and not self._hardening.userns
@@ -182,6 +195,7 @@ class Dumper:
     def begin(self, call: DumpCall) -> None:
         """Prepare the job and start `criu dump`; `finish` replies to the engine later."""
         job, freezer, lazy = self._job, self._freezer, call["lazy"]
+        self._refuse_short_locks(call, short_lock=True)
         self._check(call)
         found = job.tracer.as_untraced(part.tasks_without_senders())
         own_ipc = self._check_processes(found)
@@ -204,6 +218,7 @@ class Dumper:
                 carried.collect(found, waits)
             else:
                 freezer.stop(dump, waits)
+                self._refuse_short_locks(call, short_lock=True)
                 found = job.tasks_to_save()
                 own_ipc = self._check_processes(found)
             if stat_files.edited():
@@ -229,7 +244,7 @@ class Dumper:
         job, pids = self._job, [task.pid for task in found]
         if len(found) > 1 or found[0].state == "T" or found[0].field(_FAULTS_OF_CHILDREN):
             return False
-        if self._has_failed or call["tcp"] == "keep":
+        if self._has_failed or self._freezer.lock_ages.has_met_one or call["tcp"] == "keep":
             return False
         if processes.expects_signal(job.root):  # it would enter its handler when CRIU lets go of it
             return False
@@ -352,10 +367,15 @@ class Dumper:
         found = job.tasks_to_save()
         if self._dump.running:
             self._look_again(work.images, found)
+        if self._dump.running and call.get("passes_locks"):
+            self._refuse_short_locks(call)
         faults.point("source.drain.before")
         freezer.carried.look_at_original(found)
         if self._hardening.home:
             self._save_home_locks(self._hardening.home, work, [task.pid for task in found if not task.ended])
+        if call.get("passes_locks"):
+            locks = listed.held_by([task.pid for task in found], self._hardening.apart, self._dump.home_locks)
+            self._dump.stamped = listed.stamped(locks)
         relay.drain()
         work.undo.on_rollback("its unread input", job.push_back_input)
         relay.input.pull_back(relay.pty)
@@ -373,6 +393,7 @@ class Dumper:
             **job.leftovers.save(),
             "relay": relay.save(),
             "lazy": call["lazy"],
+            listed.ENTRY: listed.describe(self._dump.stamped, viewed=bool(self._hardening.home)),
         }
         if job.tracer.deputy_files:
             own[deputy_files.ENTRY] = job.tracer.deputy_files.save()
@@ -397,7 +418,7 @@ class Dumper:
     def release_locks(self, call: Call) -> None:
         """Make the dumped job release its file locks."""
         pids = [task.pid for task in self._job.tasks_to_save() if not task.ended]
-        locks = self._dump.locks or ReleasedLocks(pids, self._dump.home_locks)
+        locks = self._dump.locks or ReleasedLocks(pids, self._dump.home_locks, self._dump.stamped)
         self._dump.locks = locks
         try:
             self._freezer.leave_stopped()
@@ -408,15 +429,20 @@ class Dumper:
 
     def undo(self, call: Call) -> None:
         """Resume the dumped job, unless it lacks a lock: then it stays frozen, and the engine calls again."""
-        awaited = ""
+        awaited = problem = ""
         if self._dump.locks is not None:
             try:
                 self._freezer.leave_stopped()
                 awaited = self._dump.locks.take_again()
+                problem = self._dump.locks.intrusion(awaited)
             except Exception as error:  # it must neither run without them, nor be given up
                 failures.report(error)
                 awaited = "its files"
-        if awaited:
+        if problem:
+            awaited = ""
+            self._pending.commit()
+            repair(self._freezer.plan_end(problem), self._job.tell_user)
+        elif awaited:
             self.hold()
         else:
             self._pending.roll_back()

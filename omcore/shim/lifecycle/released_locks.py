@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import fcntl
 import os
+import time
 
 from omcore.capture.failures import Refused
+from omcore.capture.file_locks import handover, listed
 from omcore.capture.kinds.descriptors.home_locks import Lock
 from omcore.capture.kinds.memory import record_locks
 from omcore.capture.kinds.memory.calls import Inside
@@ -39,9 +41,15 @@ class _Lock:
 
 
 class ReleasedLocks:
-    """The locks of these stopped processes, which must not be held by ptrace.  Raises Refused, SeizeError, OSError."""
+    """The locks of these stopped processes, which must not be held by ptrace.  Raises Refused, SeizeError, OSError.
 
-    def __init__(self, pids: list[int], at_home: list[Lock]) -> None:
+    `stamped`: those that other programs could take.
+    """
+
+    def __init__(self, pids: list[int], at_home: list[Lock], stamped: list[listed.FileLock]) -> None:
+        self._stamped = stamped
+        self._patience_s = handover.dying_s(sum(procfs.bytes_in(procfs.status(pid), "VmRSS") for pid in pids))
+        self._until = 0.0
         self._locks = [
             _Lock(pid, fd, value.split())
             for pid, fd, _ in procfs.descriptors(pids)
@@ -54,6 +62,14 @@ class ReleasedLocks:
         """Release all locks."""
         for lock in self._locks:
             lock.set(held=False)
+
+    def intrusion(self, awaited: str) -> str:
+        """Return why the job must not continue after `take_again` has returned `awaited`, or ""."""
+        if awaited:  # by the discarded copy at first
+            self._until = self._until or time.monotonic() + self._patience_s
+            return handover.intrusion(awaited, changed=False) if time.monotonic() > self._until else ""
+        changed = (lock.path for lock in self._stamped if listed.has_changed(lock, lock.stamp))
+        return handover.intrusion(path, changed=True) if (path := next(changed, "")) else ""
 
     def take_again(self) -> str:
         """Take all locks and return "", or take none and return the path of a file that cannot be locked now."""
