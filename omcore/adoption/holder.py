@@ -13,7 +13,7 @@ import sys
 import time
 from collections.abc import Iterator
 
-from omcore.adoption import pod_image, shared_ports
+from omcore.adoption import own_locks, pod_image, shared_ports
 from omcore.adoption.yama import permission
 from omcore.capture.failures import Refused
 from omcore.capture.kind import Changed
@@ -33,6 +33,7 @@ class Holder:
     def __init__(self, root: int, start: int, ancestor: int) -> None:
         self._root, self._start, self._ancestor = root, start, ancestor
         self._frozen_at = 0.0
+        self._moment = own_locks.Moment(lambda: procfs.family(root))
         self._images = -1
         self._rootless = os.geteuid() != 0
         self.tree = HeldTree(root, self._rootless, self._around, adopted=True)
@@ -51,11 +52,13 @@ class Holder:
             os.makedirs(call["probes"], exist_ok=True)
             os.chmod(call["probes"], 0o770)  # so that a system engine can remove it through its group
             CRIU_ENVIRONMENT["XDG_RUNTIME_DIR"] = call["probes"]
+        self._moment.wait()
         self._images = os.open(call["images"], os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         with self.tree.undo, _as_refusals():
             criu = ScriptedCriu(call["argv"], call["timeout"], in_pod=False)
             self._cover_new_children()
             self.tree.dump(criu, self._images, call["parent"], call["patience"], self._before_stop)
+            self._moment.check()
         frozen_us, me = int((time.monotonic() - self._frozen_at) * 1e6), procfs.stat(os.getpid())
         return {"frozen": frozen_us, "holder": me.pid, "start": me.start}
 
@@ -64,6 +67,7 @@ class Holder:
             permission.renew(self._ancestor)
 
     def _before_stop(self) -> bool:
+        self._moment.wait()
         self._cover_new_children()
         self._frozen_at = time.monotonic()
         return True

@@ -10,8 +10,11 @@ import os
 import signal
 from random import Random
 
+from omcore.adoption import system_v
 from omcore.capture import clocks, criu_images, outsider, processes
+from omcore.capture.file_locks import listed
 from omcore.capture.kinds.descriptors import fish_notifier, terminal_files
+from omcore.capture.kinds.memory import queues
 from omcore.capture.kinds.process import settings
 from omcore.capture.state import CarriedState
 from omcore.capture.terminal import in_line_mode
@@ -48,6 +51,9 @@ def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: 
     last = choose_first(procfs.pids(), (LOWEST, limit()), Random())  # the next ones here are for others
     own = {"last": last, "papers": credentials, "relay": relay_state(found, tree), "processor": tree["history"]}
     own["is_adopted"] = True
+    living = [task.pid for task in found if not task.ended]
+    own[listed.ENTRY] = listed.describe(listed.stamped(listed.held_by(living)), late=True)
+    own["queues"] = queues.describe(system_v.idle_queues(living, os.getuid(), root.start))
     if seekable := tree["seekable"]:
         own[deputy_files.ENTRY] = {"files": seekable}
     if root.pid in carried.asleep:

@@ -35,7 +35,6 @@ _OURS = ("omview-pod", "omview-deputy", "omview-witness", "omview-holder", ANCES
 _STOP_WITH_CHILD = ("su", "runuser", "sudo")
 _CONTAINERS = ("/docker", "/libpod", "/lxc", "/kubepods", "/machine.slice", "/containerd", "/crio")
 _BATCH = ("slurm", "condor", "pbs", "torque", "lsf", "sge")
-LOCKED = "lock"
 _ONCE_CLOSED = f"It can move when it has closed that. {NEXT_TIME}"
 _PRLIMIT = {"RLIMIT_AS": "--as", "RLIMIT_DATA": "--data"}
 _PRIVATE = ("/run/", "/var/run/")
@@ -232,9 +231,6 @@ def replaceable(surroundings: Surroundings, findings: Findings) -> Iterator[Chec
             hint = f"Raise it: prlimit --pid {surroundings.pid} {_PRLIMIT[name]}={LEAST_MEMORY}:"
             yield Check.refusal("limit", text, hint)
     yield from _stdio(surroundings, who)
-    for lock in findings.locks[:1]:
-        text = f"{clean(lock.owner, 40)} holds a lock on {clean(lock.thing, 120)}: adoption waits for its release"
-        yield Check.warning(LOCKED, text, f"It can move when it has released it. {NEXT_TIME}")
     yield from _sockets(findings)
     inside = [file.path for file in findings.files if not file.deleted]
     for path in (*inside, *findings.directories, *(mapped.path for mapped in findings.mapped)):
@@ -251,9 +247,11 @@ def inner_connections(findings: Findings, hint: str) -> Iterator[Check]:
 
 
 def _sockets(findings: Findings) -> Iterator[Check]:
-    """Check the sockets: two copies can share a port, but not a socket file or a whole interface."""
+    """Check the sockets: the copy can take over a port or a socket file, but not an abstract name or an interface."""
     for sock in findings.sockets:
-        if sock.kind in ("raw", "packet") or (sock.kind == "unix" and sock.local):
+        # Those who send datagrams to a name may be connected to it, which the receiver does not show.
+        is_bound_to_it = sock.local.startswith("@") or (sock.local and sock.sort == "unix/dgram")
+        if sock.kind in ("raw", "packet") or (sock.kind == "unix" and is_bound_to_it):
             text = f"{clean(sock.owner, 40)} has a {sock.kind} socket ({clean(sock.local or 'no address yet', 60)})"
             yield Check.refusal("socket", f"{text}, which its copy cannot share", _ONCE_CLOSED)
             break
@@ -261,6 +259,9 @@ def _sockets(findings: Findings) -> Iterator[Check]:
         for sock in [one for one in findings.sockets if one.inside and not one.renewable][:1]:
             text = f"{clean(sock.owner, 40)} has a TCP connection inside the program, to {clean(sock.peer, 60)}"
             yield Check.refusal("tcp_inside", f"{text}, which is full or has no loopback address", AS_JOB)
+    for sock in [one for one in findings.sockets if one.kind == "unix" and one.local][:1]:
+        text = f"{clean(sock.owner, 40)} has the socket {clean(sock.local, 120)}, which is reached only on its node"
+        yield Check.warning("socket_file", text, "Clients must run there too.")
     served = next((sock for sock in findings.sockets if sock.kind == "tcp" and sock.port), None)
     if served is not None:
         text = f"{clean(served.owner, 40)} serves port {served.port}: connections may be refused briefly"

@@ -9,7 +9,7 @@ import os
 
 import msgspec
 
-from omcore.adoption import idle_files, own_positions, paged_memory, system_v, terminals, trapping
+from omcore.adoption import idle_files, own_locks, own_positions, paged_memory, system_v, terminals, trapping
 from omcore.adoption.part_rules import may_leave, needs_forwarding
 from omcore.adoption.rules import replaceable
 from omcore.capture.kinds.descriptors import datagrams
@@ -134,5 +134,6 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
 def _add_what_adoption_loses(findings: Findings, surroundings: Surroundings) -> None:
     who, pids = f"{surroundings.name} {surroundings.pid}", list(surroundings.pids)
     system_v.add_objects(findings, pids, surroundings.uids[0], surroundings.start)
+    own_locks.add_obstacles(findings, pids)
     for port in datagrams.waiting_ports(pids) if findings.sockets else ():
         findings.hold("datagram_waits", who, f"port {port}")

@@ -1,6 +1,7 @@
 """Finds the System V objects of this machine that a program outside any pod may use.  In a pod it would have none.
 
-No descriptor stands for such an object, and the kernel notes only who used it last, and when.
+No descriptor stands for such an object, and the kernel notes only who used it last, and when.  An empty queue
+through which no other process has passed anything goes along as a copy: pv looks into one for remote commands.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import time
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
+from omcore.capture.kinds.memory import queues
 from omcore.common.libc import libc
 from omcore.host.linux import procfs
 from omcore.host.linux.call_numbers import NATIVE
@@ -34,19 +36,41 @@ def add_objects(found: Findings, pids: Collection[int], uid: int, start: int) ->
     """Record the objects that these processes use, or may use.  `start`: of the first, in clock ticks since boot."""
     if not (objects := list(_objects())):
         return
-    began = int(time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + start / TICKS_PER_S)
+    began, idle = _began(start), {_queue_name(row) for row in idle_queues(pids, uid, start)}
     owner, awaited = f"{found.name} {found.root_pid}", set(_awaited(pids))
     for one in objects:
-        if one.name in awaited or not one.users.isdisjoint(pids):
+        if one.name in idle:
+            found.hold("sysv_idle", owner, one.name)
+        elif one.name in awaited or not one.users.isdisjoint(pids):
             found.hold("sysv_used", owner, one.name)
         elif uid in one.owners and one.touched >= began:
             found.hold("sysv_perhaps", owner, one.name)
 
 
+def idle_queues(pids: Collection[int], uid: int, start: int) -> list[dict[str, int]]:
+    """Return the empty queues that these processes may use, that none awaits, and that no other process has used."""
+    found = [
+        row
+        for row in queues.table()
+        if not row["qnum"] and uid in _owners(row) and {row["lspid"], row["lrpid"]} <= {0, *pids}
+        if max(row["stime"], row["rtime"], row["ctime"]) >= _began(start)
+    ]
+    awaited = set(_awaited(procfs.pids())) if found else set()
+    return [row for row in found if _queue_name(row) not in awaited]
+
+
+def _began(start: int) -> int:
+    return int(time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + start / TICKS_PER_S)
+
+
+def _queue_name(row: dict[str, int]) -> str:
+    return f"message queue {row['msqid']}"
+
+
 def _objects() -> Iterator[_Object]:
     for row in _table("msg"):
         times = row["stime"], row["rtime"], row["ctime"]
-        yield _Object(f"message queue {row['msqid']}", _owners(row), {row["lspid"], row["lrpid"]}, max(times))
+        yield _Object(_queue_name(row), _owners(row), {row["lspid"], row["lrpid"]}, max(times))
     for row in _table("sem"):
         users = {libc.semctl(row["semid"], one, _GETPID) for one in range(min(row["nsems"], _MOST_SEMAPHORES))}
         yield _Object(f"semaphore set {row['semid']}", _owners(row), users, max(row["otime"], row["ctime"]))

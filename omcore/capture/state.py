@@ -37,7 +37,7 @@ from omcore.capture.kinds.descriptors import (
     unnamed_files,
     unread_pipes,
 )
-from omcore.capture.kinds.memory import library_numbers
+from omcore.capture.kinds.memory import library_numbers, queues
 from omcore.capture.kinds.memory.state import Memory
 from omcore.capture.kinds.network import loopback, socket_names, socket_options, tcp
 from omcore.capture.kinds.proc_view import start_times, stat_files
@@ -149,6 +149,7 @@ class CarriedState:
             # After the datagrams, which UDP_SEGMENT would cut.  Undone, as a peek at unread bytes advances SO_PEEK_OFF.
             UndoneValueKind("socket_options", lambda tree: socket_options.look(tree.living), socket_options.give),
             ValueKind("epolls", _epoll_sets, epoll_sets.give, epoll_sets.SAVED),
+            ValueKind("queues", lambda tree: _queues_of_pod(tree) if whole else [], queues.give, queues.SAVED),
             start_times.StartTimes(),
             Step(Kind.give, lambda tree: home_locks.give(tree.images, tree.living)),
             Step(Kind.save, exit_statuses.correct),
@@ -355,6 +356,10 @@ def _prepare_named_pipes(tree: Tree) -> None:
 def _prepare_deleted_files(tree: Tree) -> None:
     parents = deleted_files.prepare(tree.images)
     tree.until_restored.on_rollback("the parents of deleted directories", lambda: deleted_files.remove_parents(parents))
+
+
+def _queues_of_pod(tree: Tree) -> list[list[int]]:
+    return queues.describe(queues.table()) if tree.rootless else []  # root's CRIU saves them
 
 
 def _save_identities(tree: Tree) -> None:

@@ -17,7 +17,6 @@ import pytest
 from omcore.adoption import deputy_frames, deputy_program, deputy_registry, image
 from omcore.errors import CheckpointFailed, NotMovable, Refused
 from omcore.host.linux import procfs, ptrace, seizure, systemd
-from omcore.moves.adopting import adopt
 from omcore.protocol import frames
 from omcore.types import JobState
 from tests.support.adoptkit import (
@@ -510,21 +509,6 @@ async def test_datagrams_come_and_go_as_before(root: Path, ash: Engine, shell: S
         assert there[2][0] == b"spare two"
         await asyncio.to_thread(asked, b"quit")
         await shell.ends_with("42")
-
-
-@pytest.mark.long
-async def test_a_lock_that_is_never_released_keeps_it_here(
-    root: Path, ash: Engine, shell: Shell, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    (root / "shared.py").write_text(SHARED.replace("PAUSE", "1000"))
-    pid = await shell.run(f"{sys.executable} shared.py")
-    monkeypatch.setattr(adopt, "UNLOCKED_S", 0.1)
-    with pytest.raises(Refused, match="holds a lock all the time"):
-        await ash.client.adopt(pid, "home")
-    shell.type("x\n")
-    await shell.see(rf"still {pid}")
-    shell.type("quit\n")
-    await shell.ends_with("42")
 
 
 async def refusal(engine: Engine, pid: int) -> str:

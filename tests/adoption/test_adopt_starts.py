@@ -135,7 +135,7 @@ ROWS = [
         files={"bashrc": "export PYTHONSTARTUP=start.py", "start.py": "import sim\nsim.pause()\n"}),
     Row("26-pool", "python3 pool.py", "4/4 total 20100", files={"pool.py": POOL}),
     Row("27-ssh-command", "python3 launch.py sshd bash -c 'python3 sim.py >log; echo got $?'", LOGGED + ".*got 3"),
-    Row("28-flock", "flock lock perl sim.pl >log &", LOGGED, after=WAIT, refused="holds a lock"),
+    Row("28-flock", "flock lock perl sim.pl >log &", LOGGED, after=WAIT, refused="shares its lock"),
     Row("29-wrappers", "ulimit -s hard; nice taskset -c 0 stdbuf -oL perl sim.pl >>log &", "began\nother\n" + ENDED,
         after=(command("echo other >>log"), *WAIT)),
     Row("30a-parallel", "parallel --will-cite -j1 perl sim.pl ::: early sim early", ENDED + ".*early ended", named=1,

@@ -8,12 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from omcore.errors import NotMovable, OmError, Refused, UsageError
+from omcore.errors import NotMovable, OmError, UsageError
 from omcore.host.forking.client import OPTIONS
 from omcore.host.linux import procfs
 from omcore.host.linux.kernel import yama
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.moves.adopting import adopt
 from omcore.moves.adopting.hold import Hold
 from omcore.types import ProcKey, replace
 from tests.support.adoptkit import CAN_ADOPT, adopted, asking, goes_on, is_deputy, job_on
@@ -34,20 +33,16 @@ done = threading.Event()
 threading.Thread(target=filtered, daemon=True).start(), done.wait()
 import asking
 """
-LOCKING = """
-import fcntl, signal
-lock = open("lock", "w")
-signal.signal(signal.SIGUSR1, lambda *_: fcntl.flock(lock, fcntl.LOCK_EX))
-signal.signal(signal.SIGUSR2, lambda *_: fcntl.flock(lock, fcntl.LOCK_UN))
-import asking
-"""
 
 
 @pytest.mark.skipif(bool(os.geteuid() or yama.scope()), reason="an ordinary user runs those tests directly")
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("which", ["not long", pytest.param("long", marks=pytest.mark.long)])
 def test_all_of_it_works_without_a_privilege(which):
-    ends = ["", *"_carried _crashes _deputy _hints _siblings _starts _surroundings _terminals _without_root".split()]
+    ends = [
+        "",
+        *"_carried _crashes _deputy _hints _holdings _siblings _starts _surroundings _terminals _without_root".split(),
+    ]
     files = [f"{HERE}/test_adopt{end}.py" for end in ends] + [f"{HERE}/test_whole_terminal.py"]
     words = [sys.executable, "-m", "pytest", "-n0", "-q", "-p", "no:cacheprovider", "-m", which, *files]
     done = as_nobody(words, HERE.parents[1], 1750)
@@ -83,47 +78,6 @@ async def test_the_filter_of_one_thread_is_not_hidden(root, ash, shell):
     (root / "filtered.py").write_text(FILTERED)
     pid = await shell.run(asking(root).replace("asking", "filtered"))
     with pytest.raises(NotMovable, match="seccomp"):
-        await ash.client.adopt(pid, "home")
-    await goes_on(ash, pid, shell)
-
-
-async def locking_before_freezes(root, shell, monkeypatch, times):
-    """Start a program that takes its lock just before so many freezes, and releases it after each."""
-    (root / "locking.py").write_text(LOCKING)
-    pid = await shell.run(asking(root).replace("asking", "locking"))
-    left = iter(range(times))
-
-    async def tell(number, locked):
-        os.kill(pid, number)
-        await until(lambda: locked == ("FLOCK" in Path(f"/proc/{pid}/fdinfo/3").read_text()))
-
-    async def freeze(hold, real=Hold.freeze):
-        if next(left, None) is not None:
-            await tell(signal.SIGUSR1, True)
-        await real(hold)
-
-    async def thaw(hold, real=Hold.thaw):
-        await real(hold)
-        await tell(signal.SIGUSR2, False)
-
-    monkeypatch.setattr(Hold, "freeze", freeze)
-    monkeypatch.setattr(Hold, "thaw", thaw)
-    return pid, left
-
-
-async def test_freezes_that_meet_a_lock_do_not_use_up_the_wait_for_its_release(root, ash, shell, monkeypatch):
-    pid, left = await locking_before_freezes(root, shell, monkeypatch, 3)
-    monkeypatch.setattr(adopt, "UNLOCKED_S", 0.01)
-    await adopted(ash, pid, "home")
-    assert not list(left)
-    shell.type("quit\n")
-    await shell.ends_with("42")
-
-
-async def test_a_program_that_has_a_lock_at_every_freeze_is_given_up(root, ash, shell, monkeypatch):
-    pid, _ = await locking_before_freezes(root, shell, monkeypatch, 1000)
-    monkeypatch.setattr(adopt, "RELOCKED_S", 0.5)
-    with pytest.raises(Refused, match="held a lock each time that it was frozen"):
         await ash.client.adopt(pid, "home")
     await goes_on(ash, pid, shell)
 

@@ -199,12 +199,12 @@ def test_where_no_deputy_can_stand(code: str, more: dict[str, Any]) -> None:
 
 def test_what_cannot_be_twice_for_a_moment() -> None:
     found = Findings(4242, locks=[Held("sleep 4242", "/tmp/lock")])
-    found.sockets.append(Sock("sleep 4242", "unix", local="/tmp/door"))
+    found.sockets.append(Sock("sleep 4242", "unix", local="@door"))
     found.sockets.append(Sock("sleep 4242", "tcp", "listen", "0.0.0.0:80", port=80))
     found.directories.append("/run/user/0")
     checks = list(replaceable(surroundings(), found))
-    assert [check.code for check in checks] == ["lock", "socket", "port", "run_private"]
-    assert [check.fatal for check in checks] == [False, True, False, True]  # locks are waited for, ports shared
+    assert [check.code for check in checks] == ["socket", "socket_file", "port", "run_private"]
+    assert [check.fatal for check in checks] == [True, False, False, True]  # ports are shared
     assert all(check.hint for check in checks)
     inner = Findings(4242, sockets=[Sock("sleep 4242", "unix", "connected")])
     assert list(replaceable(surroundings(), inner)) == []

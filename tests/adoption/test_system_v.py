@@ -1,16 +1,18 @@
 """An adopted program gets System V objects of its own, so one that uses those of its machine must stay."""
 
+import asyncio
 import contextlib
 import subprocess
 import sys
 
 import pytest
 
+from omcore.common.libc import libc
 from omcore.errors import NotMovable
 from omcore.host.linux import procfs
 from omcore.host.linux.call_numbers import NATIVE
 from tests.support.adoptkit import CAN_ADOPT
-from tests.support.engines.kit import until
+from tests.support.engines.kit import pair, until
 from tests.support.scenes.parent import PARENT
 
 pytestmark = [pytest.mark.io, pytest.mark.shares_engines, *CAN_ADOPT]
@@ -63,6 +65,19 @@ async def test_a_program_that_uses_an_object_is_not_adopted(name, ash):
 
 
 async def test_an_object_that_it_may_use_is_named(ash):
-    with running("msg", "") as (pid, number):
+    with running("sem", "") as (pid, number):
         losses = [check.text for check in (await ash.client.plan_process(pid)).checks if check.loss]
-        assert any(f"may use the System V message queue {number}," in text for text in losses)
+        assert any(f"may use the System V semaphore set {number}," in text for text in losses)
+
+
+async def test_an_empty_queue_goes_along(ash, birch):
+    await pair(ash, birch)
+    with contextlib.ExitStack() as stack:
+        pid, number = stack.enter_context(running("msg", "libc.msgrcv(number, letter, 8, 0, 0o4000)"))
+        try:
+            await ash.client.adopt(pid, "birch", accept=())
+            (job,) = ash.node.jobs.homes
+            assert (await ash.client.migrate(job, "home", accept=())).ok
+        finally:
+            libc.msgctl(number, 0, None)  # so only the copy can be removed at its end
+            await asyncio.to_thread(stack.close)

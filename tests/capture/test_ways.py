@@ -77,8 +77,7 @@ REFUSED = {
     "adoption": {
         **dict.fromkeys(WITH_INNER_TCP, "one_network:"),
         "socket_options": "port_taken:",
-        **dict.fromkeys(("locks", "leases"), ".* holds a lock all the time"),
-        **dict.fromkeys(("abandoned_connection", "closed_listener"), "socket:"),
+        "leases": "lock_stays:",
         "segments": "sysv:",
         "at_limits": "limit:",
         "unread_datagrams": "transient: .* has not yet read a datagram",

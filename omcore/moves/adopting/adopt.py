@@ -15,7 +15,6 @@ import asyncio
 import contextlib
 import os
 import platform
-import random
 import secrets
 import shutil
 import time
@@ -24,7 +23,7 @@ from collections.abc import AsyncIterator
 from omcore.adoption import deputy_program
 from omcore.adoption.deputy_registry import Adopted, DeputyRegistry, is_deputy_in_place
 from omcore.adoption.hints import NEXT_TIME, with_preflight
-from omcore.adoption.rules import LOCKED, Adopter, guard, notes
+from omcore.adoption.rules import Adopter, guard, notes
 from omcore.adoption.steps import Inspection, stand
 from omcore.adoption.yama import permission
 from omcore.common import build, faults
@@ -61,10 +60,6 @@ from omcore.users.run_as import DUMP_S
 
 ASK_S = 10.0
 UNASKED_MOVES = 3  # per hour, for a program that the balancer adopted
-UNLOCKED_S, LOCK_PAUSE_S = 5.0, 0.03
-"""How long to wait for a moment in which a program holds no file lock, and how long it runs between checks."""
-RELOCKED_S = 60.0
-"""How long to keep trying, at a user's request, with a program that has a lock again by the time it is frozen."""
 _ELSEWHERE_ONLY = "stdio_file"  # a loss only on a node that has another file of that name
 _NOT_AT_HOME = ("tcp_listen", "scratch_shared")  # the job keeps its home's network and /tmp until it moves
 _OF_THE_HOLD = ("stopped", "traced")
@@ -358,30 +353,6 @@ class Adoptions:
             raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix", code=NEEDS_CRIU)
         return Hold(self._jobs, criu, job, look, ancestor)
 
-    async def _freeze_without_lock(self, hold: Hold, look: Look, unasked: bool) -> Inspection:
-        """Freeze a program at a moment when it holds no file lock, and inspect it; raises Refused."""
-        now, patience, name = self._context.now, self._context.patience(), _name(look.standing)
-        lock, locked_since = _lock(look.checks), now()
-        until = locked_since + (UNLOCKED_S if unasked else RELOCKED_S) * patience
-        while True:
-            if frozen := lock is None:
-                await hold.freeze()
-            inspection = await self._inspect(look.standing.pid, look.account)
-            if (lock := _lock(inspection.checks)) is None and frozen:
-                return inspection
-            if frozen:
-                locked_since = now()
-            if lock is not None and now() > locked_since + UNLOCKED_S * patience:
-                text = f"{name} cannot be adopted: it holds a lock all the time, so its copy cannot take it."
-                raise Refused(text, lock.hint)
-            if lock is not None and now() > until:
-                text = f"{name} cannot be adopted now: it held a lock each time that it was frozen."
-                raise Refused(text, f"Try again. {NEXT_TIME}")
-            if frozen:
-                await hold.thaw()
-            # Its sleep runs out while it is frozen, so equal pauses would meet the same point of its cycle each time.
-            await asyncio.sleep(random.uniform(0, 2 * LOCK_PAUSE_S))
-
     async def _save(self, hold: Hold, look: Look, terms: MoveTerms) -> tuple[Surroundings, list[Check]]:
         """Freeze the process tree and complete its image; returns as `_freeze` does."""
         left = TRIES
@@ -397,7 +368,8 @@ class Adoptions:
 
     async def _freeze(self, hold: Hold, look: Look, terms: MoveTerms) -> tuple[Surroundings, list[Check]]:
         """Freeze the process tree, and return its surroundings and losses now; raises Refused if it must stay."""
-        surroundings, inspection = look.standing, await self._freeze_without_lock(hold, look, terms.unasked)
+        await hold.freeze()
+        surroundings, inspection = look.standing, await self._inspect(look.standing.pid, look.account)
         faults.point("source.adopt.held")
         now = inspection.standing
         if not now.alive or _fixed_facts(now) != _fixed_facts(surroundings):
@@ -428,10 +400,6 @@ def _lacking_capabilities(of_root: bool) -> tuple[str, ...]:
     """Return the capabilities that an engine of root lacks to adopt a program of root, or of another user."""
     needed = "CAP_SYS_PTRACE", "CAP_SYS_ADMIN" if of_root else "CAP_CHECKPOINT_RESTORE"
     return tuple(name for name in needed if not procfs.is_capable(getattr(syscalls, name)))
-
-
-def _lock(checks: tuple[Check, ...]) -> Check | None:
-    return next((check for check in checks if check.code == LOCKED), None)
 
 
 def _with_losses_of(adoption: MoveResult, move: MoveResult) -> MoveResult:

@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from omcore.adoption.rules import LOCKED
 from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.host.linux import procfs
@@ -68,7 +67,7 @@ async def _nearest(program: Surroundings, look: Callable[[int], Awaitable[Look]]
         child = found.standing
         if child.uids != program.uids or child.controls_jobs:
             return None
-        if not any(check.fatal or check.code == LOCKED for check in found.checks):
+        if not any(check.fatal for check in found.checks):
             return found
     return None
 

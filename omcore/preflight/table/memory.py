@@ -121,6 +121,13 @@ ROWS = (
         io("system_v", "a_program_that_uses_an_object_is_not_adopted", "adoption"),
         code="sysv",
     ),
+    changed(
+        "sysv_idle",
+        "in an adoption, an empty System V queue of its user that no other process has used",
+        "The job gets a copy with the same key and number.",
+        io("system_v", "an_empty_queue_goes_along", "adoption"),
+        "{owner} gets a copy of the empty System V {thing}, which other programs cannot reach",
+    ),
     lost(
         "sysv_perhaps",
         "in an adoption, its user's other System V queues and semaphores that were made or used since it began",
@@ -134,7 +141,7 @@ ROWS = (
     ),
     refused(
         "sysv_unattached",
-        "System V queues, semaphores and unattached memory in an ordinary user's job",
+        "System V semaphores, unattached memory and queues with messages in an ordinary user's job",
         "{owner} has System V objects ({thing}), which only root can make again on another node",
         AS_ROOT,
         kind("system-v", user=True),

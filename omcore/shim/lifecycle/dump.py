@@ -12,7 +12,7 @@ from omcore.capture.failures import Refused
 from omcore.capture.file_locks import listed, moments
 from omcore.capture.kind import Changed, WholeJob
 from omcore.capture.kinds.descriptors import inner_terminals, proc_reads, rings
-from omcore.capture.kinds.memory import criu_calls, stand_ins, system_v
+from omcore.capture.kinds.memory import criu_calls, queues, stand_ins, system_v
 from omcore.capture.kinds.network import loopback
 from omcore.capture.kinds.proc_view import deputy_looks, stat_files
 from omcore.capture.kinds.process import landlock
@@ -187,8 +187,8 @@ class Dumper:
         if has_ours and criu_calls.filtered([task for task in found if not task.ended]):
             raise Refused("one of its processes is debugged, or has a seccomp filter", "Try again when that has ended.")
         counts = processes.system_v(root)
-        if self._hardening.userns and (counts[1] or counts[2] or system_v.apart(task.pid for task in found)):
-            text = "the job uses System V queues or semaphores, or memory that none of its processes has attached"
+        if self._hardening.userns and (queues.filled() or counts[2] or system_v.apart(task.pid for task in found)):
+            text = "the job has System V semaphores, messages in a queue, or memory that no process of it has attached"
             raise Refused(text, "A job that root starts can move with it.")
         return any(counts) and not self._hardening.userns
 

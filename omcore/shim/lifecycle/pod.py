@@ -7,6 +7,7 @@ import time
 
 from omcore.capture import processes
 from omcore.capture.failures import Refused
+from omcore.capture.kinds.memory import queues
 from omcore.capture.kinds.proc_view import deputy_looks
 from omcore.capture.temp_files.files import DEPUTY
 from omcore.common import faults
@@ -204,7 +205,10 @@ class Pod:
             self.engine.succeed(call)
 
     def _system_v(self, call: Call) -> None:
-        self.engine.succeed(call, counts=list(processes.system_v(self.job.root)))
+        segments, all_queues, semaphores = processes.system_v(self.job.root)
+        self.engine.succeed(
+            call, counts=[segments, queues.filled() if self._hardening.userns else all_queues, semaphores]
+        )
 
     def _pause(self, call: PauseCall) -> None:
         paging = self.job.pages.fetching or self.job.forwarder.pages or self.dumper.rounds.fd >= 0
