@@ -170,6 +170,7 @@ async def test_a_new_engine_kills_the_copy_that_the_last_one_was_restoring(ash, 
 
 async def test_sigkill_ends_a_job_whose_lock_somebody_took_during_its_move(ash, birch, root, monkeypatch):
     monkeypatch.setattr(local_copy, "KILL_S", 0.2)
+    monkeypatch.setattr(Pod, "await_locks", lambda *_: asyncio.sleep(0))
     home, reader, moving = await held_at(ash, birch, root)
     with (root / "locked").open() as file:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

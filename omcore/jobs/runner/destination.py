@@ -136,8 +136,19 @@ class Destination:
                 self._copy.feed(inputs.StreamBroken(action.session, error.text, error.hint, error.code))
         else:
             self._sealed_at = self._context.now()
-            locks = holds_what_others_wait_for(self._jobs.records.images(self._copy.id, action.pod))
-            self._copy.feed(inputs.StreamSealed(action.session, locks, lazy or streamed))
+            await self._sealed(action, pod, partial=lazy or streamed)
+
+    async def _sealed(self, action: outputs.PreparePod, pod: Pod, partial: bool) -> None:
+        """Report that all images are here.  That makes the source give up the job's locks, so ask for them first."""
+        images = self._jobs.records.images(self._copy.id, action.pod)
+        try:
+            if locks := holds_what_others_wait_for(images):
+                await pod.await_locks(images)
+        except OmError as error:
+            if self._invited(action.session):
+                self._copy.feed(inputs.StreamBroken(action.session, *failure_of(error)))
+        else:
+            self._copy.feed(inputs.StreamSealed(action.session, locks, partial))
 
     async def _create_pod(self, epoch: Epoch, terms: MoveTerms) -> Pod:
         """Create the pod, and fetch those of home's files that the restore will open, while the job still runs."""

@@ -26,7 +26,7 @@ from omcore.jobs.runner.ahead import CopyAhead
 from omcore.jobs.runner.frozen_check import Frozen, lost_numbers
 from omcore.jobs.runner.held_part import HeldPart
 from omcore.jobs.runner.interfaces import JobCopy
-from omcore.jobs.runner.lock_gap import check_databases, deposit, has_served_file
+from omcore.jobs.runner.lock_gap import check_databases, check_transactions, deposit, has_served_file
 from omcore.jobs.runner.move_steps import failure_of
 from omcore.jobs.runner.rehearsal import rehearse
 from omcore.pods.control.pod import DumpReport, Pod, Scratch
@@ -198,7 +198,7 @@ class Source:
         if not terms.lazy:
             ahead, verify = terms.ahead is not None, terms.pace.verify
             return await pod.dump(
-                images, within_s, tcp, "", scratch, ahead=ahead, verify=verify, hand_over=self._hands_over()
+                images, within_s, tcp, "", scratch, ahead=ahead, verify=verify, hand_over=self._hands_over(), moves=True
             )
         await pod.before_freeze()
         cgroup = self._copy.pods.cgroup = await asyncio.to_thread(
@@ -246,6 +246,7 @@ class Source:
                     verify=verify,
                     streamed=True,
                     hand_over=self._hands_over(),
+                    moves=True,
                 )
             await serving
         except CheckpointFailed as error:
@@ -273,7 +274,7 @@ class Source:
         try:
             if self._sender is None:
                 raise CheckpointFailed("the image stream is not open")
-            if self._tables() and not self._hands_over():
+            if has_locks := _has_entries(directory / "filelocks.img"):
                 await self._bridge_locks(directory, action.epoch)
             names = sorted(path.name for path in directory.iterdir() if path.name.endswith(".img"))
             sent, _ = await asyncio.gather(self._sender.go(names), self._look_again(action.epoch))
@@ -285,6 +286,8 @@ class Source:
                 await rehearse(self._copy, self._jobs, action.epoch, self._apart)
                 if not self._copy.freezes(action.epoch):
                     return
+            if has_locks:  # whoever has begun to wait for one meanwhile would get it before the destination
+                await self._look_again(action.epoch)
             if part := self._copy.part:
                 await self._settle(action.epoch, await part.look_again(self._terms))
                 if not self._copy.freezes(action.epoch):
@@ -305,9 +308,10 @@ class Source:
                 self._copy.only_images(record.pod)
 
     async def _bridge_locks(self, images: Path, move: Epoch) -> None:
-        if not _has_entries(images / "filelocks.img"):
-            return
         owner = self._jobs.permissions.as_user(self._jobs.records.owner(self._copy.id))
+        await owner.do(check_transactions, str(images))
+        if not self._tables() or self._hands_over():
+            return
         root = self._copy.part.pid if self._copy.part else self._copy.pod.root_pid if self._copy.pod else 0
         if not await owner.do(has_served_file, (root, self._tables())):
             return  # its locks are on shared disks

@@ -62,6 +62,7 @@ from omcore.pods.control.events import (
     TaskSucceeded,
     Whole,
 )
+from omcore.pods.control.lock_wait import between_locks
 from omcore.pods.control.reply_errors import checkpoint_error, pod_error, start_error, unconfirmed_error
 from omcore.pods.control.shim_link import FIND_S, ShimLink
 from omcore.pods.control.spawn import (
@@ -534,6 +535,7 @@ class Pod:
         streamed: bool = False,
         to_file: bool = False,
         hand_over: bool = False,
+        moves: bool = False,
     ) -> DumpReport:
         """Dump the running job into the existing, absolute directory `images` and leave it stopped (phase frozen).
 
@@ -545,6 +547,7 @@ class Pod:
         `streamed`: the pages go to the transfer worker that listens in `images`.
         `to_file`: the images are for a saved job, which takes no undo log along.
         `hand_over`: the job and its copy both use home's files, and home keeps its locks for the copy.
+        `moves`: a copy takes over at once.  Such a dump needs a moment without short locks; one `to_file` prefers it.
         `verify`: record enough to compare all of the job's memory after the restore.
         `scratch`: which temporary files move with the job; None if the destination accepts none.  Raises
         CheckpointFailed, in which case the job keeps running unchanged or has ended.
@@ -563,8 +566,12 @@ class Pod:
             to_file=to_file,
             hand_over=hand_over,
             scratch=scratch.selection() if scratch else None,
+            awaits_locks=moves or to_file,
+            passes_locks=moves,
         )
-        answer = await self._checked_call(call)
+        answer = await between_locks(call, lambda asked: self._call(asked, CheckpointFailed))
+        if not answer["ok"]:
+            raise checkpoint_error(answer)
         return DumpReport(answer["bytes"], answer["tasks"], answer["criu_s"] / 1e6, answer["cut_s"] / 1e6)
 
     async def calls(self) -> socket.socket:
@@ -619,6 +626,10 @@ class Pod:
     def userns(self) -> bool:
         """True if the job is an ordinary user's, in a user namespace."""
         return self._userns
+
+    async def await_locks(self, images: Path) -> None:
+        """Have this empty pod ask for the locks of the job in `images`, and keep them.  Raises CheckpointFailed."""
+        await self._checked_call(ImagesCall(op="await_locks", images=str(images)))
 
     async def release_locks(self) -> None:
         """Make the frozen job release its file locks.  Raises CheckpointFailed."""

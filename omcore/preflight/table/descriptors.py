@@ -62,6 +62,34 @@ ROWS = (
         "file locks of `fcntl()` and `flock()`, open file description locks, and leases",
         HELD,
     ),
+    changed(
+        "transaction",
+        "a transaction that writes to an SQLite database",
+        "A move waits for its end, and is refused if that does not come within some seconds.",
+        io("locks", "a_job_moves_only_after_its_transaction", "moves"),
+        "{owner} is in a transaction on {thing}, and moves only if that ends within some seconds",
+    ),
+    lost(
+        "lock_copied",
+        "a lock on a file in `/tmp`, of which the job would get a copy",
+        "{owner} holds a lock on {thing}, which in a copy of that file would keep nobody out",
+        "To keep the file and its lock at home: omview migrate --files home",
+        io("locks", "a_lock_in_tmp_is_not_left_behind_unasked", "e2e"),
+    ),
+    refused(
+        "lock_shared",
+        "in an adoption, a lock that a process outside the program has too, as `flock FILE PROGRAM` does",
+        "{owner} shares its lock on {thing}, and would keep that from the copy",
+        "Name that process instead.",
+        io("adopt_holdings", "a_lock_that_would_not_pass_to_the_copy_is_refused", "adoption"),
+    ),
+    refused(
+        "lock_stays",
+        "in an adoption, a lease, or a lock on a standard stream or on a file that has only another name left",
+        "{owner} has a lock or lease on {thing} that cannot pass to its copy",
+        "It can move when it has released that.",
+        io("adopt_holdings", "a_lock_that_would_not_pass_to_the_copy_is_refused", "adoption"),
+    ),
     carried((), "a lease that is being broken; its time to give way starts again", state("leases")),
     changed(
         "fd kernel",
@@ -347,7 +375,8 @@ ROWS = (
         "The pipe does not connect two nodes, so both sides wait. `omview run -- COMMAND <PIPE` works everywhere.",
     ),
     unseen(
-        "a lock on a file in `/tmp`, while the job is away", "It is on the job's copy, and holds nobody back at home."
+        "a lock that the job takes in its private `/tmp` after a move",
+        "It is on the job's copy of the file, and holds nobody back at home.",
     ),
     unseen(
         "in an adoption, closed files below `/run`, such as those in `XDG_RUNTIME_DIR`",
@@ -357,10 +386,6 @@ ROWS = (
     unseen(
         "the times of a memory file, the nanoseconds in those of a deleted file, and the mode of a pipe",
         "They are those of a new one, or rounded.",
-    ),
-    unseen(
-        "a file lock, while the job is on its way, except between two nodes with `--files home`",
-        "The old copy ends before the new one takes it, so another program can come first.",
     ),
     unseen(
         "in a terminal that the job made: a stop by ^S, an unread status byte of packet mode",

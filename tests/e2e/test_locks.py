@@ -1,0 +1,25 @@
+"""What a move must not do unasked to a job that works in /tmp: leave its lock behind, or confuse tar."""
+
+import subprocess
+
+import pytest
+
+from tests.support.lab.cluster import finish
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
+
+
+def started(cluster, name, script):
+    job = cluster.start("node1", "--name", name, "--", "sh", "-c", script, stdin=subprocess.PIPE)
+    assert job.stdout.readline() == b"up\n"
+    return job
+
+
+def test_a_lock_in_tmp_is_not_left_behind_unasked(cluster):
+    job = started(cluster, "holder", "exec 9>/tmp/holder.lock; flock 9; echo up; read line")
+    answer = cluster.omview("node1", "migrate", "holder", "node2")
+    assert answer.returncode
+    assert "holds a lock on /tmp/holder.lock, which in a copy" in " ".join((answer.stdout + answer.stderr).split())
+    assert cluster.on("node1", "flock", "-n", "/tmp/holder.lock", "true").returncode == 1
+    job.stdin.write(b"\n")
+    assert finish(job)[0] == 0
