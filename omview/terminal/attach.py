@@ -45,6 +45,8 @@ LOOK_S = 0.2
 KEY_SIGNALS: dict[int, int] = {signal.SIGINT: 0x03, signal.SIGQUIT: 0x1C}
 STREAM_FDS = {"out": 1, "err": 2}
 ORDER = ("out", "err", "tty")
+_HARMLESS = (0, -signal.SIGPIPE, 128 + signal.SIGPIPE)
+"""Statuses that would hide lost output.  A failed write closes the job's pipe, which looks like a reader that left."""
 
 
 def not_ignored(numbers: Iterable[int]) -> tuple[int, ...]:
@@ -111,7 +113,7 @@ class Attachment:
         self._received = dict.fromkeys(ORDER, 0)  # next offset we expect
         self._written = dict.fromkeys(ORDER, 0)
         self._broken: set[str] = set()
-        self._lost_output = False  # a read or write failed, so exit status 0 becomes 1
+        self._lost_output = False  # a read or write failed, so a harmless exit status becomes 1
         self._input = InputFeed(self._send_input, self._say, self._input_changed)
         self._redirected = Redirected(self._input, self._writer, self._send_piece, self._lose)
         self._reading = False
@@ -248,7 +250,8 @@ class Attachment:
 
     def _result(self, status: int | None) -> int:
         failed = self._descriptors is not None and self._descriptors.failed
-        if status == 0 and (self._lost_output or self._differs or failed):
+        lost = self._lost_output or failed
+        if (status == 0 and self._differs) or (lost and status in _HARMLESS):
             return 1
         return 255 if status is None else status
 

@@ -337,13 +337,14 @@ async def test_an_input_that_ends_is_told_whatever_it_is(engine: Played, redirec
     assert await status(child) == 0
 
 
-async def test_output_that_cannot_be_written_is_said_and_fails(engine: Played) -> None:
+@pytest.mark.parametrize(("own", "told"), [(0, 1), (-signal.SIGPIPE, 1), (128 + signal.SIGPIPE, 1), (3, 3)])
+async def test_output_that_cannot_be_written_is_said_and_fails(engine: Played, own: int, told: int) -> None:
     child = engine.start("run", "--", "yes", redirect=">/dev/full", stdin=subprocess.DEVNULL, stderr=subprocess.PIPE)
     line = await engine.lines.get()
     await line.channel.send(requests.Output("out", 0, b"y\n"))
     assert (await line.until(requests.CloseOutput)).stream == "out"
-    await line.end(0)
-    assert await status(child) == 1
+    await line.end(own)
+    assert await status(child) == told
     assert child.stderr is not None
     assert b"No space left" in child.stderr.read()
 
