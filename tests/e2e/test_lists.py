@@ -97,20 +97,21 @@ WAYS = ["omview wait $(omview run -d --each list)", "omview run --each list"]
 
 def with_late_nodes(how):
     """node2 and node3 take lines only once the first has begun.  The file `hold` exists until then."""
-    later = "until [ -e began ]; do sleep 0.05; done; omview node node2,node3 block off >&2; rm hold"
+    later = "until ls began* >/dev/null 2>&1; do sleep 0.05; done; omview node node2,node3 block off >&2; rm hold"
     return f"touch hold; omview node node2,node3 block on >&2; {how} & {later}; wait $!"
 
 
 @pytest.mark.parametrize("how", [*WAYS, *map(with_late_nodes, WAYS)], ids=["queued", "attached", "q-late", "a-late"])
 def test_nodes_that_lack_the_program_use_up_no_lines(typed, place, how):
-    (place / "list").write_text("".join(f"echo {n} >>began; mysim {n} | cat >>ended\n" for n in range(12)))
+    # A file for each line, because a common one would keep the list on one node.
+    (place / "list").write_text("".join(f"echo {n} >>began{n}; mysim {n} | cat >>ended{n}\n" for n in range(12)))
     own = f"/tmp/{place.name}"
     mysim = "while [ -e hold ]; do sleep 0.05; done; sleep 1; echo $1"
     how = how.replace("omview run", "omview run --files check")
     said = typed(f"mkdir {own}; echo '{mysim}' >{own}/mysim; chmod +x {own}/mysim; PATH={own}:$PATH; {how}")
     assert (said.returncode, "mysim was not found on node2 and node3" in said.stderr) == (0, True), said.stderr
     for log in ("began", "ended"):
-        assert sorted(map(int, (place / log).read_text().split())) == list(range(12))
+        assert [(place / f"{log}{n}").read_text() for n in range(12)] == [f"{n}\n" for n in range(12)]
 
 
 @long

@@ -123,6 +123,15 @@ def answer(two, job):
     return lines(two, job, count + 1)[-1]
 
 
+def answer_of_resumed(two, job):
+    """Its log lacks what it printed before it was saved, so `logs` fails."""
+    typed(two, "kill", "-s", "USR1", job)
+    wait_for(lambda: two.omview("node1", "logs", job).stdout.endswith("\n"), SECONDS)
+    done = two.omview("node1", "logs", job)
+    assert (done.returncode, "were not kept here" in done.stderr) == (1, True), done.stderr
+    return done.stdout.strip()
+
+
 @pytest.fixture(autouse=True)
 def _no_jobs_left(two):
     yield
@@ -161,7 +170,7 @@ def test_a_saved_job_resumes(two):
     if SAVED:
         os.makedirs(SAVED, exist_ok=True)
         shutil.copy(file, SAVED)
-    assert answer(two, typed(two, "resume", "-d", file, node="node1").split()[0]) == "2 exact node1"
+    assert answer_of_resumed(two, typed(two, "resume", "-d", file, node="node1").split()[0]) == "2 exact node1"
 
 
 OTHERS = [file for file in sorted(Path(SAVED).glob("*.saved")) if file.stem != platform.release()] if SAVED else []
@@ -182,7 +191,7 @@ def test_a_job_saved_under_another_kernel_resumes_or_an_older_kernel_refuses_it(
         assert "kernel" in done.stderr
         pytest.skip(f"refused: {done.stderr}")
     assert done.returncode == 0, done.stderr
-    assert answer(two, done.stdout.split()[0]) == "2 exact node1"
+    assert answer_of_resumed(two, done.stdout.split()[0]) == "2 exact node1"
 
 
 @pytest.mark.long
