@@ -20,12 +20,16 @@ def sort_out(found: Surroundings) -> None:
         found.tty_holder = found.pid, found.tty_fds[0]
     elif found.tty:
         found.tty_holder = next((one[:2] for one in opened if _leads_to(found.tty, *one)), None)
-    if made := set(slaves_of_masters(opened)):
+    window = {f"/dev/pts/{os.minor(found.tty)}"} if found.tty else set()  # an editor may leak its master
+    if made := set(slaves_of_masters(opened)) - window:
+        of_masters, of_slaves = _outsiders(found, made)
+        found.inherited_terminals = tuple(one for one in of_masters.items() if one[0] not in found.terminals)
+        made -= of_masters.keys()
         found.terminals = tuple(path for path in found.terminals if path not in made)
         # One whose master it has closed must still report the hangup, which /dev/null would not.
         streams, here = {end.key for end in found.ends}, _pts_device()
         found.dead_terminals = tuple(key for key in found.dead_terminals if key in streams or not key.endswith(here))
-        found.shared_terminals = tuple(_outsiders(found, made).items())
+        found.shared_terminals = tuple(one for one in of_slaves.items() if one[0] in made)
 
 
 def _pts_device() -> str:
@@ -45,14 +49,14 @@ def _leads_to(device: int, pid: int, fd: int, link: str) -> bool:
         return False
 
 
-def _outsiders(found: Surroundings, made: set[str]) -> dict[str, str]:
-    """Return a process outside the tree for each of these terminals of which one has an end."""
-    shared = {}
+def _outsiders(found: Surroundings, paths: set[str]) -> tuple[dict[str, str], dict[str, str]]:
+    """Return for each of these terminals a process outside the tree that has its master, and one that has its slave."""
+    of_masters, of_slaves = dict[str, str](), dict[str, str]()
     for pid in neighbours(found.pid, False, skip=(found.pid,)):
         with contextlib.suppress(OSError):
             if os.readlink(f"/proc/{pid}/ns/mnt") != os.readlink(f"/proc/{found.pid}/ns/mnt"):
                 continue  # a pod or a container has a /dev/pts of its own
-            opened = list(procfs.descriptors([pid]))
-            for path in made.intersection((*(link for _, _, link in opened), *slaves_of_masters(opened))):
-                shared[path] = f"{name_of(pid)} {pid}"
-    return shared
+            opened, who = list(procfs.descriptors([pid])), f"{name_of(pid)} {pid}"
+            of_masters |= dict.fromkeys(paths.intersection(slaves_of_masters(opened)), who)
+            of_slaves |= dict.fromkeys(paths.intersection(link for _, _, link in opened), who)
+    return of_masters, of_slaves

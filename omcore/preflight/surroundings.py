@@ -80,6 +80,7 @@ class Surroundings(msgspec.Struct):
     makes_terminal: bool = False
     terminals: tuple[str, ...] = ()  # other terminals than its own that the tree has open, and cannot take along
     shared_terminals: tuple[tuple[str, str], ...] = ()  # those that it has made, and that an outsider has: as `fifos`
+    inherited_terminals: tuple[tuple[str, str], ...] = ()  # those of which it only shares the master with an outsider
     dead_terminals: tuple[str, ...] = ()  # CRIU's names for those whose window has been closed
     fifos: tuple[tuple[str, str], ...] = ()  # named pipes that a process outside has open, too: path, "cat 4711"
     outside: dict[int, list[Holder]] = {}  # by inode: who else holds that pipe

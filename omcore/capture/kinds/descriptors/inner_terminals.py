@@ -22,7 +22,7 @@ from omcore.host.linux.polling import events
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Container, Iterable, Iterator
 
 Unread = tuple[int, int, bytes, bytes]
 """PID and descriptor of a master, the output that it has not read, and the input that its slave has not read."""
@@ -45,10 +45,10 @@ class InnerTerminals(Kind):
         if not tree.running:
             self.empty(tree.living)
 
-    def empty(self, pids: list[int]) -> None:
-        """Empty the terminals of stopped processes.  Only the first call counts."""
+    def empty(self, pids: list[int], foreign: Container[str] = ()) -> None:
+        """Empty the terminals of stopped processes, except at `foreign` paths.  Only the first call counts."""
         if self._taken is None:
-            _empty(pids, self._unread)
+            _empty(pids, self._unread, foreign)
             self._taken = list(self._unread)
 
     def collect_again(self, tree: Tree) -> None:
@@ -114,7 +114,22 @@ class WhileHeld:
 
     def empty(self) -> None:
         """Empty the terminals, now that CRIU has come to one."""
-        self._terminals.empty(self._pids())
+        pids = self._pids()
+        self._terminals.empty(pids, _inherited(pids))
+
+
+def _inherited(pids: list[int]) -> set[str]:
+    """Return the terminals whose masters a tree has, but which others use: its window, and those open only outside."""
+    own, opened = procfs.stat(pids[0]).tty, {target for _, _, target in procfs.descriptors(pids)}
+    found = {f"/dev/pts/{os.minor(own)}"} if own else set()
+    for pid, fd in masters(pids):
+        master = processes.borrow(pid, fd)
+        try:
+            if (path := f"/dev/pts/{_number(master)}") not in opened and not _ready(master, select.POLLHUP, 0):
+                found.add(path)
+        finally:
+            os.close(master)
+    return found
 
 
 @contextlib.contextmanager
@@ -149,12 +164,14 @@ def masters(pids: Iterable[int]) -> list[tuple[int, int]]:
     return [(pid, fd) for pid, fd, target in procfs.descriptors(pids) if target in terminal.MASTERS]
 
 
-def _empty(pids: list[int], found: list[Unread]) -> None:
+def _empty(pids: list[int], found: list[Unread], foreign: Container[str]) -> None:
     """Drain the ptys of stopped processes, and add each to `found` that had data or has hung up."""
     opened = {target for _, _, target in procfs.descriptors(pids)}
     for pid, fd in masters(pids):
         try:
             with _Borrowed(pid, fd) as pty:
+                if pty.path() in foreign:
+                    continue
                 hung_up = _ready(pty.master, select.POLLHUP, 0)
                 # To open and close a slave that nobody has opened yet would look like a hangup to its master.
                 if hung_up or pty.path() in opened or _ready(pty.master, select.POLLIN, 0):
