@@ -13,6 +13,8 @@ import sys
 import time
 from collections.abc import Iterator
 
+import msgspec
+
 from omcore.adoption import own_locks, pod_image, shared_ports
 from omcore.adoption.yama import permission
 from omcore.capture.failures import Refused
@@ -20,6 +22,7 @@ from omcore.capture.kind import Changed
 from omcore.capture.kinds.network.loopback import InFlux
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, syscalls
+from omcore.host.linux.kernel import yama
 from omcore.host.linux.ptrace import SeizeError
 from omcore.shim.exec import CRIU_ENVIRONMENT
 from omcore.shim.leaving.held_tree import HeldTree, serve
@@ -46,8 +49,9 @@ class Holder:
 
     def save(self, call: SaveProgramCall) -> dict[str, object]:
         """Write the program's images, and hold it."""
-        if not self.tree.tasks():
+        if not (found := self.tree.tasks()):
             raise Refused("it has just ended")
+        parent = call["parent"] if call["parent"] == found[0].ppid else 0  # another process may have its PID by now
         if self._rootless:
             os.makedirs(call["probes"], exist_ok=True)
             os.chmod(call["probes"], 0o770)  # so that a system engine can remove it through its group
@@ -57,7 +61,7 @@ class Holder:
         with self.tree.undo, _as_refusals():
             criu = ScriptedCriu(call["argv"], call["timeout"], in_pod=False)
             self._cover_new_children()
-            self.tree.dump(criu, self._images, call["parent"], call["patience"], self._before_stop)
+            self.tree.dump(criu, self._images, parent, call["patience"], self._before_stop)
             self._moment.check()
         frozen_us, me = int((time.monotonic() - self._frozen_at) * 1e6), procfs.stat(os.getpid())
         return {"frozen": frozen_us, "holder": me.pid, "start": me.start}
@@ -108,12 +112,22 @@ def _serve(holder: Holder, line: int) -> None:
     )
 
 
-def as_owner(program: tuple[int, int], line: int) -> None:
-    """Serve a system engine, in a child of its helper.  `program`: the PID and the start time."""
+class Program(msgspec.Struct, frozen=True):
+    """What a system engine wants held."""
+
+    pid: int
+    start: int
+    below_su: bool
+
+
+def as_owner(program: Program, line: int) -> None:
+    """Serve a system engine, in a child of its helper."""
+    if not (program.below_su or yama.scope()):  # then its owner may trace all that we must
+        syscalls.pass_on(syscalls.CAP_CHECKPOINT_RESTORE)
     os.setsid()
     # CRIU runs a script from our /proc/PID/fd.  Its owner still cannot trace a process that has a capability.
     syscalls.set_dumpable()
-    _serve(Holder(*program, ancestor=-1), line)
+    _serve(Holder(program.pid, program.start, ancestor=-1), line)
 
 
 def main() -> None:

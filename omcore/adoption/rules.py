@@ -113,7 +113,7 @@ def _owner(surroundings: Surroundings, adopter: Adopter, who: str) -> Iterator[C
         yield Check.refusal("other_user", text, "The engine for all users adopts it: omview serve --system")
     else:
         yield from _without_root(surroundings, adopter, who) if adopter.uid else ()
-        yield from _watching_parent(surroundings, who)
+        yield from () if adopter.system and is_below_su(surroundings) else _watching_parent(surroundings, who)
 
 
 def _without_root(surroundings: Surroundings, adopter: Adopter, who: str) -> Iterator[Check]:
@@ -132,9 +132,15 @@ def _watching_parent(surroundings: Surroundings, who: str) -> Iterator[Check]:
         yield Check.refusal("parent", text, f"Name one of its children. {NEXT_TIME}")
 
 
+def is_below_su(surroundings: Surroundings) -> bool:
+    """Return whether a program's parent is su or its like, which a system engine may hold: it only waits for that."""
+    return surroundings.parent_closed and surroundings.parent in _STOP_WITH_CHILD
+
+
 def parent_to_hold(surroundings: Surroundings) -> int:
     """Return the parent from which a program's stop must be hidden; 0 if it only takes in orphans, or is closed."""
-    return 0 if surroundings.parent_closed or surroundings.parent in (ANCESTOR, "systemd") else surroundings.ppid
+    closed = surroundings.parent_closed and not is_below_su(surroundings)
+    return 0 if closed or surroundings.parent in (ANCESTOR, "systemd") else surroundings.ppid
 
 
 def manager_of(surroundings: Surroundings) -> str:
@@ -288,6 +294,9 @@ def _stdio(surroundings: Surroundings, who: str) -> Iterator[Check]:
     for path in surroundings.terminals[:1]:
         text = f"{who} has a terminal open that is not its own: {clean(path, 60)}"
         yield Check.refusal("terminal", text, _ONCE_CLOSED)
+    for path, other in surroundings.inherited_terminals[:1]:
+        text = f"{who} has inherited the master of {clean(path, 60)} from {clean(other, 60)}, and gets an unused one"
+        yield Check.warning("idle_file", text, "That is harmless if an editor has leaked it.", loss=True)
     for path, other in surroundings.shared_terminals[:1]:
         text = f"{who} has made the terminal {clean(path, 60)}, which {clean(other, 60)} has open too"
         yield Check.refusal("terminal", text, "It can move when that process has ended.")

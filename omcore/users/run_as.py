@@ -22,7 +22,6 @@ from omcore.common.credentials import become
 from omcore.common.libc import libc
 from omcore.errors import OmError, Refused
 from omcore.host.linux import syscalls
-from omcore.host.linux.kernel import yama
 from omcore.protocol.codec import pack, unpack
 from omcore.types import Account
 from omcore.users import cgroups
@@ -40,7 +39,7 @@ class Terms(msgspec.Struct, frozen=True):
 
     within_s: float = ACTION_S
     charged: bool = True  # to the control groups of the job's caller
-    capable: bool = False  # it keeps the capabilities that CRIU needs
+    capable: bool = False  # it keeps the capabilities that an adoption may need
     recovery: bool = False  # it cannot be cancelled, and dies with its engine: the next may put the same files back
     prepare: str = ""  # a function that is called first, as root
 
@@ -155,14 +154,9 @@ def _enter(terms: Terms, task: dict[str, Any]) -> None:
         syscalls.keep_capabilities()
     become(*task["as"])
     if terms.capable:
-        syscalls.pass_on(*_criu_needs())
+        syscalls.pass_on(syscalls.CAP_CHECKPOINT_RESTORE, syscalls.CAP_SYS_PTRACE)
     if terms.recovery:
         libc.prctl(_PDEATHSIG, signal.SIGKILL)
-
-
-def _criu_needs() -> tuple[int, ...]:
-    """Return CRIU's capabilities: checkpoint, and ptrace if users may trace only their own children."""
-    return (syscalls.CAP_CHECKPOINT_RESTORE, *((syscalls.CAP_SYS_PTRACE,) if yama.scope() else ()))
 
 
 def _name(step: Callable[..., object]) -> str:

@@ -106,7 +106,11 @@ ROWS = {
     )
 }  # fmt: skip
 INSIDE = Row(
-    "connected", "python3 connected.py", r"True \[1\]\nb'there' b'back' b'last' b''\nb'more' b'new'", files=FILES
+    "connected",
+    "python3 connected.py",
+    r"True \[1\]\nb'there' b'back' b'last' b''\nb'more' b'new'",
+    files=FILES,
+    stays=True,
 )
 
 
@@ -115,12 +119,8 @@ async def test_it_is_as_without_the_move(name, work, ash, birch):
     await judge(ROWS[name], work, ash, birch)
 
 
-async def test_connections_inside_keep_their_ports_and_unread_bytes(work, ash):
-    async def adopt(run):
-        assert not [one for one in (await ash.client.plan_process(run.pid)).checks if one.fatal]
-        assert (await ash.client.adopt(run.pid, "home")).ok
-
-    assert await play(INSIDE, work / "moved", adopt) == await play_plainly(INSIDE, work)
+async def test_connections_inside_keep_their_ports_and_unread_bytes(work, ash, birch):
+    await judge(INSIDE, work, ash, birch)
 
 
 @pytest.mark.long

@@ -108,7 +108,7 @@ ROWS = [
             go,
         ),
         needs=("screen", "zsh")),
-    Row("17-notebook-kernel", "python3 kernel.py", r"\[42\]", refused="TCP connection", files={"kernel.py": KERNEL}),
+    Row("17-notebook-kernel", "python3 kernel.py", r"\[42\]", stays=True, files={"kernel.py": KERNEL}),
     Row("18a-xargs", "echo early sim early | xargs -n1 perl sim.pl", ENDED + r".*\[0 123\]", named=1),
     Row("18b-child-of-xargs", "echo 'until [ -s result ]; do sleep 0.05; done,perl sim.pl' | xargs -d, -n1 -P2 sh -c",
         ENDED + r".*\[0 123\]"),

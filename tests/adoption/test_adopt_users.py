@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -42,6 +43,12 @@ def group() -> Iterator[Path]:
 def test_a_users_program_becomes_her_job(group: Path) -> None:
     """With no more privileges than the unit gives the engine."""
     in_own_world(SCENES, "a_users_program_becomes_her_job", limited=True, group=group)
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not shutil.which("runuser"), reason="needs runuser")
+def test_su_does_not_see_its_program_stop() -> None:
+    in_own_world(SCENES, "su_does_not_see_its_program_stop", limited=True)
 
 
 @pytest.mark.long

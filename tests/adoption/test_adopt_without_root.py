@@ -39,10 +39,8 @@ import asking
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("which", ["not long", pytest.param("long", marks=pytest.mark.long)])
 def test_all_of_it_works_without_a_privilege(which):
-    ends = [
-        "",
-        *"_carried _crashes _deputy _hints _holdings _siblings _starts _surroundings _terminals _without_root".split(),
-    ]
+    ends = ["", *"_carried _crashes _deputy _hints _holdings _inner _siblings _starts _surroundings".split()]
+    ends += ["_terminals", "_without_root"]
     files = [f"{HERE}/test_adopt{end}.py" for end in ends] + [f"{HERE}/test_whole_terminal.py"]
     words = [sys.executable, "-m", "pytest", "-n0", "-q", "-p", "no:cacheprovider", "-m", which, *files]
     done = as_nobody(words, HERE.parents[1], 1750)

@@ -107,7 +107,7 @@ def test_a_pager_cannot_leave_its_pipeline():
         with subprocess.Popen(words, stdin=stdin, stdout=slave, start_new_session=True) as pager:
             try:
                 os.read(master, 9)
-                seen = stand(Look(pager.pid, "refuse", (0, 0, 0), "/dev/shm", (4, 2), None)).seen
+                seen = stand(Look(pager.pid, "refuse", (0, 0, 0), "/dev/shm", (4, 2), None, part=True)).seen
                 assert ("tty_keys" in {check.code for check in seen.checks}) == refused
             finally:
                 pager.kill()

@@ -200,6 +200,7 @@ class Row:
     refused: str = ""  # a pattern in the reason, if a refusal is right
     files: dict[str, str] = field(default_factory=dict)
     needs: tuple[str, ...] = ()  # programs that not every machine has
+    stays: bool = False  # it is only adopted: the engines share a network, in which its original would have its ports
 
     def __str__(self) -> str:
         return self.name
@@ -244,11 +245,13 @@ async def judge(row: Row, work: Path, home: Engine, other: Engine) -> None:
 
     async def move(run: Run) -> None:
         try:
-            result = await home.client.adopt(run.pid, other.config.name)
+            result = await home.client.adopt(run.pid, "home" if row.stays else other.config.name)
         except (NotMovable, Refused) as error:
             refusals.append(f"{error.text} {error.hint}")
             return
         assert result.ok
+        if row.stays:
+            return
         for node in ("home", other.config.name):
             assert (await home.client.migrate(result.job, node)).ok
         assert job_on(home, other.node.cluster.me.number)

@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.adoption import holder, image
-from omcore.adoption.rules import parent_to_hold
+from omcore.adoption.rules import is_below_su, parent_to_hold
 from omcore.capture import processes
 from omcore.errors import TRANSIENT, CheckpointFailed, OmError, PodError
 from omcore.handoff.records import FIRST
@@ -69,12 +69,13 @@ class Hold:
 
     async def start(self) -> None:
         """Start the holder, early enough to keep that out of the freeze."""
-        program, account = (self._look.standing.pid, self._look.standing.start), self._look.account
+        standing, account = self._look.standing, self._look.account
+        program = holder.Program(standing.pid, standing.start, is_below_su(standing))
         ours, theirs = socket.socketpair()
         with ours, theirs:
             if account is None:
                 process = await asyncio.create_subprocess_exec(
-                    *(sys.executable, *HOLDER, *map(str, (*program, self._ancestor))),
+                    *(sys.executable, *HOLDER, *map(str, (program.pid, program.start, self._ancestor))),
                     stdin=theirs.fileno(),
                     stdout=subprocess.DEVNULL,
                     stderr=subprocess.DEVNULL,

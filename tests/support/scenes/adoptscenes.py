@@ -16,6 +16,7 @@ from omcore.client import connect
 from omcore.decisions import explain
 from omcore.engine.node.node import Node
 from omcore.errors import Refused
+from omcore.host.linux import procfs
 from omcore.protocol import messages, requests
 from omcore.scheduling.driver import busy_processes
 from omcore.types import replace
@@ -82,6 +83,20 @@ async def a_users_program_becomes_her_job() -> None:
         shell.type("quit\n")
         await shell.ends_with("42")
         await seen(ash, lambda: all(home.ended.is_set() for home in ash.node.jobs.homes.values()))
+
+
+async def su_does_not_see_its_program_stop() -> None:
+    """It would stop itself, and its shell would say so."""
+    async with system_engines() as (ash, _), shell_of(0, ash.places.state.parent / "root") as shell:
+        ana = await as_user(ash, ANA)
+        pid = await shell.run(f"runuser -u ana -- {ASK}")
+        assert procfs.stat(parent_of(pid)).name == "runuser"
+        assert (await ana.adopt(pid, "birch")).ok
+        shell.type("one\n")
+        assert "Stopped" not in await shell.see(rf"got one {pid}")
+        shell.type("quit\n")
+        await shell.ends_with("42")
+        await ana.close()
 
 
 async def an_engine_dies_over_it() -> None:
