@@ -197,8 +197,7 @@ def connect(tasks: list[Task], pairs: list[list[Any]], any_ports: bool = False) 
                 _finish(borrowed, *first)
                 continue
             second, shut = rest
-            ends = [[*end[:3], 0 if any_ports else end[3], *end[4:-1]] for end in (first, second)]
-            near, far = _connected(borrowed, *ends)
+            near, far = _connected(borrowed, first[:-1], second[:-1], any_ports=any_ports)
             _send(near, second[-1])
             _send(far, first[-1])
             for sock, what in zip((near, far), shut, strict=True):
@@ -210,8 +209,8 @@ def connect(tasks: list[Task], pairs: list[list[Any]], any_ports: bool = False) 
         borrowed.give_back()
 
 
-def _connected(borrowed: Borrowed, *ends: list[Any]) -> list[_socket.socket]:
-    """Connect two sockets at their old addresses.
+def _connected(borrowed: Borrowed, *ends: list[Any], any_ports: bool = False) -> list[_socket.socket]:
+    """Connect two sockets at their old addresses, or with `any_ports` at free ports of their old hosts.
 
     connect() gives one port to many connections with different peers, and bind() refuses such a port.  So that end
     gets it from connect() again.
@@ -219,9 +218,9 @@ def _connected(borrowed: Borrowed, *ends: list[Any]) -> list[_socket.socket]:
     sockets, taken = [], None
     for end in ends:
         try:
-            sockets.append(_bound(borrowed, *end))
+            sockets.append(_bound(borrowed, *end, any_port=any_ports))
         except _PortTaken as error:
-            if taken or not _pin_port(borrowed, *end[:4]):
+            if any_ports or taken or not _pin_port(borrowed, *end[:4]):
                 raise
             sockets.append(borrowed.take(*end[:2]))
             taken = error
@@ -292,8 +291,10 @@ def _reset(borrowed: Borrowed, pid: int, fd: int) -> None:
     _until(lambda: bool(_events(sock, select.POLLERR)), _CHANGING)
 
 
-def _bound(borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares: int, reuses: int) -> _socket.socket:
-    if not isinstance(host, str) or not is_loopback(host) or not 0 <= port < 1 << 16:
+def _bound(
+    borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares: int, reuses: int, any_port: bool = False
+) -> _socket.socket:
+    if not isinstance(host, str) or not is_loopback(host) or not 0 < port < 1 << 16:
         raise ValueError("a TCP connection in the image leads out of the job")
     sock = borrowed.take(pid, fd)
     os.set_blocking(sock.fileno(), False)
@@ -302,7 +303,7 @@ def _bound(borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares: 
     sock.setsockopt(_socket.SOL_SOCKET, _socket.SO_REUSEADDR, bool(reuses))
     borrowed.change(sock, _REUSEPORT, 1)
     try:
-        sock.bind(_address(sock, host, port))
+        sock.bind(_address(sock, host, 0 if any_port else port))
     except OSError as error:
         raise _PortTaken(f"port {port} of a TCP connection inside it: {error.strerror}") from error
     return sock
