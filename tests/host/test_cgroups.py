@@ -48,7 +48,7 @@ def test_a_hierarchy_that_is_not_mounted_has_no_group(machine, mounts, own):
 
 def test_the_freezer_uses_version_2(machine):
     machine(V1 + V2, "", "1:cpu,cpuacct:/a\n0::/b\n")
-    assert freezer.procs_files([7]) == ((7, "/cg/two/b/cgroup.procs"),)
+    assert freezer._place(7, "job") == Path("/cg/two/b/omview-job")
 
 
 def test_a_job_joins_only_visible_groups_that_differ_from_the_engines(machine):
