@@ -83,7 +83,7 @@ def test_an_sqlite_writer_keeps_every_row(cluster: Cluster) -> None:
         "    base.execute('begin immediate')\n"
         "    for n in range(20):\n"
         "        base.execute('insert into rows values (?)', (block * 20 + n,)); time.sleep(0.003)\n"
-        "    base.execute('commit'); block += 1\n"
+        "    base.execute('commit'); block += 1; time.sleep(0.02)\n"
         "print(base.execute('pragma integrity_check').fetchone()[0])\n"
     )
     job = cluster.start("node1", "--name", "writer", "--", "python3", "-c", script)

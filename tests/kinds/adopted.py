@@ -35,7 +35,7 @@ def adopt(omview, pid, found):
     if result["ok"]:
         found.adopted, found.freeze_s = True, round(result["freeze_s"], 2)
     elif plan := omview("migrate", "--dry-run", "--json", pid, "home").stdout:
-        if any(check["result"] == "no" or check["code"] == "lock" for check in json.loads(plan)["checks"]):
+        if any(check["result"] == "no" for check in json.loads(plan)["checks"]):
             found.refused, found.says = NOT_ADOPTED, result["error"]
         else:
             found.failed = result["error"]

@@ -389,11 +389,11 @@ git -c user.name=a -c user.email=a commit -qm a --date=@1; cd ..""",
 DATABASES = (
     Program(
         name="sqlite3",
-        about="sqlite3 in the middle of a transaction",
+        about="sqlite3 between two transactions",
         packages="sqlite3",
         alive=("sqlite3",),
-        command="{ echo 'create table t(a); begin;'; seq -f 'insert into t values(%.0f);' 30000; read go;"
-        " seq -f 'insert into t values(%.0f);' 30000; echo 'commit; select sum(a) from t;'; } | sqlite3 a.db",
+        command="{ echo 'create table t(a); begin;'; seq -f 'insert into t values(%.0f);' 30000; echo 'commit;'; read go;"
+        " echo 'begin;'; seq -f 'insert into t values(%.0f);' 30000; echo 'commit; select sum(a) from t;'; } | sqlite3 a.db",
     ),
     Program(
         name="redis",

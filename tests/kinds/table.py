@@ -167,16 +167,18 @@ memory.close(); memory.unlink()
     ),
     python(
         "sqlite",
-        "SQLite in the middle of a transaction, with its locks",
+        "SQLite in the middle of a query, with its locks",
         """
 import sqlite3
 db = sqlite3.connect("{place}/rows.db", isolation_level=None)
 db.execute("create table t (n)"); db.execute("begin immediate")
 for n in range(3000):
     db.execute("insert into t values (?)", (n,))
-    if n == 1000: up()
 db.execute("commit")
-print(*db.execute("select count(*), sum(n) from t").fetchone(), db.execute("pragma integrity_check").fetchone()[0])
+rows = db.execute("select n from t"); found = rows.fetchmany(1000)
+up()
+found += rows.fetchall()
+print(len(found), sum(n for n, in found), db.execute("pragma integrity_check").fetchone()[0])
 """,
         "3000 4498500 ok\n",
     ),

@@ -73,7 +73,7 @@ ROWS = (
         "lock_copied",
         "a lock on a file in `/tmp`, of which the job would get a copy",
         "{owner} holds a lock on {thing}, which in a copy of that file would keep nobody out",
-        "To keep the file and its lock at home: omview migrate --files home",
+        "To keep the file and its lock at home, add: --files home.",
         io("locks", "a_lock_in_tmp_is_not_left_behind_unasked", "e2e"),
     ),
     refused(
