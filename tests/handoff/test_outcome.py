@@ -74,7 +74,13 @@ def test_no_text_decides_anything():
         (End(How.EXITED, 0), {}, "done", "ended well", False),
         (End(How.EXITED, 3), {}, "failed", "ended with status 3", False),
         (End(How.KILLED, -9), {}, "failed", "ended by SIGKILL", True),
-        (End(How.EXITED, 137, text="no room", cause="memory"), {}, "failed", "ended with status 137 (128 + SIGKILL): no room", True),
+        (
+            End(How.EXITED, 137, text="no room", cause="memory"),
+            {},
+            "failed",
+            "ended with status 137 (128 + SIGKILL): no room",
+            True,
+        ),
         (End(How.EXITED, 0), {"spoiled": "two wrote"}, "failed", "ended with status 1: two wrote", False),
         (End(How.EXITED, 0), {"told": "cancel", "signum": 2}, "cancelled", "ended by SIGINT: it was cancelled", False),
         (

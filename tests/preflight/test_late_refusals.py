@@ -94,5 +94,7 @@ async def test_it_is_carried_or_named_or_the_job_stays(ash, birch, work, monkeyp
     named = ()
     with (work / "other name").open("r+b", buffering=0):
         with contextlib.suppress(MigrationError):
-            named = (await ash.node.jobs.migrator.migrate(Migrate(job.id, "birch", accept=("*",)), "you", tries=1)).loss_codes
+            named = (
+                await ash.node.jobs.migrator.migrate(Migrate(job.id, "birch", accept=("*",)), "you", tries=1)
+            ).loss_codes
         assert thing in named or await job.do(has_it) == "True"

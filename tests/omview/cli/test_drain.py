@@ -153,9 +153,8 @@ def test_a_dry_run_asks_for_the_plan_only(client: FakeClient, omview: Omview) ->
 def test_json_has_the_promised_fields(client: FakeClient, omview: Omview) -> None:
     client.drained = [BEGUN, LEFT]
     found = json.loads(omview("drain", "birch", "--json").out)
-    assert (
-        " ".join(found)
-        == "node what empty late expected_s away pausing daemons jobs programs adopted staying dependent suspended resumed"
+    assert " ".join(found) == (
+        "node what empty late expected_s away pausing daemons jobs programs adopted staying dependent suspended resumed"
     )
     assert " ".join(found["jobs"][0]) == "job name home to state rss_bytes freeze_s total_s why hint unseen losses"
     assert (found["empty"], found["jobs"][0]["to"], found["jobs"][0]["state"]) == (True, "ash", "left")

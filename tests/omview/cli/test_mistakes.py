@@ -69,7 +69,7 @@ MISTAKES = [
 
 @pytest.mark.parametrize(("line", "code", "answer"), MISTAKES)
 def test_a_mistake_changes_nothing_and_leads_to_the_command(line, code, answer, client, omview, monkeypatch, tmp_path):
-    async def not_found(spec):
+    async def not_found(spec, rest=None):
         raise CommandNotFound("command not found")
 
     monkeypatch.setattr("omview.cli.run._run", not_found)
@@ -121,7 +121,7 @@ def test_best_is_another_node_that_can_take_the_job(client, omview):
 def test_a_missing_criu_is_offered(against, client, omview, monkeypatch, tmp_path):
     fetched = []
     client.result = Refused("there is no CRIU on ash", "Fetch it.", code=NEEDS_CRIU)
-    monkeypatch.setattr(fetch_criu, "_in_foreground", lambda: against != "no terminal")
+    monkeypatch.setattr(fetch_criu, "can_ask", lambda: against != "no terminal")
     monkeypatch.setattr(fetch_criu, "place", lambda: None if fetched or "lacks" in against else tmp_path)
     monkeypatch.setattr(fetch_criu, "fetch", lambda: fetched.append(True))
     monkeypatch.setattr("click.confirm", lambda *_, **__: against != "declined")

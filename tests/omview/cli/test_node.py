@@ -98,7 +98,7 @@ def test_actions_take_lists_and_print_json(client: FakeClient, omview: Omview, w
 def test_a_node_that_refuses_an_action_stops_no_other(
     client: FakeClient, omview: Omview, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def refuse_birch(node: str, what: str, deadline_s: float):
+    async def refuse_birch(node: str, what: str, deadline_s: float, *, accept):
         if node == "2":
             raise Refused("Only root may do that.")
         yield DrainView(int(node), node, what)

@@ -213,7 +213,7 @@ def test_a_move_is_cancelled(client: FakeClient, omview: Omview) -> None:
 def test_ctrl_c_says_that_the_move_goes_on_and_how_to_cancel_it(
     client: FakeClient, omview: Omview, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def interrupted(*asked: object) -> None:
+    async def interrupted(*asked: object, **named: object) -> None:
         raise KeyboardInterrupt
 
     monkeypatch.setattr(client, "migrate", interrupted)

@@ -292,7 +292,7 @@ def _reset(borrowed: Borrowed, pid: int, fd: int) -> None:
 
 
 def _bound(
-    borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares: int, reuses: int, any_port: bool = False
+    borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares: int, reuses: int, *, any_port: bool = False
 ) -> _socket.socket:
     if not isinstance(host, str) or not is_loopback(host) or not 0 < port < 1 << 16:
         raise ValueError("a TCP connection in the image leads out of the job")
