@@ -23,3 +23,22 @@ def test_a_lock_in_tmp_is_not_left_behind_unasked(cluster):
     assert cluster.on("node1", "flock", "-n", "/tmp/holder.lock", "true").returncode == 1
     job.stdin.write(b"\n")
     assert finish(job)[0] == 0
+
+
+@pytest.mark.long
+def test_tar_moves_only_after_it_has_packed_a_directory_in_tmp(cluster):
+    script = (
+        "mkdir /tmp/packed; head -c 1M /dev/zero >/tmp/packed/file; exec 3<&0; "
+        "{ tar cf - -C /tmp packed; echo $? >&2; } | "
+        "{ head -c 4096 >/dev/null; echo up; read line <&3; cat >/dev/null; }; echo packed; read line"
+    )
+    job = started(cluster, "packer", script)
+    answer = cluster.omview("node1", "migrate", "packer", "node2")
+    assert answer.returncode
+    assert "probably knows /tmp" in " ".join(answer.stderr.split())
+    job.stdin.write(b"\n")
+    job.stdin.flush()
+    assert job.stdout.readline() == b"packed\n"
+    assert cluster.omview("node1", "migrate", "packer", "node2").returncode == 0
+    job.stdin.write(b"\n")
+    assert finish(job)[::2] == (0, b"0\n")

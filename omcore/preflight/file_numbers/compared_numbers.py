@@ -67,9 +67,11 @@ def compared_files(pids: Iterable[int]) -> list[ComparedFile]:
     for pid in pids:
         with contextlib.suppress(OSError):  # it has ended, or may not be read
             if files := _compared(pid):
-                owner = f"{clean(procfs.stat(pid).name, 40)} {pid}"
+                name = procfs.stat(pid).name
+                owner = f"{clean(name, 40)} {pid}"
+                walks = name in _COPIERS and any(st.S_ISDIR(one.info.st_mode) for one in files)  # its files change too
                 found += [
-                    ComparedFile(owner, path, info.st_dev, info.st_ino, passing=st.S_ISDIR(info.st_mode))
+                    ComparedFile(owner, path, info.st_dev, info.st_ino, passing=walks or st.S_ISDIR(info.st_mode))
                     for _, path, info in files
                 ]
     return found
