@@ -246,7 +246,7 @@ def test_sqlite_loses_no_commit_in_a_move_within_a_transaction(hosts, mode):
     for node in ("node3", "node2", "node3"):
         job.move(node)
         job.do("base.commit()", insert)
-    job.stays("home", "has locked an SQLite database")
+    job.stays("home", "is in a transaction on")
     job.do("base.commit()", "base.close()")
     commits = int(rival.communicate(timeout=30)[0])
     job.end()

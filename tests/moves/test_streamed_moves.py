@@ -229,7 +229,7 @@ async def test_locks_move_while_the_original_lives_and_return_in_a_rollback(star
     assert locks_of(pid_at(birch, job)) == before
 
 
-@pytest.mark.parametrize("end", ["unlock", pytest.param("kill", marks=pytest.mark.long)])
+@pytest.mark.parametrize("end", ["unlock", *(pytest.param(end, marks=pytest.mark.long) for end in ("kill", "keep"))])
 async def test_the_original_stays_frozen_while_a_stranger_has_its_lock(start, ash, root, monkeypatch, end):
     job, undo, seen = await start(LOCKS), Pod.undo, []
     before = locks_of(pid := pid_at(ash, job))
@@ -243,6 +243,7 @@ async def test_the_original_stays_frozen_while_a_stranger_has_its_lock(start, as
             seen.append((awaited := await undo(pod), pod.phase, locks_of(pid)))
             return awaited
 
+        monkeypatch.setattr(Pod, "await_locks", lambda *_: asyncio.sleep(0))  # the stranger wins against the guard
         monkeypatch.setattr(Pod, "restore", steal)
         monkeypatch.setattr(Pod, "undo", noted)
         move = asyncio.create_task(job.client.migrate(job.id, "birch", pace=PLAIN))
@@ -250,6 +251,7 @@ async def test_the_original_stays_frozen_while_a_stranger_has_its_lock(start, as
         assert seen[:3] == [(stranger.name, "frozen", [])] * 3
         if end == "kill":
             await job.client.signal(job.id, signal.SIGKILL)
+        if end != "unlock":
             await until(lambda: ash.node.jobs.homes[job.id].end is not None, 60)
     with pytest.raises(MigrationError):
         await move
