@@ -115,7 +115,7 @@ class Job:
             self.hosts.migrate(self.name, node)
 
     def stays(self, node, *words):
-        refused(self.hosts.omview("node1", "migrate", self.name, node), *words)
+        refused(self.hosts.omview("node1", "migrate", self.name, node, "--yes"), *words)
 
     def at_home(self, code, *words):
         return self.hosts.on("node1", sys.executable, "-ISc", code, self.place, *words)
