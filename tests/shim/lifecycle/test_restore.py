@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from omcore.capture import processes
+from omcore.capture.file_locks.handover import Handover
 from omcore.capture.state import CarriedState
 from omcore.host.linux import ptrace
 from omcore.host.processor.history import History
@@ -21,6 +22,7 @@ class Copy:
         rig.job.phase = "restoring"
         papers = processes.credentials(processes.tasks())
         self.saved = {"processor": "", "root": self.pid, "pids": [self.pid], "stopped": 0, "papers": papers}
+        self.saved["file_locks"] = {}
         self.differences, self.original = "", "its fingerprint"
         self._images = images
 
@@ -29,7 +31,7 @@ class Copy:
         pod, unset = self.rig.pod, dict.fromkeys(("leased", "verify", "last_copy", "rehearsal"), False)
         call = {"op": "restore", "id": 1, "timeout": 20, "fetch": [], "destination": "", **unset, **fields}
         criu = self.rig.space.start("sh", "-c", f"exit {status}").pid
-        pod.restorer._call = call
+        pod.restorer._call, pod.restorer._locks = call, Handover(self.saved, pod.restorer._hardening.apart)
         work = pod.criu.begin(call, criu, os.open(".", os.O_RDONLY, dir_fd=self._images))
         work.saved, work.original = self.saved, self.original
         work.undo.on_rollback("its streams", pod.job.forget)
