@@ -89,7 +89,8 @@ ROWS = [
     Row("09-loop", "for n in 1 2; do perl sim.pl | bzip2 >$n.bz2; done; bzcat ?.bz2", f"{ENDED}.*{ENDED}",
         named="bzip2", needs=("bzip2",)),
     Row("10a-loop-into-log", f"{ROUNDS} >log 2>&1", LOGGED + ".*early ended"),
-    Row("10b-whole-loop", ROUNDS, ENDED, named=1, refused="login"),
+    # In a shell of its own, because the first is a child of the test's engine.
+    Row("10b-whole-loop", f"bash --rcfile bashrc -ic '{ROUNDS}'", ENDED + ".*early ended", named=1, accept=("shell",)),
     Row("11a-script-nohup", "nohup ./run.sh >log 2>&1 &", ALL_STEPS, after=WAIT, files=STEPS),
     Row("11b-script-ctrl-z", "./run.sh", "Stopped.*" + ALL_STEPS, after=(ctrl_z, *FG, *FINISH), files=STEPS),
     Row("11c-script-ctrl-c", "./run.sh", r"sim began\n\^C\n\[130\]", after=(ctrl_c,),

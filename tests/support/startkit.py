@@ -198,6 +198,7 @@ class Row:
     after: tuple[Step, ...] = FINISH
     named: int | str = 0  # the process to move: the one in `pid`, its nth ancestor, or one of this name
     refused: str = ""  # a pattern in the reason, if a refusal is right
+    accept: tuple[str, ...] = ()  # the losses to which the user consents
     files: dict[str, str] = field(default_factory=dict)
     needs: tuple[str, ...] = ()  # programs that not every machine has
     stays: bool = False  # it is only adopted: the engines share a network, in which its original would have its ports
@@ -245,7 +246,7 @@ async def judge(row: Row, work: Path, home: Engine, other: Engine) -> None:
 
     async def move(run: Run) -> None:
         try:
-            result = await home.client.adopt(run.pid, "home" if row.stays else other.config.name)
+            result = await home.client.adopt(run.pid, "home" if row.stays else other.config.name, accept=row.accept)
         except (NotMovable, Refused) as error:
             refusals.append(f"{error.text} {error.hint}")
             return
