@@ -17,6 +17,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.adoption.deputy_program import job_behind
+from omcore.common.engine_socket import DEPUTIES
 from omcore.common.file_server import bounded, deferred
 from omcore.common.stored import replace_file
 from omcore.errors import PodError, RemoteProtocolError
@@ -36,7 +37,6 @@ from omcore.types import JobId, replace
 log = logging.getLogger(__name__)
 
 ADOPTED = "adopted"
-SOCKET = "deputies.sock"
 TRACED_S = 10.0
 
 
@@ -66,7 +66,7 @@ class DeputyRegistry:
     @property
     def socket(self) -> Path:
         """The path of the socket on which deputies connect to the engine."""
-        return self._context.paths.runtime / SOCKET
+        return self._context.paths.runtime / DEPUTIES
 
     def job_of(self, pid: int) -> JobId | None:
         """Return the job whose deputy this process is."""

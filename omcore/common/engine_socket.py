@@ -17,6 +17,10 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 NAME, SYSTEM_RUNTIME = "engine.sock", "/run/omview"
+DEPUTIES = "deputies.sock"
+"""The longest name of a socket in the runtime directory."""
+RUNTIME_NOTE = "runtime-at"
+"""In the state directory: a link to the runtime directory, for callers that lack the engine's XDG_RUNTIME_DIR."""
 IN_JOB = "/run/omview-engine"
 """In each pod: the socket that leads to the engine of the job's home."""
 EXPECTED = "expected"
@@ -77,12 +81,21 @@ def runtime_of(env: Mapping[str, str], uid: int) -> str:
         return os.path.join(given, "omview")
     if uid == 0:
         return SYSTEM_RUNTIME
-    if os.path.isdir(f"/run/user/{uid}"):
-        return f"/run/user/{uid}/omview"
     state, home = env.get("XDG_STATE_HOME", ""), env.get("HOME", "")
     if not os.path.isabs(state):
         state = os.path.join(home if os.path.isabs(home) else os.path.expanduser("~"), ".local/state")
-    return os.path.join(state, "omview", host_tag(), "run")
+    state = os.path.join(state, "omview", host_tag())
+    if noted := _noted_runtime(state, uid):
+        return noted
+    return f"/run/user/{uid}/omview" if os.path.isdir(f"/run/user/{uid}") else os.path.join(state, "run")
+
+
+def _noted_runtime(state: str, uid: int) -> str:
+    try:
+        place = os.readlink(os.path.join(state, RUNTIME_NOTE))
+        return place if os.lstat(place).st_uid == uid else ""  # after a reboot, another user may have taken the name
+    except OSError:
+        return ""
 
 
 def host_id(machine_id: os.PathLike[str] | str = MACHINE_ID) -> str:

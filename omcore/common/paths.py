@@ -71,7 +71,7 @@ class Paths(msgspec.Struct, frozen=True):
 def find_paths(environ: Mapping[str, str] | None = None, uid: int | None = None) -> Paths:
     """Return the paths for an environment and user (default: the current ones), without creating them.
 
-    Raises ConfigError where no home directory is known, or the socket's name is too long for the kernel.
+    Raises ConfigError where no home directory is known, or a socket's name is too long for the kernel.
     """
     env = os.environ if environ is None else environ
     who = os.geteuid() if uid is None else uid
@@ -80,12 +80,21 @@ def find_paths(environ: Mapping[str, str] | None = None, uid: int | None = None)
     config = _xdg(env, "XDG_CONFIG_HOME", ".config") / "omview" / "config.toml"
     data = _xdg(env, "XDG_DATA_HOME", ".local/share") / "omview"
     paths = Paths(state, runtime, config, data, _images(runtime, who))
-    if len(os.fsencode(paths.socket)) > SOCKET_NAME_MAX:
+    if len(os.fsencode(longest := runtime / engine_socket.DEPUTIES)) > SOCKET_NAME_MAX:
         raise ConfigError(
-            f"the path of the control socket is longer than {SOCKET_NAME_MAX} bytes: {paths.socket}",
+            f"the path of a socket is longer than {SOCKET_NAME_MAX} bytes: {longest}",
             "set XDG_RUNTIME_DIR to a shorter directory",
         )
     return paths
+
+
+def note_runtime(paths: Paths) -> None:
+    """Let callers without XDG_RUNTIME_DIR, such as cron's, find the engine that holds this state."""
+    note = paths.state / engine_socket.RUNTIME_NOTE
+    with contextlib.suppress(OSError):  # a full disk must not stop the engine
+        note.unlink(missing_ok=True)
+        if paths.runtime.parent != paths.state:  # that last resort outlasts a reboot, and would hide /run/user
+            note.symlink_to(paths.runtime)
 
 
 def system_paths(environ: Mapping[str, str] | None = None) -> Paths:

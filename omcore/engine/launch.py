@@ -109,6 +109,7 @@ class _NodeLifecycle:
         self.node = Node(*self._new)
         await self.node.start()
         self._alive = True
+        paths.note_runtime(self._new[0])
 
     async def run(self) -> None:
         """Run until the engine is stopped, restarting the node when it asks for that."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.common.paths import SOCKET_NAME_MAX, find_paths, host_tag, is_tmpfs, make_images, make_private
+from omcore.common.paths import SOCKET_NAME_MAX, find_paths, host_tag, is_tmpfs, make_images, make_private, note_runtime
 from omcore.errors import ConfigError, NotTrusted
 
 
@@ -31,9 +31,23 @@ def test_root_without_a_session_uses_run_and_others_fall_back_to_their_state() -
     assert nobody.runtime == nobody.state / "run"
 
 
-def test_a_socket_name_too_long_for_the_kernel_is_refused_with_the_way_out() -> None:
+def test_a_caller_without_the_variable_finds_the_runtime_directory_of_its_engine(tmp_path, monkeypatch):
+    monkeypatch.setattr("omcore.common.paths.SOCKET_NAME_MAX", 1000)
+    uid, env = os.geteuid() or 4_000_000, {"HOME": str(tmp_path)}
+    usual, own = find_paths(env, uid), find_paths(env | {"XDG_RUNTIME_DIR": str(tmp_path / "r")}, uid)
+    own.state.mkdir(parents=True)
+    note_runtime(own)
+    assert find_paths(env, uid) == usual
+    own.runtime.mkdir(parents=True)
+    os.chown(own.runtime, uid, -1)
+    assert find_paths(env, uid) == own
+    assert find_paths(env, uid + 1).runtime != own.runtime
+
+
+@pytest.mark.parametrize("length", [SOCKET_NAME_MAX, SOCKET_NAME_MAX - len("//omview/engine.sock")])
+def test_a_socket_name_too_long_for_the_kernel_is_refused_with_the_way_out(length) -> None:
     with pytest.raises(ConfigError) as caught:
-        find_paths({"HOME": "/h", "XDG_RUNTIME_DIR": "/" + "r" * SOCKET_NAME_MAX}, uid=1000)
+        find_paths({"HOME": "/h", "XDG_RUNTIME_DIR": "/" + "r" * length}, uid=1000)
     assert "XDG_RUNTIME_DIR" in caught.value.hint
 
 
