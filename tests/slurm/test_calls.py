@@ -188,6 +188,21 @@ def test_a_job_fails_whose_directory_is_missing_and_a_waiting_one_has_an_id(sh):
     assert "waits for" in sh(f"omview why $(squeue -h -o %Y -j $(sbatch --parsable -d afterok:{first} --wrap true))")
 
 
+def test_a_caller_that_hides_the_xdg_variables_reaches_its_engine_and_its_job_lacks_them(sh):
+    hide = "env $(env | sed -n 's/^\\(XDG_[A-Z_]*\\)=.*/-u \\1/p')"
+    job = sh(f"{hide} sbatch --parsable -o out --wrap 'echo ${{XDG_STATE_HOME-hidden}}'; true")
+    sh.becomes(job, "COMPLETED")
+    assert sh.read("out") == "hidden\n"
+
+
+def test_each_bound_task_has_a_processor_of_its_own(sh):
+    cores = int(sh("sinfo -h -o '%n %c'").split()[1])
+    step = "srun --cpu-bind=cores grep Cpus_allowed_list /proc/self/status"
+    sh(f"sbatch -W -n {cores} --exclusive -o out --wrap '{step}'")
+    bound = sh.read("out").split()[1::2]
+    assert (len(set(bound)), all(map(str.isdigit, bound))) == (cores, True)
+
+
 def test_steps_keep_their_shares_and_their_signals_through_a_move(sh):
     sh.write("step", f"#!/bin/sh\ntrap 'touch heard' USR1; touch began.$1; {GATE} 2>/dev/null\n")
     script = "timeout 600 ./step plain & srun ./step 0 & until [ -e began.0 ]; do sleep 0.1; done"

@@ -285,8 +285,7 @@ if __name__ == "__main__":
 """,
     )
     options = "--batchSystem slurm --batchLogsDir $PWD --defaultMemory 200M --defaultDisk 1M --statePollingWait 1"
-    # As a job, since Toil hides XDG_RUNTIME_DIR from sbatch, and a lab's engines are not in the usual place.
-    sh(f"TOIL_HISTORY=0 sbatch -W -o log --wrap 'python client.py store {options}' || cat log")
+    sh(f"TOIL_HISTORY=0 python client.py store {options} >log 2>&1 || cat log")
     log = sh.read("log")
     assert "result: 4" in log
     assert not re.search(r"omview does not|error:|Could not retrieve|failed", log), log

@@ -8,6 +8,7 @@ import sys
 from omcore import __version__
 from omcore.errors import OmError, Refused
 from omview.cli import links
+from omview.cli.slurm import inherited
 from omview.own_slurm import in_own_job
 
 SLURM_VERSION = "22.05.8"
@@ -39,9 +40,7 @@ def _give_way(name: str, words: list[str]) -> None:
     folders, ours = os.get_exec_path(), os.path.dirname(os.path.abspath(sys.argv[0]))
     place = next((at for at, folder in enumerate(folders) if os.path.abspath(folder) == ours), len(folders))
     if real := links.other_program(name, folders[place:]):
-        from omview.cli.slurm.inherited import become, environment
-
-        become([real, *words], environment())
+        inherited.become([real, *words], inherited.environment())
     if "SLURM_JOB_ID" in os.environ:  # its numbers would name other jobs here
         text = f"This is omview's {name}, but it was called from a job of a real Slurm."
         raise Refused(text, "Put the directory of that Slurm's commands on the PATH.")
@@ -55,6 +54,8 @@ def _run(name: str, words: list[str]) -> int:
     if words in (["--help"], ["--usage"]):
         print(f"usage: {command.USAGE}\n{command.OPTIONS.help()}\nThis {name} is part of omview: omview help slurm")
         return 0
+    if name != "srun":
+        os.environ.update(inherited.hidden_places())
     status: int = command.main(words)
     return status
 

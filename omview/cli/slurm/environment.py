@@ -9,6 +9,7 @@ from omview.own_slurm import CLUSTER
 
 THREADS, OUR_THREADS = "OMP_NUM_THREADS", "OMVIEW_THREADS"
 """As in `omcore.language.job_variables`, which loads too much."""
+WHOLE_NODE = "OMVIEW_WHOLE_NODE"
 NODE = "localhost"
 """The job's node in lists of nodes.  MPI and scripts connect to it, and a real name would be wrong after a move."""
 _OF_A_LOGIN = ("HOME", "USER", "LOGNAME", "SHELL", "PATH", "LANG")
@@ -16,7 +17,7 @@ _OF_A_LOGIN = ("HOME", "USER", "LOGNAME", "SHELL", "PATH", "LANG")
 _OF_A_JOB = (
     *("SLURMD_", "SLURM_JOB_", "SLURM_JOBID", "SLURM_ARRAY_", "SLURM_STEP_ID", "SLURM_STEPID", "SLURM_STEP_N"),
     *("SLURM_STEP_TASKS", "SLURM_CPUS_", "SLURM_GPUS", "SLURM_MEM_PER_", "SLURM_NTASKS", "SLURM_NPROCS"),
-    *("SLURM_TASK_PID", "SLURM_RESTART_COUNT", "SLURM_OPEN_MODE"),
+    *("SLURM_TASK_PID", "SLURM_RESTART_COUNT", "SLURM_OPEN_MODE", WHOLE_NODE),
 )
 """How the variables begin that describe one job or step, and that the next job may not set again."""
 _DEFAULTS = {
@@ -34,7 +35,7 @@ def exported(given: Given, env: dict[str, str]) -> dict[str, str]:
     """Return the variables that --export selects from `env`, and those that it sets."""
     words = _export_words(given)
     if not exports_all(given):
-        kept = {*words, *_OF_A_LOGIN}
+        kept = {*words, *_OF_A_LOGIN, WHOLE_NODE}
         env = {key: value for key, value in env.items() if key in kept or key.startswith(("SLURM_", "SLURMD_"))}
     return env | {key: value for key, equals, value in (word.partition("=") for word in words) if key and equals}
 
@@ -106,7 +107,7 @@ def of_a_run(given: Given, needs: Needs, env: dict[str, str]) -> list[str]:
     if "array" in given:
         found += ["SLURM_ARRAY_JOB_ID=%j", "SLURM_ARRAY_TASK_ID=%a"]
     if "exclusive" in given:
-        found += ["SLURM_CPUS_ON_NODE=%C", "SLURM_JOB_CPUS_PER_NODE=%C"]
+        found += ["SLURM_CPUS_ON_NODE=%C", "SLURM_JOB_CPUS_PER_NODE=%C", f"{WHOLE_NODE}=1"]
         found += [] if needs.has_tasks else ["SLURM_TASKS_PER_NODE=%T"]
         found += [] if THREADS in env else [f"{THREADS}=%C", f"{OUR_THREADS}=%C"]
     return found

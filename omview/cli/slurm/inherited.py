@@ -11,12 +11,31 @@ if TYPE_CHECKING:
     from typing import NoReturn
 
 _LOGIN_S = 60
+_PLACES = ("XDG_RUNTIME_DIR", "XDG_STATE_HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME")
 
 
 def environment() -> dict[str, str]:
     """Return the caller's variables.  `os.environ` has an LC_CTYPE of Python's own where the locale is "C"."""
     with open("/proc/self/environ", "rb") as file:
         return _parsed(file.read())
+
+
+def hidden_places() -> dict[str, str]:
+    """Return the XDG variables that a caller has removed for this call, as Toil does.  They lead to the engine."""
+    if any(name in os.environ for name in _PLACES):
+        return {}
+    from omcore.host.linux import procfs
+
+    for ancestor in procfs.lineage(os.getppid()):
+        try:
+            env, uid = procfs.environment(ancestor.pid), os.stat(f"/proc/{ancestor.pid}").st_uid
+        except OSError:
+            break
+        if (uid, env.get("HOME")) != (os.geteuid(), os.environ.get("HOME")):
+            break
+        if found := {name: env[name] for name in _PLACES if name in env}:
+            return found
+    return {}
 
 
 def of_a_login(env: dict[str, str]) -> dict[str, str]:
@@ -63,9 +82,11 @@ def become(command: list[str], env: dict[str, str]) -> NoReturn:
         raise _not_started(command[0], error) from error
 
 
-def become_task(command: list[str], env: dict[str, str], streams: tuple[int, int, int]) -> NoReturn:
-    """Replace this process with a task of a step, in a process group of its own."""
+def become_task(command: list[str], env: dict[str, str], streams: tuple[int, int, int], cpus: set[int]) -> NoReturn:
+    """Replace this process with a task of a step, in a process group of its own, and bound to `cpus` if any."""
     os.setpgid(0, 0)
+    if cpus:
+        os.sched_setaffinity(0, cpus)
     for number, fd in enumerate(streams):
         if fd != number:
             os.dup2(fd, number)

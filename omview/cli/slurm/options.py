@@ -8,7 +8,7 @@ from __future__ import annotations
 from omcore.errors import UsageError
 
 SEE_MANUAL = "What omview's commands for Slurm support: omview help slurm"
-_OLD_NAMES = {"tasks-per-node": "ntasks-per-node"}
+_OLD_NAMES = {"tasks-per-node": "ntasks-per-node", "cpu_bind": "cpu-bind"}
 
 
 def unsupported(what: str) -> UsageError:

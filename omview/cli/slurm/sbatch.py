@@ -18,7 +18,7 @@ ONLY_NAMES = "p,partition= A,account= q,qos= comment="
 OPTIONS = Options(
     "J,job-name= o,output= e,error= open-mode= D,chdir= export= get-user-env? t,time= signal= a,array= d,dependency= "
     "requeue no-requeue wrap= parsable W,wait Q,quiet exclusive nice? ignore-pbs x,exclude= "
-    "mail-type= mail-user= "
+    "kill-on-invalid-dep= mail-type= mail-user= "
     f"{needs.OPTIONS} {ONLY_NAMES} {WITHOUT_EFFECT}",
     ends_at_word=True,
 )

@@ -10,7 +10,17 @@ import sys
 
 from omcore.errors import OmError, UsageError
 from omcore.language.home_directory import split_home
-from omview.cli.slurm import environment, file_names, inherited, needs, option_variables, step_table, submission, values
+from omview.cli.slurm import (
+    binding,
+    environment,
+    file_names,
+    inherited,
+    needs,
+    option_variables,
+    step_table,
+    submission,
+    values,
+)
 from omview.cli.slurm.options import Given, Options, unsupported
 from omview.cli.slurm.step_needs import Step
 from omview.cli.slurm.step_table import Share
@@ -20,12 +30,10 @@ USAGE = "srun [OPTIONS] COMMAND [ARGUMENT...]"
 WITHOUT_EFFECT = "J,job-name= p,partition= A,account= u,unbuffered"
 """Steps are not recorded, they run in their job, and their output is never held back."""
 OPTIONS = Options(
-    f"{needs.OPTIONS} exact exclusive overlap O,overcommit cpu-bind= i,input= o,output= e,error= open-mode= l,label "
-    f"D,chdir= export= mpi= K,kill-on-bad-exit? Q,quiet {WITHOUT_EFFECT}",
+    f"{needs.OPTIONS} exact exclusive overlap O,overcommit cpu-bind= cpu_bind= i,input= o,output= e,error= open-mode= "
+    f"l,label D,chdir= export= mpi= K,kill-on-bad-exit? Q,quiet {WITHOUT_EFFECT}",
     ends_at_word=True,
 )
-_UNBOUND = {"", "q", "quiet", "v", "verbose", "no", "none"}
-_BOUND_ANYWHERE = {"threads", "cores", "sockets", "ldoms", "rank"}
 
 
 def main(words: list[str]) -> int:
@@ -43,16 +51,17 @@ def main(words: list[str]) -> int:
         )
     except OSError as error:
         raise OmError(f"{error.filename or 'The step cannot start'}: {error.strerror}") from error
-    cards = step.wanted.cards if step.overlaps else share.cards
-    envs = [passed_on | step.variables(number, rank, cards) for rank in range(step.tasks)]
+    share = step.wanted if step.overlaps else share
+    envs = [passed_on | step.variables(number, rank, share.cards) for rank in range(step.tasks)]
+    cpus = binding.of_tasks(share.places, step.tasks, binding.processors()) if share.places else [set()] * step.tasks
     if step.tasks == 1 and "label" not in given and os.getpid() != os.getpgrp():
         # Nothing stays beside a single task, so the job has no more to move than without srun.
         step_table.note_tasks([os.getpid()])
-        inherited.become_task(given.rest, envs[0], streams[0])
+        inherited.become_task(given.rest, envs[0], streams[0], cpus[0])
     from omview.cli.slurm.step import run_tasks
 
     ends_together = given.get("kill-on-bad-exit", "0") != "0"
-    return run_tasks(given.rest, envs, streams, labelled="label" in given, ends_together=ends_together)
+    return run_tasks(given.rest, envs, streams, cpus, labelled="label" in given, ends_together=ends_together)
 
 
 def _check(given: Given, env: dict[str, str]) -> None:
@@ -64,11 +73,6 @@ def _check(given: Given, env: dict[str, str]) -> None:
         raise UsageError(f"omview does not support srun --mpi={given.get('mpi')}.", "Start the program with mpirun.")
     if given.get("nodelist") not in ("", environment.NODE, os.uname().nodename, env.get("SLURMD_NODENAME")):
         raise unsupported(f"srun --nodelist={given.get('nodelist')}: a step runs on the node of its job")
-    binding = set(given.get("cpu-bind").lower().split(",")) - _UNBOUND
-    if binding - _BOUND_ANYWHERE:
-        raise unsupported(f"srun --cpu-bind={given.get('cpu-bind')}: a job has a number of cores, and no certain ones")
-    if binding:
-        print(f"srun: warning: omview binds no task to its cores, despite --cpu-bind={min(binding)}", file=sys.stderr)
 
 
 def _say_waiting(given: Given) -> None:

@@ -19,11 +19,12 @@ def run_tasks(
     command: list[str],
     envs: list[dict[str, str]],
     streams: list[tuple[int, int, int]],
+    cpus: list[set[int]],
     *,
     labelled: bool,
     ends_together: bool,
 ) -> int:
-    """Start a task for each item of `envs` and `streams`, and return the highest exit code."""
+    """Start a task for each item of `envs`, `streams` and `cpus`, and return the highest exit code."""
     running: list[int] = []
     inputs: list[int] = []
     outputs: list[tuple[int, int, int]] = []  # the pipe of a task, where its lines go, and its number
@@ -39,7 +40,7 @@ def run_tasks(
             for stream in (1, 2) if labelled else ():
                 end, own[stream] = os.pipe()
                 outputs.append((end, fds[stream], rank))
-            running.append(_start(command, env, (own[0], own[1], own[2]), mask))
+            running.append(_start(command, env, (own[0], own[1], own[2]), cpus[rank], mask))
             for pipe in set(own) - set(fds):
                 os.close(pipe)
         step_table.note_tasks(running)
@@ -58,7 +59,7 @@ def run_tasks(
     return status
 
 
-def _start(command: list[str], env: dict[str, str], fds: tuple[int, int, int], mask: set[int]) -> int:
+def _start(command: list[str], env: dict[str, str], fds: tuple[int, int, int], cpus: set[int], mask: set[int]) -> int:
     """Fork, since a task has its own PID in a variable."""
     if pid := os.fork():
         with contextlib.suppress(OSError):  # it has done so itself
@@ -66,7 +67,7 @@ def _start(command: list[str], env: dict[str, str], fds: tuple[int, int, int], m
         return pid
     try:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-        inherited.become_task(command, env, fds)
+        inherited.become_task(command, env, fds, cpus)
     except OmError as error:
         os.write(2, os.fsencode(f"srun: error: {error.text}\n"))
         os._exit(error.exit_code)

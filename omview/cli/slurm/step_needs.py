@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from omcore.errors import UsageError
-from omview.cli.slurm import values
+from omview.cli.slurm import binding, values
 from omview.cli.slurm.environment import NODE, OUR_THREADS, THREADS
 from omview.cli.slurm.needs import GPUS, Needs
 from omview.cli.slurm.options import Given
@@ -33,7 +33,8 @@ class Step:
             raise _too_much("Memory required by task is not available", f"--mem={-(-needs.mem_bytes >> 20)}")
         if needs.gpus > len(job.cards):
             raise _too_much("Invalid generic resource (gres) specification", f"--gpus={needs.gpus}")
-        self.wanted = Share(self._cores, needs.mem_bytes if job.mem_bytes else 0, job.cards[: needs.gpus])
+        places = list(range(self._cores)) if binding.is_wanted(given, env) else []
+        self.wanted = Share(self._cores, needs.mem_bytes if job.mem_bytes else 0, job.cards[: needs.gpus], places)
         # A step that a task starts would wait for that task.
         self.overlaps = given.last_of("overlap", "exclusive") == "overlap" or "SLURM_STEP_ID" in env
 

@@ -23,8 +23,11 @@ _THREADS = 20  # the field of /proc/PID/stat
 class Share:
     """What a job has, or what a step takes of it."""
 
-    def __init__(self, cores: int = 0, mem_bytes: int = 0, cards: list[str] | None = None) -> None:
+    def __init__(
+        self, cores: int = 0, mem_bytes: int = 0, cards: list[str] | None = None, places: list[int] | None = None
+    ) -> None:
         self.cores, self.mem_bytes, self.cards = cores, mem_bytes, cards or []
+        self.places = places or []  # if its tasks are bound: which of the job's cores they have, counted from 0
 
 
 class Table:
@@ -34,14 +37,14 @@ class Table:
         head, *lines = text.splitlines() or ["0 0"]
         self.made, self.newest = map(int, head.split())  # how many steps have a number; the highest that has begun
         self.rows: list[tuple[list[int], int, Share]] = []
-        for tasks, holder, cores, mem_bytes, *cards in map(str.split, lines):
-            if any(map(lives, pids := [int(holder), *map(int, tasks.strip("-").replace(",", " ").split())])):
-                self.rows.append((pids[1:], pids[0], Share(int(cores), int(mem_bytes), cards)))
+        for tasks, holder, cores, mem_bytes, places, *cards in map(str.split, lines):
+            if any(map(lives, pids := [int(holder), *_numbers(tasks)])):
+                self.rows.append((pids[1:], pids[0], Share(int(cores), int(mem_bytes), cards, _numbers(places))))
 
     def __str__(self) -> str:
         lines = [f"{self.made} {self.newest}"]
         for tasks, holder, share in self.rows:
-            words = ",".join(map(str, tasks)) or "-", holder, share.cores, share.mem_bytes, *share.cards
+            words = _word(tasks), holder, share.cores, share.mem_bytes, _word(share.places), *share.cards
             lines.append(" ".join(map(str, words)))
         return "".join(f"{line}\n" for line in lines)
 
@@ -55,7 +58,16 @@ class Table:
             or len(cards) < len(wanted.cards)
         ):
             return None
-        return Share(wanted.cores, wanted.mem_bytes, cards[: len(wanted.cards)])
+        places = sorted(set(range(job.cores)).difference(*(share.places for share in held)))
+        return Share(wanted.cores, wanted.mem_bytes, cards[: len(wanted.cards)], places[: len(wanted.places)])
+
+
+def _word(numbers: list[int]) -> str:
+    return ",".join(map(str, numbers)) or "-"
+
+
+def _numbers(word: str) -> list[int]:
+    return [int(one) for one in word.split(",") if one != "-"]
 
 
 class _Changing:

@@ -93,6 +93,8 @@ def _array(given: Given) -> tuple[list[int], int]:
 
 
 def _dependencies(given: Given) -> dict[str, list[int]]:
+    if given.get("kill-on-invalid-dep", "yes").lower() != "yes":
+        raise unsupported(f"--kill-on-invalid-dep={given.get('kill-on-invalid-dep')}: such a job is always cancelled")
     found: dict[str, list[int]] = {"afterok": [], "afterany": []}
     for condition in filter(None, given.get("dependency").split(",")):
         kind, *numbers = condition.split(":")
@@ -121,6 +123,8 @@ def _time(given: Given) -> dict[str, object] | None:
 
 def _warning(text: str) -> dict[str, object]:
     """Read [B:]SIGNAL[@SECONDS].  Without B: it is for the steps."""
+    if text.startswith(("R:", "RB:", "BR:")):
+        raise unsupported(f"--signal={text}: there are no reservations")
     name, sign, before = text.removeprefix("B:").partition("@")
     if sign and not (values.is_number(before) and int(before) < 1 << 16):
         raise values.invalid("signal", text, "B:USR1@60")

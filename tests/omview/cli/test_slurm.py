@@ -20,6 +20,7 @@ from omcore.types.queue import GRACE_S, MOST_TASKS
 from omview.batch.slurm import Allocation
 from omview.cli.slurm import (
     batch_script,
+    binding,
     engine,
     environment,
     file_names,
@@ -213,6 +214,33 @@ def test_steps_get_different_cards_and_the_share_of_one_that_has_ended():
     assert not table.room_for(Share(7), made.job)
 
 
+def test_bound_steps_get_different_processors_and_those_of_one_that_has_ended():
+    made = Step(srun.OPTIONS.parse(["-n2", "-c2", "--cpu-bind=verbose,cores"]), JOB | {environment.WHOLE_NODE: "1"})
+    table, cpus = Table("", bool), [0, 4, 1, 5, 2, 6, 3, 7]
+    for pid in (10, 11):
+        table.rows.append(([], pid, table.room_for(made.wanted, made.job)))
+    assert [binding.of_tasks(share.places, 2, cpus) for *_, share in table.rows] == [
+        [{0, 4}, {1, 5}],
+        [{2, 6}, {3, 7}],
+    ]
+    assert Table(str(table), lambda pid: pid == 10).room_for(made.wanted, made.job).places == [4, 5, 6, 7]
+    assert binding.of_tasks([0, 1], 3, cpus) == [{0}, {4}, {0}]
+
+
+@pytest.mark.parametrize(
+    ("option", "named"),
+    [("--cpu-bind=cores", "whole node"), ("--cpu_bind=rank", "whole node"), ("--cpu-bind=sockets", "only cores")],
+)
+def test_a_binding_that_cannot_be_kept_is_refused(option, named):
+    with pytest.raises(UsageError, match=named):
+        Step(srun.OPTIONS.parse([option]), JOB)
+
+
+def test_a_job_does_not_inherit_that_its_caller_has_a_whole_node():
+    assert f"{environment.WHOLE_NODE}=1" in submitted("--exclusive").variables
+    assert f"{environment.WHOLE_NODE}=1" not in submitted("", {environment.WHOLE_NODE: "1"}).spec.env
+
+
 def test_each_task_sees_only_its_own_cards():
     made = Step(srun.OPTIONS.parse(["-n2", "--gpus-per-task=1"]), JOB | CARDS)
     assert [made.variables(0, rank, ["1", "3"])["CUDA_VISIBLE_DEVICES"] for rank in (0, 1)] == ["1", "3"]
@@ -294,6 +322,8 @@ def real(tmp_path_factory):
         ("sbatch --gres scratch:5", "--gres=scratch:5"),
         ("sbatch -d afternotok:3", "--dependency=afternotok:3"),
         ("sbatch -d afterok:3_1", "--dependency=afterok:3_1"),
+        ("sbatch --kill-on-invalid-dep=no", "always cancelled"),
+        ("sbatch --kill-on-invalid-dep=yes --signal=R:USR1", "no reservations"),
         ("sbatch -t soon", "Invalid --time"),
         ("sbatch --mem 1.5G", "Invalid --mem"),
         ("sbatch -a 5-1", "Invalid --array"),
