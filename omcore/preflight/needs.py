@@ -100,6 +100,7 @@ class Needs(msgspec.Struct, frozen=True):
     limits: tuple[NeededLimit, ...] = ()
     compared: tuple[ComparedFile, ...] = ()  # some of the files that it knows by their numbers
     locked: tuple[str, ...] = ()  # a file that it has locked, for each place like /tmp
+    listens_at: tuple[str, ...] = ()  # the IPv4 addresses of `ports`; CRIU binds one of IPv6 even where it is missing
 
 
 def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | None = None) -> Needs:
@@ -143,6 +144,7 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
         directories=directories,
         ports=tuple(sorted({s.port for s in findings.sockets if s.port and not s.own_net}))[:64],
         datagrams=tuple(sorted(_datagrams(findings)))[:64],
+        listens_at=tuple(sorted(_listens_at(findings)))[:64],
         left_out=len(order) - len(files),
         machine=machine,
         highest_pid=findings.highest_pid,
@@ -187,6 +189,11 @@ def copied_databases(needs: Needs, apart: tuple[str, ...]) -> Iterator[Check]:
 def _datagrams(findings: Findings) -> set[tuple[str, int]]:
     bound = (s.local.rpartition(":") for s in findings.sockets if s.kind == "udp" and s.local and not s.own_net)
     return {(host.strip("[]"), int(port)) for host, _, port in bound if port != "0"}
+
+
+def _listens_at(findings: Findings) -> set[str]:
+    places = (s.local for s in findings.sockets if s.kind == "tcp" and s.state == "listen" and not s.own_net)
+    return {place.rpartition(":")[0] for place in places if not place.startswith("[")}
 
 
 def _needed(file: OpenFile, before: NeededFile | None) -> NeededFile:
@@ -242,6 +249,7 @@ def check_needs(
         *_rings(needs),
         *(_as_worker(needs, machine, lazy) if needs.worker else ()),
         *_ports(needs),
+        *_places_of_listeners(needs),
         *_places_of_datagrams(needs),
         *priorities.lower_limits(needs.limits, of_root=needs.uid == 0),
         *priorities.missing(needs.asked),
@@ -442,6 +450,20 @@ def _ports(needs: Needs) -> Iterator[Check]:
             # Privileged ports and machines without IPv6 are left for CRIU to find out.
             if error.errno == errno.EADDRINUSE:
                 yield Check.refusal("port_taken", f"Port {port} is taken here", _PORT_HINT)
+
+
+def _places_of_listeners(needs: Needs) -> Iterator[Check]:
+    """Check that this node has the addresses at which the job listens."""
+    for host in needs.listens_at:
+        try:
+            with socket.socket() as probe:
+                probe.bind((str(ip_address(host)), 0))
+        except ValueError:
+            continue
+        except OSError as error:
+            if error.errno == errno.EADDRNOTAVAIL:
+                text = f"It listens at the address {host}, which this node does not have"
+                yield Check.refusal("address_missing", text, _ADDRESS_HINT)
 
 
 def _places_of_datagrams(needs: Needs) -> Iterator[Check]:
