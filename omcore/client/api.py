@@ -22,6 +22,7 @@ from omcore.types import (
     JobOutput,
     JobView,
     KeysView,
+    Life,
     MatrixView,
     MoveChoice,
     MovePlan,
@@ -48,7 +49,7 @@ from omcore.types import (
 )
 from omcore.types.batches import BatchRow
 from omcore.types.losses import Accepted
-from omcore.types.queue import MOST_ASKED, MOST_RESULT_WORDS, MOST_TASKS
+from omcore.types.queue import MOST_ASKED, MOST_RESULT_WORDS, MOST_TASKS, NewRequest
 
 T = TypeVar("T")
 
@@ -242,6 +243,10 @@ class Client:
             last = found[job]
         return last
 
+    async def life(self, job: JobId) -> Life:
+        """Return the CPU time and the memory of a job from its start on, with its moves."""
+        return await self._one(requests.AskLife(job), Life)
+
     # -- lists of tasks; `SocketClient.submit` makes one
 
     async def tasks(self, job: JobId, state: TaskState | None = None, after: int = 0) -> AsyncIterator[TaskView]:
@@ -257,9 +262,15 @@ class Client:
         """Return the next piece of what a task has printed in its latest run, or of its `last_bytes` only."""
         return await self._one(requests.AskTaskOutput(job, number, offsets, last_bytes), JobOutput)
 
-    async def retry(self, job: JobId, number: int | None = None) -> str:
-        """Queue the failed and cancelled tasks of a list again, or one of them; return a message."""
-        request = requests.Retry(job) if number is None else requests.RetryTask(job, number)
+    async def retry(
+        self, job: JobId, number: int | None = None, *, cores: int = 0, mem_bytes: int = 0, time_s: float = 0.0
+    ) -> str:
+        """Queue the failed and cancelled tasks of a list again, or one of them; return a message.
+
+        `cores`, `mem_bytes` and `time_s` replace what each task of the list asks for that starts from now on.
+        """
+        ask = NewRequest(cores, mem_bytes, time_s) if cores or mem_bytes or time_s else None
+        request = requests.Retry(job, ask) if number is None else requests.RetryTask(job, number, ask)
         return (await self._one(request, requests.Text)).text
 
     async def cancel_task(self, job: JobId, number: int, signum: int = 15) -> None:

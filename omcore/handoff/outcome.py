@@ -14,7 +14,7 @@ import msgspec
 
 from omcore.handoff.home_end import ITS_NODE
 from omcore.handoff.records import End, How
-from omcore.language.signals import passed_on, signal_name
+from omcore.language.ends import status_words
 
 Why = Literal["time", "cancel", "requeue"]
 Kind = Literal["done", "failed", "cancelled", "out of time", "requeued", "interrupted", "taken away"]
@@ -54,12 +54,7 @@ class Outcome(msgspec.Struct, frozen=True):
         """The outcome in words, such as "ended by SIGTERM: it was cancelled"."""
         if self.status is None:
             return self.reason
-        if self.status < 0:
-            ended = f"ended by {signal_name(-self.status)}"
-        elif name := passed_on(self.status):
-            ended = f"ended with status {self.status} (128 + {name})"
-        else:
-            ended = f"ended with status {self.status}" if self.status else "ended well"
+        ended = status_words(self.status)
         return f"{ended}: {self.reason}" if self.reason else ended
 
 

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import msgspec
 
 from omcore.types import JobId, NodeId, replace
+from omcore.types.use import Reading
 
 TEXT_LIMIT = 400  # characters of a reason or hint: they travel in messages of 4 KiB
 TOMBSTONES = 8  # kept per record; older questions are answered by home's leftovers
@@ -86,6 +87,7 @@ class End(msgspec.Struct, frozen=True):
     of_files: bool = False  # `text` says what became of its temporary files
     killed: str = ""  # the names of the processes that it has left behind
     signum: int = 0  # by which its runner has told it to end
+    use: Reading | None = None
 
     def cut(self) -> End:
         """Return this report of a job's end with oversized fields truncated."""

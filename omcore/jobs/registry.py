@@ -30,7 +30,7 @@ from omcore.pods.control.pod import Pod
 from omcore.protocol.codec import MAX_PEER_BYTES, pack
 from omcore.protocol.frames import ONLY_OTHERS, OTHERS
 from omcore.runtime.context import Context
-from omcore.types import JobId, JobView, NodeId, replace
+from omcore.types import JobId, JobView, Life, NodeId, replace
 from omcore.users.permissions import Permissions
 
 MAX_VIEWS_BYTES = MAX_PEER_BYTES * 3 // 4
@@ -163,6 +163,20 @@ class Jobs(JobContext):
         """Return this job, the one of which it is a part, and so on up to the one that somebody started."""
         whole = self.homes.get(home.meta.part_of)
         return [home] if whole is None else [home, *self.ancestry(whole)]
+
+    def sum_up_use(self, home: HomeJob) -> None:
+        """Add a job's latest reading to its course, and to those of the jobs of which it is a part."""
+        part = None
+        for one in self.ancestry(home):
+            parts = self.parts_of(one.id) if part or one.use.has_parts else ()
+            one.use.sum_up([each.use for each in parts], part)
+            part = one.use
+
+    def life_of(self, job: JobId) -> Life:
+        """Return the course of a job, or of the latest task of a list."""
+        tasks = (one for one in self.homes.values() if one.meta.task_of == job and not one.meta.part_of)
+        home = self.homes.get(job) or max(tasks, key=lambda one: one.meta.started, default=None)
+        return home.use.life if home else Life()
 
     def locker(self, home: HomeJob) -> str | None:
         """Return the name of the locked job that forbids moving this one: itself, or one of which it is a part."""

@@ -90,8 +90,12 @@ class UsageMeter:
 
     def cpu_time_s(self, job: JobId) -> float:
         """Return the CPU time that a job has used, on this and previous nodes."""
+        return self._settings.of(job).cpu_s + self.tree_s(job)
+
+    def tree_s(self, job: JobId) -> float:
+        """Return the CPU time that this kernel had counted for a job's tree at the last measurement."""
         meter = self._meters.get(job)
-        return self._settings.of(job).cpu_s + (0.0 if meter is None else meter.cpu_time_s)
+        return 0.0 if meter is None else meter.cpu_time_s
 
     def forget(self, job: JobId) -> None:
         """Forget the metrics of a job that has left."""

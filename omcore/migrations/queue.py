@@ -1,7 +1,9 @@
 """queue.db, which e597673c introduced with the tables of entries, tasks and their output.
 
-1b011be7 added the results of ended jobs, 0.2.0 the batch jobs, and 0.3.0 their details.  Up to 0.2.0, only the text of
-a task's note said what it is about.  A new file is made in the first form too, so that every file takes the same steps.
+1b011be7 added the results of ended jobs, 0.2.0 the batch jobs, and 0.3.0 their details and what tasks have used.  Up to
+0.2.0, only the text of a task's note said what it is about.
+
+A new file is made in the first form too, so that every file takes the same steps.
 """
 
 from __future__ import annotations
@@ -34,13 +36,15 @@ _SUBJECTS = """
 alter table tasks add column note_about text default '';
 update tasks set note_about = 'files' where instr(note, 'its files in /tmp');
 """
+_USE = "alter table tasks add column cpu_s real; alter table tasks add column peak_bytes integer;"
 
 
 def upgrade(db: sqlite3.Connection) -> bool:
     """Add what the file lacks, all or nothing.  Return False if it cannot be written now; it can still be read."""
-    has_subjects = any(name == "note_about" for _, name, *_ in db.execute("pragma table_info(tasks)").fetchall())
+    columns = {name for _, name, *_ in db.execute("pragma table_info(tasks)").fetchall()}
+    later = " ".join(steps for column, steps in (("note_about", _SUBJECTS), ("cpu_s", _USE)) if column not in columns)
     try:
-        db.executescript(f"begin; {_LATER_TABLES} {'' if has_subjects else _SUBJECTS} commit")
+        db.executescript(f"begin; {_LATER_TABLES} {later} commit")
     except sqlite3.OperationalError:
         db.rollback()
         return False

@@ -20,7 +20,7 @@ from omcore.errors import OmError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs, Queued
-from omcore.language.signals import ending
+from omcore.language.ends import job_reason
 from omcore.monitor import end_command
 from omcore.runtime.tasks import logging_errors
 from omcore.types import Actor, JobId, JobState, JobView
@@ -125,7 +125,6 @@ class Ends:
 def record_of(job: JobView, home: str) -> dict[str, object]:
     """Return the record of an end, as the command gets it."""
     queue = job.queue if job.queue and job.queue.is_list else None
-    how = queue.words if queue else ending(job.status, "ended with status ", "ended by ") if job.status else ""
     return {
         "id": job.id,
         "name": job.name,
@@ -134,8 +133,12 @@ def record_of(job: JobView, home: str) -> dict[str, object]:
         "command": job.command,
         "result": _result(job),
         "status": job.status,
-        "reason": ": ".join(filter(None, (how, job.note))) or "ended with status 0",
+        "reason": job_reason(job),
+        "directory": job.cwd,
+        "started": job.started_at,
         "ended": job.ended_at,
+        "cpu_s": job.cpu_s,
+        "peak_bytes": job.peak_bytes,
         "tasks": {name: getattr(queue, name) for name in ("total", "done", "failed", "cancelled")} if queue else None,
     }
 

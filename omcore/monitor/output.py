@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Protocol
+
 from omcore.errors import Refused, RemoteProtocolError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_owner
@@ -11,16 +13,29 @@ from omcore.protocol import messages, requests
 from omcore.protocol.codec import CHUNK
 from omcore.protocol.frames import STREAMS
 from omcore.runtime.handlers import Caller, Handlers
-from omcore.types import Actor, JobOutput, NodeId
+from omcore.types import Actor, JobId, JobOutput, JobView, NodeId
 
 ANSWER_S = 5.0
+
+
+class KeptResults(Protocol):
+    """The jobs that have left the cluster view; see `omcore/scheduling/queue/results.py`."""
+
+    async def view_of(self, job: JobId) -> JobView | None:
+        """Return such a job of this home."""
+
+    async def elsewhere(self, job: JobId) -> JobView | None:
+        """Return such a job of another home."""
+
+    async def output(self, question: messages.ReadOutput, actor: Actor) -> JobOutput | None:
+        """Return the next piece of its output, or None if this home does not keep the job."""
 
 
 class JobOutputs:
     """Reads the logs of jobs whose home is here, and asks other homes."""
 
-    def __init__(self, jobs: Jobs, overview: Overview) -> None:
-        self._jobs, self._overview = jobs, overview
+    def __init__(self, jobs: Jobs, overview: Overview, kept: KeptResults) -> None:
+        self._jobs, self._overview, self._kept = jobs, overview, kept
         self._context, self._permissions = jobs.context, jobs.permissions
 
     def handlers(self) -> Handlers:
@@ -28,14 +43,16 @@ class JobOutputs:
 
     async def _ask(self, caller: Caller, request: requests.AskOutput) -> JobOutput:
         cluster = self._context.cluster
-        number = next((job.home for job in self._overview.jobs() if job.id == request.job), cluster.me.number)
-        home = cluster.numbers.get(number, self._context.me)
+        view = next((job for job in self._overview.jobs() if job.id == request.job), None)
+        if view is None and request.job not in self._jobs.homes:
+            view = await self._kept.view_of(request.job) or await self._kept.elsewhere(request.job)
+        home = cluster.numbers.get(view.home, self._context.me) if view else self._context.me
         question = messages.ReadOutput(request.job, request.offsets, request.last_bytes, caller.actor)
         if home == self._context.me:
-            return self._read(question, caller.actor)
+            return await self._read(question, caller.actor)
         return await self._context.ask_for_user(home, question, JobOutput, ANSWER_S)
 
-    def _answer(self, sender: NodeId, question: messages.ReadOutput) -> JobOutput:
+    async def _answer(self, sender: NodeId, question: messages.ReadOutput) -> JobOutput:
         cluster = self._context.cluster
         actor = self._permissions.admitted(question.actor, sender, cluster)
         if not self._permissions.may_pull(sender, cluster.number(sender)):  # output is as private as memory
@@ -43,11 +60,13 @@ class JobOutputs:
                 f"{cluster.me.name} does not show the output of its jobs on {cluster.name(sender)}.",
                 f'Look on {cluster.me.name}; or root there adds "{cluster.number(sender)}" to may_host in config.toml.',
             )
-        return self._read(question, actor)
+        return await self._read(question, actor)
 
-    def _read(self, question: messages.ReadOutput, actor: Actor) -> JobOutput:
+    async def _read(self, question: messages.ReadOutput, actor: Actor) -> JobOutput:
         if question.last_bytes < 0:
             raise RemoteProtocolError("a size below zero")
+        if question.job not in self._jobs.homes and (kept := await self._kept.output(question, actor)):
+            return kept
         check_owner(self._jobs, question.job, actor)
         return read_output(self._jobs.home_of(question.job), question.offsets, question.last_bytes)
 

@@ -51,6 +51,7 @@ class EngineConnection:
         self.awaited = self._told_awaited = ""
         self.shut_down = False  # as in `Job`
         self.remains = ""  # why a second run that has ended is not done
+        self.use: list[int] = []  # of the job that has ended
         self.unprotected = self._told_unprotected = ""
 
     def read(self) -> bytes:
@@ -126,7 +127,8 @@ class EngineConnection:
                     status = status or int(relay.channels.failed or relay.redirections.failed)
                     totals = {s.name: s.made for s in relay.streams.values()}
                     end = {"status": status, "totals": totals, "lost": lost, "task": task, "shut_down": self.shut_down}
-                    self._waiting += frames.frame(frames.K_ENDED, frames.pack(end | {"remains": self.remains}))
+                    end |= {"remains": self.remains, "use": self.use}
+                    self._waiting += frames.frame(frames.K_ENDED, frames.pack(end))
                     self._told_end = True
                     continue
                 if not self._waiting:

@@ -298,6 +298,7 @@ class Loop:
                 self._engine.link.awaited, self._engine.link.shut_down = job.leftovers.awaited, job.shut_down
                 self._engine.link.unprotected = job.tracer.recorder.unprotected if job.tracer.recorder else ""
                 self._engine.link.remains = self._pod.recording.verdict()
+                self._engine.link.use = job.use.report()
                 quiet = job.phase in ("restored", "restoring") or series.is_open
                 self._blocked = self._engine.link.send(
                     job.relay, job.stopped, job.status, quiet, job.pages.lost, series.task

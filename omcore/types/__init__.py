@@ -85,6 +85,7 @@ from omcore.types.queue import OutputFiles, QueueView, Resources, TaskState, Tas
 from omcore.types.saved import SAVED_STATUS, SUSPENDED, SavedView, SuspendReason
 from omcore.types.sessions import Connection, SessionEvent, SessionProc, SessionView
 from omcore.types.trust import Dropped, Keyholder, KeysView, SecurityView
+from omcore.types.use import Life
 
 __all__ = [
     "BY_PROCESSOR",
@@ -132,6 +133,7 @@ __all__ = [
     "Keyholder",
     "KeysView",
     "Leaving",
+    "Life",
     "Link",
     "LinkState",
     "LoadSample",

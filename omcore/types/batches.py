@@ -52,3 +52,5 @@ class BatchRow(msgspec.Struct, frozen=True):
     cores: int
     mem_bytes: int
     own_number: int = 0  # of the task; in a job that is no array, the same as `number`
+    cpu_s: float | None = None  # as in `JobView`, and so is the next
+    peak_bytes: int | None = None

@@ -141,7 +141,7 @@ class JobView(msgspec.Struct, frozen=True):
     wishes: JobWishes = JobWishes()
     generation: int = 0  # how often another node became its home
     load: float | None = None  # runnable tasks on average: what it asks for; None: not known
-    cpu_s: float | None = None  # CPU time so far, on all nodes
+    cpu_s: float | None = None  # CPU time so far, on all nodes and with its parts; of a list, of its ended tasks
     part_of: JobId = JobId("")  # it was a process of that job, where its deputy is still
     net: str = "host"  # "host" | "home" | "none" | "own"
     ports: tuple[JobPort, ...] = ()
@@ -166,6 +166,11 @@ class JobView(msgspec.Struct, frozen=True):
     output: str = ""  # the file that it was given for its output
     needs_home: bool = False  # it runs on another node, and uses its home's files from there
     file_use: FileUse | None = None  # None: its files speak against no move
+    started_at: float = 0.0  # seconds since 1970; of a `queue` entry, when it was submitted
+    peak_bytes: int | None = None  # the most memory so far, with its parts; of a list, that of its largest task
+    reason: str = ""  # how and why it has ended, in words
+    cwd: str = ""
+    limit_s: float = 0.0  # how long it, or each task, may run; 0: no limit
 
     @property
     def state_word(self) -> str:

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from omcore.types.ids import JobId
+from omcore.types.use import Needs
 
 MOST_TASKS = 1_000_000
 MOST_RETRIES = 100
@@ -89,6 +90,14 @@ class Resources(msgspec.Struct, frozen=True):
         )
 
 
+class NewRequest(msgspec.Struct, frozen=True):
+    """What the tasks of a list ask for from now on; 0 leaves a value as it is."""
+
+    cores: Annotated[int, msgspec.Meta(ge=0, le=MOST_CORES)] = 0
+    mem_bytes: Annotated[int, msgspec.Meta(ge=0, le=1 << 60)] = 0
+    time_s: Seconds = 0.0
+
+
 class QueueView(msgspec.Struct, frozen=True):
     """The number of a list's tasks in each state.  A single job that has not started counts as one task."""
 
@@ -108,6 +117,7 @@ class QueueView(msgspec.Struct, frozen=True):
     silent: tuple[int, ...] = ()  # the numbers of the nodes that those wait for
     partial: bool = False  # its home is silent, and only the tasks that other nodes hold are counted
     in_foreground: bool = False  # a command prints its output, and it is deleted at its end
+    needs: Needs | None = None  # None: no task has ended that was measured
 
     @property
     def settings(self) -> tuple[str, ...]:
@@ -151,3 +161,11 @@ class TaskView(msgspec.Struct, frozen=True):
     note: str = ""
     note_about: str = ""  # as in `JobView`
     error: str = ""  # the last line of stderr, if it has failed
+    cpu_s: float | None = None  # as in `JobView`, and so are the next two
+    peak_bytes: int | None = None
+    reason: str = ""
+
+    @property
+    def ended(self) -> float:
+        """When its latest run has ended, in seconds since 1970; 0 if it waits, runs or has never run."""
+        return self.started + self.took_s if self.runs and self.state not in ("waiting", "running") else 0.0

@@ -126,6 +126,7 @@ def jobs_seen(jobs: Iterable[JobView], user: str, hides: bool = False) -> tuple[
 
     def see(job: JobView) -> JobView:
         job = replace(job, why_not=withheld(job.why_not), note="", note_about="", staying=(), output="")
+        job = replace(job, reason="", cwd="")
         return replace(job, command=(), pid=0) if hides else replace(job, command=job.command[:1])
 
     return tuple(job if user and job.user == user else see(job) for job in jobs)

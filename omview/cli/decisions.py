@@ -38,6 +38,7 @@ from omview.model.decisions import RESULTS, decision_fields, measured, move_deci
 from omview.model.home_files import dependence
 from omview.model.move_log import asked_by
 from omview.model.typed import moment
+from omview.model.use import needed
 
 SHOWN = 5
 FOLLOW_S, PLAN_S = 1.0, 10.0
@@ -133,7 +134,7 @@ def _line(view: ClusterView, one: DecisionView) -> str:
 @until
 @as_json
 def why(job: str, until: str, as_json: bool) -> None:
-    """Explain why JOB was moved or stayed, what it waits for in the queue, or why its tasks failed.
+    """Explain why JOB was moved or stayed, what it waits for in the queue, or why it or its tasks failed.
 
     Each decision shows the nodes and jobs that were considered, why they were rejected, and the move's forecast and
     result. Moves requested by a user or a drain are listed too. JOB may have ended up to 30 days ago.
@@ -152,17 +153,20 @@ def why(job: str, until: str, as_json: bool) -> None:
 
 
 async def _failures(client: Client, word: str) -> tuple[bool, list[str]]:
-    """Return whether `word` is a task that does not run, and the lines about it or about its list's failures."""
+    """Return whether `word` is a task that does not run, and the lines about its end or about its list's failures."""
     try:
-        job, number = find_task(await view_with(client, word), word)
+        job, number = find_task(view := await view_with(client, word), word)
     except UsageError:  # the log may still know it
         return False, []
     if number is not None:
         return True, await failures.story(client, job, number)
+    if job.queue is None:
+        return False, await failures.end_of(client, view, job) if job.state in _OVER else []
+    lines = [f"Each task {words}."] if (words := needed(job)) else []
     with contextlib.suppress(OmError):  # another user's list, or its home is off
-        if job.queue and job.queue.is_list and job.queue.failed:
-            return False, await failures.story(client, job, None)
-    return False, []
+        if job.queue.is_list and job.queue.failed:
+            lines += await failures.story(client, job, None)
+    return False, lines
 
 
 def _why(job: str, age_s: float, as_json: bool, failed: list[str]) -> None:
@@ -188,7 +192,14 @@ def _why(job: str, age_s: float, as_json: bool, failed: list[str]) -> None:
     spread = (spread or _former_parts(view, name)) + of_parts
     if spread:
         click.echo("\n".join(spread) + "\n" * bool(lately or found.moves))
-    if not (lately or spread or note or any(job.name == name and (job.queue or job.suspended) for job in view.jobs)):
+    has_ended = bool(failed) and any(one.name == name and one.state in _OVER for one in view.jobs)
+    if not (
+        lately
+        or spread
+        or note
+        or has_ended
+        or any(job.name == name and (job.queue or job.suspended) for job in view.jobs)
+    ):
         click.echo(f"No balancer decided anything about {name} lately; `omview decisions` shows the others.")
         runners = {one.node for one in view.jobs if one.name == name and one.state is JobState.RUNNING}
         for node in (one for one in view.nodes if one.number in runners and not one.info.settings.balance):

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 
 from omcore.client import Client
 from omcore.common.text import clean
-from omcore.language.failures import by_cause, cause
+from omcore.errors import OmError
+from omcore.language.ends import job_reason
+from omcore.language.failures import TAIL_BYTES, by_cause, cause, last_error
 from omcore.language.signals import ending
-from omcore.types import JobView, TaskView
+from omcore.types import ClusterView, JobView, TaskView
 from omview import format as fmt
+from omview.cli.find import node_name
+from omview.model.use import used
 
 MOST_CAUSES = 10
 MOST_READ = 5000  # failed tasks that `why` counts
@@ -33,13 +38,40 @@ def outcome(task: TaskView) -> str:
     return f"{how}{status} on {task.node or 'no node'} after {fmt.age(task.took_s)}"
 
 
+def _use(cpu_s: float | None, peak_bytes: int | None) -> list[str]:
+    return [f"It has used {words}."] if (words := used(cpu_s, peak_bytes)) else []
+
+
+async def end_of(client: Client, view: ClusterView, job: JobView) -> list[str]:
+    """Return what `why` says about a single job that has ended or is lost."""
+    when = f" at {fmt.clock(job.ended_at)} on {fmt.day(job.ended_at)}" * bool(job.ended_at)
+    reason, error = job_reason(job), ""
+    if job.status != 0:
+        with contextlib.suppress(OmError):  # another user's job, or its home is off
+            _, err, tty = (await client.output(job.id, last_bytes=TAIL_BYTES)).streams
+            error = last_error(err[1] or tty[1])
+    lines = [
+        f"{job.name}: {reason.rstrip('.')}.",
+        *([f"{job.note.rstrip('.')}."] if job.note not in reason else []),
+        *([f"Its last error: {error}"] if error else []),
+        f"It ran on {node_name(view, job.node)}, and ended{when}, after {fmt.age(job.age_s)}.",
+        *_use(job.cpu_s, job.peak_bytes),
+        *([f"Its output: omview logs {job.name}"] if job.status != 0 else []),
+    ]
+    return [clean(line, 1000) for line in lines]
+
+
 async def story(client: Client, job: JobView, number: int | None) -> list[str]:
     """Return what `why` says about one task of a list, or about its failures."""
     if number is not None:
         await client.task_output(job.id, number, last_bytes=1)  # refuses a number that the list does not have
         async for task in client.tasks(job.id, after=number - 1):
             reasons = dict.fromkeys((cause(task) * bool(task.error), task.note))
-            lines = [f"{job.name}.{number} {outcome(task)}.", *filter(None, reasons)]
+            lines = [
+                f"{job.name}.{number} {outcome(task)}.",
+                *filter(None, reasons),
+                *_use(task.cpu_s, task.peak_bytes),
+            ]
             return [clean(line, 600) for line in lines] + [f"Its output: omview logs {job.name}.{number}"] * bool(
                 task.runs
             )

@@ -15,8 +15,9 @@ import click
 import msgspec
 
 from omcore.client import Client
+from omcore.language.ends import job_reason
 from omcore.language.fields import NODES, PROCESSES, Seen, root_of
-from omcore.language.query import parse
+from omcore.language.query import parse, split
 from omcore.language.signals import ending
 from omcore.types import (
     ClusterView,
@@ -30,6 +31,7 @@ from omcore.types import (
     Protection,
     QueueView,
     TaskState,
+    replace,
 )
 from omcore.types.nodes import TICKET_EXPIRED
 from omcore.types.queue import STALLED, UNUSABLE
@@ -37,11 +39,11 @@ from omview.cli.connect import close_stream, first_view, listed_view, patiently,
 from omview.cli.doubts import doubt_fields, list_stopped, say_doubts, stall_line
 from omview.cli.find import SHORT_ID, find_node, node_name
 from omview.cli.output import Cell, Column, as_json, print_json, print_table
-from omview.format import age, cpu_time
+from omview.format import age, cpu_time, stamp
 from omview.format import cpu as percent
 from omview.format import mem as memory
 from omview.json_text import Json
-from omview.model.jobs import recent_failures
+from omview.model.jobs import JOBS, recent_failures
 from omview.model.parts import Families, is_deputy
 from omview.model.terminals import way_back, without_terminal
 
@@ -50,6 +52,8 @@ SILENT_S = 1.0
 """How long to wait for silent nodes after the last other node answered. Live nodes start answering within 0.1 s."""
 WHERE_USED = ("disk_bps", "net_bps", "gpu_percent", "gpu_bytes", "container")  # fields that idle processes lack
 RATES = re.compile(r"\b(?:disk|net|gpu)[<>=!]", re.IGNORECASE)  # filters on rates, which the first sample lacks
+JOB_FILTERS = replace(JOBS, flags=PROCESSES.flags, search=PROCESSES.search)  # a bare word is a part of a name
+OF_THE_PAST = re.compile(r"(?:started|ended|peak)[<>=!]|state=", re.IGNORECASE)  # filters that imply --all
 ALL_OF_PS = (("aux",), ("ax",), ("auxww",), ("axu",))  # what people type to make ps(1) list all
 SORTS = {
     "cpu": lambda row: -row.cpu_percent,
@@ -93,8 +97,12 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
 
     Lists and jobs that have failed stay for up to three days, or until their name is used again.
     A filter such as 'movable cpu>50 home=ash' keeps those that match; if none does, it shows the ended ones that do.
+
+    With --all, the latest comes last, and each row has its start, its end, its CPU time and its peak memory. A filter
+    such as state=failed or 'ended<12h' implies --all.
     """
-    test = parse(" ".join(words), PROCESSES)
+    test = parse(" ".join(words), JOB_FILTERS)
+    everything = everything or any(OF_THE_PAST.match(word.plain) for word in split(" ".join(words)))
     view = patiently(whole_view if everything else listed_view)
     families = Families(view)
     failed = [] if as_json else recent_failures(view.jobs, time.time())
@@ -104,11 +112,11 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
     chosen = [job for job in chosen if test is None or test(_seen(view, root_of(families.summed(job)), job))]
     if test is not None and not (chosen or as_json):
         chosen = [job for job in view.jobs if test(_seen(view, root_of(job), job))]
-    chosen = families.with_parts(chosen)
+    chosen = families.with_parts(sorted(chosen, key=_in_time) if everything else chosen)
     if as_json:
         print_json([job_fields(view, job) for job in chosen])
     elif chosen:
-        _print_jobs(view, families, chosen)
+        _print_jobs(view, families, chosen, with_record=everything)
     elif words:
         click.echo("No job matches.")
     else:
@@ -122,6 +130,12 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
             click.echo(f"omview: {last.name} has failed. See: omview {command}", err=True)
         for warning in (text for text in view.warnings if text.startswith((UNUSABLE, TICKET_EXPIRED))):
             click.echo(f"\n! {warning}")
+
+
+def _in_time(job: JobView) -> tuple[bool, float]:
+    """Return a sort key: ended jobs by their ends, and then the others by their starts."""
+    is_over = job.state in (JobState.ENDED, JobState.LOST)
+    return not is_over, job.ended_at if is_over else job.started_at or time.time() - job.age_s
 
 
 @click.command()
@@ -297,7 +311,17 @@ def job_fields(view: ClusterView, job: JobView) -> Json:
         "request": msgspec.to_builtins(job.request),
         "task_of": job.task_of or None,
         "tasks": _list_fields(job.queue) if job.queue and job.queue.is_list else None,
+        "directory": job.cwd or None,
+        "started": round(started, 3) if (started := _started(job)) else None,
+        "ended": round(job.ended_at, 3) if job.ended_at and not job.suspended else None,
+        "cpu_s": None if job.cpu_s is None else round(job.cpu_s, 3),
+        "peak_bytes": job.peak_bytes,
+        "reason": job_reason(job) or None,
     }
+
+
+def _started(job: JobView) -> float:
+    return job.started_at or (job.ended_at and job.ended_at - job.age_s)
 
 
 def _list_fields(queue: QueueView) -> Json:
@@ -406,7 +430,7 @@ def _node_row(node: NodeView) -> list[Cell | str]:
     ]
 
 
-def _print_jobs(view: ClusterView, families: Families, chosen: Sequence[JobView]) -> None:
+def _print_jobs(view: ClusterView, families: Families, chosen: Sequence[JobView], with_record: bool) -> None:
     with_ports = any(job.ports for job in chosen)
     saved = any(job.checkpoints for job in chosen)
     columns = (
@@ -424,7 +448,29 @@ def _print_jobs(view: ClusterView, families: Families, chosen: Sequence[JobView]
         *([Column("PORTS", cut=True)] if with_ports else []),
         Column("COMMAND", cut=True, least=max(len(job.queue.words) if job.queue else 0 for job in chosen)),
     )
-    print_table(columns, [_job_row(view, families, job, with_ports, saved) for job in chosen])
+    rows = [_job_row(view, families, job, with_ports, saved) for job in chosen]
+    if not with_record:
+        print_table(columns, rows)
+        return
+    record = (
+        Column("STARTED", keep=8),
+        Column("ENDED", keep=1),
+        Column("CPU-TIME", "right", 1),
+        Column("PEAK", "right", 1),
+    )
+    reasons = ["" if job.status == 0 or job.queue else job_reason(job) for job in chosen]
+    why = [Column("REASON", keep=9, cut=True)] * any(reasons)
+    rows = [
+        [*row[:-1], *_record(job), row[-1], *[reason] * len(why)]
+        for row, job, reason in zip(rows, chosen, reasons, strict=True)
+    ]
+    print_table((*columns[:-1], *record, columns[-1], *why), rows)
+
+
+def _record(job: JobView) -> list[str]:
+    moments = _started(job), job.ended_at * (not job.suspended)
+    when = (stamp(moment, time.time()).strip().replace(" ", "-") if moment else "·" for moment in moments)
+    return [*when, "·" if job.cpu_s is None else cpu_time(job.cpu_s), memory(job.peak_bytes) if job.peak_bytes else "·"]
 
 
 def _job_row(view: ClusterView, families: Families, job: JobView, with_ports: bool, saved: bool) -> list[Cell | str]:
@@ -447,8 +493,7 @@ def _job_row(view: ClusterView, families: Families, job: JobView, with_ports: bo
             node_name(view, job.node) + (f" +{len(places)}" if places else ""), "bold" if job.node != job.home else ""
         ),
         Cell(state, "bad" if bad else "busy" if busy else ""),
-        percent(whole.cpu_percent),
-        memory(whole.rss_bytes),
+        *(("·", "·") if job.state is JobState.ENDED else (percent(whole.cpu_percent), memory(whole.rss_bytes))),
         str(job.moves) if job.moves else "·",
         Cell(movable, "" if movable == Movable.YES.value else "busy"),
         *([_checkpoint_cell(job.checkpoints)] if saved else []),

@@ -21,12 +21,13 @@ from omcore.types import JobId, JobState, JobView
 from omcore.types.queue import MOST_TASKS
 from omview.cli import failures
 from omview.cli.connect import view_of
-from omview.cli.find import find_job, find_task, node_name
+from omview.cli.find import find_job, find_task
 from omview.terminal.delivery import DIFFERS, Deliveries
 
 HELD_BACK = "Without a terminal, many programs hold their output back until they end."
 BUFFERED = f"{HELD_BACK} For Python, use python3 -u."
 GROWTH_BYTES = 1 << 20  # that a running job may print between the search for its last lines and their output
+ALL_BYTES, POLL_S = 1 << 60, 0.3
 REDIRECTED = "If its output was redirected to a file, look there."
 
 
@@ -105,11 +106,8 @@ async def _failed_logs(word: str, last: int | None) -> None:
 async def _logs(word: str, follow: bool, last: int | None) -> None:
     async with await connect() as client:
         found, number = find_task(view := await view_of(client, word), word)
-        if found.queue is None and found.home != view.number and found.state is JobState.ENDED:
-            home = node_name(view, found.home)
-            raise UsageError(f"The output of {found.name} is at its home, {home}.", f"Run this on {home}.")
         if found.queue is None:
-            await _print_job(client, found, follow, last)
+            await _print_job(client, found, follow, last, polls=found.home != view.number)
         elif not found.queue.is_list:
             text = f"{found.name} {'did not start' if found.state is JobState.ENDED else 'has not started'}"
             raise UsageError(f"{text}: {clean(found.note, 400).rstrip('.') or 'it is about to'}.")
@@ -119,9 +117,14 @@ async def _logs(word: str, follow: bool, last: int | None) -> None:
             await _print_tasks(client, found, number, last)
 
 
-async def _print_job(client: SocketClient, job: JobView, follow: bool, last: int | None) -> None:
+async def _print_job(client: SocketClient, job: JobView, follow: bool, last: int | None, polls: bool) -> None:
+    """Print a single job's output.  `polls`: ask for it piece by piece, since only its home can stream it."""
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-    starts, last_bytes = await _find_last(lambda size: client.logs(job.id, last_bytes=size), last)
+
+    def so_far(size: int) -> AsyncIterator[requests.Output]:
+        return _polled(client, job.id, False, size) if polls else client.logs(job.id, last_bytes=size)
+
+    starts, last_bytes = await _find_last(so_far, last)
     gaps = Gaps()
     gaps.begin(job.name, starts)
     if (explanation := _why_empty(job)) and not await _has_output(client, job.id):
@@ -131,7 +134,7 @@ async def _print_job(client: SocketClient, job: JobView, follow: bool, last: int
     targets["tty"] = deliveries.open_for_terminal(1)
     for target in targets.values():
         target.catch_up()
-    async for item in _output_of(client, job.id, follow, last_bytes):
+    async for item in (_polled if polls else _output_of)(client, job.id, follow, last_bytes):
         if isinstance(item, requests.Output):
             if (skipped := max(0, starts.get(item.stream, 0) - item.offset)) < len(item.data):
                 gaps.note(item)
@@ -168,6 +171,22 @@ async def _output_of(client: SocketClient, job: JobId, follow: bool, last_bytes:
             await clients.aclose()
             client = await clients.enter_async_context(await connect())
             stream = client.open(requests.AskLogs(job, follow, offsets=(had["out"], had["err"], had["tty"])))
+
+
+async def _polled(client: Client, job: JobId, follow: bool, last_bytes: int) -> AsyncIterator[requests.Output]:
+    """Yield the output of a job of any home."""
+    offsets = [0, 0, 0]
+    while True:
+        piece = await client.output(job, (offsets[0], offsets[1], offsets[2]), last_bytes or ALL_BYTES)
+        last_bytes = 0  # a running job's end moves on
+        for stream, (at, data) in enumerate(piece.streams):
+            if data:
+                yield requests.Output(STREAMS[stream], at, data)
+            offsets[stream] = at + len(data)
+        if not piece.more:
+            if piece.ended or not follow:
+                return
+            await asyncio.sleep(POLL_S)
 
 
 def _why_empty(job: JobView) -> str:

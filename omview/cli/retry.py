@@ -14,21 +14,27 @@ from omcore.common.text import clean
 from omcore.errors import UsageError
 from omcore.host.linux.user_name import user_name
 from omcore.types import ClusterView, JobView, TaskView
-from omcore.types.queue import LONGEST_COMMAND
+from omcore.types.queue import LONGEST_COMMAND, MOST_CORES
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import find_task, node_name
 from omview.cli.list_file import read_commands
+from omview.cli.sizes import long_seconds, size
 
 _PAGE_BYTES = 100_000
 
 
 @click.command()
 @click.argument("job", metavar="LIST")
-def retry(job: str) -> None:
+@click.option("--mem", callback=size, metavar="SIZE", help="Memory that each task needs (2G).")
+@click.option("--cores", type=click.IntRange(1, MOST_CORES), metavar="N", help="Cores that each task needs.")
+@click.option("--time", "time_s", callback=long_seconds, metavar="TIME", help="How long each task may run (2h).")
+def retry(job: str, mem: int, cores: int | None, time_s: float) -> None:
     """Run the failed and cancelled tasks of a list again, or one of them: sweep.17
 
     Tasks that are done are not repeated. If you have corrected the list's file, the corrected lines run.
     A job that was cancelled before it started, as by --after, is queued again.
+
+    The options apply to every task of the list that starts from then on. `omview tasks` says what the tasks have used.
     """
 
     async def session(client: Client) -> str:
@@ -40,7 +46,7 @@ def retry(job: str) -> None:
             raise UsageError(f"{found.name} is not a list of tasks.", "Start it again with omview run.")
         if found.queue.is_list and (remark := await _take_corrections(client, view, found, number)):
             click.echo(f"omview: {clean(remark, 1000)}", err=True)
-        return await client.retry(found.id, number)
+        return await client.retry(found.id, number, cores=cores or 0, mem_bytes=mem, time_s=time_s)
 
     click.echo(clean(with_client(session), 400))
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from omcore.language.ends import job_reason
 from omcore.types import ClusterView, JobState, JobView
 from omview import format as fmt
 from omview.model.cluster import node_name
 from omview.model.jobs import command_line, list_of
+from omview.model.use import needed, used
 
 
 def facts(job: JobView, view: ClusterView) -> list[tuple[str, str]]:
@@ -15,13 +17,17 @@ def facts(job: JobView, view: ClusterView) -> list[tuple[str, str]]:
     moves = fmt.count(job.moves, "move") if job.moves else ""
     found = (
         ("command", command_line(job)),
+        ("directory", job.cwd),
         ("output", job.output),
         ("tasks", queue.words if queue else ""),
         ("request", request(job)),
         ("rules", "; ".join(job.wishes.words)),
-        ("use", _use(job)),
+        ("use", use(job)),
+        ("each task", needed(job) if queue else ""),
         ("place", ", ".join(filter(None, (place, f"home {node_name(view, job.home)}", moves)))),
+        ("started", f"{fmt.day(job.started_at)} at {fmt.clock(job.started_at)}" if job.started_at else ""),
         ("ended", ended(job)) if job.state is JobState.ENDED else ("age", fmt.age(job.age_s)),
+        ("reason", "" if queue else job_reason(job)),
         ("user", job.user),
         ("id", job.id),
     )
@@ -30,7 +36,8 @@ def facts(job: JobView, view: ClusterView) -> list[tuple[str, str]]:
 
 def request(job: JobView) -> str:
     """Return what is reserved for a job, or for each task of a list."""
-    return f"{job.request}{' for each task' if list_of(job) else ''}" if job.request else ""
+    asked = ", ".join(filter(None, (str(job.request) * bool(job.request), fmt.age(job.limit_s) * bool(job.limit_s))))
+    return asked and asked + " for each task" * bool(list_of(job))
 
 
 def ended(job: JobView) -> str:
@@ -40,11 +47,12 @@ def ended(job: JobView) -> str:
     )
 
 
-def _use(job: JobView) -> str:
+def use(job: JobView) -> str:
+    """Return what a job uses now, and has used so far."""
     runs = job.state is not JobState.ENDED
     parts = (
         f"{fmt.cpu(job.cpu_percent)} % of a core" if runs and job.cpu_percent is not None else "",
         f"{fmt.mem(job.rss_bytes)} of memory" if runs and job.rss_bytes else "",
-        f"{fmt.age(job.cpu_s)} of CPU time" if job.cpu_s else "",
+        used(job.cpu_s, job.peak_bytes),
     )
     return ", ".join(filter(None, parts))

@@ -13,8 +13,8 @@ ORDERS: dict[str, Callable[[JobView], Key] | None] = {
     "age": lambda job: (job.state is JobState.ENDED, -job.ended_at, round(job.age_s / 60)),
     "name": lambda job: (job.name.casefold(),),
     "node": lambda job: (job.node,),
-    "cpu": lambda job: (-round(job.cpu_percent or 0.0),),
-    "mem": lambda job: (-(job.rss_bytes or 0),),
+    "cpu": lambda job: (-round(job.cpu_percent or 0.0), -(job.cpu_s or 0.0) * (job.state is JobState.ENDED)),
+    "mem": lambda job: (-(job.rss_bytes or job.peak_bytes or 0),),
 }
 """The sort key of each column, in the order in which a key steps through them.  Equal rows are in that of `state`."""
 

@@ -1,8 +1,9 @@
-"""The rows of the Jobs screen: their order, labels and filter fields.  Pure."""
+"""The rows of the Jobs screen: their order, labels and filter fields.  Only the filters read the clock."""
 
 from __future__ import annotations
 
 import math
+import time
 from collections import Counter
 from collections.abc import Collection, Iterable
 from itertools import chain
@@ -183,12 +184,34 @@ def explanation(job: JobView) -> str:
 
 
 def _states(seen: Seen) -> tuple[str, ...]:
-    return (state_of(seen.job), seen.job.state_word) if seen.job else ()
+    if (job := seen.job) is None:
+        return ()
+    is_done = job.state is JobState.ENDED and job.status == 0
+    return (
+        state_of(job),
+        job.state_word,
+        *["failed"] * (has_failed(job) and job.state is JobState.ENDED),
+        *["done"] * is_done,
+    )
+
+
+def _ago(moment: float | None) -> float | None:
+    return max(0.0, time.time() - moment) if moment else None
+
+
+def _ended_at(job: JobView | None) -> float | None:
+    return job.ended_at if job and job.state in (JobState.ENDED, JobState.LOST) else None
 
 
 JOBS: Vocabulary[Seen] = Vocabulary(
-    numbers={**PROCESSES.numbers, "priority": Number(lambda seen: seen.job.wishes.priority if seen.job else None)},
-    texts={**PROCESSES.texts, "state": _states},
+    numbers={
+        **PROCESSES.numbers,
+        "priority": Number(lambda seen: seen.job.wishes.priority if seen.job else None),
+        "peak": Number(lambda seen: seen.job.peak_bytes if seen.job else None, "bytes"),
+        "started": Number(lambda seen: _ago(seen.job.started_at if seen.job else None), "seconds"),
+        "ended": Number(lambda seen: _ago(_ended_at(seen.job)), "seconds"),
+    },
+    texts={**PROCESSES.texts, "state": lambda seen: (*_states(seen), seen.proc.state)},
     flags={
         **PROCESSES.flags,
         "list": lambda seen: list_of(seen.job) is not None,

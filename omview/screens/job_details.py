@@ -10,8 +10,9 @@ from omcore.types import ClusterView, JobState, JobView, QueueView, TaskView
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import job_label, node_name
-from omview.model.job_facts import ended, request
+from omview.model.job_facts import ended, request, use
 from omview.model.jobs import KnownTasks, command_line, explanation, first_shown, list_of, reserved_cores, status_words
+from omview.model.use import needed
 from omview.widgets.bars import share_bar
 from omview.widgets.sheet import Ink, Sheet, ink_width
 
@@ -31,10 +32,13 @@ def draw_details(
     roomy, queue = sheet.height > 12, list_of(job)
     sheet.title(0, 0, width, job_label(job), [(f"{job.user}, home {node_name(view, job.home)}", "muted")])
     y = sheet.paragraph(0, 1, explanation(job), width, 4 if roomy else 2)
+    needs = needed(job) if roomy or job.state is JobState.ENDED else ""
+    asked = "" if needs else request(job)
     for label, text in (
-        ("request" if job.request else "rules", "; ".join(filter(None, (request(job), *job.wishes.words)))),
+        ("request" if asked else "rules", "; ".join(filter(None, (asked, *job.wishes.words)))),
         ("command", command_line(job) if roomy or not queue else ""),
         ("ended", ended(job) if job.state is JobState.ENDED else ""),
+        ("use", (needs or use(job)) if roomy or job.state is JobState.ENDED else ""),
     ):
         if text:
             sheet.put(0, y, label, "muted")
@@ -127,4 +131,6 @@ def _task_line(task: TaskView, width: int) -> Ink:
     ink = [(f"task {task.number}  ", "accent b"), state, ("  ", "text")]
     if task.runs:
         ink.append((f"{fmt.cut_middle(task.node, 12)}  {fmt.age(task.took_s)}  ", "muted"))
+    if task.cpu_s is not None and task.state != "running":
+        ink.append((f"cpu {fmt.gain(task.cpu_s)}  {fmt.mem(task.peak_bytes)}  ", "muted"))
     return [*ink, (fmt.cut_middle(task.note or task.command, width - ink_width(ink)), "muted")]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from textual.geometry import Region
+
 from omcore.language.fields import Seen
 from omcore.types import ClusterView, JobId, JobView, QueueView, TaskView, replace
 from omview import format as fmt
@@ -18,6 +20,7 @@ from omview.screens import jobs_picture as drawing
 from omview.screens.base import bindings
 from omview.screens.filtered import FilteredScreen
 from omview.screens.job_description import JobDescriptionDialog
+from omview.screens.job_graph import LEAST_ROWS, LifeReader, draw_graph
 from omview.screens.output_tail import OutputTail
 from omview.screens.task_reader import TaskReader
 from omview.widgets.draw_context import DrawContext
@@ -64,6 +67,7 @@ class JobScreen(FilteredScreen):
         self._at, self._top, self._room = 0, 0, 1
         self._most_rows = 12
         self._tasks, self._tail = TaskReader(self), OutputTail(self)
+        self._lives = LifeReader(self)
         self._known = logic.KnownTasks()  # of the list under the cursor
         self._picked = JobId(""), 0  # the list and number of the task that the user has selected
 
@@ -152,6 +156,10 @@ class JobScreen(FilteredScreen):
         self._known = self._tasks.known(job, look)
         task = self._chosen_task()
         x, y = 0, job_details.draw_details(pane, width, job, look.view, self._known, task)
+        top = y + (pane.height > 12)
+        rows = pane.height - top if beside else max(LEAST_ROWS, (pane.height - top) * 2 // 3)
+        if top + rows <= pane.height and draw_graph(pane, Region(0, top, width, rows), *self._lives.life(job, look)):
+            y = top + rows
         if beside:
             x, y = width + 3, job_details.draw_reserved(pane, width + 3, look.view)
         shown = y + 1 < pane.height and (task.runs if task else job.queue is None)

@@ -85,6 +85,9 @@ def draw_row(sheet: Sheet, y: int, plan: Columns, job: JobView, view: ClusterVie
         if not ended and not job.suspended:
             _cell(sheet, y, plan, "cpu", fmt.cpu(job.cpu_percent), "text")
             _cell(sheet, y, plan, "mem", fmt.mem(job.rss_bytes), "text")
+        elif ended and job.cpu_s is not None:  # its average and its peak
+            _cell(sheet, y, plan, "cpu", fmt.cpu(100 * job.cpu_s / max(job.age_s, job.cpu_s / 1000, 0.001)), "muted")
+            _cell(sheet, y, plan, "mem", fmt.mem(job.peak_bytes), "muted")
     _cell(sheet, y, plan, "age", _end(job, now) or fmt.age(job.age_s), "muted")
     _cell(sheet, y, plan, "command", command_line(job), "muted")
 

@@ -32,11 +32,12 @@ from omcore.types import (
     Resources,
     RunSpec,
     Series,
+    use,
 )
 from omcore.types.balance import FileUse
 from omcore.types.input_mark import InputMark
 from omcore.types.leases import Lease
-from omcore.types.queue import TimeLimit
+from omcore.types.queue import NewRequest, TimeLimit
 
 CODECS = {"peer": PEER, "control": CONTROL}
 KINDS = [(name, kind) for name, codec in CODECS.items() for kind in codec.kinds.values()]
@@ -98,6 +99,7 @@ def no_nan() -> None:
         st.register_type_strategy(kind, bounded(inspect.type_info(kind)))
     for kind in (
         FileUse,
+        *(use.Reading, use.Point, use.Mark, use.Needs, NewRequest),
         Resources,
         QueueView,
         messages.Reserve,

@@ -32,6 +32,7 @@ from omcore.types import (
     JobOutput,
     JobState,
     JobView,
+    Life,
     LoadSample,
     MatrixView,
     Movable,
@@ -433,6 +434,7 @@ class DemoClient(Client):
     def __init__(self, first: ClusterView | None = None, procs: tuple[ProcView, ...] | None = None) -> None:
         self.calls: list[tuple[object, ...]] = []
         self.signal_waits = ""
+        self.lives: dict[JobId, Life] = {}
         self.printed = b"".join(b"frame %d of 9000\r\n" % frame for frame in range(1, 201))
         self.status: int | None = None  # set: the job whose output is asked for has ended
         self.specs: list[RunSpec] = []
@@ -595,6 +597,9 @@ class DemoClient(Client):
         return JobOutput(
             ((offsets[0], printed[offsets[0] :]), (0, b""), (0, b"")), False, number <= self._job(job).queue.ended, 0
         )
+
+    async def life(self, job: JobId) -> Life:
+        return self.lives.get(job, Life())
 
     async def retry(self, job: JobId) -> str:
         self.calls.append(("retry", job))

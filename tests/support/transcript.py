@@ -16,7 +16,7 @@ from omcore.common.paths import manual
 PROMPT = r"<status (\d+)>"
 BASHRC = "PS1='<status $?>'; unset HISTFILE; VIRTUAL_ENV_DISABLE_PROMPT=1\n"
 SECONDS = 200
-MEASURED = {"LOAD", "CPU%", "MEMORY", "CORES", "MEM", "TIME"}
+MEASURED = {"LOAD", "CPU%", "MEMORY", "CORES", "MEM", "TIME", "ENDED", "CPU-TIME", "PEAK"}
 VARYING = {
     r"\b[\d.]+ (?:s|[KMG]iB)\b": r"[\d.]+ (?:m?s|[KMG]iB)",
     r"\b[0-9a-f]{32}\b": r"[0-9a-f]{32}",

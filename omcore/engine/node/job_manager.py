@@ -390,10 +390,17 @@ class JobManager:
         elif isinstance(message, FROM_RUNNER):
             if home is not None:
                 self._to_home(home, sender, message)
+                if isinstance(message, Owner):
+                    self._note_use(home, sender, message)
         elif copy is not None:
             copy.received(sender, message)
         elif isinstance(message, AskOwner):
             self._context.post(sender, NotOwner(message.job))
+
+    def _note_use(self, home: HomeJob, sender: NodeId, said: Owner) -> None:
+        if said.use and home.end is None and (sender, (said.generation, said.epoch)) == (home.runner, home.epoch):
+            home.use.heard(said.use)
+            self.jobs.sum_up_use(home)
 
     def _to_home(self, home: HomeJob, sender: NodeId, message: Any) -> None:
         def hand_over() -> None:
@@ -451,6 +458,8 @@ class JobManager:
         self.home_files.ended(job)
         if job in self.homes:
             self.networks.ended(self.homes[job])
+            if self.homes[job].meta.part_of:
+                self.jobs.sum_up_use(self.homes[job])
 
     def is_fenced(self, job: JobId, journal: Journal) -> bool:
         return self._file_grants.is_fenced(job, journal)

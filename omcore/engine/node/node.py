@@ -315,7 +315,7 @@ class Node:
             Follow(context, self.overview, self.alerts, self.news, self.journal, self.rebalance.best),
             NamedJobs(jobs.jobs, self.overview, jobs.queue.results.view_of),
             self.news,
-            JobOutputs(jobs.jobs, self.overview),
+            JobOutputs(jobs.jobs, self.overview, jobs.queue.results),
             LocalView(jobs.jobs, self.overview, self.sessions.stand_ins),
             self.move_counts,
             self.finder,

@@ -31,6 +31,7 @@ from omcore.jobs.home.lost_runner import RunnerWatch
 from omcore.jobs.home.progress import BY_ITSELF, MoveProgress
 from omcore.jobs.home.streams import HomeStreams
 from omcore.jobs.home.terminal import Terminal
+from omcore.jobs.home.use_record import UseRecord
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.move_log import MoveLog
 from omcore.jobs.move_terms import MoveTerms
@@ -79,6 +80,7 @@ class HomeJob:
         self.runner: NodeId = journal.owner
         self.epoch: Epoch = journal.epoch
         self.end: End | None = journal.end
+        self.use = UseRecord(self, directory, new)
         self.ended = asyncio.Event()
         if self.end and not self.suspended:
             self.ended.set()
@@ -224,6 +226,7 @@ class HomeJob:
         if moved:
             self.restart_note = ""
             self.write_down(replace(self.meta, moves=self.meta.moves + 1))
+            self.use.moved(self.context.cluster.name(runner))
         self.context.changed()
 
     def runs_at(self, sender: NodeId, epoch: Epoch) -> None:
@@ -430,6 +433,8 @@ class HomeJob:
         self.streams.heard = 0.0
         self.hearing = RunnerWatch(self, self.streams)
         self.write_down(replace(self.meta, ended=time.time() if journal.end else 0.0))
+        if journal.end is None:
+            self.use.resumed(self.context.cluster.name(self.runner))
         self.machine.become(HomeState.OPENING)
         self.feed(inputs.Opened(journal, True))
 
@@ -672,6 +677,7 @@ class HomeJob:
         if end.how is How.SUPERSEDED:
             self.runner = self.machine.book.owner
         self.write_down(replace(self.meta, ended=time.time()))
+        self.use.ended(end.use)
         if not self.lost_and_parked:
             self.unpark()
         why = f"{self.meta.name} is {self.farewell}." if end.how is How.LOST else "The job ended before it could move."
@@ -716,7 +722,7 @@ class HomeJob:
 
     def view(self) -> JobView:
         """Return the job as front ends show it."""
-        view = job_view(self, self.state(), None if self.end else self.doubt_view())
+        view = job_view(self, self.state(), None if self.end else self.doubt_view(), self.use)
         if self.disk_note and view.doubt is None:
             return replace(view, stalled=True, note=self.disk_note, note_about=STALLED)
         return view
@@ -724,6 +730,7 @@ class HomeJob:
     def close(self) -> None:
         """Close the job's files and timers when the engine exits.  The job keeps running."""
         self._closed = True
+        self.use.write()
         self._driver.close()
         self.terminal.close()
         self._file.close()

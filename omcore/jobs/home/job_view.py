@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import time
 
+from omcore.common.text import clean
 from omcore.jobs.home.exit_messages import kind_of_end
 from omcore.jobs.home.input_marks import input_note
 from omcore.jobs.home.interfaces import JobAtHome
+from omcore.jobs.home.use_record import UseRecord
+from omcore.jobs.info import CWD_CHARS
 from omcore.types import DoubtView, JobState, JobView, Movable
 from omcore.types.saved import FOR_ROOM
 
 
-def job_view(home: JobAtHome, state: JobState, doubt: DoubtView | None) -> JobView:
+def job_view(home: JobAtHome, state: JobState, doubt: DoubtView | None, use: UseRecord) -> JobView:
     """Return the job as front ends show it; its runner adds the metrics."""
     meta = home.meta
     tty = "pty" if meta.tty == (0, 1, 2) else "mixed" if meta.tty else "pipes"
@@ -53,6 +56,12 @@ def job_view(home: JobAtHome, state: JobState, doubt: DoubtView | None) -> JobVi
         cancelled=outcome is not None and outcome.kind == "cancelled",
         timed_out=meta.timed_out,
         output=meta.output,
+        started_at=meta.started,
+        cpu_s=use.cpu_s,
+        peak_bytes=use.peak_bytes,
+        reason=outcome.words if outcome else "",
+        cwd=clean(meta.cwd, CWD_CHARS),
+        limit_s=meta.clock.limit.seconds if meta.clock else 0.0,
     )
 
 

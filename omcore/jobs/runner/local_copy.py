@@ -55,7 +55,7 @@ from omcore.pods.control.events import (
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import certainly_held
 from omcore.protocol.messages import AskOwner, NextTask, Progressed, StreamSignal, TaskDone, Wished
-from omcore.types import Account, JobId, NodeId, RunSpec, Step
+from omcore.types import Account, JobId, NodeId, RunSpec, Step, replace
 
 log = logging.getLogger(__name__)
 
@@ -544,7 +544,7 @@ class LocalCopy:
             case TaskSucceeded() if self.cause or self._jobs.signalled:
                 pass  # it may have been cut short; its series closes, and the job's end tells
             case TaskSucceeded():
-                result = TaskDone(self.id, event.task, event.out, event.err)
+                result = TaskDone(self.id, event.task, event.out, event.err, self.streams.readings.last(event.use))
                 self._context.spawn(report_task(self._jobs, record.authority, result))
             case Taken() | SignalTaken():
                 self.streams.say_runner()
@@ -591,7 +591,8 @@ class LocalCopy:
 
     def _end(self, event: Ended) -> End:
         family = self.pod.counters.family if self.pod else None
-        return self.ending.record(event, self.farewell, self.cause, family.killed if family else "")
+        end = self.ending.record(event, self.farewell, self.cause, family.killed if family else "")
+        return replace(end, use=self.streams.readings.last(event.use))
 
     def rehome(self) -> None:
         """Report the stream offsets to the job's new home."""

@@ -18,6 +18,7 @@ from omcore.jobs.runner.file_order import Gate
 from omcore.jobs.runner.home_view import HomeView
 from omcore.jobs.runner.interfaces import JobCopy
 from omcore.jobs.runner.output_relay import OutRelay
+from omcore.jobs.runner.readings import Readings
 from omcore.pods.control.events import Output, OutputEof
 from omcore.pods.control.pod import Counters, Pod
 from omcore.protocol.frames import STREAMS
@@ -66,6 +67,7 @@ class RunnerStreams:
         self._copy = copy
         self._jobs, self._context = jobs, jobs.context
         self._out, self._in = Gate(outward=True), Gate(outward=False)
+        self.readings = Readings(jobs, copy.id)
         self._view: tuple[Pod | None, HomeView | None] = None, None
         self._relay = OutRelay(dict.fromkeys(STREAMS, 0))
         self._welcome = True  # home knows our stream offsets
@@ -186,7 +188,8 @@ class RunnerStreams:
         if self._is_paused() != self._paused:
             self._paused, self._welcome = not self._paused, False
         said = replace(said, family=counters.family, unprotected=self._unprotected, paused=self._paused)
-        self._context.post(record.authority, said)
+        use = self.readings.take(pod, self._context.now()) if pod else None
+        self._context.post(record.authority, replace(said, use=use))
 
     def _is_paused(self) -> bool:
         return self._copy.pod is not None and self._copy.pod.paused
@@ -256,6 +259,8 @@ class RunnerStreams:
         self.say_stranded()
         if not self._welcome or self._is_paused() != self._paused:
             self.say_runner(hello=True)
+        elif (pod := self._copy.pod) and self.readings.is_due(pod, now) and not self._is_held():
+            self.say_runner()
         if self._copy.machine.state is not CopyState.GONE and not self._is_held() and self._relay.due(now):
             self._flush_soon()
 

@@ -83,6 +83,8 @@ class AtHome:
     async def obey(self, message: Any, actor: Actor) -> object:
         """Execute a request about a job whose home is here, or a takeover.  Raises `OmError`."""
         self.check(message, actor)
+        if isinstance(message, requests.AskLife):
+            return self._jobs.life_of(message.job)
         if self._jobs.is_queued(message.job):
             if isinstance(message, requests.Resolve) and message.choice == "off":
                 return requests.Text(await self._resolver.off_for_list(message.job, message.node))

@@ -35,6 +35,7 @@ SAID_AT_HOME = (
     requests.Signal,
     requests.Suspend,
     requests.Resume,
+    requests.AskLife,
     requests.AskTasks,
     requests.AskTaskOutput,
     requests.Retry,
@@ -43,7 +44,7 @@ SAID_AT_HOME = (
     requests.CorrectTasks,
 )
 _OF_LISTS = (requests.AskTasks, requests.AskTaskOutput, requests.Retry, requests.RetryTask)
-_QUESTIONS = (requests.AskPlan, requests.AskPart, requests.AskTasks, requests.AskTaskOutput)
+_QUESTIONS = (requests.AskPlan, requests.AskPart, requests.AskLife, requests.AskTasks, requests.AskTaskOutput)
 
 
 class KnownJobs(Protocol):

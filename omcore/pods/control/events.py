@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from omcore.types.use import Reading
+
 
 class Output(msgspec.Struct, frozen=True):
     """The job wrote `data` at `offset` of a stream.  Acknowledge it, or after 256 KiB the job waits."""
@@ -57,6 +59,7 @@ class Ended(msgspec.Struct, frozen=True):
     task: int = 0  # the last task of a series that has started in this pod
     shut_down: bool = False  # its shim has told it to end, because the machine goes down
     remains: str = ""  # why it is not done as the second run of a task, whatever its status
+    use: Reading | None = None
 
 
 class TaskSucceeded(msgspec.Struct, frozen=True):
@@ -65,6 +68,7 @@ class TaskSucceeded(msgspec.Struct, frozen=True):
     task: int
     out: bytes
     err: bytes
+    use: Reading | None = None
 
 
 class Whole(msgspec.Struct, frozen=True):

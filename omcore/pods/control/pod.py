@@ -47,6 +47,7 @@ from omcore.host.criu import (
     restore_argv,
 )
 from omcore.host.processor.history import history_of
+from omcore.pods.control.counts import reading_of
 from omcore.pods.control.events import (
     Continued,
     Ended,
@@ -317,10 +318,11 @@ class Pod:
             self.root_pid = 0
             shut_down = bool(ended.get("shut_down"))
             event = Ended(ended["status"], ended["totals"], ended["lost"], ended["task"], shut_down)
+            event = msgspec.structs.replace(event, use=reading_of(ended.get("use")))
             self._on_event(msgspec.structs.replace(event, remains=clean(str(ended.get("remains", "")), 300)))
         elif kind == frames.K_TASK_DONE:
             done = frames.unpack(payload)
-            self._on_event(TaskSucceeded(done["task"], done["out"], done["err"]))
+            self._on_event(TaskSucceeded(done["task"], done["out"], done["err"], reading_of(done.get("use"))))
         elif kind == frames.K_BUG and self._bugs < _MOST_BUGS:
             self._bugs += 1
             log_bug(self.directory, payload.decode(errors="replace"))

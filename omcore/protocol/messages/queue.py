@@ -9,6 +9,7 @@ import msgspec
 from omcore.protocol.frames import MAX_TASK_OUTPUT
 from omcore.types import Actor, JobId, Resources
 from omcore.types.queue import MOST_RESULT_WORDS, MOST_TASKS, GpuType
+from omcore.types.use import Reading
 
 MOST_LASTS_S = 3600.0
 TaskNumber = Annotated[int, msgspec.Meta(ge=0, le=MOST_TASKS)]
@@ -67,6 +68,7 @@ class TaskDone(msgspec.Struct, frozen=True):
     task: TaskNumber
     out: Annotated[bytes, msgspec.Meta(max_length=MAX_TASK_OUTPUT)]
     err: Annotated[bytes, msgspec.Meta(max_length=MAX_TASK_OUTPUT)]
+    use: Reading | None = None
 
 
 class NextTask(msgspec.Struct, frozen=True):

@@ -8,6 +8,7 @@ import msgspec
 
 from omcore.handoff.outcome import Why
 from omcore.types import JobId
+from omcore.types.use import Reading
 
 
 class StreamOut(msgspec.Struct, frozen=True):
@@ -138,6 +139,7 @@ class Owner(msgspec.Struct, frozen=True):
     family: Family | None = None
     unprotected: str = ""  # which of its changes to files a restart could not undo
     paused: bool = False  # it is frozen, because its node is not lent now
+    use: Reading | None = None
 
 
 class Welcome(msgspec.Struct, frozen=True):

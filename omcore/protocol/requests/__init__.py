@@ -44,6 +44,7 @@ from omcore.types import (
     HardwareView,
     JobOutput,
     KeysView,
+    Life,
     MatrixView,
     MoveChoice,
     MovePlan,
@@ -155,6 +156,7 @@ TABLE = (
     # lists of tasks
     Row(191, queue.SubmitList, ANYBODY, ORDER, new_work=True),
     Row(192, queue.AskTasks, OWNER, QUESTION, looks=True),
+    Row(240, jobs.AskLife, OWNER, QUESTION, looks=True),
     Row(193, queue.AskTaskOutput, OWNER, QUESTION, looks=True),
     Row(194, queue.Retry, OWNER, ORDER, new_work=True),
     Row(197, queue.RetryTask, OWNER, ORDER, new_work=True),
@@ -227,6 +229,7 @@ ITEMS: dict[int, type] = {
     184: RestorePlan,
     190: SavedView,
     195: queue.Tasks,
+    241: Life,
     196: queue.Waiting,
     201: queue.Results,
     203: queue.Submitted,

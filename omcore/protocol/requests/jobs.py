@@ -17,6 +17,12 @@ class Run(msgspec.Struct, frozen=True):
     first_end: bool = False  # also send `FirstEnded`
 
 
+class AskLife(msgspec.Struct, frozen=True):
+    """Send one `Life`: what a job, or the latest task of a list, has used since its start."""
+
+    job: JobId
+
+
 class SetJob(msgspec.Struct, frozen=True):
     """Change a job's settings, in the syntax of `omcore.language.job_settings`; answers one `Text`."""
 

@@ -16,6 +16,7 @@ from omcore.types.queue import (
     MOST_RETRIES,
     Count,
     GpuType,
+    NewRequest,
     SignalNumber,
     Whom,
 )
@@ -122,6 +123,7 @@ class Retry(msgspec.Struct, frozen=True):
     """Queue the failed and cancelled tasks of a list again; answers one `Text`."""
 
     job: JobId
+    ask: NewRequest | None = None
 
 
 class RetryTask(msgspec.Struct, frozen=True):
@@ -129,6 +131,7 @@ class RetryTask(msgspec.Struct, frozen=True):
 
     job: JobId
     number: int
+    ask: NewRequest | None = None
 
 
 class CancelTask(msgspec.Struct, frozen=True):

@@ -11,14 +11,14 @@ from collections.abc import Sequence
 
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.requests import AskBatches
-from omcore.scheduling.queue.store import QueueStore, Settings, Start, delete_entry, transaction
+from omcore.scheduling.queue.store import QueueStore, Settings, Start, delete_entry, has_use, transaction
 from omcore.types import JobId, TaskState, replace
 from omcore.types.batches import BatchRow, Reason
 
 PAGE_ROWS = 500
 _IS_INDEX = "length(command) <= 6"  # SQLite uses `by_array_index` only if the query has its condition
 _TASKS = """
-select tasks.number, command, state, coalesce(reason, ''), status, node, tasks.job, runs, started, took_s
+select tasks.number, command, state, coalesce(reason, ''), status, node, tasks.job, runs, started, took_s, {}
 from tasks left join batch_reasons on batch_reasons.job = tasks.job and state = 'failed'
 where key = ?"""
 
@@ -105,7 +105,8 @@ def rows(
     """Return up to `PAGE_ROWS` tasks of these batch jobs.  Of the first job, only those beyond the task `after`."""
     found: list[BatchRow] = []
     of_entry = "select key, settings from batches join entries on id = entry where number = ?"
-    of_tasks, order = _TASKS + " and +state in ('waiting', 'running')" * asked.unended, "tasks.number"
+    of_tasks = _TASKS.format("cpu_s, peak_bytes" if has_use(db) else "null, null")
+    of_tasks, order = of_tasks + " and +state in ('waiting', 'running')" * asked.unended, "tasks.number"
     indexes = [json.dumps(list(map(str, asked.indexes)))] if asked.indexes else []
     if indexes:  # the unary plus keeps SQLite from going through the array in its order
         of_tasks, order = f"{of_tasks} and {_IS_INDEX} and command in (select value from json_each(?))", f"+{order}"
@@ -133,6 +134,8 @@ def _row(
     runs: int,
     started: float,
     took_s: float,
+    cpu_s: float | None,
+    peak_bytes: int | None,
 ) -> BatchRow:
     if (state == "waiting" and settings.awaited) or (state == "cancelled" and settings.failed_before):
         reason = "dependency"
@@ -158,6 +161,8 @@ def _row(
         cores=settings.request.cores,
         mem_bytes=settings.request.mem_bytes,
         own_number=settings.number_of(task),
+        cpu_s=cpu_s if has_run else None,
+        peak_bytes=peak_bytes if has_run else None,
     )
 
 

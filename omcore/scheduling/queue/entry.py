@@ -86,6 +86,7 @@ class StoredQueueEntry(TaskStates):
             await self._shared.store.turn(settings, task.number, ("failed",), "running")
             self.settings = settings
             self._count("failed", "running")
+            await self._reload_needs()
         self._shared.changed(self)
         home.in_queue = True
         try:
@@ -273,6 +274,8 @@ class StoredQueueEntry(TaskStates):
         """Store a task's result and return the next task for its job.  If there is none, nothing is stored."""
         now = time.time()
         task = replace(task, state="done", status=0, took_s=max(0.0, now - task.started))
+        if done.use:
+            task = replace(task, cpu_s=done.use.cpu_s, peak_bytes=done.use.peak_bytes or None)
         output = [(stream, 0, data) for stream, data in enumerate((done.out, done.err)) if data and self.keeps_output]
         if not await self.hand_over(task, done):
             return None
@@ -290,6 +293,7 @@ class StoredQueueEntry(TaskStates):
                 return None
             faults.point("task.next.after_write")
             self._count("waiting", "done")
+            self._note_needs(task)
             self.recorded(task)
         self.size_bytes += sum(len(data) for _, _, data in output)
         self._note_time(task)
@@ -315,6 +319,7 @@ class StoredQueueEntry(TaskStates):
         earlier = task.note.partition("; ")[0]  # kept only after an interrupted run
         task = replace(task, status=home.status, node=self._context.cluster.name(home.runner), took_s=took_s, note=note)
         task = replace(task, note_about="files" if home.end.of_files else "")
+        task = replace(task, cpu_s=home.use.cpu_s, peak_bytes=home.use.peak_bytes)
         is_cancelled = self.settings.cancelled or task.number in self._cancelled
         if outcome.kind in ("done", "failed") and not (is_cancelled or has_met):
             self._judge_node(task)

@@ -6,6 +6,7 @@ import time
 from collections.abc import Sequence
 
 from omcore.errors import NotMovable, Refused, UsageError
+from omcore.jobs.home.doubts import lasting
 from omcore.language.job_settings import changed, checkpoint_setting, list_settings
 from omcore.language.signals import ENDING
 from omcore.monitor.output import read_output
@@ -17,6 +18,7 @@ from omcore.scheduling.queue.limits import check_possible, commands_in
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.store import Settings
 from omcore.types import JobId, JobOutput, TaskView, replace
+from omcore.types.queue import NewRequest
 
 _STATES = {
     "waiting": "is waiting",
@@ -37,9 +39,9 @@ async def obey(shared: Shared, entry: Queued, order: object) -> object:
             case requests.AskTaskOutput():
                 return await _output(shared, entry, order)
             case requests.Retry():
-                return requests.Text(await _retry(shared, entry))
+                return requests.Text(await _retry(shared, entry, order.ask))
             case requests.RetryTask():
-                return requests.Text(await _retry_task(shared, entry, order.number))
+                return requests.Text(await _retry_task(shared, entry, order.number, order.ask))
             case requests.CancelTask():
                 await _cancel_task(entry, order)
                 return None
@@ -47,7 +49,7 @@ async def obey(shared: Shared, entry: Queued, order: object) -> object:
                 await _correct(shared, entry, order.commands)
                 return None
     if isinstance(order, requests.Retry):
-        return requests.Text(await _retry_job(shared, entry))
+        return requests.Text(await _retry_job(shared, entry, order.ask))
     if entry.ended:
         raise UsageError(f"{entry.name} has ended.")
     match order:
@@ -66,6 +68,8 @@ def _as_now(shared: Shared, entry: StoredQueueEntry, task: TaskView) -> TaskView
     task = replace(task, job=job, took_s=max(0.0, time.time() - task.started))
     if (home := entry.running.get(task.number)) is None:
         return task
+    if job:  # a short task is not measured before its end
+        task = replace(task, cpu_s=home.use.cpu_s, peak_bytes=home.use.peak_bytes)
     return replace(
         task, node=home.context.cluster.name(home.runner), note=(home.notice or home.disk_note)[:150] or task.note
     )
@@ -93,30 +97,46 @@ async def _output(shared: Shared, entry: StoredQueueEntry, asked: requests.AskTa
     return JobOutput((pieces[0], pieces[1], pieces[2]), more, task.state not in ("waiting", "running"), task.status)
 
 
-async def _retry(shared: Shared, entry: StoredQueueEntry) -> str:
+async def _retry(shared: Shared, entry: StoredQueueEntry, ask: NewRequest | None) -> str:
     if not (count := entry.counts["failed"] + entry.counts["cancelled"]):
         return f"{entry.name} has no failed tasks."
     _check_name(shared, entry)
+    asked = await _ask_anew(shared, entry, ask)
     await entry.run_again()
-    return f"{entry.name}: {count} task{' is' if count == 1 else 's are'} queued again.{_held(entry)}"
+    return f"{entry.name}: {count} task{' is' if count == 1 else 's are'} queued again.{asked}{_held(entry)}"
 
 
-async def _retry_job(shared: Shared, entry: Queued) -> str:
+async def _retry_job(shared: Shared, entry: Queued, ask: NewRequest | None) -> str:
     """Queue a single job again.  The queue has it only until it starts, so it has never run."""
     if not (isinstance(entry, StoredQueueEntry) and entry.ended):
         raise UsageError(f"{entry.name} is still in the queue.", f"See: omview why {entry.name}")
     _check_name(shared, entry)
+    asked = await _ask_anew(shared, entry, ask)
     await entry.run_again()
-    return f"{entry.name} is queued again."
+    return f"{entry.name} is queued again.{asked}"
 
 
-async def _retry_task(shared: Shared, entry: StoredQueueEntry, number: int) -> str:
+async def _retry_task(shared: Shared, entry: StoredQueueEntry, number: int, ask: NewRequest | None) -> str:
     _check_number(entry, number)
     _check_name(shared, entry)
+    (task,) = await shared.store.tasks(entry.id, number - 1, None, 1)
+    asked = await _ask_anew(shared, entry, ask) if task.state in ("failed", "cancelled") else ""
     if (state := await entry.run_again(number)) not in ("failed", "cancelled"):
         text = f"{entry.name}.{number} {_STATES[state]}; only a failed or cancelled task can run again."
         raise UsageError(text, f"See: omview tasks {entry.name}")
-    return f"{entry.name}.{number} is queued again.{_held(entry)}"
+    return f"{entry.name}.{number} is queued again.{asked}{_held(entry)}"
+
+
+async def _ask_anew(shared: Shared, entry: StoredQueueEntry, ask: NewRequest | None) -> str:
+    """Change what the tasks ask for that start from now on, and return a sentence about it.  Raises `Refused`."""
+    if ask is None:
+        return ""
+    old = entry.settings.request
+    request = replace(old, cores=ask.cores or old.cores, mem_bytes=ask.mem_bytes or old.mem_bytes)
+    check_possible(shared, entry.demand._replace(request=request))
+    await entry.ask_for(request, ask.time_s)
+    limit = f", and may run for {lasting(ask.time_s)}" if ask.time_s else ""
+    return f" {'Each task that starts' if entry.settings.is_list else 'It'} asks for {request}{limit}."
 
 
 def _held(entry: StoredQueueEntry) -> str:

@@ -10,8 +10,10 @@ from collections import Counter
 from collections.abc import AsyncIterator
 
 from omcore.checkpoints.saved.suspension import Suspensions
+from omcore.common.text import clean
 from omcore.errors import Refused, RemoteProtocolError, UsageError
 from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.info import CWD_CHARS
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.names import name_of
 from omcore.jobs.ownership import check_owner
@@ -240,7 +242,6 @@ class Queue:
             rerun=request.rerun,
             whole_node=request.whole_node,
             gpu_type=request.gpu_type,
-            limit_s=spec.time.seconds if spec.time else 0.0,
         )
         tasks = [str(index) for index in request.indexes] or [" ".join(settings.command)]
         start = Start(spec, line.gid, line.confinement, request.variables, request.cores_per_task)
@@ -288,6 +289,8 @@ class Queue:
             wishes=wishes,
             submitted=time.time(),
             on=on,
+            limit_s=spec.time.seconds if spec.time else 0.0,
+            cwd=clean(spec.cwd, CWD_CHARS),
         )
         return replace(settings, after=tuple(dict.fromkeys(spec.after)))
 

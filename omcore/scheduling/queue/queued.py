@@ -156,4 +156,7 @@ class Queued(Waiter):
                 max_fails=settings.max_fails,
             ),
             ended_at=settings.ended,
+            started_at=settings.submitted,
+            cwd=settings.cwd,
+            limit_s=settings.limit_s,
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+import sys
 from collections.abc import Iterable, Sequence
 
 from omcore.protocol.codec import pack, unpack
@@ -73,6 +74,22 @@ def output_after(_: QueueStore, db: sqlite3.Connection, job: JobId, stream: int,
     query = "select stream, offset, data from result_output where id = ? and (stream, offset) > (?, ?)"
     found: Chunk | None = db.execute(f"{query} order by stream, offset limit 1", (job, stream, offset)).fetchone()
     return found
+
+
+@transaction
+def output_from(
+    _: QueueStore, db: sqlite3.Connection, job: JobId, offsets: Sequence[int], last_bytes: int
+) -> tuple[list[tuple[int, bytes]], bool]:
+    """Return the next piece of each stream, at most `last_bytes` before its end, and whether more follows."""
+    rows, found, more = "from result_output where id = ? and stream = ?", [], False
+    for stream, offset in enumerate(offsets):
+        end = db.execute(f"select max(offset + length(data)) {rows}", (job, stream)).fetchone()[0] or 0
+        at = min(max(0, offset, end - last_bytes), sys.maxsize)
+        query = f"select offset, data {rows} and offset + length(data) > ? order by offset limit 1"
+        begins, data = db.execute(query, (job, stream, at)).fetchone() or (at, b"")
+        found.append((max(at, begins), data[max(0, at - begins) :]))
+        more |= begins + len(data) < end
+    return found, more
 
 
 def _page(rows: Iterable[tuple[bytes, ...]]) -> list[JobView]:

@@ -23,7 +23,7 @@ from omcore.scheduling.queue.entries import Entries
 from omcore.scheduling.queue.lists import shelf
 from omcore.scheduling.queue.queued import Queued
 from omcore.scheduling.queue.store import Chunk, QueueStore
-from omcore.types import JobId, JobView, NodeId
+from omcore.types import Actor, JobId, JobOutput, JobView, NodeId
 from omcore.users.rules import owns
 from omcore.users.visibility import FIGURES
 
@@ -158,12 +158,8 @@ class Results:
     async def send_output(self, caller: Caller, request: requests.AskLogs) -> bool:
         """Send what a job has printed.  Return False if its result is not kept here."""
         job = request.job
-        if not (self._store.is_open and valid_job_id(job)):
+        if not await self._keeps(job, caller.actor):
             return False
-        if (uid := await result_store.owner(self._store, job)) is None:
-            return False
-        if self._jobs.permissions.system and not owns(caller.actor, uid):
-            raise Refused("That is another user's job, not yours.", "Ask its owner or root.")
         stream, offset = 0, -1
         while piece := await result_store.output_after(self._store, job, stream, offset):
             stream, offset, data = piece
@@ -174,6 +170,29 @@ class Results:
             while (found := large_output.read(place, job, stream, offset, max(0, request.last_bytes))) and found[1]:
                 await caller.channel.send(requests.Output(name, *found[:2]))
                 offset = found[0] + len(found[1])
+        return True
+
+    async def output(self, question: messages.ReadOutput, actor: Actor) -> JobOutput | None:
+        """Return the next piece of what a job has printed, or None if its result is not kept here."""
+        job, last_bytes = question.job, question.last_bytes
+        if not await self._keeps(job, actor):
+            return None
+        pieces, more = await result_store.output_from(self._store, job, question.offsets, last_bytes)
+        place = large_output.place_of(self._context.paths.state, job)
+        for stream, offset in enumerate(question.offsets):
+            if found := large_output.read(place, job, stream, max(0, offset), last_bytes):
+                pieces[stream], more = found[:2], more or found[2]
+        view = await self.view_of(job)
+        return JobOutput((pieces[0], pieces[1], pieces[2]), more, True, view.status if view else None)
+
+    async def _keeps(self, job: JobId, actor: Actor) -> bool:
+        """Return whether a job's result is kept here; raises `Refused` if it is another user's."""
+        if not (self._store.is_open and valid_job_id(job)):
+            return False
+        if (uid := await result_store.owner(self._store, job)) is None:
+            return False
+        if self._jobs.permissions.system and not owns(actor, uid):
+            raise Refused("That is another user's job, not yours.", "Ask its owner or root.")
         return True
 
 

@@ -15,12 +15,15 @@ import msgspec
 
 from omcore.common import file_server, stored
 from omcore.errors import HOME_DISK, OmError, Refused
+from omcore.language.ends import task_reason
 from omcore.language.failures import TAIL_BYTES, last_error
+from omcore.language.job_variables import with_threads
 from omcore.language.task_lines import POSIX_SHELL
 from omcore.migrations.queue import upgrade
 from omcore.protocol.codec import CHUNK, pack, unpack
-from omcore.types import Actor, JobId, JobWishes, Resources, RunSpec, TaskState, TaskView, replace
+from omcore.types import Actor, JobId, JobWishes, Resources, RunSpec, TaskState, TaskView, TimeLimit, replace
 from omcore.types.queue import UNUSABLE
+from omcore.types.use import Needs
 from omcore.users.confinement import Confinement
 
 P = ParamSpec("P")
@@ -82,7 +85,7 @@ class Settings(msgspec.Struct, frozen=True):
     label: str = ""
     is_array: bool = False  # the command of each task is its index
     rerun: bool = True  # after the loss of a node
-    limit_s: float = 0.0
+    limit_s: float = 0.0  # of any entry
     late_writes: str = ""  # the warning about the old copy of a task
     reader: Reader | None = None
     replaced: dict[JobId, int] = {}  # lost jobs whose copies may still exist, and the numbers of their tasks
@@ -90,6 +93,7 @@ class Settings(msgspec.Struct, frozen=True):
     numbers: int = 1  # how many a batch job has taken for its tasks
     whole_node: bool = False
     gpu_type: str = ""
+    cwd: str = ""  # as it is shown
 
     @property
     def awaited(self) -> tuple[JobId, ...]:
@@ -118,6 +122,7 @@ class Summary(msgspec.Struct):
     size_bytes: int
     running: list[TaskView] = []
     first: TaskView | None = None
+    needs: Needs | None = None
 
 
 Chunk = tuple[int, int, bytes]
@@ -210,6 +215,18 @@ class QueueStore:
         db.execute("update entries set start = ? where id = ?", (pack(start), entry))
 
     @transaction
+    def ask_for(self, db: sqlite3.Connection, settings: Settings, limit_s: float) -> None:
+        """Write an entry's settings, and let its jobs start with their request, and with this time limit unless 0."""
+        start = unpack(db.execute("select start from entries where id = ?", (settings.id,)).fetchone()[0], Start)
+        spec, request = start.spec, settings.request
+        spec = replace(spec, queue=request, env=with_threads(spec.env, request.cores))
+        spec = replace(spec, mem_bytes=request.mem_bytes if spec.mem_bytes else 0)
+        if limit_s:
+            spec = replace(spec, time=replace(spec.time, seconds=limit_s) if spec.time else TimeLimit(limit_s))
+        db.execute("update entries set start = ? where id = ?", (pack(replace(start, spec=spec)), settings.id))
+        _write(db, settings)
+
+    @transaction
     def add(self, db: sqlite3.Connection, entry: JobId, first: int, commands: Sequence[str]) -> None:
         """Add tasks to an entry, numbered from `first`."""
         rows = ((entry, *row) for row in enumerate(commands, first))
@@ -260,6 +277,11 @@ class QueueStore:
         return int(db.execute(f"select failures from tasks where {_TASK}", (entry, number)).fetchone()[0])
 
     @transaction
+    def needs(self, db: sqlite3.Connection, entry: JobId) -> Needs | None:
+        """Return what the ended tasks of an entry have needed."""
+        return _needs(db, entry)
+
+    @transaction
     def finish(
         self, db: sqlite3.Connection, entry: JobId, task: TaskView, failed: bool, output: Sequence[Chunk]
     ) -> None:
@@ -297,8 +319,8 @@ class QueueStore:
         where = f"key = {_KEY} and number > ? {'and state = ?' if state else ''}"
         found, room = [], PAGE_BYTES
         for one in _tasks(db, f"{where} order by number limit ?", entry, after, *filter(None, [state]), most):
-            found.append(task := _with_error(db, entry, one))
-            if (room := room - ROW_BYTES - len((task.command + task.note + task.error).encode())) < 0:
+            found.append(task := _with_error(db, entry, replace(one, reason=task_reason(one))))
+            if (room := room - ROW_BYTES - len((task.command + task.note + task.error + task.reason).encode())) < 0:
                 break
         return found
 
@@ -327,7 +349,19 @@ def summary_of(db: sqlite3.Connection, key: int, entry: JobId) -> Summary:
     sizes = f"total(length(command) + {ROW_BYTES}) from tasks", "total(length(data)) from output"
     size = sum(int(db.execute(f"select {one} where key = ?", (key,)).fetchone()[0]) for one in sizes)
     running = list(_tasks(db, "key = ? and state = 'running'", key))
-    return Summary(counts, size, running, _task(db, entry, 1))
+    return Summary(counts, size, running, _task(db, entry, 1), _needs(db, entry))
+
+
+def has_use(db: sqlite3.Connection) -> bool:
+    """Return whether tasks have columns for their use.  An older file lacks them while its disk is full."""
+    return any(name == "cpu_s" for _, name, *_ in db.execute("pragma table_info(tasks)").fetchall())
+
+
+def _needs(db: sqlite3.Connection, entry: JobId) -> Needs | None:
+    sums = "max(peak_bytes), max(cpu_s / max(took_s, 0.001)), max(took_s), total(cpu_s)"
+    where = f"key = {_KEY} and state not in ('waiting', 'running') and cpu_s is not null"
+    found = db.execute(f"select {sums} from tasks where {where}", (entry,)).fetchone() if has_use(db) else None
+    return Needs(found[0] or 0, *found[1:]) if found and found[1] is not None else None
 
 
 def has_shelf(db: sqlite3.Connection) -> bool:
@@ -342,7 +376,7 @@ def _unshelve(db: sqlite3.Connection, entry: JobId) -> None:
 
 def _afresh(settings: Settings) -> str:
     """Return the assignments that give a task all its tries back.  A batch job still counts its runs, as in Slurm."""
-    return "failures = runs" if settings.number else "runs = 0, failures = 0"
+    return "failures = runs" if settings.number else "runs = 0, failures = 0, cpu_s = null, peak_bytes = null"
 
 
 def _with_error(db: sqlite3.Connection, entry: JobId, task: TaskView) -> TaskView:
@@ -358,16 +392,16 @@ def _begin(db: sqlite3.Connection, entry: JobId, number: int, job: JobId, node: 
     number = number or db.execute(first, (entry,)).fetchone()[0]
     fields = "state = 'running', runs = runs + 1, job = ?, node = ?, started = ?, status = null"
     fields += ", note = case when runs > failures then note else '' end"  # it tells of an interrupted run
-    fields += ", note_about = ''"
+    fields += ", note_about = '', cpu_s = null, peak_bytes = null"
     db.execute(f"update tasks set {fields} where {_TASK}", (job, node, now, entry, number))
     return _task(db, entry, number)
 
 
 def _finish(db: sqlite3.Connection, entry: JobId, task: TaskView, failed: bool, output: Sequence[Chunk]) -> None:
     fields = "state = ?, runs = ?, job = ?, status = ?, node = ?, took_s = ?, note = ?, note_about = ?"
-    fields += ", failures = failures + ?"
+    fields += ", failures = failures + ?, cpu_s = ?, peak_bytes = ?"
     values = task.state, task.runs, task.job, task.status, task.node, task.took_s, task.note, task.note_about, failed
-    db.execute(f"update tasks set {fields} where {_TASK}", (*values, entry, task.number))
+    db.execute(f"update tasks set {fields} where {_TASK}", (*values, task.cpu_s, task.peak_bytes, entry, task.number))
     db.execute(f"delete from output where {_TASK}", (entry, task.number))
     db.executemany(f"insert into output values ({_KEY}, ?, ?, ?, ?)", ((entry, task.number, *one) for one in output))
 

@@ -14,6 +14,7 @@ from omcore.common.text import clean
 from omcore.decisions.time_left import time_left
 from omcore.errors import Refused
 from omcore.jobs.home.home_job import HomeJob
+from omcore.language.ends import job_reason
 from omcore.scheduling.queue import checkpointed, series
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.stalls import with_stalls
@@ -21,10 +22,12 @@ from omcore.scheduling.queue.store import Chunk, Settings, Summary
 from omcore.scheduling.queue.task_choice import TaskChoice
 from omcore.types import (
     JobView,
+    Resources,
     TaskState,
     TaskView,
     replace,
 )
+from omcore.types.use import Needs
 
 T = TypeVar("T")
 
@@ -38,6 +41,7 @@ class TaskStates(Queued):
         super().__init__(shared, settings, summary.counts)
         self.size_bytes = summary.size_bytes
         self.last = summary.first  # latest task result; explains why a single job could not start
+        self._needs = summary.needs
         self._lock = asyncio.Lock()
         self._trouble = ""
         self._short = False  # the latest task has succeeded quickly
@@ -50,6 +54,13 @@ class TaskStates(Queued):
     # -- the row
 
     def view(self) -> JobView:
+        view = self._row()
+        if view.queue and (needs := self._needs):
+            queue = replace(view.queue, needs=needs)
+            view = replace(view, queue=queue, cpu_s=needs.cpu_s, peak_bytes=needs.peak_bytes or None)
+        return replace(view, reason=job_reason(view)) if self.ended else view
+
+    def _row(self) -> JobView:
         view = super().view()
         assert view.queue is not None
         if not self.ended:
@@ -94,6 +105,15 @@ class TaskStates(Queued):
             self._places += (self.counts["running"] - self._places) / min(self._timed, 20)
         self._short = task.status == 0 and task.took_s < series.SHORT_S
 
+    def _note_needs(self, task: TaskView) -> None:
+        if task.cpu_s is not None and task.state != "waiting":
+            self._needs = (self._needs or Needs()).with_run(task.cpu_s, task.peak_bytes or 0, task.took_s)
+
+    async def _reload_needs(self) -> None:
+        """Forget what the tasks have needed that run again; the lock must be held."""
+        with contextlib.suppress(Refused):
+            self._needs = await self._shared.store.needs(self.id)
+
     # -- changes that the user asks for
 
     async def change(
@@ -106,6 +126,14 @@ class TaskStates(Queued):
             self.counts[become] += sum(self.counts.pop(state, 0) for state in states)
         self._shared.changed(self)
         self._context.changed()
+
+    async def ask_for(self, request: Resources, limit_s: float) -> None:
+        """Store what the tasks ask for that start from now on.  With `limit_s` 0, their time limit stays."""
+        async with self._lock:
+            settings = replace(self.settings, request=request, limit_s=limit_s or self.settings.limit_s)
+            await self._shared.store.ask_for(settings, limit_s)
+            self.settings = settings
+        self._shared.changed(self)
 
     async def run_again(self, number: int = 0, states: tuple[TaskState, ...] = ("failed", "cancelled")) -> TaskState:
         """Queue one task again, or with 0 all, if it is in one of `states`.  Return the state that it had."""
@@ -121,6 +149,8 @@ class TaskStates(Queued):
         else:
             await self.change(reopened, states)
             state = "failed"
+        async with self._lock:
+            await self._reload_needs()
         await checkpointed.discard_outdated(self._shared, self.id)
         return state
 
@@ -165,6 +195,7 @@ class TaskStates(Queued):
                 self._cancelled.pop(task.number, None)
                 self.last, was_ready = last, self.ready
                 self._count("running", last.state)
+                self._note_needs(last)
                 self.recorded(last)
                 if self.ready and not was_ready:
                     self._shared.changed(self)

@@ -390,6 +390,7 @@ class Dumper:
             "outsider": False,
             "stopped": job.stopped,
             "family": job.family.save(job.root),
+            "use": job.use.save(found),
             **job.leftovers.save(),
             "relay": relay.save(),
             "lazy": call["lazy"],

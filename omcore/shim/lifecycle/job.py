@@ -12,6 +12,7 @@ from omcore.shim.lifecycle.daemons import Daemons
 from omcore.shim.lifecycle.family import Family
 from omcore.shim.lifecycle.leftovers import Leftovers
 from omcore.shim.lifecycle.other_groups import OtherGroups, signal_steps
+from omcore.shim.lifecycle.use import Use
 from omcore.shim.processor.tracer import Tracer
 from omcore.shim.stdio import Relay
 
@@ -34,6 +35,7 @@ class Job:
         self.family = Family()
         self.leftovers = Leftovers()
         self.daemons = Daemons()
+        self.use = Use()
         self.phase: Phase = "empty"
         self.root = 0
         self.stopped = 0  # signal that stopped the root; 0: it runs
@@ -70,6 +72,7 @@ class Job:
             "has_daemons": bool(self.leftovers.daemons),
             "is_worker": bool(self.forwarder.pid),
             "lender": self.forwarder.places.lender,
+            "use": self.use.report(),
             **counters,
         }
 
@@ -193,6 +196,7 @@ class Job:
     def end(self, status: int) -> None:
         """Kill the rest of the pod but its daemons, after the root has exited.  The remaining output is still read."""
         self.status, self.stopped = status, 0
+        self.use.close(self.tasks() if self.leftovers.killed or self.leftovers.daemons else [])
         if self.phase == "running":
             self.phase = "ended"
         self.pages.lost = self.pages.lost or (self.pages.fetching and self.pages.failed())

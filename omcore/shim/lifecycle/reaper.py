@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import resource
 import time
 
 from omcore.capture import processes
@@ -34,20 +35,30 @@ class Reaper:
         """Handle every child that has exited, stopped or resumed."""
         self.unreaped = True  # also if this raises
         tracer = self._job.tracer
+        asked = os.WNOHANG | os.WUNTRACED
         for _ in range(_AT_A_TIME):
+            before = _reaped_so_far() if tracer.traced else None
             try:  # a tracer that asked for continued processes would take that news from their parents
-                pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED | (0 if tracer.traced else os.WCONTINUED))
+                pid, status, usage = os.wait4(-1, asked | (0 if tracer.traced else os.WCONTINUED))
             except ChildProcessError:
                 pid = 0
             if pid == 0:
                 self.unreaped = False
                 break
+            # A tracer also hears of the ends of threads, and of processes that their parents reap afterwards.
+            if _has_exited(status) and self._is_of_job(pid) and (before is None or before != _reaped_so_far()):
+                self._job.use.reaped(usage)
             if not (tracer.traced and self._concerns_tracer(pid, status)):
                 self._changed(pid, status)
         if self._job.leftovers.root_status is not None and self._job.phase == "running":
             self._root_changed(self._job.leftovers.root_status)
         if self._job.phase == "ended" and self._job.relay and self._job.relay.pty:
             self._job.relay.pty.close_slave()
+
+    def _is_of_job(self, pid: int) -> bool:
+        job, work = self._job, self._criu.run
+        ours = job.pages.pid, job.forwarder.pid, work.pid if work else 0, *processes.OURS, *self._parts.senders
+        return job.phase in ("running", "dumping") and pid not in ours
 
     def _concerns_tracer(self, pid: int, status: int) -> bool:
         job = self._job
@@ -216,6 +227,10 @@ class Reaper:
                 os.close(work.images)
         job.apply_signals()
         self._dumper.hold()
+
+
+def _reaped_so_far() -> resource.struct_rusage:
+    return resource.getrusage(resource.RUSAGE_CHILDREN)
 
 
 def _has_exited(status: int) -> bool:

@@ -386,6 +386,7 @@ class Restorer:
         if job.forwarder.pid and job.tracer.wanted:
             raise Unfit(*TRACED_WORKER)
         if not call["rehearsal"]:
+            job.use.load(saved, found)
             carried.cpu_clocks.go_on(found)
         job.forwarder.wrap(worker, [task.pid for task in found])
         if worker.get("trapped"):

@@ -15,6 +15,7 @@ from omcore.capture.temp_files.files import RUN
 from omcore.common.engine_socket import IN_JOB
 from omcore.protocol.frames import MAX_TASK_OUTPUT, SERIES_S
 from omcore.shim.lifecycle.job import Job
+from omcore.shim.lifecycle.use import Use
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -45,6 +46,7 @@ class Series:
     def started(self, task: int) -> None:
         """Note that this task runs now."""
         self.task, self._reported, self._until = task, False, self._ends_at
+        self._job.use = Use(task)
 
     def close(self) -> None:
         """Release the output and the end of the latest task, and take no other."""
@@ -76,7 +78,8 @@ class Series:
         elif job.status == 0 and not self._reported and all(stream.fd < 0 for stream in streams):
             if self._found is not None and self._contents() == self._found:
                 self._reported, self._until = True, now + _ANSWER_S
-                return {"task": self.task, **{stream.name: bytes(stream.kept) for stream in streams}}
+                output = {stream.name: bytes(stream.kept) for stream in streams}
+                return {"task": self.task, "use": job.use.report(), **output}
             self.close()
         return None
 

@@ -68,6 +68,9 @@ class Job:
         self.limit_s = int(row["limit_s"])
         self.cores: int = row["cores"]
         self.mem_bytes: int = row["mem_bytes"]
+        self.cpu_s: float | None = row.get("cpu_s")
+        self.peak_bytes: int | None = row.get("peak_bytes")
+        self.step = ""  # in a line of `sacct` for a step, the end of its id
         self.restarts: int = max(0, row["runs"] - (self.state != "PENDING"))
         self.details: dict[str, str] = {}  # what `sbatch` has noted, if `find` was asked for it
 

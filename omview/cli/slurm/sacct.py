@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import time
 
@@ -23,10 +24,25 @@ OPTIONS = Options(
 USUAL = ["JobID", "JobName", "Partition", "Account", "AllocCPUS", "State", "ExitCode"]
 BRIEF = ["JobID", "State", "ExitCode"]
 _UNITS_S = {"seconds": 1, "minutes": 60, "hours": 3600, "days": 86400, "weeks": 604800}
-_NOT_RECORDED = """MaxRSS AveRSS MaxVMSize AveVMSize MaxDiskRead MaxDiskWrite AveDiskRead AveDiskWrite MaxPages AvePages
-AveCPU MinCPU TotalCPU UserCPU SystemCPU NTasks"""
+_NOT_RECORDED = """AveRSS MaxVMSize AveVMSize MaxDiskRead MaxDiskWrite AveDiskRead AveDiskWrite MaxPages AvePages
+AveCPU MinCPU UserCPU SystemCPU NTasks"""
 """These are empty, as most of them are in Slurm's line for a whole job."""
 _NEED_DETAILS = {"Account", "QOS", "Comment", "WorkDir"}
+_STEPS = "batch", "0"
+_OF_STEPS = {"MaxRSS", "TotalCPU"}
+"""Tools look for these in the lines of steps, so a job that has run gets one step, 0, that stands for all of it."""
+
+
+def _cpu_time(cpu_s: float | None) -> str:
+    """Write 00:01.250 below an hour, and else 01:30:00 or 2-00:00:00."""
+    if not cpu_s or cpu_s >= 3600:
+        return duration(int(cpu_s or 0), padded=True)
+    minutes, ms = divmod(int(cpu_s * 1000), 60_000)
+    return f"{minutes:02}:{ms / 1000:06.3f}"
+
+
+def _peak(size_bytes: int | None, unit: str) -> str:
+    return "" if size_bytes is None else _memory(size_bytes, unit) if unit else f"{size_bytes >> 10}K"
 
 
 def _memory(size_bytes: int, unit: str) -> str:
@@ -38,8 +54,8 @@ def _memory(size_bytes: int, unit: str) -> str:
 def _fields(user: str, unit: str) -> dict[str, tuple[int, Callable[[Job], str]]]:
     """Return the width of each field, negative if it is aligned to the left, and how to write it."""
     return {
-        "JobID": (-12, lambda job: job.id),
-        "JobIDRaw": (-12, lambda job: str(job.own_number)),
+        "JobID": (-12, lambda job: job.id + job.step),
+        "JobIDRaw": (-12, lambda job: f"{job.own_number}{job.step}"),
         "JobName": (10, lambda job: job.name),
         "Partition": (10, lambda _: CLUSTER),
         "Cluster": (10, lambda _: CLUSTER),
@@ -59,6 +75,8 @@ def _fields(user: str, unit: str) -> dict[str, tuple[int, Callable[[Job], str]]]
         "NNodes": (8, lambda _: "1"),
         "NodeList": (15, lambda job: job.node or "None assigned"),
         "ReqMem": (10, lambda job: _memory(job.mem_bytes, unit)),
+        "MaxRSS": (10, lambda job: _peak(job.peak_bytes, unit)),
+        "TotalCPU": (10, lambda job: _cpu_time(job.cpu_s)),
         "State": (10, lambda job: job.state),
         "Reason": (22, lambda job: job.reason),
         "ExitCode": (8, lambda job: job.exit_code),
@@ -86,7 +104,9 @@ def main(words: list[str]) -> int:
         return 0
     columns = [_column(word, fields) for word in _field_names(given)]
     cells = [fields[name][1] for name, _ in columns]
-    found = _selected(given, details=any(name in _NEED_DETAILS for name, _ in columns))
+    steps = "allocations" not in given and any(name in _OF_STEPS for name, _ in columns)
+    found = _selected(given, details=any(name in _NEED_DETAILS for name, _ in columns), steps=steps)
+    found = _with_steps(found, given.items("jobs")) if steps else found
     table = [[cell(job) for cell in cells] for job in found]
     heading = [] if "noheader" in given else [[name for name, _ in columns]]
     if style := given.last_of("parsable", "parsable2"):
@@ -121,9 +141,10 @@ def _line(cells: list[str], widths: list[int]) -> str:
     return line
 
 
-def _selected(given: Given, details: bool) -> list[Job]:
+def _selected(given: Given, details: bool, steps: bool) -> list[Job]:
     asked = given.items("jobs")
-    ids = values.job_ids([one for one in asked if "." not in one])  # steps are not recorded
+    parts = (one.partition(".") for one in asked)
+    ids = values.job_ids([job for job, dot, step in parts if not dot or (steps and step in _STEPS)])
     now = time.time()
     since = moment_of("starttime", given.get("starttime", "today"), now) if "starttime" in given or not asked else 0.0
     until = given.get("endtime", "now")
@@ -131,6 +152,19 @@ def _selected(given: Given, details: bool) -> list[Job]:
     states = jobs.states(given.items("state") or ["all"])
     found = jobs.find(ids, given.items("name"), since=since, details=details) if ids or not asked else []
     return [job for job in found if job.state in states and job.submitted <= last]
+
+
+def _with_steps(found: list[Job], asked: list[str]) -> list[Job]:
+    """Return the lines of the jobs, each with one for the step that stands for it, or for those that were named."""
+    words, lines = set(asked), []
+    for job in found:
+        names = {job.id, str(job.number), str(job.own_number)}
+        named = [step for step in _STEPS if any(f"{name}.{step}" in words for name in names)]
+        lines += [job] * (not named or bool(names & words))
+        for step in (named or ["0"]) if job.started else ():
+            lines.append(line := copy.copy(job))
+            line.step = f".{step}"
+    return lines
 
 
 def moment_of(option: str, text: str, now: float) -> float:

@@ -89,7 +89,9 @@ def draw_marks(sheet: Sheet, x: int, y: int, width: int, height: int, marks: Seq
         at = x + min(width - 1, int(mark.share * width))
         sheet.put(at, y + height, "▴", mark.token)
         label: Ink = [(mark.job, "text"), (f" → {mark.node}", mark.token)]
-        if len(marks) > height:
+        if not mark.job:  # all are of one job
+            label = [(mark.node, mark.token)]
+        elif len(marks) > height:
             label = [(mark.job, mark.token)]
         size = ink_width(label) + 1
         starts = [start for start in (at, at - size + 1) if x <= start <= x + width - size]

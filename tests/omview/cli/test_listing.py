@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from collections.abc import AsyncIterator
 
 import pytest
 
 from omcore.language.signals import ending
-from omcore.types import AlertView, Gauges, GpuView, JobId, PastAlert, ProcDelta, RuleView, replace
+from omcore.types import AlertView, Gauges, GpuView, JobId, JobState, PastAlert, ProcDelta, RuleView, replace
 from omview.cli import listing, output
 from omview.cli.listing import gather_processes
 from tests.omview.cli.fake import OVER, WORKER, FakeClient, Omview, proc
@@ -17,7 +18,7 @@ from tests.omview.cli.fake import OVER, WORKER, FakeClient, Omview, proc
 NODE_FIELDS = "name number state load cpu_percent mem_used_bytes mem_total_bytes cores age_s speed settings"
 JOB_FIELDS = (
     "id name command user home node pid state locked moves note doubt wishes part_of net ports home_ports checkpoints"
-    " status end cancelled timed_out request task_of tasks"
+    " status end cancelled timed_out request task_of tasks directory started ended cpu_s peak_bytes reason"
 )
 
 
@@ -234,3 +235,37 @@ def test_wide_characters_are_whole_and_aligned():
         "sim         計算ジョブ",
         " " * 12 + "計算ジョブ",
     ]
+
+
+@pytest.fixture
+def night(client):
+    now, (job, *_) = time.time(), client.view.jobs
+
+    def one(name, state, status, ago_s):
+        times = {"started_at": now - 9000, "ended_at": now - ago_s if ago_s else 0.0}
+        return replace(job, id=name * 8, name=name, state=state, status=status, cpu_s=75.0, peak_bytes=3 << 30, **times)
+
+    ended = one("good", JobState.ENDED, 0, 60), one("badd", JobState.ENDED, 137, 7200)
+    jobs = one("runs", JobState.RUNNING, None, 0), *ended, one("gone", JobState.LOST, None, 600)
+    client.view = replace(client.view, jobs=jobs)
+
+
+@pytest.mark.parametrize(
+    ("word", "names"),
+    [
+        ("-a", "badd gone good runs"),
+        ("state=failed", "badd"),
+        ("state=lost,running", "gone runs"),
+        ("state=done", "good"),
+        ("ended<1h", "gone good"),
+        ("ended>1h", "badd"),
+    ],
+)
+def test_jobs_are_chosen_by_state_and_end_and_come_in_the_order_of_time(night, omview, word, names):
+    assert [row["name"] for row in json.loads(omview("jobs", "--json", word).out)] == names.split()
+
+
+def test_an_ended_job_shows_its_use_and_its_reason(night, omview):
+    line = next(line for line in omview("jobs", "-a").out.splitlines() if "badd" in line)
+    assert {"1:15", "3.0G"} <= set(line.split())
+    assert line.endswith("ended with status 137 (128 + SIGKILL)")

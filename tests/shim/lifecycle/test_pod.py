@@ -44,7 +44,7 @@ def first_task(rig, clock, monkeypatch):
 
 @pytest.mark.usefixtures("first_task")
 def test_a_task_that_leaves_nothing_is_reported_once_and_followed(rig):
-    assert rig.pod.series.advance() == {"task": 1, "out": b"one\n", "err": b""}
+    assert rig.pod.series.advance() == {"task": 1, "use": rig.pod.job.use.report(), "out": b"one\n", "err": b""}
     assert rig.pod.series.advance() is None
     assert rig.call("next", after=1, task=2, command=["true"], programs=[])["ok"]
 
