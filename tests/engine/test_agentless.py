@@ -199,7 +199,7 @@ async def test_load_processes_and_sessions_over_a_real_sshd(tmp_path: Path, monk
                 assert found[0].came_by is not None
                 assert found[0].came_by.port == server.port
                 rows: list[ProcView] = [*(await anext(face.processes())).changed]
-                assert any(row.key.pid == os.getpid() and row.command.startswith(sys.executable) for row in rows)
+                assert any(row.key.pid == os.getpid() and row.command.startswith(sys.orig_argv[0]) for row in rows)
                 # Of its own login it says nothing.
                 seen = (await face.sessions()).sessions
                 here = [one for one in seen if one.came_by is not None and one.came_by.port == server.port]
@@ -212,7 +212,8 @@ async def test_load_processes_and_sessions_over_a_real_sshd(tmp_path: Path, monk
                     *server.words("sleep", "1006.8"), stdin=subprocess.PIPE, stdout=subprocess.DEVNULL
                 )
                 await until(face, lambda view: told_of_session(view, "came from 127.0.0.1, pts/"))
-                events = (await face.sessions()).events
+                # Each terminal of this machine is a login, also those that other tests open meanwhile.
+                events = [event for event in (await face.sessions()).events if event.origin == "127.0.0.1"]
                 assert [(event.node, event.opened) for event in events] == [(1, True), (1, False)]
         finally:
             client.kill()
