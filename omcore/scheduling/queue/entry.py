@@ -9,6 +9,7 @@ import signal
 import time
 from collections.abc import AsyncIterator, Coroutine
 from functools import partial
+from itertools import pairwise
 from typing import Any
 
 from omcore.common import faults
@@ -34,6 +35,7 @@ from omcore.scheduling.queue.task_choice import LOOKED_AT
 from omcore.scheduling.queue.task_states import TaskStates
 from omcore.types import (
     JobId,
+    JobWishes,
     NodeId,
     RunSpec,
     TaskState,
@@ -45,6 +47,13 @@ from omcore.types.leases import ALWAYS
 log = logging.getLogger(__name__)
 
 BRIEF_S = 10.0  # for a start to finish
+
+
+def _running_wishes(settings: Settings, spec: RunSpec) -> JobWishes:
+    """The low priority with which a batch job was submitted only delays its start, as Slurm's --nice does."""
+    wishes = settings.wishes
+    is_nice = settings.number and wishes.priority < 0 and ("priority", str(wishes.priority)) in pairwise(spec.wishes)
+    return replace(wishes, priority=0) if is_nice else wishes
 
 
 class StoredQueueEntry(TaskStates):
@@ -174,7 +183,7 @@ class StoredQueueEntry(TaskStates):
             if self._short and task.runs == 1 and self.counts["waiting"] and series.is_possible(shared.jobs, spec):
                 spec, shared.series[job] = replace(spec, task=task.number), series.Series(node)
         self._unable.discard(name)
-        granted = Granted(job, node, settings.wishes, settings.id, tuple(values.items()))
+        granted = Granted(job, node, _running_wishes(settings, how.spec), settings.id, tuple(values.items()))
         try:
             shared.jobs.permissions.check_runs(settings.actor)
             await shared.starter.run(spec, settings.actor, how.gid, how.caller, granted)

@@ -174,6 +174,23 @@ async def test_a_job_for_a_whole_node_takes_any_and_all_of_its_cores(ash, birch,
     await waits(ash, (await batch(ash, work, "true", on="ash")).job, "ash lacks 1 core")
 
 
+async def test_a_nice_job_starts_last_and_then_has_the_usual_priority(ash, work):
+    async def submit(name, *wishes):
+        script = f"#!/bin/sh\necho {name} >>order; until [ -e {name} ]; do sleep 0.05; done\n".encode()
+        run = replace(spec(SCRIPT), cwd=str(work), script=script, queue=Resources(cores), wishes=wishes)
+        await ash.client.submit_batch(SubmitBatch(run))
+
+    cores = dispatch.capacity(node_views(ash.node.context)[0]).cores
+    await submit("first")
+    await batch_until(ash, "running")
+    await submit("nice", "priority", "-3")
+    await submit("usual")
+    for name in ("first", "usual"):
+        (work / name).touch()
+    await until(lambda: lines(work / "order") == ["first", "usual", "nice"])
+    assert [home.meta.wishes.priority for home in ash.node.jobs.homes.values() if home.end is None] == [0]
+
+
 async def test_a_type_of_gpu_gets_only_cards_of_that_name(ash, work, monkeypatch):
     async def start(gpu_type):
         script = f"#!/bin/sh\necho $CUDA_VISIBLE_DEVICES >>cards; {GATE}\n".encode()
