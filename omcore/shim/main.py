@@ -208,6 +208,8 @@ class Loop:
         if job.tracer.trap and fd == job.tracer.trap.ready.fileno():
             return job.tracer.serve, job.abort_for
         if (seeks := pod.recording.seeks) and fd == seeks.ready.fileno():
+            if job.phase == "ended":
+                return seeks.let_pass, None
             return lambda: seeks.serve() if job.phase == "running" else None, None
         if fd == job.pages.status:
             return pod.reaper.pages_ready, None
@@ -249,7 +251,7 @@ class Loop:
             wanted[job.family.fd] = select.POLLIN
         if job.tracer.trap:
             wanted[job.tracer.trap.ready.fileno()] = select.POLLIN
-        if (seeks := pod.recording.seeks) and job.phase == "running" and seeks.takes_calls:
+        if (seeks := pod.recording.seeks) and (job.phase == "ended" or (job.phase == "running" and seeks.takes_calls)):
             wanted[seeks.ready.fileno()] = select.POLLIN
         if job.pages.status >= 0:
             wanted[job.pages.status] = select.POLLIN

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import select
+import struct
 import time
 
 from omcore.capture import failures, processes
@@ -27,6 +28,14 @@ if TYPE_CHECKING:
     from omcore.shim.stdio import Relay
 
 _NAMES = {X86_64[name]: name for name, (kind, _) in table.TRAPPED.items() if kind == table.ON_OUTPUT}
+_STATS = {X86_64[name]: name for name in ("fstat", "newfstatat", "statx")}
+_AT_EMPTY_PATH, _STATX_BASIC = 0x1000, 0x7FF
+_OF_INPUT = table.within(0, 0, 0)
+_ON_INPUT = {
+    "fstat": [[_OF_INPUT]],
+    "newfstatat": [[_OF_INPUT, table.bits(3, _AT_EMPTY_PATH)]],
+    "statx": [[_OF_INPUT, table.bits(2, _AT_EMPTY_PATH)]],
+}
 _MOST_WRITTEN = 16 << 20
 _BURST_S, _PAUSE_S = 0.01, 0.001
 _LARGEST = 1 << 62
@@ -55,7 +64,7 @@ class Seeks:
         outputs = [1, 2] if True in kinds else []
         rows = dict.fromkeys(_NAMES.values() if outputs else (), call_filter.on_descriptors(outputs))
         rows["lseek"] = call_filter.on_descriptors([0, *outputs] if False in kinds else outputs)
-        code = call_filter.for_only(call_filter.NOTIFY, rows)
+        code = call_filter.for_only(call_filter.NOTIFY, rows | _ON_INPUT if False in kinds else rows)
         os.makedirs(processes.SEEKS_NOTE, exist_ok=True)
         try:
             for pid in pids:
@@ -72,7 +81,11 @@ class Seeks:
         while time.monotonic() < until and self.takes_calls and (ready := self.ready.poll(_PAUSE_S)):
             self._serve([listener for listener, _ in ready])
 
-    def _serve(self, listeners: list[int]) -> None:
+    def let_pass(self) -> None:
+        """Leave the calls that wait to the kernel.  They are those of daemons, whose job has ended."""
+        self._serve([listener for listener, _ in self.ready.poll(0)], answers=False)
+
+    def _serve(self, listeners: list[int], answers: bool = True) -> None:
         for listener in listeners:
             try:
                 call = call_trap.take(listener)
@@ -83,13 +96,17 @@ class Seeks:
                 continue
             if call:
                 try:
-                    self._answer(call)
+                    if answers:
+                        self._answer(call)
                 finally:
                     call.finish()
 
     def _answer(self, call: call_trap.Call) -> None:
-        name, file = _NAMES[call.number], self._file_of(call)
-        if file is None:
+        name, file = _NAMES.get(call.number), self._file_of(call)
+        if name is None:
+            if file and not isinstance(file, FileOutput):
+                _tell_size(call, file.size)
+        elif file is None:
             if name == "ftruncate":
                 self._truncates()
         elif not isinstance(file, FileOutput):
@@ -113,6 +130,34 @@ class Seeks:
         self.ready.close()
         if os.path.exists(processes.SEEKS_NOTE):
             os.rmdir(processes.SEEKS_NOTE)
+
+
+def _tell_size(call: call_trap.Call, size: int) -> None:
+    """Answer an fstat() of the input with the file's size.  It stays a pipe, or programs would try to map it."""
+    name = _STATS[call.number]
+    try:
+        path = 0 if name == "fstat" else call.arguments[1] % _LARGEST
+        if path and processes.peek(call.pid, path, 1) != b"\0":
+            return
+        pipe = os.stat(f"/proc/{call.pid}/fd/0")
+        place = call.arguments[{"fstat": 1, "newfstatat": 2, "statx": 4}[name]]
+        processes.poke(call.pid, place % _LARGEST, (_statx if name == "statx" else _stat)(pipe, size))
+    except OSError:
+        return  # the kernel names the error
+    call.answer(0)
+
+
+def _stat(pipe: os.stat_result, size: int) -> bytes:
+    times = (part for ns in (pipe.st_atime_ns, pipe.st_mtime_ns, pipe.st_ctime_ns) for part in divmod(ns, 10**9))
+    who = (pipe.st_dev, pipe.st_ino, pipe.st_nlink, pipe.st_mode, pipe.st_uid, pipe.st_gid)
+    return struct.pack("=3Q3I12x9q24x", *who, size, pipe.st_blksize, -(-size // 512), *times)
+
+
+def _statx(pipe: os.stat_result, size: int) -> bytes:
+    times = (part for ns in (pipe.st_atime_ns, 0, pipe.st_ctime_ns, pipe.st_mtime_ns) for part in divmod(ns, 10**9))
+    who = (_STATX_BASIC, pipe.st_blksize, pipe.st_nlink, pipe.st_uid, pipe.st_gid, pipe.st_mode, pipe.st_ino)
+    device = (os.major(pipe.st_dev), os.minor(pipe.st_dev))
+    return struct.pack("=2I8x3IH2x3Q8x8q8x2I112x", *who, size, -(-size // 512), *times, *device)
 
 
 def _signed(argument: int) -> int:
