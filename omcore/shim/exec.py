@@ -134,9 +134,12 @@ def _become_job(run: dict[str, Any], relay: Relay, hardening: Hardening, step: l
     step[:] = ["setup", ""]
     if hardening.userns:
         syscalls.give_up_privileges()
-    if run["descriptors"]:
+    own_input = (run.get("redirections") or {}).get("own_input")
+    if run["descriptors"] or own_input:
         first_process.take_descriptors(run["descriptors"], relay.channels, report)
         first_process.take_files(run["descriptors"], step)
+    if own_input:
+        first_process.take_input(own_input, step)
     _limits(files, step)  # only now: a descriptor may be above it
     syscalls.reset_signals(run["ignored"], run["blocked"])
     for name in run["programs"]:

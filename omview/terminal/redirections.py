@@ -14,23 +14,26 @@ from omcore.host.linux import kcmp
 from omcore.protocol import pieces
 from omcore.types import RunSpec, replace
 from omcore.types.input_mark import InputMark
-from omcore.types.redirections import RedirectedFile, Redirections
+from omcore.types.redirections import OwnInput, RedirectedFile, Redirections
+from omview.terminal.detached_input import detached_input
 from omview.terminal.input_feed import InputFeed
 from omview.terminal.shared_input import SharedFile, SharedPipe
 from omview.terminal.writer import Writer
 
 _STREAMS = {1: "out", 2: "err"}
+_NO_INPUT = OwnInput(os.devnull)  # some programs would take an empty pipe for their input
 
 
 def with_redirections(spec: RunSpec, is_list: bool = False) -> RunSpec:
     """Return the request with the caller's redirections.  Tasks have no input, and write whole lines in turns."""
     if spec.detach:
-        return spec
+        given = None if is_list else detached_input() or (None if spec.tty else _NO_INPUT)
+        return replace(spec, redirections=Redirections(own_input=given)) if given else spec
     joined = not spec.output and _are_joined()
     numbers = () if is_list else (0,) if spec.output else (0, 1) if joined else (0, 1, 2)
     files = tuple(filter(None, map(_file, numbers)))
     shares_input = not is_list and (any(file.number == 0 for file in files) or _is_stream())
-    found = Redirections(joined, shares_input, files)
+    found = Redirections(joined, shares_input, files, _NO_INPUT if not is_list and _is_null() else None)
     return spec if found == Redirections() else replace(spec, redirections=found)
 
 
@@ -51,6 +54,11 @@ def _file(fd: int) -> RedirectedFile | None:
         if stat.S_ISREG(found.st_mode) and is_usable and (fd or found.st_size):  # those in /proc have no size
             return RedirectedFile(fd, os.lseek(fd, 0, os.SEEK_CUR), found.st_size, bool(flags & os.O_APPEND))
     return None
+
+
+def _is_null() -> bool:
+    found = os.fstat(0)
+    return stat.S_ISCHR(found.st_mode) and found.st_rdev == os.stat(os.devnull).st_rdev
 
 
 def _is_stream() -> bool:

@@ -19,7 +19,15 @@ TWICE = "import sys; one = sys.stdin.read(); sys.stdin.seek(0); print(len(one), 
 HEADER = "import sys; at = sys.stdout.tell(); print('rows: ?'); print('row'); sys.stdout.seek(at); print('rows: 1')"
 PATCHES = "import os; os.write(1, b'a' * 99999); os.pwrite(1, b'b', 7); os.fsync(1); os.ftruncate(1, 20)"
 WARNS = "for i in $(seq 200); do echo case $i; echo warning $i >&2; done"
+SIZES = (
+    "import ctypes, os; x = ctypes.create_string_buffer(256); c = ctypes.CDLL(None)\n"
+    "c.statx(0, b'', 0x1000, 0x7ff, x)\n"
+    "y = ctypes.create_string_buffer(144); c.syscall(5, 0, y); found = os.fstat(0)\n"
+    "print(found.st_size, x[40:48], y[48:56], x[32:40] == y[8:16] == found.st_ino.to_bytes(8, 'little'))"
+)
 SCRIPTS = {
+    "size": f'$run python3 -c "{SIZES}" <large',
+    "null": "$run stat -L -c %F /dev/stdin",
     "loops": "while read i; do $run echo $i; done <cases; cat cases | while read i; do $run echo $i; done",
     "order": f"$run sh -c '{WARNS}' >log 2>&1; cat log; $run sh -c '{WARNS}' 2>&1 | cat",
     "rewind": f'{{ read x; $run python3 -c "{TWICE}"; cat; }} <cases; $run python3 -c "{TWICE}" <large',
@@ -89,6 +97,68 @@ def test_a_script_gives_what_it_gives_without_omview(cluster, place, name):
     script = f"cd {place}; run='omview run --on node2 --'; {{ {SCRIPTS[name]}; }} </dev/null"
     done = cluster.on("node1", "bash", "-c", script)
     assert (done.returncode, done.stderr, done.stdout) == (0, "", plain(place, SCRIPTS[name]))
+
+
+DETACHED = {
+    "file": ("bash", "$run cksum <large"),
+    "pipe": ("bash", "{ echo a; sleep 1; head -c 131070 large; } | $run cksum"),
+    "here-document": ("bash", "$run cksum <<E\na\nE\n$run cksum <<E\n$(seq 20000)\nE"),
+    "here-document of dash": ("dash", "$run cksum <<E\na\nE\n$run cksum <cases"),
+    "none": ("bash", "$run stat -L -c %F /dev/stdin"),
+    "loops": ("dash", SCRIPTS["loops"]),
+}
+
+
+@pytest.mark.parametrize("options", ["--on node2", pytest.param("-q", marks=LONG)])
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[LONG] * (name not in ("file", "pipe"))) for name in DETACHED]
+)
+def test_a_detached_job_gets_the_input_of_its_command(cluster, place, name, options):
+    shell, script = DETACHED[name]
+    start = script.replace("$run", f">>ids omview run -d {options} --")
+    logs = "for id in $(cat ids); do omview wait $id && omview logs $id; done"
+    done = cluster.on("node1", shell, "-c", f"cd {place}; exec </dev/null\n{start}\n{logs}")
+    assert (done.returncode, done.stdout) == (0, plain(place, script)), done.stderr
+
+
+@LONG
+def test_a_detached_job_does_not_get_the_cases_of_its_loop(cluster, place):
+    loop = "while read i; do omview run -d -- sh -c 'echo $0; cat' $i; done"
+    ids = f"{loop} <cases; cat cases | {loop}"
+    done = cluster.on("node1", "bash", "-c", f"cd {place}; for id in $({ids}); do omview logs -f $id; done")
+    assert done.stdout == "1\n2\n3\n" * 2
+
+
+@LONG
+@pytest.mark.criu
+@pytest.mark.parametrize("how", ["<cases", "< <(cat cases)"])
+def test_the_input_of_a_detached_job_moves_with_it(cluster, place, how):
+    job = "read a; touch at; until [ -e go ]; do sleep 0.05; done; cat"
+    started = cluster.on(
+        "node1", "bash", "-c", f"cd {place}; omview run -d -- sh -c '{job}' {how}; exit"
+    ).stdout.strip()
+    wait_for((place / "at").exists, 60)
+    order(cluster, "migrate", started, "node2")
+    (place / "go").touch()
+    order(cluster, "wait", started)
+    assert cluster.omview("node1", "logs", started).stdout == "2\n3\n"
+
+
+@seeks
+@LONG
+def test_a_daemon_can_look_at_its_input_when_its_job_has_ended(cluster, place):
+    daemon = "exec >&- 2>&-; until [ -e go ]; do sleep 0.05; done; stat -c %F - </dev/null >a; mv a b"
+    cluster.on("node1", "bash", "-c", f"cd {place}; omview run --name left -- setsid -f sh -c '{daemon}' <cases")
+    order(cluster, "wait", "left")
+    (place / "go").touch()
+    wait_for((place / "b").exists, 30)
+    assert (place / "b").read_text() == "character special file\n"
+
+
+def test_a_pipe_that_is_too_long_for_a_detached_job_is_refused(cluster):
+    done = cluster.on("node1", "bash", "-c", "yes | omview run -d -- cksum")
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "at most 128 KiB from a pipe" in done.stderr
 
 
 def with_gates(cluster, place, options, *steps):

@@ -5,6 +5,7 @@ All of it runs in the fork that becomes the job.
 
 from __future__ import annotations
 
+import binascii
 import os
 
 from omcore.capture.kinds.process import settings
@@ -23,6 +24,7 @@ _BY_SYSTEM_CALL = (CPUS, IO, SCHEDULER)
 _BY_PROC = (OOM, SLACK, DUMP)
 _OPEN_FLAGS = os.O_ACCMODE | os.O_APPEND | os.O_SYNC | os.O_PATH
 _ABOVE_ALL = (1 << 31) - 1
+_COPIED_INPUT = "/run/standard-input"  # /run is private, and moves with the job
 
 
 def take_settings(wanted: Settings) -> None:
@@ -91,6 +93,17 @@ def take_files(descriptors: list[dict[str, Any]], step: list[str]) -> None:
         elif one["kind"] == "no input":  # some programs would take an empty pipe for their input
             os.dup2(null := os.open(os.devnull, os.O_RDONLY), 0)
             os.close(null)
+
+
+def take_input(wanted: dict[str, Any], step: list[str]) -> None:
+    """Open a `types.OwnInput` as standard input.  Raises OSError, for which `step` names the file."""
+    path = wanted["path"] or _COPIED_INPUT
+    step[:] = ["input", path]
+    if not wanted["path"]:
+        with open(path, "xb") as file:
+            os.fchmod(file.fileno(), 0o600)
+            file.write(binascii.a2b_base64(wanted["data"]))
+    _open({"number": 0, "path": path, "flags": os.O_RDONLY, "offset": wanted["offset"]})
 
 
 def _write_script(one: dict[str, Any]) -> None:
