@@ -325,6 +325,8 @@ def label(command: Command, now: Situation) -> str:
         return "continue"
     if command.id == "job.details" and (now.typing or now.zoomed or now.program):
         return "done" if now.typing else "back to the list" if now.zoomed else "its processes"
+    if command.id == "job.failure" and now.workflow:
+        return "steps" if now.workflow == "folded" else "fold"
     if command.id == "job.failure" and when.failures(now):
         return "describe"
     if command.id == "node.there" and now.aim:

@@ -53,6 +53,7 @@ class Situation(msgspec.Struct, frozen=True):
     adoptable: bool = False  # the process is no job, and known to be able to move
     just_run: bool = False  # the toast about a job started from this app is visible
     restorable: int = 0  # jobs that are lost, or may be, and have checkpoints
+    workflow: str = ""  # the row under the cursor is one that is "folded" or "unfolded"
     news: bool = False  # the job under the cursor has failed, and that is not dismissed
 
 
@@ -100,7 +101,7 @@ def job_there(now: Situation) -> str:
 
 
 def output(now: Situation) -> str:
-    if now.just_run:
+    if now.just_run or now.workflow:
         return live(now)
     if now.job is not None and now.job.queue is not None and now.job.queue.is_list:
         return live(now) if now.screen == "jobs" else "it is a list of tasks"
@@ -115,7 +116,7 @@ def news(now: Situation) -> str:
 
 def failures(now: Situation) -> str:
     queue = now.job.queue if now.job is not None else None
-    return "" if queue is not None and queue.is_list and queue.failed else HIDDEN
+    return "" if queue is not None and queue.is_list and queue.failed and queue.total > 1 else HIDDEN
 
 
 def job_settings(now: Situation) -> str:

@@ -18,6 +18,7 @@ from omcore.runtime.context import Context
 from omcore.types import Account, Actor, Check, JobId, NodeId, RunSpec, replace
 from omcore.users.confinement import FREE, Confinement
 from omcore.users.rules import ROOT, owns
+from omcore.users.run_as import UserRunner
 
 CGROUPS = "cgroups"
 NO_LAZY = (
@@ -65,6 +66,11 @@ def _kept_cgroups(jobs: Jobs, job: JobId) -> tuple[str, ...]:
         return unpack((jobs.homes_store.root / job / CGROUPS).read_bytes(), tuple[str, ...])
     except (FileNotFoundError, RemoteProtocolError):  # a power cut may leave it empty
         return ()
+
+
+def as_owner(jobs: Jobs, uid: int, user: str) -> UserRunner:
+    """Return what calls functions with the rights of a local job's owner.  Raises `Refused`."""
+    return jobs.permissions.as_user(account_for(jobs, jobs.context.me, Actor(uid, user)))
 
 
 def confinement_in(jobs: Jobs, home: HomeJob) -> Confinement:

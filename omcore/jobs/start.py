@@ -80,6 +80,7 @@ LIFE_COST = 10.0
 COMMAND_CHARS = 2048
 """Length limit of the displayed command line, which is sent with every job listing."""
 MAX_LAUNCH_BYTES = MAX_PEER_BYTES - 4096
+_LONGEST_PATH = 4096
 
 
 class Granted(NamedTuple):
@@ -236,10 +237,13 @@ class JobStarter:
         refuse_job(self._jobs, actor.uid)
         spec = self._for_runner(spec, granted)
         token = secrets.token_bytes(16)
+        batch_job = self._jobs.queued.get(entry) if spec.script else None  # it has the command as it was typed
         meta = Meta(
             id=job,
             name=spec.name,
-            command=shown_command(as_typed(spec.command) if spec.batch else spec.command),
+            command=batch_job.view().command
+            if batch_job
+            else shown_command(as_typed(spec.command) if spec.batch else spec.command),
             user=user.name,
             uid=user.uid,
             cwd=spec.cwd,
@@ -259,7 +263,8 @@ class JobStarter:
             trapped=bool(spec.remains_since_ns),
             limits=spec.limits if account else (),
             clock=Clock(spec.time, since=time.time()) if spec.time else None,
-            output=clean(spec.output.out, 300) if spec.output else "",
+            output=spec.output.out[:_LONGEST_PATH] if spec.output else "",
+            errors=spec.output.err[:_LONGEST_PATH] if spec.output else "",
             input=InputMark(closed=spec.detach and not spec.tty) if spec.checkpoints and 0 not in spec.tty else None,
         )
         meta = self._jobs.events.with_lease(meta, runner)

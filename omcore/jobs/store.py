@@ -132,6 +132,7 @@ class Meta(msgspec.Struct, frozen=True):
     trapped: bool = False  # its calls on files are, although it may have no checkpoints
     replaced_in: JobId = JobId("")  # of a part whose node is said to be off: the list that runs its task again
     untold: tuple[Lease, ...] = ()  # revoked leases of which their runners have not heard yet
+    errors: str = ""  # the file for its errors, if that is not `output`
 
     def end_record(self, end: End, runner: str) -> EndRecord:
         """Return all that is recorded about the job's end, given the one in its journal."""

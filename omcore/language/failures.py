@@ -16,13 +16,28 @@ _TRAILER = re.compile(
     r"\s+(?:at |from |\.\.\. \d+ more)|Execution halted$|Calls: |Node\.js v\d|note: run with |Try '.* --help'"
 )
 """What Java, Ruby, R, Node.js, Rust and the GNU tools print after the error itself."""
+_SNAKEMAKE = re.compile(r"^(?:RuleException:|Error in rule \S+:)$")
+"""How Snakemake begins its report of some thirty lines, whose last is the same for every failure."""
 
 
 def last_error(tail: bytes) -> str:
     """Return the last line of this end of stderr that says something, as printable text."""
     lines = [line for line in re.split("[\r\n]", _COLOUR.sub("", tail.decode(errors="replace"))) if line.strip()]
+    lines = _without_report(lines)
     found = next((line for line in reversed(lines) if not _TRAILER.match(line)), lines[-1] if lines else "")
     return clean(" ".join(found.split()), ERROR_CHARS)
+
+
+def _without_report(lines: list[str]) -> list[str]:
+    """Cut Snakemake's report off.  Its own exception stays unless a command has printed an error before it."""
+    at = next((index for index, line in enumerate(lines) if _SNAKEMAKE.match(line)), None)
+    if not at or lines[-1] != "At least one job did not complete successfully.":
+        return lines
+    is_of_command = lines[at + 1].startswith("CalledProcessError")
+    if is_of_command and not lines[at - 1].startswith("    "):  # which would be the end of the rule's description
+        return lines[:at]
+    end = next((index for index in range(at, len(lines)) if lines[index].startswith("Error in rule ")), len(lines))
+    return [line for line in lines[:end] if not line.startswith(("[", "  "))] or lines
 
 
 def cause(task: TaskView) -> str:

@@ -1,7 +1,7 @@
 """queue.db, which e597673c introduced with the tables of entries, tasks and their output.
 
-1b011be7 added the results of ended jobs, 0.2.0 the batch jobs, and 0.3.0 their details and what tasks have used.  Up to
-0.2.0, only the text of a task's note said what it is about.
+1b011be7 added the results of ended jobs, 0.2.0 the batch jobs, and 0.3.0 their details, workflows, and what tasks have
+used.  Up to 0.2.0, only the text of a task's note said what it is about.
 
 A new file is made in the first form too, so that every file takes the same steps.
 """
@@ -30,6 +30,8 @@ create table if not exists shelved (id text primary key, name text, uid integer,
 create index if not exists shelved_by_name on shelved (name);
 create index if not exists shelved_by_end on shelved (ended);
 create index if not exists shelved_by_user on shelved (uid, ended, size);
+create table if not exists retired_steps (
+    workflow text primary key, steps integer, done integer, failed integer, cancelled integer, ended real);
 create index if not exists by_array_index on tasks (key, command) where length(command) <= 6;
 """
 _SUBJECTS = """

@@ -80,7 +80,9 @@ class Ends:
             view = one.view()
             has_ended = view.state in (JobState.ENDED, JobState.LOST) and view.ended_at
             if has_ended and view.ended_at != self._told.get(view.id) and not (view.queue and view.queue.in_foreground):
-                yield one.meta.uid if isinstance(one, HomeJob) else one.uid, view
+                workflow = view.batch.workflow if view.batch else None
+                if not (workflow and workflow.is_one_job and workflow.runs and _is_plain_end(view)):  # more may follow
+                    yield one.meta.uid if isinstance(one, HomeJob) else one.uid, view
 
     def _is_new(self, home: HomeJob) -> bool:
         meta = home.meta
@@ -90,7 +92,7 @@ class Ends:
     async def _tell_all(self, untold: list[tuple[int, JobView]]) -> None:
         with logging_errors("on_end"):
             for uid, view in takewhile(lambda _: self._on, untold):
-                if view.end not in ("saved", "superseded"):  # it continues elsewhere
+                if _is_worth_telling(view):
                     await self._tell(uid, view)
                 self._told[view.id] = view.ended_at
                 await self._write()
@@ -122,6 +124,18 @@ class Ends:
             log.warning("told ends not stored error=%s", error)
 
 
+def _is_worth_telling(job: JobView) -> bool:
+    if job.end in ("saved", "superseded"):  # it continues elsewhere
+        return False
+    workflow = job.batch.workflow if job.batch else None
+    return workflow is None or workflow.is_one_job or not _is_plain_end(job)
+
+
+def _is_plain_end(job: JobView) -> bool:
+    """Return whether a batch job has ended without a failure, and has not asked to be told of that."""
+    return bool(job.batch and job.queue and not (job.batch.wants_mail or job.queue.failed))
+
+
 def record_of(job: JobView, home: str) -> dict[str, object]:
     """Return the record of an end, as the command gets it."""
     queue = job.queue if job.queue and job.queue.is_list else None
@@ -137,6 +151,8 @@ def record_of(job: JobView, home: str) -> dict[str, object]:
         "directory": job.cwd,
         "started": job.started_at,
         "ended": job.ended_at,
+        "comment": job.batch.comment or None if job.batch else None,
+        "error": job.batch.error or None if job.batch else None,
         "cpu_s": job.cpu_s,
         "peak_bytes": job.peak_bytes,
         "tasks": {name: getattr(queue, name) for name in ("total", "done", "failed", "cancelled")} if queue else None,

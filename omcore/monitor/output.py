@@ -6,7 +6,8 @@ from typing import Protocol
 
 from omcore.errors import Refused, RemoteProtocolError
 from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.ownership import check_owner
+from omcore.jobs.home.output_files import files_of, with_files
+from omcore.jobs.ownership import as_owner, check_owner
 from omcore.jobs.registry import Jobs
 from omcore.monitor.overview import Overview
 from omcore.protocol import messages, requests
@@ -68,14 +69,17 @@ class JobOutputs:
         if question.job not in self._jobs.homes and (kept := await self._kept.output(question, actor)):
             return kept
         check_owner(self._jobs, question.job, actor)
-        return read_output(self._jobs.home_of(question.job), question.offsets, question.last_bytes)
+        return await read_output(self._jobs, self._jobs.home_of(question.job), question.offsets, question.last_bytes)
 
 
-def read_output(home: HomeJob, offsets: tuple[int, int, int], last_bytes: int) -> JobOutput:
+async def read_output(jobs: Jobs, home: HomeJob, offsets: tuple[int, int, int], last_bytes: int) -> JobOutput:
     """Return the next chunk of each output stream, starting at most `last_bytes` before its end."""
     logs = [home.terminal.logs[name] for name in STREAMS]
     starts = [log.kept_from(max(offset, log.end - last_bytes)) for log, offset in zip(logs, offsets, strict=True)]
     out, err, tty = ((start, log.read(start, CHUNK)) for log, start in zip(logs, starts, strict=True))
     more = any(start + len(data) < log.end for log, (start, data) in zip(logs, (out, err, tty), strict=True))
     ended = home.ended.is_set()
-    return JobOutput((out, err, tty), more, ended, home.status if ended else None)
+    kept, meta = JobOutput((out, err, tty), more, ended, home.status if ended else None), home.meta
+    if (files := files_of(meta.cwd, meta.output, meta.errors)) is None:
+        return kept
+    return await with_files(kept, files, as_owner(jobs, meta.uid, meta.user), offsets, last_bytes)

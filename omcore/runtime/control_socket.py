@@ -116,6 +116,7 @@ class JobCaller(NamedTuple):
     gid: int
     confinement: Confinement = FREE
     refusal: OmError | None = None  # it is the answer to the greeting
+    job: str = ""  # its id
 
 
 class Channel:
@@ -127,6 +128,7 @@ class Channel:
         self.gid = connection.gid
         self.pid = connection.pid  # not for authentication
         self.in_job = connection.job is not None
+        self.job = connection.job.job if connection.job else ""
         self.share = connection.share
         self.confinement = connection.confinement
         self.task: asyncio.Task[None] | None = None

@@ -62,6 +62,9 @@ def _marked(value: Any, speaker: str) -> Any:
             replace(check, text=_placed(check.text, speaker), hint=_placed(check.hint, speaker))
             for check in changes["checks"]
         )
+    if isinstance(value, JobView) and value.batch and (workflow := value.batch.workflow):
+        plain = replace(workflow, id=plain_name(workflow.id), name=plain_name(workflow.name))
+        changes["batch"] = replace(value.batch, workflow=plain)
     if isinstance(value, _NAMES):
         changes["name"] = plain_name(value.name)
     return replace(value, **changes) if changes else value

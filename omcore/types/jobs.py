@@ -13,6 +13,7 @@ from omcore.types.ids import Files, JobId, NodeId
 from omcore.types.queue import STALLED, OutputFiles, QueueView, Resources, TimeLimit
 from omcore.types.redirections import Redirections
 from omcore.types.saved import SUSPENDED
+from omcore.types.workflows import BatchView
 
 SHARE_MEMORY = "OMVIEW_SHARE_MEMORY"
 """With this variable set to 1, a process may leave its job although they share memory."""
@@ -171,6 +172,7 @@ class JobView(msgspec.Struct, frozen=True):
     reason: str = ""  # how and why it has ended, in words
     cwd: str = ""
     limit_s: float = 0.0  # how long it, or each task, may run; 0: no limit
+    batch: BatchView | None = None
 
     @property
     def state_word(self) -> str:

@@ -56,3 +56,5 @@ class JobOutput(msgspec.Struct, frozen=True):
     more: bool = False  # further bytes are there already
     ended: bool = False
     status: int | None = None  # as in `JobView`
+    file: str = ""  # the output file that this is from
+    unread: str = ""  # which such file cannot be read, and why

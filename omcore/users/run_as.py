@@ -57,6 +57,7 @@ STEPS = {
     "adoption.holder:as_owner": Terms(_HOUR_S, charged=False, capable=True),
     "files.missing:has_all": Terms(),
     "monitor.end_command:run": Terms(within_s=60.0, charged=False),
+    "jobs.home.output_files:read": _FREE,
     "jobs.runner.lock_gap:check_databases": _FREE,
     "jobs.runner.lock_gap:check_transactions": _FREE,
     "jobs.runner.lock_gap:has_served_file": _FREE,

@@ -22,6 +22,7 @@ from omcore.types import (
     SessionView,
     replace,
 )
+from omcore.types.workflows import BatchView
 
 Eye = Callable[[ProcView], ProcView | None]
 """A filter that returns a process row as a user may see it, or None to hide it."""
@@ -127,9 +128,16 @@ def jobs_seen(jobs: Iterable[JobView], user: str, hides: bool = False) -> tuple[
     def see(job: JobView) -> JobView:
         job = replace(job, why_not=withheld(job.why_not), note="", note_about="", staying=(), output="")
         job = replace(job, reason="", cwd="")
+        job = replace(job, batch=job.batch and _batch_seen(job.batch, hides))
         return replace(job, command=(), pid=0) if hides else replace(job, command=job.command[:1])
 
     return tuple(job if user and job.user == user else see(job) for job in jobs)
+
+
+def _batch_seen(batch: BatchView, hides: bool) -> BatchView:
+    """Keep only the workflow of which a job is a step.  Its name may be that of a program."""
+    workflow = batch.workflow
+    return BatchView(workflow=replace(workflow, name="workflow") if workflow and hides else workflow)
 
 
 def alerts_seen(alerts: Iterable[AlertView]) -> tuple[AlertView, ...]:

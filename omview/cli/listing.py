@@ -8,7 +8,7 @@ import shlex
 import shutil
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import get_args
 
 import click
@@ -21,6 +21,7 @@ from omcore.language.query import parse, split
 from omcore.language.signals import ending
 from omcore.types import (
     ClusterView,
+    JobId,
     JobState,
     JobView,
     Movable,
@@ -39,13 +40,15 @@ from omview.cli.connect import close_stream, first_view, listed_view, patiently,
 from omview.cli.doubts import doubt_fields, list_stopped, say_doubts, stall_line
 from omview.cli.find import SHORT_ID, find_node, node_name
 from omview.cli.output import Cell, Column, as_json, print_json, print_table
+from omview.cli.workflow_rows import batch_fields, failure_lines
 from omview.format import age, cpu_time, stamp
 from omview.format import cpu as percent
 from omview.format import mem as memory
 from omview.json_text import Json
-from omview.model.jobs import JOBS, recent_failures
+from omview.model.jobs import JOBS, command_line, recent_failures, row_label
 from omview.model.parts import Families, is_deputy
 from omview.model.terminals import way_back, without_terminal
+from omview.model.workflows import error_of, folded, workflows
 
 PROCESSES_WITHIN_S = 4.0  # a node that has not answered by then is named as missing
 SILENT_S = 1.0
@@ -95,6 +98,7 @@ def nodes(words: tuple[str, ...], as_json: bool) -> None:
 def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
     """List the jobs of the cluster: where each started (HOME) and where it runs now (ON).
 
+    A workflow is one row; its name as FILTER lists its steps.
     Lists and jobs that have failed stay for up to three days, or until their name is used again.
     A filter such as 'movable cpu>50 home=ash' keeps those that match; if none does, it shows the ended ones that do.
 
@@ -104,9 +108,15 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
     test = parse(" ".join(words), JOB_FILTERS)
     everything = everything or any(OF_THE_PAST.match(word.plain) for word in split(" ".join(words)))
     view = patiently(whole_view if everything else listed_view)
-    families = Families(view)
-    failed = [] if as_json else recent_failures(view.jobs, time.time())
-    chosen = [job for job in view.jobs if everything or job.state is not JobState.ENDED or job in failed]
+    families, flows, rows = Families(view), workflows(view.jobs), list(view.jobs)
+    named = next((one for one in flows.values() if words == (one.row.name,)), None)
+    if named and not as_json:
+        _print_jobs(view, families, [named.row, *named.members], with_record=everything)
+        return
+    if not (everything or words or as_json):
+        rows = folded(view.jobs, flows.values())
+    failed = [] if as_json else recent_failures(rows, time.time())
+    chosen = [job for job in rows if everything or job.state is not JobState.ENDED or job in failed]
     if not (everything or words or as_json):  # a task has a row of its own only if it needs attention
         chosen = [job for job in chosen if not job.task_of or job.state_word not in ("starting", "running", "moving")]
     chosen = [job for job in chosen if test is None or test(_seen(view, root_of(families.summed(job)), job))]
@@ -125,8 +135,15 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
         say_doubts(chosen)
         if closed := [way_back(view, job) for job in without_terminal(view) if job in chosen]:
             click.echo("\n".join(("", *closed)))
-        if last := next((job for job in failed if job in chosen), None):
-            command = f"tasks {last.name} --failed" if last.queue and last.queue.is_list else f"logs {last.name}"
+        for flow in (one for one in flows.values() if one.row in chosen):
+            for line in failure_lines(flow):
+                click.echo(line, err=True)
+        if last := next((job for job in failed if job in chosen and job.id not in flows), None):
+            command = (
+                f"tasks {last.name} --failed"
+                if last.queue and last.queue.is_list and not error_of(last)
+                else f"logs {last.name}"
+            )
             click.echo(f"omview: {last.name} has failed. See: omview {command}", err=True)
         for warning in (text for text in view.warnings if text.startswith((UNUSABLE, TICKET_EXPIRED))):
             click.echo(f"\n! {warning}")
@@ -310,6 +327,7 @@ def job_fields(view: ClusterView, job: JobView) -> Json:
         "timed_out": job.timed_out,
         "request": msgspec.to_builtins(job.request),
         "task_of": job.task_of or None,
+        **batch_fields(job),
         "tasks": _list_fields(job.queue) if job.queue and job.queue.is_list else None,
         "directory": job.cwd or None,
         "started": round(started, 3) if (started := _started(job)) else None,
@@ -433,6 +451,7 @@ def _node_row(node: NodeView) -> list[Cell | str]:
 def _print_jobs(view: ClusterView, families: Families, chosen: Sequence[JobView], with_record: bool) -> None:
     with_ports = any(job.ports for job in chosen)
     saved = any(job.checkpoints for job in chosen)
+    members = {key: [job.id for job in one.members] for key, one in workflows(view.jobs).items()}
     columns = (
         Column("ID", keep=2),
         Column("NAME", cut=True),
@@ -448,7 +467,7 @@ def _print_jobs(view: ClusterView, families: Families, chosen: Sequence[JobView]
         *([Column("PORTS", cut=True)] if with_ports else []),
         Column("COMMAND", cut=True, least=max(len(job.queue.words) if job.queue else 0 for job in chosen)),
     )
-    rows = [_job_row(view, families, job, with_ports, saved) for job in chosen]
+    rows = [_job_row(view, families, job, members, with_ports, saved) for job in chosen]
     if not with_record:
         print_table(columns, rows)
         return
@@ -473,9 +492,16 @@ def _record(job: JobView) -> list[str]:
     return [*when, "·" if job.cpu_s is None else cpu_time(job.cpu_s), memory(job.peak_bytes) if job.peak_bytes else "·"]
 
 
-def _job_row(view: ClusterView, families: Families, job: JobView, with_ports: bool, saved: bool) -> list[Cell | str]:
+def _job_row(
+    view: ClusterView,
+    families: Families,
+    job: JobView,
+    members: Mapping[JobId, Sequence[JobId]],
+    with_ports: bool,
+    saved: bool,
+) -> list[Cell | str]:
     if job.queue is not None:
-        return _queued_row(view, job, job.queue, with_ports + saved)
+        return _queued_row(view, job, job.queue, with_ports + saved, {job.id, *members.get(job.id, ())})
     bad = job.state in (JobState.LOST, JobState.DOUBT)
     busy = job.stalled or job.state in (JobState.MOVING, JobState.STOPPED)
     state = job.state_word if job.status is None else f"{job.state.value} {ending(job.status)}"
@@ -502,14 +528,16 @@ def _job_row(view: ClusterView, families: Families, job: JobView, with_ports: bo
     ]
 
 
-def _queued_row(view: ClusterView, job: JobView, queue: QueueView, blanks: int) -> list[Cell | str]:
+def _queued_row(
+    view: ClusterView, job: JobView, queue: QueueView, blanks: int, lists: Container[JobId]
+) -> list[Cell | str]:
     """Return the table row of a queued job or list. A list shows its task counts instead of a command."""
-    tasks = [one for one in view.jobs if one.task_of == job.id and not one.suspended] if queue.running else []
+    tasks = [one for one in view.jobs if one.task_of in lists and not one.suspended] if queue.running else []
     nodes = sorted({node_name(view, one.node) for one in tasks})
     state = job.state_word if job.status is None else f"ended {ending(job.status)}"
     return [
         job.id[:SHORT_ID],
-        Cell(job.name, "bold"),
+        Cell(row_label(job), "bold"),
         job.user,
         node_name(view, job.home),
         f"{nodes[0]} +{len(nodes) - 1}" if nodes[1:] else "".join(nodes) or "·",
@@ -517,8 +545,14 @@ def _queued_row(view: ClusterView, job: JobView, queue: QueueView, blanks: int) 
         percent(sum(one.cpu_percent or 0.0 for one in tasks)) if tasks else "·",
         memory(sum(one.rss_bytes or 0 for one in tasks)) if tasks else "·",
         *"·" * (2 + blanks),
-        Cell(queue.words, "bad" if queue.failed else "") if queue.is_list else shlex.join(job.command),
+        _queued_command(job, queue),
     ]
+
+
+def _queued_command(job: JobView, queue: QueueView) -> Cell | str:
+    if job.batch and queue.total == 1:
+        return Cell(error_of(job), "bad") if error_of(job) else command_line(job)
+    return Cell(queue.words, "bad" if queue.failed else "") if queue.is_list else shlex.join(job.command)
 
 
 def _print_processes(view: ClusterView, chosen: Sequence[ProcView]) -> None:

@@ -17,9 +17,9 @@ from omcore.common.text import clean, lines_of
 from omcore.errors import EngineUnreachable, Refused, UsageError
 from omcore.protocol import requests
 from omcore.protocol.frames import STREAMS
-from omcore.types import JobId, JobState, JobView
+from omcore.types import JobId, JobState, JobView, replace
 from omcore.types.queue import MOST_TASKS
-from omview.cli import failures
+from omview.cli import failures, log_files
 from omview.cli.connect import view_of
 from omview.cli.find import find_job, find_task
 from omview.terminal.delivery import DIFFERS, Deliveries
@@ -37,6 +37,7 @@ class Gaps:
     def __init__(self) -> None:
         self._missing_bytes = 0
         self._name = ""
+        self.files = log_files.Files()
         self._ends: dict[str, int] = {}
 
     def begin(self, name: str, starts: dict[str, int]) -> None:
@@ -56,6 +57,7 @@ class Gaps:
 
     def check(self) -> None:
         """Raise `Refused` if anything was missing."""
+        self.files.check()
         if self._missing_bytes:
             hint = "To keep all of it, start the job with -d or --output, and do not set keep_log_bytes."
             raise Refused(f"This output is incomplete: {self._missing_bytes:,} bytes are missing.", hint)
@@ -72,6 +74,7 @@ class Gaps:
 def logs(job: str, follow: bool, last: int | None, failed: bool, criu: bool) -> None:
     """Print the saved output of JOB. Its stderr goes to stderr. The exit status is 1 if a part of it is missing.
 
+    If it has an output file, from --output or sbatch, that is read.
     JOB may be a list, or one of its tasks: sweep.17. With --failed, everything goes to stdout.
     """
     with contextlib.suppress(BrokenPipeError):
@@ -106,15 +109,49 @@ async def _failed_logs(word: str, last: int | None) -> None:
 async def _logs(word: str, follow: bool, last: int | None) -> None:
     async with await connect() as client:
         found, number = find_task(view := await view_of(client, word), word)
-        if found.queue is None:
+        if found.queue is None and found.output:
+            await _print_file(client, found, follow, last)
+        elif found.queue is None:
             await _print_job(client, found, follow, last, polls=found.home != view.number)
         elif not found.queue.is_list:
             text = f"{found.name} {'did not start' if found.state is JobState.ENDED else 'has not started'}"
             raise UsageError(f"{text}: {clean(found.note, 400).rstrip('.') or 'it is about to'}.")
+        elif follow and found.status is None and found.batch and found.queue.total == 1:
+            await _follow_batch_job(client, found, last)
         elif follow and found.status is None:
             raise UsageError("Only a running task can be followed.", f"See: omview tasks {found.name}")
+        elif found.batch and found.queue.total == 1 and await _is_retired(client, found):
+            await _print_file(client, found, False, last)
         else:
             await _print_tasks(client, found, number, last)
+
+
+async def _is_retired(client: Client, job: JobView) -> bool:
+    """Return whether only the result of a batch job is left, which still names its file."""
+    try:
+        await client.task_output(job.id, 1, last_bytes=1)
+    except UsageError:
+        return True
+    return False
+
+
+async def _follow_batch_job(client: Client, job: JobView, last: int | None) -> None:
+    async for task in client.tasks(job.id):
+        if task.state == "waiting":
+            raise UsageError(f"{job.name} has not started.", f"See: omview why {job.name}")
+        await _print_file(client, replace(job, id=task.job), True, last)
+
+
+async def _print_file(client: Client, job: JobView, follow: bool, last: int | None) -> None:
+    files, printed = log_files.Files(), False
+    starts, last_bytes = await _find_last(lambda size: _polled(client, job.id, False, size), last)
+    async for item in _polled(client, job.id, follow, last_bytes, files):
+        target, printed = sys.stdout.buffer if item.stream == "out" else sys.stderr.buffer, True
+        target.write(item.data[max(0, starts.get(item.stream, 0) - item.offset) :])
+        target.flush()
+    files.check()
+    if not printed:
+        _say(f"The output of {job.name} goes to {clean(job.output, 300)}.")
 
 
 async def _print_job(client: SocketClient, job: JobView, follow: bool, last: int | None, polls: bool) -> None:
@@ -173,7 +210,9 @@ async def _output_of(client: SocketClient, job: JobId, follow: bool, last_bytes:
             stream = client.open(requests.AskLogs(job, follow, offsets=(had["out"], had["err"], had["tty"])))
 
 
-async def _polled(client: Client, job: JobId, follow: bool, last_bytes: int) -> AsyncIterator[requests.Output]:
+async def _polled(
+    client: Client, job: JobId, follow: bool, last_bytes: int, files: log_files.Files | None = None
+) -> AsyncIterator[requests.Output]:
     """Yield the output of a job of any home."""
     offsets = [0, 0, 0]
     while True:
@@ -185,14 +224,14 @@ async def _polled(client: Client, job: JobId, follow: bool, last_bytes: int) -> 
             offsets[stream] = at + len(data)
         if not piece.more:
             if piece.ended or not follow:
+                if files:
+                    files.note(piece)
                 return
             await asyncio.sleep(POLL_S)
 
 
 def _why_empty(job: JobView) -> str:
     """Explain why this job's log may be empty although the program has printed something; "" if it cannot be."""
-    if job.output:
-        return f"The output of {job.name} goes to {clean(job.output, 300)}."
     buffered = BUFFERED if job.stdio == "pipes" and _is_cut_short(job.status) else ""
     if job.adopted_pid:
         return f"omview has seen no output of {job.name} since it was adopted. {REDIRECTED} {buffered}".rstrip()
@@ -235,10 +274,10 @@ async def _print_task(
     client: Client, job: JobId, number: int, name: str, last: int | None, gaps: Gaps, errors_to: BinaryIO | None = None
 ) -> bool:
     """Print a task's output, and return whether it has any."""
-    starts, last_bytes = await _find_last(lambda size: _task_output(client, job, number, size), last)
+    starts, last_bytes = await _find_last(lambda size: _task_output(client, job, number, size, gaps.files), last)
     gaps.begin(name, starts)
     seen = set()
-    async for item in _task_output(client, job, number, last_bytes):
+    async for item in _task_output(client, job, number, last_bytes, gaps.files):
         seen.add(item.stream)
         if item.offset + len(item.data) > starts.get(item.stream, 0):
             gaps.note(item)
@@ -248,10 +287,15 @@ async def _print_task(
     return bool(seen)
 
 
-async def _task_output(client: Client, job: JobId, number: int, last_bytes: int) -> AsyncIterator[requests.Output]:
+async def _task_output(
+    client: Client, job: JobId, number: int, last_bytes: int, files: log_files.Files
+) -> AsyncIterator[requests.Output]:
     offsets, more = [0, 0], True
     while more:
         piece = await client.task_output(job, number, (offsets[0], offsets[1], 0), last_bytes)
+        files.note(piece)
+        if files.is_repeated(piece, number):
+            return
         last_bytes = 0  # a running task's end moves on
         for stream, name in enumerate(("out", "err")):
             at, data = piece.streams[stream]

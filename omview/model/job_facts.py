@@ -8,6 +8,7 @@ from omview import format as fmt
 from omview.model.cluster import node_name
 from omview.model.jobs import command_line, list_of
 from omview.model.use import needed, used
+from omview.model.workflows import error_of, workflow_of
 
 
 def facts(job: JobView, view: ClusterView) -> list[tuple[str, str]]:
@@ -16,6 +17,9 @@ def facts(job: JobView, view: ClusterView) -> list[tuple[str, str]]:
     place = "" if job.queue else f"on {node_name(view, job.node)}"
     moves = fmt.count(job.moves, "move") if job.moves else ""
     found = (
+        ("error", error_of(job)),
+        ("comment", job.batch.comment if job.batch else ""),
+        ("workflow", workflow.name if (workflow := workflow_of(job)) else ""),
         ("command", command_line(job)),
         ("directory", job.cwd),
         ("output", job.output),
@@ -37,7 +41,7 @@ def facts(job: JobView, view: ClusterView) -> list[tuple[str, str]]:
 def request(job: JobView) -> str:
     """Return what is reserved for a job, or for each task of a list."""
     asked = ", ".join(filter(None, (str(job.request) * bool(job.request), fmt.age(job.limit_s) * bool(job.limit_s))))
-    return asked and asked + " for each task" * bool(list_of(job))
+    return asked and asked + " for each task" * bool((queue := list_of(job)) and (queue.total > 1 or not job.batch))
 
 
 def ended(job: JobView) -> str:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Container, Mapping
+from itertools import chain
 
 from omcore.types import ClusterView, JobId, JobState, JobView
 from omview.model.jobs import is_news, list_of
+from omview.model.workflows import Folded, folded
 
 Key = tuple[float | str, ...]
 ORDERS: dict[str, Callable[[JobView], Key] | None] = {
@@ -19,17 +21,30 @@ ORDERS: dict[str, Callable[[JobView], Key] | None] = {
 """The sort key of each column, in the order in which a key steps through them.  Equal rows are in that of `state`."""
 
 
-def ordered(view: ClusterView, by: str = "state", now: float = 0.0, dismissed: Collection[str] = ()) -> list[JobView]:
-    """Return all jobs in the order of a column, each list followed by its tasks."""
+def ordered(
+    view: ClusterView,
+    by: str = "state",
+    now: float = 0.0,
+    dismissed: Collection[str] = (),
+    workflows: Mapping[JobId, Folded] = {},
+    unfolded: Container[JobId] = (),
+) -> list[JobView]:
+    """Return all jobs in the order of a column, each list followed by its tasks.
+
+    Each of the `workflows` is one row, which its jobs follow if it is `unfolded`.
+    """
     tasks: dict[JobId, list[JobView]] = {job.id: [] for job in view.jobs if list_of(job) and not job.task_of}
     others: list[JobView] = []
-    for job in view.jobs:
+    for job in folded(view.jobs, workflows.values()):
         tasks.get(job.task_of, others).append(job)
     others.sort(key=lambda job: (_place(job, is_news(job, now, dismissed)), job.name, job.id))
     if (key := ORDERS[by]) is not None:
         others.sort(key=key)
     found = []
-    for job in others:
+    rows = (
+        (row, *workflows[row.id].members) if row.id in workflows and row.id in unfolded else (row,) for row in others
+    )
+    for job in chain.from_iterable(rows):
         found.append(job)
         if job.id in tasks:
             found += sorted(tasks[job.id], key=lambda task: (len(task.name), task.name))  # LIST.9 before LIST.10

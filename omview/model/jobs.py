@@ -17,6 +17,8 @@ from omcore.language.signals import ending, passed_on
 from omcore.language.task_lines import as_typed
 from omcore.types import ClusterView, JobState, JobView, NodeState, QueueView, TaskView
 from omview import format as fmt
+from omview.model.cluster import job_label
+from omview.model.workflows import error_of, title, workflow_of
 
 STATES = {
     "doubt": "busy b",
@@ -81,9 +83,18 @@ def first_shown(ended: int, total: int, room: int, step: int) -> int:
     return max(0, min(ended // step - room // step // 2, math.ceil((total - room) / step))) * step
 
 
+def row_label(job: JobView) -> str:
+    """Return what a job is called in a table: a step of a workflow has its comment as its title."""
+    return title(job) or job_label(job)
+
+
 def command_line(job: JobView) -> str:
     """Return a job's command; for a task, the line of its list without the shell."""
-    return as_typed(job.command)[-1] if job.task_of and job.command[-2:-1] == ("-c",) else " ".join(job.command)
+    return (
+        as_typed(job.command)[-1]
+        if (job.task_of or job.batch) and job.command[-2:-1] == ("-c",)
+        else " ".join(job.command)
+    )
 
 
 def state_of(job: JobView) -> str:
@@ -96,7 +107,7 @@ def state_of(job: JobView) -> str:
         return "cancelled"
     if job.queue is None and (job.cancelled or -job.status in _SENT):
         return "killed"
-    return "cancelled" if job.queue is not None and not job.queue.failed else "failed"
+    return "cancelled" if job.queue is not None and not (job.queue.failed or job.end) else "failed"
 
 
 def list_of(job: JobView | None) -> QueueView | None:
@@ -183,6 +194,13 @@ def explanation(job: JobView) -> str:
     return " ".join(f"I{text[1:]}." if text.startswith(("it ", "its ")) else f"{text}." for text in clauses)
 
 
+def _in_batch(job: JobView | None, needle: str) -> bool:
+    if job is None or job.batch is None:
+        return False
+    workflow = workflow_of(job)
+    return needle in f"{job.batch.comment} {error_of(job)} {workflow.name if workflow else ''}".lower()
+
+
 def _states(seen: Seen) -> tuple[str, ...]:
     if (job := seen.job) is None:
         return ()
@@ -218,6 +236,8 @@ JOBS: Vocabulary[Seen] = Vocabulary(
         "task": lambda seen: bool(seen.job and seen.job.task_of),
     },
     search=lambda seen, needle: (
-        any(state.startswith(needle) for state in _states(seen)) or PROCESSES.search(seen, needle)
+        _in_batch(seen.job, needle)
+        or any(state.startswith(needle) for state in _states(seen))
+        or PROCESSES.search(seen, needle)
     ),
 )

@@ -24,12 +24,16 @@ class Printed:
         self.dropped = 0  # number of old lines discarded
         self.heard = self.ended = False
         self.status: int | None = None
+        self.unread = ""  # why an output file is missing
         self._whole: list[str] = []
         self._partial = [b"", b"", b""]
 
     def take(self, piece: JobOutput) -> None:
         """Append the next chunk of the job's output."""
         for stream, (offset, data) in enumerate(piece.streams):
+            if offset < self.offsets[stream] and piece.file:
+                self._whole.append("… the file begins again")
+                self._partial[stream] = b""
             if offset > self.offsets[stream]:
                 self._whole.append("… earlier output is left out")
                 self._partial[stream], data = b"", data.partition(b"\n")[2] or data
@@ -42,12 +46,14 @@ class Printed:
         out, err, tty = (offset + len(data) for offset, data in piece.streams)
         self.offsets, self.heard = (out, err, tty), True
         self.ended, self.status = piece.ended and not piece.more, piece.status
+        self.unread = clean(piece.unread, 600)
         self.dropped += max(0, len(self._whole) - MOST_LINES)
         del self._whole[:-MOST_LINES]
 
     def lines(self) -> list[str]:
         """Return all lines, unfinished ones last."""
-        return self._whole + [part for line in self._partial if line for part in _plain(line)]
+        unfinished = [part for line in self._partial if line for part in _plain(line)]
+        return self._whole + unfinished + [f"omview: {self.unread}"] * bool(self.unread)
 
     def how_ended(self) -> str:
         """Return the job's exit status or fatal signal as text to follow "ended"; "" for status 0 or no status."""

@@ -9,10 +9,20 @@ from omcore.language.failures import by_cause, cause
 from omcore.types import ClusterView, JobState, JobView, QueueView, TaskView
 from omview import format as fmt
 from omview.commands import key_for
-from omview.model.cluster import job_label, node_name
+from omview.model.cluster import node_name
 from omview.model.job_facts import ended, request, use
-from omview.model.jobs import KnownTasks, command_line, explanation, first_shown, list_of, reserved_cores, status_words
+from omview.model.jobs import (
+    KnownTasks,
+    command_line,
+    explanation,
+    first_shown,
+    list_of,
+    reserved_cores,
+    row_label,
+    status_words,
+)
 from omview.model.use import needed
+from omview.model.workflows import error_of
 from omview.widgets.bars import share_bar
 from omview.widgets.sheet import Ink, Sheet, ink_width
 
@@ -30,13 +40,16 @@ def draw_details(
 ) -> int:
     """Draw the details of a job at the left of a sheet; return the row below them."""
     roomy, queue = sheet.height > 12, list_of(job)
-    sheet.title(0, 0, width, job_label(job), [(f"{job.user}, home {node_name(view, job.home)}", "muted")])
+    sheet.title(0, 0, width, row_label(job), [(f"{job.user}, home {node_name(view, job.home)}", "muted")])
     y = sheet.paragraph(0, 1, explanation(job), width, 4 if roomy else 2)
     needs = needed(job) if roomy or job.state is JobState.ENDED else ""
     asked = "" if needs else request(job)
+    is_single = bool(job.batch and queue and queue.total == 1)  # a batch job that is no array
     for label, text in (
+        ("error", error_of(job)),
         ("request" if asked else "rules", "; ".join(filter(None, (asked, *job.wishes.words)))),
-        ("command", command_line(job) if roomy or not queue else ""),
+        ("command", command_line(job) if roomy or is_single or not queue else ""),
+        ("output", job.output * roomy),
         ("ended", ended(job) if job.state is JobState.ENDED else ""),
         ("use", (needs or use(job)) if roomy or job.state is JobState.ENDED else ""),
     ):
@@ -45,6 +58,8 @@ def draw_details(
             y = sheet.paragraph(9, y, text, width - 9, 4 if roomy else 2)
     if queue is None:
         return y
+    if is_single:
+        return sheet.paragraph(0, y, known.trouble or (chosen.note if chosen else ""), width, 2, "busy")
     y += roomy
     counts = {state: getattr(queue, state) for state in CELLS}
     legend = [[CELLS[state], (f" {count} {state}", "text")] for state, count in counts.items() if count]

@@ -14,6 +14,7 @@ from omview.model import jobs as logic
 from omview.model.cluster import job_label
 from omview.model.job_order import ORDERS, ordered
 from omview.model.processes import Filter
+from omview.model.workflows import Folded, workflows
 from omview.saved_layouts import State
 from omview.screens import job_details
 from omview.screens import jobs_picture as drawing
@@ -23,12 +24,18 @@ from omview.screens.job_description import JobDescriptionDialog
 from omview.screens.job_graph import LEAST_ROWS, LifeReader, draw_graph
 from omview.screens.output_tail import OutputTail
 from omview.screens.task_reader import TaskReader
+from omview.screens.workflow_details import draw_workflow
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.process_table import scroll_bar
 from omview.widgets.sheet import Hit, Sheet
 
 EXAMPLES = ("sweep", "state=waiting", "user=ana", "list", "!task", "!ended")
 TWO_PANES_FROM = 110  # columns
+
+
+def _output_label(job: JobView, task: TaskView | None) -> str:
+    is_single = job.batch and job.queue and job.queue.total == 1
+    return logic.row_label(job) + (f".{task.number}" if task and not is_single else "")
 
 
 class RetryDialog(Confirm):
@@ -63,6 +70,9 @@ class JobScreen(FilteredScreen):
         self._order = "state"
         self._jobs: list[JobView] = []
         self._seen: list[Seen] | None = None  # the same rows, made only when a filter needs them
+        self._workflows: dict[JobId, Folded] = {}  # none while a filter chooses among their steps
+        self._unfolded: set[JobId] = set()
+        self._inside: set[JobId] = set()  # the jobs of workflows
         self._counts: list[tuple[str, int]] = []
         self._at, self._top, self._room = 0, 0, 1
         self._most_rows = 12
@@ -75,12 +85,21 @@ class JobScreen(FilteredScreen):
 
     def _collect(self, view: ClusterView) -> None:
         """Make the rows if they have changed; the cursor stays on its job."""
-        hides, chosen = self.filter.hides, self.job_at_cursor()
+        hides, chosen = self.filter.hides, self._row_at_cursor()
         if view is self._view and hides is self._hides:
             return
         place = self._at if hides is self._hides else 0
         self._view, self._hides, self._seen = view, hides, None
-        self._jobs = ordered(view, self._order, self.om.clock(), self.om.memory.dismissed)
+        self._workflows = workflows(view.jobs) if hides is None else {}
+        self._inside = {job.id for one in self._workflows.values() for job in one.members}
+        self._jobs = ordered(
+            view,
+            self._order,
+            self.om.clock(),
+            self.om.memory.dismissed,
+            workflows=self._workflows,
+            unfolded=self._unfolded,
+        )
         self._counts = logic.counts(view)
         if hides is not None:
             self._seen = list(filter(hides, self.listed()))
@@ -96,9 +115,11 @@ class JobScreen(FilteredScreen):
         self._order, self._view = next((one for one in ORDERS if one == state.get("order")), "state"), None
 
     def situation(self) -> Situation:
-        job = self.job_at_cursor()
+        job = self._row_at_cursor()
         news = job is not None and logic.is_news(job, self.om.clock(), self.om.memory.dismissed)
-        return replace(super().situation(), news=news)
+        return replace(
+            super().situation(), news=news, workflow=self._fold(job) if job and job.id in self._workflows else ""
+        )
 
     def on_screen_suspend(self) -> None:
         """Stop following output that nobody sees."""
@@ -119,8 +140,20 @@ class JobScreen(FilteredScreen):
     def rows_count(self) -> int:
         return len(self._jobs)
 
-    def job_at_cursor(self) -> JobView | None:
+    def _row_at_cursor(self) -> JobView | None:
         return self._jobs[self._at] if self._jobs else None
+
+    def _workflow_at_cursor(self) -> Folded | None:
+        return self._workflows.get(self._jobs[self._at].id) if self._jobs else None
+
+    def job_at_cursor(self) -> JobView | None:
+        """Return the job that keys act on.  For a workflow, that is the job which submits its steps."""
+        return workflow.submitter if (workflow := self._workflow_at_cursor()) else self._row_at_cursor()
+
+    def _fold(self, row: JobView) -> drawing.Fold:
+        if row.id in self._workflows:
+            return "unfolded" if row.id in self._unfolded else "folded"
+        return "inside" if (row.task_of or row.id) in self._inside else ""
 
     def _chosen_task(self) -> TaskView | None:
         """Return the selected task of the list under the cursor."""
@@ -137,7 +170,7 @@ class JobScreen(FilteredScreen):
         gap = 2 if sheet.height >= 30 else 1
         drawing.draw_counts(sheet, gap, self._counts, logic.reserved_cores(look.view))
         y, bottom = self.draw_filter(sheet, 2 * gap, len(look.view.jobs)), sheet.height - 1
-        if (job := self.job_at_cursor()) is None:
+        if (job := self._row_at_cursor()) is None:
             self.cursor_y = None
             self._tail.lines(None)
             none = f"There are no jobs. {key_for('app.run')} starts one."
@@ -153,19 +186,25 @@ class JobScreen(FilteredScreen):
 
     def _details(self, pane: Sheet, job: JobView, look: DrawContext, *, beside: bool) -> None:
         width = pane.width * 3 // 5 if beside else pane.width
+        workflow = self._workflows.get(job.id)
+        job = workflow.members[0] if workflow else job
         self._known = self._tasks.known(job, look)
         task = self._chosen_task()
-        x, y = 0, job_details.draw_details(pane, width, job, look.view, self._known, task)
+        if workflow:
+            x, y = 0, draw_workflow(pane, width, workflow, look.view, is_open=workflow.row.id in self._unfolded)
+        else:
+            x, y = 0, job_details.draw_details(pane, width, job, look.view, self._known, task)
         top = y + (pane.height > 12)
         rows = pane.height - top if beside else max(LEAST_ROWS, (pane.height - top) * 2 // 3)
-        if top + rows <= pane.height and draw_graph(pane, Region(0, top, width, rows), *self._lives.life(job, look)):
+        has_graph = not workflow and top + rows <= pane.height
+        if has_graph and draw_graph(pane, Region(0, top, width, rows), *self._lives.life(job, look)):
             y = top + rows
         if beside:
             x, y = width + 3, job_details.draw_reserved(pane, width + 3, look.view)
         shown = y + 1 < pane.height and (task.runs if task else job.queue is None)
         lines = self._tail.lines(job if shown else None, look.live and self.is_active, task.number if task else 0)
         if lines:
-            job_details.draw_output(pane, x, y, job_label(job) + (f".{task.number}" if task else ""), lines)
+            job_details.draw_output(pane, x, y, _output_label(job, task), lines)
 
     def _table(self, sheet: Sheet, y: int, bottom: int, width: int, view: ClusterView) -> None:
         plan, room = drawing.columns(width), bottom - y - 1
@@ -175,7 +214,7 @@ class JobScreen(FilteredScreen):
         sheet.fill(0, self.cursor_y, width, 1, "selrow")
         sheet.put(0, self.cursor_y, "▌", "accent")
         for line, job in enumerate(self._jobs[self._top : self._top + room], y + 1):
-            drawing.draw_row(sheet, line, plan, job, view, self.om.clock())
+            drawing.draw_row(sheet, line, plan, job, view, self.om.clock(), fold=self._fold(job))
             sheet.hit(0, line, width, 1, "row", job.id)
         scroll_bar(sheet, width, y + 1, room, self._top, len(self._jobs))
 
@@ -188,7 +227,7 @@ class JobScreen(FilteredScreen):
 
     def action_right(self, cells: int) -> None:
         """Select the next or previous task of the list."""
-        if task := self._chosen_task():
+        if (task := self._chosen_task()) and not self._workflow_at_cursor():
             self._pick(self._known.beside(task.number, cells))
 
     def action_order(self) -> None:
@@ -199,12 +238,12 @@ class JobScreen(FilteredScreen):
 
     def action_describe(self) -> None:
         """Show all that is known of the job."""
-        if job := self.job_at_cursor():
+        if job := self.job_at_cursor() or self._row_at_cursor():
             self.om.push_screen(JobDescriptionDialog(job))
 
     def action_dismiss_failure(self) -> None:
         """Put a failed job among the ended ones.  The cursor stays in its row, where the next failure comes."""
-        if self.may("dismiss_failure") and (job := self.job_at_cursor()) and (view := self._view):
+        if self.may("dismiss_failure") and (job := self._row_at_cursor()) and (view := self._view):
             memory, row = self.om.memory, self._at
             memory.dismissed |= {logic.failure_key(job)}
             memory.save()
@@ -213,9 +252,12 @@ class JobScreen(FilteredScreen):
             self.go_to_row(row)
 
     def action_next_failure(self) -> None:
-        """Select the next failed task of the list, or the first again.  Describe any other job."""
+        """Select the next failed task of the list, or the first again.  Unfold a workflow; describe any other job."""
         queue = logic.list_of(self.job_at_cursor())
-        if queue is None or not queue.failed:
+        if workflow := self._workflow_at_cursor():
+            self._unfolded, self._view = self._unfolded ^ {workflow.row.id}, None
+            self.redraw()
+        elif queue is None or not queue.failed or queue.total == 1:
             self.action_describe()
         elif (task := self._chosen_task()) and (failed := self._known.failed):
             self._pick(next((one for one in failed if one.number > task.number), failed[0]).number)
@@ -229,12 +271,15 @@ class JobScreen(FilteredScreen):
         from omview.screens.output import OutputDialog
 
         job, task = self.job_at_cursor(), self._chosen_task()
-        if job is None or logic.list_of(job) is None or self.just_run():
+        job = workflow.members[0] if (workflow := self._workflow_at_cursor()) else job
+        if workflow and job and job.queue is None:
+            self.om.push_screen(OutputDialog(job.id, job_label(job)))
+        elif job is None or logic.list_of(job) is None or self.just_run():
             super().action_output()
         elif task is None or not task.runs:
             self.om.say_not_now(job, f"task {task.number} has not started" if task else "its tasks are not known yet")
         elif self.may("output"):
-            self.om.push_screen(OutputDialog(job.id, f"{job_label(job)}.{task.number}", task.number))
+            self.om.push_screen(OutputDialog(job.id, _output_label(job, task), task.number))
 
     def action_page(self, pages: int) -> None:
         """Move the cursor by a page."""

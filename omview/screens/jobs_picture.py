@@ -3,23 +3,42 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Literal
 
 from omcore.types import ClusterView, JobState, JobView, QueueView
 from omview import format as fmt
-from omview.model.cluster import job_label, job_sign, node_name
-from omview.model.jobs import Reservation, command_line, has_failed, list_of, state_of, state_style, time_left
+from omview.model.cluster import job_sign, node_name
+from omview.model.jobs import (
+    Reservation,
+    command_line,
+    has_failed,
+    list_of,
+    row_label,
+    state_of,
+    state_style,
+    time_left,
+)
+from omview.model.workflows import error_of
 from omview.widgets.bars import share_bar
 from omview.widgets.sheet import Sheet, ink_width
 
 Columns = dict[str, tuple[int, int]]
 """The first cell and the width of each column, by its title."""
+Fold = Literal["", "folded", "unfolded", "inside"]
+"""Whether a row is that of a workflow, or of one of its jobs."""
+_FOLD_SIGNS = {"folded": "▸", "unfolded": "▾"}
 FIGURES = ("cpu", "mem", "age")
 
 
 def columns(width: int) -> Columns:
     """Return the columns that fit; the command takes what is left."""
     wide = width >= 110
-    widths = {"name": 22 if wide else 14, "user": 8 * (width >= 96), "state": 9, "node": 12 if wide else 8}
+    widths = {
+        "name": 32 if width >= 160 else 22 if wide else 14,
+        "user": 8 * (width >= 96),
+        "state": 9,
+        "node": 12 if wide else 8,
+    }
     found, x = {}, 4
     for title, cells in (widths | {"cpu": 4, "mem": 4, "age": 9 * (width >= 76)}).items():
         if cells:
@@ -57,17 +76,24 @@ def draw_head(sheet: Sheet, y: int, plan: Columns, order: str) -> None:
         sheet.hit(x, y, width, 1, "order", title)
 
 
-def draw_row(sheet: Sheet, y: int, plan: Columns, job: JobView, view: ClusterView, now: float) -> None:
-    """Draw one job, task or list."""
+def draw_row(sheet: Sheet, y: int, plan: Columns, job: JobView, view: ClusterView, now: float, fold: Fold = "") -> None:
+    """Draw one job, task, list or workflow."""
     state, ended, queue = state_of(job), job.state is JobState.ENDED, list_of(job)
     sign = ("×", "bad") if has_failed(job) else job_sign(None if ended or job.queue else job)
     sheet.put(2, y, *(("▾", "accent") if queue and not ended else sign))
-    name = "  " * bool(job.task_of) + job_label(job)
+    if fold in _FOLD_SIGNS:
+        sheet.put(2, y, _FOLD_SIGNS[fold], "bad" if queue and queue.failed else "accent")
+    name = "  " * (bool(job.task_of) + (fold == "inside")) + row_label(job)
     _cell(
         sheet, y, plan, "name", name, "muted" if ended and not has_failed(job) else "text" if job.task_of else "text b"
     )
     _cell(sheet, y, plan, "user", job.user, "muted")
     _cell(sheet, y, plan, "state", state, state_style(job))
+    if queue is not None and job.batch and queue.total == 1:
+        _cell(sheet, y, plan, "age", _end(job, now) or fmt.age(job.age_s), "muted")
+        x, cells = plan["command"]
+        sheet.put(x, y, fmt.cut(error_of(job) or command_line(job), cells), "bad" if error_of(job) else "muted")
+        return
     if queue is not None:
         x, cells = plan["node"]
         _progress(

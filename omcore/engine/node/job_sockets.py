@@ -102,14 +102,14 @@ class JobSockets:
         """Return who is behind a connection from this job.  Another node must be one that may speak for the user."""
         meta, permissions, cluster = home.meta, self._jobs.permissions, self._context.cluster
         if not permissions.system:
-            return JobCaller(os.getuid(), os.getgid())
+            return JobCaller(os.getuid(), os.getgid(), job=home.id)
         refusal = None
         if runner and not (meta.uid == ROOT and permissions.takes_root(runner, cluster.number(runner))):
             try:
                 permissions.admitted(Actor(meta.uid, meta.user), runner, cluster)
             except Refused as error:
                 refusal = error
-        return JobCaller(meta.uid, meta.gid, confinement_in(self._jobs, home), refusal)
+        return JobCaller(meta.uid, meta.gid, confinement_in(self._jobs, home), refusal, home.id)
 
     def _serve(self, sock: socket.socket, caller: JobCaller) -> None:
         async def serve() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 
 from omcore.common.text import clean
@@ -55,7 +56,7 @@ def job_view(home: JobAtHome, state: JobState, doubt: DoubtView | None, use: Use
         adopted_pid=0 if meta.part_of else meta.deputy,
         cancelled=outcome is not None and outcome.kind == "cancelled",
         timed_out=meta.timed_out,
-        output=meta.output,
+        output=clean(os.path.join(meta.cwd, meta.output), 300) if meta.output else "",
         started_at=meta.started,
         cpu_s=use.cpu_s,
         peak_bytes=use.peak_bytes,

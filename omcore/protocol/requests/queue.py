@@ -177,7 +177,9 @@ class SubmitBatch(msgspec.Struct, frozen=True):
     cores_per_task: Annotated[int, msgspec.Meta(ge=1, le=MOST_CORES)] = 1  # for the placeholder %T
     gpu_type: GpuType = ""
     wants_mail: bool = False  # the remark then says if nothing will tell of its end
-    details: dict[str, str] = {}  # only kept for `AskBatches`; up to `LONGEST_DETAILS` bytes
+    details: dict[str, str] = {}  # for `AskBatches`, and "comment" as its title; up to `LONGEST_DETAILS` bytes
+    shown: tuple[str, ...] = ()  # the command as its user knows it; (): that of `spec`
+    mails_success: bool = False  # a step of a workflow is otherwise told of only if it fails
 
 
 class Submitted(msgspec.Struct, frozen=True):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import sqlite3
+from collections import Counter
 from collections.abc import Sequence
 
 from omcore.protocol.codec import pack, unpack
@@ -16,6 +17,7 @@ from omcore.types import JobId, TaskState, replace
 from omcore.types.batches import BatchRow, Reason
 
 PAGE_ROWS = 500
+_RETIRED = ("steps", "done", "failed", "cancelled")
 _IS_INDEX = "length(command) <= 6"  # SQLite uses `by_array_index` only if the query has its condition
 _TASKS = """
 select tasks.number, command, state, coalesce(reason, ''), status, node, tasks.job, runs, started, took_s, {}
@@ -167,15 +169,29 @@ def _row(
 
 
 @transaction
-def retire(_: QueueStore, db: sqlite3.Connection, entry: JobId) -> None:
-    """Keep of an ended batch job only what `rows` needs."""
+def retire(_: QueueStore, db: sqlite3.Connection, settings: Settings, counts: Counter[str]) -> None:
+    """Keep of an ended batch job only what `rows` needs, and its `counts` in those of its workflow."""
+    entry = settings.id
+    if settings.submitter:
+        sums = ", ".join(f"{name} = {name} + excluded.{name}" for name in _RETIRED)
+        row = settings.submitter.workflow, *(counts[name] for name in _RETIRED), settings.ended
+        change = f"do update set {sums}, ended = max(ended, excluded.ended)"
+        db.execute(f"insert into retired_steps values (?, ?, ?, ?, ?, ?) on conflict (workflow) {change}", row)
     db.execute("update entries set start = null where id = ?", (entry,))
     db.execute("delete from output where key = (select key from entries where id = ?)", (entry,))
 
 
 @transaction
+def retired_steps(_: QueueStore, db: sqlite3.Connection) -> dict[str, Counter[str]]:
+    """Return the counts of each workflow's retired steps."""
+    found = db.execute(f"select workflow, {', '.join(_RETIRED)} from retired_steps")
+    return {workflow: Counter(dict(zip(_RETIRED, counts, strict=True))) for workflow, *counts in found}
+
+
+@transaction
 def expire(_: QueueStore, db: sqlite3.Connection, before: float) -> None:
     """Delete the retired batch jobs that ended before this time."""
+    db.execute("delete from retired_steps where ended < ?", (before,))
     query = "select number, entry from batches join entries on id = entry where ended between 1 and ? and start is null"
     for number, entry in db.execute(query, (before,)).fetchall():
         delete_entry(db, entry)

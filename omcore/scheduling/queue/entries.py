@@ -17,6 +17,9 @@ MOST_LISTED, MOST_LISTED_OF_ALL = 1000, 2500
 class _Entry(Queued, Protocol):
     counts: Counter[TaskState]
 
+    @property
+    def workflow(self) -> str: ...
+
 
 E = TypeVar("E", bound=_Entry)
 
@@ -25,6 +28,7 @@ class _Noted(NamedTuple):
     turn: int  # in the order of submission
     phase: Literal["waiting", "running", "ended"]
     tasks: int  # that wait
+    as_step: Counter[str] | None  # what it adds to the counts of its workflow
 
 
 class Entries(Mapping[JobId, E]):
@@ -40,6 +44,8 @@ class Entries(Mapping[JobId, E]):
         self.ended: dict[JobId, E] = {}
         self.unended = Counter[int]()  # by uid
         self.waiting_tasks = 0
+        self._steps: dict[str, Counter[str]] = {}  # by workflow
+        self.retired_steps: dict[str, Counter[str]] = {}
 
     def __getitem__(self, job: JobId) -> E:
         return self._all[job]
@@ -68,8 +74,22 @@ class Entries(Mapping[JobId, E]):
             if not self._named[entry.name]:
                 del self._named[entry.name]
 
+    def retire(self, entry: E) -> Counter[str]:
+        """Remove an entry that still counts in its workflow, and return what it counts as."""
+        self.remove(entry.id)
+        if entry.workflow:
+            self.retired_steps.setdefault(entry.workflow, Counter()).update(_as_step(entry))
+        return _as_step(entry)
+
+    def counts_of(self, workflow: str) -> Counter[str]:
+        """Return how many "steps" a workflow has, and how many of their tasks are in each state."""
+        return self._steps.get(workflow, Counter()) + self.retired_steps.get(workflow, Counter())
+
     def _note(self, entry: E, turn: int) -> None:
-        noted = self._noted[entry.id] = _Noted(turn, _phase(entry), entry.counts["waiting"])
+        as_step = _as_step(entry) if entry.workflow else None
+        noted = self._noted[entry.id] = _Noted(turn, _phase(entry), entry.counts["waiting"], as_step)
+        if as_step:
+            self._steps.setdefault(entry.workflow, Counter()).update(as_step)
         self._group(entry, noted.phase)[entry.id] = entry
         self.unended[entry.uid] += noted.phase != "ended"
         self.waiting_tasks += noted.tasks
@@ -80,6 +100,8 @@ class Entries(Mapping[JobId, E]):
             del self._group(entry, noted.phase)[entry.id]
         self.unended[entry.uid] -= noted.phase != "ended"
         self.waiting_tasks -= noted.tasks
+        if noted.as_step and (others := self._steps.pop(entry.workflow) - noted.as_step):
+            self._steps[entry.workflow] = others
         return noted.turn
 
     def _group(self, entry: E, phase: str) -> dict[JobId, E]:
@@ -108,6 +130,10 @@ class Entries(Mapping[JobId, E]):
         """Return how many entries `listed` leaves out."""
         share = self._share()
         return sum(max(0, len(own) - share) for own in self._waiting.values())
+
+
+def _as_step(entry: _Entry) -> Counter[str]:
+    return Counter({"steps": 1, **{str(state): count for state, count in entry.counts.items()}})
 
 
 def _phase(entry: _Entry) -> Literal["waiting", "running", "ended"]:

@@ -7,6 +7,8 @@ from collections.abc import Sequence
 
 from omcore.errors import NotMovable, Refused, UsageError
 from omcore.jobs.home.doubts import lasting
+from omcore.jobs.home.output_files import with_files
+from omcore.jobs.ownership import as_owner
 from omcore.language.job_settings import changed, checkpoint_setting, list_settings
 from omcore.language.signals import ENDING
 from omcore.monitor.output import read_output
@@ -83,7 +85,15 @@ def _check_number(entry: StoredQueueEntry, number: int) -> None:
 async def _output(shared: Shared, entry: StoredQueueEntry, asked: requests.AskTaskOutput) -> JobOutput:
     _check_number(entry, asked.number)
     if home := entry.running.get(asked.number):
-        return read_output(home, asked.offsets, max(0, asked.last_bytes) or 1 << 60)
+        return await read_output(shared.jobs, home, asked.offsets, max(0, asked.last_bytes) or 1 << 60)
+    kept = await _kept_output(shared, asked)
+    if (written := await shared.store.written(asked.job, asked.number)) is None:
+        return kept
+    owner = as_owner(shared.jobs, entry.uid, entry.settings.actor.name)
+    return await with_files(kept, written.files, owner, asked.offsets, asked.last_bytes)
+
+
+async def _kept_output(shared: Shared, asked: requests.AskTaskOutput) -> JobOutput:
     offsets: Sequence[int] = asked.offsets
     if asked.last_bytes > 0:
         ends = await shared.store.output_ends(asked.job, asked.number)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+import os
 import time
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -29,6 +30,7 @@ from omcore.protocol import requests
 from omcore.protocol.codec import pack
 from omcore.protocol.messages import NextTask, TaskDone
 from omcore.runtime.handlers import Caller, Handlers
+from omcore.scheduling import submitters
 from omcore.scheduling.file_reach import FileReach
 from omcore.scheduling.queue import batch_store, limits, orders, second_runs
 from omcore.scheduling.queue.batches import NO_MAIL, Batches
@@ -48,6 +50,7 @@ from omcore.scheduling.queue.store import ROW_BYTES, QueueStore, Settings, Start
 from omcore.types import JobId, NodeId, Resources, RunSpec, replace
 from omcore.types.batches import LONGEST_DETAILS
 from omcore.types.leases import OldCopy
+from omcore.types.workflows import TITLE_CHARS
 from omcore.users.rules import ROOT
 
 TIDY_S = 60.0
@@ -221,6 +224,7 @@ class Queue:
 
     async def _submit_batch(self, caller: Caller, request: requests.SubmitBatch) -> requests.Submitted:
         line, need = caller.channel, request.spec.queue or Resources(1)
+        submitter = self._submitter(caller)
         if len(set(request.indexes)) < len(request.indexes):
             raise UsageError("An array cannot have an index twice.")
         if len(details := pack(request.details)) > LONGEST_DETAILS:
@@ -238,6 +242,10 @@ class Queue:
             at_once=request.at_once,
             after_any=after_any,
             label=request.label.encode(errors="replace").decode(),
+            command=shown_command(request.shown or spec.command, SHOWN_CHARS),
+            comment=clean(request.details.get("comment", ""), TITLE_CHARS),
+            mails_success=request.mails_success,
+            submitter=submitter,
             is_array=bool(request.indexes),
             rerun=request.rerun,
             whole_node=request.whole_node,
@@ -256,6 +264,16 @@ class Queue:
         if request.wants_mail and not self._context.config.on_end.strip():
             remark = f"{remark} {NO_MAIL}".lstrip()
         return requests.Submitted(settings.number, settings.id, settings.name, remark)
+
+    def _submitter(self, caller: Caller) -> submitters.Submitter | None:
+        """Return who submits a batch job.  What a step of a job's workflow submits belongs to the same workflow."""
+        if (home := self._jobs.homes.get(JobId(caller.channel.job))) is None:
+            return submitters.of_process(caller.channel.pid, self._context.me, caller.actor.uid)
+        meta = self._jobs.ancestry(home)[-1].meta
+        if (entry := self.entries.get(meta.task_of)) is None:
+            return submitters.of_job(meta.id, meta.name)
+        above = entry.settings.submitter
+        return above if above and above.job else submitters.of_job(entry.id, entry.name)
 
     def _accept(
         self,
@@ -289,6 +307,7 @@ class Queue:
             wishes=wishes,
             submitted=time.time(),
             on=on,
+            output=clean(os.path.join(spec.cwd.replace("%", "%%"), spec.output.out), 300) if spec.output else "",
             limit_s=spec.time.seconds if spec.time else 0.0,
             cwd=clean(spec.cwd, CWD_CHARS),
         )

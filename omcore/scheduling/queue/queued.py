@@ -6,7 +6,9 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
-from typing import NamedTuple
+from typing import NamedTuple, get_args
+
+import msgspec
 
 from omcore.checkpoints.saved.suspension import Suspensions
 from omcore.jobs.home.home_job import HomeJob
@@ -14,6 +16,7 @@ from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
 from omcore.jobs.start import JobStarter
 from omcore.jobs.store import new_job_id
+from omcore.language.placeholders import filled
 from omcore.scheduling.queue import series
 from omcore.scheduling.queue.dispatch import Demand, Dispatcher, Waiter
 from omcore.scheduling.queue.entries import Entries
@@ -27,6 +30,8 @@ from omcore.types import (
     TaskState,
     replace,
 )
+from omcore.types.queue import MOST_TASKS
+from omcore.types.workflows import BatchView, Workflow
 
 
 class Shared(NamedTuple):
@@ -77,6 +82,11 @@ class Queued(Waiter):
     @property
     def ended(self) -> bool:
         return not (self.counts["waiting"] or self.counts["running"])
+
+    @property
+    def workflow(self) -> str:
+        """The id of the workflow of which it is a step, or ""."""
+        return self.settings.submitter.workflow if self.settings.submitter else ""
 
     @property
     def demand(self) -> Demand:
@@ -131,6 +141,19 @@ class Queued(Waiter):
         more = f" and {len(others):,} more" if others else ""
         return f"it waits for {known.name if known else first[:8]}{more} to {'succeed' if settings.after else 'end'}"
 
+    def _known_placeholders(self) -> dict[str, object]:
+        settings = self.settings
+        return {"j": settings.number or settings.id} | ({} if settings.is_array else {"J": settings.number})
+
+    def _batch_view(self) -> BatchView:
+        settings, workflow = self.settings, None
+        if by := settings.submitter:
+            counts = self._shared.entries.counts_of(by.workflow)
+            states = {state: min(MOST_TASKS, counts[state]) for state in get_args(TaskState)}
+            tasks = msgspec.convert({"is_list": True, **states}, QueueView)
+            workflow = Workflow(by.workflow, by.name, by.job, by.runs(self._shared.jobs), counts["steps"], tasks)
+        return BatchView(settings.comment, wants_mail=settings.mails_success, workflow=workflow)
+
     def view(self) -> JobView:
         """Return the queue entry's row for `omview jobs`."""
         settings, here = self.settings, self._context.info.number
@@ -156,6 +179,8 @@ class Queued(Waiter):
                 max_fails=settings.max_fails,
             ),
             ended_at=settings.ended,
+            output=filled(settings.output, self._known_placeholders()),
+            batch=self._batch_view() if settings.number else None,
             started_at=settings.submitted,
             cwd=settings.cwd,
             limit_s=settings.limit_s,

@@ -12,6 +12,8 @@ from collections.abc import AsyncIterator, Sequence
 from omcore.common.file_server import stalled
 from omcore.errors import Refused
 from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.output_files import files_of, with_files
+from omcore.jobs.ownership import as_owner
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
 from omcore.keys.passes import Role
@@ -183,7 +185,11 @@ class Results:
             if found := large_output.read(place, job, stream, max(0, offset), last_bytes):
                 pieces[stream], more = found[:2], more or found[2]
         view = await self.view_of(job)
-        return JobOutput((pieces[0], pieces[1], pieces[2]), more, True, view.status if view else None)
+        kept = JobOutput((pieces[0], pieces[1], pieces[2]), more, True, view.status if view else None)
+        if view is None or not view.output or (uid := await result_store.owner(self._store, job)) is None:
+            return kept
+        owner = as_owner(self._jobs, uid, view.user)
+        return await with_files(kept, files_of("/", view.output), owner, question.offsets, last_bytes)
 
     async def _keeps(self, job: JobId, actor: Actor) -> bool:
         """Return whether a job's result is kept here; raises `Refused` if it is another user's."""

@@ -21,7 +21,19 @@ from omcore.language.job_variables import with_threads
 from omcore.language.task_lines import POSIX_SHELL
 from omcore.migrations.queue import upgrade
 from omcore.protocol.codec import CHUNK, pack, unpack
-from omcore.types import Actor, JobId, JobWishes, Resources, RunSpec, TaskState, TaskView, TimeLimit, replace
+from omcore.scheduling.submitters import Submitter
+from omcore.types import (
+    Actor,
+    JobId,
+    JobWishes,
+    OutputFiles,
+    Resources,
+    RunSpec,
+    TaskState,
+    TaskView,
+    TimeLimit,
+    replace,
+)
 from omcore.types.queue import UNUSABLE
 from omcore.types.use import Needs
 from omcore.users.confinement import Confinement
@@ -93,6 +105,10 @@ class Settings(msgspec.Struct, frozen=True):
     numbers: int = 1  # how many a batch job has taken for its tasks
     whole_node: bool = False
     gpu_type: str = ""
+    comment: str = ""
+    mails_success: bool = False
+    submitter: Submitter | None = None
+    output: str = ""  # the name of its tasks' files as it is shown, with placeholders
     cwd: str = ""  # as it is shown
 
     @property
@@ -125,6 +141,14 @@ class Summary(msgspec.Struct):
     needs: Needs | None = None
 
 
+class Written(msgspec.Struct, frozen=True):
+    """The files that a task's latest run has written its output to.  It is stored as the stream `WRITTEN`."""
+
+    files: OutputFiles
+    error: str  # their last line of error when the run failed; the files may be gone by now
+
+
+WRITTEN = 3
 Chunk = tuple[int, int, bytes]
 """A piece of a task's output: stream, offset and bytes."""
 
@@ -337,6 +361,11 @@ class QueueStore:
         return _task(db, entry, number), found
 
     @transaction
+    def written(self, db: sqlite3.Connection, entry: JobId, number: int) -> Written | None:
+        """Return the output files of a task that has run, if it has any."""
+        return _written(db, entry, number)
+
+    @transaction
     def output_ends(self, db: sqlite3.Connection, entry: JobId, number: int) -> dict[int, int]:
         """Return the offset at which each of a task's output streams ends."""
         query = f"select stream, max(offset + length(data)) from output where {_TASK} group by stream"
@@ -349,7 +378,7 @@ def summary_of(db: sqlite3.Connection, key: int, entry: JobId) -> Summary:
     sizes = f"total(length(command) + {ROW_BYTES}) from tasks", "total(length(data)) from output"
     size = sum(int(db.execute(f"select {one} where key = ?", (key,)).fetchone()[0]) for one in sizes)
     running = list(_tasks(db, "key = ? and state = 'running'", key))
-    return Summary(counts, size, running, _task(db, entry, 1), _needs(db, entry))
+    return Summary(counts, size, running, _with_error(db, entry, _task(db, entry, 1)), _needs(db, entry))
 
 
 def has_use(db: sqlite3.Connection) -> bool:
@@ -379,9 +408,16 @@ def _afresh(settings: Settings) -> str:
     return "failures = runs" if settings.number else "runs = 0, failures = 0, cpu_s = null, peak_bytes = null"
 
 
+def _written(db: sqlite3.Connection, entry: JobId, number: int) -> Written | None:
+    row = db.execute(f"select data from output where {_TASK} and stream = {WRITTEN}", (entry, number)).fetchone()
+    return unpack(row[0], Written) if row else None
+
+
 def _with_error(db: sqlite3.Connection, entry: JobId, task: TaskView) -> TaskView:
     if task.state != "failed":
         return task
+    if (written := _written(db, entry, task.number)) and written.error:
+        return replace(task, error=written.error)
     query = f"select substr(data, -{TAIL_BYTES}) from output where {_TASK} and stream = 1 order by offset desc limit 2"
     tail = b"".join(data for (data,) in reversed(db.execute(query, (entry, task.number)).fetchall()))
     return replace(task, error=last_error(tail[-TAIL_BYTES:]))

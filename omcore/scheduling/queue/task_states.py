@@ -15,10 +15,13 @@ from omcore.decisions.time_left import time_left
 from omcore.errors import Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.language.ends import job_reason
+from omcore.language.failures import ERROR_CHARS, cause
+from omcore.protocol.codec import pack
 from omcore.scheduling.queue import checkpointed, series
+from omcore.scheduling.queue.lists.task_files import written_by
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.stalls import with_stalls
-from omcore.scheduling.queue.store import Chunk, Settings, Summary
+from omcore.scheduling.queue.store import WRITTEN, Chunk, Settings, Summary
 from omcore.scheduling.queue.task_choice import TaskChoice
 from omcore.types import (
     JobView,
@@ -76,6 +79,9 @@ class TaskStates(Queued):
             disk = self._trouble or (self.disk_error and would_start and f"it waits for the disk: {self.disk_error}")
             return with_stalls(row, [*self.running.values(), *chain(*self._old_parts.values())], disk or "")
         if self.settings.is_list:
+            if view.batch and self.last and view.queue.failed == view.queue.total == 1:
+                view = replace(view, batch=replace(view.batch, error=clean(cause(self.last), ERROR_CHARS)))
+            assert view.queue is not None
             status = int(view.queue.done < view.queue.total)
             cancelled = bool(status and self.settings.cancelled)
             return replace(view, status=status, note=self._with_remarks(view.note), cancelled=cancelled)
@@ -203,6 +209,12 @@ class TaskStates(Queued):
         if (home := self.running.get(task.number)) and home.meta.spoiled and not self.settings.spoiled:
             spoiled = f"task {task.number}: {home.meta.spoiled}"
             await self._retry(lambda: self.change(lambda old: replace(old, spoiled=spoiled)))
+        if (
+            home
+            and home.end
+            and (written := await written_by(self._shared.jobs, home, has_failed=task.state == "failed"))
+        ):
+            task, output = replace(task, error=written.error), [*(output or ()), (WRITTEN, 0, pack(written))]
         await self._retry(write)
         await self.conclude()
 

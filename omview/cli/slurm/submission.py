@@ -69,9 +69,16 @@ def request(given: Given, name: str, script: bytes, needs: Needs, caller: Caller
         "whole_node": "exclusive" in given or needs.all_memory,
         "cores_per_task": needs.cores_per_task,
         "gpu_type": needs.gpu_type,
+        "shown": [values.label(word[:_LONGEST_DETAIL]) for word in _shown(given)],
+        "mails_success": bool({"END", "ALL"} & set(given.get("mail-type").upper().split(","))),
         "wants_mail": given.get("mail-type", "ALL" if "mail-user" in given else "NONE").upper() != "NONE",
         "details": {key: values.label(value[:_LONGEST_DETAIL]) for key, value in details.items() if value},
     }
+
+
+def _shown(given: Given) -> list[str]:
+    """Return the command as it was typed; nothing for a script from standard input."""
+    return ["sh", "-c", given.get("wrap")] if "wrap" in given else list(given.rest[:100])
 
 
 def appends(given: Given) -> bool:

@@ -1,4 +1,4 @@
-"""The lines of screen 1 that say how far each list of tasks is."""
+"""The lines of screen 1 that say how far each list of tasks and each workflow is."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import job_label
 from omview.model.jobs import list_of, recent_failures, time_left
+from omview.model.workflows import folded, workflows
 from omview.widgets.bars import share_bar
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Ink, Sheet
@@ -17,7 +18,8 @@ from omview.widgets.sheet import Ink, Sheet
 
 def list_lines(sheet: Sheet, y: int, most: int, look: DrawContext) -> int:
     """Draw up to `most` lists that are unfinished or have failed lately; return the number of rows."""
-    lists = [] if look.past else [job for job in look.view.jobs if list_of(job)]
+    jobs = () if look.past else look.view.jobs
+    lists = [job for job in folded(jobs, workflows(jobs).values()) if list_of(job)]
     unfinished = [job for job in lists if job.state is not JobState.ENDED]
     lists = [*sorted(unfinished, key=lambda job: -job.age_s), *recent_failures(lists, look.now, look.dismissed)]
     if not lists:

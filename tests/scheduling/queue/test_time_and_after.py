@@ -28,7 +28,7 @@ async def test_output_and_errors_reach_one_file_in_their_order(ash, work):
     (work / "log").write_text("old\n")
     script = "echo a; echo b >&2; echo c; head -c 300M /dev/zero"
     job = await queue(ash, "one", "sh", "-c", script, cwd=str(work), output=OutputFiles("log"))
-    assert (await wait(ash, job)).output == "log"
+    assert (await wait(ash, job)).output == f"{work}/log"
     with (work / "log").open("rb") as file:
         assert (file.read(7), file.seek(0, 2)) == (b"a\nb\nc\n\0", (300 << 20) + 6)
     (work / "log").unlink()

@@ -18,7 +18,7 @@ from omcore.scheduling.queue.store import Settings, Summary
 from omcore.types import JobId, JobView
 
 KEEP_LOADED = 50
-"""Of each user's ended lists, and as many of the single jobs and of the batch jobs."""
+"""Of each user's ended lists, and as many of the single jobs, of the batch jobs, and of workflows' failed steps."""
 
 
 class Results(Protocol):
@@ -81,9 +81,10 @@ class OldEntries:
 
     async def _tidy(self) -> None:
         before = time.time() - self._results.kept_s
-        newer, old = Counter[tuple[int, bool, bool]](), []
+        newer, old = Counter[tuple[int, bool, bool, bool]](), []
         for entry in reversed(self._ended()):
-            newer[kind := (entry.uid, entry.settings.is_list, bool(entry.settings.number))] += 1
+            is_failed_step = bool(entry.workflow and entry.counts["failed"])
+            newer[kind := (entry.uid, entry.settings.is_list, bool(entry.settings.number), is_failed_step)] += 1
             if newer[kind] > KEEP_LOADED or entry.settings.ended < before:
                 old.append(entry)
         await self._shelve([one for one in old if _is_plain_list(one)])
@@ -92,6 +93,7 @@ class OldEntries:
                 await self._retire(entry)
         await shelf.expire(self._store, before, frozenset(self._entries.ended))
         self.shelved_bytes = await shelf.sizes(self._store)
+        self._entries.retired_steps = await batch_store.retired_steps(self._store)
 
     async def _shelve(self, lists: list[Queued]) -> None:
         restorable = {home.meta.task_of for home in self._jobs.homes.values() if home.checkpoints}
@@ -116,8 +118,7 @@ class OldEntries:
         """Keep of an ended single job or batch job only its result."""
         await self._results.keep(entry.uid, entry.view())
         if entry.ended and entry.settings.number:
-            self._entries.remove(entry.id)
-            await batch_store.retire(self._store, entry.id)
+            await batch_store.retire(self._store, entry.settings, self._entries.retire(entry))
         elif entry.ended:
             await self._delete(entry.id)
 
