@@ -37,6 +37,10 @@ def test_snakemake(sh):
     assert sh("squeue --format='%i|%T' --states=all --noheader --name run-1") == f"{good}|COMPLETED\n{bad}|FAILED"
     assert sh(f"sacct -j {bad}.0 --format=Reason --noheader; scancel {good} {bad} 999999 --clusters=all") == ""
     assert sh.read(f"logs/{good}.log") == f"{good}\n"
+    use = sh("sacct --name=run-1 --parsable2 --noheader --format=JobID,TotalCPU,MaxRSS,ReqMem")
+    ids = good, f"{good}.0", bad, f"{bad}.0"
+    assert re.fullmatch("\n".join(rf"{one}\|00:\d\d\.\d{{3}}\|[1-9]\d+K\|100M" for one in ids), use)
+    assert sh(f"sacct -nPo JobID,MaxRSS -j {good}.batch").split("|")[0] == f"{good}.batch"
 
 
 def test_nextflow_with_a_job_that_moves_and_one_that_is_cancelled(sh):

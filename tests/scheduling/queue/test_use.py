@@ -1,5 +1,6 @@
 """Ended work keeps what it has used, counted once, wherever and in however many pieces it has run."""
 
+import signal
 import sys
 
 import pytest
@@ -9,8 +10,10 @@ from omcore.errors import Refused
 from omcore.protocol import requests
 from omcore.types import Resources, TimeLimit, replace
 from omview.cli import logs
+from tests.support.adoptkit import Shell
 from tests.support.engines.kit import pair, spec, until
 from tests.support.queuekit import queue, row, submit, tasks, wait
+from tests.support.recoverykit import Job
 
 pytestmark = pytest.mark.criu
 MIB = 1 << 20
@@ -80,6 +83,36 @@ async def test_a_job_counts_its_part_and_its_orphan_once(ash, birch, work):
     ended = await wait(ash, job)
     assert ended.cpu_s == pytest.approx(own_count(work, "a-1", "c-1") + 0.1, abs=0.25)
     assert ended.peak_bytes > 60 * MIB
+
+
+@pytest.mark.long
+async def test_work_that_a_restart_has_lost_still_counts(ash, birch, work):
+    await pair(ash, birch)
+    job = await Job.start(ash, work, "import time", on="birch")
+    await job.checkpoint()
+    await job.do("all(iter(lambda: time.process_time() < 1, False))")
+    await until(lambda: (job.home.use.cpu_s or 0) > 0.95)
+    await birch.reboot()
+    await job.back()
+    await ash.client.send_signal(job.id, signal.SIGKILL)
+    assert 0.95 < (await wait(ash, job.id)).cpu_s < 2.5
+
+
+@pytest.mark.long
+async def test_an_adopted_program_brings_what_it_has_used(ash, birch, work):
+    await pair(ash, birch)
+    shell = Shell(work)
+    try:
+        pid = await shell.run(f"sh -c 'echo ready $$; exec {stages(work, 'a-90', 'b-1')}'")
+        await reaches(work, "a-90")
+        job = (await ash.client.adopt(pid, "birch")).job
+        (work / "a-90").touch()
+        (work / "b-1").touch()
+        ended = await wait(ash, job)
+    finally:
+        shell.close()
+    assert ended.cpu_s == pytest.approx(own_count(work, "a-90"), abs=0.2)
+    assert ended.peak_bytes > 90 * MIB
 
 
 async def test_short_tasks_that_share_a_job_have_their_own_figures(ash, work, monkeypatch):
