@@ -1,5 +1,6 @@
 """Unmodified workflow tools in a lab, with the recipes of the guide.  `make test-slurm` installs them."""
 
+import csv
 import json
 import re
 import shlex
@@ -108,9 +109,12 @@ def test_snakemake_runs_as_a_job_and_both_it_and_a_rule_move(sh):
 
 
 def test_snakemake_reports_a_rule_that_fails(sh):
-    log = ends(sh, sh.start(snakemake("--config 'numbers=[13]'")), 1)
+    log = ends(sh, sh.start(snakemake("--slurm-efficiency-report --config 'numbers=[13]'")), 1)
     assert f"SLURM-job '{began(sh, 13)}' failed, SLURM status is: 'FAILED'" in log
     assert "unlucky" in sh.read(".snakemake/slurm_logs/**/*.log")
+    (step,) = csv.DictReader(sh.read("efficiency_report_*.csv").splitlines())
+    assert step["RuleName"].startswith("rule_")
+    assert min(float(step[name]) for name in ("CPU Efficiency (%)", "MaxRSS_MB")) > 0
 
 
 def test_snakemake_cancels_its_jobs_when_it_is_interrupted(sh):
