@@ -97,6 +97,11 @@ class UsageMeter:
         meter = self._meters.get(job)
         return 0.0 if meter is None else meter.cpu_time_s
 
+    def age_s(self, job: JobId, now: float) -> float:
+        """Return how long ago a job was measured."""
+        meter = self._meters.get(job)
+        return 0.0 if meter is None else meter.age_s(now)
+
     def forget(self, job: JobId) -> None:
         """Forget the metrics of a job that has left."""
         self._meters.pop(job, None)

@@ -25,6 +25,7 @@ class Reading(msgspec.Struct, frozen=True):
     cpu_s: CpuSeconds
     peak_bytes: Bytes
     rss_bytes: Bytes = 0  # the most since the last reading
+    age_s: Age = 0.0  # of its sample
 
 
 class Point(msgspec.Struct, frozen=True, array_like=True):

@@ -66,6 +66,10 @@ class JobMeter:
             self._last = root_pid, figures.cpu_time_s, now
         return figures
 
+    def age_s(self, now: float) -> float:
+        """Return how old `cpu_time_s` is."""
+        return max(0.0, now - self._last[2]) if self._last else 0.0
+
     def slept_until(self, now: float) -> None:
         """Note that the job has used no CPU since the last call."""
         if self._last is not None:

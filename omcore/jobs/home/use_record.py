@@ -74,8 +74,9 @@ class UseRecord:
         """Add a point to the job's course.  `parts`: all that run; `reporter`: the one that has news, if any."""
         if reporter:
             self._ledger.credit(reporter._name, reporter._ledger, {part._name for part in parts})
-        own = self._ledger.rss_bytes
-        self._ledger.note(self._age_s, own + sum(part._rss_bytes() for part in parts if part._home.end is None))
+        own, news = self._ledger.rss_bytes, (reporter or self)._ledger.last
+        age_s = self._age_s - (news.age_s if news else 0.0)
+        self._ledger.note(age_s, own + sum(part._rss_bytes() for part in parts if part._home.end is None))
         self._is_changed = True
         if time.monotonic() - self._written_at > WRITE_S or (reporter and reporter._home.end):
             self.write()

@@ -57,4 +57,5 @@ class Readings:
         self._count = reading
         self._rss_bytes = max(self._rss_bytes, figures.rss_bytes)
         self._peak_bytes = max(self._peak_bytes, figures.rss_bytes)
-        return replace(reading, peak_bytes=max(reading.peak_bytes, self._peak_bytes), rss_bytes=self._rss_bytes)
+        peak_bytes, age_s = max(reading.peak_bytes, self._peak_bytes), usage.age_s(self._job, now)
+        return replace(reading, peak_bytes=peak_bytes, rss_bytes=self._rss_bytes, age_s=age_s)
