@@ -59,9 +59,10 @@ async def test_moves_a_suspension_and_a_new_engine_neither_lose_time_nor_count_i
     (work / "b-1").touch()
     (work / "c-1").touch()
     ended = await wait(ash, job)
+    assert (ended.reason, ended.cwd) == ("ended with status 3", str(work))
+    assert not [item.data async for item in ash.client.logs(job)]
     assert ended.cpu_s == pytest.approx(own_count(work, "a-90"), abs=0.2)
     assert 90 * MIB < ended.peak_bytes < 130 * MIB
-    assert (ended.reason, ended.cwd) == ("ended with status 3", str(work))
     assert ended.ended_at - ended.started_at == pytest.approx(ended.age_s)
     life = await ash.client.life(job)
     assert [mark.node for mark in life.marks][:2] == ["birch", "ash"]
