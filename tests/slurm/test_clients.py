@@ -117,6 +117,23 @@ def test_snakemake_reports_a_rule_that_fails(sh):
     assert min(float(step[name]) for name in ("CPU Efficiency (%)", "MaxRSS_MB")) > 0
 
 
+@pytest.mark.parametrize("as_job", [False, True])
+def test_snakemake_is_one_row_and_its_failed_step_has_its_rule_and_its_output(sh, as_job):
+    line = snakemake("--keep-going --config 'numbers=[2,13]'")
+    sh(f"! sbatch --wait -J flow -o log --wrap {shlex.quote(line)}" if as_job else f"set -m; ! {line} >log 2>&1")
+    number = began(sh, 13)
+    step = next(job for job in json.loads(sh("omview jobs -a --json")) if job["name"].endswith(f"-{number}"))
+    name = step["workflow"]["name"]
+    assert (step["comment"], "snakemake" in step["command"]) == ("rule_square_wildcards_13", True)
+    assert name.startswith("flow-" if as_job else "snakemake-")
+    listed = sh("omview jobs")
+    assert re.search(f"{name} .* 1/2 done, 1 failed", listed)
+    assert step["name"] not in listed
+    assert "rule_square_wildcards_13 has failed: unlucky" in listed
+    assert "rule_square_wildcards_2" in sh(f"omview jobs {name}")
+    assert "unlucky" in sh.lab.on("node2", "omview", "logs", step["id"]).stdout
+
+
 def test_snakemake_cancels_its_jobs_when_it_is_interrupted(sh):
     client = sh.start(f"echo $$ >pid; exec env --default-signal=INT {snakemake('--config numbers=[99]')}")
     job = began(sh, 99)
