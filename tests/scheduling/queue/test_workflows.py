@@ -1,5 +1,7 @@
 """The steps of a workflow: their counts, their errors and output files, and which of them are told of."""
 
+import sys
+
 import pytest
 
 from omcore.scheduling import submitters
@@ -76,3 +78,12 @@ async def test_of_a_workflow_only_failures_are_told_and_steps_that_ask(ash, work
     await step(ash, work, "true", label="typed")
     await until(lambda: (work / "told").exists() and "typed" in (work / "told").read_text())
     assert (work / "told").read_text().split() == ["failed-3", "asked-4", "alone-5", "typed-6"]
+
+
+async def test_what_a_job_submits_is_a_step_of_its_workflow(ash, work):
+    sbatch = "import sys; from omview.cli.slurm import sbatch; sbatch.main(sys.argv[1:])"
+    head = await step(ash, work, f"{sys.executable} -c '{sbatch}' -J inner --wrap true", label="flow")
+    assert head.status == 0, head.batch.error
+    (inner,) = ash.node.jobs.queue.entries.named("inner-2")
+    workflow = (await wait(ash, inner.id)).batch.workflow
+    assert (workflow.job, workflow.name, workflow.tasks.words) == (head.id, "flow-1", "1/1 done")
