@@ -184,6 +184,12 @@ def test_unix_sockets_inside_are_fine_and_outside_not(start: Start, tmp_path: Pa
     assert path in text(outside, "unix_external")
 
 
+def test_a_program_is_not_said_to_be_connected_to_itself_when_its_daemon_has_the_other_end(start: Start) -> None:
+    daemon = "os.fork() or (os.fork() or (a.close(), b.recv(1)), os._exit(0)); os.wait(); b.close();"
+    found = examine(start("a, b = socket.socketpair();" + daemon + WAIT))
+    assert "connected to another program" in text(found, "unix_external")
+
+
 def test_where_a_socket_has_its_name_the_destination_needs_the_directory(start: Start, tmp_path: Path) -> None:
     for name in ("here", "gone"):
         (tmp_path / name).mkdir()

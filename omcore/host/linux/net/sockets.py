@@ -116,7 +116,8 @@ class SocketReader:
         # Another network namespace, or not accepted yet: who made the other end? Nobody, if that one has ended.
         made_inside = pid in self._pids or (pid > 0 and not os.path.exists(f"/proc/{pid}"))
         inside = peer in self._inodes if peer else made_inside or (not own_net and _hung_up(sock))
-        name = "" if inside else other or (f"process {pid}" if pid > 0 else "another program")
+        # Both ends of a pair name the process that made it, as tmux's client does for its server.
+        name = "" if inside else other or (f"process {pid}" if pid > 0 and not made_inside else "another program")
         return Sock(owner, "unix", "connected", local, name, not inside, own_net=own_net)
 
     # -- without pidfd_getfd ------------------------------------------------------------------------------
