@@ -223,10 +223,6 @@ def replaceable(surroundings: Surroundings, findings: Findings) -> Iterator[Chec
         yield Check.refusal("stopped", f"{who} is stopped by a debugger", "Detach the debugger first.")
     if surroundings.bits32:
         yield Check.refusal("bits32", f"{who} is a 32-bit program, which a deputy cannot replace", AS_JOB)
-    if surroundings.low_code:
-        yield Check.refusal(
-            "low_code", f"{who} has a file mapped as code below its program, where CRIU would write", AS_JOB
-        )
     if surroundings.seccomp:
         yield Check.refusal(
             "seccomp", f"{who} filters its system calls (seccomp), which may forbid what is needed", AS_JOB

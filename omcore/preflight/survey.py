@@ -11,7 +11,6 @@ import termios
 from collections.abc import Mapping
 
 from omcore.capture.kinds.descriptors.terminal_files import ALIAS
-from omcore.capture.kinds.memory import first_code
 from omcore.capture.processes import seccomp_mode
 from omcore.host.linux import cgroups, procfs
 from omcore.host.linux.proc import Stat, io_counters, read_bytes, stat, tree
@@ -99,7 +98,6 @@ def _read_context(found: Surroundings, machine: Mapping[str, str]) -> None:
         found.parent_closed = True
     with open(f"/proc/{pid}/exe", "rb") as file:
         found.bits32 = file.read(5)[4:] == bytes((_ELF_32,))
-    found.low_code = first_code.any_in(list(found.pids))
     spaces = {kind: os.readlink(f"/proc/{pid}/ns/{kind}") for kind in NAMESPACES}
     others = [kind for kind in NAMESPACES if spaces[kind] != os.readlink(f"/proc/self/ns/{kind}")]
     found.foreign = tuple(kind for kind in others if spaces[kind] != machine.get(kind))

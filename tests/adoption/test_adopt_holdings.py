@@ -38,6 +38,13 @@ pulse.write(b"kept"), os.fchmod(pulse.fileno(), 0o001)
 fd = pulse.fileno()
 atexit.register(lambda: print("pulse", os.pread(fd, 9, 0), pulse.tell(), os.fstat(fd).st_mode & 0o777))
 """
+LOW_CODE = """
+import atexit, ctypes, mmap, os
+libc, word = ctypes.CDLL(None), ctypes.c_long
+fd, fixed, readable_code = os.open("code", os.O_RDONLY), 0x10, mmap.PROT_READ | mmap.PROT_EXEC
+assert libc.mmap(word(1 << 20), word(4096), readable_code, mmap.MAP_PRIVATE | fixed, fd, word(0)) == 1 << 20
+atexit.register(lambda: print("code", ctypes.string_at(1 << 20, 3), open("/proc/self/maps").read().split()[1]))
+"""
 
 
 async def running(root, shell, code, before=""):
@@ -130,3 +137,24 @@ async def test_a_program_stays_while_it_is_in_a_transaction(root, ash, shell):
     with pytest.raises(OmError, match="is in a transaction on"):
         await ash.client.adopt(pid, "home")
     await goes_on(ash, pid, shell)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_rolled_back", [False, True])
+async def test_code_below_the_program_still_follows_its_file(root, ash, shell, monkeypatch, is_rolled_back):
+    def fail(*_):
+        raise CheckpointFailed("not today")
+
+    (root / "code").write_bytes(b"old".ljust(4096))
+    pid = await running(root, shell, LOW_CODE)
+    if is_rolled_back:
+        monkeypatch.setattr(LocalCopy, "take_restored", fail)
+        with pytest.raises(OmError, match="not today"):
+            await ash.client.adopt(pid, "home")
+    else:
+        await adopted(ash, pid, "home")
+    with (root / "code").open("r+b") as file:
+        file.write(b"new")
+    shell.type("quit\n")
+    await shell.see("code b'new' r-xp")
+    await shell.ends_with("42")

@@ -182,7 +182,6 @@ def test_members_of_containers_only_when_they_are_meant() -> None:
     [
         ("stopped", {"state": "t"}),
         ("bits32", {"bits32": True}),
-        ("low_code", {"low_code": True}),
         ("seccomp", {"seccomp": True}),
         ("limit", {"limits": (("RLIMIT_AS", 1 << 20),)}),
         ("stdio", {"ends": (TTY, End("other", "socket:[9]"), TTY)}),
