@@ -11,7 +11,7 @@ from omcore.host.criu import find_criu
 from tests.kinds import distribution, programs
 from tests.kinds.judge import promised, root_is_weak
 from tests.kinds.programs import Program
-from tests.kinds.results import Results, Seen
+from tests.kinds.results import Result, Results, Seen
 from tests.kinds.table import GROUPS, IMPOSSIBLE, KINDS, Kind
 
 DOCUMENT = Path(__file__).parents[2] / "docs/reference/what-moves.md"
@@ -59,7 +59,7 @@ def write(results: Results) -> None:
     """Write the page anew."""
     weak = root_is_weak()
     criu = find_criu()
-    lines = [*HEAD.splitlines(), "", *_counts(results), ""]
+    lines = [*HEAD.splitlines(), "", *_counts(results), "", _versions(results), ""]
     lines += _programs(results)
     lines += ["", "## What programs are made of", ""]
     lines += ["Small programs, each with one thing that may stand in the way, moved there and back."]
@@ -86,14 +86,31 @@ def _counts(results: Results) -> list[str]:
         )
     count = Counter(one.came for one in results.saved.values() if one.came != "untried")
     lines.append(f"- Saved and resumed: {count.total()} programs, {count['exact']} exactly.")
-    both = [(one["root"].came, one["user"].came) for one in results.adopted.values() if len(one) == 2]
-    of_user = [user for root, user in both if root == "exact"]
-    adopted = f"{len(of_user)} exactly by root, and {of_user.count('exact')} of those by an ordinary user"
-    return [*lines, f"- Adopted: {len(both)} programs, {adopted}."]
+    for who, words in (("root", "root"), ("user", "an ordinary user")):
+        if count := Counter(one.came for one in _of(results.adopted, who) if one.came != "untried"):
+            lines.append(f"- Adopted by {words}: {count.total()} programs, {count['exact']} exactly.")
+    return lines
+
+
+def _of(table: dict[str, dict[str, Result]], who: str) -> list[Result]:
+    return [found[who] for found in table.values() if who in found]
+
+
+def _versions(results: Results) -> str:
+    """Say when each column was measured, because a run may repeat only a part of the table."""
+    columns = {
+        "root": _of(results.programs, "root"),
+        "user": _of(results.programs, "user"),
+        "saved": list(results.saved.values()),
+        "adopted": _of(results.adopted, "user"),
+    }
+    counts = {name: Counter(one.version for one in found).most_common() for name, found in columns.items() if found}
+    parts = (f"*{name}* " + ", ".join(f"{rows} at `{at}`" for at, rows in found) for name, found in counts.items())
+    return f"Rows by the commit at which they were measured: {'; '.join(parts)}."
 
 
 def _programs(results: Results) -> list[str]:
-    tried = [one for group in programs.GROUPS.values() for one in group if one.name in results.programs]
+    tried = [one for name, one in programs.PROGRAMS.items() if name in results.programs or name in results.adopted]
     if not tried:
         return []
     lines = ["| program | started with | root | user | saved | adopted | notes |", "|---|---|---|---|---|---|---|"]
@@ -101,7 +118,7 @@ def _programs(results: Results) -> list[str]:
 
 
 def _program(program: Program, results: Results) -> str:
-    cells, found = [], results.programs[program.name]
+    cells, found = [], results.programs.get(program.name, {})
     for who in ("root", "user"):
         forbidden = program.only not in ("", who)
         cells.append("refuses itself" if forbidden else CELLS[found[who].came] if who in found else "not tried")

@@ -93,6 +93,22 @@ END""",
         alive=("pandoc",),
         command="{ seq -f '# Chapter %.0f' 500; read go; seq -f '# Annex %.0f' 500; } | pandoc -f markdown -t html",
     ),
+    Program(
+        name="lame",
+        about="LAME, which seeks in its MP3 file at the end",
+        packages="lame",
+        alive=("lame",),
+        command="{ seq 300000; read go; seq 300000; } | lame --quiet -r - a.mp3",
+    ),
+    Program(
+        name="tesseract",
+        about="Tesseract, reading pages",
+        packages="tesseract-ocr tesseract-ocr-eng ghostscript",
+        alive=("tesseract",),
+        prepare="""echo '/Courier findfont 30 scalefont setfont 20 40 moveto (A page of text) show showpage' |
+gs -q -dNOPAUSE -dBATCH -sDEVICE=pgmraw -g400x100 -sOutputFile=a.pgm -""",
+        command="{ echo a.pgm; read go; echo a.pgm; } | tesseract -c stream_filelist=true - text",
+    ),
 )
 
 NUMBERS = (
@@ -279,6 +295,39 @@ END""",
         command="{ echo 'a: expand((x+1)^9);'; read go; echo 'factor(a); integrate(a, x);'; } | HOME=$PWD maxima --very-quiet",
         compare="true",
     ),
+    Program(
+        name="ngspice",
+        about="ngspice, a circuit in two runs",
+        packages="ngspice",
+        alive=("ngspice",),
+        prepare="printf 'rc\\nv1 a 0 sin(0 1 1k)\\nr1 a b 1k\\nc1 b 0 1u\\n.end\\n' >a.cir",
+        command="{ echo 'tran 1u 20m'; read go; echo 'tran 1u 30m'; echo 'wrdata out tran1.v(b) v(b)'; echo quit; } |"
+        " ngspice -p a.cir >log 2>&1",
+        compare="md5sum out",
+    ),
+    Program(
+        name="iverilog",
+        about="Icarus Verilog, writing a trace",
+        packages="iverilog",
+        alive=("vvp",),
+        prepare="""cat >a.v <<'END'
+module a; reg [31:0] r = 1; integer c;
+task turn; repeat (20000) #1 r = r * 1103515245 + 12345; endtask
+initial begin $dumpfile("a.vcd"); $dumpvars(0, r); turn; c = $fgetc(32'h8000_0000); turn; $display(r); end
+endmodule
+END
+iverilog -o a a.v""",
+        command="vvp a",
+        compare="tail -n +4 a.vcd | md5sum",
+    ),
+    Program(
+        name="stockfish",
+        about="Stockfish in a search with two threads",
+        packages="stockfish",
+        alive=("stockfish",),
+        command="""{ printf 'setoption name Threads value 2\\nposition fen 6k1/5ppp/8/8/8/8/5PPP/R5K1 w - - 0 1\\ngo infinite\\n'
+read go; printf 'stop\\nquit\\n'; } | stockfish | grep -o '^bestmove ....'""",
+    ),
 )
 
 PACKERS = (
@@ -383,6 +432,23 @@ git -c user.name=a -c user.email=a commit -qm a --date=@1; cd ..""",
         " until (: </dev/tcp/127.0.0.1/8098) 2>/dev/null; do sleep 0.2; done;"
         " curl -s --noproxy '*' 127.0.0.1:8098/a | { read go <&3; md5sum; }; kill %1; wait %1; true",
         compare="true",
+    ),
+    Program(
+        name="pigz",
+        about="pigz with three threads",
+        packages="pigz",
+        alive=("pigz",),
+        command="{ seq 400000; read go; seq 400000; } | pigz -n -p 3 >a.gz",
+    ),
+    Program(
+        name="mercurial",
+        about="Mercurial in a commit, waiting for its editor",
+        packages="mercurial",
+        alive=("hg",),
+        prepare="hg init a; seq 1000 >a/f; hg -R a add a/f",
+        command="""HGEDITOR='touch ../begun; read go; echo first >' hg -R a commit -u a -d '1 0' && hg -R a log""",
+        ready="begun",
+        compare="hg -R a verify -q; ls a/.hg a/.hg/store",
     ),
 )
 
@@ -559,6 +625,16 @@ END""",
         command="snakemake -q -j 2 2>/dev/null",
         compare="md5sum *.out",
     ),
+    Program(
+        name="iqtree",
+        about="IQ-TREE, a search for a tree",
+        packages="iqtree",
+        alive=("iqtree2",),
+        prepare="""awk 'BEGIN { srand(1); for (j = 0; j < 600; j++) s[j] = int(rand() * 4); for (n = 0; n < 30; n++) { print ">s" n
+for (j = 0; j < 600; j++) { if (rand() < 0.1) s[j] = int(rand() * 4); printf "%s", substr("ACGT", s[j] + 1, 1) } print "" } }' >a.fa""",
+        command="iqtree2 -s a.fa -m GTR+G -seed 1 -nt 1 -n 150 -quiet",
+        compare="cat a.fa.treefile",
+    ),
 )
 
 ASGI = """cat >app.py <<'END'
@@ -661,6 +737,21 @@ END""",
         command="/usr/bin/python3 work.py 2>log",
         compare="true",
         ready="ready",
+    ),
+    Program(
+        name="lighttpd",
+        about="lighttpd with curl",
+        packages="lighttpd curl",
+        alive=("lighttpd",),
+        prepare="""mkdir w; seq 100000 >w/a; cat >l.conf <<'END'
+server.document-root = var.CWD + "/w"
+server.bind = "127.0.0.1"
+server.port = 8096
+END""",
+        command="lighttpd -D -f l.conf 2>log & c='curl -sf --noproxy * 127.0.0.1:8096/a'; set -f;"
+        " until $c -o begun; do sleep 0.2; done; read go; $c | md5sum; kill -INT %1; wait %1",
+        ready="begun",
+        compare="true",
     ),
 )
 
@@ -904,6 +995,46 @@ async def main():
     while not select.select([0], [], [], 0.1)[0]: assert await asyncio.gather(*map(one, range(5))) == [0, 1, 2, 3, 4]
 asyncio.run(main()); print("same")'""",
     ),
+    Program(
+        name="swipl",
+        about="SWI-Prolog with a thread",
+        packages="swi-prolog-core",
+        alive=("swipl",),
+        prepare="""cat >w.pl <<'END'
+work :- numlist(1, 10000, L), sum_list(L, 50005000), (thread_peek_message(stop) -> true ; sleep(0.02), work).
+main :- thread_create(work, T), get_char(_), thread_send_message(T, stop), thread_join(T, S), print(S), nl.
+END""",
+        command="swipl -q -g main -t halt w.pl",
+    ),
+    Program(
+        name="guile",
+        about="Guile with a thread and its collector",
+        packages="guile-3.0",
+        alive=("guile",),
+        command="""guile -c '(use-modules (ice-9 threads)) (define told #f)
+(define (work) (let ((sum (apply + (iota 20000)))) (usleep 20000) (if told sum (work))))
+(define other (call-with-new-thread work)) (read) (set! told #t) (gc) (display (join-thread other))'""",
+    ),
+    Program(
+        name="luajit",
+        about="LuaJIT",
+        packages="luajit",
+        alive=("luajit",),
+        command="""luajit -e 'local function work() local s = 0; for n = 1, 3e6 do s = (s * 31 + n) % 1000003 end; return s end
+local first = work(); io.read(); print(first, work())'""",
+    ),
+    Program(
+        name="pypy",
+        about="PyPy",
+        packages="pypy3",
+        alive=("pypy3",),
+        command="""pypy3 -c '
+import select
+def work(): return sum(n * n % 7 for n in range(300000))
+first = work()
+while not select.select([0], [], [], 0.05)[0]: assert work() == first
+print(first)'""",
+    ),
 )
 
 COMPILERS = (
@@ -1020,6 +1151,24 @@ gcc -O1 -fopenmp omp.c -o omp""",
         packages="stress-ng",
         alive=("stress-ng",),
         command="stress-ng -q --cpu 1 --vm 1 --vm-bytes 32M --verify -t 25",
+    ),
+    Program(
+        name="fio",
+        about="fio, writing and verifying with two processes",
+        packages="fio",
+        alive=("fio",),
+        command="fio --name=a --numjobs=2 --rw=randwrite --size=8m --rate=400k --verify=crc32c --output=log",
+        compare="grep -c 'err= 0' log",
+    ),
+    Program(
+        name="sysbench",
+        about="sysbench, files with two threads",
+        packages="sysbench",
+        alive=("sysbench",),
+        prepare="sysbench fileio --file-num=8 --file-total-size=8M --validate prepare",
+        command="sysbench fileio --file-num=8 --file-total-size=8M --file-test-mode=rndrw --validate --threads=2"
+        " --rate=50 --events=1000 --time=0 run >log",
+        compare="grep -c FATAL log; grep -c 'total number of events' log",
     ),
 )
 
@@ -1154,6 +1303,37 @@ TERMINALS = (
         alive=("expect",),
         command='expect -c \'log_user 0; spawn bash --norc; send "a=12\\r"; gets stdin; send "echo is-\\$a\\r"; expect -re {is-12} {puts ok}\'',
     ),
+    Program(
+        name="fzf",
+        about="fzf at the end of a pipe",
+        packages="fzf",
+        alive=("fzf",),
+        terminal=True,
+        typed=("", "\r"),
+        command="seq 5000 | fzf --sync --query 4711 >chosen",
+    ),
+    Program(
+        name="ranger",
+        about="ranger",
+        packages="ranger",
+        alive=("ranger",),
+        terminal=True,
+        typed=("", "jl"),
+        prepare="mkdir d; seq 10 >d/a; seq 20 >d/b",
+        command="HOME=$PWD ranger --clean --cmd 'touch ../begun' --choosefile=chosen d",
+        ready="begun",
+        compare="basename $(cat chosen)",
+    ),
+    Program(
+        name="dtach",
+        about="dtach with a shell",
+        packages="dtach",
+        alive=("dtach", "bash"),
+        terminal=True,
+        typed=("a=12\r", "echo $a >a; exit\r"),
+        command="dtach -c s bash --norc",
+        compare="cat a",
+    ),
 )
 
 SCRIPTS = (
@@ -1238,6 +1418,21 @@ SCRIPTS = (
         alive=("bwrap",),
         command="bwrap --ro-bind / / --dev /dev --unshare-pid sh -c 'read go; echo on'",
         truth="namespaces",
+    ),
+    Program(
+        name="ksh",
+        about="ksh with a coprocess",
+        packages="ksh",
+        alive=("ksh", "cat"),
+        command="""ksh -c 'cat |& print -p one; seq 3 | { read go <&3; cat; }; print -p two; read -p a; read -p b; echo $a $b' 3<&0""",
+    ),
+    Program(
+        name="entr",
+        about="entr, waiting for a file to change",
+        packages="entr",
+        alive=("entr",),
+        prepare="echo one >f",
+        command="echo f | entr -npz cat f & read go; echo two >>f; wait $!",
     ),
 )
 

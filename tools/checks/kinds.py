@@ -244,10 +244,9 @@ def main(words: Sequence[str]) -> int:
         print(f"not tried for want of a package: {package}", file=sys.stderr)
     for fault in wrong:
         print(f"! {fault}", file=sys.stderr)
-    came = [
-        one for program in programs for one in (*found.programs[program.name].values(), found.saved.get(program.name))
-    ]
-    came += [one for program in programs for one in found.adopted.get(program.name, {}).values()]
+    came = [found.saved.get(program.name) for program in programs]
+    for table in (found.programs, found.adopted):
+        came += [one for program in programs for one in table.get(program.name, {}).values()]
     bad = [one for one in came if one and one.came in ("wrong", "damaged")]
     return 1 if wrong or bad else 0
 
