@@ -124,6 +124,8 @@ def user_words(root: Path, uid: str = UID) -> tuple[list[str], dict[str, str]]:
     home.mkdir()
     for name in ("omcore", "omview", "tests/kinds"):
         shutil.copytree(PROJECT / name, home / name)
+    (home / "tests/support").mkdir()
+    shutil.copy(PROJECT / "tests/support/agreeing.py", home / "tests/support")
     python = _environment(home / "venv", _python_for_all(become))
     criu = os.environ.get("OMVIEW_CRIU", "")
     if not criu and find_paths().criu.is_dir():  # root's own, which nobody else can read
