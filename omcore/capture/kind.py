@@ -14,7 +14,11 @@ if TYPE_CHECKING:
     from omcore.capture.transaction import Transaction
 
 
-class Changed(ValueError):
+class Passing(ValueError):
+    """The tree was stopped at a bad moment; another try will probably save it."""
+
+
+class Changed(Passing):
     """The tree changed while it was being stopped, so what was read of it before does not hold."""
 
 

@@ -13,7 +13,7 @@ import time
 
 from omcore.capture import outsider, processes
 from omcore.capture.failures import Refused
-from omcore.capture.kind import Changed
+from omcore.capture.kind import Passing
 from omcore.capture.kinds.descriptors import inner_terminals, terminal_files
 from omcore.capture.kinds.proc_view import deputy_looks
 from omcore.capture.kinds.process import settings
@@ -170,7 +170,7 @@ class Departure:
                         "parent": int(held_s * 1e6),
                         "bytes": self._finish(call, images),
                     }
-                except (InCall, Changed) as error:
+                except (InCall, Passing) as error:
                     raise Refused.for_now(str(error)) from error
                 except (ValueError, SeizeError) as error:
                     raise Refused(str(error)) from error

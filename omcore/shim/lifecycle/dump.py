@@ -10,13 +10,11 @@ import time
 from omcore.capture import failures, processes
 from omcore.capture.failures import Refused
 from omcore.capture.file_locks import listed, moments
-from omcore.capture.kind import Changed, WholeJob
-from omcore.capture.kinds.descriptors import inner_terminals, proc_reads, rings
-from omcore.capture.kinds.memory import criu_calls, queues, stand_ins, system_v
-from omcore.capture.kinds.network import loopback
+from omcore.capture.kind import Changed, Passing, WholeJob
+from omcore.capture.kinds.descriptors import inner_terminals, rings
+from omcore.capture.kinds.memory import criu_calls, queues, system_v
 from omcore.capture.kinds.proc_view import deputy_looks, stat_files
 from omcore.capture.kinds.process import landlock
-from omcore.capture.kinds.time import alarms
 from omcore.capture.nfs.watch import FINISH_S
 from omcore.capture.state import criu_words
 from omcore.capture.temp_files.files import leased_by
@@ -54,7 +52,6 @@ if TYPE_CHECKING:
     from omcore.shim.protocol import Call, DumpCall, ImagesCall, MemoryCall
 
 _FAULTS_OF_CHILDREN = 11  # the field cminflt of /proc/PID/stat
-_PASSING = (Changed, loopback.InFlux, stand_ins.Unanswered, alarms.JustRanOut, proc_reads.HalfRead)
 
 
 class _Dump:
@@ -338,7 +335,7 @@ class Dumper:
             job.phase = "frozen"
             try:
                 size = self._complete_images(work, job.relay)
-            except _PASSING as error:
+            except Passing as error:
                 raise Refused.for_now(f"its image cannot be finished: {error}") from error
             except (OSError, ValueError, termios.error) as error:
                 raise Refused(f"its image cannot be finished: {error}") from error

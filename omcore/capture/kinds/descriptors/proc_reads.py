@@ -6,14 +6,14 @@ open and rewind them for each read, so a position counts only if it has changed 
 
 from __future__ import annotations
 
-from omcore.capture.kind import Kind, Tree
+from omcore.capture.kind import Kind, Passing, Tree
 from omcore.host.linux import procfs
 
 Positions = set[tuple[int, int, str, str]]
 _LONG = ("/maps", "/smaps")  # on a busy node a reader may get no further between our two looks
 
 
-class HalfRead(ValueError):
+class HalfRead(Passing):
     """The tree cannot move right now, because a process is partway through reading a /proc file."""
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from omcore.capture import criu_images
+from omcore.capture.kind import Passing
 from omcore.capture.kinds.memory import contents, nameless, page_images
 from omcore.capture.kinds.memory.calls import Helpers
 from omcore.host.linux import procfs
@@ -50,7 +51,7 @@ def fill(images: int, mappings: dict[int, list[procfs.Mapping]], lookups: Lookup
         )
 
 
-class Unanswered(ValueError):
+class Unanswered(Passing):
     """The job mapped a file without a path after the shim had decided not to intercept CRIU's file lookups."""
 
 

@@ -16,6 +16,7 @@ import struct
 import time
 
 from omcore.capture import processes
+from omcore.capture.kind import Passing
 from omcore.capture.kinds.network import tcp
 from omcore.host.linux import syscalls
 from omcore.host.linux.net.tcp_queues import MOST_UNREAD, RESETTER, closed_by_move, is_loopback, unacknowledged, unread
@@ -42,7 +43,7 @@ _CHANGING = "one of its TCP connections is being opened or closed"
 _FULL = "a TCP connection inside it has too much unread data"
 
 
-class InFlux(ValueError):
+class InFlux(Passing):
     """A TCP connection is in a transient state and cannot be moved right now."""
 
 

@@ -12,6 +12,7 @@ import struct
 import time
 
 from omcore.capture import criu_images
+from omcore.capture.kind import Passing
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
@@ -32,7 +33,7 @@ ALARM = 2**32
 _INFO, _BY_TIMER = struct.Struct("i4xi4xi"), -2  # signal, code and timer of a siginfo; SI_TIMER
 
 
-class JustRanOut(ValueError):
+class JustRanOut(Passing):
     """A timer may have expired during the dump, and a process in a frozen cgroup cannot be inspected."""
 
 
