@@ -59,7 +59,10 @@ class Gaps:
         """Raise `Refused` if anything was missing."""
         self.files.check()
         if self._missing_bytes:
-            hint = "To keep all of it, start the job with -d or --output, and do not set keep_log_bytes."
+            hint = (
+                "What a job printed before it was saved, or at another home, is in its log there."
+                " To keep long output whole, use -d or --output, and do not set keep_log_bytes."
+            )
             raise Refused(f"This output is incomplete: {self._missing_bytes:,} bytes are missing.", hint)
 
 
@@ -166,6 +169,7 @@ async def _print_job(client: SocketClient, job: JobView, follow: bool, last: int
     gaps.begin(job.name, starts)
     if (explanation := _why_empty(job)) and not await _has_output(client, job.id):
         _say(explanation)
+    unkept = await _unkept(client, job.id) if last != 0 else []
     deliveries = Deliveries()
     targets = {"out": deliveries.open("out", 1), "err": deliveries.open("err", 2)}
     targets["tty"] = deliveries.open_for_terminal(1)
@@ -181,6 +185,8 @@ async def _print_job(client: SocketClient, job: JobView, follow: bool, last: int
             targets[item.stream].rewind(item.offset)
     for target in targets.values():
         target.finish()
+    for item in unkept:
+        gaps.note(item)
     if job.note_about == "leftovers":
         _say(f"{job.name}: {job.note}")
     if any(target.differs for target in targets.values()):
@@ -241,6 +247,15 @@ def _why_empty(job: JobView) -> str:
 def _is_cut_short(status: int | None) -> bool:
     """Return whether a program with this status has had no chance to write out its buffers."""
     return status is None or not 0 <= status <= 128
+
+
+async def _unkept(client: Client, job: JobId) -> list[requests.Output]:
+    """Return an empty piece at the end of each stream that ends in a gap, since no later output shows that gap."""
+    try:
+        ends = zip(STREAMS, (await client.output(job, last_bytes=1)).streams, strict=True)
+    except UsageError:  # only its result is left
+        return []
+    return [requests.Output(name, offset, b"") for name, (offset, data) in ends if not data]
 
 
 async def _has_output(client: Client, job: JobId) -> bool:

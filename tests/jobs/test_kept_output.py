@@ -116,10 +116,10 @@ async def test_a_detached_result_lasts_and_logs_fails_at_a_gap(ash, monkeypatch,
     log.shrink(MIB, log.end)
     log.close()
     capfdbinary.readouterr()
-    await logs._print_job(ash.client, job, follow=False, last=1)
+    await logs._print_job(ash.client, job, follow=False, last=1, polls=False)
     assert capfdbinary.readouterr() == (b"700000\n", b"")
     with pytest.raises(Refused, match="incomplete"):
-        await logs._print_job(ash.client, job, follow=False, last=None)
+        await logs._print_job(ash.client, job, follow=False, last=None, polls=False)
     out, err = capfdbinary.readouterr()
     assert out == NUMBERS[: MIB // 2] + NUMBERS[MIB // 2 - len(out) :]
     assert f"omview: {len(NUMBERS) - len(out):,} bytes of friday were not kept here".encode() in err

@@ -124,7 +124,8 @@ def answer(two, job):
 
 
 def answer_of_resumed(two, job):
-    """Its log lacks what it printed before it was saved, so `logs` fails."""
+    """Its log lacks what it printed before it was saved, so `logs` fails, also while the log is empty."""
+    assert two.omview("node1", "logs", job).returncode == 1
     typed(two, "kill", "-s", "USR1", job)
     wait_for(lambda: two.omview("node1", "logs", job).stdout.endswith("\n"), SECONDS)
     done = two.omview("node1", "logs", job)
