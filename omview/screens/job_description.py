@@ -10,8 +10,8 @@ from omcore.types import JobView
 from omview import format as fmt
 from omview.dialogs.text_input import ScrolledDialog, draw_keys
 from omview.model.cluster import job_label
-from omview.model.job_facts import facts
 from omview.model.jobs import explanation, state_of, state_style
+from omview.screens.job_facts import facts
 from omview.widgets.sheet import Ink, Sheet
 
 _LABEL = 11

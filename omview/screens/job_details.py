@@ -10,7 +10,6 @@ from omcore.types import ClusterView, JobState, JobView, QueueView, TaskView
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import node_name
-from omview.model.job_facts import ended, request, use
 from omview.model.jobs import (
     KnownTasks,
     command_line,
@@ -23,6 +22,7 @@ from omview.model.jobs import (
 )
 from omview.model.use import needed
 from omview.model.workflows import error_of
+from omview.screens.job_facts import ended, request, use
 from omview.widgets.bars import share_bar
 from omview.widgets.sheet import Ink, Sheet, ink_width
 
