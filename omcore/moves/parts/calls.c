@@ -170,7 +170,7 @@ static long await_output(struct slot *s) {
 }
 
 static long note_usage(struct slot *s) {
-    if (usage && *usage != 'i') memcpy(usage, s->buffer, USAGE_BYTES);
+    if (usage && (*usage == 'i') == (*s->buffer == 'i')) memcpy(usage, s->buffer, USAGE_BYTES);
     return 0;
 }
 
@@ -293,7 +293,7 @@ static void serve_line(__attribute__((unused)) struct slot *none) {
 }
 
 /* The part's first process has ended, and others run on.  We end as it did, and a fork of ours stands for the rest.
-The shim knows that one by our PID in the place of its usage.  */
+The shim knows that one by our PID in the place of its usage, which then takes only words of that kind.  */
 static int outlives(int signal) {
     struct slot *s = leaving;
     if (!s || signal != SIGPIPE) return 0;

@@ -72,3 +72,13 @@ def writes_at_home(pid: int) -> bool:
             if about.get("mnt_id", "").strip() in served and int(about["flags"], 8) & os.O_ACCMODE:
                 return True
     return False
+
+
+def writes_a_file(pid: int) -> bool:
+    """Return whether a worker's process has a file open for writing.  All that its deputy keeps counts as one."""
+    for _, fd, link in procfs.descriptors([pid]):
+        with contextlib.suppress(OSError):
+            is_file = link.startswith("/") and (link.startswith("/dev/shm/") or not link.startswith("/dev/"))
+            if is_file and int(procfs.fdinfo(pid, fd)["flags"], 8) & os.O_ACCMODE:
+                return True
+    return False

@@ -23,6 +23,13 @@ _LOOK_MS = 250  # nothing announces a fork
 _SETTLES_MS = 100  # close() does not wait for the deputy, which must make that call before it stops
 
 
+def saved_state(saved: dict[str, Any]) -> list[Any] | None:
+    """Return the family's state in relay.img; None unless that is a part's."""
+    just_left = saved.get("outsider") and "shared" in saved["relay"]  # an adopted program has no such key
+    state: list[Any] | None = saved.get("family", [False, 0, b""] if just_left else None)
+    return state
+
+
 class Family:
     """Watches the processes of a part.  In any other pod it does nothing."""
 
@@ -35,8 +42,7 @@ class Family:
 
     def load(self, saved: dict[str, Any]) -> None:
         """Continue from relay.img; raises ValueError or TypeError if it is damaged."""
-        just_left = saved.get("outsider") and "shared" in saved["relay"]  # an adopted program has no such key
-        if state := saved.get("family", [False, 0, b""] if just_left else None):
+        if state := saved_state(saved):
             forked, count, signals = state
             self._forked, self._count = bool(forked), int(count) % (1 << 63)
             self._signals = bytes(signals[-frames.PARENT_SIGNALS :])

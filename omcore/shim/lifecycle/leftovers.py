@@ -4,10 +4,12 @@ A job lasts as long as its programs in the background.  If they form one tree, i
 that the job can still move.  Daemons with a session of their own are not awaited, and live on (`daemons.py`).  A root
 that a signal has killed leaves its helpers behind too, so then only what a shell or nohup has detached is awaited.
 
-What a worker leaves runs as long as its job.  What an adopted program leaves runs to its end, as it would have without
-omview.  So does all of a job that was told to end, since a script dies long before its program has saved its work;
-whoever has set a time for that sends SIGKILL.  All other processes, as those of a batch script, get a moment to finish,
-and are then killed and named.
+A part lasts in the same way.  If its calls are trapped, its parent sees its root end, and a fork of its deputy stands
+for the rest.  Its daemons need that one, so they end with the job, which waits only while they write to a file.
+
+What an adopted program leaves runs to its end, as it would have without omview.  So does all of a job that was told to
+end, since a script dies long before its program has saved its work; whoever has set a time for that sends SIGKILL.
+All other processes, as those of a batch script, get a moment to finish, and are then killed and named.
 """
 
 from __future__ import annotations
@@ -17,10 +19,12 @@ import os
 import time
 
 from omcore.capture import processes
+from omcore.capture.kinds.proc_view import deputy_looks
 from omcore.host.linux import procfs
 from omcore.protocol import frames
 from omcore.shim.inherited.channels import Output
-from omcore.shim.lifecycle.daemons import writes_at_home
+from omcore.shim.lifecycle import family
+from omcore.shim.lifecycle.daemons import writes_a_file, writes_at_home
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -51,8 +55,9 @@ class Leftovers:
         self.awaited = ""  # the names of those for which a job without a root has waited more than a moment
         self.killed = ""
         self.daemons = ""  # the names of those that live on after the job's end
-        self.outlive: Callable[[int], None] | None = None  # tells a worker's job the wait status of its root
-        self._outlived = False
+        self.outlive: Callable[[int, str], None] | None = None  # see `TrappedCalls.outlive`
+        self._outlived = self._is_worker = False
+        self._deputies: dict[int, str] = {}  # those that are left, as `deputy_looks.among` returns them
         self._first, self._first_at = 0, 0.0  # the wait status of the first process, and when it ended; 0: it runs
         self._root_end: list[Any] | None = None
         self._reads_input, self._input_due = True, 0.0
@@ -69,7 +74,7 @@ class Leftovers:
 
     def may_wait(self) -> bool:
         """Return whether the job can last for more than a moment after its root has exited."""
-        return self.awaits or self.of_adopted or bool(self.told)
+        return self.awaits or self.of_adopted or bool(self.told or self.outlive)
 
     def final_status(self, status: int, found: list[processes.Task]) -> int | None:
         """Return the wait status of the job whose root has exited with `status`, or None if it must not end yet."""
@@ -82,12 +87,14 @@ class Leftovers:
         self._until = self._until or now + _GRACE_S
         # Zombies count: their status is still to come, or only their first thread has ended.
         left = [one for one in found if not processes.is_fork_of_shim(one.pid)]
+        self._deputies = deputy_looks.among([one.pid for one in left])
         awaited = self._awaited(status, left)
         if awaited and now >= (self._first_at + _MOMENT_S if self.awaits and not self.told else self._until):
             self.awaited = _names(awaited)
-        if left and self.outlive and not self._outlived and now >= self._until:
+        if left and self.outlive and (self._outlived or now >= self._until):
             self._outlived = True
-            self.outlive(status)
+            at_work = any(one.sid == os.getsid(0) or writes_a_file(one.pid) for one in left)
+            self.outlive(status, "" if at_work else _names(left))
         daemons = [one for one in left if self._is_daemon(one)]
         doomed = [one for one in left if one not in daemons]
         if awaited or (doomed and (self._outlived or now < self._until)):
@@ -96,8 +103,8 @@ class Leftovers:
         for one in doomed if daemons else ():  # otherwise the job's end kills all
             with contextlib.suppress(ProcessLookupError):
                 os.kill(one.pid, _SIGKILL)
-        self.root_status, self.killed, self.daemons = None, _names(doomed), _names(daemons)
-        return status or self._failure
+        self.root_status, self.killed, self.daemons = None, _names(doomed, self._deputies), _names(daemons)
+        return 0 if self._outlived else status or self._failure  # the job has had the status of a worker's root
 
     def _awaited(self, status: int, left: list[processes.Task]) -> list[processes.Task]:
         if self.of_adopted or self.told == _SIGTERM:
@@ -105,16 +112,22 @@ class Leftovers:
         if told := self.told:  # a shell has its background processes ignore SIGINT and SIGQUIT
             return [one for one in left if not _ignores(one, told)]
         living = [one for one in left if self.awaits and (one.ppid == 1 or not one.ended)]
-        ours = [one for one in living if one.sid == os.getsid(0) or writes_at_home(one.pid)]
+        ours = [one for one in living if self._is_at_work(one.pid, one.sid)]
         return [one for one in ours if os.WIFEXITED(status) or _ignores(one, _SIGINT) or _ignores(one, _SIGHUP)]
 
+    def _is_at_work(self, pid: int, session: int) -> bool:
+        if pid in self._deputies:  # its part would end with the job, in whichever session it is
+            return not self._deputies[pid]
+        return session == os.getsid(0) or writes_at_home(pid) or (self._is_worker and writes_a_file(pid))
+
     def _is_daemon(self, task: processes.Task) -> bool:
-        return self.awaits and self.spares_daemons and not (self.told or task.ended) and task.sid != os.getsid(0)
+        can_stay = self.spares_daemons and not (self._is_worker or task.pid in self._deputies)
+        return self.awaits and can_stay and not (self.told or task.ended) and task.sid != os.getsid(0)
 
     def take_heir(self, found: list[processes.Task]) -> int:
         """Return the process that becomes the root of a job without one, or 0.  CRIU saves only a single tree."""
         tops = [one for one in found if one.ppid == 1]
-        may = self.awaits and self.awaited and self.root_status == self._first and not self.told
+        may = self.awaits and self.awaited and self.root_status == self._first and not (self.told or self._is_worker)
         if not may or len(tops) != 1 or tops[0].ended or not self._awaited(self._first, tops):
             return 0
         self.has_heir, self.root_status, self.awaited, self._until = True, None, "", 0.0
@@ -122,8 +135,11 @@ class Leftovers:
 
     def watch_heir(self, root: int) -> None:
         """Leave the job without a root again if its heir has become a daemon."""
+        if not self.has_heir:
+            return
+        self._deputies = deputy_looks.among([root])
         with contextlib.suppress(ProcessLookupError):
-            if self.has_heir and os.getsid(root) != os.getsid(0) and not writes_at_home(root):
+            if not self._is_at_work(root, os.getsid(root)):
                 self.has_heir, self.root_status = False, self._first
 
     def root_end(self, relay: Relay | None) -> list[Any] | None:
@@ -172,6 +188,8 @@ class Leftovers:
     def load(self, saved: dict[str, Any]) -> None:
         """Continue from relay.img; raises ValueError or TypeError if it is damaged."""
         self.awaits, self.of_adopted = bool(saved.get("is_task")), bool(saved.get("is_adopted"))
+        self._is_worker = "worker" in saved
+        self.awaits |= bool(family.saved_state(saved)) and not saved.get("worker", {}).get("trapped")
         number, age_ms = map(int, saved.get("told", (0, 0)))
         self._told, self._told_at = number * (number in _ENDING), time.monotonic() - age_ms / 1000
         first = [int(status) & 0xFFFF for status in saved.get("first", ())]
@@ -212,6 +230,7 @@ def hang_up_orphans(found: list[processes.Task], root: int, pty: Pty | None) -> 
             os.killpg(group, processes.SIGCONT)
 
 
-def _names(found: list[processes.Task]) -> str:
-    names = sorted({os.fsencode(one.name).decode("utf-8", "replace") for one in found})
+def _names(found: list[processes.Task], deputies: dict[int, str] | None = None) -> str:
+    shown = ((deputies or {}).get(one.pid) or one.name for one in found)
+    names = sorted({os.fsencode(name).decode("utf-8", "replace") for name in shown})
     return ", ".join(names[:_MOST_NAMES]) + " and more" * (len(names) > _MOST_NAMES)

@@ -57,6 +57,7 @@ class TrappedCalls:
         self._has_kept_locks = bool(saved["locks"])
         self._parent, self._parent_until = 0, 0.0
         self._usage, self._usage_at = b"", 0.0
+        self._daemons: str | None = None  # as in `outlive`; None: the root runs
         self._serial = 0
         self._waiting: dict[int, Caller] = {}  # for the deputy, by serial
         # By thread:
@@ -170,15 +171,22 @@ class TrappedCalls:
                 usage = deputy_looks.usage(stat_files.unedited(self._root), self.earlier_ticks())
             except (FileNotFoundError, ProcessLookupError):
                 usage = self._usage
-            if usage != self._usage:
+            if self._daemons is not None:  # again and again, because the deputy drops it until it has forked
+                errands.send(self._forwarder.errands, errands.USAGE, deputy_looks.of_heir(self._root, self._daemons))
+            elif usage != self._usage:
                 self._usage = usage
                 errands.send(self._forwarder.errands, errands.USAGE, usage)
         return int((self._usage_at - now) * 1000) + 1
 
-    def outlive(self, status: int) -> None:
-        """Let the job see the root end with this wait status, while the rest of the worker runs on."""
-        calls = [self._outputs.all_written(), ["outlive", os.waitstatus_to_exitcode(status)]]
-        errands.send(self._forwarder.errands, errands.OUTLIVE, 0, calls)
+    def outlive(self, status: int, daemons: str) -> None:
+        """Let the job see the root end with this wait status, once, while the rest of the worker runs on.
+
+        `daemons`: the names of that rest, if the job need not wait for it.
+        """
+        if self._daemons is None:
+            calls = [self._outputs.all_written(), ["outlive", os.waitstatus_to_exitcode(status)]]
+            errands.send(self._forwarder.errands, errands.OUTLIVE, 0, calls)
+        self._daemons = daemons
 
     # -- the kinds of calls
 

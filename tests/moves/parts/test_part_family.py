@@ -11,9 +11,8 @@ import pytest
 from omcore.forwarding import fuse
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
-from omcore.protocol import requests
 from tests.support.engines.kit import pair, spec, until
-from tests.support.engines.parts import job, the_part
+from tests.support.engines.parts import job
 from tests.support.userkit import as_nobody
 from tests.support.workers import kit
 
@@ -147,19 +146,36 @@ async def test_it_is_as_in_a_plain_run(root, ash, birch, scene, upset):
     assert (spread / "result").read_text() == (plain / "result").read_text()
 
 
-async def test_the_terminal_names_what_a_part_has_left_running(root, ash, birch, monkeypatch):
+LIVE = pytest.param("live", marks=kit.needs_forwarding)
+
+
+async def after_its_part(root, ash, birch, tmp, last_words):
+    """Run a job whose part ends with these words, and return what the job has said and its last remark."""
     await pair(ash, birch)
-    part = "until [ -e go ]; do :; done; sleep 999 & exit 7"
-    async with job(ash, root, f"cd $1; OMVIEW_TMP=copy sh -c '{part}' 2>/dev/null; echo status $?") as made:
+    part = f"until [ -e go ]; do :; done; {last_words} & exit 7"
+    async with job(ash, root, f"cd $1; OMVIEW_TMP={tmp} sh -c '{part}' 2>/dev/null; echo status $?") as made:
         await until(lambda: made.find(part))
         await ash.client.adopt(made.find(part), "birch")
-        name, told = the_part(ash).meta.name, []
-        terminal = ash.node.jobs.homes[made.id].terminal
-        monkeypatch.setattr(terminal, "tell", lambda one, tell=terminal.tell: told.append(one) or tell(one))
+        home = ash.node.jobs.homes[made.id]
         (root / "go").touch()
-    assert made.said == b"status 7\n"
-    (notice,) = (one.text for one in told if isinstance(one, requests.Notice))
-    assert notice.startswith(f"{name} has ended away from its job, so what it left running was killed: sleep.")
+    return made.said, home.with_remark("")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("tmp", ["copy", LIVE])
+@pytest.mark.parametrize("rest", ["(sleep 6; echo whole >result)", 'setsid sh -c "sleep 6; echo whole" >result'])
+async def test_what_a_part_leaves_in_the_background_is_not_killed(root, ash, birch, tmp, rest):
+    assert await after_its_part(root, ash, birch, tmp, rest) == (b"status 7\n", "")
+    if tmp == "copy" and "setsid" in rest:  # such a daemon outlives the job
+        await until(lambda: (root / "result").read_text())
+    assert (root / "result").read_text() == "whole\n"
+
+
+@pytest.mark.long
+@kit.needs_forwarding
+async def test_a_daemon_of_a_worker_does_not_keep_its_job(root, ash, birch):
+    said = await after_its_part(root, ash, birch, "live", "setsid sleep 999 >/dev/null")
+    assert said == (b"status 7\n", "what it left running was killed: sleep")
 
 
 POOL = """

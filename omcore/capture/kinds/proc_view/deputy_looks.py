@@ -7,6 +7,7 @@ the deputy as it is.
 
 from __future__ import annotations
 
+import contextlib
 import os
 
 from omcore.capture import failures, processes
@@ -17,6 +18,7 @@ from omcore.host.linux import procfs
 
 NAME = os.path.basename(DEPUTY)
 _USAGE_BYTES = 127  # as in moves/parts/calls.c
+_DAEMONS = b"daemons "
 _MOST_COMMAND_BYTES = 16 << 10
 _TIMES, _SIZE, _RESIDENT = stat_files.TIMES, 23, 24  # fields of proc_pid_stat(5)
 _ENDS = 2  # in place of whether it runs: see `end` in moves/parts/deputy.c
@@ -48,16 +50,30 @@ def as_they_are(pids: list[int]) -> list[procfs.Stat]:
     return found
 
 
+def of_heir(worker: int, daemons: str) -> bytes:
+    """Return what the deputy of an ended worker's rest has in place of a usage.  `daemons`: if it has nothing else."""
+    return (b"i%d;%b" % (worker, (_DAEMONS + daemons.encode()) * bool(daemons)))[:_USAGE_BYTES].ljust(_USAGE_BYTES)
+
+
+def _usages(pids: list[int]) -> dict[int, bytes]:
+    found = {}
+    for task in as_they_are(pids):
+        with contextlib.suppress(OSError):  # it has ended
+            if task.name == NAME:
+                found[task.pid] = procfs.read(task.pid, "environ")[:_USAGE_BYTES]
+    return found
+
+
 def heirs() -> dict[int, int]:
     """Return the deputies of what workers have left running, by the PIDs of those workers; see `calls.c`."""
-    found = {}
-    for task in as_they_are(processes.pids()):
-        try:
-            if task.name == NAME and (own := procfs.read(task.pid, "environ")).startswith(b"i"):
-                found[int(own[1:].partition(b";")[0])] = task.pid
-        except (OSError, ValueError):
-            continue  # it has ended
-    return found
+    workers = {pid: own[1:].partition(b";")[0] for pid, own in _usages(processes.pids()).items() if own[:1] == b"i"}
+    return {int(worker): pid for pid, worker in workers.items() if worker.isdigit()}
+
+
+def among(pids: list[int]) -> dict[int, str]:
+    """Return the deputies among these processes.  One that stands for nothing but daemons has their names."""
+    named = {pid: own.partition(b";" + _DAEMONS)[2] if own[:1] == b"i" else b"" for pid, own in _usages(pids).items()}
+    return {pid: names.decode(errors="replace").strip() for pid, names in named.items()}
 
 
 def prepare(root: int, pids: list[int]) -> None:
