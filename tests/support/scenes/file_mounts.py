@@ -179,6 +179,48 @@ def mounts_outlast_a_reboot_that_gives_their_places_new_file_systems(home, a, b)
     assert [pod(device, home / name) for name in ("own", "memory", "disk")] == before
 
 
+def start_container(place):
+    """In a pod: fork a process that covers a place in its own namespace, as bubblewrap does, and return its PID."""
+    ready, tell = os.pipe()
+    if not (pid := os.fork()):
+        syscalls.unshare(syscalls.CLONE_NEWNS)
+        mount(place)
+        Path(place, "f").write_text("container")
+        os.write(tell, b".")
+        signal.pause()
+    os.read(ready, 1)
+    return pid
+
+
+def end_container(pid):
+    os.kill(pid, signal.SIGKILL), os.waitpid(pid, 0)
+
+
+@scene
+def a_containers_mount_outlasts_the_server_and_ends_with_the_container(home, a, b):
+    sh("mkdir -p above/covered; echo home >above/covered/f", home)
+    pod = Pod(home)
+    box = pod(start_container, covered := home / "above/covered")
+    inside = f"/proc/{box}/root{covered}/f"
+    with reboot():
+        pass
+    assert (pod.lost(), pod(read, covered / "f"), pod(read, inside)) == ("", "home", "container")
+    with reboot():
+        sh("rm -r above/covered; mkdir above/other above/covered", home)
+    assert (pod.lost(), pod(read, inside)) == ("", "container")
+    pod(end_container, box)
+    pod(os.rmdir, covered)
+
+
+@scene
+def a_job_is_lost_if_home_moves_a_directory_above_its_containers_mount(home, a, b):
+    sh("mkdir -p above/covered", home)
+    pod = Pod(home)
+    pod(start_container, home / "above/covered")
+    sh("mv above elsewhere", home)
+    eventually(lambda: "above its mount" in pod.lost())
+
+
 @scene
 def a_disk_may_be_unmounted_but_one_in_use_must_be_back_after_a_reboot(home, a, b):
     sh("mkdir ejected idle used", home)

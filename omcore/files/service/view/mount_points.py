@@ -3,16 +3,18 @@
 The kernel detaches every mount on or below a name, in all pods, if it is told to forget the name, or if a repeated
 lookup fails or finds another node.  So such a name is *held*: the kernel keeps its node whatever home does.  If home
 has another file there, the node stands for that one.  If it cannot, the node fails with ESTALE, and a job whose root
-would be wrong is lost.
+would be wrong is lost.  The same holds for the mounts of a job's containers.
 """
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import errno
 import os
 import select
 import stat
+import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
@@ -30,6 +32,8 @@ from omcore.host.linux import procfs
 Way = tuple[Node, bytes]
 """A name in a directory."""
 _ASK_AGAIN_S = 2.0
+_SEARCH_PAUSE = 20  # times as long as a search for containers has taken
+_ID_BYTES = 16
 
 
 class Use(enum.Enum):
@@ -56,12 +60,22 @@ class _Claim(msgspec.Struct, frozen=True):
 
 class _Pod:
     def __init__(self, guest: Guest, pid: int) -> None:
-        self.guest, self.table = guest, procfs.open_mounts(pid)
+        self.guest, self.pid, self.table = guest, pid, procfs.open_mounts(pid)
+        self.containers: dict[bytes, list[_Claim]] = {}  # by their mount tables
         self.claims: list[_Claim] | None = None  # most pods end before anybody needs them
 
     def mounts(self) -> list[procfs.Mount]:
         os.lseek(self.table, 0, os.SEEK_SET)
         return procfs.parse_mounts(b"".join(iter(partial(os.read, self.table, 1 << 16), b"")))
+
+    def other_tables(self) -> set[bytes]:
+        """Return its containers' mount tables.  A namespace's link could wait for an execve() that waits for us."""
+        tables = {}
+        for pid in procfs.family(self.pid):
+            with contextlib.suppress(OSError):  # it has ended
+                if (first := procfs.read_file(f"/proc/{pid}/mountinfo", _ID_BYTES)) not in tables:
+                    tables[first] = b"" if pid == self.pid else procfs.read(pid, "mountinfo")
+        return set(filter(None, tables.values()))
 
 
 class MountPoints:
@@ -75,6 +89,7 @@ class MountPoints:
         self._tables = select.poll()
         self._marks: dict[int, int] = {}  # by shim: the last notice that the kernel had before it began to mount
         self._claims: list[_Claim] = []
+        self._search_at = 0.0
         self._held: dict[Way, Node] = {}
         self._untold: dict[Way, Node] = {}  # the kernel keeps them, although they are not lent
         self._unconfirmed: set[Way] = set()  # since the server has changed, and home may have rebooted
@@ -105,7 +120,7 @@ class MountPoints:
         if pod := self._pods.pop(shim, None):
             self._tables.unregister(pod.table)
             os.close(pod.table)
-            if pod.claims:
+            if pod.claims or pod.containers:
                 self.refresh(always=True)
 
     def refresh(self, always: bool = False) -> None:
@@ -113,12 +128,28 @@ class MountPoints:
         changed = {table for table, _ in self._tables.poll(0)}
         for pod in self._pods.values():
             if pod.claims is None or pod.table in changed:
-                pod.claims, always = [] if pod.guest.lost else list(self._read(pod)), True
-        if always:
+                pod.claims, always = [] if pod.guest.lost else list(self._read(pod.guest, pod.mounts())), True
+        if self._find_containers() or always:
             self._index()
 
-    def _read(self, pod: _Pod) -> Iterator[_Claim]:
-        ours, mounts = {mount.device: mount for mount in self._mounts}, {mount.id: mount for mount in pod.mounts()}
+    def _find_containers(self) -> bool:
+        """Return whether the containers' mounts have changed.  Nothing announces a new namespace."""
+        if (began := time.monotonic()) < self._search_at:
+            return False
+        changed, before = False, time.thread_time()
+        for pod in self._pods.values():
+            if (tables := set() if pod.guest.lost else pod.other_tables()) != pod.containers.keys():
+                pod.containers, changed = {table: self._covered(pod, table) for table in tables}, True
+        self._search_at = began + _SEARCH_PAUSE * (time.thread_time() - before)
+        return changed
+
+    def _covered(self, pod: _Pod, table: bytes) -> list[_Claim]:
+        if table in pod.containers:
+            return pod.containers[table]
+        return list(self._read(pod.guest, procfs.parse_mounts(table), only_covers=True))
+
+    def _read(self, guest: Guest, table: list[procfs.Mount], only_covers: bool = False) -> Iterator[_Claim]:
+        ours, mounts = {mount.device: mount for mount in self._mounts}, {mount.id: mount for mount in table}
         buried = {one.parent for one in mounts.values() if (up := mounts.get(one.parent)) and up.point == one.point}
         for mount in mounts.values():
             below = mounts.get(mount.parent)
@@ -126,12 +157,12 @@ class MountPoints:
             if own is not None and mount.id in buried:
                 continue
             if own is not None and on is not None and mount.root == "/":
-                yield from self._claim(pod.guest, Use.VOLUME, own, "/")
+                yield from self._claim(guest, Use.VOLUME, own, "/")
                 continue
-            if own is not None:
-                yield from self._claim(pod.guest, Use.SHOWS, own, mount.root)
+            if own is not None and not only_covers:
+                yield from self._claim(guest, Use.SHOWS, own, mount.root)
             if on is not None and below is not None:
-                yield from self._claim(pod.guest, Use.COVERS, on, f"{below.root}/{mount.point[len(below.point) :]}")
+                yield from self._claim(guest, Use.COVERS, on, f"{below.root}/{mount.point[len(below.point) :]}")
 
     def _claim(self, guest: Guest, use: Use, mount: Mount, path: str) -> Iterator[_Claim]:
         node = self._nodes.by_number[mount.top]
@@ -153,7 +184,8 @@ class MountPoints:
     def _index(self) -> None:
         tops = (self._nodes.by_number[mount.top] for mount in self._mounts)
         claims = [_Claim(None, Use.VOLUME, top, top.last) for top in tops]
-        claims += [claim for pod in self._pods.values() if not pod.guest.lost for claim in pod.claims or ()]
+        for pod in (pod for pod in self._pods.values() if not pod.guest.lost):
+            claims += [claim for some in (pod.claims or [], *pod.containers.values()) for claim in some]
         self._claims = [claim for claim in claims if claim.use is not Use.VOLUME or claim.node.mounted]
         self._held = {way: node for claim in self._claims for way, node in claim.ways()}
         self._unconfirmed &= self._held.keys()
@@ -174,6 +206,8 @@ class MountPoints:
 
     def check_change(self, way: Way, moves: bool = False) -> None:
         """Refuse to remove a held name.  Mounts below a directory that `moves` go with it."""
+        if way in self._held:  # perhaps for a container that has just ended
+            self._search_at = 0.0
         self.refresh()
         if way in self._held and (not moves or any(claim.way == way for claim in self._claims)):
             raise wire.failure(errno.EBUSY)
