@@ -331,7 +331,8 @@ class Attachment:
         if name not in self._writers:
             # A terminal that carries the job's standard output follows the caller's redirection of that.
             fd = STREAM_FDS.get(name, 1 if 1 in self._tty else self._caller.screen)
-            delivery = self._deliveries.open(name, 1 if fd is None else fd)
+            fd = 1 if fd is None else fd
+            delivery = self._deliveries.open_for_terminal(fd) if name == "tty" else self._deliveries.open(name, fd)
             if file := self._redirected.outputs.get(name):
                 delivery.steps = Steps(file)
             self._writers[name] = Writer(delivery, lambda size, error: self._wrote(name, size, error))

@@ -293,10 +293,11 @@ async def test_a_redirection_gets_the_output_of_a_job_that_has_a_terminal(engine
     with (tmp_path / "out").open("wb") as out:
         child = engine.start("attach", "calc", **tty.streams | {"stdout": out})
     line = await engine.lines.get()
-    await line.channel.send(requests.Output("tty", 0, b"result"))
+    await line.channel.send(requests.Output("tty", 0, b"one\r"))
+    await line.channel.send(requests.Output("tty", 4, b"\ntwo\r\r\nresult\r"))
     await line.end(0)
     assert await status(child) == 0
-    assert (tmp_path / "out").read_bytes() == b"result"
+    assert (tmp_path / "out").read_bytes() == b"one\ntwo\r\nresult\r"
     tty.close()
 
 
