@@ -39,7 +39,7 @@ def test_a_list_stays_on_one_node_if_home_cannot_serve_the_file(typed, options, 
     assert ("stay on node1" in done.stderr, done.stdout) == (True, "node1\n" * 6)
 
 
-@pytest.mark.parametrize("returns", [False])
+@pytest.mark.parametrize("returns", [False, True])
 def test_a_conflict_in_tmp_fails_the_task_and_wait_names_it(typed, returns, shared):
     name, gates = f"both{returns:d}", shared / f"both{returns:d}"
     line = f"echo up; until test -e {gates}.go; do sleep 0.1; done; echo task >>/tmp/{name}; echo wrote"

@@ -216,7 +216,7 @@ class Destination:
                 if action is self._wanted:
                     self._restore_failed(action.pod, error)
             else:
-                self._jobs.events.kept_both(self._copy.id, pod.told)
+                self._jobs.events.kept_both(self._copy.id, pod.told, pod.conflict)
                 self._wanted = None  # from now on the copy is the state machine's, whatever else fails
                 self._copy.feed(inputs.RestoreDone(action.pod))
 

@@ -129,7 +129,7 @@ class ScratchHome:
         if (pod := self._jobs.running_pod(into)) is None:
             raise Refused(MOVING)
         try:
-            return scratch.Settled(await pod.merge(directory))
+            return await pod.merge(directory)
         except CheckpointFailed as error:
             raise Refused(error.text if pod.phase == "running" else MOVING) from error
 

@@ -35,6 +35,7 @@ from omcore.errors import (
     OmError,
     PodError,
 )
+from omcore.files.scratch import Settled
 from omcore.host.criu import (
     TCP,
     TESTED_VERSIONS,
@@ -182,6 +183,7 @@ class Pod:
         self._bugs = 0
         self.brings_files = True  # False: `bring` has saved no more than the names of changed files on network mounts
         self.told: tuple[str, ...] = ()  # notices for the user from the restore, about the job's files
+        self.conflict = ""  # as in `Settled`
 
     # -- making, finding, leaving
 
@@ -620,9 +622,10 @@ class Pod:
         answer = await self._checked_call(DeputiesCall(op="deputies", pids=pids, wake=wake))
         return str(answer["states"])
 
-    async def merge(self, images: Path) -> tuple[str, ...]:
+    async def merge(self, images: Path) -> Settled:
         """Give the running job the scratch files of a part that has ended; returns notices for the user."""
-        return tuple((await self._checked_call(ImagesCall(op="merge", images=str(images))))["told"])
+        answer = await self._checked_call(ImagesCall(op="merge", images=str(images)))
+        return Settled(tuple(answer["told"]), str(answer.get("conflict", "")))
 
     @property
     def userns(self) -> bool:
@@ -708,7 +711,7 @@ class Pod:
             destination=destination,
         )
         answer = await self._checked_call(call)
-        self.told = tuple(answer["told"])
+        self.told, self.conflict = tuple(answer["told"]), str(answer.get("conflict", ""))
         return float(answer["criu_s"]) / 1e6
 
     async def bring(self, images: Path) -> int:
