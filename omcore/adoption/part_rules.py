@@ -136,7 +136,7 @@ def _descriptors(surroundings: Surroundings, who: str) -> Iterator[Check]:
             f"{who} has the named pipe {clean(surroundings.named_pipe, 120)} open, by which its job could not reach it"
         )
         yield Check.refusal("fifo", text, _WHOLE)
-    if surroundings.worker and not surroundings.for_files:
+    if surroundings.forwards_streams:
         return
     for inode in surroundings.both:
         yield Check.refusal("pipe", f"{who} holds both ends of the pipe at its standard streams ({inode})", _TOGETHER)

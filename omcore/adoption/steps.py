@@ -92,8 +92,7 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
         rootless=question.rootless,
     )
     of_trapping = trapping.prepare(surroundings, findings) if surroundings.worker else []
-    forwards_streams = surroundings.worker and not surroundings.for_files
-    if forwards_streams:
+    if surroundings.forwards_streams:
         links = {f"socket:[{inode}]" for inode in surroundings.relayed}
         first, second, third = (
             End("null") if end.kind == "pipe" or end.path in links else end for end in surroundings.ends
@@ -104,7 +103,9 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
     findings.files = [file for file in findings.files if file.path not in surroundings.outputs or file in unseen]
     if not question.part:
         findings.files = [file for file in findings.files if not is_notifier(file.path)]
-    if question.part and not forwards_streams and stdin_at_eof(question.pid):  # its copy's input is at EOF too
+    if (
+        question.part and not surroundings.forwards_streams and stdin_at_eof(question.pid)
+    ):  # its copy's input is at EOF too
         surroundings.outside.pop(surroundings.ends[0].inode, None)
         surroundings.ends = (End("null"), *surroundings.ends[1:])
     if findings.sockets or findings.holds.keys() & {f"fd {kind}" for kind in WITH_STATE}:

@@ -10,6 +10,7 @@ from omcore.forwarding import kept_files
 from omcore.host.linux import procfs
 from omcore.preflight.file_positions import positions
 from omcore.preflight.job_facts import Findings
+from omcore.preflight.live_tmp import CANNOT_SEEK
 from omcore.preflight.obstacles import UNTRAPPED
 from omcore.preflight.surroundings import Surroundings
 from omcore.shim.processor.debuggers import why_untraceable
@@ -25,7 +26,8 @@ def prepare(surroundings: Surroundings, findings: Findings) -> list[Check]:
         return []
     if why := _obstacle(surroundings.pids):
         text = f"its calls that depend on the node cannot be trapped: {why}"
-        return [Check.warning(UNTRAPPED, text, _WHOLE)]
+        seeks = f", so {CANNOT_SEEK}" * bool(surroundings.redirected)
+        return [Check.warning(UNTRAPPED, text + seeks, _WHOLE, loss=bool(seeks))]
     surroundings.trapped = findings.trapped = True
     try:
         locked, in_turns = kept_files.locked(surroundings.pids), _in_turns(surroundings)

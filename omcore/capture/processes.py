@@ -21,7 +21,7 @@ MOUNTS_NOTE = "/run/omview/mounts"
 TRAP_NOTE = "/run/omview/trapped"
 """Exists in a pod whose job has the seccomp filter of `trapped/`."""
 SEEKS_NOTE = "/run/omview/seeks"
-"""The same for the filter of `trapped/seeks.py`."""
+"""The same for the filter of `trapped/seeks.py`.  It has an entry for each pipe that stands for a file."""
 _OF_TIMERS = 1 << 13 | 1 << 25 | 1 << 26  # SIGALRM, SIGVTALRM, SIGPROF
 _HARMLESS = 1 << 16 | 1 << 17 | 1 << 22 | 1 << 27  # SIGCHLD, SIGCONT, SIGURG, SIGWINCH
 _TICKS = os.sysconf("SC_CLK_TCK")
@@ -152,6 +152,14 @@ def filters_calls(thread: int) -> bool:
 def are_own_filters(thread: int, count: int) -> bool:
     """Return whether a thread with so many seccomp filters has omview's, and no other."""
     return count > 0 and count <= sum(os.path.exists(f"/proc/{thread}/root{note}") for note in (TRAP_NOTE, SEEKS_NOTE))
+
+
+def redirected(pid: int) -> set[str]:
+    """Return the pipes in which the job of a process can seek, as /proc names them."""
+    try:
+        return set(os.listdir(f"/proc/{pid}/root{SEEKS_NOTE}"))
+    except OSError:
+        return set()
 
 
 def seccomp_mode(thread: int, status: dict[str, str]) -> str:

@@ -10,6 +10,7 @@ import stat as st
 from collections.abc import Iterable, Iterator
 from functools import cache, partial
 
+from omcore.capture import processes
 from omcore.capture.kinds.descriptors.fish_notifier import is_notifier
 from omcore.capture.terminal import MASTERS
 from omcore.host.linux import procfs
@@ -78,6 +79,8 @@ def read_connections(found: Surroundings, part: bool) -> None:
         _keep_inner_pipes(found)
         found.further_pipes = _further_pipes(found, own, stdio)
     else:
+        for_files = processes.redirected(found.pid)
+        found.redirected = tuple(True in own[inode] for inode in sorted(own) if f"pipe:[{inode}]" in for_files)
         for inode in own.keys() - found.outside.keys() - stdio:
             reads = True in own[inode]
             is_open = partial(_has_other_end, ends[inode], inode, reads)

@@ -20,6 +20,7 @@ from omcore.preflight.surroundings import Surroundings
 from omcore.types import Check
 
 GETS_A_COPY = "it gets a copy of"
+CANNOT_SEEK = "it cannot seek in a file to which omview run is redirected"
 SWITCH = "OMVIEW_TMP"
 _RISK = "shares neither locks there nor logs on NFS safely"
 _ASKED = f"{SWITCH}=live is in its environment"
@@ -68,6 +69,9 @@ def copied(surroundings: Surroundings, why: str, obstacle: str) -> Check:
             if changes and is_forwarded(file.path):
                 text = f"{GETS_A_COPY} {clean(file.path, 200)}, whose changes its job sees only at its end"
                 return Check.warning(TMP_COPIED, text, hint, loss=True)
+        if surroundings.redirected:
+            text = f"{GETS_A_COPY} its job's /tmp, and {CANNOT_SEEK}: {obstacle}"
+            return Check.warning(TMP_COPIED, text, hint, loss=True)
         return Check.warning(TMP_COPIED, f"{GETS_A_COPY} its job's /tmp, and {_RISK}: {obstacle}", hint)
     text = f"{GETS_A_COPY} its job's /tmp, although {why}: {obstacle}"
     return Check(False, why == _ASKED, TMP_COPIED, text, "Move all of the job.", loss=why != _ASKED)

@@ -87,6 +87,7 @@ class Surroundings(msgspec.Struct):
     places: dict[int, str] = {}  # by inode: which descriptor of whom that pipe is, "Descriptor 3 of cat 4711"
     both: tuple[int, ...] = ()  # pipes of 0, 1, 2 of which the tree itself holds the other end
     seekable: tuple[int, ...] = ()  # its "output" streams that do not only append
+    redirected: tuple[bool, ...] = ()  # for each of a part's pipes that stands for a file: whether it reads that
     further_pipes: tuple[FurtherPipe, ...] = ()
     turns: tuple[SharedPosition, ...] = ()  # files in which a process outside has the same position
     idle_files: tuple[SharedPosition, ...] = ()  # such files that it has only inherited, and leaves alone
@@ -123,6 +124,11 @@ class Surroundings(msgspec.Struct):
     def outputs(self) -> set[str]:
         """The paths of the output files that stay with the deputy, which writes them."""
         return {end.path for end in self.ends if end.kind == "output"}
+
+    @property
+    def forwards_streams(self) -> bool:
+        """Whether its deputy makes each read and write of its pipes.  Only so can it seek in its input."""
+        return self.worker and (not self.for_files or True in self.redirected)
 
     @property
     def traps_seeks(self) -> bool:

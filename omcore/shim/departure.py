@@ -56,6 +56,7 @@ class Shared:
         carried, relayed = call["names"], call["relayed"]
         in_turns, locked = call["in_turns"], kept_files.locked(pids) if trapped else set()
         kept: list[list[Any]] = []
+        redirected = processes.redirected(os.getpid())
         memory = self._memory(pids)
         for _, text in holdings.obstacles(pids, away=False):
             raise ValueError(f"it {text}")
@@ -81,7 +82,8 @@ class Shared:
         for inode, place in sockets.find(pids, relayed).items():
             self._keep(("socket", inode), processes.borrow(*place))
         ends = [[inode, self._numbers.get(("socket", inode)), b"", b""] for inode in relayed]
-        outputs = [fd for fd, name in enumerate(carried) if isinstance(name, str)] + [row[0] for row in kept if row[2]]
+        outputs = [fd for fd, name in enumerate(carried) if isinstance(name, str) or f"pipe:[{name}]" in redirected]
+        outputs += [row[0] for row in kept if row[2] or os.fsdecode(row[1]) in redirected]
         state = {
             "files": self._files,
             "kept": kept,

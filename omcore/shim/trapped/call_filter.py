@@ -34,6 +34,8 @@ def build(action: int, outputs: list[int], paths: bool) -> bytes:
     """
     on_outputs = on_descriptors(outputs)
     rows = {name: on_outputs if kind == table.ON_OUTPUT else when for name, (kind, when) in table.TRAPPED.items()}
+    if outputs:
+        rows["lseek"] = on_outputs + table.TO_AN_END
     if paths:
         rows |= {name: when for name, (_, _, when) in table.ON_PATHS.items()}
     return for_calls(action, rows)

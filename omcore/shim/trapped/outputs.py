@@ -1,4 +1,4 @@
-"""Lets a worker seek in a file that its deputy writes, although the worker itself has only a stream."""
+"""Lets a worker seek in a file that its deputy writes or reads, although the worker itself has only a stream."""
 
 from __future__ import annotations
 
@@ -8,10 +8,16 @@ from omcore.host.linux import procfs
 from omcore.protocol import frames
 from omcore.shim.stdio import Relay
 from omcore.shim.trapped.caller import Caller, DeputyCall
+from omcore.shim.trapped.table import FOR_WORKER
+
+_ARGUMENTS = 6
 
 
 class Outputs:
-    """`files` are the deputy's descriptors of such files: standard streams, and those of `forwarding/kept_files.py`."""
+    """`files` are the deputy's descriptors of such files: standard streams, and those of `forwarding/kept_files.py`.
+
+    A pipe in which the job can seek counts as one (`seeks.py`).
+    """
 
     def __init__(self, relay: Relay, files: list[int]) -> None:
         self._relay = relay
@@ -37,6 +43,7 @@ class Outputs:
         if caller.name == "pwrite64":
             data = caller.memory(caller.arguments[1], min(caller.arguments[2], fuse.MOST_BYTES))
             call = ["pwrite", fd, data, len(data), caller.signed(3, 64)]
+        call += [*[0] * (_ARGUMENTS - len(call)), FOR_WORKER]
         if fd >= 3:
             return [call]
         name, *offsets = self.all_written()  # another stream may be a full pipe

@@ -64,8 +64,13 @@ class Seeks:
         outputs = [1, 2] if True in kinds else []
         rows = dict.fromkeys(_NAMES.values() if outputs else (), call_filter.on_descriptors(outputs))
         rows["lseek"] = call_filter.on_descriptors([0, *outputs] if False in kinds else outputs)
+        rows["lseek"] = rows["lseek"] + table.TO_AN_END
+        rows = {name: [*when, [table.within(5, table.FOR_WORKER, table.FOR_WORKER)]] for name, when in rows.items()}
         code = call_filter.for_only(call_filter.NOTIFY, rows | _ON_INPUT if False in kinds else rows)
         os.makedirs(processes.SEEKS_NOTE, exist_ok=True)
+        for link, file in self._files.items():
+            if not (isinstance(file, FileOutput) and file.appends):
+                os.makedirs(f"{processes.SEEKS_NOTE}/{link}", exist_ok=True)
         try:
             for pid in pids:
                 with Inside(pid) as agent:
@@ -118,6 +123,8 @@ class Seeks:
     def _file_of(self, call: call_trap.Call) -> FileInput | FileOutput | None:
         try:
             file = self._files.get(os.readlink(f"/proc/{call.pid}/fd/{call.arguments[0] & table.ALL_BITS}"))
+            if call.arguments[5] == table.FOR_WORKER:
+                return file
             # A deputy tells by a seek whether its write can block.
             return file if file and not os.readlink(f"/proc/{call.pid}/exe").startswith(DEPUTY) else None
         except OSError:
@@ -129,6 +136,8 @@ class Seeks:
             os.close(self._listeners.pop())
         self.ready.close()
         if os.path.exists(processes.SEEKS_NOTE):
+            for link in os.listdir(processes.SEEKS_NOTE):
+                os.rmdir(f"{processes.SEEKS_NOTE}/{link}")
             os.rmdir(processes.SEEKS_NOTE)
 
 

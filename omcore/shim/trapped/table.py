@@ -36,6 +36,13 @@ def _may_share(flags: int) -> Condition:
 
 
 ALWAYS: Condition = [[]]
+TO_AN_END: Condition = [
+    [within(2, os.SEEK_SET, os.SEEK_SET), within(1, 0, 4095)],
+    [within(2, os.SEEK_END, os.SEEK_END)],
+]
+"""The seeks that are trapped on any descriptor, since it may be a copy of a stream.  All would slow ordinary files."""
+FOR_WORKER = 0x6F6D7677
+"""The sixth argument of a call of `ON_OUTPUT` that a deputy makes for its worker.  The job's filter traps that."""
 _OF_ANOTHER = [[within(0, 1)]]
 _NOT_TO_CRIU = [[within(2, 0, 52)], [within(2, 60)]]  # by the length of its socket's name
 _PROT_WRITE, _MAP_SHARED, _MAP_ANONYMOUS = 2, 1, 0x20

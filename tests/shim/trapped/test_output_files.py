@@ -29,7 +29,8 @@ def sent_by(files):
 
 def test_a_workers_seek_waits_for_the_output_before_it(trap, relay):
     files = outputs.Outputs(relay, [2])
-    assert files.for_deputy(trap.at("lseek", 2, -1, os.SEEK_CUR)) == [["written", 0, 5, 0], ["lseek", 2, -1, 1]]
+    calls = [["written", 0, 5, 0], ["lseek", 2, -1, 1, 0, 0, outputs.FOR_WORKER]]
+    assert files.for_deputy(trap.at("lseek", 2, -1, os.SEEK_CUR)) == calls
     assert files.for_deputy(trap.at("lseek", 0, 0, 0)) == []
 
 
@@ -37,7 +38,9 @@ def test_a_kept_file_has_no_output_to_wait_for(space, relay, stack, tmp_path, mo
     monkeypatch.setattr(outputs, "SERVED", str(tmp_path))
     fd = opened(stack, tmp_path / "7", os.O_WRONLY | os.O_CREAT)
     trap, files = Trap(space, pass_fds=[fd]), outputs.Outputs(relay, [7])
-    assert files.for_deputy(trap.at("pwrite64", fd, b"abc", 3, 9)) == [["pwrite", 7, b"abc", 3, 9]]
+    assert files.for_deputy(trap.at("pwrite64", fd, b"abc", 3, 9)) == [
+        ["pwrite", 7, b"abc", 3, 9, 0, outputs.FOR_WORKER]
+    ]
     assert files.descriptors([trap.pid]) == [1, 2, fd]
     assert outputs.Outputs(relay, []).descriptors([trap.pid]) == []
 
