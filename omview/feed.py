@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 Connect = Callable[[], Awaitable["Client"]]
 T = TypeVar("T")
 POLL_S = 2.0
+SESSIONS_EVERY = 5  # polls; finding a node's sessions reads all of its processes
 MORE_S = 0.1  # between two pieces of output that is there already
 RETRIES_S = (1.0, 2.0, 3.0, 5.0)
 
@@ -116,9 +118,16 @@ class Feed:
 
     async def node(self, number: int, take: Callable[[HardwareView | None, SessionsSeen | None], None]) -> None:
         """Pass a node's hardware report and sessions to `take` every two seconds; None for a request that failed."""
-        while True:
+        seen = None
+        for turn in itertools.count():
             client = self.client
-            take(*await asyncio.gather(_or_none(client.hardware, number), _or_none(client.sessions, number)))
+            if seen is None or turn % SESSIONS_EVERY == 0:
+                hardware, seen = await asyncio.gather(
+                    _or_none(client.hardware, number), _or_none(client.sessions, number)
+                )
+            else:
+                hardware = await _or_none(client.hardware, number)
+            take(hardware, seen)
             await asyncio.sleep(POLL_S)
 
     async def output(

@@ -23,7 +23,7 @@ Rates = tuple[tuple[str, Metric, float | None], ...]
 _CORE_ROWS = 4
 _LEAST_BPS = 1e4  # on a smaller scale an idle network would look busy
 _LEAST = 5  # rows of a small chart with its title
-_STEP_S = 4  # plotext takes about 40 ms for all charts of a large window
+_LOAD_STEP_S, _STEP_S = 5, 10  # in a large window plotext takes 15 ms for the load, and 25 ms for the other charts
 
 
 def load_chart(sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, look: DrawContext) -> None:
@@ -57,8 +57,8 @@ def load_chart(sheet: Sheet, x: int, y: int, width: int, height: int, node: Node
 
 
 def _values(node: NodeView, metric: Metric, width: int, look: DrawContext) -> tuple[float | None, ...]:
-    """Return the values of a chart of `width` cells, which steps every `_STEP_S` seconds at most."""
-    stepped = replace(look, now=look.now - look.now % _STEP_S)
+    """Return the values of a chart of `width` cells, which changes only every few seconds."""
+    stepped = replace(look, now=look.now - look.now % (_LOAD_STEP_S if metric == "load" else _STEP_S))
     return stepped.columns(node, metric, ACROSS * (width - LEFT)).values
 
 
