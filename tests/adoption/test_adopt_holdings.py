@@ -2,6 +2,7 @@
 
 import asyncio
 import fcntl
+import itertools
 import os
 import socket
 
@@ -14,6 +15,8 @@ from omcore.capture.kinds.time.alarms import JustRanOut
 from omcore.errors import CheckpointFailed, NotMovable, OmError
 from omcore.host.linux.proc import lock_rows
 from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.moves.adopting.adopt import Adoptions
+from omcore.types import Check, replace
 from tests.support.adoptkit import CAN_ADOPT, adopted, asking, goes_on
 from tests.support.engines.kit import pair, until
 
@@ -169,3 +172,21 @@ def test_a_program_that_was_stopped_at_a_bad_moment_is_tried_again(error, is_tri
     with pytest.raises(Refused) as refused, holder._as_refusals():
         raise error("just now")
     assert refused.value.fields.get("transient", False) is is_tried_again
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("nth_look", [1, 2], ids=["running", "frozen"])
+async def test_an_obstacle_of_a_moment_does_not_prevent_an_adoption(root, ash, shell, monkeypatch, nth_look):
+    pid = await running(root, shell, SERVER)
+    inspect, looks = Adoptions._inspect, itertools.count(1)
+    waiting = Check.refusal("unix_waiting", "a caller waits", "Try again in a moment.", True)
+
+    async def once_with_a_caller(*given, **named):
+        found = await inspect(*given, **named)
+        return replace(found, checks=(*found.checks, waiting)) if next(looks) == nth_look else found
+
+    monkeypatch.setattr(Adoptions, "_inspect", once_with_a_caller)
+    await adopted(ash, pid, "home")
+    assert (next(looks), answer(root)) == (4, b"here")
+    shell.type("quit\n")
+    await shell.ends_with("42")

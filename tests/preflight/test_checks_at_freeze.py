@@ -13,7 +13,7 @@ from omcore.errors import OmError
 from omcore.host.linux.proc import tree
 from omcore.jobs.runner import frozen_check
 from omcore.jobs.store import new_job_id
-from omcore.moves.adopting.adopt import Adoptions
+from omcore.moves.adopting.hold import Hold
 from omcore.moves.parts.leaver import Leaver
 from omcore.pods.control.pod import Pod
 from omcore.preflight import table
@@ -253,7 +253,7 @@ async def test_a_late_loss_of_an_adoption(ash, birch, shell, work, monkeypatch, 
     (work / "watcher.py").write_text(WATCHER)
     pid = await shell.run(f"cd {work}; {sys.executable} -S watcher.py")
     await until((work / "up").exists)
-    watches_before(monkeypatch, Adoptions, "_freeze", pid, work)
+    watches_before(monkeypatch, Hold, "freeze", pid, work)
     if by == "you":
         assert (await ash.client.adopt(pid, "birch")).loss_codes == ("inotify_unread",)
         return

@@ -28,7 +28,7 @@ from omcore.adoption.steps import Inspection, stand
 from omcore.adoption.yama import permission
 from omcore.common import build, faults
 from omcore.common.text import clean
-from omcore.errors import NEEDS_CRIU, TRANSIENT, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
+from omcore.errors import NEEDS_CRIU, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.files import scratch
 from omcore.handoff.records import FIRST, first_record
 from omcore.host.linux import procfs, syscalls
@@ -47,6 +47,7 @@ from omcore.moves.driver.destination_places import Mover, ask_with_places
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.node_checks import no_way_back
 from omcore.moves.driver.preflight import Preflight
+from omcore.moves.driver.retry import PAUSE_S, with_looks
 from omcore.preflight.obstacles import first_obstacle
 from omcore.preflight.surroundings import Surroundings
 from omcore.preflight.survey import group_path, machine_spaces
@@ -99,7 +100,7 @@ class Adoptions:
     @contextlib.asynccontextmanager
     async def _close_look(self, pid: int, container: bool, asker: int) -> AsyncIterator[tuple[Look, int]]:
         """Check all of a process.  Also yields the connection to its ancestor if Yama requires one, or else -1."""
-        look = await self.look(pid, container, asker)
+        look = await with_looks(lambda: self.look(pid, container, asker))
         if _scope() and any(check.fatal and check.code in _OF_THE_HOLD for check in look.checks):
             # Its ancestor stops it for a moment to give or withdraw a permission, as it does just after can-move.
             with contextlib.suppress(OSError), await asyncio.to_thread(permission.await_turn, pid):
@@ -113,7 +114,7 @@ class Adoptions:
             text = f"{_name(look.standing)} cannot be traced: {error.strerror or 'omview-shell does not answer'}."
             raise Refused(text, f"Try again. {NEXT_TIME}") from error
         with line:
-            yield await self.look(pid, container, asker, permitted=True), line.fileno()
+            yield await with_looks(lambda: self.look(pid, container, asker, permitted=True)), line.fileno()
 
     async def _inspect(self, pid: int, account: Account | None, from_outside: bool = False) -> Inspection:
         question = await self._preflight.question(pid)
@@ -354,21 +355,22 @@ class Adoptions:
         return Hold(self._jobs, criu, job, look, ancestor)
 
     async def _save(self, hold: Hold, look: Look, terms: MoveTerms) -> tuple[Surroundings, list[Check]]:
-        """Freeze the process tree and complete its image; returns as `_freeze` does."""
+        """Freeze the process tree and complete its image; returns as `_check_frozen` does."""
         left = TRIES
         while True:
-            now, losses = await self._freeze(hold, look, terms)
+            await hold.freeze()
             try:
+                now, losses = await self._check_frozen(look, terms)
                 await hold.complete(now)
                 return now, losses
-            except CheckpointFailed as error:
-                if error.code != TRANSIENT or not (left := left - 1):
+            except (CheckpointFailed, Refused) as error:
+                if not error.transient or not (left := left - 1):
                     raise
             await hold.thaw()
+            await asyncio.sleep(PAUSE_S)
 
-    async def _freeze(self, hold: Hold, look: Look, terms: MoveTerms) -> tuple[Surroundings, list[Check]]:
-        """Freeze the process tree, and return its surroundings and losses now; raises Refused if it must stay."""
-        await hold.freeze()
+    async def _check_frozen(self, look: Look, terms: MoveTerms) -> tuple[Surroundings, list[Check]]:
+        """Return the surroundings and losses of the frozen process tree; raises Refused if it must stay."""
         surroundings, inspection = look.standing, await self._inspect(look.standing.pid, look.account)
         faults.point("source.adopt.held")
         now = inspection.standing

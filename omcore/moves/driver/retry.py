@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from omcore.errors import AFTER_ROUNDS, OTHER_FILES, MigrationError, PeerUnreachable
-from omcore.protocol.messages import Examined
-from omcore.types import Files, Pace, replace
+from omcore.types import Check, Files, Pace, replace
+
+
+class _HasChecks(Protocol):
+    @property
+    def checks(self) -> tuple[Check, ...]: ...
+
 
 T = TypeVar("T")
+Checked = TypeVar("Checked", bound=_HasChecks)
 
 MOST_TRIES = 4
 PAUSE_S = 0.15
@@ -34,8 +40,8 @@ async def with_retries(move: Callable[[Pace], Awaitable[T]], files: Files, pace:
         await asyncio.sleep(PAUSE_S)
 
 
-async def with_looks(look: Callable[[], Awaitable[Examined]]) -> Examined:
-    """Repeat a job's preflight while all obstacles are temporary, as a move does, so that `can-move` agrees."""
+async def with_looks(look: Callable[[], Awaitable[Checked]]) -> Checked:
+    """Repeat a preflight while all obstacles are temporary, as a move does, so that `can-move` agrees."""
     for _ in range(MOST_TRIES - 1):
         examined = await look()
         obstacles = [check for check in examined.checks if check.fatal]
