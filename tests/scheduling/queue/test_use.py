@@ -55,7 +55,7 @@ async def test_moves_a_suspension_and_a_new_engine_neither_lose_time_nor_count_i
     await ash.client.migrate(job, "ash")
     await ash.client.suspend(requests.Suspend(job))
     await ash.client.resume(requests.Resume(job))
-    await ash.again()
+    await ash.revive()
     (work / "b-1").touch()
     (work / "c-1").touch()
     ended = await wait(ash, job)
