@@ -183,6 +183,7 @@ async def test_of_a_file_that_part_and_job_both_change_both_versions_are_kept(cl
     cluster.migrate(await child(place, "a"), "node2")
     cluster.migrate(place.name, "node3")
     assert b"that one is /tmp/two.home now" in job.communicate(b"\n", SECONDS)[1]
+    assert job.returncode == 1
     assert cluster.on("node1", "cat", "/tmp/two", "/tmp/two.home").stdout == "part\njob\n"
 
 
