@@ -326,6 +326,10 @@ async def test_a_job_that_somebody_else_moved_has_left_and_is_not_brought_back(a
         await turn.wait()
         await move(*args)
 
+    async def slow(_):
+        """A plan waits for every node, and busy ones answer after the drain has given up."""
+        await asyncio.Event().wait()
+
     with mock.patch.object(drain, "_move", late):
         other = {1: 3, 3: 1}[(await drain.do("drain", 0.0)).rows[0].dest]
         assert (await ash.client.migrate(job, str(other))).ok
@@ -334,7 +338,8 @@ async def test_a_job_that_somebody_else_moved_has_left_and_is_not_brought_back(a
             drain._limit.reschedule(0)
         else:
             turn.set()
-        await drain.leave(0.0)
+        with mock.patch.object(drain._plan, "_home_plan", side_effect=slow):
+            await drain.leave(0.0)
     assert [(row.state, row.dest) for row in drain.view().rows] == [(Leaving.LEFT, other)]
     assert (await drained(birch, "birch", "undrain"))[-1].rows == ()
 

@@ -20,7 +20,7 @@ from omcore.runtime.receipts import new_receipt
 from omcore.scheduling.driver.departed_jobs import Departed
 from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.scheduling.driver.seen_nodes import seen_nodes
-from omcore.types import Actor, Check, JobId, Leaving, MovePlan, NodeId
+from omcore.types import Actor, Check, JobId, JobState, Leaving, MovePlan, NodeId
 from omcore.types.losses import ANY_LOSS, Accepted, for_job
 
 PLAN_S = 15.0
@@ -104,10 +104,19 @@ class DrainPlan:
         if one.home != context.me and not context.is_up(one.home):
             return None
         try:
-            node = context.cluster.numbers.get((await self._home_plan(one)).source)
+            number = await self._listed_elsewhere(one) or (await self._home_plan(one)).source
         except OmError:
             return None
+        node = context.cluster.numbers.get(number)
         return None if node == context.me else node
+
+    async def _listed_elsewhere(self, one: LeavingJob) -> int:
+        """Return the other node on which its home lists a job, or 0.  A plan waits for busy nodes; this does not."""
+        if one.home != self._context.me:
+            await self._overview.poll_one(one.home)
+        view = next((view for view in self._overview.jobs() if view.id == one.job), None)
+        is_there = view is not None and view.state in (JobState.RUNNING, JobState.STOPPED)
+        return view.node if view and is_there and view.node != self._context.info.number else 0
 
     async def has_ended(self, one: LeavingJob) -> bool:
         """Return whether a job's home says that it has ended, or has forgotten it."""
