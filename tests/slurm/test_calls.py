@@ -187,7 +187,8 @@ def test_a_job_fails_whose_directory_is_missing_and_a_waiting_one_has_an_id(sh):
     sh.becomes(job, "FAILED", "FAILED", "FAILED")
     reason, own = sh(f"squeue -h -t all -j {job}_2 -o '%r %Y'").split()
     assert reason == "JobLaunchFailure"
-    assert "missing: No such file" in sh(f"omview tasks {own}", None)
+    said = sh(f"omview tasks {own}", None)  # in the words of its home, or of another node that it was sent to
+    assert re.search(r"missing: No such file|has no directory \S+/missing", said), said
     first = sh(f"sbatch --parsable --wrap '{GATE}'")
     assert "waits for" in sh(f"omview why $(squeue -h -o %Y -j $(sbatch --parsable -d afterok:{first} --wrap true))")
 
