@@ -1,4 +1,4 @@
-"""A process that has left a redirected job, and a copy of a descriptor, reach the caller's files as the job does."""
+"""A process that has left a redirected job reaches the caller's files as the job does."""
 
 import subprocess
 
@@ -48,18 +48,13 @@ def place(shared, request):
     return made
 
 
-@pytest.mark.parametrize(
-    ("source", "leaves"),
-    [("in", True), pytest.param("/dev/null", True, marks=pytest.mark.long), ("in", False)],
-    ids=["both", "output", "copies"],
-)
-def test_it_seeks_as_on_one_machine(cluster, place, source, leaves):
+@pytest.mark.parametrize("source", ["in", pytest.param("/dev/null", marks=pytest.mark.long)], ids=["both", "output"])
+def test_it_seeks_as_on_one_machine(cluster, place, source):
     words = cluster.words("node1", "bash", "-c", script(place, f"--name {place.name[-20:]}", source))
     with subprocess.Popen(words, stdin=subprocess.DEVNULL) as job:
         try:
             wait_for(lambda: (place / "pid").exists() and (place / "pid").read_text(), 60)
-            if leaves:
-                cluster.migrate(f"{place.name[-20:]}/{(place / 'pid').read_text().strip()}", "node2")
+            cluster.migrate(f"{place.name[-20:]}/{(place / 'pid').read_text().strip()}", "node2")
         finally:
             (place / "go").touch()
     got = (place / "out").read_text()

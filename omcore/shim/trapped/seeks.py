@@ -64,7 +64,6 @@ class Seeks:
         outputs = [1, 2] if True in kinds else []
         rows = dict.fromkeys(_NAMES.values() if outputs else (), call_filter.on_descriptors(outputs))
         rows["lseek"] = call_filter.on_descriptors([0, *outputs] if False in kinds else outputs)
-        rows["lseek"] = rows["lseek"] + table.TO_AN_END
         rows = {name: [*when, [table.within(5, table.FOR_WORKER, table.FOR_WORKER)]] for name, when in rows.items()}
         code = call_filter.for_only(call_filter.NOTIFY, rows | _ON_INPUT if False in kinds else rows)
         os.makedirs(processes.SEEKS_NOTE, exist_ok=True)
