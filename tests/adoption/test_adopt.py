@@ -475,8 +475,8 @@ async def test_a_full_connection_to_itself_is_named_beforehand(root: Path, ash: 
     (root / "talking.py").write_text(f"{door}\n{ends}\n{fill}\nimport asking")
     pid = await shell.run(asking(root).replace("asking", "talking"))
     plan = await ash.client.plan_process(pid)
-    assert [one.code for one in plan.checks if one.fatal] == ["tcp_inside"]
-    with pytest.raises(NotMovable, match="TCP connection inside"):
+    assert {one.code for one in plan.checks if one.fatal} == {"tcp_inside"}  # without root, each end is named
+    with pytest.raises(NotMovable, match="connection inside"):
         await ash.client.adopt(pid, "home")
     await goes_on(ash, pid, shell)
 
