@@ -233,6 +233,10 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
         r"Connected TCP socket|tcp-established|In-flight connection",
         _Transient("the job has an open TCP connection"),
     ),
+    (
+        r"Non-empty write queue on an in-flight socket",
+        _Transient("the job has sent data into a unix connection that it has not yet accepted"),
+    ),
     (  # CRIU has consumed the pending error, which preflight reports as a loss
         r"skqueue: recvmsg fail: error: Connection reset",
         _Transient("a unix connection of the job was reset"),

@@ -20,6 +20,7 @@ CRIU = Criu(("/x/criu",), (4, 2, 1))
         ("Error (criu/sk-unix.c:8): unix: Can't dump half of stream unix connection.", "unix socket"),
         ("Error (criu/sk-inet.c:1): inet: Connected TCP socket, consider using --tcp-established option.", "TCP"),
         ("Error (criu/mount.c:1): mnt: 135:./run/netns/a doesn't have a proper root mount", "namespaces"),
+        ("Error (criu/sk-unix.c:8): unix: Non-empty write queue on an in-flight socket 0x16", "not yet accepted"),
         ("Error (soccr/soccr.c:1): recv failed (278212, want 250864): Resource temporarily unavailable", "segment"),
         ("Error (soccr/soccr.c:1): Can't restore send queue data (-1): Resource temporarily unavailable", "more data"),
         ("Error (infect.c:1): SEIZE 5: unsupported stop signal 21\nError (b.c:2): Unseizable non-zombie 5", "SIGTTIN"),

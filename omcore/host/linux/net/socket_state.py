@@ -13,8 +13,8 @@ from omcore.host.linux.polling import events
 
 _SOCK_DIAG_BY_FAMILY = 20
 _NETLINK_SOCK_DIAG = 4
-_SHOW_ICONS, _SHOW_PEER = 8, 4
-_UNIX_DIAG_PEER, _UNIX_DIAG_ICONS = 2, 3
+_SHOW_ICONS, _SHOW_PEER, _SHOW_RQLEN = 8, 4, 16
+_UNIX_DIAG_PEER, _UNIX_DIAG_ICONS, _UNIX_DIAG_RQLEN = 2, 3, 4
 _SO_MEMINFO, _SO_PASSSEC, _SO_PASSPIDFD = 55, 34, 76
 _SO_TIMESTAMPING, _SO_ZEROCOPY = 37, 60
 _NUMBERED_STAMPS = 1 << 7  # SOF_TIMESTAMPING_OPT_ID
@@ -104,13 +104,20 @@ def _names_senders(sock: socket.socket) -> bool:
 def _of_callers(inode: int, inodes: Container[int]) -> str:
     """Return the preflight table key for a unix listener's pending connections, or "" if they can be saved.
 
-    CRIU cannot save one whose client has closed it or is outside of the job, and it restores several in any order.
+    CRIU cannot save one whose client has closed it, has sent data or is outside of the job, and it restores several in
+    any order.
     """
     callers = _diag(inode, _SHOW_ICONS).get(_UNIX_DIAG_ICONS, b"")
     numbers = [number for (number,) in struct.iter_unpack("=I", callers)]
-    if any(number not in inodes for number in numbers):
+    if any(number not in inodes or _has_sent(number) for number in numbers):
         return "unix_waiting"
     return "unix_queue" if len(numbers) > 1 else ""
+
+
+def _has_sent(inode: int) -> bool:
+    """Return whether a unix socket has sent data that nobody has read."""
+    _, sent = struct.unpack("=II", _diag(inode, _SHOW_RQLEN).get(_UNIX_DIAG_RQLEN, bytes(8)))
+    return bool(sent)
 
 
 def _peer(attributes: dict[int, bytes]) -> int | None:
