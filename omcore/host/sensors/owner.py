@@ -11,11 +11,14 @@ import time
 from pathlib import Path
 
 from omcore.host.linux import procfs
-from omcore.host.linux.proc import Stat, cpu_ns, stat
+from omcore.host.linux.proc import Stat, cpu_ns, run_wait_ns, stat, task_ids
 from omcore.host.sensors.processes import KERNEL_THREAD
 
 SEAT = Path("/run/systemd/seats/seat0")
 BUSY = 0.2  # of a core; the owner's programs compete with the guests at first
+CROWDED, RUNNABLE = 0.01, 0.7
+"""Guests with many threads leave a program less than BUSY.  It is busy all the same if it gets CROWDED of a core, and
+one of its threads runs or waits for a core during RUNNABLE of the time."""
 LEAST_BUSY_S = 3.0
 DESKTOP_S = 1.0  # interval between logind queries
 
@@ -30,14 +33,17 @@ class OwnerSensor:
         """
         self._idle_s, self._limit = idle_s, BUSY * min(1.0, cores)
         self._processes: dict[int, tuple[int, Stat]] = {}  # with their CPU clocks
+        self._runnable_ns: dict[int, int] = {}  # by thread
         self._read_at = self._busy_since = math.inf
         self._busy_until = self._desktop_at = -math.inf
         self._was_busy = self._desktop = False
 
     def read(self, now: float) -> str:
         """Return the reason why the machine counts as in use, or ""."""
-        used_s = self._cpu_of_others()
-        busy, self._read_at = 0 < self._limit * (now - self._read_at) < used_s, now
+        used_s, passed_s = self._cpu_of_others(), now - self._read_at
+        runnable_s = self._longest_runnable_s([pid for pid in used_s if used_s[pid] > CROWDED * passed_s])
+        busy = 0 < self._limit * passed_s < sum(used_s.values()) or 0 < RUNNABLE * passed_s < runnable_s
+        self._read_at = now
         if busy and self._was_busy:  # one reading alone may be the start of any command
             self._busy_since = self._busy_since if now < self._busy_until else now
             self._busy_until = now + min(self._idle_s, max(LEAST_BUSY_S, now - self._busy_since))
@@ -50,7 +56,8 @@ class OwnerSensor:
             return "somebody uses its desktop"
         return "other programs are busy" if now < self._busy_until else ""
 
-    def _cpu_of_others(self) -> float:
+    def _cpu_of_others(self) -> dict[int, float]:
+        """Return the CPU seconds since the last call, by process."""
         before, self._processes, used_ns = self._processes, {}, {}
         for pid in procfs.pids():
             old, clock = before.get(pid), cpu_ns(pid)
@@ -59,7 +66,13 @@ class OwnerSensor:
             elif found := stat(pid):
                 self._processes[pid] = clock, found
                 used_ns[pid] = max(0, clock - (old[0] if old else 0))
-        return sum(ns for pid, ns in used_ns.items() if not self._is_ours(pid)) / 1e9
+        return {pid: ns / 1e9 for pid, ns in used_ns.items() if not self._is_ours(pid)}
+
+    def _longest_runnable_s(self, pids: list[int]) -> float:
+        """Return the longest time that a thread of these processes has run or waited to since the last call."""
+        before = self._runnable_ns
+        self._runnable_ns = {tid: run_wait_ns(tid, threads=1) for pid in pids for tid in task_ids(pid)}
+        return max((ns - before[tid] for tid, ns in self._runnable_ns.items() if tid in before), default=0) / 1e9
 
     def _is_ours(self, pid: int) -> bool:
         """Return True for the engine, pods, their descendants, and kernel threads, which also work for guests."""
