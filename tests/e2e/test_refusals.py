@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import subprocess
 from collections.abc import Iterator
@@ -58,11 +57,11 @@ def test_a_move_names_what_it_loses(cluster: Cluster) -> None:
     job = cluster.start("node1", "--name", "limited", "--", "sh", "-c", "ulimit -t 999; echo up; exec sleep 600")
     try:
         job.stdout.readline()
-        moved = cluster.omview("node1", "migrate", "limited", "node2")
+        moved = cluster.omview("node1", "migrate", "limited", "node2", "--yes")
         assert moved.returncode == 0
         assert moved.stderr.startswith("omview: warning: ")
         assert "ulimit -t" in moved.stderr
-        (loss,) = json.loads(cluster.omview("node1", "migrate", "limited", "home", "--json").stdout)["losses"]
+        (loss,) = cluster.migrate("limited", "home")["losses"]
         assert "ulimit -t" in loss
     finally:
         cluster.omview("node1", "kill", "limited")

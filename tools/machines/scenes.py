@@ -112,9 +112,9 @@ class Cluster:
         """What it has printed, as far as it is kept; raises Failed if a number is missing or came twice."""
         return in_order(name, self.say(f"logs {name}"))
 
-    def hop(self, name: str, to: Machine) -> None:
+    def hop(self, name: str, to: Machine, options: str = "") -> None:
         """Move a job; afterwards it must go on counting there."""
-        self.say(f"migrate {name} {to.name}")
+        self.say(f"migrate {name} {to.name} {options}".rstrip())
         goes_on(name, lambda: self.counted(name))
         until(f"{name} runs on {to.name}", lambda: self.runs_on(name) == to.name, 60)
 
@@ -279,7 +279,7 @@ def rings(first: Machine, second: Machine) -> None:
         goes_on("node", lambda: ana.counted("node"))
         first.run(f"grep io_uring /proc/{ana.job('node')['pid']}/maps")
         for to in (second, first):
-            ana.hop("node", to)
+            ana.hop("node", to, "--yes")  # its listening port is a loss
     finally:
         ana.say("kill node")
 
