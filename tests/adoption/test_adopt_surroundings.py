@@ -99,7 +99,8 @@ ROWS = [
     Row("renice-reaches-it", "python3 nice.py", "nice 19", files={"nice.py": NICE},
         after=(elsewhere("renice -n 19 -p $PID >/dev/null"), *FINISH)),
     Row("seek-under-timeout", "timeout 1h python3 seeker.py >out", SIZED, files=SEEKS),
-    Row("seek-under-time", "/usr/bin/time -f %x python3 seeker.py >out", SIZED, files=SEEKS, needs=("/usr/bin/time",)),
+    Row("seek-under-time", "/usr/bin/time -f %x python3 seeker.py >out", SIZED, files=SEEKS, needs=("/usr/bin/time",),
+        accept=("parent_clock",)),
     Row("seek-in-a-script", "{ python3 seeker.py; echo trailer; } >out", SIZED + "trailer", files=SEEKS),
 ]  # fmt: skip
 
