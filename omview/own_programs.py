@@ -32,6 +32,8 @@ ACCEPTED: Accepted = (WHOLE_TERMINAL, "stdio_file")
 _OF_LOGINS = ("sshd", "sshd-session", "login", "script", "systemd", "dbus-daemon", "dbus-broker", "mosh-server")
 _HOSTS = (*MULTIPLEXERS, *_OF_LOGINS, ANCESTOR)
 _WAITS_FOR_WORK = re.compile(r" (?:run|wait|batch|resume|restore|srun|mosrun)(?: |$)")
+_WITH_SHELL = "A pipeline moves only together with the shell that has started it."
+_WITHOUT_SHELL = "No shell is left to move it with, so let it end here. Next time, start it as: nohup sh -c 'A | B' &"
 _UNCHECKED = Check.refusal("unchecked", "There are too many programs to check them all", "Drain the node again.")
 
 
@@ -67,6 +69,16 @@ async def find(client: Client, node: int, accept: Accepted = ()) -> Programs:
         return await (await _Search.of(client, node)).programs((*ACCEPTED, *accept))
     except OmError as error:
         return Programs(error=error.text)
+
+
+async def find_later(client: Client, node: int, before: Programs, accept: Accepted = ()) -> Programs:
+    """As `find`, but only the programs that have got work since `before` was found.  A drain can take minutes."""
+    found, known = await find(client, node, accept), {proc.key for proc in before.every}
+    return Programs(
+        movable=tuple(proc for proc in found.movable if proc.key not in known),
+        unmovable=tuple(one for one in found.unmovable if one.proc.key not in known),
+        error=found.error,
+    )
 
 
 class _Search:
@@ -138,7 +150,8 @@ class _Search:
         if fatal := next((one for one in checks if one.fatal), None):
             return Left(proc, fatal.text, fatal.hint)
         if pipe := next((one for one in checks if one.code == RELAYED_PIPE), None):
-            return Left(proc, pipe.text, "A pipeline moves only together with the shell that has started it.")
+            parent = self._own.get(proc.ppid)
+            return Left(proc, pipe.text, _WITH_SHELL if parent and parent.name not in _HOSTS else _WITHOUT_SHELL)
         if service := next((one for one in checks if one.code == "service"), None):
             return Left(proc, service.text, f"To move it anyway, on its node: omview migrate {proc.key.pid} best")
         if losses := unaccepted(checks, accept):

@@ -39,7 +39,7 @@ def checks(surroundings: Surroundings) -> Iterator[Check]:
 
 
 def _is_at_prompt(shell: Surroundings) -> bool:
-    """A line editor takes single keys, which `wait`, `read` and a loop do not.  Other shells show no such sign."""
+    """A line editor sets a mode of its own, which `wait`, `read` and a loop do not.  Other shells show no sign."""
     if shell.name in _EDIT_LINES:
-        return shell.takes_keys
+        return shell.edits_line
     return shell.state == "S" and shell.tty_group == shell.group and len(shell.pids) == 1

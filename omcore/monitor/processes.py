@@ -28,8 +28,8 @@ ROW_BYTES = 420
 KEY_BYTES = 40
 MOST_ROWS = 100_000
 """Maximum number of process rows kept for another node."""
-FRESH_S = 1.5
-"""The local process list is reused up to this age; an older one is rescanned first."""
+FRESH_S = 0.1
+"""A new subscriber gets a list up to this age.  A drain must see a program that was started just before it."""
 
 
 class Sensor(Protocol):

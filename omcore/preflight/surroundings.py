@@ -97,6 +97,7 @@ class Surroundings(msgspec.Struct):
     limits: tuple[tuple[str, int], ...] = ()  # soft limits of memory, where there are any
     unreadable: bool = False
     takes_keys: bool = False  # it is in the foreground of its input, a terminal that is not in line mode
+    edits_line: bool = False  # and tells Enter from ^J, as line editors do and a shell's `read -n` does not
     jobserver: int = 0  # inode of the pipe, named or not, with make's tokens, if others hold it too
     scratch_shared: tuple[
         SharedPosition, ...

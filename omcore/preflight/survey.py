@@ -164,7 +164,9 @@ def _read_behaviour(found: Surroundings) -> None:
         with contextlib.suppress(OSError, termios.error):
             fd = os.open(f"/proc/{pid}/fd/0", os.O_RDONLY | os.O_NOCTTY | os.O_NONBLOCK)
             with open(fd, "rb", buffering=0) as terminal:
-                found.takes_keys = not termios.tcgetattr(terminal)[3] & termios.ICANON
+                inputs, _, _, local, *_ = termios.tcgetattr(terminal)
+                found.takes_keys = not local & termios.ICANON
+                found.edits_line = found.takes_keys and inputs & (termios.ICRNL | termios.INLCR) != termios.ICRNL
 
 
 def identify(pid: int) -> Surroundings:

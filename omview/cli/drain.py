@@ -22,7 +22,7 @@ from omview.cli.output import Cell, Column, as_json, print_json, print_table
 from omview.cli.sizes import seconds
 from omview.json_text import Json
 from omview.model.home_files import pausing_words
-from omview.model.terminals import way_back, without_terminal
+from omview.model.terminals import ways_back, without_terminal
 from omview.own_programs import Programs
 
 
@@ -153,13 +153,16 @@ def _follow(
         )
         if suspend and last is not None:
             last = await disk.suspend(client, last, accept)
+        if what == "drain" and found.state is not NodeState.LOST and after.are_none:
+            after = await own_programs.find_later(client, found.number, before, accept)
         if printer is not None and last is not None and what != "look":
+            printer.programs = after
             printer.tell(last)
         if what == "undrain":
             await disk.resume(client, found.number)
-            for job in () if as_json else without_terminal(view):
-                if job.home == found.number:
-                    click.echo(way_back(view, job))
+            closed = [job for job in without_terminal(view) if job.home == found.number]
+            for line in () if as_json else ways_back(view, closed):
+                click.echo(line)
         return view, last
 
     view, last = with_client(session)
@@ -175,7 +178,7 @@ class _DrainPrinter:
     """Prints the plan, then each job when it has left or failed, then the result."""
 
     def __init__(self, view: ClusterView, what: str, programs: Programs) -> None:
-        self._programs = programs
+        self.programs = programs
         self._view = view
         self._what = what
         self._planned = False
@@ -262,7 +265,7 @@ class _DrainPrinter:
         elif self._what in ("drain", "shutdown"):
             them = "it" if left == 1 else "them"
             back = f" {_jobs(left)} moved away; omview undrain {name} brings {them} back." if left else ""
-            is_safe = self._programs.are_none and not now.dependent and not now.daemons
+            is_safe = self.programs.are_none and not now.dependent and not now.daemons
             click.echo(f"{name} {'is empty and safe to reboot' if is_safe else 'is drained'}.{back}")
         else:
             click.echo(DONE[self._what].format(name=name, jobs=_jobs(left)))
@@ -270,12 +273,14 @@ class _DrainPrinter:
             ended = {"undrain": "drain", "rejoin": "isolated"}.get(self._what)
             if ended and (still := [word for word in before if word != ended]):
                 click.echo(f"Still set there: {', '.join(still)}. See: omview node {name}")
-        for line in drain_programs.harm_lines(now, self._programs):
+        for line in drain_programs.harm_lines(now, self.programs):
             click.echo(line)
         if now.daemons:
             click.echo(clean(own_programs.daemon_words(now), 2000))
         if self._what in ("drain", "plan", "shutdown") and now.pausing:
             click.echo(clean(pausing_words(now, most=20), 2000))
+            if self._what != "shutdown":
+                click.echo(f"Shut {name} down in order: a power cut or a reset would lose a job that is writing.")
         if self._what in ("drain", "plan") and (free := now.away - now.bound) > 0:
             terminals = (
                 "Their terminals and outputs wait for it" if free != 1 else "Its terminal and output wait for it"

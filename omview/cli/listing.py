@@ -47,7 +47,7 @@ from omview.format import mem as memory
 from omview.json_text import Json
 from omview.model.jobs import JOBS, command_line, recent_failures, row_label
 from omview.model.parts import Families, is_deputy
-from omview.model.terminals import way_back, without_terminal
+from omview.model.terminals import ways_back, without_terminal
 from omview.model.workflows import error_of, folded, workflows
 
 PROCESSES_WITHIN_S = 4.0  # a node that has not answered by then is named as missing
@@ -133,7 +133,7 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
         click.echo("No jobs. Start one: omview run -- COMMAND")
     if not as_json:
         say_doubts(chosen)
-        if closed := [way_back(view, job) for job in without_terminal(view) if job in chosen]:
+        if closed := ways_back(view, [job for job in without_terminal(view) if job in chosen]):
             click.echo("\n".join(("", *closed)))
         for flow in (one for one in flows.values() if one.row in chosen):
             for line in failure_lines(flow):

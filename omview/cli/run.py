@@ -32,6 +32,7 @@ from omview.cli.run_each import run_each
 from omview.cli.run_queue import Rules, output_files, prepare, submit, why_no_restart, without_pipes
 from omview.cli.short_help import ShortHelp
 from omview.cli.sizes import long_seconds, seconds, size
+from omview.model.terminals import without_terminal
 from omview.terminal import courier, descriptors
 from omview.terminal.attach import Attachment
 from omview.terminal.caller import Caller, fill_standard_fds, held_back_by, make_spec, window_size
@@ -396,8 +397,11 @@ def attach(job: str, new_input: bool) -> None:
 
 async def _attach(word: str, new_input: bool) -> int:
     client = await connect()
-    found = find_job(await client.snapshot(), word)
+    view = await client.snapshot()
+    found = find_job(view, word)
     caller = Caller()
     rows, cols = window_size(caller.screen) if caller.screen is not None else (0, 0)
+    if caller.screen is not None and found in without_terminal(view):  # what it showed earlier is in no log
+        _say(f"this is the terminal of {found.name}. ^L redraws a prompt or an editor; ~. on a new line leaves.")
     attachment = Attachment(connect, own=False, escape=True)
     return await attachment.attach(client, requests.Attach(found.id, rows=rows, cols=cols), new_input=new_input)

@@ -146,9 +146,8 @@ async def _plan(om: AppContext, node: NodeView) -> None:
 async def _drain(om: AppContext, node: NodeView, programs: Programs | None, adopts: bool) -> None:
     if programs is None:  # the user has answered before they were found
         programs = await own_programs.find(om.feed.client, node.number)
-    if adopts:
-        programs = await own_programs.adopt_all(om.feed.client, programs)
-    await _follow(om, node, "drain", programs)
+    left = await own_programs.adopt_all(om.feed.client, programs) if adopts else programs
+    await _follow(om, node, "drain", left, before=programs)
 
 
 async def _undrain(om: AppContext, node: NodeView) -> None:
@@ -161,7 +160,9 @@ async def _undrain(om: AppContext, node: NodeView) -> None:
             dialog.arrived(last)
 
 
-async def _follow(om: AppContext, node: NodeView, what: str, programs: Programs, accept: Accepted = ()) -> None:
+async def _follow(
+    om: AppContext, node: NodeView, what: str, programs: Programs, accept: Accepted = (), before: Programs | None = None
+) -> None:
     """Show the progress of a drain, and its result.  Then ask about the jobs that a loss has kept."""
     key, last = f"drain {node.number}", None
     async for last in om.feed.client.drain_node(str(node.number), what, accept=accept):
@@ -170,6 +171,8 @@ async def _follow(om: AppContext, node: NodeView, what: str, programs: Programs,
         words = f"  {gone} of {fmt.count(len(last.rows), 'job')}"
         om.toast(key, [[(f"» {verb} ", "move b"), (node.name, "text b"), (words, "text")]], spec="move", sticky=True)
     if last is not None:
+        if before is not None and programs.are_none:
+            programs = await own_programs.find_later(om.feed.client, node.number, before)
         unsafe = last.staying or last.late or last.unseen or last.dependent or last.daemons or not programs.are_none
         om.sentence(key, ending(last, what, programs), spec="busy" if unsafe else "accent")
         if what == "undrain" and om.view is not None:
@@ -181,7 +184,7 @@ async def _follow(om: AppContext, node: NodeView, what: str, programs: Programs,
             if await agrees_to(om, "Move", row.name, [loss.text for loss in row.losses])
         ]
         if agreed:
-            await _follow(om, node, what, programs, accept + consent_to(agreed))
+            await _follow(om, node, what, programs, accept + consent_to(agreed), before)
 
 
 def ending(last: DrainView, what: str, programs: Programs) -> str:

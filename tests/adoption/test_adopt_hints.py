@@ -61,8 +61,11 @@ async def test_the_only_child_that_is_offered_moves(root, ash, birch, shell):
         with pytest.raises(NotMovable) as caught:
             await ash.client.adopt(parent, "birch")
         assert re.fullmatch(rf"Move its child \S+ {pid} alone: omview migrate {pid} birch", caught.value.hint)
+        key = ProcKey(ash.node.info.number, parent, procfs.stat(parent).start)
+        hints = [one.hint for one in await birch.client.adoptable(key) if one.fatal]
+        assert {hint.count("ash says: ") for hint in hints} == {1}
         with pytest.raises(NotMovable) as caught:
-            await birch.client.adopt_at(ProcKey(ash.node.info.number, parent, procfs.stat(parent).start), "birch")
+            await birch.client.adopt_at(key, "birch")
         assert caught.value.hint.endswith(f"omview migrate ash:{pid} birch")
         assert (await ash.client.adopt(pid, "birch")).ok
         shell.type("quit\n")

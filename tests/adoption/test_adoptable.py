@@ -116,7 +116,8 @@ def test_a_command_never_takes_the_shell_into_which_it_was_typed():
 @pytest.mark.parametrize(
     ("more", "at_prompt"),
     [
-        ({"name": "bash", "takes_keys": True, "pids": (4242, 4243)}, True),
+        ({"name": "bash", "takes_keys": True, "edits_line": True, "pids": (4242, 4243)}, True),
+        ({"name": "bash", "takes_keys": True}, False),
         ({"name": "bash"}, False),
         ({"name": "dash"}, True),
         ({"name": "dash", "pids": (4242, 4243)}, False),

@@ -95,6 +95,7 @@ def test_a_loop_of_pipelines_outlives_the_reboot(node, how):
     assert "To get it back: omview attach bash" in node.sh("omview undrain node1")
     window = Screen(node.cluster.words("node1", "omview", "attach", job))
     try:
+        window.wait(r"this is the terminal of bash. \^L redraws")
         window.wait("ended 2")
         window.type('sh -c "echo $X on $(uname -n); exec sleep 600"\r')
         window.wait("kept on node1")
@@ -121,6 +122,52 @@ def test_a_pane_that_cannot_move_keeps_its_pipeline_and_the_reboot_is_not_safe(n
     assert done.stdout.count("A pipeline moves only together with the shell") == 2
     assert f"The job sh still depends on node1: bash {alone} waits for it there." in done.stdout
     assert [one["name"] for one in json.loads(node.drain("--json").stdout)["dependent"]] == ["sh"]
+
+
+@pytest.mark.long
+def test_a_pipeline_without_its_shell_stays_and_one_that_follows_the_hint_moves(node):
+    bare, wrapped = "nohup sh step.sh 1 | nohup cat >log &", 'nohup sh -c "sh step.sh 2 | cat >log2" &'
+    node.pane("idle", "true")
+    node.pane("closed", f"{bare} {wrapped} until [ -s log -a -s log2 ]; do sleep 0.05; done; read; exit")
+    node.sh(f"{TMUX} send -t closed Enter")
+    eventually(lambda: "closed" not in node.sh(f"{TMUX} ls"))
+    try:
+        done = node.drain("--adopt", "--strict")
+    finally:
+        (node.place / "go").touch()
+    assert (done.returncode, "safe to reboot" in done.stdout) == (1, False), done.stdout
+    assert done.stdout.count("Next time, start it as: nohup sh -c 'A | B' &") == 2, done.stdout
+    assert "moved  sh -> node" in done.stdout
+    eventually(lambda: (node.read("log"), node.read("log2")) == ("begun 1 ended 1", "begun 2 ended 2"))
+
+
+@pytest.mark.long
+def test_quiet_work_without_a_terminal_and_a_loop_that_reads_keys_are_taken_along(node):
+    quiet = "</dev/null >$n.log 2>&1"
+    node.pane("closed", f"n=1; setsid sh step.sh $n {quiet}; n=2; sh step.sh $n {quiet} & disown; read; exit")
+    node.pane("keys", "until [ -e go ]; do read -sn1 -t 2; done; echo ended >3.log")
+    eventually(lambda: (node.read("1.log"), node.read("2.log")) == ("begun 1", "begun 2"))
+    node.sh(f"{TMUX} send -t closed Enter")
+    eventually(lambda: "closed" not in node.sh(f"{TMUX} ls"))
+    try:
+        done = node.drain("--adopt", "--strict")
+    finally:
+        (node.place / "go").touch()
+    assert (done.returncode, done.stdout.count("adopted  ")) == (0, 3), done.stdout + done.stderr
+    eventually(lambda: all("ended" in node.read(f"{n}.log") for n in (1, 2, 3)))
+
+
+@pytest.mark.long
+def test_the_reboot_is_not_safe_until_a_line_that_was_typed_ahead_has_been_read(node):
+    node.pane("busy", "sh step.sh 1 >log")
+    eventually(lambda: node.read("log") == "begun 1")
+    node.sh(f"{TMUX} send -t busy 'echo next >>log' Enter")
+    done = node.drain("--adopt", "--strict")
+    assert (done.returncode, "safe to reboot" in done.stdout) == (1, False), done.stdout
+    assert "what was typed ahead waits in its terminal" in done.stdout
+    (node.place / "go").touch()
+    eventually(lambda: node.read("log") == "begun 1 ended 1 next")
+    assert "safe to reboot" in node.drain("--strict").stdout
 
 
 @pytest.mark.long

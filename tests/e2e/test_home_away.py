@@ -305,6 +305,7 @@ def test_a_drain_of_their_home_names_the_jobs_that_will_pause_and_those_that_a_r
         said = site.sh("omview drain node1")
         assert "safe to reboot" in said
         assert "2 jobs use the files of node1, and pause while it is off: gone, stayer." in said
+        assert "Shut node1 down in order: a power cut" in said
         assert "keep running" not in said
         site.finishes("stayer")
         for name, holds in (("locker", "flock 3"), ("unlinker", "rm $0.file")):

@@ -166,6 +166,10 @@ class ToldHost(msgspec.Struct):
         """Return False, because `there.sh` does not report that."""
         return False
 
+    def was_typed(self, pid: int) -> bool:
+        """Return False, because `there.sh` does not report that."""
+        return False
+
     def told(self, pid: int) -> str:
         """Return SSH_CONNECTION from the environment of a process; "" if unknown."""
         return self.came.get(pid, "")

@@ -46,6 +46,10 @@ class Processes(Protocol):
         """Return whether a process ignores SIGHUP, as it does below `nohup`."""
         ...
 
+    def was_typed(self, pid: int) -> bool:
+        """Return whether a process has the environment of a shell in a terminal window."""
+        ...
+
 
 class Member(NamedTuple):
     """A process of a session."""
@@ -173,10 +177,14 @@ class Tree(msgspec.Struct):
             return False
         if one.comm.startswith(_HELPERS) or one.comm in MULTIPLEXERS:
             return False
+        host = self.host
         if one.session == pid:  # after `setsid`, but most services are like that too
-            left = one.ppid == 1 and bool(self.host.told(pid))
+            is_orphan = one.ppid == 1 or parent.comm in ("systemd", ANCESTOR)
+            left = (one.ppid == 1 and bool(host.told(pid))) or (is_orphan and host.was_typed(pid))
         else:
-            left = one.session not in self.stats and (self.host.ignores_hangup(pid) or bool(self.host.told(pid)))
+            left = one.session not in self.stats and (
+                host.ignores_hangup(pid) or bool(host.told(pid)) or host.was_typed(pid)
+            )
         return left and not self._is_in_job(pid) and not _is_engine(self.host.words(pid))
 
     def _is_in_job(self, pid: int) -> bool:

@@ -144,10 +144,12 @@ class ThisHost:
 
     def told(self, pid: int) -> str:
         """Return SSH_CONNECTION from the environment of a process; "" if it is unset or unreadable."""
-        for word in (read_bytes(f"/proc/{pid}/environ", 65536) or b"").split(b"\0"):
-            if word.startswith(b"SSH_CONNECTION="):
-                return word[15:].decode(errors="replace")
-        return ""
+        return _environment(pid).get(b"SSH_CONNECTION", b"").decode(errors="replace")
+
+    def was_typed(self, pid: int) -> bool:
+        """Return whether a process has the variables of a shell and a window.  Boot scripts have the console's."""
+        variables = _environment(pid)
+        return b"SHLVL" in variables and variables.get(b"TERM", b"") not in (b"", b"dumb", b"linux", b"vt220")
 
     def logins(self) -> Mapping[str, str]:
         """Return the remote host of each terminal, according to the login records."""
@@ -309,6 +311,11 @@ def terminals() -> frozenset[str]:
         return frozenset(os.listdir("/dev/pts"))
     except OSError:
         return frozenset()
+
+
+def _environment(pid: int) -> dict[bytes, bytes]:
+    words = (read_bytes(f"/proc/{pid}/environ", 65536) or b"").split(b"\0")
+    return {name: value for name, _, value in (word.partition(b"=") for word in words)}
 
 
 def _stat(pid: int) -> Stat | None:

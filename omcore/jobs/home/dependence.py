@@ -6,14 +6,16 @@ The hang-ups of a shutdown must not reach a job that has been freed, even where 
 
 from __future__ import annotations
 
+import fcntl
 import os
 import signal
+import termios
 from collections.abc import Iterable
 
 from omcore.common.text import clean
 from omcore.host.linux import procfs
 from omcore.host.linux.kernel.yama import ANCESTOR
-from omcore.host.linux.proc import stat
+from omcore.host.linux.proc import stat, tty_name
 from omcore.jobs.home.home_job import HomeJob
 from omcore.preflight.process_state import controls_jobs
 from omcore.types import JobView
@@ -38,7 +40,7 @@ def _need(home: HomeJob) -> str:
     if meta.ties.home_ports:
         return f"it uses the service at port {meta.ties.home_ports[0]} there"
     if home.streams.descriptors.has_deputy:
-        return _relayed(home) or _waiting_parent(meta.deputy)
+        return _relayed(home) or _waiting_parent(meta.deputy) or _typed_ahead(meta.deputy)
     if terminal.attached and not (meta.deputy or meta.detached):
         return _IN_FOREGROUND
     if terminal.feeders and 0 not in meta.tty and terminal.eof_at is None:
@@ -77,6 +79,19 @@ def _relayed(home: HomeJob) -> str:
         return "it is connected to a program there by a pipe"
     file = next((link for link in links if link.startswith("/") and not link.startswith("/dev/")), "")
     return file and f"its deputy there writes {clean(file, 120)}"
+
+
+def _typed_ahead(pid: int) -> str:
+    """Say if input waits in a deputy's terminal.  It stays there until the job reads it."""
+    deputy = stat(pid)
+    if deputy is None or deputy.front != deputy.group or not (name := tty_name(deputy.tty_nr)).startswith("pts/"):
+        return ""
+    try:
+        with open(os.open(f"/dev/{name}", os.O_RDONLY | os.O_NOCTTY | os.O_NONBLOCK), "rb", buffering=0) as terminal:
+            is_waiting = any(fcntl.ioctl(terminal, termios.FIONREAD, bytes(4)))
+    except OSError:  # the window has closed
+        return ""
+    return f"what was typed ahead waits in its terminal {name} there" if is_waiting else ""
 
 
 def _waiting_parent(pid: int) -> str:

@@ -12,7 +12,6 @@ from omcore.moves.adopting.adopt import Adoptions
 from omcore.moves.driver.to_home import ANSWER_S, MIGRATE_S, ToHome
 from omcore.protocol import messages, requests
 from omcore.runtime.handlers import Caller, Handlers
-from omcore.runtime.peer_text import marked
 from omcore.runtime.receipts import new_receipt
 from omcore.types import Actor, Check, JobId, MovePlan, MoveResult, NodeId, ProcKey
 from omcore.users.rules import ProcessAction
@@ -49,8 +48,7 @@ class ProcessRequests:
         question = messages.CheckHere(key, targets, caller.actor, container)
         if (node := self._node_of(key)) == self._context.me:
             return await self._check_or_plan(caller.actor, question, caller.channel.pid)
-        plan = await self._context.ask_for_user(node, question, MovePlan, ANSWER_S)
-        return marked(plan, self._context.cluster.name(node))
+        return await self._context.ask_for_user(node, question, MovePlan, ANSWER_S)
 
     async def _check_for(self, sender: NodeId, question: messages.CheckHere) -> object:
         return await self._check_or_plan(self._admitted(question.actor, sender), question, 0)
@@ -75,7 +73,7 @@ class ProcessRequests:
             container=request.container,
             allow_unknown=request.allow_unknown,
         )
-        return marked(await self._context.ask_for_user(node, order, MoveResult, MIGRATE_S), cluster.name(node))
+        return await self._context.ask_for_user(node, order, MoveResult, MIGRATE_S)
 
     async def _adopt_for(self, sender: NodeId, order: messages.AdoptHere) -> object:
         actor, to = self._admitted(order.actor, sender), order.to

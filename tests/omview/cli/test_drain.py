@@ -103,6 +103,21 @@ def test_with_yes_a_shell_is_taken_in_spite_of_a_loss(runs, omview):
     assert ("safe to reboot" in omview("drain", "birch", "--adopt", "--yes").out, adopted) == (True, [11])
 
 
+def test_a_program_that_begins_during_the_drain_keeps_the_node_from_being_called_safe(
+    client, omview, runs, monkeypatch
+):
+    drain_node = client.drain_node
+
+    def while_somebody_types(*words, **options):
+        runs((11, 1, "sim"))
+        return drain_node(*words, **options)
+
+    runs()
+    monkeypatch.setattr(client, "drain_node", while_somebody_types)
+    said = omview("drain", "birch", "--adopt", "--strict")
+    assert (said.code, "safe to reboot" in said.out, "(sim 11)" in said.out) == (1, False, True)
+
+
 def test_a_job_that_needs_a_process_of_the_node_keeps_it_from_being_called_safe(client, omview):
     client.drained = [BEGUN, replace(LEFT, dependent=(DependentJob(WORKER, "worker", "bash 7 waits for it there"),))]
     said = omview("drain", "birch", "--strict")

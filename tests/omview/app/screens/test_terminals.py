@@ -1,7 +1,7 @@
 """Screen 5 offers to move each shell of a session, and says how to get a closed terminal back."""
 
 from omcore.types import Check, ProcKey, SessionProc, replace
-from omview.model.terminals import shells_of
+from omview.model.terminals import shells_of, ways_back, without_terminal
 from tests.support import demo
 from tests.support.appkit import STILL, running, shows, text, until
 
@@ -30,6 +30,23 @@ def with_panes(client):
 def test_the_shells_of_panes_are_offered_but_no_script_and_not_the_login_around_them():
     found = shells_of(with_panes(demo.DemoClient()), PANES[5])
     assert [(shell.key.pid, runs) for shell, runs in found] == [(14, "bash"), (13, "")]
+
+
+def test_a_busy_pane_is_offered_before_an_idle_one():
+    found = shells_of(with_panes(demo.DemoClient()), None)
+    assert [shell.key.pid for shell, _ in found] == [14, 13]
+
+
+def test_shells_that_have_lost_their_terminals_are_told_apart_by_their_directories():
+    sim, paper = (replace(STILL.jobs[0], name=name, cwd=cwd) for name, cwd in (("bash", "/sim"), ("bash-2", "/paper")))
+    said = [line.partition(" has lost")[0] for line in ways_back(STILL, [paper, sim])]
+    assert said == ["bash (from /sim)", "bash-2 (from /paper)"]
+    assert ways_back(STILL, [sim])[0].startswith("bash has lost")
+
+
+def test_a_shell_whose_output_is_redirected_has_lost_its_terminal_too():
+    jobs = [replace(STILL.jobs[0], adopted_pid=7, attached=False, stdio=one) for one in ("mixed", "pipes")]
+    assert without_terminal(replace(STILL, jobs=tuple(jobs))) == jobs[:1]
 
 
 async def test_s_leads_from_the_busiest_program_to_each_shell_and_nothing_moves_before_a_yes():
