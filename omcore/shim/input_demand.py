@@ -68,6 +68,7 @@ class KeysDemand:
         self._seen = (-1, -1)
         self._pause = _FIRST_S
         self._due = self._not_before = 0.0
+        self._asked: tuple[int, int] | None = None  # how much was typed and printed when the read was first seen
 
     def look(self, relay: Relay) -> int | None:
         """Check for a blocked reader if due; return the milliseconds until the next check, or None."""
@@ -81,11 +82,23 @@ class KeysDemand:
             began = time.thread_time()
             unread = bool(select.select([relay.pty.slave], [], [], 0)[0])
             kind, _ = ("", 0) if unread else _blocked_reader({relay.pty.path, "/dev/tty"})
-            keyboard.waits = READS if kind in ("read", "other") else POLLS if kind else 0
+            if kind in ("read", "other"):
+                keyboard.waits = READS if self._has_shown_question(relay, keyboard.typed) else POLLS
+            else:
+                keyboard.waits, self._asked = POLLS if kind else 0, None
             self._not_before = now + (time.thread_time() - began) / _MOST_SHARE
             self._pause = min(2 * self._pause, _MOST_S)
             self._due = max(self._not_before, now + self._pause)
         return int((self._due - now) * 1000) + 1
+
+    def _has_shown_question(self, relay: Relay, typed: int) -> bool:
+        """Return whether home has all that was printed before this read, which may stop the deputy."""
+        screen = relay.streams["tty"]
+        if self._asked is None or self._asked[0] != typed:
+            while screen.fd >= 0 and not (screen.full or screen.spills) and screen.read():
+                pass
+            self._asked = typed, screen.made
+        return screen.base >= self._asked[1]
 
 
 def _waited_for(relay: Relay) -> int:

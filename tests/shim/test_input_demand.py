@@ -1,5 +1,7 @@
 """A deputy reads shared input only when its part waits for that."""
 
+import os
+
 import pytest
 
 from omcore.shim import input_demand, keyboard
@@ -53,4 +55,19 @@ def test_only_an_adopted_program_is_watched_for_reading_its_terminal(space, tty_
     assert input_demand.KeysDemand().look(tty_relay) is None
     tty_relay.keyboard = keyboard.Keyboard(tty_relay.pty, tty_relay.streams["tty"], 0, tty_relay.pty.pack())
     input_demand.KeysDemand().look(tty_relay)
+    assert tty_relay.keyboard.waits == keyboard.READS
+
+
+def test_a_read_stops_the_deputy_only_after_the_question_has_reached_home(space, tty_relay, clock):
+    clock.give_to(input_demand)
+    screen, demand = tty_relay.streams["tty"], input_demand.KeysDemand()
+    tty_relay.keyboard = keyboard.Keyboard(tty_relay.pty, screen, 0, tty_relay.pty.pack())
+    space.python("", stdin=tty_relay.pty.slave)
+    os.write(tty_relay.pty.slave, b"name? ")
+    clock.sleep(demand.look(tty_relay) / 1000)
+    assert (tty_relay.keyboard.waits, screen.kept) == (keyboard.POLLS, b"name? ")
+    screen.sent = screen.made
+    screen.acknowledge(screen.made)
+    screen.append(b"from another thread")
+    demand.look(tty_relay)
     assert tty_relay.keyboard.waits == keyboard.READS
