@@ -79,4 +79,4 @@ class Moment:
     def check(self) -> None:
         """Raise Refused if the program has taken one before it was stopped."""
         if lock := self._short():
-            raise moments.refusal(lock)
+            raise moments.refusal(lock, short_lock=True)

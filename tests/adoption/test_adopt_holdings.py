@@ -15,6 +15,7 @@ from omcore.capture.kinds.time.alarms import JustRanOut
 from omcore.errors import CheckpointFailed, NotMovable, OmError
 from omcore.host.linux.proc import lock_rows
 from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.moves.adopting import hold
 from omcore.moves.adopting.adopt import Adoptions
 from omcore.types import Check, replace
 from tests.support.adoptkit import CAN_ADOPT, adopted, asking, goes_on
@@ -45,6 +46,19 @@ pulse.write(b"kept"), os.fchmod(pulse.fileno(), 0o001)
 fd = pulse.fileno()
 atexit.register(lambda: print("pulse", os.pread(fd, 9, 0), pulse.tell(), os.fstat(fd).st_mode & 0o777))
 """
+RELOCKING_HOLDER = """
+import fcntl, os, sys
+from omcore.adoption import holder, own_locks
+from omcore.capture.file_locks.listed import FLOCK, FileLock, Lock
+def check(moment, real=own_locks.Moment.check):
+    if races := os.path.getsize(sys.argv[1]):
+        os.truncate(sys.argv[1], races - 1)
+        own_locks.listed.held_by = lambda pids: [FileLock(Lock(FLOCK, fcntl.F_WRLCK, pids[0], 3, 0, 0), "/lock")]
+    real(moment)
+own_locks.Moment.check = check
+holder.main()
+"""
+"""Finds a new lock in the stopped program, once for each byte of a file."""
 LOW_CODE = """
 import atexit, ctypes, mmap, os
 libc, word = ctypes.CDLL(None), ctypes.c_long
@@ -134,6 +148,25 @@ async def test_another_programs_shared_lock_is_no_obstacle_but_a_waiter_is(root,
         await ash.client.adopt(pid, "home")
     await goes_on(ash, pid, shell)
     assert await waiter.wait() == 0
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("within_s", [600, 0])
+async def test_a_program_that_locks_again_before_its_stop_is_tried_for_a_time(root, ash, shell, monkeypatch, within_s):
+    (root / "relocking.py").write_text(RELOCKING_HOLDER)
+    (races := root / "races").write_text("x" * (hold.TRIES + 1))
+    monkeypatch.setattr(hold, "HOLDER", (str(root / "relocking.py"), str(races)))
+    monkeypatch.setattr(hold, "RELOCKED_S", within_s)
+    pid = await shell.run(asking(root))
+    if not within_s:
+        with pytest.raises(OmError, match="has just locked /lock"):
+            await ash.client.adopt(pid, "home")
+        await goes_on(ash, pid, shell)
+        return
+    await adopted(ash, pid, "home")
+    assert races.read_text() == ""
+    shell.type("quit\n")
+    await shell.ends_with("42")
 
 
 @pytest.mark.long

@@ -358,7 +358,7 @@ class Adoptions:
         """Freeze the process tree and complete its image; returns as `_check_frozen` does."""
         left = TRIES
         while True:
-            await hold.freeze()
+            await hold.freeze(terms.unasked)
             try:
                 now, losses = await self._check_frozen(look, terms)
                 await hold.complete(now)

@@ -23,7 +23,7 @@ from omcore.host.forking.client import OPTIONS, STANDALONE
 from omcore.host.linux import procfs
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.preflight import PreflightResult
-from omcore.pods.control.part import HolderLine
+from omcore.pods.control.part import HolderLine, Relocked
 from omcore.preflight.obstacles import first_obstacle
 from omcore.preflight.surroundings import Surroundings
 from omcore.shim.protocol import CompleteProgramCall, DeputyProgram, ReplaceProgramCall, SaveProgramCall
@@ -34,6 +34,8 @@ from omcore.users.run_as import DUMP_S
 HOLDER = (*OPTIONS, str(STANDALONE), "adoption.holder")
 REPLACE_S, SETTLE_S = 60.0, 0.5
 TRIES = 5
+RELOCKED_S, UNASKED_RELOCKED_S = 60.0, 5.0
+"""How long to keep trying with a program that has a short lock again by the time CRIU stops it."""
 _HOLDER_ENDED = "It cannot be saved: the process that held it has ended."
 
 
@@ -88,17 +90,24 @@ class Hold:
                 self._ended = asyncio.ensure_future(as_owner.do(holder.as_owner, program, os.dup(theirs.fileno())))
             self._line = HolderLine(*await asyncio.open_unix_connection(sock=ours.dup()), self._images)
 
-    async def freeze(self) -> None:
+    async def freeze(self, unasked: bool) -> None:
         """Freeze the program with all its processes, and save it.  Only CRIU stops it, so the two are one step."""
-        for left in reversed(range(TRIES)):
+        now, left = self._context.now, TRIES
+        until = now() + (UNASKED_RELOCKED_S if unasked else RELOCKED_S) * self._context.patience()
+        while True:
             before = self._tasks()
             try:
                 await self._dump()
-                break
+                return
+            except Relocked as error:
+                # A program that mostly holds its lock wins most of these races, so a few tries are not enough.
+                if now() > until:
+                    raise _not_saved(error) from error
+                await self.thaw()
             except CheckpointFailed as error:
                 # Yama protects a child that was born after the ancestor's last answer.
                 has_new_child = self._ancestor >= 0 and self._look.standing.has_children
-                if not left or not (error.code == TRANSIENT or has_new_child):
+                if not (left := left - 1) or not (error.code == TRANSIENT or has_new_child):
                     raise _not_saved(error) from error
                 await self.thaw()
             except PodError as error:

@@ -37,6 +37,10 @@ class Streams(msgspec.Struct, frozen=True):
     in_turns: tuple[str, ...] = ()  # the files that its deputy is to write
 
 
+class Relocked(CheckpointFailed):
+    """The tree has taken a short file lock between the holder's last look and its stop."""
+
+
 class HolderLine:
     """The connection to a process that holds a tree (`shim/leaving/held_tree.py`).  `directory` names it in the log."""
 
@@ -76,7 +80,8 @@ class HolderLine:
         log, code = answer["log"], failure_code(answer)
         hint = IN_A_MOMENT if code == TRANSIENT else answer["hint"]
         sentence, hint = explain(log) if log else (answer["text"], hint)
-        raise CheckpointFailed(sentence, hint, "\n".join(last_errors(log)[-8:]), code=code)
+        kind = Relocked if answer.get("short_lock") else CheckpointFailed
+        raise kind(sentence, hint, "\n".join(last_errors(log)[-8:]), code=code)
 
     async def close(self) -> None:
         """Disconnect and wait for the sender to notice.  A tree that was not replaced then resumes."""
