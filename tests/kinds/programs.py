@@ -1318,11 +1318,11 @@ TERMINALS = (
         packages="ranger",
         alive=("ranger",),
         terminal=True,
-        typed=("", "jl"),
-        prepare="mkdir d; seq 10 >d/a; seq 20 >d/b",
-        command="HOME=$PWD ranger --clean --cmd 'touch ../begun' --choosefile=chosen d",
+        typed=("", "x"),
+        prepare="mkdir d; seq 10 >d/a",
+        command="HOME=$PWD ranger --clean --cmd 'set flushinput false' --cmd 'map x chain touch b; quit!'"
+        " --cmd 'touch ../begun' d",
         ready="begun",
-        compare="basename $(cat chosen)",
     ),
     Program(
         name="dtach",
