@@ -68,7 +68,6 @@ class Surroundings(msgspec.Struct):
     kernel: bool = False
     bits32: bool = False
     split_session: bool = False  # it has begun a session, and an older child is still in the one before
-    low_code: bool = False  # a file is mapped as code below the program: see `first_code.py`
     uids: tuple[int, ...] = ()
     gid: int = 0
     groups: tuple[int, ...] = ()
