@@ -29,5 +29,7 @@ def job_reason(job: JobView) -> str:
     """Return how and why a job or list has ended, also if its view has only a status; "" if it has not."""
     if job.reason or job.state not in (JobState.ENDED, JobState.LOST):
         return job.reason
+    if job.batch and job.batch.error:
+        return job.batch.error
     how = job.queue.words if job.queue and job.queue.is_list else "" if job.status is None else status_words(job.status)
     return ": ".join(filter(None, (how, job.note))) or job.state.value

@@ -101,6 +101,8 @@ class Ends:
         context = self._context
         record = record_of(view, context.info.name)
         variables = {f"OMVIEW_{name.upper()}": clean(str(record[name]), 1000) for name in ("name", "result", "reason")}
+        if view.batch and (title := view.batch.title(view.name)):
+            variables["OMVIEW_NAME"] = clean(title, 1000)
         try:
             account = account_for(self._jobs, context.me, Actor(uid, view.user))
             notice = end_command.EndNotice(

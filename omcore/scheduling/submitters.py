@@ -49,8 +49,9 @@ def of_process(pid: int, home: str, uid: int) -> Submitter | None:
     if not (lineage := procfs.lineage(pid) if pid else []):
         return None
     group = lineage[0].pgid
-    ancestors = list(takewhile(lambda one: one.pgid == group and not _controls_jobs(one), lineage[1:]))
-    if not (ancestors and group):  # group 0 has its leader in another PID namespace
+    # A group that is led from another PID namespace is 0, as in a lab.  So may be that of init, which adopts orphans.
+    above = (one for one in lineage[1:] if group or one.pid != 1)
+    if not (ancestors := list(takewhile(lambda one: one.pgid == group and not _controls_jobs(one), above))):
         return None
     top = ancestors[-1]
     workflow = _id(f"{home} {uid} {top.pid} {top.start}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Annotated
 
 import msgspec
@@ -11,6 +12,7 @@ from omcore.types.queue import QueueView
 
 TITLE_CHARS = 100
 Text = Annotated[str, msgspec.Meta(max_length=400)]
+_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 class Workflow(msgspec.Struct, frozen=True):
@@ -36,3 +38,8 @@ class BatchView(msgspec.Struct, frozen=True):
     error: Text = ""  # why it has failed, if it has only one task
     wants_mail: bool = False  # it has asked to be told of a success too
     workflow: Workflow | None = None
+
+    def title(self, name: str) -> str:
+        """Return the comment if it says more than the job's name: of a step, and where the name is a UUID."""
+        is_step = self.workflow is not None and not self.workflow.is_one_job
+        return self.comment if is_step or _UUID.match(name) else ""

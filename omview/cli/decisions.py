@@ -30,15 +30,19 @@ from omcore.types.jobs import LEAVES
 from omview import format as fmt
 from omview.cli import failures, staying
 from omview.cli.connect import first_view, view_with, with_client
-from omview.cli.find import find_job, find_part, find_task, node_name
+from omview.cli.doubts import doubt_lines
+from omview.cli.find import find_job, find_part, find_task, find_workflow, node_name
 from omview.cli.output import Cell, Column, as_json, print_json, print_line, print_table
+from omview.cli.workflow_rows import story_of
 from omview.format import about, freeze, gain, load, mem
 from omview.model.cluster import per_core
 from omview.model.decisions import RESULTS, decision_fields, measured, move_decided
 from omview.model.home_files import dependence
+from omview.model.jobs import row_label
 from omview.model.move_log import asked_by
 from omview.model.typed import moment
 from omview.model.use import needed
+from omview.model.workflows import error_of
 
 SHOWN = 5
 FOLLOW_S, PLAN_S = 1.0, 10.0
@@ -143,30 +147,37 @@ def why(job: str, until: str, as_json: bool) -> None:
     the job depends on its home for files.
     """
     age_s = _age_s(until)
-    is_task, failed = (False, []) if as_json else with_client(lambda client: _failures(client, job))
-    if is_task:
+    task, failed = ("", []) if as_json else with_client(lambda client: _failures(client, job))
+    if task:
         click.echo("\n".join(failed))
         with contextlib.suppress(UsageError):  # it has never moved
-            _why(job, age_s, as_json, [])
+            _why(task, age_s, as_json, [])
     else:
         _why(job, age_s, as_json, failed)
 
 
-async def _failures(client: Client, word: str) -> tuple[bool, list[str]]:
-    """Return whether `word` is a task that does not run, and the lines about its end or about its list's failures."""
+async def _failures(client: Client, word: str) -> tuple[str, list[str]]:
+    """Return the lines about an end or about failures, and before them whose moves follow, if they say all else."""
+    if flow := find_workflow(view := await view_with(client, word), word):
+        return word, story_of(flow)
     try:
-        job, number = find_task(view := await view_with(client, word), word)
+        job, number = find_task(view, word)
     except UsageError:  # the log may still know it
-        return False, []
+        return "", []
     if number is not None:
-        return True, await failures.story(client, job, number)
+        return word, await failures.story(client, job, number)
+    if job.queue is None and job.doubt is not None and job.state not in _OVER:
+        return "", doubt_lines(job, job.doubt)[2:]  # the choices; `_note` has the reason
     if job.queue is None:
-        return False, await failures.end_of(client, view, job) if job.state in _OVER else []
+        return "", await failures.end_of(client, view, job) if job.state in _OVER else []
+    if error := error_of(job):
+        head = clean(f"{row_label(job)}: {error}", 1000)
+        return f"{job.name}.1", [head, *await failures.end_of_batch_job(client, job)]
     lines = [f"Each task {words}."] if (words := needed(job)) else []
     with contextlib.suppress(OmError):  # another user's list, or its home is off
         if job.queue.is_list and job.queue.failed:
             lines += await failures.story(client, job, None)
-    return False, lines
+    return "", lines
 
 
 def _why(job: str, age_s: float, as_json: bool, failed: list[str]) -> None:

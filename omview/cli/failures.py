@@ -13,11 +13,13 @@ from omcore.language.failures import TAIL_BYTES, by_cause, cause, last_error
 from omcore.language.signals import ending
 from omcore.types import ClusterView, JobView, TaskView
 from omview import format as fmt
-from omview.cli.find import node_name
-from omview.model.use import used
+from omview.cli.find import SHORT_ID, node_name
+from omview.model.jobs import is_sigkill
+from omview.model.use import needed, used
 
 MOST_CAUSES = 10
 MOST_READ = 5000  # failed tasks that `why` counts
+SIGKILL_MEANS = "The kernel sends SIGKILL (status 137 in a shell) when memory runs out, and so does kill -9."
 
 
 def counted(tasks: Sequence[TaskView]) -> list[str]:
@@ -53,6 +55,7 @@ async def end_of(client: Client, view: ClusterView, job: JobView) -> list[str]:
     lines = [
         f"{job.name}: {reason.rstrip('.')}.",
         *([f"{job.note.rstrip('.')}."] if job.note not in reason else []),
+        *[SIGKILL_MEANS] * (is_sigkill(job.status) and not (job.cancelled or job.note)),
         *([f"Its last error: {error}"] if error else []),
         f"It ran on {node_name(view, job.node)}, and ended{when}, after {fmt.age(job.age_s)}.",
         *_use(job.cpu_s, job.peak_bytes),
@@ -70,6 +73,7 @@ async def story(client: Client, job: JobView, number: int | None) -> list[str]:
             lines = [
                 f"{job.name}.{number} {outcome(task)}.",
                 *filter(None, reasons),
+                *[SIGKILL_MEANS] * _was_killed(task),
                 *_use(task.cpu_s, task.peak_bytes),
             ]
             return [clean(line, 600) for line in lines] + [f"Its output: omview logs {job.name}.{number}"] * bool(
@@ -81,4 +85,19 @@ async def story(client: Client, job: JobView, number: int | None) -> list[str]:
         if len(failed) == MOST_READ:
             break
     first = [f"Of the first {MOST_READ:,} failures:"] * (len(failed) == MOST_READ)
-    return [*first, *counted(failed), f"Their output: omview logs {job.name} --failed"] if failed else []
+    killed = [SIGKILL_MEANS] * any(map(_was_killed, failed))
+    return [*first, *counted(failed), *killed, f"Their output: omview logs {job.name} --failed"] if failed else []
+
+
+def _was_killed(task: TaskView) -> bool:
+    return task.state == "failed" and is_sigkill(task.status) and not task.note
+
+
+async def end_of_batch_job(client: Client, job: JobView) -> list[str]:
+    """Return what `why` says about a batch job that has failed and is no array, below its error."""
+    lines = []
+    with contextlib.suppress(OmError):  # another user's job, its home is off, or only its result is left
+        async for task in client.tasks(job.id):
+            lines += [f"It {outcome(task)}.", *[SIGKILL_MEANS] * _was_killed(task)]
+    lines += [f"It {words}."] if (words := needed(job)) else []
+    return [clean(line, 600) for line in (*lines, f"Its output: omview logs {job.id[:SHORT_ID]}")]

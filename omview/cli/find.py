@@ -14,13 +14,14 @@ from omcore.language.hostlist import expand
 from omcore.types import CheckpointView, ClusterView, JobState, JobView, NodeView, replace
 from omcore.types.queue import MOST_TASKS
 from omview.model.cluster import node_name as node_name
+from omview.model.workflows import Folded, title, workflows
 
 SHORTEST_PREFIX = 2  # characters of an id; a single one could match by accident
 SHORT_ID = 8
 
 
 def find_job(view: ClusterView, word: str) -> JobView:
-    """Return the job whose id, name or unique id prefix is `word`, or that was adopted here with that PID.
+    """Return the job whose id, name, title or unique id prefix is `word`, or that was adopted here with that PID.
 
     Of several jobs with that name, it is the one that runs, or else the newest. Raises UsageError with a suggestion.
     """
@@ -28,10 +29,12 @@ def find_job(view: ClusterView, word: str) -> JobView:
     for fits in (
         [job for job in jobs if job.id == word],
         [job for job in jobs if job.name == word],
+        [job for job in jobs if word and title(job) == word],
         [job for job in jobs if job.adopted_pid and (str(job.adopted_pid), job.home) == (word, view.number)],
         [job for job in jobs if len(word) >= SHORTEST_PREFIX and job.id.startswith(word.lower())],
     ):
-        live = [job for job in fits if not has_ended(job)] or (_newest(fits) if fits and fits[0].name == word else fits)
+        is_named = bool(fits) and word in (fits[0].name, title(fits[0]))
+        live = [job for job in fits if not has_ended(job)] or (_newest(fits) if is_named else fits)
         if len(live) == 1:
             return live[0]
         if live:
@@ -42,10 +45,25 @@ def find_job(view: ClusterView, word: str) -> JobView:
             f"Task {task[1]} of {task[0].name} is not running, or has only just started.",
             f"See: omview tasks {task[0].name}",
         )
+    if workflow := find_workflow(view, word):
+        steps = f"omview jobs {shlex.quote(workflow.row.name)}"
+        raise UsageError(f"{word!a} is a workflow, and not one job.", f"Name one of its steps. To list them: {steps}")
     if any(node.name == word for node in view.nodes):
         raise UsageError(f"There is no job {word!a}.", f"{word} is a node. To list its jobs: omview jobs node={word}")
     names = [job.name for job in jobs if job.name]
     raise UsageError(f"There is no job {ascii(word)}.", _near(word, names) or "omview jobs lists them")
+
+
+def find_workflow(view: ClusterView, word: str) -> Folded | None:
+    """Return the workflow whose row has this name or id, unless a job has that name, as the one that submits does."""
+    if any(word in (job.name, job.id) for job in view.jobs):
+        return None
+    fits = [one for key, one in workflows(view.jobs).items() if word in (one.row.name, key, key[:SHORT_ID])]
+    fits = [one for one in fits if not has_ended(one.row)] or sorted(fits, key=lambda one: one.row.ended_at)[-1:]
+    if len(fits) > 1:
+        ids = ", ".join(one.row.id[:SHORT_ID] for one in fits[:6])
+        raise UsageError(f"{word!a} matches {len(fits)} workflows.", f"name one by its id: {ids}")
+    return fits[0] if fits else None
 
 
 def find_with_checkpoints(view: ClusterView, kept: Sequence[CheckpointView], word: str) -> JobView:

@@ -7,18 +7,22 @@ import itertools
 import click
 
 from omcore.client import Client
+from omcore.client.waiting import has_ended
 from omcore.common.text import clean
-from omcore.errors import EngineUnreachable, OmError
+from omcore.errors import EngineUnreachable, OmError, Refused
 from omcore.language.job_settings import CHECKPOINT
 from omcore.language.signals import parse_signal, signal_name
 from omcore.types import ClusterView, JobView
 from omview.cli.connect import patiently, view_of, view_with, with_client
 from omview.cli.errors import complain
-from omview.cli.find import SHORT_ID, find_job, find_tasks
+from omview.cli.find import SHORT_ID, find_job, find_tasks, find_workflow
 from omview.cli.listing import job_fields
 from omview.cli.output import as_json, print_json
 from omview.cli.sizes import seconds
 from omview.cli.wait import unfinished
+from omview.model.cluster import node_name
+from omview.model.jobs import row_label
+from omview.model.workflows import Folded, workflow_of
 
 
 def signal_number(ctx: click.Context, param: click.Parameter, value: str) -> int:
@@ -77,7 +81,7 @@ def kill(number: int, everything: bool, job: tuple[str, ...]) -> int:
 
     If the job's node is not responding, the signal is delivered when it is back, and the exit status is 1. KILL does
     not wait for a lost node or a move in doubt: it abandons the job. TERM, KILL, INT, HUP and QUIT also cancel a queued
-    job, the queued tasks of a list, or one task: sweep.17
+    job, the queued tasks of a list, or one task: sweep.17. A workflow stands for its unfinished steps.
 
     If a JOB has ended or refuses the signal, the others still get it, and the exit status is 1.
     """
@@ -91,7 +95,11 @@ def kill(number: int, everything: bool, job: tuple[str, ...]) -> int:
         if not words:
             click.echo("You have no jobs.")
         view, code = await view_of(client, *words, by_name=False), 0
-        for found, task in find_tasks(view, words):  # all first, so that a typo changes nothing
+        flows = {word: flow for word in job if (flow := find_workflow(view, word))}
+        meant = find_tasks(view, [word for word in words if word not in flows])  # first, so that a typo changes nothing
+        for flow in flows.values():
+            meant += [(member, None) for member in await _unfinished_members(client, view, flow)]
+        for found, task in meant:
             try:
                 code |= await _signal(client, view, found, task, number)
             except EngineUnreachable:
@@ -99,9 +107,28 @@ def kill(number: int, everything: bool, job: tuple[str, ...]) -> int:
             except OmError as error:
                 complain(error.text, error.hint)
                 code = 1
+        for flow in flows.values():
+            _say_if_it_submits(view, flow)
         return code
 
     return with_client(session)
+
+
+async def _unfinished_members(client: Client, view: ClusterView, flow: Folded) -> list[JobView]:
+    """Return the job that submits, and then the steps: the waiting ones first, or they would take the freed cores."""
+    if has_ended(flow.row):
+        raise Refused(f"{flow.row.name} has already ended.", f"See: omview jobs {flow.row.name}")
+    jobs = (await client.with_waiting(view)).jobs
+    steps = [job for job in jobs if (workflow := workflow_of(job)) and workflow.id == flow.row.id]
+    steps.sort(key=lambda job: job.queue.running if job.queue else 0)
+    return [job for job in (*filter(None, [flow.submitter]), *steps) if not has_ended(job)]
+
+
+def _say_if_it_submits(view: ClusterView, flow: Folded) -> None:
+    workflow = workflow_of(flow.steps[0])
+    if workflow and workflow.runs and not workflow.job:
+        text = f"{workflow.name} itself is no job, and may submit more. End it on {node_name(view, flow.row.home)}."
+        click.echo(f"omview: {clean(text, 600)}", err=True)
 
 
 async def _signal(client: Client, view: ClusterView, job: JobView, task: int | None, number: int) -> int:
@@ -113,7 +140,7 @@ async def _signal(client: Client, view: ClusterView, job: JobView, task: int | N
         click.echo(f"omview: {clean(waits, 1000)}", err=True)
         return 1
     else:
-        click.echo(f"sent {signal_name(number)} to {job.name or job.id[:SHORT_ID]}")
+        click.echo(f"sent {signal_name(number)} to {clean(row_label(job), 200)}")
     return 0
 
 

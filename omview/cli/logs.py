@@ -21,7 +21,9 @@ from omcore.types import JobId, JobState, JobView, replace
 from omcore.types.queue import MOST_TASKS
 from omview.cli import failures, log_files
 from omview.cli.connect import view_of
-from omview.cli.find import find_job, find_task
+from omview.cli.find import SHORT_ID, find_job, find_task, find_workflow
+from omview.model.jobs import row_label
+from omview.model.workflows import Folded
 from omview.terminal.delivery import DIFFERS, Deliveries
 
 HELD_BACK = "Without a terminal, many programs hold their output back until they end."
@@ -79,6 +81,7 @@ def logs(job: str, follow: bool, last: int | None, failed: bool, criu: bool) -> 
 
     If it has an output file, from --output or sbatch, that is read.
     JOB may be a list, or one of its tasks: sweep.17. With --failed, everything goes to stdout.
+    Of a workflow, the failed steps are printed.
     """
     with contextlib.suppress(BrokenPipeError):
         asyncio.run(_criu_log(job) if criu else _failed_logs(job, last) if failed else _logs(job, follow, last))
@@ -93,7 +96,10 @@ async def _criu_log(word: str) -> None:
 
 async def _failed_logs(word: str, last: int | None) -> None:
     async with await connect() as client:
-        found, number = find_task(await view_of(client, word), word)
+        if flow := find_workflow(view := await view_of(client, word), word):
+            await _print_failed_steps(client, flow, last)
+            return
+        found, number = find_task(view, word)
         if number is not None or not (found.queue and found.queue.is_list):
             raise UsageError(f"--failed needs a list of tasks, and {word} is none.", f"Type: omview logs {word}")
         gap, gaps = "", Gaps()
@@ -111,7 +117,11 @@ async def _failed_logs(word: str, last: int | None) -> None:
 
 async def _logs(word: str, follow: bool, last: int | None) -> None:
     async with await connect() as client:
-        found, number = find_task(view := await view_of(client, word), word)
+        view = await view_of(client, word)
+        if not follow and (flow := find_workflow(view, word)):
+            await _print_failed_steps(client, flow, last)
+            return
+        found, number = find_task(view, word)
         if found.queue is None and found.output:
             await _print_file(client, found, follow, last)
         elif found.queue is None:
@@ -127,6 +137,19 @@ async def _logs(word: str, follow: bool, last: int | None) -> None:
             await _print_file(client, found, False, last)
         else:
             await _print_tasks(client, found, number, last)
+
+
+async def _print_failed_steps(client: Client, flow: Folded, last: int | None) -> None:
+    gap, gaps = "", Gaps()
+    for step in reversed(flow.failed):
+        async for task in client.tasks(step.id, "failed"):
+            name = row_label(step) + f".{task.number}" * bool(step.queue and step.queue.total > 1)
+            click.echo(gap + clean(f"==> {name} ({step.id[:SHORT_ID]}) {failures.outcome(task)}", 400))
+            await _print_task(client, step.id, task.number, name, last, gaps, errors_to=sys.stdout.buffer)
+            gap = "\n"
+    if not gap:
+        _say(f"{flow.row.name} has no failed steps. To list all: omview jobs {flow.row.name}")
+    gaps.check()
 
 
 async def _is_retired(client: Client, job: JobView) -> bool:

@@ -19,12 +19,13 @@ from omcore.errors import EngineUnreachable, UsageError
 from omcore.host.linux.user_name import user_name
 from omcore.language.job_variables import JOB
 from omcore.language.signals import ending
-from omcore.types import ClusterView, JobId, JobState, JobView
+from omcore.types import ClusterView, JobId, JobState, JobView, replace
 from omcore.types.queue import STALLED
 from omcore.types.saved import FOR_ROOM
 from omview.cli import progress
 from omview.cli.connect import patiently, view_of, whole_view
-from omview.cli.find import find_job
+from omview.cli.find import find_job, find_workflow
+from omview.model.workflows import workflows
 
 LOST = 255
 EARLIER_S = 86400.0
@@ -34,7 +35,7 @@ PATIENCE_S = 60  # how long to wait for a restarting engine
 @click.command()
 @click.argument("job", nargs=-1)
 def wait(job: tuple[str, ...]) -> int:
-    """Wait until each JOB or list has ended, and exit with the status of the first one that has failed.
+    """Wait until each JOB, list or workflow has ended, and exit with the status of the first one that has failed.
 
     Without JOB, wait for all your jobs and lists that have not ended yet.
 
@@ -42,18 +43,22 @@ def wait(job: tuple[str, ...]) -> int:
     and a lost job 255. Interrupting this command leaves the jobs running.
     """
     found: dict[JobId, JobView] = {}
+    flows: set[JobId] = set()
     try:
         if job:
             view = patiently(lambda client: view_of(client, *job))
-            found = {one.id: one for one in (find_job(view, word) for word in job)}
-            _follow(found)
+            rows = {word: flow.row for word in job if (flow := find_workflow(view, word))}
+            found = {one.id: one for one in (rows.get(word) or find_job(view, word) for word in job)}
+            flows = {row.id for row in rows.values()}
+            _follow(found, with_workflows=bool(flows))
         while not job and (more := patiently(unfinished)):  # other homes list only so many at a time
             found |= more
             _follow(found)
     finally:
         progress.show()
     for one in found.values():
-        if text := _remark(one, among_others=len(found) > 1 or not job):
+        text = _of_workflow(one) if one.id in flows else _remark(one, among_others=len(found) > 1 or not job)
+        if text:
             click.echo(clean(f"omview: {one.name}: {text}", 1000), err=True)
     if not job:
         _name_earlier_failures(patiently(whole_view).jobs, found)
@@ -84,14 +89,20 @@ def _name_earlier_failures(jobs: Iterable[JobView], awaited: Container[JobId]) -
         click.echo(clean(f"omview: failed earlier, and not counted here: {some}. See: omview jobs -a", 1000), err=True)
 
 
-def _follow(found: dict[JobId, JobView]) -> None:
+def _follow(found: dict[JobId, JobView], with_workflows: bool = False) -> None:
     heard = time.monotonic()
     told: dict[JobId, str] = {}
 
     async def show() -> None:
         nonlocal heard
         async with _looking() as look:
-            async for now in watch(look, [job for job, view in found.items() if not has_ended(view)]):
+
+            async def with_rows(jobs: set[JobId]) -> ClusterView:
+                view = await look(jobs)
+                return replace(view, jobs=(*view.jobs, *(one.row for one in workflows(view.jobs).values())))
+
+            unended = [job for job, view in found.items() if not has_ended(view)]
+            async for now in watch(with_rows if with_workflows else look, unended):
                 heard = time.monotonic()
                 found.update(now)
                 _tell_obstacles(now.values(), told)
@@ -147,6 +158,12 @@ def _obstacle(job: JobView) -> str:
         return f"{job.doubt.text}. See: omview jobs"
     held = job.queue is not None and job.queue.held and job.queue.waiting
     return job.note if held or job.state is JobState.LOST or job.note_about == "input" else ""
+
+
+def _of_workflow(row: JobView) -> str:
+    if not (row.status and row.queue):
+        return ""
+    return f"{row.note or row.queue.words}. See: omview jobs {row.name}"
 
 
 def _remark(job: JobView, among_others: bool) -> str:

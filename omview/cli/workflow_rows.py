@@ -1,4 +1,4 @@
-"""Workflows in `omview jobs`: their fields of --json, and the lines about their failed steps."""
+"""Workflows in `omview jobs` and `why`: their fields of --json, and the lines about their failed steps."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from omview.json_text import Json
 from omview.model.jobs import row_label
 from omview.model.workflows import Folded, error_of, workflow_of
 
-MOST_FAILED = 3
+MOST_FAILED, MOST_TOLD = 3, 10
 
 
 def batch_fields(job: JobView) -> dict[str, Json]:
@@ -22,6 +22,20 @@ def batch_fields(job: JobView) -> dict[str, Json]:
         "error": error_of(job) or None,
         "workflow": {"id": workflow.id, "name": workflow.name, "job": workflow.job or None} if workflow else None,
     }
+
+
+def story_of(workflow: Folded) -> list[str]:
+    """Return what `why` says about a workflow."""
+    row, failed = workflow.row, workflow.failed
+    name = shlex.quote(row.name)
+    lines = [
+        f"{row.name}: {'; '.join(filter(None, (row.queue.words if row.queue else '', row.note)))}.",
+        *(f"{row_label(step)}: {error_of(step) or 'some of its tasks have failed'}" for step in failed[:MOST_TOLD]),
+        *[f"and {fmt.count(len(failed) - MOST_TOLD, 'other step')}"] * (len(failed) > MOST_TOLD),
+        *[f"Their output: omview logs {name}"] * bool(failed),
+        f"All steps, with what they have used: omview jobs -a {name}",
+    ]
+    return [clean(line, 600) for line in lines]
 
 
 def failure_lines(workflow: Folded) -> list[str]:

@@ -23,6 +23,7 @@ from omcore.types import (
 )
 from omview import format as fmt
 from omview.model.cluster import job_label, node_name, per_core
+from omview.model.workflows import titles
 
 if TYPE_CHECKING:
     from omview.json_text import Json
@@ -129,12 +130,12 @@ def entries(
     moves: dict[str, list[tuple[MoveView, float]]] = {}
     for move in view.moves:
         moves.setdefault(move.name, []).append((move, now - move.started_age_s))
-    found = decided
+    found, titled = decided, titles(view.jobs)
     for event, at in events:
         entry = _of_event(event, at)
         moved = move_of(entry, moves.get(entry.subject, ()))
         if moved is None:
-            found.append(entry)
+            found.append(replace(entry, subject=titled[entry.subject]) if entry.subject in titled else entry)
         elif moved.by != "balancer" or (moved.job, moved.dest) not in told:
             nodes = node_name(view, moved.source), node_name(view, moved.dest)
             found.append(replace(entry, user=moved.user, nodes=nodes))

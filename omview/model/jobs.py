@@ -171,6 +171,11 @@ def time_left(queue: QueueView) -> str:
     return f"{fmt.age(queue.left_s)} left" if queue.left_s is not None and queue.ended < queue.total else ""
 
 
+def is_sigkill(status: int | None) -> bool:
+    """Return whether SIGKILL has ended a program, or the command of a shell."""
+    return status in (-SIGKILL, 128 + SIGKILL)
+
+
 def explanation(job: JobView) -> str:
     """Return in sentences why a job does not run, and its note."""
     state = ""
@@ -183,7 +188,7 @@ def explanation(job: JobView) -> str:
         state = f"it ended with {status_words(job.status)}" if exited else ""
         if exited and (name := passed_on(job.status or 0)):
             state += f", which is how a shell says that {name} has ended its command"
-        if exited and job.status in (-SIGKILL, 128 + SIGKILL) and not (job.cancelled or job.note):
+        if exited and is_sigkill(job.status) and not (job.cancelled or job.note):
             state += "; the kernel sends that signal when memory runs out, and so does kill -9"
     elif job.suspended:
         state = f"it is suspended {job.suspended}"

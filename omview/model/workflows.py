@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 
 import msgspec
 
-from omcore.types import JobId, JobState, JobView, Movable, replace
+from omcore.types import EventView, JobId, JobState, JobView, Movable, replace
 from omcore.types.workflows import Workflow
 
 
@@ -37,8 +37,20 @@ def workflow_of(job: JobView) -> Workflow | None:
 
 
 def title(job: JobView) -> str:
-    """Return the comment of a step, or ""."""
-    return job.batch.comment if job.batch and workflow_of(job) else ""
+    """Return the comment under which a batch job is shown, or ""."""
+    return job.batch.title(job.name) if job.batch else ""
+
+
+def titles(jobs: Sequence[JobView]) -> dict[str, str]:
+    """Return the titles of steps by their names.  Events have only the names, since other users read them too."""
+    found = {job.name: text for job in jobs if (text := title(job))}
+    singles = (job for job in jobs if job.name in found and job.queue and job.queue.total == 1)
+    return found | {f"{job.name}.1": found[job.name] for job in singles}
+
+
+def subject_of(event: EventView, jobs: Sequence[JobView]) -> str:
+    """Return what an event is about: of a step, its title."""
+    return titles(jobs).get(event.subject, event.subject)
 
 
 def error_of(job: JobView) -> str:

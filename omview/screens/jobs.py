@@ -31,6 +31,7 @@ from omview.widgets.sheet import Hit, Sheet
 
 EXAMPLES = ("sweep", "state=waiting", "user=ana", "list", "!task", "!ended")
 TWO_PANES_FROM = 110  # columns
+_OUTPUT_ROWS = 2  # that a graph leaves below it: a title and the last line
 
 
 def _output_label(job: JobView, task: TaskView | None) -> str:
@@ -75,7 +76,7 @@ class JobScreen(FilteredScreen):
         self._inside: set[JobId] = set()  # the jobs of workflows
         self._counts: list[tuple[str, int]] = []
         self._at, self._top, self._room = 0, 0, 1
-        self._most_rows = 12
+        self._most_rows = 0
         self._tasks, self._tail = TaskReader(self), OutputTail(self)
         self._lives = LifeReader(self)
         self._known = logic.KnownTasks()  # of the list under the cursor
@@ -176,7 +177,8 @@ class JobScreen(FilteredScreen):
             none = f"There are no jobs. {key_for('app.run')} starts one."
             sheet.put(2, y, self.no_match() if look.view.jobs else none, "muted")
             return
-        self._most_rows = max(self._most_rows, len(self._jobs))  # the details must not jump as tasks come and go
+        # The details must not jump as tasks come and go.
+        self._most_rows = max(self._most_rows, len(self._jobs), 12 if sheet.height >= 30 else 6)
         pane = Sheet(sheet.width - 4, max((bottom - y) // 2 - (sheet.height < 30), bottom - y - self._most_rows - 2))
         self._table(sheet, y, bottom - pane.height - gap + 1, sheet.width - 1, look.view)
         if sheet.height >= 24:
@@ -196,7 +198,7 @@ class JobScreen(FilteredScreen):
             x, y = 0, job_details.draw_details(pane, width, job, look.view, self._known, task)
         top = y + (pane.height > 12)
         rows = pane.height - top if beside else max(LEAST_ROWS, (pane.height - top) * 2 // 3)
-        has_graph = not workflow and top + rows <= pane.height
+        has_graph = not workflow and top + rows + _OUTPUT_ROWS * (not beside) <= pane.height
         if has_graph and draw_graph(pane, Region(0, top, width, rows), *self._lives.life(job, look)):
             y = top + rows
         if beside:

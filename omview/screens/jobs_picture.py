@@ -108,10 +108,11 @@ def draw_row(sheet: Sheet, y: int, plan: Columns, job: JobView, view: ClusterVie
     if job.queue is None:
         away = job.node != job.home and not ended
         _cell(sheet, y, plan, "node", node_name(view, job.node), "guest" if away else "muted")
-        if not ended and not job.suspended:
+        is_over = ended or job.state is JobState.LOST
+        if not is_over and not job.suspended:
             _cell(sheet, y, plan, "cpu", fmt.cpu(job.cpu_percent), "text")
             _cell(sheet, y, plan, "mem", fmt.mem(job.rss_bytes), "text")
-        elif ended and job.cpu_s is not None:  # its average and its peak
+        elif is_over and job.cpu_s is not None:  # its average and its peak
             _cell(sheet, y, plan, "cpu", fmt.cpu(100 * job.cpu_s / max(job.age_s, job.cpu_s / 1000, 0.001)), "muted")
             _cell(sheet, y, plan, "mem", fmt.mem(job.peak_bytes), "muted")
     _cell(sheet, y, plan, "age", _end(job, now) or fmt.age(job.age_s), "muted")
@@ -120,7 +121,7 @@ def draw_row(sheet: Sheet, y: int, plan: Columns, job: JobView, view: ClusterVie
 
 def _end(job: JobView, now: float) -> str:
     """Return when a job has ended, "at 04:33" or "on 27 Nov"; "" if it has not, or that is unknown."""
-    if job.state is not JobState.ENDED or not job.ended_at:
+    if job.state not in (JobState.ENDED, JobState.LOST) or not job.ended_at:
         return ""
     return f"at {fmt.clock(job.ended_at, False)}" if now - job.ended_at < 20 * 3600 else f"on {fmt.day(job.ended_at)}"
 

@@ -32,3 +32,12 @@ def test_only_a_program_that_calls_sbatch_is_a_submitter(tmp_path):
     os.close(theirs)
     flow = f"flow-{(tmp_path / 'pid').read_text().strip()}"
     assert (tmp_path / "seen").read_text().split() == ["typed", "typed", flow, flow]
+
+
+def test_a_program_whose_group_is_led_from_outside_its_namespace_is_a_submitter_and_the_init_is_none(tmp_path):
+    (tmp_path / "ask.py").write_text(ASK)
+    ask = f"{shlex.quote(sys.executable)} ask.py"
+    (tmp_path / "flow").write_text(f"#!/bin/sh\n{ask}\ntrue\n")
+    (tmp_path / "flow").chmod(0o755)
+    subprocess.run(["unshare", "-rpf", "--mount-proc", "sh", "-c", f"./flow; {ask}; true"], cwd=tmp_path, check=True)
+    assert (tmp_path / "seen").read_text().split() == ["flow-2", "typed"]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from omcore.types import JobId, JobState, JobView, QueueView, replace
+from omcore.types import EventView, JobId, JobState, JobView, QueueView, replace
 from omcore.types.workflows import BatchView, Workflow
 from omcore.users.visibility import jobs_seen
 from omview.model.job_order import ordered
@@ -43,6 +43,11 @@ def test_the_only_job_of_a_program_is_no_workflow():
     assert list(map(row_label, rows((step(1, "done", replace(FLOW, steps=1)),)))) == ["uuid-1"]
 
 
+def test_the_only_job_of_a_program_has_its_title_if_its_name_is_a_uuid():
+    only = replace(step(1, "failed", replace(FLOW, steps=1)), name="d3a12b72-ac1d-42e6-9ae6-66762966c2c6-1")
+    assert row_label(only) == "rule_1"
+
+
 def test_a_job_that_submits_is_inside_its_workflow_and_its_failure_counts():
     head = replace(step(9, "failed"), batch=None)
     done = replace(FLOW, job=head.id, runs=False, steps=1, tasks=QueueView(True, done=1))
@@ -57,8 +62,10 @@ def test_other_users_see_neither_titles_nor_errors():
 
 @pytest.mark.io
 async def test_enter_unfolds_the_row_that_screen_1_shows_too():
-    async with running(demo.DemoClient(demo.view(jobs=STEPS))) as (app, pilot):
+    events = tuple(EventView(n, 1.0, "failed", name, "with status 1") for n, name in enumerate(("uuid-1", "uuid-1.1")))
+    async with running(demo.DemoClient(replace(demo.view(jobs=STEPS), events=events))) as (app, pilot):
         await shows(app, pilot, "58/60 done")
+        assert "failed      rule_1" in text(app)
         assert "uuid" not in text(app)
         await pilot.press("8")
         await shows(app, pilot, "× rule_1  singular")
