@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 
 import msgspec
 
-from omcore.types import EventView, JobId, JobState, JobView, Movable, replace
+from omcore.types import JobId, JobState, JobView, Movable, replace
 from omcore.types.workflows import Workflow
 
 
@@ -48,9 +48,9 @@ def titles(jobs: Sequence[JobView]) -> dict[str, str]:
     return found | {f"{job.name}.1": found[job.name] for job in singles}
 
 
-def subject_of(event: EventView, jobs: Sequence[JobView]) -> str:
-    """Return what an event is about: of a step, its title."""
-    return titles(jobs).get(event.subject, event.subject)
+def shown_as(subject: str, jobs: Sequence[JobView]) -> str:
+    """Return what the subject of an event is called: a step by its title."""
+    return titles(jobs).get(subject, subject)
 
 
 def error_of(job: JobView) -> str:

@@ -22,7 +22,7 @@ from omview.model.cluster import live_jobs, node_name, sums
 from omview.model.decisions import event_text
 from omview.model.history import SPANS
 from omview.model.processes import Filter
-from omview.model.workflows import subject_of
+from omview.model.workflows import shown_as
 from omview.screens.base import bindings
 from omview.screens.filtered import FilteredScreen
 from omview.widgets.bars import area, fit_top, level, nice_top
@@ -345,7 +345,7 @@ class HistoryScreen(FilteredScreen):
             x = sheet.put(left, row, f"{fmt.day(event.at)} {fmt.clock(event.at)}", "faint") + 2
             sheet.put(x, row, fmt.cut(event.kind, 10), {"moved": "move", "failed": "bad b"}.get(event.kind, "muted"))
             text = event_text(event, self.om.view)
-            subject = subject_of(event, self.om.view.jobs if self.om.view else ())
+            subject = shown_as(event.subject, self.om.view.jobs if self.om.view else ())
             sheet.put(x + 12, row, fmt.cut_middle(subject, name), "text")
             sheet.put(x + name + 14, row, fmt.cut(text, sheet.width - x - name - 16), "muted")
             sheet.hit(left, row, sheet.width - left - 2, 1, "moment", event.at)

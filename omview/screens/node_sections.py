@@ -13,7 +13,7 @@ from omview import format as fmt
 from omview.model.cluster import jobs_away
 from omview.model.decisions import without_kind
 from omview.model.sessions import paths
-from omview.model.workflows import subject_of
+from omview.model.workflows import shown_as
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.gauges import disk_line, gpu_line, is_tight
 from omview.widgets.hardware import Figure
@@ -122,5 +122,5 @@ def _figures_line(sheet: Sheet, x: int, y: int, width: int, figures: Sequence[Fi
 
 def _event_line(sheet: Sheet, x: int, y: int, width: int, event: EventView, look: DrawContext) -> None:
     at = sheet.put(x, y, fmt.stamp(look.moments.of_event(event, look.now), look.now), "faint") + 2
-    text = f"{event.kind} {subject_of(event, look.view.jobs)}  {without_kind(event.kind, event.text)}"
+    text = f"{event.kind} {shown_as(event.subject, look.view.jobs)}  {without_kind(event.kind, event.text)}"
     sheet.put(at, y, fmt.cut(text, x + width - at), "bad" if event.kind == "failed" else "muted")

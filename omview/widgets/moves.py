@@ -8,7 +8,7 @@ from omview.commands import by_id, key_for
 from omview.model.cluster import STEPS, doubtful_jobs, ended_moves, move_share, node_name, running_moves
 from omview.model.decisions import LogEntry, event_text
 from omview.model.move_log import asker, is_about_job, outcomes
-from omview.model.workflows import subject_of
+from omview.model.workflows import shown_as
 from omview.widgets.bars import share_bar
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Ink, Sheet
@@ -129,7 +129,7 @@ def event_line(sheet: Sheet, x: int, y: int, width: int, look: DrawContext, even
     sheet.put(at, y, fmt.cut(event.kind, 10), specs.get(event.kind, "muted"))
     at += 12
     subject = 16 if narrow else 28
-    sheet.put(at, y, fmt.cut_middle(subject_of(event, look.view.jobs), subject), "text")
+    sheet.put(at, y, fmt.cut_middle(shown_as(event.subject, look.view.jobs), subject), "text")
     at += subject + 2
     sheet.put(
         at, y, fmt.cut(event_text(event, look.view), x + width - at), "text" if event.kind == "failed" else "muted"

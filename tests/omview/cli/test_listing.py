@@ -18,7 +18,8 @@ from tests.omview.cli.fake import OVER, WORKER, FakeClient, Omview, proc
 NODE_FIELDS = "name number state load cpu_percent mem_used_bytes mem_total_bytes cores age_s speed settings"
 JOB_FIELDS = (
     "id name command user home node pid state locked moves note doubt wishes part_of net ports home_ports checkpoints"
-    " status end cancelled timed_out request task_of tasks directory started ended cpu_s peak_bytes reason"
+    " status end cancelled timed_out request task_of comment error workflow tasks"
+    " directory started ended cpu_s peak_bytes reason"
 )
 
 

@@ -71,13 +71,14 @@ async def test_of_a_workflow_only_failures_are_told_and_steps_that_ask(ash, work
     await ash.again()
     await step(ash, work, "true", label="quiet")
     await step(ash, work, "false", label="failed")
+    await step(ash, work, "false", details={"comment": "rule_fit"})
     await step(ash, work, "true", label="asked", mails_success=True)
     by[0] = replace(by[0], workflow="another")
     await step(ash, work, "true", label="alone")
     by[0] = None
     await step(ash, work, "true", label="typed")
     await until(lambda: (work / "told").exists() and "typed" in (work / "told").read_text())
-    assert (work / "told").read_text().split() == ["failed-3", "asked-4", "alone-5", "typed-6"]
+    assert (work / "told").read_text().split() == ["failed-3", "rule_fit", "asked-5", "alone-6", "typed-7"]
 
 
 async def test_what_a_job_submits_is_a_step_of_its_workflow(ash, work):

@@ -2,7 +2,8 @@
 
 import pytest
 
-from omcore.types import Life, replace
+from omcore.protocol.requests import JobOutput
+from omcore.types import JobState, Life, replace
 from omcore.types.use import Mark, Point
 from tests.support import demo
 from tests.support.appkit import running, shows, text
@@ -22,3 +23,23 @@ async def test_an_ended_job_has_a_graph_with_its_move(size):
         assert all(word in text(app) for word in ("CPU %", "Memory", "▴", "10 min", "at most 3.0 GiB"))
         await pilot.press("enter")
         await shows(app, pilot, "directory  /work/fit")
+
+
+async def test_a_small_terminal_has_both_the_graph_and_the_output():
+    async def output(*_, **__):
+        return JobOutput(((0, b"last words\n"), (0, b""), (0, b"")), ended=True)
+
+    client = demo.DemoClient(demo.view(jobs=(replace(ENDED, status=-9),)))
+    client.lives[ENDED.id], client.output = LIFE, output
+    async with running(client, "8", size=(80, 24)) as (app, pilot):
+        await shows(app, pilot, "quince")
+        await shows(app, pilot, "Output of tests")
+
+
+async def test_the_row_of_a_lost_job_has_its_peak_and_its_end():
+    lost = replace(ENDED, state=JobState.LOST, status=None, ended_at=demo.NOW - 300)
+    async with running(demo.DemoClient(demo.view(jobs=(lost,))), "8") as (app, pilot):
+        await shows(app, pilot, "× tests")
+        row = next(line for line in text(app).splitlines() if "× tests" in line)
+        assert "3.0G" in row
+        assert " at " in row
