@@ -111,6 +111,7 @@ INSIDE = Row(
     r"True \[1\]\nb'there' b'back' b'last' b''\nb'more' b'new'",
     files=FILES,
     stays=True,
+    accept=("port",),
 )
 
 
@@ -129,7 +130,7 @@ async def test_connections_inside_keep_their_ports_and_unread_bytes(work, ash, b
 async def test_a_failed_adoption_leaves_the_unread_bytes(row, failing, work, ash, monkeypatch):
     async def fail(run):
         with pytest.raises(CheckpointFailed):
-            await ash.client.adopt(run.pid, "home")
+            await ash.client.adopt(run.pid, "home", accept=row.accept)
 
     def with_unwritable_image(criu, surroundings, images, real=image.dump_argv, **named):
         (images / f"fs-{surroundings.pid}.img").mkdir()  # CRIU writes this after it has looked at the descriptors
