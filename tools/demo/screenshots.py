@@ -81,7 +81,7 @@ SHOTS = (
     Shot("palette", ("3", *"/job", "enter", "ctrl+p", *"mo"), "Move ", (128, 36)),
     Shot("tiny", size=(38, 9)),
     Shot("history", ("7",), "Load per core", (140, 40)),
-    Shot("sessions", ("5",), "tmux: ", (140, 36)),
+    Shot("sessions", ("5", "down"), "tmux: ", (140, 36)),
     JOBS,
 )
 

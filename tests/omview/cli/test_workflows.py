@@ -4,8 +4,8 @@ import pytest
 
 from omcore.protocol.requests import JobOutput
 from omcore.types import JobState, QueueView, TaskView, replace
-from tests.omview.app.screens.test_workflow_rows import FLOW, STEPS, step
 from tests.omview.cli.fake import WORKER, job
+from tests.omview.steps import FLOW, STEPS, step
 
 OVER = replace(FLOW, runs=False, steps=2, tasks=QueueView(True, done=1, failed=1))
 ENDED = (step(1, "failed", OVER), step(2, "done", OVER))

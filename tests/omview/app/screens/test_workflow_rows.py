@@ -2,31 +2,15 @@
 
 import pytest
 
-from omcore.types import EventView, JobId, JobState, JobView, QueueView, replace
-from omcore.types.workflows import BatchView, Workflow
+from omcore.types import EventView, QueueView, replace
+from omcore.types.workflows import BatchView
 from omcore.users.visibility import jobs_seen
 from omview.model.job_order import ordered
 from omview.model.jobs import row_label, state_of
 from omview.model.workflows import workflows
+from tests.omview.steps import FLOW, STEPS, step
 from tests.support import demo
 from tests.support.appkit import running, shows, text
-
-FLOW = Workflow("f" * 32, "snakemake-7", JobId(""), True, 60, QueueView(True, running=1, done=58, failed=1))
-
-
-def step(number, state, workflow=FLOW):
-    ended = state != "running"
-    return JobView(
-        *(demo.job_id(70 + number), f"uuid-{number}", ("sh", "-c", f"./work {number}"), "ana", 1, 1, 0),
-        state=JobState.ENDED if ended else JobState.STARTING,
-        status=int(state == "failed") if ended else None,
-        ended_at=(demo.clock() - 100 + number) * ended,
-        queue=QueueView(True, **{state: 1}),
-        batch=BatchView(f"rule_{number}", "singular" * (state == "failed"), workflow=workflow),
-    )
-
-
-STEPS = (step(1, "failed"), step(2, "done"), step(3, "running"))
 
 
 def rows(jobs, unfolded=()):
