@@ -52,7 +52,7 @@ class Site:
         """How many requests the node's view has sent to home."""
         script = (
             "import glob; from omcore.files.service.control import NodeView, ViewTask;"
-            "(place,) = glob.glob('/run/omview-lab/**/view-*', recursive=True);"
+            "(place,) = glob.glob('/run/omview-lab/run/omview/view-*');"
             "print(NodeView(ViewTask(place, '', 0, b'')).counts().requests)"
         )
         return int(self.sh(f'{sys.executable} -c "{script}"', node))
