@@ -85,7 +85,8 @@ def test_a_port_of_home_leads_to_the_job_and_can_be_changed(scene: Scene) -> Non
     scene.job("web", "--port", "8080:80", *TRAFFIC, "serve", "80")
     callers = [scene.beside("node3", *TRAFFIC, role, HOME, "8080", scene.stop) for role in ("talk", "crowd")]
     scene.tour("web")
-    assert omview("node1", "migrate", "web", "node2", "--limit", "8M").returncode == 0  # so long that SYNs are repeated
+    slowly = ("--limit", "8M")  # so long that SYNs are repeated
+    assert omview("node1", "migrate", "web", "node2", *slowly, "--yes").returncode == 0  # it has a UDP port too
     for caller in callers:
         scene.figures(caller)
     assert scene.who("node3", HOME, 8080) == SERVER
