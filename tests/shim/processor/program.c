@@ -110,11 +110,11 @@ static void pestered(void) { /* signals that it ignores must not end a wait, nor
     static char data[1 << 20];
     struct epoll_event event;
     struct timespec from, to;
-    int ends[2], result;
+    int ends[2], children[2], result;
     ready(), pipe(ends);
-    if (!fork())
+    if (!(children[0] = fork()))
         for (;;) usleep(20000), kill(getppid(), SIGWINCH);
-    if (!fork())
+    if (!(children[1] = fork()))
         for (;;) usleep(20000), read(ends[0], data, 1 << 16);
     for (int round = 0; round < 2; round++) {
         clock_gettime(CLOCK_MONOTONIC, &from);
@@ -123,6 +123,7 @@ static void pestered(void) { /* signals that it ignores must not end a wait, nor
         printf("%d %d\n", result, (to.tv_sec - from.tv_sec) * 1000000000L + to.tv_nsec - from.tv_nsec >= 300000000);
     }
     printf("%zd\n", write(ends[1], data, sizeof data));
+    for (int i = 0; i < 2; i++) kill(children[i], SIGKILL), waitpid(children[i], 0, 0); /* or the job lasts */
 }
 
 static void *reads_clock(void *unused) {
