@@ -42,14 +42,15 @@ BOMB = """
 import os, sys, time
 while not os.path.exists(sys.argv[1]):
     time.sleep(0.01)
-count = 0
+children = []
 try:
-    while count < 4000:
-        if os.fork() == 0:
-            time.sleep(1000)
-        count += 1
+    while len(children) < 4000:
+        children.append(os.fork() or time.sleep(1000))
 except BlockingIOError:
-    print(count, flush=True)
+    print(len(children), flush=True)
+for child in children:
+    os.kill(child, 9)
+    os.waitpid(child, 0)
 """
 
 HOG = """
