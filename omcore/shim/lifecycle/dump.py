@@ -317,7 +317,8 @@ class Dumper:
             raise Refused("the job has just ended")
         self._dump.status = status
         try:
-            self._finish(work, status, took)
+            with work.undo:
+                self._finish(work, status, took)
         except Refused:
             if os.WIFEXITED(status) and status and job.phase == "running":
                 with contextlib.suppress(SeizeError):
@@ -326,23 +327,22 @@ class Dumper:
 
     def _finish(self, work: CriuRun, status: int, took: float) -> None:
         job, call = self._job, self._dump.call
-        with work.undo as dump:
-            failed_before, self._has_failed = self._has_failed, True
-            if status or work.error or job.relay is None:
-                raise work.failure("dump.log", "criu could not dump the job")
-            faults.point("source.dump.done")
-            began = time.monotonic()
-            job.phase = "frozen"
-            try:
-                size = self._complete_images(work, job.relay)
-            except Passing as error:
-                raise Refused.for_now(f"its image cannot be finished: {error}") from error
-            except (OSError, ValueError, termios.error) as error:
-                raise Refused(f"its image cannot be finished: {error}") from error
-            self._freezer.set_aside(dump, call["lazy"])
-            cut_s = micro(time.monotonic() - began)
-            self._engine.succeed(call, criu_s=micro(took), cut_s=cut_s, bytes=size, tasks=len(self._dump.tasks))
-        self._has_failed, self._pending = failed_before, dump
+        failed_before, self._has_failed = self._has_failed, True
+        if status or work.error or job.relay is None:
+            raise work.failure("dump.log", "criu could not dump the job")
+        faults.point("source.dump.done")
+        began = time.monotonic()
+        job.phase = "frozen"
+        try:
+            size = self._complete_images(work, job.relay)
+        except Passing as error:
+            raise Refused.for_now(f"its image cannot be finished: {error}") from error
+        except (OSError, ValueError, termios.error) as error:
+            raise Refused(f"its image cannot be finished: {error}") from error
+        self._freezer.set_aside(work.undo, call["lazy"])
+        cut_s = micro(time.monotonic() - began)
+        self._engine.succeed(call, criu_s=micro(took), cut_s=cut_s, bytes=size, tasks=len(self._dump.tasks))
+        self._has_failed, self._pending = failed_before, work.undo
 
     def hold(self) -> None:
         """Hold the dumped job while its images are on their way, unless a cgroup does and CRIU still works with it."""
