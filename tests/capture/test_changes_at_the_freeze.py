@@ -51,6 +51,10 @@ def compute():
     while signal.SIGUSR1 not in signal.sigpending():
         sum(range(9999))
     signal.sigwait({signal.SIGUSR1})
+def stop_of_child():
+    child, status = os.waitpid(-1, os.WUNTRACED)
+    os.kill(child, signal.SIGKILL), os.waitpid(child, 0)  # a job lasts as long as what it leaves behind
+    return status >> 8
 print("up", flush=True)
 compute()
 exec(sys.argv[1])
@@ -91,7 +95,7 @@ async def test_a_child_that_stops_and_continues_all_the_time(traced):
         ("gate = libc.semget(0, 1, 0o600); libc.semctl(gate, 0, 16, 7)", "libc.semctl(gate, 0, 12)", b"7"),
         ("os.kill(os.getpid(), signal.SIGCONT)", "signal.SIGCONT in signal.sigpending()", b"True"),
         ("os.sched_setaffinity(0, {cpu := max(os.sched_getaffinity(0))})", "os.sched_getaffinity(0) == {cpu}", b"True"),
-        ("os.fork() or (os.kill(os.getpid(), 19), os._exit(0))", "os.waitpid(-1, os.WUNTRACED)[1] >> 8", b"19"),
+        ("os.fork() or (os.kill(os.getpid(), 19), os._exit(0))", "stop_of_child()", b"19"),
     ],
     ids=["semaphore", "signal", "processors", "stopped_child"],
 )
