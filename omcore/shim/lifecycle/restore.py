@@ -441,10 +441,10 @@ class Restorer:
         if self._locks.is_late:
             self._locks.give_late()
         problem = self._locks.problem
-        self._freezer.lock_ages.arrived(self._locks.locks)
         repair(self._freezer.plan_end(problem) if problem else self._resuming, self._job.tell_user)
         self._engine.succeed(call)
         self._files.after_resume()
+        self._freezer.lock_ages.arrived(self._locks.locks)
 
 
 def _close_all(fds: list[int]) -> None:
