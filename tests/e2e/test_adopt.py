@@ -104,14 +104,14 @@ def test_a_program_with_udp_sockets_answers_from_where_it_went(cluster: Cluster,
     found = re.search(r"ready (\d+)", shell.wait(r"ready \d+\s"))
     assert found is not None
     assert asked(cluster, "node1", "one") == "one"
-    refused = cluster.omview("node1", "migrate", found[1], "node2")
+    refused = cluster.omview("node1", "migrate", found[1], "node2", "--yes")
     assert refused.returncode == 1
     assert f"a UDP socket with the address {address_of(cluster, 'node1')}, which node2" in refused.stderr
     assert asked(cluster, "node1", "close") == "close"
-    moved = cluster.omview("node1", "migrate", found[1], "node2")
+    moved = cluster.omview("node1", "migrate", found[1], "node2", "--yes")
     assert moved.returncode == 0, moved.stdout + moved.stderr
     assert asked(cluster, "node2", "two") == "two"
-    assert cluster.omview("node1", "migrate", found[1], "home").returncode == 0
+    assert cluster.omview("node1", "migrate", found[1], "home", "--yes").returncode == 0
     assert asked(cluster, "node1", "three") == "three"
     shell.type("\x03")
     shell.wait("KeyboardInterrupt")
