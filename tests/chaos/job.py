@@ -46,10 +46,12 @@ def main() -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, {COUNTED})
     with open("/proc/self/comm", "w", encoding="ascii") as comm:
         comm.write("chaos-job")
+    idlers = []
     for _ in range(children):
-        if os.fork() == 0:
+        if (child := os.fork()) == 0:
             while True:
                 time.sleep(0.05)
+        idlers.append(child)
     memory = bytearray(os.urandom(ballast << 20))
     checksum = zlib.crc32(memory)
     poll = select.poll()
@@ -87,6 +89,9 @@ def main() -> None:
     whole = b"whole" if zlib.crc32(memory) == checksum else b"torn"
     held = state_of_lock(*lock)
     os.write(2, b"end n=%d signals=%d inputs=%d memory=%s lock=%s\n" % (number, signals, inputs, whole, held))
+    for child in idlers:  # a job lasts as long as what it leaves behind
+        os.kill(child, signal.SIGKILL)
+        os.waitpid(child, 0)
     sys.exit(status)
 
 
