@@ -101,11 +101,15 @@ async def test_a_reader_that_left_stops_the_writer() -> None:
         assert await job.sink.status() == -signal.SIGPIPE
 
 
-async def test_what_is_left_in_the_background_goes_with_the_root() -> None:
+async def test_what_is_left_in_the_background_runs_to_its_end() -> None:
     async with home() as here:
-        job = await here.start(["sh", "-c", "(echo early; sleep 1000) & sleep 0.2; exit 3"])
+        rest = "while kill -0 $$ 2>/dev/null; do sleep 0.01; done; echo late; read go <&3; echo $go"
+        job = await here.start(["sh", "-c", f"exec 3<&0; ({rest}) & exit 3"])
+        await job.sink.until(job.sink.out)
+        assert job.pod.phase == "running"
+        job.type(b"last\n")
         assert await job.sink.status() == 3
-        assert job.sink.out() == b"early\n"
+        assert job.sink.out() == b"late\nlast\n"
 
 
 async def test_errors_of_exec_are_told_in_words(tmp_path: Path) -> None:
