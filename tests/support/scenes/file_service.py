@@ -356,6 +356,8 @@ def main(names, scenes=SCENES, most_s=60):
     for name in names or scenes:
         signal.alarm(most_s)
         (home := BASE / name).mkdir()
+        for node in nodes:  # as a pod has at its start; a node may still hold the listing from the last scene
+            node.barrier()
         try:
             scenes[name](home, *nodes)
             trouble = "".join(log.read_text() for log in BASE.glob("*/log") if log.parent.name not in scenes)
