@@ -178,12 +178,19 @@ class Reaper:
                 self._finish(final)
             elif heir := job.leftovers.take_heir(found):
                 job.root = heir
-        elif job.phase == "dumping" and job.leftovers.may_wait():
+        elif job.phase == "dumping" and job.leftovers.may_wait() and not self._is_all_over():
             job.leftovers.root_status = status  # the dump fails, and `reap` comes back to this
         elif job.phase == "dumping":
             self._finish(status)
         elif job.phase in ("frozen", "restored"):
             os._exit(3)  # a stopped copy was killed: only this pod ends, not the job
+
+    def _is_all_over(self) -> bool:
+        """Return whether the job's first process has left nothing behind, so that its end need not wait for CRIU."""
+        rest = self._job.leftovers
+        if rest.has_heir or rest.of_adopted or rest.told:
+            return False
+        return not any(self._is_of_job(task.pid) for task in self._job.tasks())
 
     def _finish(self, status: int) -> None:
         job = self._job
