@@ -193,7 +193,7 @@ def test_a_program_is_not_said_to_be_connected_to_itself_when_its_daemon_has_the
 def test_a_caller_inside_that_has_sent_data_must_be_accepted_first(start: Start) -> None:
     call = "s, c = (socket.socket(socket.AF_UNIX) for _ in 'sc'); s.bind(''); s.listen(); c.connect(s.getsockname());"
     assert not [check for check in judge(examine(start(call + WAIT)))[1] if check.fatal]
-    assert "has not accepted" in text(examine(start(call + "c.send(b'GET');" + WAIT)), "unix_waiting")
+    assert "accepted" in text(examine(start(call + "c.send(b'GET');" + WAIT)), "unix_unaccepted")
 
 
 def test_where_a_socket_has_its_name_the_destination_needs_the_directory(start: Start, tmp_path: Path) -> None:

@@ -145,7 +145,7 @@ ROWS = (
     ),
     refused(
         "unix_waiting",
-        "a caller that waits at a unix socket, and is outside or has sent data",
+        "a caller from outside that waits at a unix socket",
         "{owner} has not accepted a connection that waits at {thing}",
         IN_A_MOMENT,
         refusal("unix_waiting"),

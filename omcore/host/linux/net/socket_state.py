@@ -109,8 +109,10 @@ def _of_callers(inode: int, inodes: Container[int]) -> str:
     """
     callers = _diag(inode, _SHOW_ICONS).get(_UNIX_DIAG_ICONS, b"")
     numbers = [number for (number,) in struct.iter_unpack("=I", callers)]
-    if any(number not in inodes or _has_sent(number) for number in numbers):
+    if any(number not in inodes for number in numbers):
         return "unix_waiting"
+    if any(map(_has_sent, numbers)):
+        return "unix_unaccepted"
     return "unix_queue" if len(numbers) > 1 else ""
 
 
