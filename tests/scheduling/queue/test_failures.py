@@ -46,7 +46,7 @@ async def test_equal_errors_are_counted_and_a_failed_list_stays_in_sight(ash, wo
     assert [task.error for task in await tasks(ash, job)] == [singular, "", singular, "the disk is full", ""]
     assert (await ash.client.task_output(job, 4, last_bytes=5)).streams[1][1] == b"full\n"
     counts = f"2 × {singular}\n1 × the disk is full\n1 × exit status 4\n"
-    assert (await typed("tasks sweep --failed")).err.endswith(counts)
+    assert f"{counts}Each task asked for 1 core" in (await typed("tasks sweep --failed")).err
     assert counts in (await typed("why sweep")).out
     assert (await typed("why sweep.3")).out.splitlines()[1] == singular
     assert "sweep.2 succeeded on ash" in (await typed("why sweep.2")).out
