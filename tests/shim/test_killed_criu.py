@@ -59,6 +59,8 @@ def _kill_criu(pod: Pod, after_s: float) -> None:
     while time.monotonic() < end:
         for root in _children(pod.shim_pid):
             if len(tasks := _children(root)) == CHILDREN and (criu := _tracer(tasks[-1])):
+                if criu == pod.shim_pid:  # CRIU is done, and the shim holds the copy
+                    return
                 until = time.monotonic() + after_s
                 while time.monotonic() < until:
                     pass
