@@ -19,12 +19,17 @@ def _short_on_any_machine(monkeypatch):
 
 
 def counting(count):
-    return [f"echo {n} >>log; cat; echo out{n}; echo err{n} >&2" for n in range(1, count + 1)]
+    """Each has a file of its own, since a list that appends to one would stay on one node."""
+    return [f"echo {n} >>log.{n}; cat; echo out{n}; echo err{n} >&2" for n in range(1, count + 1)]
+
+
+def counted(work):
+    return [line for path in work.glob("log.*") for line in lines(path)]
 
 
 async def each_ran_once(at, job, work, count):
     assert (await wait(at, job)).status == 0
-    assert sorted(map(int, lines(work / "log"))) == list(range(1, count + 1))
+    assert sorted(map(int, counted(work))) == list(range(1, count + 1))
     assert [(task.state, task.status, task.runs) for task in await tasks(at, job)] == [("done", 0, 1)] * count
     for n in range(1, count + 1):
         assert await output(at, job, n) == (b"out%d\n" % n, b"err%d\n" % n)
@@ -141,4 +146,4 @@ async def test_a_killed_list_calls_no_task_done_that_has_not_run(ash, work):
     await until(lambda: caught)
     await ash.client.signal(job, signal.SIGTERM)
     assert (await wait(ash, job)).queue.cancelled
-    assert {str(task.number) for task in await tasks(ash, job, "done")} <= set(lines(work / "log"))
+    assert {str(task.number) for task in await tasks(ash, job, "done")} <= set(counted(work))

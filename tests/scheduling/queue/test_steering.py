@@ -30,7 +30,9 @@ async def test_single_tasks_are_cancelled_and_run_again(ash, work):
 
 
 async def test_a_held_list_stays_held_over_a_restart(ash, work):
-    job = await submit(ash, work, ["true", f"touch began; {GATE}", *["echo x >>log; sleep 600"] * 3], at_once=1)
+    job = await submit(
+        ash, work, ["true", f"touch began; {GATE}", *(f"touch log.{n}; sleep 600" for n in "abc")], at_once=1
+    )
     await until((work / "began").exists)
     assert await ash.client.set_job(job, ("-j", "0")) == "sweep: -j 0 (held)"
     (work / "go").touch()
@@ -39,7 +41,7 @@ async def test_a_held_list_stays_held_over_a_restart(ash, work):
     await wait(ash, await queue(ash, "later", "true", cores=2))
     assert row(ash, job).queue.words == "2/5 done, 3 held"
     await ash.client.set_job(job, ("-j2",))
-    await until(lambda: len(lines(work / "log")) == 2)
+    await until(lambda: len(list(work.glob("log.*"))) == 2)
 
 
 async def test_only_its_home_corrects_a_list(ash, birch, work):

@@ -61,7 +61,7 @@ async def inherits():
     async with home() as here:
         seen = set()
         for name, given in GIVEN.items():
-            launched, forked = await both_ways(here, "sh", "-c", LOOK, **given)
+            launched, forked = await both_ways(here, "sh", "-c", LOOK, "look", **given)  # a line would be hidden
             assert launched == forked, name
             assert launched[0] == 7, launched
             seen.add(launched)
