@@ -38,6 +38,7 @@ from omcore.types.balance import FileUse
 from omcore.types.input_mark import InputMark
 from omcore.types.leases import Lease
 from omcore.types.queue import NewRequest, TimeLimit
+from omcore.types.redirections import OwnInput, RedirectedFile
 
 CODECS = {"peer": PEER, "control": CONTROL}
 KINDS = [(name, kind) for name, codec in CODECS.items() for kind in codec.kinds.values()]
@@ -83,6 +84,8 @@ def no_nan() -> None:
         CopiedAhead,
         InputMark,
         Lease,
+        OwnInput,
+        RedirectedFile,
         TimeLimit,
         messages.Claim,
         messages.FindResults,

@@ -44,10 +44,10 @@ ALL_HAVE = {
         sched_getaffinity sched_getparam sched_getscheduler sched_param sched_setaffinity sched_setscheduler sendfile
         set_blocking set_inheritable seteuid setgroups setpgid setpriority setresgid setresuid setsid setxattr splice
         stat stat_result statvfs strerror symlink sysconf tcgetpgrp tcsetpgrp truncate ttyname umask uname unlink
-        urandom utime wait waitid waitpid waitstatus_to_exitcode walk write writev
+        urandom utime wait wait4 waitid waitpid waitstatus_to_exitcode walk write writev
     """,
     "resource": """
-        RLIMIT_MEMLOCK RLIMIT_NPROC RLIMIT_SIGPENDING RUSAGE_CHILDREN getrusage
+        RLIMIT_MEMLOCK RLIMIT_NPROC RLIMIT_SIGPENDING RUSAGE_CHILDREN getrusage struct_rusage
         RLIMIT_AS RLIMIT_CORE RLIMIT_CPU RLIMIT_DATA RLIMIT_NOFILE RLIM_INFINITY getrlimit prlimit setrlimit
     """,
     "select": """

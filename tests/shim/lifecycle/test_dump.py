@@ -5,7 +5,7 @@ import signal
 import pytest
 
 from omcore.capture import processes
-from omcore.capture.kinds.memory import criu_calls
+from omcore.capture.kinds.memory import criu_calls, queues
 from omcore.capture.state import CarriedState
 from omcore.host.linux import procfs
 from omcore.shim.spool import Spool
@@ -59,10 +59,11 @@ def test_a_second_filter_in_a_trapped_job_is_refused(rig, call, monkeypatch):
 
 
 @pytest.mark.parametrize("counts", [(0, 1, 0), (0, 0, 1)])
-def test_an_ordinary_users_queues_and_semaphores_are_refused(rig, call, counts):
+def test_an_ordinary_users_messages_and_semaphores_are_refused(rig, call, counts, monkeypatch):
     rig.run()
+    monkeypatch.setattr(queues, "table", lambda: [{"qnum": 1}] * counts[1])
     rig.hardening.userns, rig.space.system_v = True, counts
-    assert "System V queues or semaphores" in rig.refusal("dump", **call)
+    assert "System V semaphores, messages in a queue" in rig.refusal("dump", **call)
 
 
 @pytest.mark.parametrize(

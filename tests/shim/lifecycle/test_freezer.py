@@ -106,4 +106,4 @@ def test_a_process_is_not_held_while_only_some_of_its_threads_have_stopped(rig, 
 def test_a_lease_cannot_be_released_like_a_lock(space, tmp_path):
     code = "import fcntl; fcntl.fcntl(os.open('file', os.O_CREAT), fcntl.F_SETLEASE, fcntl.F_RDLCK)"
     with pytest.raises(Refused, match="has just taken a lease"):
-        ReleasedLocks([space.python(code, cwd=tmp_path).pid], at_home=[])
+        ReleasedLocks([space.python(code, cwd=tmp_path).pid], at_home=[], stamped=[])
