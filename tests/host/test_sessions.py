@@ -48,9 +48,10 @@ async def test_a_session_and_the_one_that_was_made_from_it(ash: Engine, birch: E
         assert deep[0].came_by is not None
         assert (deep[0].came_by.port, deep[0].came_by.far_address) == (there.port, "127.0.0.1")
         view = await birch.client.snapshot()
-        ways = {path.session.key: [hop.name for hop in path.hops] for path in paths(answer, view)}
-        assert ways[deep[0].key][-2:] == ["ash", "ash"]  # through the session that made it
-        assert len(ways[deep[0].key]) == 3
+        (hops,) = [path.hops for path in paths(answer, view) if path.session == deep[0]]
+        (outer,) = [one for one in answer.sessions if one.key == hops[-2].session]  # the tests may run in a third
+        assert [hop.name for hop in hops[-2:]] == ["ash", "ash"]
+        assert (outer.front.startswith("ssh "), outer.came_by.port) == (True, there.port)
 
 
 async def test_without_a_terminal_there_is_a_session_too_and_nobody_idles_in_it(ash: Engine, there: Sshd) -> None:
