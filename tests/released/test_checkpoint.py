@@ -68,7 +68,7 @@ def test_a_checkpoint_of_a_release_is_restored(mixed, commit, node):
     wait_until_updated(mixed)
     mixed.until("sim", state="lost")
     listed, has_log = json.loads(mixed.omview("node1", "checkpoints", "--json").stdout)[0], commit == LATEST
-    assert "node1" in listed["goes_on"] if has_log else "it has no undo log" in listed["why_not"]
+    assert "node1" in listed["goes_on"] if has_log else "it has no undo log" in listed["why_not"], listed
 
     (work / "input").write_text("news")
     # That release kept nothing to compare a file's content with.
