@@ -189,7 +189,8 @@ class Leftovers:
         """Continue from relay.img; raises ValueError or TypeError if it is damaged."""
         self.awaits, self.of_adopted = bool(saved.get("is_task")), bool(saved.get("is_adopted"))
         self._is_worker = "worker" in saved
-        self.awaits |= bool(family.saved_state(saved)) and not saved.get("worker", {}).get("trapped")
+        is_plain_part = bool(family.saved_state(saved)) and not saved.get("worker", {}).get("trapped")
+        self.awaits |= is_plain_part and not self.of_adopted
         number, age_ms = map(int, saved.get("told", (0, 0)))
         self._told, self._told_at = number * (number in _ENDING), time.monotonic() - age_ms / 1000
         first = [int(status) & 0xFFFF for status in saved.get("first", ())]
