@@ -64,6 +64,7 @@ def test_it_seeks_as_on_one_machine(cluster, place, source):
 
 @pytest.mark.long
 def test_a_part_that_could_not_seek_stays_unless_its_user_agrees(cluster, place):
+    (place / "seeks.py").write_text(SEEKS.replace("os.dup", "int"))  # only a worker can seek through a copy
     inner = "python3 seeks.py; true"
     line = f"cd {place}; omview run --name whole -- sh -c 'sh -c \"{inner}\" & echo $! >shell; wait' >out"
     with subprocess.Popen(cluster.words("node1", "bash", "-c", line), stdin=subprocess.DEVNULL):
