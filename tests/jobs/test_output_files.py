@@ -19,16 +19,16 @@ ME = UserRunner(None, None)
 @pytest.mark.parametrize(
     ("out", "err", "files"),
     [
-        ("log", "", OutputFiles("/work/log")),
-        ("log", "./log", OutputFiles("/work/log")),
-        ("/dev/null", "errors", OutputFiles("", "/work/errors")),
+        ("log", "", OutputFiles("/data/log")),
+        ("log", "./log", OutputFiles("/data/log")),
+        ("/dev/null", "errors", OutputFiles("", "/data/errors")),
         ("/dev/shm/log", "/dev/stderr", OutputFiles("/dev/shm/log")),
         ("../proc/self/fd/1", "", None),
         ("", "", None),
     ],
 )
 def test_only_files_count_and_each_once(out, err, files):
-    assert files_of("/work", out, err) == files
+    assert files_of("/data", out, err) == files
 
 
 def test_a_question_gets_one_chunk_and_a_file_that_was_emptied_begins_again(tmp_path):

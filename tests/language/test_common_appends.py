@@ -7,7 +7,7 @@ from omcore.language.templates import Template
 
 
 def found(*lines):
-    appends = CommonAppends("/work", ("HOME=/home/ana", "OUT=/work/out"))
+    appends = CommonAppends("/data", ("HOME=/home/ana", "OUT=/data/out"))
     for line in lines:
         appends.add([line])
     return appends.found
@@ -20,13 +20,13 @@ def found(*lines):
         ("a &>>'out'", 'b >>"$OUT"'),
         ("cd one && a >>../out", "(cd two; b); c >>${PWD}/out"),
         ("a | tee -a out", "f=out; b >>$f"),
-        ("a >>~/../../work/out", "timeout 9 bash -ec 'b >>out'"),
+        ("a >>~/../../data/out", "timeout 9 bash -ec 'b >>out'"),
         tuple(Template(("sh", "-c", 'a "$1" >>out', "sh")).filled(value, 1) for value in ("a b", "it's")),
         ("echo $((1 + 2)) >>out", "for n in 1 2; do echo $(date) $n; done >>out # last"),
     ],
 )
 def test_one_file_is_found_however_it_is_written(lines):
-    assert found(*lines) == "/work/out"
+    assert found(*lines) == "/data/out"
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ def test_files_of_their_own_are_not_common(lines):
 
 
 def test_a_name_that_cannot_be_expanded_counts_as_one_file():
-    assert found(*["a >>$(date +%F).csv"] * 2) == "/work/$(date +%F).csv"
+    assert found(*["a >>$(date +%F).csv"] * 2) == "/data/$(date +%F).csv"
 
 
 def test_a_file_in_memory_goes_before_others():

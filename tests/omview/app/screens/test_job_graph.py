@@ -10,7 +10,7 @@ from tests.support.appkit import running, shows, text
 
 GIB = 1 << 30
 TESTS = next(job for job in demo.with_queue().jobs if job.name == "tests")
-ENDED = replace(TESTS, started_at=demo.NOW - 900, age_s=600.0, cpu_s=1200.0, peak_bytes=3 * GIB, cwd="/work/fit")
+ENDED = replace(TESTS, started_at=demo.NOW - 900, age_s=600.0, cpu_s=1200.0, peak_bytes=3 * GIB, cwd="/data/fit")
 LIFE = Life(tuple(Point(60.0 * n, 120.0 * n, GIB * (1 + n % 3)) for n in range(1, 11)), (Mark(300, "quince"),))
 
 
@@ -22,7 +22,7 @@ async def test_an_ended_job_has_a_graph_with_its_move(size):
         await shows(app, pilot, "quince")
         assert all(word in text(app) for word in ("CPU %", "Memory", "▴", "10 min", "at most 3.0 GiB"))
         await pilot.press("enter")
-        await shows(app, pilot, "directory  /work/fit")
+        await shows(app, pilot, "directory  /data/fit")
 
 
 async def test_a_small_terminal_has_both_the_graph_and_the_output():

@@ -74,9 +74,9 @@ async def test_o_sorts_by_the_next_column_and_the_cursor_stays_on_its_job():
 
 
 async def test_enter_describes_a_job():
-    job = replace(NAMED["tests"], output="/work/tests.log", request=Resources(2, 1 << 30), cpu_s=90.0)
+    job = replace(NAMED["tests"], output="/data/tests.log", request=Resources(2, 1 << 30), cpu_s=90.0)
     async with running(demo.DemoClient(demo.view(jobs=(job,))), "8", "enter", size=(80, 24)) as (app, pilot):
-        await shows(app, pilot, "output     /work/tests.log")
+        await shows(app, pilot, "output     /data/tests.log")
         assert "request    2 cores and 1 GiB" in text(app)
 
 
