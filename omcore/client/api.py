@@ -347,7 +347,9 @@ class Client:
         `allow_unknown`: accept resources that omview does not recognize.  `accept`: the codes of the losses that
         may occur, or `("*",)` for any.  Another loss raises an error with the code "loss".
         """
-        order = requests.Migrate(job, to, tcp, files, pace, lazy, park, allow_unknown, accept=accept)
+        order = requests.Migrate(
+            job, to, tcp=tcp, files=files, pace=pace, lazy=lazy, park=park, allow_unknown=allow_unknown, accept=accept
+        )
         return await self._one(order, MoveResult)
 
     async def move_part(

@@ -328,7 +328,15 @@ class Adoptions:
         by = {"by": "balancer", "user": meta.user} if unasked else {}
         self._context.audit.note("adopted", job=job, pid=surroundings.pid, program=home.meta.name, **by)
         self._context.changed()
-        result = MoveResult(job, name, name, True, frozen_s, self._context.now() - began, hold.image_bytes)
+        result = MoveResult(
+            job,
+            source=name,
+            dest=name,
+            ok=True,
+            freeze_s=frozen_s,
+            total_s=self._context.now() - began,
+            bytes=hold.image_bytes,
+        )
         texts, codes = tuple(check.text for check in losses), tuple(check.code for check in losses)
         return home, replace(result, losses=texts, loss_codes=codes)
 
