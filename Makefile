@@ -172,7 +172,7 @@ test-files: venv apt criu
 test-guards: venv criu
 	@$(BIN)/python -m tools.checks.guards $(GUARDS)
 
-# Rebuild the small deputy of parts and the launcher of tasks, after a change of their C (gcc for x86_64 and aarch64)
+# Rebuild the small deputy of parts, after a change of its C (gcc for x86_64 and aarch64)
 deputy:
 	@bash tools/setup/deputy.sh
 

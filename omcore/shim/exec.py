@@ -11,7 +11,6 @@ from omcore.host.linux import ptrace, syscalls
 from omcore.host.linux.kernel import rseq
 from omcore.protocol.frames import IMAGES_FD, JOB_FDS, TTY_FD
 from omcore.shim.inherited import first_process
-from omcore.shim.launch.launcher import Launcher
 from omcore.shim.namespaces import Hardening
 from omcore.shim.stdio import Relay
 
@@ -47,21 +46,6 @@ def without_line(run: dict[str, Any]) -> dict[str, Any]:
         return run
     command, environment = task_line.hidden(list(run["command"]), run["env"])
     return run | {"command": command, "env": environment}
-
-
-def launch_task(run: dict[str, Any], relay: Relay, launcher: Launcher) -> int:
-    """Start a task without a fork of this Python; return its PID, or 0 if it is left to `start_job`."""
-    if not run["batch"] or relay.pty or run["descriptors"]:
-        return 0
-    try:
-        for name in run["programs"]:
-            _require(name, run["env"], run["cwd"])
-    except (OSError, ValueError):
-        return 0
-    for path in _paths(run["command"][0], run["env"]):
-        if os.path.exists(os.path.join(run["cwd"], path)):
-            return launcher.start(run, path, relay.job_fds)
-    return 0
 
 
 def start_job(
@@ -117,7 +101,7 @@ def _stop_after_exec(pid: int) -> None:
 
 
 def _become_job(run: dict[str, Any], relay: Relay, hardening: Hardening, step: list[str], report: int) -> None:
-    """Give this fork all that the job inherits, and execute it.  `launch/launcher.py` must take the same steps."""
+    """Give this fork all that the job inherits, and execute it."""
     os.setpgid(0, 0)
     if relay.pty:
         os.tcsetpgrp(relay.pty.slave, os.getpid())
@@ -170,9 +154,9 @@ def _paths(name: str, environment: dict[bytes, bytes]) -> list[str]:
     return [name] if "/" in name else [os.path.join(place or ".", name) for place in places]
 
 
-def _require(name: str, environment: dict[bytes, bytes], cwd: str = "") -> None:
+def _require(name: str, environment: dict[bytes, bytes]) -> None:
     """Raise OSError unless a shell would find this program, or has inherited a function of that name."""
-    paths = [os.path.join(cwd, path) for path in _paths(name, environment)]
+    paths = _paths(name, environment)
     if b"BASH_FUNC_%s%%%%" % os.fsencode(name) not in environment and not any(os.access(one, os.X_OK) for one in paths):
         raise OSError(_EACCES if any(map(os.path.exists, paths)) else _ENOENT, name)
 

@@ -6,7 +6,6 @@ import os
 import pytest
 
 from omcore.shim import exec
-from omcore.shim.launch.launcher import Launcher
 from tests.shim.kit import exit_code
 from tests.shim.pod_kit import hardening, run_spec
 
@@ -31,14 +30,6 @@ def test_a_job_gets_its_directory_and_streams(relay, tmp_path):
 def test_a_failed_start_names_its_step_and_leaves_no_process(space, relay, more, problem):
     assert exec.start_job(exec.prepared(run_spec("true", **more)), relay, hardening()) == (0, *problem)
     assert space.pids() == []
-
-
-def test_only_tasks_of_a_list_are_started_by_the_launcher(relay):
-    run, launcher = exec.prepared(run_spec("sh", "-c", "exit 7")), Launcher(hardening())
-    assert exec.launch_task(run, relay, launcher) == 0
-    pid = exec.launch_task(run | {"batch": True}, relay, launcher)
-    assert pid
-    assert exit_code(pid) == 7
 
 
 def test_a_missing_criu_is_an_error_and_not_a_process(image_dir):

@@ -1,10 +1,9 @@
 #!/bin/bash
-# Build the small deputy, the launcher of tasks and the CPU clocks for the processors that omview knows. What comes of it is kept: nobody needs a compiler.
+# Build the small deputy and the CPU clocks for the processors that omview knows. What comes of it is kept: nobody needs a compiler.
 # Usage: deputy.sh [DIRECTORY], for an absolute path other than that of the sources.
 # tests/moves/parts/test_binaries.py records the compiler of the committed binaries.
 set -eu
 out=${1:-.}
-launchers=${1:-../../shim/launch}
 clocks=${1:-../../capture/kinds/time/cpu}
 cd "$(dirname "$0")/../../omcore/moves/parts"
 flags="-std=gnu11 -Wall -Wextra -Werror -Os -static -nostdlib -nostartfiles -ffreestanding -fno-stack-protector
@@ -13,8 +12,6 @@ for machine in x86_64 aarch64; do
   tools="$machine-linux-gnu-"
   "${tools}gcc" $flags -o "$out/deputy-$machine" deputy.c
   "${tools}strip" -s -R .comment -R .note.gnu.property "$out/deputy-$machine"
-  "${tools}gcc" $flags -o "$launchers/launcher-$machine" ../../shim/launch/launcher.c
-  "${tools}strip" -s -R .comment -R .note.gnu.property "$launchers/launcher-$machine"
 done
 # The wrappers and the clocks are each one flat piece of code that runs at any address.
 flat() {
@@ -25,4 +22,4 @@ flat() {
 }
 flat "$out/wrappers-x86_64" wrappers.c
 flat "$clocks/clocks-x86_64" ../../capture/kinds/time/cpu/clocks.c
-ls -l "$out"/deputy-* "$out"/wrappers-* "$launchers"/launcher-* "$clocks"/clocks-*
+ls -l "$out"/deputy-* "$out"/wrappers-* "$clocks"/clocks-*

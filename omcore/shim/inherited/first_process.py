@@ -37,14 +37,9 @@ def take_settings(wanted: Settings) -> None:
         return  # none was sent, or this node does not allow it
 
 
-def to_write_to_proc(wanted: Settings) -> Settings:
-    """Return the settings that are files in /proc, and differ from our own."""
-    own = look(0, _BY_PROC)
-    return {name: wanted[name] for name in _BY_PROC if name in wanted and wanted[name] != own.get(name)}
-
-
 def _write_to_proc(wanted: Settings) -> None:
-    if given := to_write_to_proc(wanted):
+    own = look(0, _BY_PROC)
+    if given := {name: wanted[name] for name in _BY_PROC if name in wanted and wanted[name] != own.get(name)}:
         syscalls.set_dumpable()  # or our own files in /proc are root's; nothing of the job is in this pod yet
         try:
             settings.give(os.getpid(), given)

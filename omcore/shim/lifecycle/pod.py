@@ -17,7 +17,6 @@ from omcore.host.processor.history import History, history_of
 from omcore.host.processor.kind import Kind
 from omcore.protocol.frames import STOPPED_ALONE, STOPPED_LIKE_PART
 from omcore.shim import exec, part
-from omcore.shim.launch.launcher import Launcher
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.lifecycle.criu import Criu
 from omcore.shim.lifecycle.daemons import Daemons
@@ -57,7 +56,6 @@ class Pod:
     def __init__(self, host: Host, hardening: Hardening, kdat: str, pages: int, lock: int, kind: Kind | None) -> None:
         self.host, self._hardening = host, hardening
         self._kind = kind  # of this node's processor
-        self._launcher = Launcher(hardening)
         self.pause = Pause()
         self.engine = engine = Engine(self.state)
         self.job = job = Job(Tracer(lambda: self.reaper.reap()), Pages(pages))
@@ -167,9 +165,7 @@ class Pod:
             confirm(call, "run.processor")
         since_ns = run.get("remains_since_ns", 0)
         stopped = self.job.tracer.wanted or run["checkpoints"] or bool(since_ns or relay.redirections.files)
-        pid = 0 if stopped else exec.launch_task(run, relay, self._launcher)
-        if not pid:
-            pid, number, step, subject = exec.start_job(run, relay, self._hardening, stopped)
+        pid, number, step, subject = exec.start_job(run, relay, self._hardening, stopped)
         relay.close_job_ends()
         if not pid:
             relay.close()

@@ -26,7 +26,6 @@ def test_a_rebuild_gives_the_same_bytes(tmp_path):
         require_recorded_tools(machine)
     subprocess.run([ROOT / "tools/setup/deputy.sh", tmp_path], check=True)
     places = dict.fromkeys(("deputy-x86_64", "deputy-aarch64", "wrappers-x86_64"), "omcore/moves/parts")
-    places |= dict.fromkeys(("launcher-x86_64", "launcher-aarch64"), "omcore/shim/launch")
     places["clocks-x86_64"] = "omcore/capture/kinds/time/cpu"
     for name, place in places.items():
         same = (tmp_path / name).read_bytes() == (ROOT / place / name).read_bytes()
