@@ -9,14 +9,11 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Iterator
 
 from omcore.capture import criu_images
 from omcore.host.linux import syscalls
 from omcore.host.linux.kernel import thread_starter
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 _OFFSETS = "/proc/{}/timens_offsets"
 _SAVED = "timens-0.img"  # CRIU writes it with every dump

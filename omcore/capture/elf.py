@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable, Iterable
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    Read = Callable[[int, int], bytes]  # offset, size
+Read = Callable[[int, int], bytes]  # offset, size
 
 _HEADER, _SECTION, _SYMBOL = struct.Struct("<40xQ12xH2x"), struct.Struct("<4xI16xQQI20x"), struct.Struct("<I4xQ8x")
 _DYNAMIC_SYMBOLS, _MOST_BYTES = 11, 16 << 20

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+from typing import Any
+
 from omcore.capture import criu_images
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from typing import Any
-
-    from omcore.capture.clocks import Clock
-    from omcore.capture.processes import Task
-    from omcore.capture.transaction import Transaction
+from omcore.capture.clocks import Clock
+from omcore.capture.processes import Task
+from omcore.capture.transaction import Transaction
 
 
 class Passing(ValueError):

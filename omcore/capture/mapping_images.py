@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable, Collection, Iterable
 
 from omcore.capture import criu_images
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable
 
 Entry = dict[int, int]
 """The fields of a vma_entry in CRIU's images/vma.proto, by number."""

@@ -9,14 +9,11 @@ import fcntl
 import os
 import struct
 import termios
+from typing import Any
 
 from omcore.capture import criu_images
 from omcore.capture.terminal import pack_terminal
 from omcore.host.linux import syscalls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _TREE = "pstree.img"
 _GROUP, _SESSION = 3, 4  # fields of pstree_entry in CRIU's images/pstree.proto

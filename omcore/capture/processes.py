@@ -6,12 +6,9 @@ import _socket  # `socket` would load much more into every pod
 import os
 import sys
 import time
+from collections.abc import Callable, Iterable, Iterator
 
 from omcore.host.linux import procfs, syscalls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
 
 SIGCHLD = 17
 SIGCONT = 18

@@ -10,7 +10,11 @@ Any step may raise any exception.  The caller's `Transaction` then undoes what e
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Any
+
 from omcore.capture import clocks, criu_images, processes
+from omcore.capture.clocks import Clock
 from omcore.capture.compare import clock_patch
 from omcore.capture.compare.check import Original
 from omcore.capture.kind import Changed, Kind, Pids, Step, Tree, UndoneValueKind, ValueKind, WholeJob
@@ -47,15 +51,8 @@ from omcore.capture.kinds.time import alarms, signal_timers
 from omcore.capture.kinds.time.cpu.cpu_clocks import CpuClocks
 from omcore.capture.tracing import interrupted_calls, stops
 from omcore.capture.tracing.interrupted_calls import Waits
+from omcore.capture.transaction import Repair, Transaction
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
-    from omcore.capture.clocks import Clock
-    from omcore.capture.transaction import Repair, Transaction
 
 
 def criu_words(found: list[processes.Task], root: int, mode: str = "") -> list[str]:

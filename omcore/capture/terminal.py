@@ -7,10 +7,7 @@ import os
 import select
 import struct
 import termios
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from collections.abc import Callable
 
 MASTERS = ("/dev/ptmx", "/dev/pts/ptmx")
 _WINSIZE = struct.Struct("HHHH")

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
+
 from omcore.capture import failures
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    Repair = tuple[str, Callable[[], object]]
-    """What is lost if the action fails, such as "its unread input", and the action."""
+Repair = tuple[str, Callable[[], object]]
+"""What is lost if the action fails, such as "its unread input", and the action."""
 
 _TRIES = 2  # descriptors or memory may have been short for a moment
 

@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from omcore.capture.compare import compare, contents, descriptors, expected, fingerprint
+from omcore.capture.kinds.descriptors.home_locks import Lock
+from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    from omcore.capture.kinds.descriptors.home_locks import Lock
-    from omcore.host.linux import procfs
 
 _NAMED, _COUNTED = 2, 100  # differences in a message
 

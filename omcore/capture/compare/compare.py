@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Iterator
 
+from omcore.capture.compare.descriptors import Facts
 from omcore.capture.compare.expected import DESCRIPTOR, MAPPING, PROCESS, THREAD, Difference
+from omcore.capture.compare.fingerprint import Fingerprint, Process
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from omcore.capture.compare.descriptors import Facts
-    from omcore.capture.compare.fingerprint import Fingerprint, Process
 
 _SIGNAL_SETS = ("ignored signals", "handled signals", "blocked signals", "pending signals")
 

@@ -10,19 +10,15 @@ from __future__ import annotations
 import errno
 import os
 import zlib
+from collections.abc import Iterator
+from typing import Any
 
 from omcore.capture import criu_images
 from omcore.capture.compare import descriptors
+from omcore.capture.compare.fingerprint import Fingerprint
 from omcore.capture.temp_files.files import SEMAPHORES
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from typing import Any
-
-    from omcore.capture.compare.fingerprint import Fingerprint
 
 Span = tuple[int, int]
 

@@ -6,17 +6,13 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable, Collection
 
 from omcore.capture.compare import stand_ins
+from omcore.capture.compare.descriptors import Facts
 from omcore.capture.kinds.descriptors.fish_notifier import is_notifier
 from omcore.capture.temp_files.files import SEMAPHORES, SERVED
 from omcore.host.linux import procfs, syscalls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
-
-    from omcore.capture.compare.descriptors import Facts
 
 PROCESS, THREAD, DESCRIPTOR, MAPPING = "process", "thread", "descriptor", "mapping"
 STACK_POINTER, HIDDEN = "stack pointer", "hidden"

@@ -4,20 +4,16 @@ from __future__ import annotations
 
 import os
 import zlib
+from typing import Any
 
 from omcore.capture import criu_images, processes, vdso
 from omcore.capture.compare import descriptors
+from omcore.capture.compare.descriptors import Facts
 from omcore.capture.compare.expected import HIDDEN, STACK_POINTER
+from omcore.capture.kinds.descriptors.home_locks import Lock
 from omcore.capture.kinds.process import exit_statuses
 from omcore.host.linux import procfs
 from omcore.protocol.frames import pack, unpack
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-    from omcore.capture.compare.descriptors import Facts
-    from omcore.capture.kinds.descriptors.home_locks import Lock
 
 FILE = "fingerprint.img"
 _MOST_BYTES = 512 << 20  # unpacked: some millions of mappings

@@ -9,13 +9,10 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Collection
 
 from omcore.capture import criu_images
 from omcore.capture.temp_files.files import RUN, place_of
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Collection
 
 PLACE = "/run/omview/stand-ins"
 _FILES, _REMAPS = "files.img", "remap-fpath.img"

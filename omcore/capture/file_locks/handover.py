@@ -13,6 +13,8 @@ import fcntl
 import os
 import stat
 import time
+from collections.abc import Callable
+from typing import Any
 
 from omcore.capture import criu_images, processes
 from omcore.capture.failures import Refused
@@ -27,11 +29,6 @@ from omcore.capture.tracing.agent import Agent, CallFailed
 from omcore.host.linux import procfs
 from omcore.host.linux.kernel import thread_starter
 from omcore.host.linux.ptrace import SeizeError
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
 
 _VIEW = "omview-home"  # the source of its mounts
 _FLOCKS = {fcntl.F_RDLCK: fcntl.LOCK_SH, fcntl.F_WRLCK: fcntl.LOCK_EX, fcntl.F_UNLCK: fcntl.LOCK_UN}

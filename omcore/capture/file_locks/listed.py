@@ -6,17 +6,14 @@ import fcntl
 import os
 import stat
 import zlib
+from collections.abc import Iterable
+from typing import Any
 
 from omcore.capture.compare.databases import LOCKED_BYTES, is_its_lock
 from omcore.capture.kinds.descriptors.home_locks import FLOCK, OFD, POSIX, Lock
 from omcore.capture.kinds.memory import record_locks
 from omcore.capture.temp_files.files import RUN, place_of
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from typing import Any
 
 ENTRY = "file_locks"
 """Of relay.img: what `describe` returns."""

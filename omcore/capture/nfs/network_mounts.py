@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import os
 import select
+from collections.abc import Iterable
 
 from omcore.host.linux import procfs, syscalls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 KINDS = ("nfs", "cifs", "smb", "ceph", "lustre", "gpfs", "beegfs", "gfs2", "ocfs2", "9p", "virtiofs", "glusterfs")
 EXPORTS = "/var/lib/nfs/etab"

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable
 
 from omcore.capture import task_line
 from omcore.capture.nfs.network_mounts import NetworkMounts, refresh
 from omcore.capture.temp_files.files import paths_in
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 MOST_WORDS = 1000
 

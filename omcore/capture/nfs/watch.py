@@ -9,13 +9,10 @@ from __future__ import annotations
 import os
 import struct
 import time
+from collections.abc import Iterable
 
 from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.host.linux import syscalls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 MOST_DIRECTORIES, MOST_ENTRIES, MOST_CHANGED = 1000, 2000, 5000
 """`MOST_ENTRIES` limits the listing of each directory."""

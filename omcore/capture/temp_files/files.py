@@ -7,17 +7,14 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
 
 from omcore.capture import task_line
 from omcore.capture.temp_files.state import State, open_quietly
 from omcore.common.engine_socket import IN_JOB
 from omcore.host.linux import procfs
 from omcore.host.linux.removable import is_on_disks
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-    from typing import Any
 
 PLACES = ("/tmp", "/var/tmp", "/dev/shm")
 RUN = "/run"

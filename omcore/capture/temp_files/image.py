@@ -12,6 +12,8 @@ import fcntl
 import os
 import stat
 import struct
+from collections.abc import Iterator
+from typing import Any
 
 from omcore.capture import processes
 from omcore.capture.temp_files.files import TempFile, check, reach
@@ -19,11 +21,6 @@ from omcore.capture.temp_files.state import Checksum, State, attributes_of, chec
 from omcore.common.writing import write_all
 from omcore.migrations import scratch
 from omcore.protocol import frames
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from typing import Any
 
 FILE = "scratch.img"
 History = dict[str, list[State | None]]

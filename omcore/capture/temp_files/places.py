@@ -10,19 +10,15 @@ from __future__ import annotations
 import errno
 import os
 import stat
+from collections.abc import Iterable
 
 from omcore.capture.temp_files import on_disk
 from omcore.capture.temp_files.files import PLACES, RUN, TempFile, Wanted, place_of, survey
 from omcore.capture.temp_files.image import FILE, History, add, read, read_with_earlier, write_list
 from omcore.capture.temp_files.merge import Merge
 from omcore.capture.temp_files.safe_files import Maker, Misplaced, Spot, attempt, difference
+from omcore.capture.temp_files.state import State
 from omcore.host.linux import procfs, syscalls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from omcore.capture.temp_files.state import State
 
 MOST_ENTRIES = 200_000
 """The most scratch files that a moving job may have.  An ended job is not frozen, and brings all of them home."""

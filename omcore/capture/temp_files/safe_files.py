@@ -9,8 +9,9 @@ from __future__ import annotations
 import errno
 import os
 import stat
+from collections.abc import Callable
 
-from omcore.capture.temp_files.files import place_of
+from omcore.capture.temp_files.files import TempFile, place_of
 from omcore.capture.temp_files.image import fill
 from omcore.capture.temp_files.state import (
     ACLS,
@@ -23,13 +24,7 @@ from omcore.capture.temp_files.state import (
     pieces,
 )
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from omcore.capture.temp_files.files import TempFile
-
-    Trusts = Callable[[str, int], bool]
+Trusts = Callable[[str, int], bool]
 
 _HANDLE = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
 _NEW = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC

@@ -7,11 +7,8 @@ import os
 import stat
 import struct
 import zlib
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-    from typing import Any
+from collections.abc import Iterable, Iterator
+from typing import Any
 
 BLOCK = 1 << 16
 ACLS = ("system.posix_acl_access", "system.posix_acl_default")

@@ -10,14 +10,11 @@ from __future__ import annotations
 import errno
 import os
 import struct
+from collections.abc import Callable
 
 from omcore.capture import processes
 from omcore.host.linux import procfs, ptrace, syscalls
 from omcore.host.linux.ptrace import SeizeError
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _PAGE = 4096
 _SEQUENCE_AT = 8  # of rseq_cs in struct rseq

@@ -12,14 +12,11 @@ from __future__ import annotations
 
 import os
 import struct
+from collections.abc import Iterator
 
 from omcore.capture.processes import peek, poke
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.host.linux import procfs, ptrace
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 CALL_BYTES = 2
 ARGUMENTS = "first", "second", "third", "fourth"

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Callable, Container
 
 from omcore.capture import processes
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import Agent
 from omcore.host.linux import procfs, ptrace, syscalls
 from omcore.host.linux.thread_hold import STOPS_S
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container
 
 _PAUSE_S = 0.0001
 

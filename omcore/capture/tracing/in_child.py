@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import os
 import resource
+from collections.abc import Callable, Container
+from typing import Any
 
 from omcore.protocol.frames import pack, unpack
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container
-    from typing import Any
 
 
 def run(work: Callable[[], Any], free: Container[int] = ()) -> Any:

@@ -15,19 +15,15 @@ from __future__ import annotations
 
 import os
 import struct
+from collections.abc import Iterable
 
 from omcore.capture import criu_images, processes
+from omcore.capture.clocks import Clock
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.tracing import short_calls
 from omcore.capture.tracing.detours import CALL_BYTES, RESTARTS, Detours
 from omcore.host.linux import procfs
 from omcore.host.linux.call_numbers import X86_64, x86_64_calls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from omcore.capture.clocks import Clock
 
 _HEADER = 12  # two magic numbers, the length of the message
 _THREAD, _REGISTERS = 2, 2  # fields of core_entry and thread_info_x86 in CRIU's images/core*.proto

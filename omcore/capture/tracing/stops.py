@@ -12,16 +12,13 @@ import os
 import struct
 import sys
 import time
+from collections.abc import Iterable, Sequence
 
 from omcore.capture import criu_images, processes
 from omcore.capture.processes import SIGCHLD, SIGCONT, SIGSTOP
 from omcore.capture.tracing import interrupted_calls, short_calls
 from omcore.capture.tracing.detours import ARGUMENTS, CALL_BYTES
 from omcore.host.linux import procfs, ptrace, syscalls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
 
 _STOPPED = 5  # CLD_STOPPED
 _STANDS_S = 5.0

@@ -12,19 +12,14 @@ import fcntl
 import os
 import select
 import sys
+from typing import Any
 
 from omcore.capture import processes
-from omcore.capture.kinds.network.tcp import plain
+from omcore.capture.kinds.network.tcp import Address, plain
 from omcore.host.linux import procfs
 from omcore.host.linux.net.tcp_queues import is_loopback
 from omcore.host.linux.polling import events
 from omcore.host.linux.syscalls import PEEK_OFFSET
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-    from omcore.capture.kinds.network.tcp import Address
 
 _WILDCARDS = ("0.0.0.0", "::")
 _LONGEST = 1 << 16

@@ -11,14 +11,11 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Iterable
 
 from omcore.capture import criu_images
 from omcore.capture.temp_files.state import ACLS, attributes_of
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 _FILES, _REMAPS = "files.img", "remap-fpath.img"
 _ORIGINAL, _REMAP, _KIND, _GHOST = 1, 2, 3, 1  # in CRIU's images/remap-file-path.proto

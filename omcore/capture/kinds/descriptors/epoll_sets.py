@@ -16,16 +16,13 @@ import os
 import select
 import stat
 import termios
+from collections.abc import Callable, Iterable
 
 from omcore.capture import criu_images, processes
 from omcore.capture.tracing import in_child
 from omcore.host.linux import epoll, kcmp, procfs, syscalls
 from omcore.host.linux.epoll import EpollEntry
 from omcore.host.linux.polling import events
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
 
 SAVED = 8
 Row = list[int]

@@ -14,15 +14,12 @@ import os
 import select
 import struct
 import termios
+from collections.abc import Callable, Container, Iterable, Iterator
 
 from omcore.capture import processes, terminal
 from omcore.capture.kind import Changed, Kind, Tree
 from omcore.host.linux import procfs
 from omcore.host.linux.polling import events
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable, Iterator
 
 Unread = tuple[int, int, bytes, bytes]
 """PID and descriptor of a master, the output that it has not read, and the input that its slave has not read."""

@@ -7,16 +7,13 @@ so it reads the paths from a cache file that the shim writes among the images be
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable, Iterator
 
 from omcore.capture import criu_images
 from omcore.capture.kind import Tree
 from omcore.host.linux import procfs
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    Key = tuple[int, int]  # device as the kernel counts it, inode
+Key = tuple[int, int]  # device as the kernel counts it, inode
 
 _MOST_ENTRIES = 30_000  # looked at for names: some 30 ms, while the job runs
 _CACHE = "irmap-cache"

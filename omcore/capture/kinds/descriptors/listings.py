@@ -10,14 +10,11 @@ from __future__ import annotations
 import os
 import stat
 import zlib
+from collections.abc import Iterable
 from itertools import islice
 
 from omcore.capture import processes
 from omcore.host.linux import procfs, syscalls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 SAVED = 4
 Listing = list[int]

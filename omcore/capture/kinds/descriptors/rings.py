@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Callable, Iterable
 
 from omcore.capture import criu_images, processes
 from omcore.capture.failures import Refused
@@ -16,10 +17,6 @@ from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.capture.tracing.holding import have_it_call
 from omcore.host.linux import io_uring, procfs, ptrace
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
 
 _SHARED, _FIXED, _NO_FILE = 1, 0x10, 2**64 - 1  # of mmap()
 _DONT_FORK = 10  # of madvise()

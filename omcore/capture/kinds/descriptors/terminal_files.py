@@ -10,16 +10,13 @@ from __future__ import annotations
 import fcntl
 import os
 import struct
+from collections.abc import Iterable
+from typing import Any
 
 from omcore.capture import criu_images, processes
 from omcore.host.linux import procfs
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from typing import Any
-
-    ImageEntry = dict[int, Any]
+ImageEntry = dict[int, Any]
 
 ALIAS = "/dev/tty"
 _ALIAS_DEVICE = os.makedev(5, 0)

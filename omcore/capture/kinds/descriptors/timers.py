@@ -8,16 +8,12 @@ resumes, through borrowed descriptors.
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable
 
+from omcore.capture.clocks import Clock
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.open_files import borrow_each
 from omcore.host.linux import procfs, syscalls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from omcore.capture.clocks import Clock
 
 _NAMES = ("anon_inode:[timerfd]", "anon_inode:timerfd")
 _REALTIME = 0

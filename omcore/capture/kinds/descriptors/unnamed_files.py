@@ -8,13 +8,10 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Callable
+from io import BufferedReader
 
 from omcore.capture import criu_images
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from io import BufferedReader
 
 _FILES, _REMAPS = "files.img", "remap-fpath.img"
 _BEFORE = "before-{}"  # an image as it came, for another restore from the same images

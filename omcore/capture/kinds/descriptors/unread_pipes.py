@@ -10,14 +10,11 @@ import os
 import select
 import stat
 import termios
+from typing import Any
 
 from omcore.capture.open_files import Duplicate
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.polling import events
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _AT_ONCE = os.O_NONBLOCK | os.O_CLOEXEC
 

@@ -11,21 +11,15 @@ from __future__ import annotations
 import errno
 import os
 import sys
+from typing import Any
 
 from omcore.capture import criu_images, mapping_images
 from omcore.capture.kinds.memory import keys
 from omcore.capture.kinds.memory.calls import Helpers, Inside
-from omcore.capture.mapping_images import ACCESS, FLAGS, START
-from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, CallFailed
+from omcore.capture.mapping_images import ACCESS, FLAGS, START, Entry
+from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent, CallFailed
+from omcore.host.linux.procfs import Mapping
 from omcore.host.linux.ptrace import SeizeError
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-    from omcore.capture.mapping_images import Entry
-    from omcore.capture.tracing.agent import Agent
-    from omcore.host.linux.procfs import Mapping
 
 _SEALED, _ON_FAULT, _LOCKED = 1, 2, 4
 _MLOCK_ONFAULT, _SET_VMA, _MAP_LOCKED = 1, 0x53564D41, 0x2000

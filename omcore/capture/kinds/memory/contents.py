@@ -10,21 +10,17 @@ from __future__ import annotations
 import ctypes
 import os
 import struct
+from collections.abc import Callable, Iterator
 
 from omcore.capture.kinds.memory import spans, system_v
+from omcore.capture.kinds.memory.calls import Helpers
+from omcore.capture.kinds.memory.nameless import NamelessFile
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.common.libc import libc
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from omcore.capture.kinds.memory.calls import Helpers
-    from omcore.capture.kinds.memory.nameless import NamelessFile
-
-    Write = Callable[[int, bytes], None]  # offset in the file, and whole pages
+Write = Callable[[int, bytes], None]  # offset in the file, and whole pages
 
 PAGE = os.sysconf("SC_PAGE_SIZE")
 _CHUNK = 256 << 10

@@ -12,16 +12,13 @@ import select
 import struct
 import sys
 import time
+from collections.abc import Callable
 from typing import Protocol
 
 from omcore.capture import processes
 from omcore.host.linux import call_trap, procfs, syscalls, written_pages
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    Handler = Callable[[call_trap.Call], None]
+Handler = Callable[[call_trap.Call], None]
 
 
 def filtered(found: list[processes.Task]) -> bool:

@@ -8,15 +8,12 @@ it then dies: the original from the end of its dump, and a restored copy from it
 from __future__ import annotations
 
 import sys
+from typing import Any
 
 from omcore.capture import criu_images
 from omcore.capture.kinds.memory.calls import Inside
 from omcore.host.linux import procfs, robust_lists
 from omcore.host.linux.ptrace import SeizeError
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 # Fields in CRIU's images/core*.proto: the part of core_entry, and the field in that part
 _LIST_SIZE = (5, 2)

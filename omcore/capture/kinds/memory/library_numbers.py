@@ -15,13 +15,10 @@ import ctypes
 import os
 import struct
 import zlib
+from collections.abc import Iterator
 
 from omcore.capture import elf
 from omcore.host.linux import procfs, syscalls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 SAVED = 2
 """A row has a PID, and a checksum of the numbers of the files that it maps."""

@@ -22,10 +22,7 @@ from omcore.capture.kinds.memory import first_code, nameless, unreadable
 from omcore.capture.kinds.memory.system_v import MARK
 from omcore.capture.open_files import open_as_owner
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from omcore.host.linux.call_trap import Call
+from omcore.host.linux.call_trap import Call
 
 _LONGEST_PATH, _LONGEST_MEMFD_NAME = 4096, 249
 _OWN_INODES = 1 << 62  # for edited lines: CRIU takes over the kind of the mapping before if that has the same inode

@@ -8,15 +8,12 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 
 from omcore.host.linux import procfs
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-
-    Key = tuple[str, int, bool]  # device, inode, and whether that is the number of a System V segment
+Key = tuple[str, int, bool]  # device, inode, and whether that is the number of a System V segment
 
 MEMFD, SYSTEM_V, _NAMED_ANONYMOUS = "/memfd:", "/SYSV", "[anon_shmem:"
 _OF_THE_KERNEL = ("/[aio]", "/secretmem", "/dmabuf:")

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import os
 import struct
+from collections.abc import Iterable, Sequence
 
 from omcore.capture import criu_images
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
 
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 _MAGIC = struct.pack("<II", 0x54564319, 0x56084025)

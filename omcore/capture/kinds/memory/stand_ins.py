@@ -6,11 +6,8 @@ from omcore.capture import criu_images
 from omcore.capture.kind import Passing
 from omcore.capture.kinds.memory import contents, nameless, page_images
 from omcore.capture.kinds.memory.calls import Helpers
+from omcore.capture.kinds.memory.lookups import Lookups
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from omcore.capture.kinds.memory.lookups import Lookups
 
 _SIZE, _SHMID, _INODE_ID = 4, 5, 7  # fields of memfd_inode_entry in CRIU's images/memfd.proto
 _MEMFD, _ITS_INODE = 20, 5  # of file_entry, and of the memfd_file_entry in it

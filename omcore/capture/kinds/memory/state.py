@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
+from typing import Any
 
 from omcore.capture import processes
 from omcore.capture.kinds.memory import (
@@ -21,14 +23,8 @@ from omcore.capture.kinds.memory.criu_calls import filtered
 from omcore.capture.kinds.memory.exits import Exits
 from omcore.capture.kinds.memory.lookups import Lookups
 from omcore.host.linux import procfs
+from omcore.host.linux.call_trap import Call
 from omcore.host.linux.ptrace import SeizeError
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
-    from omcore.host.linux.call_trap import Call
 
 
 class Memory:

@@ -8,20 +8,16 @@ from __future__ import annotations
 
 import ctypes
 import os
+from collections.abc import Iterable
+from typing import Any
 
 from omcore.capture import criu_images, mapping_images
 from omcore.capture.kinds.memory import nameless, page_images, segment_numbers
 from omcore.capture.kinds.memory.calls import Inside
 from omcore.capture.mapping_images import BACKING, START, STATUS
+from omcore.capture.tracing.agent import Agent
 from omcore.common.libc import libc
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from typing import Any
-
-    from omcore.capture.tracing.agent import Agent
 
 MARK = "/memfd:omview-system-v-"
 _REMOVE = 0

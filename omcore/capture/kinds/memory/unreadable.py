@@ -8,15 +8,12 @@ they get their true kind in the images, and we copy their pages through /proc/PI
 from __future__ import annotations
 
 import os
+from typing import Any
 
 from omcore.capture import criu_images, mapping_images
 from omcore.capture.kinds.memory.contents import PAGE, View
 from omcore.capture.mapping_images import STATUS
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 DISGUISE = b"[vsyscall]"
 _PAGES = "unreadable-pages.img"

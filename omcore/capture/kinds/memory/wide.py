@@ -6,13 +6,11 @@ mapping.  CRIU asks for that in one piece, and with write access even if it has 
 
 from __future__ import annotations
 
+from typing import Any
+
 from omcore.capture import criu_images, mapping_images
 from omcore.capture.mapping_images import END, FLAGS, START
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _PRIVATE, _NO_RESERVE, _HUGE_PAGES = 0x2, 0x4000, 0x40000  # of mmap()
 

@@ -10,17 +10,13 @@ from __future__ import annotations
 import _socket  # `socket` would load much more into every pod
 import struct
 import sys
+from collections.abc import Iterator
 
 from omcore.capture import processes
 from omcore.capture.kinds.network import loopback, tcp
+from omcore.capture.processes import Task
 from omcore.host.linux.net import tcp_resets
 from omcore.host.linux.net.tcp_queues import unacknowledged
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from omcore.capture.processes import Task
 
 _RECEIVED = struct.Struct("128xQ")  # tcpi_bytes_received of struct tcp_info
 

@@ -14,21 +14,17 @@ import os
 import select
 import struct
 import time
+from collections.abc import Callable
+from typing import Any
 
 from omcore.capture import processes
 from omcore.capture.kind import Passing
 from omcore.capture.kinds.network import tcp
+from omcore.capture.processes import Task
 from omcore.host.linux import syscalls
 from omcore.host.linux.net.tcp_queues import MOST_UNREAD, RESETTER, closed_by_move, is_loopback, unacknowledged, unread
 from omcore.host.linux.polling import events
 from omcore.host.linux.syscalls import PEEK_OFFSET
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
-    from omcore.capture.processes import Task
 
 _FIN_WAIT2, _CLOSE_WAIT, _LISTEN = 5, 8, 10
 _NO_READING, _NO_WRITING = 1, 2  # what an end has shut down; one more than the argument of shutdown()

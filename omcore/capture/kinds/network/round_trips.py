@@ -9,15 +9,11 @@ from __future__ import annotations
 
 import _socket  # `socket` would load much more into every pod
 import os
+from collections.abc import Iterable
 
+from omcore.capture.kinds.network.tcp import Connection
 from omcore.host.linux import syscalls
 from omcore.host.linux.net import tap
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from omcore.capture.kinds.network.tcp import Connection
 
 _MOST = 64  # the job is frozen meanwhile
 

@@ -17,14 +17,11 @@ import errno
 import os
 import stat
 import sys
+from collections.abc import Callable, Iterator
 
 from omcore.capture import criu_images
 from omcore.capture.kind import Kind, Tree
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
 
 _NAME, _DIRECTORY, _DELETED = 11, 14, 15  # of unix_sk_entry in images/sk-unix.proto
 

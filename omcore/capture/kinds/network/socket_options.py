@@ -7,16 +7,13 @@ from __future__ import annotations
 
 import _socket  # `socket` would load much more into every pod
 import sys
+from typing import Any
 
 from omcore.capture import processes
 from omcore.host.linux import procfs
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-    Values = dict[str, bytes]
-    Kind = tuple[int, int, int]  # family, type and protocol
+Values = dict[str, bytes]
+Kind = tuple[int, int, int]  # family, type and protocol
 
 _SOCKET, _IP, _TCP, _UDP, _IPV6, _ICMPV6, _RAW, _NETLINK = 1, 0, 6, 17, 41, 58, 255, 270
 _LONGEST = 256  # bytes of a value

@@ -9,18 +9,14 @@ from __future__ import annotations
 
 import _socket  # `socket` would load much more into every pod
 import os
+from collections.abc import Iterable
+from typing import Any
 
 from omcore.capture.open_files import Duplicate, borrow_each
+from omcore.capture.processes import Task
 from omcore.host.linux import procfs, syscalls
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from typing import Any
-
-    from omcore.capture.processes import Task
-
-    Address = tuple[str, int]
+Address = tuple[str, int]
 
 _SOL_SOCKET, _SO_REUSEADDR, _SO_PEERNAME = 1, 2, 28
 ESTABLISHED, CLOSED = 1, 7

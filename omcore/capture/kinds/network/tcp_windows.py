@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import os
 import struct
+from collections.abc import Callable, Iterable
 
 from omcore.capture import criu_images
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
 
 _QUEUED, _UNSENT, _WINDOW, _OWN_WINDOW = 3, 12, 14, 16  # fields of tcp_stream_entry in CRIU's images/tcp-stream.proto
 _HEAD = struct.Struct("<8sI")  # two magic numbers, and the length of the entry; the queues follow that

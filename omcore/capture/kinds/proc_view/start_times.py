@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 import sys
 import time
+from typing import Any
 
 from omcore.capture import clocks, criu_images
 from omcore.capture.kind import Kind, Tree
@@ -20,10 +21,6 @@ from omcore.capture.kinds.proc_view import stat_files
 from omcore.capture.tracing import in_child
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 SWITCH = b"OMVIEW_START_TIMES"
 """In the environment of a process: 1 keeps the start times of its job, 0 does not."""

@@ -17,16 +17,13 @@ import os
 import resource
 import sys
 import time
+from collections.abc import Callable
 
 from omcore.capture import processes
 from omcore.capture.tracing import holding
 from omcore.capture.tracing.agent import Agent, DescriptorPasser
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.kernel import thread_starter
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 File = tuple[int, str]
 """A PID, and the name of a file in its directory."""

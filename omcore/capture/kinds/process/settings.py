@@ -7,6 +7,8 @@ setting remembers it, so that a later node can.
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable
+from typing import Any
 
 from omcore.capture import criu_images
 from omcore.capture.kind import Kind, Tree
@@ -27,11 +29,6 @@ from omcore.host.linux.thread_settings import (
     scheduler,
     usual,
 )
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from typing import Any
 
 __all__ = ["CPUS", "IO", "OOM", "SCHEDULER", "Missing", "Settings", "give", "load", "look", "of_tree", "usual"]
 

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Container, Iterable
 
 from omcore.capture.tracing import holding
 from omcore.capture.tracing.agent import Agent
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Container, Iterable
 
 _SIGTRAP = 5
 _IGNORE = struct.pack("4Q", 1, 0, 0, 0)  # the kernel's struct sigaction

@@ -7,20 +7,16 @@ by ptrace while they get the signal, and are released when all three traces are 
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 
 from omcore.capture import processes
+from omcore.capture.kinds.signals.stop_reports import StopReports
 from omcore.capture.processes import SIGCHLD, SIGCONT, SIGSTOP
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.common import faults
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import release_process
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from omcore.capture.kinds.signals.stop_reports import StopReports
 
 _CONTINUED = 6  # CLD_CONTINUED
 

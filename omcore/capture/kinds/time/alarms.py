@@ -10,16 +10,13 @@ from __future__ import annotations
 import os
 import struct
 import time
+from collections.abc import Callable, Iterable
 
 from omcore.capture import criu_images
 from omcore.capture.kind import Passing
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
 
 _TIMERS = 7  # of task_core_entry, in CRIU's images/core.proto
 _SIGNALS = {1: 14, 2: 26, 3: 27}  # of each interval timer, by its field in task_timers_entry (images/timer.proto)

@@ -18,20 +18,15 @@ import errno
 import struct
 import time
 from itertools import groupby
+from typing import Any
 
 from omcore.capture import clocks, criu_images
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.kinds.memory.calls import Inside
 from omcore.capture.kinds.time import alarms
 from omcore.capture.tracing import stops
-from omcore.capture.tracing.agent import CallFailed
+from omcore.capture.tracing.agent import Agent, CallFailed
 from omcore.host.linux import procfs, ptrace
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-    from omcore.capture.tracing.agent import Agent
 
 _REALTIME, _MONOTONIC, _BOOTTIME, _TAI = 0, 1, 7, 11
 _OF_CALENDAR = _REALTIME, _TAI

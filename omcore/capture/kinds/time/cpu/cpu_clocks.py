@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from functools import partial
 
 from omcore.capture import processes
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.kinds.time.cpu import counted, in_process, patch, table
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    Ticks = Callable[[], list[int]]
+Ticks = Callable[[], list[int]]
 
 _IS_X86 = os.uname().machine == "x86_64"
 

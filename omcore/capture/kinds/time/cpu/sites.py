@@ -5,15 +5,13 @@ Each site is one whole instruction, so that neither a thread nor a signal frame 
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import msgspec
 
 from omcore.host.linux.call_numbers import X86_64
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    Read = Callable[[int, int], bytes]  # address, size
+Read = Callable[[int, int], bytes]  # address, size
 
 FUNCTIONS = "getrusage", "times", "wait4"
 _LANDING = bytes.fromhex("f30f1efa")  # endbr64
