@@ -1,6 +1,7 @@
 """The state that all jobs of a node share: the engine's context, the job stores and the helpers.
 
-A job does not know other jobs, or the code that moves, adopts or takes it over.  It reports to `JobEvents`.
+A job does not know other jobs, or the code that moves, adopts or takes it over.  It reaches that code
+through `components.py`.
 """
 
 from __future__ import annotations
@@ -10,163 +11,37 @@ import errno
 from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
-from typing import Protocol
 
 from omcore.common.paths import claim_images, is_taken, make_images
 from omcore.decisions.admission import Admission
 from omcore.errors import OmError
-from omcore.handoff.messages import Message, Prepare
-from omcore.handoff.outputs import ClaimFailed
-from omcore.handoff.records import Epoch, Journal, Record
 from omcore.host.criu import Criu
 from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.memory_kills import MemoryKills
 from omcore.jobs.addresses import Addresses
+from omcore.jobs.components import Components, JobEvents
 from omcore.jobs.criu_logs import CriuLogs
 from omcore.jobs.freeze_slots import FreezeSlots
 from omcore.jobs.grants import Grants
 from omcore.jobs.image_cleanup import ImageCleanup
 from omcore.jobs.known_settings import KnownSettings
-from omcore.jobs.move_terms import MoveTerms
-from omcore.jobs.store import HomeStore, Meta, PodFiles, RecordStore, incarnation, volatile_directory
+from omcore.jobs.store import HomeStore, RecordStore, incarnation, volatile_directory
 from omcore.jobs.usage import UsageMeter
-from omcore.pods.control.pod import Scratch
 from omcore.pods.control.spawn import PodForkServer
 from omcore.pods.home_network.relays import Relays
 from omcore.preflight.compatibility import this_machine
-from omcore.protocol.messages import OfferHome
 from omcore.runtime.context import Context
 from omcore.transfer.dial_direction import Ways
 from omcore.transfer.transfers import Transfers
 from omcore.transfer.workers import ForkServer
-from omcore.types import Account, HomeDoor, JobId, Machine, NodeId, RunSpec
+from omcore.types import Account, Machine
 from omcore.users.permissions import Permissions
-
-
-class JobEvents(Protocol):
-    """Callbacks from a job to the rest of its engine, implemented in `omcore/engine/node/job_manager.py`."""
-
-    # of a job whose home is here
-
-    def moved(self, job: JobId, by_itself: bool, cpu_s: float) -> None:
-        """Note a finished move, and the CPU time that the job has used so far."""
-        ...
-
-    def tell_settings(self, job: JobId) -> None:
-        """Send the job's settings to its runner."""
-        ...
-
-    def ended(self, job: JobId) -> None:
-        """Release what was kept for a job that has ended."""
-        ...
-
-    def is_fenced(self, job: JobId, journal: Journal) -> bool:
-        """Return whether the copies that this journal gives up have lost home's files.  If not, ask again soon."""
-        ...
-
-    def with_lease(self, meta: Meta, runner: NodeId) -> Meta:
-        """Return the metadata of a job that is to start on `runner`, with its lease if it gets one."""
-        ...
-
-    def give_lease(self, job: JobId, runner: NodeId) -> None:
-        """Store the lease, if any, of a job that is to move to `runner` or to restart there; raises `PodError`."""
-        ...
-
-    async def serve_files(self, job: JobId, runner: NodeId, spec: RunSpec) -> HomeDoor | None:
-        """Serve this home's files to a job that is to start on `runner`; raises `OmError`."""
-        ...
-
-    # of a copy on this node
-
-    async def cover(self, job: JobId, home: NodeId, directory: Path) -> None:
-        """Put the new pod in this directory under its job's lease, if it has one; raises OSError."""
-        ...
-
-    def is_frozen(self, job: JobId) -> bool:
-        """Return whether the job is frozen because its lease has expired."""
-        ...
-
-    def arriving(self, home: NodeId, prepare: Prepare, terms: MoveTerms) -> Account | None:
-        """Admit a job that moves here, and return its account (None: the engine's).  Raises `Refused`."""
-        ...
-
-    def home_offer(self, job: JobId, token: bytes) -> OfferHome:
-        """Return the offer of home's files that a move's token refers to; raises `Refused`."""
-        ...
-
-    def mounts_home(self) -> None:
-        """Prepare for a pod whose root is its home's file system: that home may have to connect to this node."""
-        ...
-
-    async def unpack(self, digest: bytes) -> PodFiles:
-        """Return the saved copies that a move's digest refers to; raises `Refused`."""
-        ...
-
-    def scratch(self, job: JobId, terms: Scratch | None) -> Scratch | None:
-        """Return how the job's temporary files are moved, from the move's options and what this node has found."""
-        ...
-
-    async def clear_pod(self, job: JobId) -> None:
-        """Prepare the job's pod for a dump: no process may be leaving it, and no deputy be connected."""
-        ...
-
-    async def bring_home(self, job: JobId, epoch: Epoch) -> None:
-        """Send the scratch files of an ended job home; return when they are there."""
-        ...
-
-    def kept_both(self, job: JobId, told: tuple[str, ...], conflict: str = "") -> None:
-        """Tell the user about scratch files of which two versions were kept.  A conflict fails the job."""
-        ...
-
-    def stream_broke(self, source: NodeId) -> None:
-        """Record that a guest's images did not arrive; the source may be unable to reach this node."""
-        ...
-
-    def runs(self, job: JobId) -> None:
-        """Note that the job runs on this node now."""
-        ...
-
-    def left(self, job: JobId) -> None:
-        """Note that the job no longer needs its reserved resources on this node."""
-        ...
-
-    def may_hear(self, job: JobId, message: Message) -> bool:
-        """Return whether a peer's message may be processed yet.  If not, the peer repeats it."""
-        ...
-
-    def dropped(self, job: JobId) -> None:
-        """Forget a job of which this node holds nothing any more."""
-        ...
-
-    async def going_down(self) -> set[JobId]:
-        """At shutdown, let jobs that have checkpoints be lost instead of ended, and return them."""
-        ...
-
-    # of a guest whose home is gone
-
-    async def end_lease(self, job: JobId, confirmed: bool) -> None:
-        """Make sure that the job's home cannot restart it; raises `Refused`.  `confirmed`: a user says it is gone."""
-        ...
-
-    def unfinished_claim(self, record: Record) -> Journal | None:
-        """Return the journal of a takeover that a previous engine began."""
-        ...
-
-    def claim(self, job: JobId, journal: Journal) -> None:
-        """Write the journal that makes this node the job's home."""
-        ...
-
-    def claim_failed(self, job: JobId, action: ClaimFailed) -> None:
-        """Report that the takeover could not be written to disk."""
-        ...
-
-    def became_home(self, job: JobId, journal: Journal) -> None:
-        """Start acting as the job's home after a takeover."""
-        ...
 
 
 class JobContext:
     """What the jobs of one node share."""
+
+    components: Components  # set once they exist, since each of them is made with this context
 
     def __init__(
         self,

@@ -110,6 +110,10 @@ class JobSettings:
         old = time.time() - HOUR_S
         return max(0, most - sum(when > old for when in home.meta.self_moves))
 
+    def tell_runner(self, job: JobId) -> None:
+        """Send the settings of a job of this home to its runner."""
+        self.tell(self._jobs.homes[job])
+
     def tell(self, home: HomeJob) -> None:
         """Send the job's settings to its runner."""
         self._told[home.id] = self._context.now()

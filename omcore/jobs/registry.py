@@ -19,7 +19,8 @@ from omcore.host.criu import Criu
 from omcore.host.linux import procfs
 from omcore.host.linux.process_numbers import choose_first, limit, share
 from omcore.host.sensors.host import HostSensor
-from omcore.jobs.context import JobContext, JobEvents
+from omcore.jobs.components import JobEvents
+from omcore.jobs.context import JobContext
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.unreadable import unreadable_jobs
 from omcore.jobs.names import name_of
@@ -253,7 +254,7 @@ class Jobs(JobContext):
             text = f"{meta.name} stays as it was: {self.context.paths.state} cannot be written: {error.strerror}."
             raise UsageError(text, file_server.hint()) from error
         home.meta = meta
-        self.events.tell_settings(job)
+        self.components.job_settings.tell_runner(job)
         self.context.changed()
 
     # -- here

@@ -267,7 +267,7 @@ class JobStarter:
             errors=spec.output.err[:_LONGEST_PATH] if spec.output else "",
             input=InputMark(closed=spec.detach and not spec.tty) if spec.checkpoints and 0 not in spec.tty else None,
         )
-        meta = self._jobs.events.with_lease(meta, runner)
+        meta = self._jobs.components.leases.with_lease(meta, runner)
         share = self._context.cpu.of(actor.uid)
         try:
             with share.timed(LIFE_COST) if share else contextlib.nullcontext():
@@ -310,7 +310,7 @@ class JobStarter:
             else:
                 places = await asyncio.to_thread(scratch.places)
                 in_memory = await asyncio.to_thread(needed_in_memory, spec.cwd, spec.command)
-                door = await self._jobs.events.serve_files(home.id, runner, spec)
+                door = await self._jobs.components.home_files.serve_start(home.id, runner, spec)
                 launch = Launch(home.id, token, spec, actor, pack(home.about(to=runner)), places, door)
                 await self._launch_at(home, runner, replace(launch, boot=granted.boot, in_memory=in_memory))
         except PeerUnreachable as error:
@@ -475,7 +475,7 @@ class JobStarter:
         for check in mount_checks(self._jobs.criu if door.table.is_at_home("/usr") else None):
             text = f"A job on its home's files cannot start on {name}. {check.text}."
             raise Refused(text, check.hint, code=check.error_code)
-        self._jobs.events.mounts_home()
+        self._jobs.components.reverse_connections.listen()
 
 
 def _lacks_directory(launch: Launch) -> bool:

@@ -67,8 +67,9 @@ class HomeLeases:
         above = max((one.number for one in meta.leases), default=0)
         return replace(meta, leases=(*kept, self._new(runner, self._witness_for(runner), above)))
 
-    def give(self, home: HomeJob, runner: NodeId) -> None:
+    def give(self, job: JobId, runner: NodeId) -> None:
         """Store the terms for a job that is to move to `runner`, or to restart there; raises `PodError`."""
+        home = self._jobs.homes[job]
         try:
             meta = self.with_lease(home.meta, runner)
             if home.end is not None and meta.restarts:

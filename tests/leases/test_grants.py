@@ -51,7 +51,7 @@ class Scene:
         birch = self.birch
         self.home = await self.ash.new_job(birch, restarts=restarts)
         self.job = self.home.id
-        self.leases.give(self.home, birch.id)
+        self.leases.give(self.home.id, birch.id)
         birch.jobs.records.write_about(self.job, self.home.about(to=birch.id))
         self.lock = birch.jobs.records.directory(self.job, (0, 1)) / LOCK
         self.lock.touch()

@@ -12,10 +12,9 @@ from typing import Any
 import pytest
 
 from omcore.errors import PeerUnreachable
-from omcore.jobs import end_all
 from omcore.moves.driver.migrate import Migrator
 from omcore.protocol.requests import Migrate
-from omcore.scheduling.driver import shutdown
+from omcore.scheduling.driver import end_all, shutdown
 from omcore.types import JobId, JobState, Leaving, MoveResult, replace
 from tests.scheduling.drainkit import drained, owner, started, states
 from tests.support.engines.faults import lost

@@ -325,7 +325,7 @@ class Restarter:
         """Return the first node that is ready to run the job, and its session; else raise the first refusal."""
         refusals = []
         for node in nodes:
-            self._jobs.events.give_lease(job.home.id, node)
+            self._jobs.components.leases.give(job.home.id, node)
             order = messages.PrepareRestart(
                 by=job.by,
                 serial=keep.manifest.serial,

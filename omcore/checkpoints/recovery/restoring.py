@@ -197,7 +197,7 @@ class Restorer:
         finally:
             await self._end(session)
         if pod := session.copy.pod:
-            self._jobs.events.kept_both(by.job, pod.told)
+            self._jobs.components.scratch_home.tell(by.job, pod.told)
         accepted = "".join(f"Note: {clean(one, 300)}. " for one in pod.told[-1:]) if pod else ""
         return Said(
             (accepted + report(outcome, f"on {here} in {clean(str(aside), 300)}")).rstrip(),
@@ -223,7 +223,7 @@ class Restorer:
     async def _make_pod(self, session: Session, record: Record, door: HomeDoor | None) -> None:
         if door:
             check_door(door)
-            self._jobs.events.mounts_home()
+            self._jobs.components.reverse_connections.listen()
         records, manifest = self._jobs.records, session.manifest
         apart = () if session.home == self._context.me else tuple(one for one in PLACES if one in manifest.apart)
         records.write_about(record.job, replace(session.about, noted=time.time()))

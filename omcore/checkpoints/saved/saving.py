@@ -216,7 +216,7 @@ class FileSaver:
         home.terminal.saving = bool(home.meta.part_of)
         sockets = await asyncio.to_thread(read_sockets, pod.root_pid)
         tcp = "keep" if home.meta.ties.own_net else fate_of_connections(*sockets, order.tcp)
-        await self._jobs.events.clear_pod(home.id)
+        await self._jobs.components.part_runner.clear(home.id)
         keeps_log = bool(order.suspension and home.meta.checkpoints)  # as in a move, so its checkpoints stay valid
         await pod.dump(images, disk_s(self._context, examined.rss_bytes), tcp, scratch=along, to_file=not keeps_log)
         await copy.second_look.check(pod.root_pid, order.unasked, order.accept)

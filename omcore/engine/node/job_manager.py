@@ -29,22 +29,21 @@ from omcore.engine.node.view_watch import ViewWatch
 from omcore.errors import RemoteProtocolError
 from omcore.handoff import messages as handoff
 from omcore.handoff.inputs import EngineRestarted, Received
-from omcore.handoff.outputs import ClaimFailed
-from omcore.handoff.records import Epoch, Journal, Record
+from omcore.handoff.records import Journal
 from omcore.handoff.takeover import receivers
 from omcore.host.criu import Criu
 from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.job_trees import FEW_JOBS
+from omcore.jobs.components import Components
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.job_settings import JobSettings
-from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.ownership import keep_cgroups
 from omcore.jobs.registry import Jobs
 from omcore.jobs.reservations import Reservations
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.start import JobStarter
-from omcore.jobs.store import JOURNAL, JournalFile, Meta, PodFiles, valid_job_id
+from omcore.jobs.store import JOURNAL, JournalFile, Meta, valid_job_id
 from omcore.leases.file_grants import FileGrants
 from omcore.leases.holder import Holder
 from omcore.leases.home import HomeLeases
@@ -69,11 +68,9 @@ from omcore.moves.parts import leaver
 from omcore.moves.parts.home import Parts
 from omcore.moves.parts.runner import PartRunner
 from omcore.pods.control import limits
-from omcore.pods.control.pod import Scratch
 from omcore.protocol.messages import (
     AskOwner,
     NotOwner,
-    OfferHome,
     Owner,
     PieceOut,
     Progressed,
@@ -89,7 +86,7 @@ from omcore.runtime.tasks import tick_each
 from omcore.scheduling.queue import time_limits
 from omcore.scheduling.queue.eviction import Evictions
 from omcore.scheduling.queue.queue import Queue
-from omcore.types import Account, HomeDoor, JobId, JobWishes, NodeId, RunSpec
+from omcore.types import JobId, JobWishes, NodeId
 from omcore.users.permissions import Permissions
 
 log = logging.getLogger(__name__)
@@ -108,7 +105,7 @@ about its leftovers forever, and too many of those block all moves."""
 
 
 class JobManager:
-    """Creates the components that deal with jobs, and routes job events (`JobEvents`) to them."""
+    """Creates the components that deal with jobs, passes them to the jobs, and tells them of `JobEvents`."""
 
     def __init__(
         self,
@@ -122,7 +119,6 @@ class JobManager:
     ) -> None:
         """`place` returns a new job's node: the one that the user named, or the best for its memory and rules."""
         self._context = context
-        self._reachability = reachability
         self._closed = False
         self.on_runs: Callable[[JobId], None] | None = None  # called when a job has begun to run here
         jobs = self.jobs = Jobs(context, permissions, host, images, criu, self)
@@ -178,6 +174,23 @@ class JobManager:
             self.parting,
             self.suspensions,
             self.queue.obey,
+        )
+        jobs.components = Components(
+            job_settings=self.job_settings,
+            home_files=self.home_files,
+            file_grants=self._file_grants,
+            leases=self.leases,
+            holder=self.holder,
+            reservations=self.reservations,
+            offers=self.offers,
+            saved_copies=self._saved_copies,
+            reverse_connections=self.reverse_connections,
+            reachability=reachability,
+            preflight=self.preflight,
+            part_runner=self.part_runner,
+            parking=self.parking,
+            scratch_home=self.scratch_home,
+            takeovers=self.takeovers,
         )
 
     # -- lifecycle
@@ -451,9 +464,6 @@ class JobManager:
         self.job_settings.moved(self.homes[job], by_itself, cpu_s)
         self.recovery.moved(self.homes[job])
 
-    def tell_settings(self, job: JobId) -> None:
-        self.job_settings.tell(self.homes[job])
-
     def ended(self, job: JobId) -> None:
         self.home_files.ended(job)
         if job in self.homes:
@@ -461,58 +471,10 @@ class JobManager:
             if self.homes[job].meta.part_of:
                 self.jobs.sum_up_use(self.homes[job])
 
-    def is_fenced(self, job: JobId, journal: Journal) -> bool:
-        return self._file_grants.is_fenced(job, journal)
-
-    def with_lease(self, meta: Meta, runner: NodeId) -> Meta:
-        return self.leases.with_lease(meta, runner)
-
-    def give_lease(self, job: JobId, runner: NodeId) -> None:
-        self.leases.give(self.homes[job], runner)
-
     async def cover(self, job: JobId, home: NodeId, directory: Path) -> None:
         if door := self._views.follow(job, home):
             self._view_caches.note(door.door, home)
         await self.holder.cover(job, home, directory)
-
-    def is_frozen(self, job: JobId) -> bool:
-        return self.holder.is_frozen(job)
-
-    async def end_lease(self, job: JobId, confirmed: bool) -> None:
-        await self.holder.release(job, confirmed)
-
-    def arriving(self, home: NodeId, prepare: handoff.Prepare, terms: MoveTerms) -> Account | None:
-        return self.reservations.admit_move(home, prepare, terms)
-
-    async def serve_files(self, job: JobId, runner: NodeId, spec: RunSpec) -> HomeDoor | None:
-        return await self.home_files.serve_start(self.homes[job], runner, spec)
-
-    def home_offer(self, job: JobId, token: bytes) -> OfferHome:
-        return self.offers.offered(job, token)
-
-    def mounts_home(self) -> None:
-        self.reverse_connections.listen()
-
-    async def unpack(self, digest: bytes) -> PodFiles:
-        return await self._saved_copies.unpack(digest)
-
-    def scratch(self, job: JobId, terms: Scratch | None) -> Scratch | None:
-        return self.preflight.leaving(job, terms)
-
-    async def clear_pod(self, job: JobId) -> None:
-        await self.part_runner.clear(job)
-
-    async def bring_home(self, job: JobId, epoch: Epoch) -> None:
-        await self.scratch_home.bring(self.copies[job], epoch)
-
-    def kept_both(self, job: JobId, told: tuple[str, ...], conflict: str = "") -> None:
-        self.scratch_home.tell(job, told, conflict)
-
-    def stream_broke(self, source: NodeId) -> None:
-        self._reachability.forget(source)
-
-    def left(self, job: JobId) -> None:
-        self.reservations.settled(job)
 
     def runs(self, job: JobId) -> None:
         self.reservations.settled(job)
@@ -527,28 +489,12 @@ class JobManager:
             if self.on_runs:
                 self.on_runs(job)
 
-    def may_hear(self, job: JobId, message: handoff.Message) -> bool:
-        return self.parking.may_hear(self.copies[job], message)
-
     def dropped(self, job: JobId) -> None:
         self.copies.pop(job, None)
         self.preflight.forget(job)
         self.jobs.usage.forget(job)
         self.jobs.settings.forget(job)
         self.records.drop(job)
-
-    async def going_down(self) -> set[JobId]:
-        self.jobs.going_down = True
-        return await self.recovery.going_down()
-
-    def unfinished_claim(self, record: Record) -> Journal | None:
-        return self.takeovers.unfinished(record)
-
-    def claim(self, job: JobId, journal: Journal) -> None:
-        self.takeovers.claim(self.copies[job], journal)
-
-    def claim_failed(self, job: JobId, action: ClaimFailed) -> None:
-        self.takeovers.failed(self.copies[job], action)
 
     def became_home(self, job: JobId, journal: Journal) -> None:
         self.takeovers.become(self.copies[job], journal)

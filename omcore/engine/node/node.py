@@ -246,7 +246,14 @@ class Node:
         self.rebalance = Rebalancing(context, self.overview, jobs.job_settings)
         self.matrix = Matrix(context, jobs.jobs, self.reachability, jobs.home_files.disks)
         self.drain = Draining(
-            context, jobs.jobs, jobs.home_files, jobs.takeovers, jobs.at_home, self.overview, self.node_settings
+            context,
+            jobs.jobs,
+            jobs.home_files,
+            jobs.takeovers,
+            jobs.at_home,
+            self.overview,
+            self.node_settings,
+            recovery=jobs.recovery,
         )
         self.sessions = Sessions(context, self.permissions, self.overview, jobs.deputies, jobs.adopting)
         self.ends = Ends(jobs.jobs)

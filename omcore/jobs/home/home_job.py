@@ -246,11 +246,11 @@ class HomeJob:
             self.context.changed()
         if notice and notice != self._told_of_files:
             self._told_of_files = notice
-            self._jobs.events.kept_both(self.id, (notice,))
+            self._jobs.components.scratch_home.tell(self.id, (notice,))
 
     def tell_wishes(self) -> None:
         """Send the job's settings to its runner."""
-        self._jobs.events.tell_settings(self.id)
+        self._jobs.components.job_settings.tell_runner(self.id)
 
     def write_down(self, meta: Meta) -> None:
         """Save the job's metadata.  Errors are only logged: a full disk must not block the journal's decision."""
@@ -440,7 +440,7 @@ class HomeJob:
 
     def _write(self, action: outputs.WriteJournal) -> bool:
         try:
-            if action.sync and not self._jobs.events.is_fenced(self.id, action.journal):
+            if action.sync and not self._jobs.components.file_grants.is_fenced(self.id, action.journal):
                 return False
             if not action.sync:
                 faults.noting(action.journal)

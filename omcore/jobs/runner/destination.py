@@ -130,7 +130,7 @@ class Destination:
             self._copy.feed(inputs.StreamStarted(action.session))
             await receiver.sealed()
         except OmError as error:
-            self._jobs.events.stream_broke(action.source)
+            self._jobs.components.reachability.forget(action.source)
             await await_reason(error, lambda: receiver is self._receiver)
             if receiver is self._receiver:
                 self._copy.feed(inputs.StreamBroken(action.session, error.text, error.hint, error.code))
@@ -152,7 +152,7 @@ class Destination:
 
     async def _create_pod(self, epoch: Epoch, terms: MoveTerms) -> Pod:
         """Create the pod, and fetch those of home's files that the restore will open, while the job still runs."""
-        paths = self._jobs.events.home_offer(self._copy.id, terms.home).paths if terms.home else ()
+        paths = self._jobs.components.offers.offered(self._copy.id, terms.home).paths if terms.home else ()
         pod = await self._copy.pods.create(epoch)
         if paths and (view := HomeView.of(self._jobs, self._copy.id)):
             await view.prefetch(paths)
@@ -167,7 +167,7 @@ class Destination:
         if home is None:
             raise PodError("the job has no home")
         self._context.refuse_other_release(home, prepare.source)  # one of the three may have been updated just now
-        account = self._jobs.events.arriving(home, prepare, terms)
+        account = self._jobs.components.reservations.admit_move(home, prepare, terms)
         if account is not None and terms.lazy:
             raise Refused(f"{self._context.info.name} serves all users, and does not accept --lazy.")
         return account
@@ -178,10 +178,10 @@ class Destination:
 
     async def _take_files(self, terms: MoveTerms) -> PodFiles:
         """Return where its saved copies and home's files must appear in each pod of the job on this node."""
-        files = await self._jobs.events.unpack(terms.parcel) if terms.parcel else PodFiles()
+        files = await self._jobs.components.saved_copies.unpack(terms.parcel) if terms.parcel else PodFiles()
         if terms.home:
-            self._jobs.events.mounts_home()
-            files = replace(files, home=self._jobs.events.home_offer(self._copy.id, terms.home).door)
+            self._jobs.components.reverse_connections.listen()
+            files = replace(files, home=self._jobs.components.offers.offered(self._copy.id, terms.home).door)
         if terms.scratch:
             files = replace(files, apart=terms.scratch.elsewhere)
         return files
@@ -216,7 +216,7 @@ class Destination:
                 if action is self._wanted:
                     self._restore_failed(action.pod, error)
             else:
-                self._jobs.events.kept_both(self._copy.id, pod.told, pod.conflict)
+                self._jobs.components.scratch_home.tell(self._copy.id, pod.told, pod.conflict)
                 self._wanted = None  # from now on the copy is the state machine's, whatever else fails
                 self._copy.feed(inputs.RestoreDone(action.pod))
 

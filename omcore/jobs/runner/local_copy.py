@@ -272,7 +272,7 @@ class LocalCopy:
             if pod is not None:
                 await pod.retire()
             return
-        heir = self._jobs.events.unfinished_claim(record)
+        heir = self._jobs.components.takeovers.unfinished(record)
         facts = inputs.Facts(heir=heir)
         if pod is not None:
             self.pods[record.pod] = pod
@@ -322,7 +322,7 @@ class LocalCopy:
         if record and isinstance(message, Drop) and (sender, message.epoch) == (record.authority, record.epoch):
             self.ending.hurry.set()  # the job has ended anyway; save its files first, home will repeat the message
             return
-        if self._recovered and not self.beginning and self._jobs.events.may_hear(self.id, message):
+        if self._recovered and not self.beginning and self._jobs.components.parking.may_hear(self.id, message):
             if isinstance(message, Reclaim) and message.why == LATE and self.record:
                 self.steps.report_late(self.record.move if self.record.move == message.epoch else None)
             self.feed(inputs.Received(sender, message, secrets.token_bytes(16)))
@@ -372,9 +372,9 @@ class LocalCopy:
                 not_noted = inputs.GrantNoted(action.epoch, ok=False)
                 self.steps.then("grant", self._sync_grant(action.epoch), lambda *_: self.feed(not_noted))
             case outputs.ClaimHome():
-                self._jobs.events.claim(self.id, action.journal)
+                self._jobs.components.takeovers.claim(self.id, action.journal)
             case outputs.ClaimFailed():
-                self._jobs.events.claim_failed(self.id, action)
+                self._jobs.components.takeovers.failed(self.id, action)
             case outputs.BecomeHome():
                 self._jobs.events.became_home(self.id, action.journal)
             case outputs.Progress():
@@ -432,7 +432,7 @@ class LocalCopy:
             return False
         self._log_move(record)
         if record.state in _OVER:
-            self._jobs.events.left(self.id)
+            self._jobs.components.reservations.settled(self.id)
         faults.recording(record, "after")
         return True
 
@@ -585,7 +585,7 @@ class LocalCopy:
         if view := HomeView.of(self._jobs, self.id):
             self.ending.at_home = await view.last_barrier(self.pod.shim_pid if self.pod else 0, self.ending.hurry)
         if self._jobs.records.files(self.id).apart:
-            await self._jobs.events.bring_home(self.id, epoch)
+            await self._jobs.components.scratch_home.bring(self.id, epoch)
         self.ending.waits = False
         self.feed(inputs.JobExited(epoch, self._end(event)))
 

@@ -158,7 +158,7 @@ class Source:
                 self._copy.feed(inputs.RoundsDone(action.epoch, allowed_s))
             tcp = "" if pod is None else await self._tcp(pod, terms.tcp)
             self._terms, self._tcp_fate = terms, tcp
-            await self._jobs.events.clear_pod(self._copy.id)
+            await self._jobs.components.part_runner.clear(self._copy.id)
             self._context.cpu.make_way(user, self)
             if not self._copy.freezes(action.epoch):
                 self._slots.leave(self._copy.id)
@@ -184,7 +184,7 @@ class Source:
         assert self._sender is not None
         await self._sender.watch()
         within_s = DUMP_S * self._context.patience()
-        scratch = self._jobs.events.scratch(self._copy.id, terms.scratch)
+        scratch = self._jobs.components.preflight.leaving(self._copy.id, terms.scratch)
         self._apart = scratch.elsewhere if scratch else ()
         if pod is not None:
             async with self._copy.pods.address_lock:

@@ -116,8 +116,9 @@ class HomeFiles:
         self._context.spawn(self.keep_serving())
         return token
 
-    async def serve_start(self, home: HomeJob, runner: NodeId, spec: RunSpec) -> HomeDoor | None:
+    async def serve_start(self, job: JobId, runner: NodeId, spec: RunSpec) -> HomeDoor | None:
         """Return the door of a job that starts on `runner`; None if it gets nothing from here.  Raises `OmError`."""
+        home = self._jobs.homes[job]
         name = self._context.cluster.name(runner)
         if no := self.disks.why_closed(runner):
             raise Refused(f"The job cannot start on {name}: {no.text}.", no.hint, code=no.error_code)

@@ -287,7 +287,7 @@ class Migrator:
                     terms = replace(terms, patient=False)
                 progress.forecast_s, progress.forecast_total_s = times.seconds(ahead if terms.ahead else PLAIN)
                 self._context.changed()
-                self._jobs.events.give_lease(home.id, dest)
+                self._jobs.components.leases.give(home.id, dest)
                 terms = replace(
                     terms, parcel=provided.copies, home=provided.token, about=home.about(to=dest), scratch=taken.how
                 )

@@ -58,11 +58,12 @@ class ParkedImages:
 
     # -- source
 
-    def may_hear(self, copy: LocalCopy, message: object) -> bool:
+    def may_hear(self, job: JobId, message: object) -> bool:
         """Return whether the source's state machine may receive a message now.
 
         HELD makes it kill the frozen job, so that message starts the parking and is dropped until the parking is done.
         """
+        copy = self._jobs.copies[job]
         record = copy.record
         if not isinstance(message, Held) or record is None or record.state is not CopyState.SEALED:
             return True

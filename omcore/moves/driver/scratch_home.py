@@ -16,7 +16,6 @@ from omcore.files import scratch
 from omcore.handoff.records import Epoch
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
-from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import GONE, valid_job_id
 from omcore.moves.driver.polled_tasks import PolledTasks
 from omcore.moves.driver.scratch_sender import ASK_S, MOVING, ScratchSender
@@ -43,9 +42,9 @@ class ScratchHome:
 
     # -- where it ended
 
-    async def bring(self, copy: LocalCopy, epoch: Epoch) -> None:
+    async def bring(self, job: JobId, epoch: Epoch) -> None:
         """Send an ended job's private scratch files home, or keep them on this node."""
-        await ScratchSender(self._jobs, copy, epoch, self._name(copy.id)).run()
+        await ScratchSender(self._jobs, self._jobs.copies[job], epoch, self._name(job)).run()
 
     # -- home
 

@@ -137,7 +137,7 @@ class ScratchSender:
         jobs, job = self._jobs, self._copy.id
         if home == self._context.me and job in jobs.homes and not jobs.homes[job].meta.part_of:  # `RunSpec.own_tmp`
             settled = await jobs.permissions.as_user(jobs.records.owner(job)).do(scratch.settle, str(images))
-            jobs.events.kept_both(job, settled.told[:10], settled.conflict)
+            jobs.components.scratch_home.tell(job, settled.told[:10], settled.conflict)
             return settled.told
         order = BringFiles(job, size, receipt=self._receipt)
         while not (reply := await self._context.ask(home, order, ParkDoor, ASK_S)).done:

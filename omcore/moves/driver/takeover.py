@@ -80,7 +80,7 @@ class Takeovers:
         rooted = self._needs_home(copy.id)
         if rooted and not ended and (copy.awaits_files or copy.ending.waits):
             stalled, text = True, f"its home {home} is not responding; it waits on {me} for the files of its home"
-        if not ended and self._jobs.events.is_frozen(copy.id):
+        if not ended and self._jobs.components.holder.is_frozen(copy.id):
             stalled, text = (
                 True,
                 f"its home {home} is not responding; it is frozen on {me} for want of a witness",
@@ -173,7 +173,7 @@ class Takeovers:
         if not anyway and not self._silent(record.authority):
             text = f"{home} is responding, and is still the home of {name}."
             raise Refused(text, "Taking over is for a home that is permanently gone.")
-        await self._jobs.events.end_lease(job, confirmed=not unasked)
+        await self._jobs.components.holder.release(job, confirmed=not unasked)
         if view := HomeView.of(self._jobs, job):
             await view.give_up()
         answer = self._asked.setdefault(job, asyncio.get_running_loop().create_future())
@@ -194,9 +194,10 @@ class Takeovers:
         return journal if journal is not None and journal.generation > record.generation else None
 
     @patiently()
-    def claim(self, copy: LocalCopy, journal: Journal) -> None:
+    def claim(self, job: JobId, journal: Journal) -> None:
         """Write the job's new journal and its metadata to disk, to make this node its home (write J5)."""
-        old = self._jobs.homes.pop(copy.id, None)
+        copy = self._jobs.copies[job]
+        old = self._jobs.homes.pop(job, None)
         if old is not None:  # this node was its home once: two must not write one file
             old.close()
         self._context.spawn(self._claim(copy, journal, self._meta(copy)))
@@ -230,15 +231,15 @@ class Takeovers:
         return replace(meta.with_causes(about.causes, time.time()), began=copy.streams.acked)
 
     @patiently()
-    def failed(self, copy: LocalCopy, action: ClaimFailed) -> None:
+    def failed(self, job: JobId, action: ClaimFailed) -> None:
         """Report a takeover that could not be written to disk."""
-        name = self._jobs.records.about(copy.id).name or copy.id[:8]
+        name = self._jobs.records.about(job).name or job[:8]
         again = "; it is tried again" if action.again else ""
         self._context.cluster.event("error", name, f"could not be taken over: {action.error}{again}")
         if not action.again:
-            self._reopen(copy.id)
+            self._reopen(job)
         error = PodError(f"{self._context.info.name} could not record the takeover: {action.error}.")
-        if (asked := self._asked.pop(copy.id, None)) is not None and not asked.done():
+        if (asked := self._asked.pop(job, None)) is not None and not asked.done():
             asked.set_exception(error)
             asked.exception()  # mark as retrieved: the caller may be gone
 

@@ -15,10 +15,10 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import Any
 
+from omcore.checkpoints.recovery.supervisor import Supervisor
 from omcore.decisions.before_shutdown import WAYS
 from omcore.decisions.drain import AT_ONCE, TO_ONE, takes_s
 from omcore.errors import OmError, Refused, RemoteProtocolError, UsageError
-from omcore.jobs.end_all import end_all
 from omcore.jobs.home.dependence import dependent_jobs
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner import daemons
@@ -34,6 +34,7 @@ from omcore.scheduling.driver import arrived, job_fates
 from omcore.scheduling.driver.bound_jobs import BoundJobs
 from omcore.scheduling.driver.departed_jobs import Departed, Gone, Stayed
 from omcore.scheduling.driver.drain_plan import EMPTIES, MOVED_SINCE, DrainPlan
+from omcore.scheduling.driver.end_all import end_all
 from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.scheduling.driver.node_settings import NodeSettingsStore
 from omcore.scheduling.driver.seen_nodes import seen_nodes
@@ -69,12 +70,14 @@ class Draining:
         at_home: AtHome,
         overview: Overview,
         settings: NodeSettingsStore,
+        recovery: Supervisor,
     ) -> None:
         self._context = context
         self._jobs = jobs
         self._takeovers = takeovers
         self._overview = overview
         self._settings = settings
+        self._recovery = recovery
         self._what = ""
         self._going: dict[JobId, LeavingJob] = {}
         self._began = 0.0
@@ -341,7 +344,8 @@ class Draining:
         """
         if self.running:
             await self._stop()
-        saved = await self._jobs.events.going_down()
+        self._jobs.going_down = True
+        saved = await self._recovery.going_down()
         if self._departed.what != "shutdown" or not self._departed.stayed:
             self._write_stayed()
         self._departed.stayed = tuple(one for one in self._departed.stayed if one.job not in saved)

@@ -108,21 +108,27 @@ class _Jobs(Jobs):
 class _Events:
     """The rest of the engine, which only forgets dropped copies."""
 
-    clear_pod = staticmethod(_nothing)
-
     def __init__(self, node):
         self._node = node
 
     def dropped(self, job):
         self._node.jobs.copies.pop(job, None)
 
-    def is_fenced(self, job, journal):
-        return True
-
     def ended(self, *_):
         return None
 
-    give_lease = kept_both = left = runs = ended
+    runs = ended
+
+
+def _idle_components():
+    """Return the components that these tests' jobs call.  None of them has anything to do."""
+    return SimpleNamespace(
+        file_grants=SimpleNamespace(is_fenced=lambda job, journal: True),
+        leases=SimpleNamespace(give=lambda job, runner: None),
+        reservations=SimpleNamespace(settled=lambda job: None),
+        part_runner=SimpleNamespace(clear=_nothing),
+        scratch_home=SimpleNamespace(tell=lambda job, told, conflict="": None),
+    )
 
 
 class _Gossip:
@@ -183,7 +189,7 @@ class Node:
         context.sample = LoadSample(mem_total_bytes=8 * GIB)
         host = SimpleNamespace(swap_free=lambda: 0, active_cache=lambda: 0, memory_used=lambda: 0)
         self.jobs = _Jobs(context, Permissions(False), host, paths.images, Criu(("criu",), (4, 2)), _Events(self))
-        self.jobs.queued = _Queue()
+        self.jobs.queued, self.jobs.components = _Queue(), _idle_components()
 
     async def _ask(self, node, question, answer, within_s, name="", foreign=False):
         (other,) = (one for one in self._nodes.all if one.id == node)
