@@ -13,7 +13,7 @@ from textual.message import Message
 
 from omcore.errors import OmError
 from omcore.types import ClusterView, HardwareView, JobId, ProcDelta, Series
-from omview.model.output import Printed
+from omview.model.output_lines import Printed
 
 if TYPE_CHECKING:
     from omcore.client import Client

@@ -22,8 +22,8 @@ from omcore.client import SocketClient, connect
 from omcore.common.ssh import LOGIN_S, Session, remote_command
 from omcore.common.text import clean
 from omcore.errors import EngineUnreachable, OmError, UsageError
+from omcore.host.processor.allowed_processors import difference
 from omcore.host.processor.kind import kind_of
-from omcore.host.processor.rules import difference
 from omcore.types import ClusterView, NodeState
 
 if TYPE_CHECKING:

@@ -71,7 +71,7 @@ def test_the_count_of_a_write_at_an_offset_is_not_ignored() -> None:
     assert_only_in(
         r"\n +os\.(pwritev?|sendfile|copy_file_range)\(",
         "omcore/shim/namespaces.py",  # a single byte
-        "omcore/capture/processes.py",  # a process's memory
+        "omcore/capture/pod_processes.py",  # a process's memory
         "omcore/shim/ahead/skipping.py",  # a process's memory
         "omview/cli/classic/testload.py",  # only generates load
     )

@@ -155,7 +155,7 @@ def test_the_files_of_proc_have_one_parser() -> None:
         "omcore/shim/trapped/distant.py",  # polls for a change, and reads nothing
         *(
             "omcore/host/linux/proc.py",
-            "omcore/host/sensors/processes.py",
+            "omcore/host/sensors/process_scan.py",
             "omcore/preflight/shared_memory.py",
         ),  # for speed
     }

@@ -8,8 +8,8 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable
 
+from omcore.adoption.adoption_rules import manager_of
 from omcore.adoption.part_rules import shares_input
-from omcore.adoption.rules import manager_of
 from omcore.adoption.shells import is_shell
 from omcore.config import Config
 from omcore.preflight.obstacles import first_obstacle

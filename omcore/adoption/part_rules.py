@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from omcore.adoption.rules import inner_connections
+from omcore.adoption.adoption_rules import inner_connections
 from omcore.common.text import clean
 from omcore.forwarding.holdings import is_forwarded
 from omcore.host.linux.ptrace import MACHINES

@@ -11,13 +11,13 @@ import signal
 from random import Random
 
 from omcore.adoption import system_v
-from omcore.capture import clocks, criu_images, outsider, processes
+from omcore.capture import clocks, criu_images, outsider, pod_processes
 from omcore.capture.file_locks import listed
 from omcore.capture.kinds.descriptors import fish_notifier, terminal_files
 from omcore.capture.kinds.memory import queues
 from omcore.capture.kinds.process import settings
+from omcore.capture.pod_terminal import in_line_mode
 from omcore.capture.state import CarriedState
-from omcore.capture.terminal import in_line_mode
 from omcore.host.linux import procfs
 from omcore.host.linux.process_numbers import LOWEST, choose_first, limit
 from omcore.shim.protocol import AdoptedTree
@@ -26,7 +26,7 @@ from omcore.shim.trapped import deputy_files
 _FIFO_DATA = "fifo-data.img"
 _HEADER = 8  # two magic numbers
 _BOUNDING, _NO_NEW_PRIVS = 12, 18  # of creds_entry in images/creds.proto
-_NO_NEW_PRIVS_COLUMN = processes.PAPERS.index("NoNewPrivs")
+_NO_NEW_PRIVS_COLUMN = pod_processes.PAPERS.index("NoNewPrivs")
 _TERMINAL, _FOREGROUND = 7, 8  # fields of proc_pid_stat(5)
 
 
@@ -42,7 +42,7 @@ def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: 
     outsider.join_pod(images, root.pid, root.sid, root.pgid, has_terminal=bool(root.field(_TERMINAL)))
     if _FIFO_DATA in names:  # what is in them is still there for the restored program
         os.truncate(f"/proc/self/fd/{images}/{_FIFO_DATA}", _HEADER)
-    credentials = processes.credentials(found)
+    credentials = pod_processes.credentials(found)
     if rootless:
         for name in (name for name in names if name.startswith("core-")):
             criu_images.rewrite_credentials(images, name, _without_rights)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import _socket
 from collections.abc import Iterable, Iterator
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.host.linux import procfs
 
 Shared = tuple[tuple[int, int], ...]
@@ -31,12 +31,12 @@ def share(pids: Iterable[int]) -> Shared:
 
 def keep(shared: Shared) -> None:
     """Clear SO_REUSEPORT on these sockets again after a rollback."""
-    for _, _, sock in processes.borrow_sockets(shared):
+    for _, _, sock in pod_processes.borrow_sockets(shared):
         sock.setsockopt(_socket.SOL_SOCKET, _socket.SO_REUSEPORT, 0)
 
 
 def _sockets(pids: Iterable[int]) -> Iterator[tuple[int, int, _socket.socket]]:
     """Yield a duplicate of each TCP and UDP socket, valid until the next iteration."""
-    for pid, fd, sock in processes.borrow_sockets(procfs.sockets(pids)):
+    for pid, fd, sock in pod_processes.borrow_sockets(procfs.sockets(pids)):
         if sock.family in _INET and sock.type in _BOUND:
             yield pid, fd, sock

@@ -10,7 +10,7 @@ import sys
 import termios
 
 from omcore.host.linux.ptrace import SeizeError
-from omcore.host.processor.rules import Unfit
+from omcore.host.processor.allowed_processors import Unfit
 
 _IN_A_MOMENT = "Try again in a moment."
 _MOST_REPORTS = 20

@@ -7,7 +7,7 @@ from typing import Any
 
 from omcore.capture import criu_images
 from omcore.capture.clocks import Clock
-from omcore.capture.processes import Task
+from omcore.capture.pod_processes import Task
 from omcore.capture.transaction import Transaction
 
 

@@ -6,14 +6,14 @@ import os
 import stat
 from collections.abc import Iterable, Iterator, Sequence
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 
 
 class Duplicate:
     """Context manager for a duplicate of a process's descriptor; gives -1 if that cannot be borrowed."""
 
     def __init__(self, pid: int, fd: int) -> None:
-        self._ours = processes.borrow(pid, fd)
+        self._ours = pod_processes.borrow(pid, fd)
 
     def __enter__(self) -> int:
         return self._ours

@@ -12,7 +12,7 @@ import termios
 from typing import Any
 
 from omcore.capture import criu_images
-from omcore.capture.terminal import pack_terminal
+from omcore.capture.pod_terminal import pack_terminal
 from omcore.host.linux import syscalls
 
 _TREE = "pstree.img"

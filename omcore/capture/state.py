@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from omcore.capture import clocks, criu_images, processes
+from omcore.capture import clocks, criu_images, pod_processes
 from omcore.capture.clocks import Clock
 from omcore.capture.compare import clock_patch
 from omcore.capture.compare.check import Original
@@ -24,10 +24,10 @@ from omcore.capture.kinds.descriptors import (
     deleted_files,
     epoll_sets,
     eventfds,
+    file_leases,
     home_locks,
     inner_terminals,
     inotify,
-    leases,
     listings,
     named_pipes,
     nfs_links,
@@ -42,10 +42,10 @@ from omcore.capture.kinds.descriptors import (
     unread_pipes,
 )
 from omcore.capture.kinds.memory import library_numbers, queues
-from omcore.capture.kinds.memory.state import Memory
+from omcore.capture.kinds.memory.carried_memory import Memory
 from omcore.capture.kinds.network import loopback, socket_names, socket_options, tcp
 from omcore.capture.kinds.proc_view import start_times, stat_files
-from omcore.capture.kinds.process import exit_statuses, labels, landlock, limits, settings
+from omcore.capture.kinds.process import exit_statuses, labels, landlock, settings, soft_limits
 from omcore.capture.kinds.signals import early_signals, ignored_traps, stop_reports, waking
 from omcore.capture.kinds.time import alarms, signal_timers
 from omcore.capture.kinds.time.cpu.cpu_clocks import CpuClocks
@@ -55,7 +55,7 @@ from omcore.capture.transaction import Repair, Transaction
 from omcore.host.linux import procfs
 
 
-def criu_words(found: list[processes.Task], root: int, mode: str = "") -> list[str]:
+def criu_words(found: list[pod_processes.Task], root: int, mode: str = "") -> list[str]:
     """Return the extra CRIU options for dumping this tree; `mode` says how TCP connections are handled."""
     closing = not mode and tcp.finished(found)
     return terminal_files.criu_words(root) + (["--tcp-close"] if closing else [])
@@ -120,7 +120,7 @@ class CarriedState:
             Step(Kind.save, lambda tree: proc_files.correct_names(tree.images, tree.living)),
             Step(Kind.save, _save_identities),
             early_signals.SignalMasks(),
-            ValueKind("limits", lambda tree: limits.look(tree.living), limits.give, limits.SAVED),
+            ValueKind("limits", lambda tree: soft_limits.look(tree.living), soft_limits.give, soft_limits.SAVED),
             ValueKind("listings", lambda tree: listings.look(tree.living), listings.go_on, listings.SAVED),
             socket_names.SocketNames(),
             nfs_links.NfsLinks(),  # after the socket names, which may refuse a restore
@@ -139,7 +139,9 @@ class CarriedState:
             self._settings,
             Step(Kind.fix_images, lambda tree: labels.drop(tree.images, labels.own())),
             ValueKind("attributes", lambda tree: deleted_files.look(tree.living), deleted_files.give),
-            ValueKind("leases", lambda tree: leases.take_out(tree.images), leases.break_again, leases.SAVED),
+            ValueKind(
+                "leases", lambda tree: file_leases.take_out(tree.images), file_leases.break_again, file_leases.SAVED
+            ),
             named_pipes.PipeEnds(),
             ValueKind("unread_pipes", lambda tree: unread_pipes.look(tree.living), unread_pipes.give),
             ValueKind("datagrams", lambda tree: datagrams.look(tree.living), datagrams.give),
@@ -182,16 +184,16 @@ class CarriedState:
         for one in reversed(self._repairs(Kind.roll_back)):
             dump.on_rollback(*one)
 
-    def look_while_running(self, found: list[processes.Task]) -> None:
+    def look_while_running(self, found: list[pod_processes.Task]) -> None:
         """Record how the tree is before the freeze, where that is compared with the frozen tree."""
         self._run(Kind.look_while_running, tasks=found)
 
-    def collect(self, found: list[processes.Task], waits: Waits) -> None:
+    def collect(self, found: list[pod_processes.Task], waits: Waits) -> None:
         """Record the state that SIGSTOP or CRIU would hide or change.  If the tree runs, call `collect_again` too."""
         self._calls.waits = waits
         self._run(Kind.collect, tasks=found)
 
-    def collect_again(self, images: int, found: list[processes.Task]) -> None:
+    def collect_again(self, images: int, found: list[pod_processes.Task]) -> None:
         """Correct what was collected of a running tree, now that CRIU has saved it.
 
         Raises `Changed` if a process has stopped or continued meanwhile, since what wait() reports of it is unknown.
@@ -206,16 +208,16 @@ class CarriedState:
         same, self._asleep.pids = sorted(self.asleep) == asleep, asleep
         return same
 
-    def prepare_images(self, images: int, found: list[processes.Task], running: bool) -> None:
+    def prepare_images(self, images: int, found: list[pod_processes.Task], running: bool) -> None:
         """Prepare the tree and the directory of images for CRIU.  `running`: CRIU will stop the tree."""
         self._run(Kind.prepare_images, tasks=found, images=images, running=running)
 
-    def take_out(self, found: list[processes.Task]) -> None:
+    def take_out(self, found: list[pod_processes.Task]) -> None:
         """Look at the stopped tree, and then remove or silence what CRIU cannot save."""
         self.look_at_original(found, early=True)
         self._run(Kind.take_out, tasks=found)
 
-    def look_at_original(self, found: list[processes.Task], early: bool = False) -> None:
+    def look_at_original(self, found: list[pod_processes.Task], early: bool = False) -> None:
         """Record the stopped tree's state, to compare the copy with.  Only the first call counts; `save` calls it.
 
         Call it before anything is done to the tree, with `early` if that is before CRIU has run.
@@ -231,7 +233,7 @@ class CarriedState:
     def fix_images(
         self,
         images: int,
-        found: list[processes.Task],
+        found: list[pod_processes.Task],
         usual: settings.Settings,
         missing: settings.Missing | None = None,
     ) -> None:
@@ -244,7 +246,7 @@ class CarriedState:
             missing.add(self._settings.wanted)
         self._run(Kind.fix_images, tasks=found, images=images)
 
-    def save(self, images: int, found: list[processes.Task], clock: Clock, own: dict[str, Any]) -> int:
+    def save(self, images: int, found: list[pod_processes.Task], clock: Clock, own: dict[str, Any]) -> int:
         """Write the fingerprint and relay.img for the stopped tree, and return the size of all images.
 
         `own` has the caller's entries: at least "relay" and "last".  The defaults are those of a tree without a pod.
@@ -255,7 +257,7 @@ class CarriedState:
             "root": self.root,
             "outsider": True,
             "stopped": 0,
-            "orphans": processes.has_orphans(found, self.root) and criu_images.is_subreaper(images, self.root),
+            "orphans": pod_processes.has_orphans(found, self.root) and criu_images.is_subreaper(images, self.root),
             "tcp": "",
             "lazy": False,
             "connections": [],
@@ -296,7 +298,9 @@ class CarriedState:
         """Load the carried state from relay.img."""
         self._run(Kind.load, images=images, saved=saved, clock=clock)
 
-    def give(self, images: int, saved: dict[str, Any], found: list[processes.Task], missing: settings.Missing) -> None:
+    def give(
+        self, images: int, saved: dict[str, Any], found: list[pod_processes.Task], missing: settings.Missing
+    ) -> None:
         """Give the restored copy what CRIU has left out; `missing` remembers what this node cannot give."""
         self._run(Kind.give, tasks=found, images=images, saved=saved)
         for thread, wanted in self.settings.items():
@@ -360,14 +364,14 @@ def _queues_of_pod(tree: Tree) -> list[list[int]]:
 
 
 def _save_identities(tree: Tree) -> None:
-    tree.saved.update(pids=processes.numbers(tree.tasks), papers=processes.credentials(tree.tasks))
+    tree.saved.update(pids=pod_processes.numbers(tree.tasks), papers=pod_processes.credentials(tree.tasks))
 
 
 def _epoll_sets(tree: Tree) -> list[epoll_sets.Row]:
     return epoll_sets.look(tree.living, tree.images, lambda: _beside(tree.root))
 
 
-def _finished_connections(found: list[processes.Task], state: dict[str, Any]) -> dict[str, Any]:
+def _finished_connections(found: list[pod_processes.Task], state: dict[str, Any]) -> dict[str, Any]:
     """Return the relay.img entries for finished TCP connections, which no engine counts as open."""
     if state["tcp"] == "close":
         return {"loopback": loopback.save_complete(found)}

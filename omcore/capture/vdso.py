@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 import zlib
 
-from omcore.capture import elf, processes
+from omcore.capture import elf, pod_processes
 from omcore.host.linux import procfs
 
 _SIGNATURE = b"CRIUvDSO"
@@ -23,7 +23,7 @@ class Vdso:
     def __init__(self, pid: int, mappings: list[procfs.Mapping]) -> None:
         self.pid = pid
         self._own = next((range(one.start, one.end) for one in mappings if one.path == "[vdso]"), range(0))
-        self._code = processes.peek(pid, self._own.start, len(self._own)) if self._own else b""
+        self._code = pod_processes.peek(pid, self._own.start, len(self._own)) if self._own else b""
         marked = self._code.startswith(_SIGNATURE)
         self.proxy: tuple[int, ...] = _MARK.unpack_from(self._code)[1:] if marked else ()
 
@@ -47,7 +47,7 @@ class Vdso:
         start = self.proxy[0] if self.proxy else self._own.start
 
         def read(at: int, size: int) -> bytes:
-            return processes.peek(self.pid, start + at, size) if self.proxy else self._code[at : at + size]
+            return pod_processes.peek(self.pid, start + at, size) if self.proxy else self._code[at : at + size]
 
         try:
             found = elf.symbols(read)

@@ -14,7 +14,8 @@ from statistics import fmean
 
 import msgspec
 
-from omcore.decisions import choose_node, rules
+from omcore.decisions import balancing_rules, choose_node
+from omcore.decisions.balancing_rules import MoveProposal
 from omcore.decisions.config import BalanceConfig
 from omcore.decisions.explain import weigh
 from omcore.decisions.facts import Candidate, Here, Seen
@@ -22,7 +23,6 @@ from omcore.decisions.load import LastingLoad, LoadFilters
 from omcore.decisions.offers import Answer, Offer, Refusal
 from omcore.decisions.outputs import Ask, Cancel, Decision, Move, Output
 from omcore.decisions.reservations import Reservations
-from omcore.decisions.rules import MoveProposal
 from omcore.types import Considered, JobId, Rule, Thought, Weighed, replace
 
 MEASURED_OVER_S = 1.0  # averaging period of a load sample
@@ -165,9 +165,9 @@ class Balancer:
 
     def _wish(self, here: Here, nodes: list[Seen], jobs: list[Candidate]) -> MoveProposal | None:
         freeing = sum(leaving.offer.rss_bytes for leaving in self._leaving.values())
-        if rules.is_short(here, freeing, self.config):
-            return rules.by_memory(here, freeing, jobs, nodes, self.config)
-        return rules.by_load(here, self._local(here), jobs, nodes, self.config)
+        if balancing_rules.is_short(here, freeing, self.config):
+            return balancing_rules.by_memory(here, freeing, jobs, nodes, self.config)
+        return balancing_rules.by_load(here, self._local(here), jobs, nodes, self.config)
 
     def _local(self, here: Here) -> float:
         """Return the local load without the jobs that are leaving: until they are frozen they still run here."""
@@ -274,7 +274,7 @@ class Balancer:
             return Refusal.LIMIT
         if self._reserved.coming >= self.config.in_most:
             return Refusal.FULL
-        if not rules.has_room(here, offer.rss_bytes, self.config):
+        if not balancing_rules.has_room(here, offer.rss_bytes, self.config):
             return Refusal.MEMORY
         adds = self.config.margin * offer.load / here.capacity
         if not offer.usher and offer.left_load <= self._live(here) + adds:
@@ -320,7 +320,7 @@ class Balancer:
         self, here: Here, nodes: list[Seen], jobs: list[Candidate], every: Sequence[Candidate], now: float
     ) -> list[Output]:
         """Report why no job can leave this overloaded node; the same reason is repeated only after `SAY_AGAIN_S`."""
-        usher = rules.is_short(here, 0, self.config)
+        usher = balancing_rules.is_short(here, 0, self.config)
         others = [node.load for node in nodes if node.open]
         least = min(others, default=0.0)  # if no node takes guests, compare with an idle one
         over = bool(nodes) and self.filters.local > least + self.config.margin
@@ -344,7 +344,7 @@ class Balancer:
         reasons = sorted({job.pinned for job in jobs if job.pinned})
         if len(reasons) and all(job.pinned for job in jobs):
             return "no job may leave: " + "; ".join(reasons)
-        if usher and not any(rules.has_image_room(here, job, 0) for job in jobs if not job.pinned):
+        if usher and not any(balancing_rules.has_image_room(here, job, 0) for job in jobs if not job.pinned):
             return "too little memory is left for the image of any job: a move needs a second copy here"
         if usher:
             return "no other node has memory for any of the jobs"

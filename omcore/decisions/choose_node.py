@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Sequence
 from random import Random
 
+from omcore.decisions.balancing_rules import MoveProposal
 from omcore.decisions.facts import Candidate, Seen
-from omcore.decisions.rules import MoveProposal
 from omcore.types import Thought
 
 EVEN = 0.1  # tolerance when comparing a load with the average

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
+from omcore.decisions.balancing_rules import has_room
 from omcore.decisions.config import BalanceConfig
 from omcore.decisions.facts import Seen
-from omcore.decisions.rules import has_room
 from omcore.types import JobId, replace
 
 WORTH = 0.25  # a job's home is preferred even if its load is higher by this much

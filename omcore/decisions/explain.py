@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from heapq import nlargest
 
-from omcore.decisions import rules
+from omcore.decisions import balancing_rules
 from omcore.decisions.config import BalanceConfig
 from omcore.decisions.facts import Candidate, Here, Seen
 from omcore.types import JobId, Rule, Weighed
@@ -29,20 +29,20 @@ def weigh(
     `load` is the local figure; `busy` maps jobs that cannot be chosen just now to the reason.
     """
     usher, busy = rule is Rule.USHER, busy or {}
-    lower = [] if usher else rules.less_loaded(load, seen, config)
+    lower = [] if usher else balancing_rules.less_loaded(load, seen, config)
 
     def size(job: Candidate) -> tuple[float, float]:
         return (job.rss_bytes, job.load) if usher else (job.load, job.cpu_s)
 
     def weighed(job: Candidate) -> Weighed:
-        why = busy.get(job.id) or rules.why_stays(here, job, config, usher=usher)
+        why = busy.get(job.id) or balancing_rules.why_stays(here, job, config, usher=usher)
         gain_s = None
         if not why and usher:
             why = _by_memory(here, job, seen, config, chosen)
         elif not why:
-            options, most = rules.gain(here, load, job, lower, config)
+            options, most = balancing_rules.gain(here, load, job, lower, config)
             gain_s = most if options else None
-            why = _by_load(job, chosen) if options else rules.why_files_hold(job, lower)
+            why = _by_load(job, chosen) if options else balancing_rules.why_files_hold(job, lower)
             why = why or "it would gain nothing elsewhere"
         return Weighed(job.id, job.load, job.rss_bytes, gain_s, why)
 
@@ -62,9 +62,9 @@ def _by_load(job: Candidate, chosen: Candidate | None) -> str:
 def _by_memory(
     here: Here, job: Candidate, seen: Sequence[Seen], config: BalanceConfig, chosen: Candidate | None
 ) -> str:
-    if not rules.has_image_room(here, job, 0):
+    if not balancing_rules.has_image_room(here, job, 0):
         return "its image would not fit beside it"
-    if not rules.fits(job, seen, config):
+    if not balancing_rules.fits(job, seen, config):
         return "it fits nowhere else"
     if chosen is None:
         return "it is left alone for now"

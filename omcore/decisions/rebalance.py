@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from omcore.decisions import rules
+from omcore.decisions import balancing_rules
 from omcore.decisions.config import BalanceConfig
 from omcore.decisions.facts import Candidate, Here, Seen
 from omcore.types import JobId, Rule, replace
@@ -87,8 +87,8 @@ def evenness(nodes: Sequence[PlannedNode]) -> float | None:
 
 def _best(
     now: dict[int, PlannedNode], left: dict[int, list[Candidate]], config: BalanceConfig
-) -> tuple[PlannedNode, rules.MoveProposal] | None:
-    best: tuple[PlannedNode, rules.MoveProposal] | None = None
+) -> tuple[PlannedNode, balancing_rules.MoveProposal] | None:
+    best: tuple[PlannedNode, balancing_rules.MoveProposal] | None = None
     rank = (False, 0.0)
     seen = {number: _seen(node) for number, node in now.items()}
     for node in now.values():
@@ -96,16 +96,16 @@ def _best(
         if not node.leaves or not there:
             continue
         here, others = _here(node), [other for number, other in seen.items() if number != node.number]
-        if rules.is_short(here, 0, config):
-            wish = rules.by_memory(here, 0, there, others, config)
+        if balancing_rules.is_short(here, 0, config):
+            wish = balancing_rules.by_memory(here, 0, there, others, config)
         else:
-            wish = rules.by_load(here, node.load, there, others, config)
+            wish = balancing_rules.by_load(here, node.load, there, others, config)
         if wish is not None and (best is None or (wish.rule is Rule.USHER, wish.gain_s or 0.0) > rank):
             best, rank = (node, wish), (wish.rule is Rule.USHER, wish.gain_s or 0.0)
     return best
 
 
-def _dest(now: dict[int, PlannedNode], wish: rules.MoveProposal) -> int:
+def _dest(now: dict[int, PlannedNode], wish: balancing_rules.MoveProposal) -> int:
     """Choose a move's destination: the first proposed if memory is short, else the least loaded with the job added."""
     if wish.rule is Rule.USHER:
         return wish.options[0].number

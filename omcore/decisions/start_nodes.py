@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from math import floor
 from random import Random
 
+from omcore.decisions.balancing_rules import has_room
 from omcore.decisions.config import BalanceConfig
 from omcore.decisions.facts import Seen
-from omcore.decisions.rules import has_room
 
 NEAR = 0.05  # closer paces count as equal and are shuffled, so that not all callers pick the same node
 

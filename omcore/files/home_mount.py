@@ -13,7 +13,7 @@ import msgspec
 
 from omcore.common.paths import Paths
 from omcore.errors import PodError, RemoteProtocolError
-from omcore.files.places.names import node_names
+from omcore.files.places.lookup_files import node_names
 from omcore.files.places.survey import KEYS
 from omcore.files.service.control import FileServer, NodeView
 from omcore.files.service.process import ServerTask, ViewTask

@@ -6,7 +6,7 @@ import contextlib
 import os
 
 from omcore.capture.nfs.network_mounts import mount_at
-from omcore.capture.temp_files.files import place_of
+from omcore.capture.temp_files.home_search import place_of
 from omcore.host.linux import procfs
 
 SOURCE = "omview-home"

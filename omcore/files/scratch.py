@@ -17,7 +17,7 @@ import msgspec
 from omcore.capture.nfs import image as network_paths
 from omcore.capture.temp_files import on_disk
 from omcore.capture.temp_files import places as scratch
-from omcore.capture.temp_files.files import (
+from omcore.capture.temp_files.home_search import (
     PLACES,
     TempFile,
     Wanted,

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from omcore.capture.nfs import network_mounts
 from omcore.host.linux import procfs
-from omcore.host.sensors.interfaces import interface_addresses
+from omcore.host.sensors.network_interfaces import interface_addresses
 
 MOST_ADDRESSES = 8
 _BOOT = Path("/proc/sys/kernel/random/boot_id")

@@ -13,9 +13,9 @@ import os
 import stat
 import struct
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.forwarding.call_connection import HERE, OUT, Call
-from omcore.forwarding.nodes import STAT
+from omcore.forwarding.fuse_nodes import STAT
 from omcore.host.linux import procfs
 from omcore.host.linux.call_numbers import X86_64
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator
 
     from omcore.forwarding.fuse import Request
-    from omcore.forwarding.nodes import Node
+    from omcore.forwarding.fuse_nodes import Node
     from omcore.forwarding.recall import Recall
 
     Question = Generator[Call, tuple[int, bytes], bool]
@@ -67,7 +67,7 @@ def meant_to_create(request: Request, node: Node) -> Question:
         return True
     name, arguments = call
     if name == "openat2":
-        how = processes.peek(request.thread, arguments[2], 8)
+        how = pod_processes.peek(request.thread, arguments[2], 8)
         return bool(struct.unpack("Q", how)[0] & os.O_CREAT)
     if name in ("open", "openat"):
         return bool(arguments[1 if name == "open" else 2] & os.O_CREAT)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import criu_images, processes
+from omcore.capture import criu_images, pod_processes
 from omcore.capture.nfs.network_mounts import NetworkMounts
-from omcore.capture.temp_files.files import LIVE, PAGED, SERVED
+from omcore.capture.temp_files.home_search import LIVE, PAGED, SERVED
 from omcore.forwarding import commands, fuse, holdings, images, real_descriptors, semaphores, sockets
+from omcore.forwarding.fuse_nodes import top_name
 from omcore.forwarding.memory import direct_reads, pager, worker_memory
-from omcore.forwarding.nodes import top_name
 from omcore.forwarding.places import Borrowed
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
@@ -59,7 +59,7 @@ class Forwarder:
         if self._memory:
             given += [*pager.mount(), direct_reads.start()]
             self._mounted.append(PAGED)
-        self.pid = processes.start_own(holdings.SERVER, given, lambda: serve(given))
+        self.pid = pod_processes.start_own(holdings.SERVER, given, lambda: serve(given))
         for place in filter(os.path.isdir, LIVE):
             syscalls.mount(f"{SERVED}/{top_name(place)}", place, flags=syscalls.MS_BIND)
             self._mounted.append(place)

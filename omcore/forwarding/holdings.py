@@ -7,10 +7,10 @@ import os
 import resource
 import stat
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.descriptors import inotify
 from omcore.capture.nfs.network_mounts import NetworkMounts
-from omcore.capture.temp_files.files import LIVE, PAGED, SEMAPHORES, SERVED
+from omcore.capture.temp_files.home_search import LIVE, PAGED, SEMAPHORES, SERVED
 from omcore.host.linux import procfs, syscalls
 
 TYPE_CHECKING = False
@@ -96,18 +96,20 @@ def _borrowed(pid: int) -> Iterator[str]:
     for _, fd, link in procfs.descriptors([pid]):
         if is_in_view(link) and os.stat(f"/proc/{pid}/fd/{fd}").st_dev != served:
             yield link
-    for _, _, sock in processes.borrow_sockets(procfs.sockets([pid])):
+    for _, _, sock in pod_processes.borrow_sockets(procfs.sockets([pid])):
         path = syscalls.unix_path(sock.fileno()) if sock.family == _socket.AF_UNIX else ""
         if path and (is_in_view(path) or not os.path.isabs(path)):
             yield path
     yield from _borrowed_watches(pid)
-    if os.stat(f"/proc/{pid}/root/tmp").st_dev != served and os.path.exists(f"/proc/{pid}/root{processes.TRAP_NOTE}"):
+    if os.stat(f"/proc/{pid}/root/tmp").st_dev != served and os.path.exists(
+        f"/proc/{pid}/root{pod_processes.TRAP_NOTE}"
+    ):
         yield from _of_trapped_calls(pid)
 
 
 def _of_trapped_calls(pid: int) -> Iterator[str]:
     """Yield what a worker that has returned to its job holds of the things for which `trapped/distant.py` returns."""
-    for _, _, sock in processes.borrow_sockets(procfs.sockets([pid])):
+    for _, _, sock in pod_processes.borrow_sockets(procfs.sockets([pid])):
         if name := reachable_at(sock):
             yield name
     if network := NetworkMounts(procfs.mounts(pid)):

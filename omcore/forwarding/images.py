@@ -6,7 +6,7 @@ import os
 
 from omcore.capture import criu_images, mapping_images
 from omcore.capture.mapping_images import ACCESS, BACKING, OFFSET, PROTECTION, START, STATUS, Entry
-from omcore.capture.temp_files.files import SEMAPHORES, SERVED
+from omcore.capture.temp_files.home_search import SEMAPHORES, SERVED
 from omcore.forwarding import holdings
 from omcore.host.linux import procfs
 

@@ -16,7 +16,7 @@ import stat
 import time
 from mmap import mmap
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.nfs.network_mounts import CurrentMounts
 from omcore.forwarding.call_connection import HERE, OUT, Call, CallConnection
 from omcore.host.linux import procfs, syscalls
@@ -40,7 +40,7 @@ _MESSAGES = {Call(name).number for name in ("read", "sem_wait", "sem_trywait")}
 def open_files(writing: bool) -> set[str]:
     """Return the paths that the worker has open for writing, or for reading."""
     found, access = set(), stat.S_IWUSR if writing else stat.S_IRUSR
-    for pid, fd, link in procfs.descriptors(processes.pids()):
+    for pid, fd, link in procfs.descriptors(pod_processes.pids()):
         try:
             if link.startswith("/") and os.lstat(f"/proc/{pid}/fd/{fd}").st_mode & access:
                 found.add(link)

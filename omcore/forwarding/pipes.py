@@ -9,14 +9,14 @@ import struct
 
 from omcore.forwarding import fuse
 from omcore.forwarding.call_connection import OUT, RESULT, Call, CallConnection
-from omcore.forwarding.files import follow_flags
+from omcore.forwarding.fuse_files import follow_flags
 from omcore.host.linux import procfs, syscalls
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from omcore.forwarding.nodes import Handle, Node, Steps, Tree
+    from omcore.forwarding.fuse_nodes import Handle, Node, Steps, Tree
 
 _POLLED = struct.Struct("<ihh")
 _SIGPIPE = 13

@@ -9,8 +9,8 @@ from __future__ import annotations
 import os
 import select
 
-from omcore.capture.kinds.memory.calls import Inside
-from omcore.capture.temp_files.files import LIVE
+from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.temp_files.home_search import LIVE
 from omcore.forwarding import holdings
 from omcore.forwarding.memory import worker_memory
 from omcore.host.linux import procfs, syscalls

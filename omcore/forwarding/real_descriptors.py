@@ -5,11 +5,11 @@ from __future__ import annotations
 import fcntl
 import os
 
-from omcore.capture import processes
-from omcore.capture.kinds.memory.calls import Inside
-from omcore.capture.temp_files.files import SERVED
+from omcore.capture import pod_processes
+from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.temp_files.home_search import SERVED
 from omcore.capture.tracing.agent import DescriptorPasser
-from omcore.forwarding import commands, holdings, nodes
+from omcore.forwarding import commands, fuse_nodes, holdings
 from omcore.host.linux import procfs
 
 TYPE_CHECKING = False
@@ -21,7 +21,7 @@ _KEPT_FLAGS = os.O_ACCMODE | os.O_APPEND | os.O_NONBLOCK | os.O_SYNC
 
 def in_deputy(pid: int, fd: int) -> int:
     """Return the deputy's descriptor for one that a worker has of its server; raises OSError."""
-    with open(processes.borrow(pid, fd), "rb", buffering=0) as file:
+    with open(pod_processes.borrow(pid, fd), "rb", buffering=0) as file:
         return fcntl.ioctl(file, commands.WHICH_HANDLE)
 
 
@@ -44,7 +44,7 @@ def _replace(holders: list[tuple[int, int]], path: bytes, inode: int) -> None:
     info = procfs.fdinfo(*holders[0])
     real, passer = os.open(path, int(info["flags"], 8) & _KEPT_FLAGS | os.O_CLOEXEC), DescriptorPasser()
     try:
-        if nodes.inode_of(nodes.about(os.fstat(real))) != inode:
+        if fuse_nodes.inode_of(fuse_nodes.about(os.fstat(real))) != inode:
             return
         os.lseek(real, int(info["pos"]), os.SEEK_SET)
         for pid, fd in holders:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from omcore.forwarding.fuse import Request
-    from omcore.forwarding.nodes import Handle
+    from omcore.forwarding.fuse_nodes import Handle
 
 _AGAIN_S, _RECENT_S, _WAIVED_S = 0.05, 0.9, 60.0
 _UNKNOWN = b"running"

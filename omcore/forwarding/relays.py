@@ -13,7 +13,7 @@ import os
 import select
 import struct
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.forwarding import sockets
 from omcore.forwarding.call_connection import OUT, RESULT, Call, CallConnection
 from omcore.host.linux.net.tcp_queues import unacknowledged
@@ -135,7 +135,7 @@ class Relay:
     def empty(self) -> bool:
         """Drain both ends of the stopped worker's connection into buffers; False while data is still in transit."""
         settled = True
-        for _, _, theirs in processes.borrow_sockets(sockets.find(processes.pids(), [self._inode]).values()):
+        for _, _, theirs in pod_processes.borrow_sockets(sockets.find(pod_processes.pids(), [self._inode]).values()):
             if self._in != _OPEN or self._out != _OPEN:
                 break
             settled = not unacknowledged(theirs.fileno()) and not unacknowledged(self.sock.fileno())

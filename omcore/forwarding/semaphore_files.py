@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.memory import nameless
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import Agent, DescriptorPasser
@@ -38,7 +38,7 @@ def mapped(pids: Iterable[int]) -> dict[int, list[procfs.Mapping]]:
         except (FileNotFoundError, ProcessLookupError):
             continue
         except PermissionError:
-            if not processes.is_fork_of_shim(pid):
+            if not pod_processes.is_fork_of_shim(pid):
                 raise
     return found
 
@@ -51,13 +51,13 @@ class SemaphoreFiles:
 
     def find(self, tree: list[int], clock: Clock) -> None:
         """Open a file for each semaphore of these running processes; raises OSError, ValueError or SeizeError."""
-        everybody = mapped(processes.pids())
+        everybody = mapped(pod_processes.pids())
         used = {nameless.key(one) for mappings in everybody.values() for one in mappings}
         for key in self.open.keys() - used:
             os.close(self.open.pop(key))
         files, lost = nameless.find(everybody), set()
         for pid, one in [(member, its) for member in tree for its in everybody.get(member, ())]:
-            if processes.peek(pid, one.start + 8, _BYTES - 8) != _AS_GLIBC:
+            if pod_processes.peek(pid, one.start + 8, _BYTES - 8) != _AS_GLIBC:
                 raise ValueError(f"{one.path} is not a kind of semaphore that omview supports")
             if (key := nameless.key(one)) in self.open:
                 continue
@@ -77,7 +77,7 @@ class SemaphoreFiles:
 
     def _replace(self, lost: set[nameless.Key], clock: Clock) -> None:
         def users() -> dict[int, list[procfs.Mapping]]:
-            found = mapped(processes.pids())
+            found = mapped(pod_processes.pids())
             return {pid: its for pid, all_ in found.items() if (its := [m for m in all_ if nameless.key(m) in lost])}
 
         waits = Waits(users(), clock)
@@ -97,7 +97,7 @@ class SemaphoreFiles:
             for pid, mappings in users.items():
                 for one in (one for one in mappings if nameless.key(one) not in made):
                     fd = made[nameless.key(one)] = os.memfd_create("sem.shared")
-                    os.write(fd, processes.peek(pid, one.start, _BYTES))
+                    os.write(fd, pod_processes.peek(pid, one.start, _BYTES))
                 agents.append(agent := Agent(pid, pid))
                 for one, fd in zip(mappings, agent.take(sock, [made[nameless.key(m)] for m in mappings]), strict=True):
                     moves.append((agent, agent.map(0, _PAGE, _READ_WRITE, _SHARED, fd, 0), one.start))

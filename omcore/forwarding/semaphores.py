@@ -10,8 +10,8 @@ import os
 import struct
 import time
 
-from omcore.capture import elf, processes
-from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture import elf, pod_processes
+from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS
 from omcore.forwarding import fuse
 from omcore.forwarding.call_connection import Call
@@ -21,7 +21,7 @@ from omcore.host.linux import procfs, ptrace
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from omcore.forwarding.nodes import Steps
+    from omcore.forwarding.fuse_nodes import Steps
 
 FUNCTIONS = ("sem_trywait", "sem_post", "sem_getvalue", "sem_wait", "sem_timedwait", "sem_clockwait", "sem_close")
 MOST = 250
@@ -94,7 +94,7 @@ def is_in_call(pid: int) -> bool:
         if "/ld-linux" in path or not values.isdisjoint(libc.functions):  # it may be about to jump there
             return True
         if "/libc.so.6" in path:
-            stack = processes.peek(pid, _X86.get(registers, "sp"), _NEAR_STACK)
+            stack = pod_processes.peek(pid, _X86.get(registers, "sp"), _NEAR_STACK)
             values.update(memoryview(stack[: len(stack) & ~7]).cast("Q"))
             if not pages.isdisjoint(values) and not _is_in_other_call(registers, pages):
                 return True
@@ -156,12 +156,12 @@ def wrap(pid: int, code: bytes, far: list[list[int]]) -> None:
     loaded = [one for one in procfs.smaps(pid) if one.inode and not one.shared and one.amount("Anonymous")]
     with Inside(pid) as agent:
         start = agent.map(0, 2 * _PAGE, _READ_WRITE, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
-        processes.poke(pid, start, code.ljust(_PAGE, b"\0") + struct.pack(f"<{len(table)}Q", *table))
+        pod_processes.poke(pid, start, code.ljust(_PAGE, b"\0") + struct.pack(f"<{len(table)}Q", *table))
         agent.call("mprotect", start, _PAGE, _READ_EXECUTE)
         agent.keep(start, 2 * _PAGE)
     for mapping in (one for one in loaded if one.permissions in ("r--p", "rw-p")):
-        for at, index in pointers_to(libc.functions, processes.peek(pid, mapping.start, mapping.size)):
-            processes.poke(pid, mapping.start + at, struct.pack("<Q", start + _ENTRY * index))
+        for at, index in pointers_to(libc.functions, pod_processes.peek(pid, mapping.start, mapping.size)):
+            pod_processes.poke(pid, mapping.start + at, struct.pack("<Q", start + _ENTRY * index))
     for index, name in enumerate(FUNCTIONS):
         for place, _ in libc.symbols[name.encode()]:
-            processes.poke(pid, libc.base + place, struct.pack("<q", start + _ENTRY * index - libc.base))
+            pod_processes.poke(pid, libc.base + place, struct.pack("<q", start + _ENTRY * index - libc.base))

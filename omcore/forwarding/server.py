@@ -14,17 +14,17 @@ import struct
 import sys
 import time
 
-from omcore.capture import processes
-from omcore.capture.temp_files.files import SEMAPHORES
+from omcore.capture import pod_processes
+from omcore.capture.temp_files.home_search import SEMAPHORES
 from omcore.forwarding import commands, fuse, holdings, restarts, semaphores
 from omcore.forwarding.call_connection import Call, CallConnection
 from omcore.forwarding.errands import Errands
-from omcore.forwarding.files import FileRequests, open_reply
+from omcore.forwarding.fuse_files import FileRequests, open_reply
+from omcore.forwarding.fuse_names import Names, attributes_reply
+from omcore.forwarding.fuse_nodes import NO_HANDLE, Handle, Node, Tree
 from omcore.forwarding.memory import direct_reads
 from omcore.forwarding.memory.guest import WorkerPager
-from omcore.forwarding.names import Names, attributes_reply
 from omcore.forwarding.network_files import NetworkFiles
-from omcore.forwarding.nodes import NO_HANDLE, Handle, Node, Tree
 from omcore.forwarding.pipes import Pipes
 from omcore.forwarding.recall import Held, Recall
 from omcore.forwarding.relays import Relays
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from mmap import mmap
     from typing import Any
 
-    from omcore.forwarding.nodes import Steps
+    from omcore.forwarding.fuse_nodes import Steps
 
 _AGAIN_MS = 10  # a cancel may reach the deputy before its call has begun to wait
 _SETTLE_S = 3.0
@@ -151,9 +151,9 @@ class Server:
         for request in self._recall.due():
             self._restart(request, restarts.ALWAYS)
         if self._finishing:
-            processes.kill_job()  # a child may still have the worker's sockets or memory
+            pod_processes.kill_job()  # a child may still have the worker's sockets or memory
         if self._memory and (self._settle_by or self._finishing) and not self._memory.pager.closed:
-            self._memory.pager.closed = processes.all_stopped()
+            self._memory.pager.closed = pod_processes.all_stopped()
         if self._settle_by:
             self._settle()
 
@@ -249,10 +249,10 @@ class Server:
         quiet = line.idle and not self._restarts.coming and (memory is None or memory.delivered)
         if self._files.lockers:
             said["refused"] = "it has locked a file in its job's /tmp"
-        elif quiet and processes.all_stopped() and self._relays.empty():  # a running thread would get wrong answers
+        elif quiet and pod_processes.all_stopped() and self._relays.empty():  # a running thread would get wrong answers
             line.paused = True
             line.hang_up()
-            for path in holdings.working_directories(processes.pids()).values():
+            for path in holdings.working_directories(pod_processes.pids()).values():
                 self._tree.expect(path)
             handles = self._tree.handles.values()
             said |= self._relays.saved()

@@ -8,7 +8,7 @@ from __future__ import annotations
 import _socket  # `socket` would load much more into every pod
 import os
 
-from omcore.capture import criu_images, processes
+from omcore.capture import criu_images, pod_processes
 from omcore.capture.kinds.network import tcp
 from omcore.host.linux import procfs, syscalls
 
@@ -72,7 +72,7 @@ def disconnect(images: int, pids: list[int], rows: list[list[Any]]) -> list[list
 
 def connect(pid: int, fd: int) -> int:
     """Connect a restored socket, and return a descriptor of the other end; raises OSError or ValueError."""
-    for _, _, sock in processes.borrow_sockets([(pid, fd)]):
+    for _, _, sock in pod_processes.borrow_sockets([(pid, fd)]):
         unix, blocking = sock.family == _socket.AF_UNIX, os.get_blocking(sock.fileno())
         listener = _socket.socket(_socket.AF_UNIX if unix else _socket.AF_INET)
         try:

@@ -16,8 +16,8 @@ from omcore.errors import RemoteProtocolError
 from omcore.gossip import codec, messages
 from omcore.gossip.board import Board
 from omcore.gossip.config import GossipConfig
+from omcore.gossip.failure_detection import Members
 from omcore.gossip.member_numbers import MemberNumbers, cast_with
-from omcore.gossip.members import Members
 from omcore.gossip.messages import Status
 from omcore.gossip.outputs import NodeBack, NodeJoined, Output
 from omcore.gossip.roster import Roster

@@ -14,7 +14,7 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
 from omcore.language.ports import changed_ports
-from omcore.pods.home_network import names, orders
+from omcore.pods.home_network import orders, resolver_files
 from omcore.pods.home_network.requirements import OLDEST, find_passt, small_buffers
 from omcore.protocol.messages import AskNetwork, Network
 from omcore.runtime.handlers import Handlers
@@ -97,7 +97,7 @@ class HomeNetworks:
             if sender != self._context.me:
                 host, ports = self._context.cluster.host_towards(sender), tuple(move_ports(self._context.config))
                 ticket = (await self._jobs.relays.tell(home.meta.uid, orders.Admit(home.id, sender, host, ports))).door
-        return Network(ticket, names.resolv_conf(), names.hosts(), small_buffers())
+        return Network(ticket, resolver_files.resolv_conf(), resolver_files.hosts(), small_buffers())
 
     async def _open(self, home: HomeJob, ports: tuple[JobPort, ...]) -> None:
         context, meta = self._context, home.meta
@@ -109,7 +109,7 @@ class HomeNetworks:
             fix = "As root: omview doctor --fix" if self._jobs.permissions.system else "omview doctor --fix"
             raise Refused(text, fix)
         account = account_for(self._jobs, context.me, Actor(meta.uid, meta.user), home.id)
-        rules = meta.ties.home_ports, context.config.net_allow, names.name_servers()
+        rules = meta.ties.home_ports, context.config.net_allow, resolver_files.name_servers()
         await self._jobs.relays.begin(account, orders.Open(home.id, self._program, ports, *rules))
 
 

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import msgspec
 
-from omcore.capture.temp_files.files import PLACES
+from omcore.capture.temp_files.home_search import PLACES
 from omcore.config import COMPRESS
 from omcore.errors import UsageError
 from omcore.jobs.info import About, checked_about

@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import lru_cache
 
 from omcore.errors import Refused, UsageError
-from omcore.host.processor import cpuid, environment, rules
-from omcore.host.processor.history import MODES, history_of
+from omcore.host.processor import allowed_processors, cpuid, environment
 from omcore.host.processor.kind import kind_of
+from omcore.host.processor.past_processors import MODES, history_of
 from omcore.runtime.context import Context
 from omcore.types import NodeId, RunSpec, replace
 
@@ -50,4 +50,4 @@ def closed_to(history: str, nodes: dict[str, set[int]]) -> frozenset[int]:
 @lru_cache(1024)
 def _is_closed(history: str, kind: str) -> bool:
     job, node = history_of(history), kind_of(kind)
-    return job is not None and node is not None and not rules.may_balance(job, node)
+    return job is not None and node is not None and not allowed_processors.may_balance(job, node)

@@ -23,7 +23,7 @@ from omcore.jobs.components import JobEvents
 from omcore.jobs.context import JobContext
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.unreadable import unreadable_jobs
-from omcore.jobs.names import name_of
+from omcore.jobs.job_names import name_of
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import Meta
 from omcore.language.signals import ENDING

@@ -38,8 +38,8 @@ from omcore.jobs.guests import refuse_guest, refuse_job
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.info import About, checked_about
+from omcore.jobs.job_names import checked_name
 from omcore.jobs.job_settings import JobSettings
-from omcore.jobs.names import checked_name
 from omcore.jobs.network_options import NetworkOptions, network_options_for
 from omcore.jobs.ownership import account_for, check_request, keep_cgroups
 from omcore.jobs.processors import mode_for

@@ -8,9 +8,9 @@ from pathlib import Path
 from omcore.errors import NotTrusted, RemoteProtocolError, UsageError
 from omcore.keys.key_handover import TURN_BYTES
 from omcore.keys.keys import NodeKey
+from omcore.keys.node_directory import State, node_key, open_state
 from omcore.keys.passes import ENTRY_BYTES, cluster_id
 from omcore.keys.roster import Roster
-from omcore.keys.state import State, node_key, open_state
 from omcore.types import NodeId
 
 _BUNDLE_MAGIC = b"OMVBUND1"

@@ -9,8 +9,8 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from omcore.decisions import leases as rules
-from omcore.decisions.leases import Promises
+from omcore.decisions import lease_rules as rules
+from omcore.decisions.lease_rules import Promises
 from omcore.errors import OmError, Refused
 from omcore.handoff.records import CopyState, Record
 from omcore.jobs.registry import Jobs

@@ -9,8 +9,8 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable
 
 from omcore.common import file_server
-from omcore.decisions import leases as rules
-from omcore.decisions.leases import Promises
+from omcore.decisions import lease_rules as rules
+from omcore.decisions.lease_rules import Promises
 from omcore.errors import HOME_DISK, OmError, PodError
 from omcore.handoff import inputs
 from omcore.handoff.home_end import ITS_NODE

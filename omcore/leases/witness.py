@@ -9,7 +9,7 @@ import logging
 import msgspec
 
 from omcore.common import stored
-from omcore.decisions.leases import Promises, Witnessed
+from omcore.decisions.lease_rules import Promises, Witnessed
 from omcore.errors import Refused
 from omcore.keys.private_files import sync_path
 from omcore.protocol.messages import LeasesReleased, Nothing, RenewAtWitness, RevokeLeases

@@ -11,8 +11,8 @@ from omcore.common.text import PROGRAM_LIMIT, USER_LIMIT, clean
 from omcore.errors import RemoteProtocolError
 from omcore.host.sensors.busiest import BusySensor
 from omcore.jobs.registry import Jobs
+from omcore.monitor.cluster_journal import Journal
 from omcore.monitor.history import KEEP_S, MOST_PROGRAMS, Figures, HistoryFile, Recorder
-from omcore.monitor.journal import Journal
 from omcore.protocol import messages, requests
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Caller, Handlers

@@ -6,9 +6,9 @@ import time
 from collections.abc import Callable, Iterable
 
 from omcore.common.text import NODE_LIMIT, clean
+from omcore.monitor.cluster_journal import SAME_S, Journal
 from omcore.monitor.diagnostics import ANSWER_S
 from omcore.monitor.events import is_about
-from omcore.monitor.journal import SAME_S, Journal
 from omcore.protocol import messages, requests
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Caller, Handlers

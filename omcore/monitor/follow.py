@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 
 from omcore.monitor.alerts import Alerting
-from omcore.monitor.journal import Journal
+from omcore.monitor.cluster_journal import Journal
 from omcore.monitor.news import News
 from omcore.monitor.overview import Overview
 from omcore.protocol import requests

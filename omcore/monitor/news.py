@@ -15,10 +15,10 @@ from omcore.common.text import NODE_LIMIT, USER_LIMIT, clean
 from omcore.errors import OmError, RemoteProtocolError
 from omcore.keys.passes import Role
 from omcore.monitor import gauges
+from omcore.monitor.cluster_journal import Journal
 from omcore.monitor.decisions import plain_decision
 from omcore.monitor.events import OWN, LogLine
 from omcore.monitor.history import KEEP_S
-from omcore.monitor.journal import Journal
 from omcore.protocol import messages
 from omcore.protocol.codec import MAX_PEER_BYTES, pack
 from omcore.runtime.context import Context

@@ -15,7 +15,7 @@ from omcore.common.text import USER_LIMIT, clean
 from omcore.errors import OmError, Refused, UsageError
 from omcore.host.linux.user_name import user_name
 from omcore.host.sensors.session_changes import SessionChange, SessionTracker
-from omcore.host.sensors.sessions import COMMAND_CHARS, SessionSensor, terminals
+from omcore.host.sensors.session_scan import COMMAND_CHARS, SessionSensor, terminals
 from omcore.monitor.overview import Overview
 from omcore.moves.adopting.adopt import Adoptions
 from omcore.protocol import messages, requests

@@ -26,8 +26,8 @@ from omcore.host.forking.client import standalone
 from omcore.host.linux import kernel
 from omcore.host.linux.kernel import rseq
 from omcore.host.private_criu import MINIMUM, dotted
-from omcore.host.processor.history import History, history_of, new_history
 from omcore.host.processor.kind import kind_of
+from omcore.host.processor.past_processors import History, history_of, new_history
 from omcore.preflight import processors
 from omcore.preflight.obstacles import NO_WAY_BACK
 from omcore.preflight.processors import ProcessorUse

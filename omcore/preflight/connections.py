@@ -10,9 +10,9 @@ import stat as st
 from collections.abc import Iterable, Iterator
 from functools import cache, partial
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.descriptors.fish_notifier import is_notifier
-from omcore.capture.terminal import MASTERS
+from omcore.capture.pod_terminal import MASTERS
 from omcore.host.linux import procfs
 from omcore.host.linux.polling import events
 from omcore.host.linux.proc import children, read_bytes, stat, tree
@@ -79,7 +79,7 @@ def read_connections(found: Surroundings, part: bool) -> None:
         _keep_inner_pipes(found)
         found.further_pipes = _further_pipes(found, own, stdio)
     else:
-        for_files = processes.redirected(found.pid)
+        for_files = pod_processes.redirected(found.pid)
         found.redirected = tuple(True in own[inode] for inode in sorted(own) if f"pipe:[{inode}]" in for_files)
         for inode in own.keys() - found.outside.keys() - stdio:
             reads = True in own[inode]

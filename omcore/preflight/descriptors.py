@@ -10,8 +10,8 @@ from collections.abc import Container
 
 from omcore.capture.compare import databases
 from omcore.capture.kinds.descriptors import listings
-from omcore.capture.processes import borrow
-from omcore.capture.temp_files.files import place_of
+from omcore.capture.pod_processes import borrow
+from omcore.capture.temp_files.home_search import place_of
 from omcore.host.linux import io_uring, kcmp, procfs, ptrace
 from omcore.host.linux.kernel import eventfd
 from omcore.host.linux.procfs import DELETED

@@ -11,7 +11,7 @@ from functools import cache
 
 from omcore.capture.kinds.process import landlock
 from omcore.capture.kinds.time.cpu import readers
-from omcore.capture.processes import MOUNTS_NOTE, seccomp_mode
+from omcore.capture.pod_processes import MOUNTS_NOTE, seccomp_mode
 from omcore.forwarding.holdings import SERVER, is_worker
 from omcore.forwarding.memory.regions import is_mounted
 from omcore.host.linux import inherited_filter, proc, procfs

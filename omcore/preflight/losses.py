@@ -13,8 +13,8 @@ import termios
 from collections.abc import Iterator
 
 from omcore.capture.open_files import Duplicate
-from omcore.capture.processes import MOUNTS_NOTE
-from omcore.capture.temp_files.files import PAGED
+from omcore.capture.pod_processes import MOUNTS_NOTE
+from omcore.capture.temp_files.home_search import PAGED
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.proc import read_bytes
 

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable
 from functools import partial
 
-from omcore.capture.temp_files.files import SEMAPHORES
+from omcore.capture.temp_files.home_search import SEMAPHORES
 from omcore.forwarding.holdings import is_forwarded, is_semaphore
 from omcore.host.linux import io_uring, procfs
 from omcore.host.linux.build_id import build_id

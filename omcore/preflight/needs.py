@@ -17,20 +17,20 @@ from ipaddress import ip_address
 import msgspec
 
 from omcore.capture.nfs.network_mounts import refresh
-from omcore.capture.temp_files.files import RUN, place_of
+from omcore.capture.temp_files.home_search import RUN, place_of
 from omcore.common.text import clean
 from omcore.forwarding import fuse
 from omcore.forwarding.holdings import is_in_view
 from omcore.host.criu import Criu
 from omcore.host.linux import inherited_filter, io_uring, quota
+from omcore.host.linux.available_memory import ARCSTATS, available_bytes
 from omcore.host.linux.build_id import build_id
-from omcore.host.linux.memory import ARCSTATS, available_bytes
 from omcore.host.linux.proc import read_bytes
 from omcore.host.linux.process_numbers import limit
 from omcore.host.linux.user_name import user_name
-from omcore.host.processor.history import history_of
+from omcore.host.processor.allowed_processors import TRACED_WORKER
 from omcore.host.processor.kind import kind_of
-from omcore.host.processor.rules import TRACED_WORKER
+from omcore.host.processor.past_processors import history_of
 from omcore.preflight import priorities
 from omcore.preflight.compatibility import FATAL_KERNEL, compare, cpu_checks, criu_says, versions
 from omcore.preflight.file_numbers import changed_numbers

@@ -8,7 +8,7 @@ import re
 import resource
 from collections.abc import Iterator, Mapping
 
-from omcore.capture import elf, processes
+from omcore.capture import elf, pod_processes
 from omcore.capture.kinds.process import exit_statuses
 from omcore.host.linux import kcmp, procfs
 from omcore.host.linux.kernel import rseq
@@ -103,7 +103,7 @@ def _glibc_has_registered_rseq(pid: int) -> bool:
         if loader is not None:
             with open(f"/proc/{pid}/root{loader.path}", "rb", buffering=0) as file:
                 size_at = elf.symbols(lambda offset, size: os.pread(file.fileno(), size, offset))[b"__rseq_size"]
-            return any(processes.peek(pid, loader.start + size_at, 4))
+            return any(pod_processes.peek(pid, loader.start + size_at, 4))
     return False
 
 
@@ -132,7 +132,7 @@ def ends(thread: int) -> bool:
 def thread_filters(pid: int, most: int = 64) -> bool:
     """Return whether one of a process's first threads, other than the main one, has a seccomp filter."""
     tasks = os.listdir(f"/proc/{pid}/task")[1:most]
-    return any(processes.seccomp_mode(pid, procfs.status_or_empty(f"{pid}/task/{task}")) != "0" for task in tasks)
+    return any(pod_processes.seccomp_mode(pid, procfs.status_or_empty(f"{pid}/task/{task}")) != "0" for task in tasks)
 
 
 def _waits(pid: int) -> bool:

@@ -14,10 +14,10 @@ import msgspec
 
 from omcore.common.text import clean
 from omcore.host.linux import procfs
-from omcore.host.processor import rules
+from omcore.host.processor import allowed_processors
 from omcore.host.processor.features import BITS, in_words
-from omcore.host.processor.history import History
 from omcore.host.processor.kind import Kind
+from omcore.host.processor.past_processors import History
 from omcore.preflight.job_facts import Task
 from omcore.preflight.obstacles import ON_REQUEST
 from omcore.shim.processor.debuggers import why_untraceable
@@ -30,7 +30,7 @@ _ANY = "The balancer needs: omview run --processor any"
 class ProcessorUse(msgspec.Struct, frozen=True):
     """The facts that restrict which processors a job can run on."""
 
-    history: str = ""  # of `omcore.host.processor.history`; "": its processor was not known
+    history: str = ""  # of `omcore.host.processor.past_processors`; "": its processor was not known
     avx512: str = ""  # a process that uses it now
     untraceable: str = ""  # a process, and the reason
 
@@ -55,19 +55,21 @@ def _uses_avx512(thread: int) -> bool:
 def checks(history: History, use: ProcessorUse, dest: Kind, lazy: bool = False) -> Iterator[Check]:
     """Yield at most one check: why the job cannot run on the destination's processor, or how the two differ."""
     try:
-        rules.check(history, dest, lazy)
+        allowed_processors.check(history, dest, lazy)
         if use.avx512 and history.last.features & ~dest.features & BITS["AVX512F"]:
-            raise rules.Unfit(f"{clean(use.avx512, 40)} uses AVX-512, which the processor here lacks", rules.COMMON)
+            raise allowed_processors.Unfit(
+                f"{clean(use.avx512, 40)} uses AVX-512, which the processor here lacks", allowed_processors.COMMON
+            )
         if use.untraceable and dest != history.last and (lacking := history.lacking(dest)):
             text = f"{clean(use.untraceable, 100)}, so it cannot be traced, and the processor here lacks"
-            raise rules.Unfit(f"{text} {in_words(lacking)}")
-    except rules.Unfit as unfit:
+            raise allowed_processors.Unfit(f"{text} {in_words(lacking)}")
+    except allowed_processors.Unfit as unfit:
         yield Check.refusal("cpu", unfit.text, unfit.hint)
         return
-    if text := rules.difference(history.last, dest, "The processor here"):
-        if rules.is_one_way(history.last, dest):
+    if text := allowed_processors.difference(history.last, dest, "The processor here"):
+        if allowed_processors.is_one_way(history.last, dest):
             yield Check.warning("cpu_one_way", text)
-        elif rules.needs_consent(history, dest):
+        elif allowed_processors.needs_consent(history, dest):
             yield Check.warning(ON_REQUEST, text, _ANY)
         else:
             yield Check.warning("cpu_differs", text)

@@ -8,7 +8,7 @@ import socket
 from collections.abc import Iterable
 
 from omcore.capture.kinds.network import tcp
-from omcore.capture.processes import borrow_sockets
+from omcore.capture.pod_processes import borrow_sockets
 from omcore.forwarding import sockets
 from omcore.host.linux import procfs
 from omcore.host.linux.net import socket_state

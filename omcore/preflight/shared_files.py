@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from omcore.capture.nfs import network_mounts
-from omcore.capture.temp_files.files import place_of
+from omcore.capture.temp_files.home_search import place_of
 from omcore.forwarding.holdings import is_semaphore
 from omcore.host.linux import procfs
 from omcore.preflight import process_state

@@ -1,7 +1,7 @@
 """The surroundings of a process that is to be adopted or to leave its job: parent, session, terminal and pipes.
 
 `findings.py` lists what a process holds.  These are its relations to others, which a deputy must preserve.
-`survey.py` gathers them, and `omcore.adoption.rules` evaluates them.
+`survey.py` gathers them, and `omcore.adoption.adoption_rules` evaluates them.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ import termios
 from collections.abc import Mapping
 
 from omcore.capture.kinds.descriptors.terminal_files import ALIAS
-from omcore.capture.processes import seccomp_mode
+from omcore.capture.pod_processes import seccomp_mode
 from omcore.host.linux import cgroups, procfs
 from omcore.host.linux.proc import Stat, io_counters, read_bytes, stat, tree
 from omcore.preflight import process_state

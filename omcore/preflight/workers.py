@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from omcore.capture.processes import borrow_sockets
+from omcore.capture.pod_processes import borrow_sockets
 from omcore.common.text import clean
 from omcore.errors import IN_A_MOMENT
 from omcore.forwarding import holdings

@@ -16,11 +16,11 @@ from omcore.config import Config
 from omcore.errors import NotTrusted, OmError, ProtocolError, Refused
 from omcore.keys.guard import Verdict
 from omcore.keys.keys import fingerprint
-from omcore.keys.state import State
+from omcore.keys.node_directory import State
 from omcore.language.node_settings import MOST_WORDS
 from omcore.protocol import messages, requests
 from omcore.protocol.codec import Codec
-from omcore.runtime.cluster import Cluster
+from omcore.runtime.known_nodes import Cluster
 from omcore.types import Actor, JobId, NodeId
 from omcore.users.accounts import actor_of, person_of
 

@@ -16,13 +16,13 @@ from omcore.common.patience import patience
 from omcore.config import Config
 from omcore.errors import NotTrusted, OmError, PeerUnreachable, Refused
 from omcore.gossip.gossip import Gossip
+from omcore.keys.node_directory import State
 from omcore.keys.passes import Role
-from omcore.keys.state import State
 from omcore.protocol.messages import ROWS, Who
 from omcore.runtime import updates
 from omcore.runtime.audit_trail import AuditTrail
-from omcore.runtime.cluster import Cluster
 from omcore.runtime.cpu_shares import CpuShares
+from omcore.runtime.known_nodes import Cluster
 from omcore.runtime.peer_text import marked
 from omcore.runtime.rpc import Answerer, Calls
 from omcore.runtime.tasks import Tasks

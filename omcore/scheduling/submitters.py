@@ -10,7 +10,7 @@ from itertools import takewhile
 import msgspec
 
 from omcore.host.linux import procfs
-from omcore.jobs.names import name_of
+from omcore.jobs.job_names import name_of
 from omcore.jobs.registry import Jobs
 from omcore.types import JobId
 

@@ -6,11 +6,11 @@ import fcntl
 import os
 import stat
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.memory import nameless
-from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.tracing.agent import DescriptorPasser
-from omcore.forwarding import holdings, images, kept_files, nodes, semaphores, sockets
+from omcore.forwarding import fuse_nodes, holdings, images, kept_files, semaphores, sockets
 from omcore.forwarding.memory import regions
 from omcore.host.linux import procfs
 from omcore.host.linux.polling import events
@@ -56,7 +56,7 @@ class Shared:
         carried, relayed = call["names"], call["relayed"]
         in_turns, locked = call["in_turns"], kept_files.locked(pids) if trapped else set()
         kept: list[list[Any]] = []
-        redirected = processes.redirected(os.getpid())
+        redirected = pod_processes.redirected(os.getpid())
         memory = self._memory(pids)
         for _, text in holdings.obstacles(pids, away=False):
             raise ValueError(f"it {text}")
@@ -71,7 +71,7 @@ class Shared:
             if not (stays or holdings.is_forwarded(link)) or link[1:] in carried:
                 return None
             if file not in self._numbers:
-                self._keep_file(file, processes.borrow(pid, fd))
+                self._keep_file(file, pod_processes.borrow(pid, fd))
                 kept.append([self._numbers[file], os.fsencode(link), link in in_turns, link in locked])
             return self._numbers[file]
 
@@ -80,7 +80,7 @@ class Shared:
         if locked:
             kept_files.drop_locks(directory, locked)
         for inode, place in sockets.find(pids, relayed).items():
-            self._keep(("socket", inode), processes.borrow(*place))
+            self._keep(("socket", inode), pod_processes.borrow(*place))
         ends = [[inode, self._numbers.get(("socket", inode)), b"", b""] for inode in relayed]
         outputs = [fd for fd, name in enumerate(carried) if isinstance(name, str) or f"pipe:[{name}]" in redirected]
         outputs += [row[0] for row in kept if row[2] or os.fsdecode(row[1]) in redirected]
@@ -99,7 +99,7 @@ class Shared:
     def _memory(self, pids: list[int]) -> dict[str, Any] | None:
         if self.keeper < 0:
             return None
-        if regions.unpaged(pids, [pid for pid in processes.pids() if pid != os.getpid()]):
+        if regions.unpaged(pids, [pid for pid in pod_processes.pids() if pid != os.getpid()]):
             raise InCall("it has just begun to share more memory")
         self._keep("keeper", os.dup(self.keeper))
         sizes = [[number, os.stat(path).st_size] for (path, _), number in regions.paged(pids).items()]
@@ -115,7 +115,7 @@ class Shared:
 
     def _keep_file(self, key: Hashable, fd: int) -> None:
         self._keep(key, fd)
-        about = nodes.about(os.fstat(fd))
+        about = fuse_nodes.about(os.fstat(fd))
         if stat.S_ISCHR(about[3]):  # the server treats a terminal as it does a pipe
             about[3] = stat.S_IFIFO | 0o600
         self._files.append([self._numbers[key], fcntl.fcntl(fd, fcntl.F_GETFL), about])
@@ -178,10 +178,10 @@ def _private_pipes(pids: list[int]) -> set[str]:
             ends.setdefault(link, set()).add(int(procfs.fdinfo(pid, fd)["flags"], 8) & os.O_ACCMODE)
             if fd > 2 and _is_hung_up(pid, fd):
                 ends[link] |= {os.O_RDONLY, os.O_WRONLY}
-    others = {link for _, _, link in procfs.descriptors(set(processes.pids()) - {*pids, os.getpid()})}
+    others = {link for _, _, link in procfs.descriptors(set(pod_processes.pids()) - {*pids, os.getpid()})}
     return {link for link, modes in ends.items() if len(modes) > 1} - others
 
 
 def _is_hung_up(pid: int, fd: int) -> bool:
-    with open(processes.borrow(pid, fd), "rb", buffering=0) as end:
+    with open(pod_processes.borrow(pid, fd), "rb", buffering=0) as end:
         return bool(events(end.fileno()))

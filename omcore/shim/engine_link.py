@@ -11,7 +11,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from omcore.host.processor.history import History
+    from omcore.host.processor.past_processors import History
     from omcore.shim.protocol import Call
 
 

@@ -11,7 +11,7 @@ import os
 import struct
 from collections.abc import Iterator, Sequence
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.descriptors.home_locks import FLOCK, OFD, POSIX, Lock
 from omcore.capture.kinds.memory import record_locks
 from omcore.host.linux import procfs
@@ -53,7 +53,7 @@ def _open_files(pids: list[int], inodes: set[int]) -> Iterator[Opened]:
             continue
         if int(info.get("ino") or os.stat(f"/proc/{pid}/fd/{fd}").st_ino) not in inodes:  # fdinfo has it since 5.14
             continue
-        if (ours := processes.borrow(pid, fd)) < 0:
+        if (ours := pod_processes.borrow(pid, fd)) < 0:
             continue
         try:
             answer = fcntl.fcntl(ours, fcntl.F_OFD_GETLK, record_locks.packed(fcntl.F_WRLCK, PROBE, 1))

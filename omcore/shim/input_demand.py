@@ -14,7 +14,7 @@ import struct
 import termios
 import time
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.host.linux import procfs
 from omcore.host.linux.call_numbers import NATIVE
 from omcore.protocol.frames import MAX_DATA
@@ -118,7 +118,7 @@ def _waited_for(relay: Relay) -> int:
 
 def _blocked_reader(names: set[str]) -> tuple[str, int]:
     """Return the kind of call in which a thread of the job waits for a file with one of these names, and its size."""
-    for task in processes.tasks():
+    for task in pod_processes.tasks():
         for thread in procfs.threads(task.pid):
             try:
                 kind, fds, size = _blocked_on(thread)
@@ -158,4 +158,4 @@ def _blocked_on(thread: int) -> tuple[str, list[int], int]:
 
 
 def _memory(thread: int, address: int, size: int) -> bytes:
-    return processes.peek(thread, address, size) if address < 1 << 63 else b""
+    return pod_processes.peek(thread, address, size) if address < 1 << 63 else b""

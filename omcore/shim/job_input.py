@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import select
 
-from omcore.capture.terminal import Pty
+from omcore.capture.pod_terminal import Pty
 from omcore.host.linux.polling import events
 from omcore.protocol.frames import MAX_DATA, WINDOW
 

@@ -11,7 +11,7 @@ import struct
 import termios
 import time
 
-from omcore.capture.terminal import pack_terminal, retype
+from omcore.capture.pod_terminal import pack_terminal, retype
 from omcore.protocol import pieces
 
 TYPE_CHECKING = False
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Protocol
 
-    from omcore.capture.terminal import Pty
+    from omcore.capture.pod_terminal import Pty
 
     class Screen(Protocol):
         """The output of the job's terminal: a `job_output.Stream`."""

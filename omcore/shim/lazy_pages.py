@@ -14,7 +14,7 @@ import os
 import select
 import time
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.host.linux import procfs, syscalls
 from omcore.protocol.frames import PAGES_FD, STATUS_FD
 
@@ -54,7 +54,7 @@ class Pages:
         pid = os.fork()
         if pid == 0:
             try:
-                processes.keep_only(stream, say, hear, images, self.listener)
+                pod_processes.keep_only(stream, say, hear, images, self.listener)
                 os._exit(_guard(start, stream, self.listener, say, hear))
             finally:
                 os._exit(1)

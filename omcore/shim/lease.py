@@ -12,7 +12,7 @@ import os
 import time
 
 from omcore.capture import failures
-from omcore.capture.processes import SIGCONT, SIGSTOP
+from omcore.capture.pod_processes import SIGCONT, SIGSTOP
 from omcore.common.writing import write_all
 from omcore.host.linux.kernel import thread_starter
 

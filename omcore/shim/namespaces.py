@@ -11,7 +11,7 @@ import os
 import resource
 import stat
 
-from omcore.capture.processes import MOUNTS_NOTE
+from omcore.capture.pod_processes import MOUNTS_NOTE
 from omcore.capture.temp_files import places as scratch
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.net import tap

@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import time
 
-from omcore.capture import outsider, processes
+from omcore.capture import outsider, pod_processes
 from omcore.capture.failures import Refused
 from omcore.capture.kind import Passing
 from omcore.capture.kinds.descriptors import inner_terminals, terminal_files
@@ -19,7 +19,7 @@ from omcore.capture.kinds.proc_view import deputy_looks
 from omcore.capture.kinds.process import settings
 from omcore.capture.nfs import image as network_paths
 from omcore.capture.nfs.watch import Watch
-from omcore.capture.temp_files.files import DEPUTY, Wanted
+from omcore.capture.temp_files.home_search import DEPUTY, Wanted
 from omcore.capture.temp_files.places import Scratch
 from omcore.capture.tracing import stops
 from omcore.forwarding import sockets
@@ -72,18 +72,18 @@ def send_off(
         return child
     try:
         view = [hardening.home.view] if hardening.home else []
-        processes.keep_only(line, host.root, watch.fd, *view, *(shared.descriptors() if shared else ()))
+        pod_processes.keep_only(line, host.root, watch.fd, *view, *(shared.descriptors() if shared else ()))
         syscalls.set_name(_NAME.encode())
         Departure(root, host, hardening, usual, watch, history, shared).serve(line)
     finally:
         os._exit(0)
 
 
-def tasks_without_senders() -> list[processes.Task]:
+def tasks_without_senders() -> list[pod_processes.Task]:
     """Return the job's processes, after waiting up to five seconds for the shim's children that save parts to exit."""
     until = time.monotonic() + STOPS_S
     while True:
-        found = processes.tasks()
+        found = pod_processes.tasks()
         senders = [task for task in found if (task.ppid, task.name) == (1, _NAME)]
         if all(task.state in "ZX" for task in senders):
             return [task for task in found if task not in senders]
@@ -92,7 +92,7 @@ def tasks_without_senders() -> list[processes.Task]:
         time.sleep(_PAUSE_S)
 
 
-def deputy_state(found: list[processes.Task]) -> str:
+def deputy_state(found: list[pod_processes.Task]) -> str:
     """Return the state letter of the deputy among these processes; "X" only where there certainly is none."""
     deputies = [task for task in found if task.name == os.path.basename(DEPUTY) and not task.ended]
     return deputies[0].state if deputies else "X"
@@ -179,11 +179,11 @@ class Departure:
             if self._pages >= 0:
                 os.close(self._pages)
 
-    def _check(self, found: list[processes.Task]) -> int:
+    def _check(self, found: list[pod_processes.Task]) -> int:
         """Return the part's parent; raises Refused if it cannot leave.  Only the answer for the frozen part counts."""
         if not found or found[0].state in "ZX":
             raise Refused("it has just ended")
-        if any(processes.system_v(self.root)):
+        if any(pod_processes.system_v(self.root)):
             raise Refused("its job uses System V memory, queues or semaphores")
         if inner_terminals.masters(task.pid for task in found):  # only a whole job carries their unread bytes exactly
             raise Refused("it has made a terminal of its own")

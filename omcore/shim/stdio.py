@@ -10,7 +10,7 @@ import fcntl
 import os
 import time
 
-from omcore.capture.terminal import Pty
+from omcore.capture.pod_terminal import Pty
 from omcore.shim.inherited.channels import Channels
 from omcore.shim.inherited.redirections import Redirections
 from omcore.shim.job_input import Input

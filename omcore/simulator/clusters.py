@@ -14,9 +14,9 @@ from random import Random
 from omcore.gossip import formulas
 from omcore.gossip.board import Board
 from omcore.gossip.config import GossipConfig
+from omcore.gossip.failure_detection import Members
 from omcore.gossip.gossip import Gossip
 from omcore.gossip.member_numbers import MemberNumbers
-from omcore.gossip.members import Members
 from omcore.gossip.roster import Pool, Roster
 from omcore.simulator.net import SAMPLE, SimNet
 from omcore.simulator.steady_ages import AgeLaw

@@ -15,8 +15,8 @@ from random import Random
 from typing import Protocol
 
 from omcore.gossip.board import Board
+from omcore.gossip.failure_detection import Members
 from omcore.gossip.gossip import Gossip
-from omcore.gossip.members import Members
 from omcore.gossip.outputs import NodeLost, NodeSuspected, Output, Send
 from omcore.types import LoadSample
 

@@ -16,7 +16,7 @@ from omcore.common import faults
 from omcore.shim.ahead import protocol
 from omcore.transfer import rounds
 from omcore.transfer.frames import CHUNK, PATCH, PLACE, STORED, TransferConnection
-from omcore.transfer.memory import Ballast
+from omcore.transfer.preallocation import Ballast
 from omcore.transfer.reports import PROGRESS_S, Say
 
 _FIRST_LOOK_S, _LOOK_S = 0.02, 0.25  # the time between looks doubles from one to the other

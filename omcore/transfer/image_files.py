@@ -8,8 +8,8 @@ import os
 import re
 
 from omcore.transfer.frames import TransferError
-from omcore.transfer.memory import Room
 from omcore.transfer.memory_file import MemoryFile
+from omcore.transfer.preallocation import Room
 
 MAX_FILES = 4096
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,60}\.img")

@@ -30,8 +30,8 @@ from omcore.transfer.frames import (
 )
 from omcore.transfer.image_files import Writer, check_manifest, open_directory
 from omcore.transfer.lazy_pages import call_pod, carry_pages
-from omcore.transfer.memory import TAKE_S, Ballast, Room
 from omcore.transfer.memory_file import MemoryFile
+from omcore.transfer.preallocation import TAKE_S, Ballast, Room
 from omcore.transfer.reports import Progress, Say
 
 

@@ -37,9 +37,9 @@ from omcore.transfer.frames import (
 )
 from omcore.transfer.image_files import open_directory
 from omcore.transfer.lazy_pages import call_pod, carry_pages
-from omcore.transfer.memory import TAKE_S, Ballast
 from omcore.transfer.outgoing import ALIVE_S, Outgoing
 from omcore.transfer.page_server import serve_dump
+from omcore.transfer.preallocation import TAKE_S, Ballast
 from omcore.transfer.rate import Rate
 from omcore.transfer.reports import Progress, Say
 

@@ -90,10 +90,11 @@ class ImageReceiver:
         """Prepare to listen at `host` on the first free one of `ports`, or on any port.
 
         `room_bytes` is the expected image size, and `ballast_bytes` the memory that the restore will need.  Both are
-        allocated before the source may begin (see `memory.py`).  `pages` is the directory of the pod that awaits pages
-        after the images.  With `ahead`, up to `max_bytes` of memory may precede the images.  Timeouts are multiplied by
-        `patience`: `wait_s` for the connection, `idle_s` from then to the first image, and `stall_s` between bytes.
-        With `free_bytes` the move is streamed: its pages may take that much, and are handed to the pod only once.
+        allocated before the source may begin (see `preallocation.py`).  `pages` is the directory of the pod that awaits
+        pages after the images.  With `ahead`, up to `max_bytes` of memory may precede the images.  Timeouts are
+        multiplied by `patience`: `wait_s` for the connection, `idle_s` from then to the first image, and `stall_s`
+        between bytes.  With `free_bytes` the move is streamed: its pages may take that much, and are handed to the pod
+        only once.
         """
         self._worker = Worker(fork_server, account, on_progress)
         self.secret = ticket.transfer + ticket.key  # the ticket as the sender gets it

@@ -21,7 +21,7 @@ from omcore.common import file_server
 from omcore.errors import PeerUnreachable, TransportError
 from omcore.host.forking.client import ForkClient
 from omcore.host.forking.loop import KEEP_S
-from omcore.host.linux.memory import oom_kills
+from omcore.host.linux.available_memory import oom_kills
 from omcore.types import Account
 
 _LINE_BYTES = 4 * 1024 * 1024  # one line carries the relay state, 1 MiB, in base64

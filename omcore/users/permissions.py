@@ -25,7 +25,7 @@ from omcore.users.visibility import Sight, proc_hides
 
 
 class Nodes(Protocol):
-    """The known nodes; see `runtime/cluster.py`."""
+    """The known nodes; see `runtime/known_nodes.py`."""
 
     me: NodeInfo
 

@@ -53,7 +53,7 @@ STEPS = {
     "preflight.steps:look": _FREE,
     "preflight.steps:compare": Terms(),
     "preflight.file_numbers.changed_numbers:check": _FREE,
-    "adoption.steps:stand": _FREE,
+    "adoption.inspection:stand": _FREE,
     "adoption.holder:as_owner": Terms(_HOUR_S, charged=False, capable=True),
     "files.missing:has_all": Terms(),
     "monitor.end_command:run": Terms(within_s=60.0, charged=False),

@@ -19,7 +19,7 @@ from omcore.errors import OmError, Refused
 from omcore.protocol.requests import ResumeFile, Save
 from omcore.requests import JobEnded
 from omcore.types import SAVED_STATUS, JobState, JobView, SavedView, replace
-from omview.batch import nodes
+from omview.batch import node_steps
 from omview.batch.directory import BatchDirectory
 from omview.batch.schedule import Schedule
 from omview.batch.script_hold import HELD, ScriptHold
@@ -95,7 +95,7 @@ class BatchRun:
                 await connect(engine.paths.socket) as client,
             ):
                 saved = await self._prepare(client, script)
-                async with nodes.joined(client, others, self._directory.path, self._warn):
+                async with node_steps.joined(client, others, self._directory.path, self._warn):
                     if (status := await self._run_job(engine, client, saved)) is None:
                         await self._requeue()
         finally:

@@ -12,7 +12,7 @@ from omcore.common.exit_status import end_like
 from omcore.engine.allocation_engine import check_machine
 from omcore.errors import Refused, UsageError
 from omcore.types import CheckpointPolicy, RunSpec, replace
-from omview.batch import nodes, slurm
+from omview.batch import node_steps, slurm
 from omview.batch.directory import BatchDirectory, Facts, digest_of
 from omview.batch.run import BatchRun, Options
 from omview.batch.temporary import Temporary, choose_tmpdir
@@ -82,4 +82,4 @@ def _facts(directory: BatchDirectory, allocation: slurm.Allocation, spec: RunSpe
 def batch_node(token: Path) -> None:
     """Join the cluster of an allocation, until standard input ends."""
     check_machine()
-    asyncio.run(nodes.serve_step(slurm.Allocation().node, token.read_text("ascii")))
+    asyncio.run(node_steps.serve_step(slurm.Allocation().node, token.read_text("ascii")))

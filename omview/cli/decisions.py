@@ -38,7 +38,7 @@ from omview.format import about, freeze, gain, load, mem
 from omview.model.cluster import per_core
 from omview.model.decisions import RESULTS, decision_fields, measured, move_decided
 from omview.model.home_files import dependence
-from omview.model.jobs import row_label
+from omview.model.job_rows import row_label
 from omview.model.move_log import asked_by
 from omview.model.typed import moment
 from omview.model.use import needed

@@ -14,7 +14,7 @@ from omcore.language.signals import ending
 from omcore.types import ClusterView, JobView, TaskView
 from omview import format as fmt
 from omview.cli.find import SHORT_ID, node_name
-from omview.model.jobs import is_sigkill
+from omview.model.job_rows import is_sigkill
 from omview.model.use import needed, used
 
 MOST_CAUSES = 10

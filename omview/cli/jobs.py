@@ -21,7 +21,7 @@ from omview.cli.output import as_json, print_json
 from omview.cli.sizes import seconds
 from omview.cli.wait import unfinished
 from omview.model.cluster import node_name
-from omview.model.jobs import row_label
+from omview.model.job_rows import row_label
 from omview.model.workflows import Folded, workflow_of
 
 

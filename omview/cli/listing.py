@@ -45,7 +45,7 @@ from omview.format import age, cpu_time, stamp
 from omview.format import cpu as percent
 from omview.format import mem as memory
 from omview.json_text import Json
-from omview.model.jobs import JOBS, command_line, recent_failures, row_label
+from omview.model.job_rows import JOBS, command_line, recent_failures, row_label
 from omview.model.parts import Families, is_deputy
 from omview.model.terminals import ways_back, without_terminal
 from omview.model.workflows import error_of, folded, workflows

@@ -22,7 +22,7 @@ from omcore.types.queue import MOST_TASKS
 from omview.cli import failures, log_files
 from omview.cli.connect import view_of
 from omview.cli.find import SHORT_ID, find_job, find_task, find_workflow
-from omview.model.jobs import row_label
+from omview.model.job_rows import row_label
 from omview.model.workflows import Folded
 from omview.terminal.delivery import DIFFERS, Deliveries
 

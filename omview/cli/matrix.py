@@ -7,8 +7,8 @@ import textwrap
 import click
 
 from omcore.client import Client
+from omcore.host.processor.allowed_processors import difference
 from omcore.host.processor.kind import Kind, kind_of
-from omcore.host.processor.rules import difference
 from omcore.types import Check, MatrixNode, MatrixView, Verdict, verdict
 from omview import format as fmt
 from omview.cli.can_move import check_fields

@@ -18,7 +18,7 @@ from omview.cli.find import find_node, node_name
 from omview.cli.output import Cell, Column, as_json, print_json, print_line, print_table
 from omview.disconnecting import end_session
 from omview.json_text import Json
-from omview.model.sessions import IDLE_S, Path, in_front, paths, sums
+from omview.model.session_groups import IDLE_S, Path, in_front, paths, sums
 
 WATCH_S = 2.0
 HOME_AND_CLEAR = "\x1b[H\x1b[J"

@@ -8,7 +8,7 @@ from omcore.common.text import clean
 from omcore.types import JobView
 from omview import format as fmt
 from omview.json_text import Json
-from omview.model.jobs import row_label
+from omview.model.job_rows import row_label
 from omview.model.workflows import Folded, error_of, workflow_of
 
 MOST_FAILED, MOST_TOLD = 3, 10

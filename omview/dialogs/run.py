@@ -20,7 +20,7 @@ from omview.dialogs.base import Confirm, buttons
 from omview.dialogs.prompt import Prompt
 from omview.dialogs.text_input import ChosenDialog, draw_keys
 from omview.model import typed
-from omview.model.output import Printed
+from omview.model.output_lines import Printed
 from omview.widgets.sheet import Hit, Sheet
 
 AT_ONCE_S = 2.0  # a job that ends within this time is reported with its last line of output

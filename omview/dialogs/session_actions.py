@@ -7,7 +7,7 @@ from omview.context import AppContext, ProcessesToShow, confirm
 from omview.dialogs import job_actions
 from omview.disconnecting import end_session
 from omview.model.cluster import live_job, node_name
-from omview.model.sessions import to_move
+from omview.model.session_groups import to_move
 from omview.model.terminals import program_name, shells_of
 
 

@@ -11,7 +11,7 @@ from omcore.language.query import Number, Vocabulary
 from omcore.types import ClusterView, MoveView
 from omview.model.cluster import ENDS, node_name
 from omview.model.decisions import RESULTS, LogEntry
-from omview.model.sessions import Path, in_front
+from omview.model.session_groups import Path, in_front
 
 
 class Moved(msgspec.Struct, frozen=True):

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Container, Mapping
 from itertools import chain
 
 from omcore.types import ClusterView, JobId, JobState, JobView
-from omview.model.jobs import is_news, list_of
+from omview.model.job_rows import is_news, list_of
 from omview.model.workflows import Folded, folded
 
 Key = tuple[float | str, ...]

@@ -8,7 +8,7 @@ from omcore.types import replace
 from omview import when
 from omview.commands import ALL, HIDDEN, Command, Situation, by_id, of_screen, on_tagged, why_not
 from omview.model.cluster import job_label
-from omview.model.processes import EVERY_ORDER
+from omview.model.process_rows import EVERY_ORDER
 
 OTHER_WORDS = {
     "sort": "order rank top",

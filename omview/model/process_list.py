@@ -12,11 +12,11 @@ from collections.abc import Iterable
 
 from omcore.language.fields import PROCESSES, Seen
 from omcore.types import ClusterView, JobId, JobState, JobView, ProcKey, ProcView, replace
-from omview.model import processes as procs
+from omview.model import process_rows as procs
 from omview.model.adoptable import Adoptable
 from omview.model.cluster import live_job, live_jobs, since
 from omview.model.parts import parents, part_behind, whole_jobs
-from omview.model.processes import EXAMPLES, Filter, ProcBook
+from omview.model.process_rows import EXAMPLES, Filter, ProcBook
 from omview.model.system_processes import is_hidden
 from omview.model.tags import Tags
 

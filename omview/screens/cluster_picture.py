@@ -12,12 +12,12 @@ from omview.commands import key_for
 from omview.model.card_grid import card_grid, leaving_room
 from omview.model.cluster import live_jobs
 from omview.model.node_bars import DISPLAYS
-from omview.model.processes import Filter
+from omview.model.process_rows import Filter
 from omview.saved_layouts import State
 from omview.widgets import heatmap, node_rows, skyline
 from omview.widgets.bars import LOAD_TOP, PEAK_TOP, nice_top
 from omview.widgets.cards import ROOMY, card
-from omview.widgets.charts.cluster import LEAST, cluster_chart
+from omview.widgets.charts.all_loads import LEAST, cluster_chart
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.first_steps import draw_first_steps
 from omview.widgets.glance import short_rows

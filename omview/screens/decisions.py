@@ -14,7 +14,7 @@ from omview.model import decisions as logic
 from omview.model.cluster import job_label, live_jobs
 from omview.model.decisions import VIEWS, LogEntry, Views
 from omview.model.filters import ENTRIES
-from omview.model.processes import Filter
+from omview.model.process_rows import Filter
 from omview.screens.base import bindings
 from omview.screens.filtered import FilteredScreen
 from omview.screens.polling import LogScreen

@@ -11,7 +11,7 @@ from textual.widgets import Input
 
 from omcore.types import replace
 from omview.commands import Situation, key_for
-from omview.model.processes import Filter, next_hit
+from omview.model.process_rows import Filter, next_hit
 from omview.saved_layouts import State
 from omview.screens.base import OmScreen
 from omview.widgets.filter_bar import FilterInput, draw_bar

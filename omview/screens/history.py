@@ -21,7 +21,7 @@ from omview.model import history as logic
 from omview.model.cluster import live_jobs, node_name, sums
 from omview.model.decisions import event_text
 from omview.model.history import SPANS
-from omview.model.processes import Filter
+from omview.model.process_rows import Filter
 from omview.model.workflows import shown_as
 from omview.screens.base import bindings
 from omview.screens.filtered import FilteredScreen

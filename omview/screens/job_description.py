@@ -10,7 +10,7 @@ from omcore.types import JobView
 from omview import format as fmt
 from omview.dialogs.text_input import ScrolledDialog, draw_keys
 from omview.model.cluster import job_label
-from omview.model.jobs import explanation, state_of, state_style
+from omview.model.job_rows import explanation, state_of, state_style
 from omview.screens.job_facts import facts
 from omview.widgets.sheet import Ink, Sheet
 

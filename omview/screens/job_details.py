@@ -10,7 +10,7 @@ from omcore.types import ClusterView, JobState, JobView, QueueView, TaskView
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import node_name
-from omview.model.jobs import (
+from omview.model.job_rows import (
     KnownTasks,
     command_line,
     explanation,

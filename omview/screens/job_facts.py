@@ -6,7 +6,7 @@ from omcore.language.ends import job_reason
 from omcore.types import ClusterView, JobState, JobView
 from omview import format as fmt
 from omview.model.cluster import node_name
-from omview.model.jobs import command_line, list_of
+from omview.model.job_rows import command_line, list_of
 from omview.model.use import needed, used
 from omview.model.workflows import error_of, workflow_of
 

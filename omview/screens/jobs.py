@@ -10,10 +10,10 @@ from omview import format as fmt
 from omview.commands import Situation, key_for
 from omview.context import confirm
 from omview.dialogs.base import Confirm, buttons
-from omview.model import jobs as logic
+from omview.model import job_rows as logic
 from omview.model.cluster import job_label
 from omview.model.job_order import ORDERS, ordered
-from omview.model.processes import Filter
+from omview.model.process_rows import Filter
 from omview.model.workflows import Folded, workflows
 from omview.saved_layouts import State
 from omview.screens import job_details

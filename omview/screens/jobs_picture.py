@@ -8,7 +8,7 @@ from typing import Literal
 from omcore.types import ClusterView, JobState, JobView, QueueView
 from omview import format as fmt
 from omview.model.cluster import job_sign, node_name
-from omview.model.jobs import (
+from omview.model.job_rows import (
     Reservation,
     command_line,
     has_failed,

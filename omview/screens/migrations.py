@@ -11,7 +11,7 @@ from omview.model import move_log, move_map
 from omview.model.cluster import ended_moves, live_job, live_jobs, node_name, refusal, running_moves
 from omview.model.filters import MOVES, Moved, named
 from omview.model.move_map import Tile
-from omview.model.processes import Filter
+from omview.model.process_rows import Filter
 from omview.screens.base import bindings
 from omview.screens.filtered import FilteredScreen
 from omview.screens.polling import LogScreen

@@ -12,7 +12,7 @@ from omcore.types import EventView, Gauges, JobView, NodeView
 from omview import format as fmt
 from omview.model.cluster import jobs_away
 from omview.model.decisions import without_kind
-from omview.model.sessions import paths
+from omview.model.session_groups import paths
 from omview.model.workflows import shown_as
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.gauges import disk_line, gpu_line, is_tight
@@ -20,7 +20,7 @@ from omview.widgets.hardware import Figure
 from omview.widgets.node_charts import spare_loads
 from omview.widgets.node_facts import job_counts
 from omview.widgets.programs import of_job, program_line, programs_on
-from omview.widgets.sessions import draw_short
+from omview.widgets.session_views import draw_short
 from omview.widgets.sheet import Sheet
 
 if TYPE_CHECKING:

@@ -17,8 +17,8 @@ from omview import format as fmt
 from omview.dialogs.base import Dialog
 from omview.dialogs.text_input import END, draw_keys
 from omview.model.cluster import live_job, node_name
-from omview.model.output import Printed
-from omview.model.processes import next_hit
+from omview.model.output_lines import Printed
+from omview.model.process_rows import next_hit
 from omview.widgets.canvas import Canvas
 from omview.widgets.sheet import Sheet
 

@@ -9,7 +9,7 @@ from textual.worker import Worker
 
 from omcore.errors import OmError
 from omcore.types import JobId, JobView
-from omview.model.output import Printed
+from omview.model.output_lines import Printed
 from omview.screens.base import OmScreen
 
 TAIL_BYTES, TAIL_S = 4096, 1.0

@@ -13,7 +13,7 @@ from omview.commands import Situation, key_for
 from omview.dialogs.columns import ColumnsDialog
 from omview.dialogs.job_actions import ask_renice
 from omview.dialogs.many_jobs import ask_many
-from omview.model import processes as procs
+from omview.model import process_rows as procs
 from omview.model.bulk import BulkAction
 from omview.model.cluster import node_name
 from omview.model.process_list import ProcList
@@ -24,7 +24,7 @@ from omview.screens.filtered import FilteredScreen
 from omview.screens.forecasts import Forecasts
 from omview.screens.row_questions import RowQuestions
 from omview.widgets import details, process_table, program
-from omview.widgets import processes as drawing
+from omview.widgets import process_pane as drawing
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.filter_bar import draw_bar
 from omview.widgets.sheet import Hit, Ink, Sheet

@@ -9,14 +9,14 @@ from omview import format as fmt
 from omview.dialogs import session_actions
 from omview.model.cluster import node_name
 from omview.model.filters import SESSIONS
-from omview.model.processes import Filter
-from omview.model.sessions import GROUPS, Group, GroupBy, Path, groups, in_words, paths, sums
+from omview.model.process_rows import Filter
+from omview.model.session_groups import GROUPS, Group, GroupBy, Path, groups, in_words, paths, sums
 from omview.model.terminals import way_back, without_terminal
 from omview.saved_layouts import State
 from omview.screens.base import bindings
 from omview.screens.filtered import FilteredScreen
 from omview.screens.polling import PollingScreen
-from omview.widgets import sessions as drawing
+from omview.widgets import session_views as drawing
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.process_table import scroll_bar
 from omview.widgets.sheet import Hit, Sheet

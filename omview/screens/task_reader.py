@@ -9,7 +9,7 @@ from textual.worker import Worker
 from omcore.errors import OmError
 from omcore.types import JobId, JobView, QueueView, TaskState, TaskView, replace
 from omview.model.cluster import since
-from omview.model.jobs import KnownTasks, first_shown, list_of
+from omview.model.job_rows import KnownTasks, first_shown, list_of
 from omview.screens.base import OmScreen
 from omview.widgets.draw_context import DrawContext
 

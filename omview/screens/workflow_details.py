@@ -6,7 +6,7 @@ from omcore.types import ClusterView
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import node_name
-from omview.model.jobs import command_line, explanation, row_label
+from omview.model.job_rows import command_line, explanation, row_label
 from omview.model.workflows import Folded, error_of
 from omview.screens.job_details import CELLS
 from omview.widgets.sheet import Sheet, ink_width

@@ -10,7 +10,7 @@ from textual.widgets import Input
 
 from omview import format as fmt
 from omview.commands import by_id, key_for
-from omview.model.processes import Filter
+from omview.model.process_rows import Filter
 from omview.widgets.sheet import Ink, Sheet
 
 WIDE = 100  # minimum width at which the bar shows key hints

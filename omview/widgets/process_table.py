@@ -8,7 +8,7 @@ from functools import lru_cache
 import msgspec
 
 from omview import format as fmt
-from omview.model.processes import Row
+from omview.model.process_rows import Row
 from omview.widgets.sheet import Sheet
 
 # name, heading, width, right-aligned, sort order; listed in display order

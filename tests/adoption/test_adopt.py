@@ -565,7 +565,7 @@ def test_the_block_of_an_exec_is_whole() -> None:
 
 
 async def test_an_engine_adopts_in_its_own_container(ash, birch, shell, monkeypatch):
-    monkeypatch.setattr("omcore.adoption.rules._contained", lambda path: True)
+    monkeypatch.setattr("omcore.adoption.adoption_rules._contained", lambda path: True)
     await pair(ash, birch)
     pid = await shell.run("sh -c 'echo ready $$; exec sleep 600'")
     await adopted(ash, pid, "birch")

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from omcore.adoption.adoption_rules import Adopter, guard, replaceable
 from omcore.adoption.balancer_rules import why_not_adopted
 from omcore.adoption.image import describe
 from omcore.adoption.pod_image import relay_state
-from omcore.adoption.rules import Adopter, guard, replaceable
 from omcore.capture.outsider import join_pod
 from omcore.config import Config
 from omcore.host.linux.net.sockets import Sock

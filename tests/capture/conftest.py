@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from tests.support.capturekit import Children, Images, Kept
 
 _YAMA = Path("/proc/sys/kernel/yama/ptrace_scope")
@@ -44,4 +44,4 @@ def fifo(tmp_path, keep):
 @pytest.fixture
 def unborrowable(monkeypatch):
     """No descriptor can be borrowed, as when its process has just closed it."""
-    monkeypatch.setattr(processes, "borrow", lambda pid, fd: -1)
+    monkeypatch.setattr(pod_processes, "borrow", lambda pid, fd: -1)

@@ -66,7 +66,7 @@ print(eval(sys.argv[2]))
 ALWAYS_COMPUTES = f"""
 import runpy, sys
 def hook(event, _):
-    if event == "os.listdir" and (processes := sys.modules.get("omcore.capture.processes")):
+    if event == "os.listdir" and (processes := sys.modules.get("omcore.capture.pod_processes")):
         processes.mostly_waits = lambda pid: False
 sys.addaudithook(hook)
 runpy.run_path({str(STANDALONE)!r}, run_name="__main__")

@@ -7,7 +7,7 @@ import pytest
 
 from omcore.capture import failures
 from omcore.host.linux.ptrace import SeizeError
-from omcore.host.processor.rules import Unfit
+from omcore.host.processor.allowed_processors import Unfit
 
 
 @pytest.fixture(autouse=True)

@@ -95,7 +95,7 @@ def test_a_damaged_list_is_refused(row):
 
 @pytest.mark.parametrize(("released", "problem"), [(True, ""), (False, "another program took its lock")])
 def test_a_lock_that_is_not_free_when_the_original_has_ended_was_taken(file, monkeypatch, released, problem):
-    monkeypatch.setattr("omcore.capture.processes.keep_clear_of", lambda _: None)
+    monkeypatch.setattr("omcore.capture.pod_processes.keep_clear_of", lambda _: None)
     handover = Handover({"pids": [7], listed.ENTRY: listed.describe(listed.stamped([lock(file)]))}, [])
     with file.open() as holder:
         fcntl.flock(holder, fcntl.LOCK_EX)

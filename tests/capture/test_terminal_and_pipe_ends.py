@@ -7,7 +7,7 @@ import tty
 
 import pytest
 
-from omcore.capture import pipe_ends, terminal
+from omcore.capture import pipe_ends, pod_terminal
 from omcore.capture.tracing import in_child
 
 
@@ -18,8 +18,8 @@ def test_unread_input_is_taken_as_it_was_typed_and_put_back_without_an_echo(keep
         os.set_blocking(end, False)
     if raw:
         tty.setraw(slave)
-    terminal.retype(master, slave, typed)
-    assert terminal.take_input(slave) == typed
+    pod_terminal.retype(master, slave, typed)
+    assert pod_terminal.take_input(slave) == typed
     assert select.select([master], [], [], 0)[0] == []
 
 
@@ -29,9 +29,9 @@ def test_a_pods_terminal_takes_packed_settings_and_keeps_its_own_without_any(kee
 
     def as_pod():
         os.setsid()
-        pty = terminal.Pty()
+        pty = pod_terminal.Pty()
         modes = []
-        for packed in (b"", terminal.pack_terminal(other)):
+        for packed in (b"", pod_terminal.pack_terminal(other)):
             pty.apply(packed)
             modes.append(bool(termios.tcgetattr(pty.slave)[3] & termios.ICANON))
         return modes

@@ -15,7 +15,7 @@ from omcore.cluster.discovery.marks import HASHES_S, HOUR_S, Recogniser, mark
 from omcore.cluster.discovery.openmosix import parse_map
 from omcore.config import Config
 from omcore.errors import ConfigError
-from omcore.host.sensors.interfaces import InterfaceEntry
+from omcore.host.sensors.network_interfaces import InterfaceEntry
 from omcore.types import NodeId, NodeInfo
 
 NOW = 1_800_000_000.0

@@ -18,7 +18,10 @@ WITHOUT_ADDITIONS = ("omcore/setup/remote/installer.py",)
 """Programs that start neither by importing `omcore` nor in `standalone.py`."""
 HARMLESS = {
     "omcore/capture/compare/descriptors.py": ["socket.(computed)"],  # old options, listed beside the call
-    "omcore/cluster/transport/sockets.py": ["socket.monitor", "socket.setsockopt"],  # of a variable with that name
+    "omcore/cluster/transport/curve_sockets.py": [
+        "socket.monitor",
+        "socket.setsockopt",
+    ],  # of a variable with that name
 }
 STARTS = {
     "package": "import omcore",

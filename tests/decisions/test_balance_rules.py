@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from omcore.decisions.balancing_rules import by_load, by_memory, is_short
 from omcore.decisions.choose_node import by_opportunity
 from omcore.decisions.config import BalanceConfig
 from omcore.decisions.drain import Leaver, spread
 from omcore.decisions.explain import weigh
 from omcore.decisions.facts import Candidate, Here, Seen
 from omcore.decisions.load import LoadFilters
-from omcore.decisions.rules import by_load, by_memory, is_short
 from omcore.errors import ConfigError
 from omcore.types import JobId, Rule, Thought, replace
 from omcore.types.balance import FileUse

@@ -1,7 +1,7 @@
 """What a job has done on its node tells how long it would wait for its home's files."""
 
+from omcore.decisions.balancing_rules import MOSTLY_FILES
 from omcore.decisions.file_cost import Done, FileCost
-from omcore.decisions.rules import MOSTLY_FILES
 
 NOTHING = Done()
 

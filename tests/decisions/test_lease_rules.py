@@ -3,7 +3,7 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from omcore.decisions.leases import Promises, Witnessed, holds_s, unconfirmed
+from omcore.decisions.lease_rules import Promises, Witnessed, holds_s, unconfirmed
 from omcore.types.leases import Lease
 
 WAIT_S = 20.0

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.setup.lab.cluster import COMMANDS
+from omcore.setup.lab.cluster_plan import COMMANDS
 from tests.support.lab.cluster import finish
 from tests.support.lab.making import lab_of_three
 from tools.bench.lab import wait_for

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.setup.lab.cluster import HOST_ROOT
+from omcore.setup.lab.cluster_plan import HOST_ROOT
 from tests.support.lab.cluster import counted, finish
 from tests.support.lab.making import lab_of_three
 from tools.bench.lab import wait_for

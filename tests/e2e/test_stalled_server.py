@@ -13,7 +13,7 @@ import pytest
 
 from omcore.common.file_server import WAIT_S
 from omcore.setup import lab
-from omcore.setup.lab.cluster import HOST_ROOT
+from omcore.setup.lab.cluster_plan import HOST_ROOT
 from tests.support.lab.cluster import SECONDS, counted, finish
 from tests.support.lab.making import lab_of_three
 

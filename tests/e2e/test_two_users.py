@@ -11,7 +11,7 @@ import pytest
 from omcore.engine.node.deputy_server import SPARE_OF_USER
 from omcore.host.sensors.job_trees import FEW_JOBS
 from omcore.monitor.metrics import CONNECTIONS_PER_S
-from omcore.pods.control import limits
+from omcore.pods.control import guest_limits
 from tests.support.lab.all_users import shared_lab
 from tools.bench.lab import wait_for
 
@@ -34,7 +34,7 @@ def lab():
 def group(lab):
     """A control group with 200 MiB of memory."""
     try:
-        path = limits._own("memory")[0] / f"omtest-{os.getpid()}"
+        path = guest_limits._own("memory")[0] / f"omtest-{os.getpid()}"
         path.mkdir()
     except (OSError, LookupError):
         pytest.skip("no control group with a limit of memory can be made here")
@@ -224,7 +224,7 @@ def test_a_job_that_wakes_among_many_sleepers_is_measured(lab):
 
 
 def test_a_crowd_of_busy_guests_gets_one_users_share_of_a_core(lab):
-    place, version = limits._own("cpu")
+    place, version = guest_limits._own("cpu")
     if version == 2 or not os.access(place, os.W_OK):
         pytest.skip("with cgroup v2 only the service divides the cores; make test-machines looks at that")
     core = min(os.sched_getaffinity(0))

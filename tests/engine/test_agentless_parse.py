@@ -15,7 +15,7 @@ from omcore.engine.agentless.machine import NONSENSE, Gauge, Rows
 from omcore.engine.agentless.parse import Machine, Names, ToldHost
 from omcore.errors import PeerUnreachable
 from omcore.host.linux.proc import PAGE_BYTES
-from omcore.host.sensors.sessions import SessionSensor
+from omcore.host.sensors.session_scan import SessionSensor
 from omcore.types import Connection
 
 FACTS = Machine(2, 4096, "Linux 6.1 x86_64", "little", "10.0.0.7 50000 10.0.0.1 22")

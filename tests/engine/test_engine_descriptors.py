@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from omcore.capture.temp_files.files import DEPUTIES_SOCKET
+from omcore.capture.temp_files.home_search import DEPUTIES_SOCKET
 from omcore.engine.node.deputy_server import SPARE_CONNECTIONS
 from omcore.moves.parts.deputy_listeners import UNANSWERED
 from omcore.moves.parts.tunnel import PAUSE_S, Tunnels

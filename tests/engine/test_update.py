@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from omcore.common import ssh
-from omcore.host.linux.memory import available_bytes
+from omcore.host.linux.available_memory import available_bytes
 from omcore.protocol.messages import NeedsChecked
 from omcore.runtime.peer_text import marked
 from omcore.types import Check

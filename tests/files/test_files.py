@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import Refused, TransportError
+from omcore.files.copy_store import FileStore, in_place
 from omcore.files.home_mount import mount_checks
 from omcore.files.missing import has_all
 from omcore.files.placement import MAX_ENTRIES, place
-from omcore.files.store import FileStore, in_place
 from omcore.host.criu import Criu
 from omcore.preflight.needs import NeededFile, Needs
 from omcore.types import ShippedFile, replace

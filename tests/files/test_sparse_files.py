@@ -6,7 +6,7 @@ import pytest
 
 from omcore.checkpoints.saved.file_format import checksum
 from omcore.files.copies import DIGEST_BYTES, PERSON
-from omcore.files.store import FileStore
+from omcore.files.copy_store import FileStore
 from omcore.types import ShippedFile
 
 pytestmark = pytest.mark.io

@@ -12,11 +12,11 @@ from typing import NamedTuple
 
 import pytest
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.tracing.agent import DescriptorPasser
 from omcore.forwarding import fuse, holdings
 from omcore.forwarding.call_connection import Call, CallConnection
-from omcore.forwarding.nodes import STAT
+from omcore.forwarding.fuse_nodes import STAT
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.call_numbers import X86_64
 
@@ -42,7 +42,7 @@ class Bench(contextlib.ExitStack):
         self.patch(
             os, "kill", lambda pid, number: kill(pid, number) if pid in self.pids else pytest.fail(f"kill {pid}")
         )
-        self.patch(processes, "pids", lambda: list(self.pids))
+        self.patch(pod_processes, "pids", lambda: list(self.pids))
         self.patch(holdings, "_IN_LIVE", (f"{self.view}/",))
         self.patch(syscalls, "watch_children", lambda: self.pair()[0].fileno())
         self.patch(syscalls, "unmount", lambda place: None)

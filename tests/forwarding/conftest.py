@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.capture.temp_files.files import place_of
+from omcore.capture.temp_files.home_search import place_of
 from tests.support.workers.kit import PROGRAMS
 
 

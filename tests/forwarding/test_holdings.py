@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from omcore.forwarding import holdings, nodes, places, real_descriptors
+from omcore.forwarding import fuse_nodes, holdings, places, real_descriptors
 from tests.forwarding.bench import Bench, mapping
 
 
@@ -113,7 +113,7 @@ class Entered(Exception):
 
 def test_a_descriptor_is_exchanged_only_for_the_same_file(bench):
     fd = os.open(path := bench.view / "file", os.O_RDWR | os.O_CREAT)
-    holders, inode = [(bench.child(fd), fd)], nodes.inode_of(nodes.about(os.fstat(fd)))
+    holders, inode = [(bench.child(fd), fd)], fuse_nodes.inode_of(fuse_nodes.about(os.fstat(fd)))
     bench.patch(real_descriptors, "Inside", Entered)
     with pytest.raises(Entered):
         real_descriptors._replace(holders, path, inode)

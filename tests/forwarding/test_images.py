@@ -6,10 +6,10 @@ import struct
 
 import pytest
 
-from omcore.capture import criu_images, processes
+from omcore.capture import criu_images, pod_processes
 from omcore.capture.criu_images import message
 from omcore.capture.kinds.network import tcp
-from omcore.capture.temp_files.files import SERVED
+from omcore.capture.temp_files.home_search import SERVED
 from omcore.forwarding import images, sockets
 from tests.forwarding.bench import Bench
 
@@ -103,7 +103,7 @@ def test_tcp_is_relayed_only_if_every_connection_leads_to_the_job(bench):
     listener = bench.enter_context(socket.create_server(("127.0.0.1", 0)))
     both = [bench.enter_context(socket.create_connection(listener.getsockname())) for _ in range(2)]
     pid, directory = bench.child(*both), dump(bench, files=[])
-    if (borrowed := processes.borrow(pid, 0)) < 0:
+    if (borrowed := pod_processes.borrow(pid, 0)) < 0:
         pytest.skip("pidfd_getfd() is not allowed here")
     os.close(borrowed)
     with pytest.raises(ValueError, match="both with its job and with others"):

@@ -8,10 +8,10 @@ import struct
 
 import pytest
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.forwarding import foreign, fuse, recall
-from omcore.forwarding.names import Names
-from omcore.forwarding.nodes import Tree
+from omcore.forwarding.fuse_names import Names
+from omcore.forwarding.fuse_nodes import Tree
 from omcore.forwarding.recall import Held, Recall
 from tests.forwarding.bench import Bench, call_line, request, stat_of, waiting
 
@@ -116,7 +116,7 @@ def test_whether_another_users_file_is_opened_to_create_it_is_read_from_the_call
 def test_the_flags_of_openat2_are_read_from_memory(bench, flags):
     tmp, how = Tmp(bench, owner=OTHER), ctypes.c_uint64(flags)
     bench.show_calls(call_line("openat2", 0, 0, ctypes.addressof(how)))
-    bench.patch(processes, "peek", lambda _, address, size: ctypes.string_at(address, size))
+    bench.patch(pod_processes, "peek", lambda _, address, size: ctypes.string_at(address, size))
     assert outcome(foreign.meant_to_create(tmp.request(), tmp.file), STICKY) is bool(flags)
 
 

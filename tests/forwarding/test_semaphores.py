@@ -5,7 +5,7 @@ import struct
 
 import pytest
 
-from omcore.capture import elf, processes
+from omcore.capture import elf, pod_processes
 from omcore.forwarding import semaphore_files, semaphores
 from omcore.forwarding.memory import regions
 from omcore.forwarding.semaphore_files import SemaphoreFiles
@@ -69,7 +69,7 @@ def test_a_process_that_cannot_get_the_wrappers_is_not_touched(bench, libc, coun
 def test_a_thread_that_may_be_inside_a_call_on_a_semaphore_is_noticed(bench, registers, on_stack, inside):
     pid = with_libc(bench)
     bench.patch(ptrace, "registers", lambda *_: X86.put(bytes(X86.size), **registers))
-    bench.patch(processes, "peek", lambda *_: struct.pack("<Q", on_stack))
+    bench.patch(pod_processes, "peek", lambda *_: struct.pack("<Q", on_stack))
     assert semaphores.is_in_call(pid) is inside
 
 

@@ -11,10 +11,10 @@ import struct
 import pytest
 
 from omcore.forwarding import commands, fuse, recall, semaphores
-from omcore.forwarding.files import LOCK_DIRECTORY
 from omcore.forwarding.forwarder import Forwarder
+from omcore.forwarding.fuse_files import LOCK_DIRECTORY
+from omcore.forwarding.fuse_nodes import NO_HANDLE, STAT
 from omcore.forwarding.memory import direct_reads
-from omcore.forwarding.nodes import NO_HANDLE, STAT
 from omcore.forwarding.restarts import Restarts
 from omcore.forwarding.server import Server
 from omcore.protocol import frames

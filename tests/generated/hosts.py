@@ -17,7 +17,7 @@ import omview.cli.run  # noqa: F401  loaded once, for all forks
 from omcore.common import faults
 from omcore.common.exit_status import end_like
 from omcore.setup import lab
-from omcore.setup.lab.cluster import ENGINE_LOG, engine_socket, host_environment
+from omcore.setup.lab.cluster_plan import ENGINE_LOG, engine_socket, host_environment
 from omcore.setup.lab.enter import _join
 from omcore.setup.lab.power import power_off
 from omcore.types import NodeState

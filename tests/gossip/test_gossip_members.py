@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from omcore.errors import LocalProtocolError, RemoteProtocolError
 from omcore.gossip.clock import BEHIND_MOST_S, STALL_S
 from omcore.gossip.config import GossipConfig
-from omcore.gossip.members import Members
+from omcore.gossip.failure_detection import Members
 from omcore.gossip.messages import INCARNATION_LIMIT, Kind, Message, Record, Status, pack, unpack
 from omcore.gossip.news import News
 from omcore.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeLost, NodeSuspected, Output, Send

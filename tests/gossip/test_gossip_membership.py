@@ -9,8 +9,8 @@ from statistics import fmean
 import pytest
 
 from omcore.gossip.config import GossipConfig
+from omcore.gossip.failure_detection import Members
 from omcore.gossip.gossip import Gossip
-from omcore.gossip.members import Members
 from omcore.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeSuspected
 from omcore.gossip.suspicion import least_s
 from omcore.simulator import clusters

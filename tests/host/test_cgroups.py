@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from omcore.host.linux import cgroups, freezer, procfs
-from omcore.pods.control import limits
+from omcore.pods.control import guest_limits
 from omcore.users.cgroups import of_process
 
 V1 = "2 1 0:2 / /cg/cpu rw shared:9 - cgroup cgroup rw,cpu,cpuacct\n3 1 0:3 / /cg/set rw - cgroup cgroup rw,cpuset\n"
@@ -36,7 +36,7 @@ def machine(monkeypatch):
 )
 def test_the_group_of_a_controller_is_found(machine, mounts, own, directory, version):
     machine(mounts, own)
-    assert limits.group_of("cpu") == (Path(directory), version)
+    assert guest_limits.group_of("cpu") == (Path(directory), version)
 
 
 @pytest.mark.parametrize(("mounts", "own"), [(V2, "1:cpu:/\n0::/\n"), (V1, "0::/\n"), ("", "")])

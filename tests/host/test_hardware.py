@@ -12,7 +12,7 @@ import pytest
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import RemoteProtocolError, UsageError
 from omcore.host.sensors.hardware import CoreSensor, DiskSensor, HardwareSensor
-from omcore.host.sensors.limits import Limits
+from omcore.host.sensors.node_limits import Limits
 from omcore.monitor.hardware import PAST_STEP_S, PAST_STEPS, Hardware, checked
 from omcore.types import HardwareView, LoadSample, PastFigures, replace
 from tests.support.engines.kit import Engine, pair

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from omcore.host.processor import rules
+from omcore.host.processor import allowed_processors
 from omcore.host.processor.cpuid import this_kind
 from omcore.host.processor.environment import prepare
 from omcore.host.processor.features import BITS, V3, in_words, named
-from omcore.host.processor.history import History, history_of
 from omcore.host.processor.kind import Kind, kind_of
+from omcore.host.processor.past_processors import History, history_of
 from omcore.preflight.compatibility import compare
 from omcore.preflight.processors import ProcessorUse
 from omcore.shim.processor.signal_frames import in_layout
@@ -70,10 +70,10 @@ def test_a_job_that_needs_two_kinds_in_turn_is_let_back_to_each():
     history = travelled(intel, ZEN4)
     assert history.fail(0x1000)
     history.arrive(intel)
-    assert not any(rules.may_balance(history, kind) for kind in (ZEN4, HASWELL))
+    assert not any(allowed_processors.may_balance(history, kind) for kind in (ZEN4, HASWELL))
     assert history.fail(0x2000)
     history.waits_at = 0x2000
-    rules.check(History.parse(str(history)), ZEN4)
+    allowed_processors.check(History.parse(str(history)), ZEN4)
     assert not history.rescued_by(XEON)
 
 
@@ -106,7 +106,7 @@ def test_a_frame_of_intel_becomes_one_of_amd_and_back():
     new = in_layout(bytes(old), XEON, ZEN4)
     assert new[576:] == b"y" * 256 + old[1088:] + b"EXPF"
     assert in_layout(new[:-4], ZEN4, XEON) == old + b"EXPF"
-    with pytest.raises(rules.Unfit, match="AVX-512"):
+    with pytest.raises(allowed_processors.Unfit, match="AVX-512"):
         in_layout(bytes(old), XEON, HASWELL)
 
 

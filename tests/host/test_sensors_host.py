@@ -17,7 +17,7 @@ import pytest
 from omcore.host.linux.cgroups import Group
 from omcore.host.linux.proc import children, parse_stat, stat, tree
 from omcore.host.sensors.host import HostSensor
-from omcore.host.sensors.limits import LAB_HOST, _cpu_limit, _memory_limit, detect
+from omcore.host.sensors.node_limits import LAB_HOST, _cpu_limit, _memory_limit, detect
 from omcore.host.sensors.task_meter import TaskMeter
 from omcore.types import replace
 
@@ -320,8 +320,8 @@ def test_a_container_without_a_limit_has_the_memory_that_the_machine_has_left(tm
 def test_a_cpuset_limits_the_cores_and_only_their_load_counts(monkeypatch):
     monkeypatch.setattr(os, "cpu_count", lambda: 4)
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: {1, 3})
-    monkeypatch.setattr("omcore.host.sensors.limits._groups", dict)
-    monkeypatch.setattr("omcore.host.sensors.limits._own_pid_namespace", lambda: False)
+    monkeypatch.setattr("omcore.host.sensors.node_limits._groups", dict)
+    monkeypatch.setattr("omcore.host.sensors.node_limits._own_pid_namespace", lambda: False)
     limits = detect()
     assert (limits.cores, limits.pressure_path) == (2.0, "")
     assert "2 of the machine's cores" in limits.words

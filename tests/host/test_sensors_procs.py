@@ -14,7 +14,7 @@ import pytest
 
 from omcore.host.linux.proc import children, read_bytes, stat, tree
 from omcore.host.sensors.job_usage import JobMeter, tree_figures
-from omcore.host.sensors.processes import ProcessSensor
+from omcore.host.sensors.process_scan import ProcessSensor
 from omcore.types import JobId, ProcKey, ProcView
 
 pytestmark = pytest.mark.io

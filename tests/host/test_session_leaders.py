@@ -14,7 +14,7 @@ import pytest
 
 from omcore.host.linux.proc import stat
 from omview.disconnecting import end_session
-from omview.model.sessions import in_front
+from omview.model.session_groups import in_front
 from tests.support.logins import NEEDS_SSHD, logged_in, running, seen
 
 pytestmark = NEEDS_SSHD

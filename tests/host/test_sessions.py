@@ -15,12 +15,12 @@ import pytest
 
 from omcore.errors import OmError, UsageError
 from omcore.host.linux.proc import stat
-from omcore.host.sensors.sessions import parse_connection
+from omcore.host.sensors.session_scan import parse_connection
 from omcore.protocol.requests import SessionsSeen
 from omcore.types import Connection, SessionView, replace
 from omview import disconnecting
 from omview.disconnecting import end_session
-from omview.model.sessions import paths, to_move
+from omview.model.session_groups import paths, to_move
 from tests.support.addkit import OMVIEW
 from tests.support.engines.kit import Engine, pair
 from tests.support.logins import NEEDS_SSHD, logged_in, running, seen

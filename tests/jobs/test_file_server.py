@@ -8,7 +8,7 @@ import pytest
 
 from omcore.common import file_server
 from omcore.common.file_server import Stalled, bounded, deferred
-from omcore.jobs.home.terminal import Terminal
+from omcore.jobs.home.home_streams import Terminal
 
 pytestmark = pytest.mark.io
 

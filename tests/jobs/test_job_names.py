@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from omcore.errors import UsageError
-from omcore.jobs.names import LONGEST, checked_name, name_of
+from omcore.jobs.job_names import LONGEST, checked_name, name_of
 
 
 @pytest.mark.parametrize("name", ["a", "7zip", "render-3", "g++", "web@ash:80", "größe", "x" * LONGEST])

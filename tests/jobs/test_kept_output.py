@@ -10,7 +10,7 @@ import pytest
 
 from omcore.engine.node import job_manager, log_budget
 from omcore.errors import Refused
-from omcore.jobs.home import terminal
+from omcore.jobs.home import home_streams
 from omcore.jobs.home.stream_files import LogFile
 from omcore.scheduling.queue import large_output
 from omcore.shim import stdio
@@ -131,8 +131,8 @@ async def test_a_detached_result_lasts_and_logs_fails_at_a_gap(ash, monkeypatch,
 def test_only_the_copy_of_what_a_reader_has_is_cut_and_it_never_stalls(
     tmp_path, monkeypatch, is_result, is_read, is_whole
 ):
-    monkeypatch.setattr(terminal, "COPY_BYTES", 2 * MIB)
-    streams, reader, piece = terminal.Terminal(tmp_path, 0, is_result=is_result), Mock(), b"x" * (1 << 16)
+    monkeypatch.setattr(home_streams, "COPY_BYTES", 2 * MIB)
+    streams, reader, piece = home_streams.Terminal(tmp_path, 0, is_result=is_result), Mock(), b"x" * (1 << 16)
     if is_read:
         streams.attach(reader, (0, 0, 0))
     for at in range(0, 4 * MIB, len(piece)):

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from omcore.capture.temp_files.files import closed_to_us
+from omcore.capture.temp_files.home_search import closed_to_us
 from omcore.common.paths import ASIDE, Paths
 from omcore.host.sensors import job_trees
 from omcore.pods.home_network import orders, relays

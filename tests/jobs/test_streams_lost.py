@@ -9,7 +9,7 @@ import threading
 import pytest
 
 from omcore.common.paths import SHARED_MEMORY
-from omcore.jobs.home.terminal import Terminal
+from omcore.jobs.home.home_streams import Terminal
 from omcore.protocol import messages, requests
 from omcore.types import NodeId
 from tests.support.engines.kit import Engine, attached, heard, pair, spec, until

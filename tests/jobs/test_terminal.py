@@ -13,8 +13,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from omcore.jobs.home.home_streams import WINDOW, Terminal
 from omcore.jobs.home.stream_files import MOST_SIGNALS, LogFile
-from omcore.jobs.home.terminal import WINDOW, Terminal
 from omcore.jobs.runner.output_relay import OutRelay
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.requests import InputState, Output, Rewound

@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from omcore.forwarding import fuse
-from omcore.forwarding.files import FileRequests
-from omcore.forwarding.nodes import STAT, Tree
+from omcore.forwarding.fuse_files import FileRequests
+from omcore.forwarding.fuse_nodes import STAT, Tree
 from omcore.forwarding.recall import Recall
 from omcore.host.linux.call_numbers import X86_64
 from tests.forwarding.kit import plainly, python

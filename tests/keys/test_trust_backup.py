@@ -16,7 +16,7 @@ from omcore.jobs.store import JOURNAL, HomeStore, JournalFile, Meta, RecordStore
 from omcore.keys import backup, own_key
 from omcore.keys.backup import Backup, check_pair, seal, unseal
 from omcore.keys.keys import ClusterKey, generate_cluster_key, generate_node_key
-from omcore.keys.state import open_state
+from omcore.keys.node_directory import open_state
 
 NOW = 1_800_000_000.0
 WORDS = "correct horse"

@@ -6,10 +6,10 @@ import pytest
 from omcore.errors import NotTrusted, RemoteProtocolError, UsageError
 from omcore.keys import roster as roster_module
 from omcore.keys.keys import ClusterKey, generate_cluster_key, generate_node_key
+from omcore.keys.node_directory import State, open_state
 from omcore.keys.passes import ENTRY_BYTES, Grant, Role, parse, sign
 from omcore.keys.provision import pack_seat, provision, take_seat
 from omcore.keys.roster import Roster
-from omcore.keys.state import State, open_state
 from omcore.types import NodeId
 
 NOW = 1_800_000_000.0

@@ -19,9 +19,9 @@ from omcore.keys.invites import (
     make_join,
 )
 from omcore.keys.keys import generate_node_key
+from omcore.keys.node_directory import State, open_state
 from omcore.keys.passes import Role
 from omcore.keys.provision import provision
-from omcore.keys.state import State, open_state
 from omcore.keys.tokens import make_token, parse_token, split_address
 from omcore.protocol.codec import PROTO
 from omcore.types import NodeId

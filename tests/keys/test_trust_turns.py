@@ -22,11 +22,11 @@ from omcore.keys.keys import (
     generate_node_key,
     store_next_cluster_key,
 )
+from omcore.keys.node_directory import open_state
 from omcore.keys.passes import Grant, Role, sign
 from omcore.keys.provision import pack_seat, take_seat
 from omcore.keys.roster import Roster
 from omcore.keys.roster_head import HEAD_BYTES, Head, parse_head, sign_head, verify_head
-from omcore.keys.state import open_state
 from omcore.keys.tokens import parse_token
 from omcore.types import NodeId, replace
 

@@ -28,7 +28,7 @@ from omcore.client import SocketClient
 from omcore.errors import LabError, NotMovable, OmError, Refused
 from omcore.protocol.requests import Save
 from omcore.setup import lab
-from omcore.setup.lab.cluster import engine_socket, host_environment
+from omcore.setup.lab.cluster_plan import engine_socket, host_environment
 from omcore.types import JobView, MovePlan, Verdict, verdict
 from tests.kinds.programs import PROGRAMS, Program
 from tests.support.agreeing import connect_agreeing

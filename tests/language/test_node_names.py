@@ -9,7 +9,7 @@ import pytest
 
 from omcore.errors import UsageError
 from omcore.language.node_names import check_name, usable_name
-from omcore.runtime.cluster import Cluster, save_known
+from omcore.runtime.known_nodes import Cluster, save_known
 from omcore.types import NodeId, NodeInfo
 
 ASH, BIRCH, CEDAR = (NodeId(letter * 64) for letter in "abc")

@@ -145,7 +145,7 @@ async def test_a_home_and_a_witness_that_are_shut_down_freeze_nothing(three, wor
 
 @pytest.mark.long
 async def test_with_two_nodes_work_waits_until_a_third_joins(ash, birch, cedar, work, monkeypatch):
-    monkeypatch.setattr("omcore.decisions.leases.holds_s", lambda lease: 2.0)
+    monkeypatch.setattr("omcore.decisions.lease_rules.holds_s", lambda lease: 2.0)
     ash.node.context.config = replace(ash.config, restart_after_s=20.0)
     await pair(ash, birch)
     job, pid = await counting(ash, birch, work)

@@ -10,7 +10,7 @@ import pytest
 from omcore.capture import criu_images
 from omcore.capture.compare import fingerprint
 from omcore.capture.temp_files import image
-from omcore.capture.temp_files.state import UNKNOWN, checksum
+from omcore.capture.temp_files.file_state import UNKNOWN, checksum
 from omcore.checkpoints.recovery import archive, store
 from omcore.migrations import relay
 from omcore.protocol import frames

@@ -16,7 +16,7 @@ from omcore.handoff.records import Journal
 from omcore.jobs.store import META, HomeStore
 from omcore.monitor import events, history
 from omcore.protocol.codec import pack, unpack
-from omcore.runtime.cluster import KNOWN_FILE, load_known
+from omcore.runtime.known_nodes import KNOWN_FILE, load_known
 from omcore.scheduling.queue import store
 from omcore.types import SAVED_STATUS, replace
 from omview.saved_layouts import Memory

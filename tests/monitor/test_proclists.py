@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Callable
 
 import pytest
 
-from omcore.monitor import processes as module
-from omcore.monitor.processes import EXPIRE_S, RENEW_S, ProcessLists
+from omcore.monitor import process_lists as module
+from omcore.monitor.process_lists import EXPIRE_S, RENEW_S, ProcessLists
 from omcore.protocol.messages import PEER, Processes, WatchProcesses
 from omcore.types import NodeId, ProcDelta, ProcKey, ProcView
 

@@ -9,7 +9,7 @@ import pytest
 from omcore.errors import MigrationError, Refused
 from omcore.jobs.guests import MOVES_IN
 from omcore.jobs.home.progress import MoveProgress
-from omcore.moves.driver.queue import Queue
+from omcore.moves.driver.waiting_moves import Queue
 from omcore.protocol import requests
 from omcore.runtime.cpu_shares import CpuShares
 from omcore.types import JobId, NodeId, Pace, Step, replace

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, nullcontext, suppress
 
 import pytest
 
-from omcore.capture.temp_files.files import DEPUTY
+from omcore.capture.temp_files.home_search import DEPUTY
 from omcore.errors import CheckpointFailed, OmError
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree

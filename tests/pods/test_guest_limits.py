@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import MigrationError, PodError
 from omcore.handoff.records import FIRST
-from omcore.pods.control import limits
+from omcore.pods.control import guest_limits
 from omcore.types import JobId
 from tests.support.engines.faults import Reader
 from tests.support.engines.kit import Engine, attached, pair, spec, until
@@ -24,10 +24,10 @@ TASKS, MEMORY = 40, 96 << 20
 def _can_limit() -> bool:
     job = JobId(os.urandom(16).hex())
     try:
-        limits.limit(job, FIRST, TASKS, MEMORY)
+        guest_limits.limit(job, FIRST, TASKS, MEMORY)
     except PodError:
         return False
-    limits.lift(job, FIRST)
+    guest_limits.lift(job, FIRST)
     return True
 
 
@@ -74,14 +74,14 @@ async def _guest(home: Engine, host: Engine, program: str, root: Path) -> Reader
 
 async def test_a_guest_that_forks_without_end_finds_one(ash, birch, root, monkeypatch):
     """Even if another engine sweeps the empty cgroups away before the guest is in them."""
-    join = limits._join
+    join = guest_limits._join
 
     def swept_first(groups, shim):
-        monkeypatch.setattr(limits, "_join", join)
-        limits.sweep()
+        monkeypatch.setattr(guest_limits, "_join", join)
+        guest_limits.sweep()
         join(groups, shim)
 
-    monkeypatch.setattr(limits, "_join", swept_first)
+    monkeypatch.setattr(guest_limits, "_join", swept_first)
     reader = await _guest(ash, birch, BOMB, root)
     assert (await reader.ended()).status == 0
     assert 0 < reader.numbers()[0] < TASKS
@@ -100,20 +100,20 @@ async def _still_usable(engine: Engine) -> None:
     await attached(stream)
     assert (await reader.ended()).status == 0
     assert reader.numbers() == [7]
-    await until(lambda: not list(limits.places()))
+    await until(lambda: not list(guest_limits.places()))
 
 
 async def test_no_guest_comes_where_a_limit_cannot_be_kept(
     ash: Engine, birch: Engine, root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(limits._FILES, "pids", ("nothing", "nothing"))
+    monkeypatch.setitem(guest_limits._FILES, "pids", ("nothing", "nothing"))
     with pytest.raises(MigrationError, match="guest_tasks cannot be enforced"):
         await _guest(ash, birch, BOMB, root)
     await until(lambda: not any(copy.pods for copy in birch.node.jobs.copies.values()))
 
 
 def test_a_guest_joins_its_users_group_although_that_is_swept_away(monkeypatch):
-    make, made = limits._make, []
+    make, made = guest_limits._make, []
 
     def swept_once(place):
         made.append(make(place))
@@ -121,11 +121,11 @@ def test_a_guest_joins_its_users_group_although_that_is_swept_away(monkeypatch):
             place.rmdir()
         return place
 
-    monkeypatch.setattr(limits, "_make", swept_once)
+    monkeypatch.setattr(guest_limits, "_make", swept_once)
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as shim:
-        limits.share_cores(JobId(os.urandom(16).hex()), FIRST, 61999, shim.pid)
+        guest_limits.share_cores(JobId(os.urandom(16).hex()), FIRST, 61999, shim.pid)
         groups = Path(f"/proc/{shim.pid}/cgroup").read_text()
-    limits.sweep()
+    guest_limits.sweep()
     if not made:
         pytest.skip("this user may not make cgroups that share cores")
     assert made[0].name in groups

@@ -16,10 +16,10 @@ from omcore.errors import ConfigError, RemoteProtocolError, UsageError
 from omcore.host.linux.net.tap import JOB4, JOB6
 from omcore.jobs.network_options import network_options_for
 from omcore.language.ports import changed_ports, parse_port, parse_ports
-from omcore.pods.home_network import names, packets
+from omcore.pods.home_network import packets, resolver_files
+from omcore.pods.home_network.allowed_traffic import Rules
 from omcore.pods.home_network.callers import Callers
 from omcore.pods.home_network.requirements import tun_checks
-from omcore.pods.home_network.rules import Rules
 from omcore.types import Account, RunSpec
 
 
@@ -103,9 +103,9 @@ def test_a_cut_frame_is_not_passed_on() -> None:
 
 
 def test_name_servers_on_the_loopback_get_an_address_that_leads_home(tmp_path: Path) -> None:
-    assert names.resolv_conf(tmp_path) == b"nameserver 192.0.0.3\n"
+    assert resolver_files.resolv_conf(tmp_path) == b"nameserver 192.0.0.3\n"
     (tmp_path / "resolv.conf").write_text("# x\nnameserver\nnameserver 127.0.0.53\nnameserver 10.0.0.1\nsearch a b")
-    assert names.resolv_conf(tmp_path) == b"nameserver 192.0.0.3\nnameserver 10.0.0.1\nsearch a b\n"
+    assert resolver_files.resolv_conf(tmp_path) == b"nameserver 192.0.0.3\nnameserver 10.0.0.1\nsearch a b\n"
 
 
 def test_a_missing_or_closed_tun_has_its_remedy(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from omcore.adoption.steps import stand
+from omcore.adoption.inspection import stand
 from omcore.errors import NotMovable
 from omcore.host.linux.proc import tree
 from omcore.preflight import table

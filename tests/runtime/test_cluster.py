@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import RemoteProtocolError, UsageError
-from omcore.runtime.cluster import AHEAD_S, HISTORY_S, MAX_EVENTS, Cluster, load_known, save_known
+from omcore.runtime.known_nodes import AHEAD_S, HISTORY_S, MAX_EVENTS, Cluster, load_known, save_known
 from omcore.types import NodeId, NodeInfo, replace
 
 

@@ -41,7 +41,9 @@ async def signals_of(job):
 async def job(ash, birch, monkeypatch):
     for module in ("monitor.one_process", "moves.driver.to_home"):
         monkeypatch.setattr(f"omcore.{module}.ANSWER_S", 60)
-    monkeypatch.setattr("omcore.checkpoints.recovery.calls.ASK_S", 60)  # or ash may be given up while it restarts
+    monkeypatch.setattr(
+        "omcore.checkpoints.recovery.slow_requests.ASK_S", 60
+    )  # or ash may be given up while it restarts
     await pair(ash, birch)
     job = await Job.start(ash, Path("/usr"), BLOCK)
     await birch.until(lambda view: view.jobs)
@@ -111,7 +113,9 @@ async def test_one_checkpoint_is_taken(ash, birch, job):
 
 
 async def test_a_restore_that_succeeded_is_reported_and_discards_later_checkpoints(ash, birch, monkeypatch):
-    monkeypatch.setattr("omcore.checkpoints.recovery.calls.ASK_S", 60)  # or birch may be given up while it restarts
+    monkeypatch.setattr(
+        "omcore.checkpoints.recovery.slow_requests.ASK_S", 60
+    )  # or birch may be given up while it restarts
     await pair(ash, birch)
     job = await Job.start(ash, Path("/usr"), on="birch", restart="ask")
     await job.checkpoint()

@@ -178,7 +178,9 @@ def test_an_old_libzmq_is_bad(monkeypatch: pytest.MonkeyPatch) -> None:  # attac
 def test_the_doctor_tries_whether_libzmq_refuses_by_default(monkeypatch: pytest.MonkeyPatch) -> None:
     """Attack case 3."""
     assert [line.level for line in doctor.library_lines()] == ["ok"]
-    monkeypatch.setattr("omcore.cluster.transport.sockets.ZAP_ENFORCE_DOMAIN", zmq.IPV6)  # an option that is set anyway
+    monkeypatch.setattr(
+        "omcore.cluster.transport.curve_sockets.ZAP_ENFORCE_DOMAIN", zmq.IPV6
+    )  # an option that is set anyway
     assert worst(list(doctor.library_lines())) == {("warn", "libzmq")}
 
 

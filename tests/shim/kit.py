@@ -12,13 +12,13 @@ import time
 
 import pytest
 
-from omcore.capture import criu_images, failures, processes
+from omcore.capture import criu_images, failures, pod_processes
 from omcore.capture.kinds.proc_view import stat_files
-from omcore.capture.terminal import Pty
+from omcore.capture.pod_terminal import Pty
 from omcore.host.linux import procfs, ptrace, syscalls
 from omcore.protocol import frames
 from omcore.shim.lifecycle import criu, series
-from omcore.shim.undo_log import journal
+from omcore.shim.undo_log import segment_writer
 
 ON_X86 = pytest.mark.skipif(platform.machine() != "x86_64", reason="uses the registers of x86-64")
 UNFILTERED = pytest.mark.skipif(procfs.status("self").get("Seccomp") != "0", reason="seccomp forbids injected calls")
@@ -49,13 +49,13 @@ class Space:
         patch.setattr(procfs, "pids", self.pids)
         patch.setattr(procfs, "stats", self._stats_in_pod)
         patch.setattr(procfs, "status_or_empty", self._status_in_pod)
-        patch.setattr(processes, "system_v", lambda _: self.system_v)
-        patch.setattr(processes, "count_from", lambda _: None)
-        patch.setattr(processes, "TRAP_NOTE", str(directory / "trapped"))
+        patch.setattr(pod_processes, "system_v", lambda _: self.system_v)
+        patch.setattr(pod_processes, "count_from", lambda _: None)
+        patch.setattr(pod_processes, "TRAP_NOTE", str(directory / "trapped"))
         patch.setattr(criu, "_KDAT", str(directory / "criu.kdat"))
         patch.setattr(series, "IN_JOB", str(directory / "engine.sock"))
         patch.setattr(stat_files, "start", raising(PermissionError(1, "it needs a /run of its own")))
-        patch.setattr(journal, "tops_of", self._tops_of)
+        patch.setattr(segment_writer, "tops_of", self._tops_of)
         patch.setattr(syscalls, "mount", raising(PermissionError(1, "nothing is mounted in this test")))
         patch.setattr(failures, "unsent", [])
         patch.setattr(failures, "_reported", set())

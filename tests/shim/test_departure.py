@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.forwarding import holdings, images, semaphores
 from omcore.forwarding.memory import regions
 from omcore.host.linux import procfs
@@ -44,8 +44,8 @@ def test_only_pipes_to_the_rest_of_the_job_stay_with_the_deputy(space, save):
 
 
 def test_too_many_shared_pipes_are_refused(space, save, monkeypatch):
-    borrowed, borrow = [], processes.borrow
-    monkeypatch.setattr(processes, "borrow", lambda *place: borrowed.append(borrow(*place)) or borrowed[-1])
+    borrowed, borrow = [], pod_processes.borrow
+    monkeypatch.setattr(pod_processes, "borrow", lambda *place: borrowed.append(borrow(*place)) or borrowed[-1])
     monkeypatch.setattr(holdings, "MOST_KEPT", 1)
     with pytest.raises(ValueError, match="shares more than 1 pipes"):
         save(space.cat())

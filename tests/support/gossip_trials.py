@@ -7,7 +7,7 @@ import msgspec
 from omcore.gossip import formulas
 from omcore.gossip.board import Board
 from omcore.gossip.config import GossipConfig
-from omcore.gossip.members import Members
+from omcore.gossip.failure_detection import Members
 from omcore.gossip.messages import KIND, Kind
 from omcore.gossip.outputs import NodeLost, NodeSuspected
 from omcore.gossip.suspicion import least_s

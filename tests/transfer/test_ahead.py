@@ -5,7 +5,7 @@ import socket
 import pytest
 
 from omcore.shim.ahead import protocol
-from omcore.transfer import memory, rounds
+from omcore.transfer import preallocation, rounds
 from omcore.transfer.ahead import Ahead
 from omcore.transfer.frames import DATA, PATCH, PLACE, STORED
 
@@ -21,7 +21,9 @@ def copy_ahead(stream, *answers, most_bytes=100):
         protocol.tell(pod.fileno(), answer, [job] * len(answer.get("pids", ())))
     pod.shutdown(socket.SHUT_WR)
     reports = []
-    ahead = Ahead(ours, stream.source, stream.outgoing.send, memory.Ballast(), lambda _, **said: reports.append(said))
+    ahead = Ahead(
+        ours, stream.source, stream.outgoing.send, preallocation.Ballast(), lambda _, **said: reports.append(said)
+    )
     size = ahead.run(stream.directory, within_s=60, left_s=1, most_bytes=most_bytes)
     return size, reports[-1]["figures"][-1]
 
@@ -60,14 +62,14 @@ def test_the_forecast_follows_how_fast_the_job_writes(hot, writes_per_s, forecas
     [(0, 60, False, True), (16 * MIB, 60, False, False), (16 * MIB, 60, True, True), (0, 0, False, False)],
 )
 def test_ballast_is_taken_only_if_it_helps_and_there_is_time(monkeypatch, free, seconds, anyway, taken):
-    monkeypatch.setattr(memory, "readily_free_bytes", lambda: free)
-    ballast = memory.Ballast()
+    monkeypatch.setattr(preallocation, "readily_free_bytes", lambda: free)
+    ballast = preallocation.Ballast()
     ballast.take(8 * MIB, seconds, anyway)
     assert bool(ballast._blocks) is taken
     ballast.drop()
 
 
 def test_no_room_is_allocated_for_small_images(stream):
-    room = memory.Room(stream.directory, memory.SMALL - 1)
+    room = preallocation.Room(stream.directory, preallocation.SMALL - 1)
     room.close()
     assert room.used

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import TransportError
-from omcore.transfer.memory import SMALL
+from omcore.transfer.preallocation import SMALL
 from omcore.transfer.stream import ImageReceiver, ImageSender, new_ticket
 from omcore.transfer.workers import ForkServer
 from tests.support.bulkkit import FILES, ROOM, append, names, proc, receiving, sizes, until

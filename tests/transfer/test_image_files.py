@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from omcore.transfer import image_files, memory
+from omcore.transfer import image_files, preallocation
 from omcore.transfer.frames import TransferError
 
 pytestmark = pytest.mark.io
@@ -18,16 +18,16 @@ def cancelling_after(count):
     def trace(frame, event, _):
         if event == "line" and next(lines) == count:
             raise TransferError("the transfer was cancelled")
-        return trace if frame.f_code.co_filename in (image_files.__file__, memory.__file__) else None
+        return trace if frame.f_code.co_filename in (image_files.__file__, preallocation.__file__) else None
 
     return trace
 
 
-@pytest.mark.parametrize("room_bytes", [0, memory.SMALL])
+@pytest.mark.parametrize("room_bytes", [0, preallocation.SMALL])
 def test_no_image_stays_at_whichever_line_the_transfer_is_cancelled(tmp_path, room_bytes):
     directory, tracer = os.open(tmp_path, os.O_RDONLY), sys.gettrace()
     for count in itertools.count():
-        room = memory.Room(directory, room_bytes)
+        room = preallocation.Room(directory, room_bytes)
         room.wait(60)
         writer = image_files.Writer(directory, 100, room)
         sys.settrace(cancelling_after(count))

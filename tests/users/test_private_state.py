@@ -15,7 +15,7 @@ from omcore.engine.allocation_engine import allocation_engine
 from omcore.errors import Refused
 from omcore.forwarding import fuse
 from omcore.scheduling.queue import limits
-from omview.batch import nodes
+from omview.batch import node_steps
 from omview.batch.directory import BatchDirectory, Facts
 from tests.support.queuekit import queue, submit, wait
 
@@ -110,7 +110,7 @@ async def test_the_tokens_of_an_allocation_are_private_and_deleted(tmp_path, mon
     async def invite():
         return "the-secret"
 
-    async with nodes.joined(SimpleNamespace(invite=invite), ["node2"], directory.path, print):
+    async with node_steps.joined(SimpleNamespace(invite=invite), ["node2"], directory.path, print):
         assert not list(directory.path.glob("token-*"))
     bits, arguments = (tmp_path / "srun.saw").read_text().splitlines()
     assert (mode(directory.path), bits) == (0o700, "600")

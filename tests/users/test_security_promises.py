@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from omcore.pods.control import limits
+from omcore.pods.control import guest_limits
 from tests.support.pods.kit import CRIU
 from tests.support.systemkit import in_own_world
 
@@ -36,7 +36,7 @@ def test_a_caller_gets_no_more_than_he_has() -> None:
 @pytest.mark.long
 def test_a_job_stays_in_its_callers_cgroup(monkeypatch: pytest.MonkeyPatch) -> None:
     try:
-        group = limits._own("pids")[0] / f"omtest-{os.getpid()}"
+        group = guest_limits._own("pids")[0] / f"omtest-{os.getpid()}"
         group.mkdir()
     except (OSError, LookupError):
         pytest.skip("no control group with a limit of tasks can be made here")

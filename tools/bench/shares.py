@@ -18,7 +18,7 @@ from typing import Any
 
 import psutil
 
-from omcore.pods.control import limits
+from omcore.pods.control import guest_limits
 from tests.support.lab.all_users import shared_lab
 from tools.bench.judge import Number
 from tools.bench.lab import Part, chosen, wait_for
@@ -87,7 +87,7 @@ def _ana(lab: Any) -> tuple[float, float]:
 @contextlib.contextmanager
 def _own_slice() -> Iterator[Path]:
     """A control group without a limit, as systemd gives each user: else the kernel shares cores by processes."""
-    group = limits._own("cpu")[0] / f"omview-bench-{os.getpid()}"
+    group = guest_limits._own("cpu")[0] / f"omview-bench-{os.getpid()}"
     group.mkdir()
     try:
         yield group

@@ -12,8 +12,8 @@ from pathlib import Path
 from omcore.host.linux import procfs
 from omcore.host.processor import cpuid
 from omcore.host.processor.features import AVX512, BITS
-from omcore.host.processor.history import History
 from omcore.host.processor.kind import Kind
+from omcore.host.processor.past_processors import History
 from omcore.pods.control.events import Ended, Output, PodEvent
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import PodSpec

@@ -20,8 +20,8 @@ CHANGES = (
     ("image-check", "shim/processor/registers.py", "check_images", "return"),
     ("copy-check", "shim/processor/registers.py", "check_copy", "return"),
     ("catching", "shim/processor/instructions.py", "may_run_elsewhere", "return False"),
-    ("rules", "host/processor/rules.py", "check", "return"),
-    ("masking", "host/processor/history.py", "hidden", "return 0"),
+    ("rules", "host/processor/allowed_processors.py", "check", "return"),
+    ("masking", "host/processor/past_processors.py", "hidden", "return 0"),
     ("tunable", "host/processor/environment.py", "_with_hwcaps", "return tunables"),
     ("no-xsavec", "host/processor/environment.py", "_with_hwcaps", "words = [w for w in words if w != '-XSAVEC']"),
 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.host.linux import procfs
 
 _PAGE, _MARGIN = 4096, 32
@@ -23,12 +23,12 @@ def watch(pid: int, addresses: list[int]) -> Callable[[int, bytes], str]:
 class _Before:
     def __init__(self, pid: int, addresses: list[int]) -> None:
         self._pid = pid
-        self._old = {at: processes.peek(pid, at - _MARGIN, 3 * _MARGIN) for at in addresses}
+        self._old = {at: pod_processes.peek(pid, at - _MARGIN, 3 * _MARGIN) for at in addresses}
         self._places = [int(procfs.read(thread, "syscall").split()[-1], 16) for thread in procfs.threads(pid)]
 
     def fault(self, place: int, code: bytes) -> str:
         """Describe what is wrong with the patched process, which must have `code` at `place`; "" if nothing is."""
-        page = processes.peek(self._pid, place, _PAGE)
+        page = pod_processes.peek(self._pid, place, _PAGE)
         if page[_READS : len(code)] != code[_READS:]:
             return "its code is damaged"
         spans = []
@@ -39,7 +39,7 @@ class _Before:
                 return f"a thread stands inside the change at {at:#x}"
             spans.append(range(at, at + size))
         for at, old in self._old.items():
-            pairs = zip(old, processes.peek(self._pid, at - _MARGIN, len(old)), strict=True)
+            pairs = zip(old, pod_processes.peek(self._pid, at - _MARGIN, len(old)), strict=True)
             for address, (one, other) in enumerate(pairs, at - _MARGIN):
                 if one != other and not any(address in span for span in spans):
                     return f"the byte at {address:#x} has changed too"
@@ -47,7 +47,7 @@ class _Before:
 
     def _size_of_patch(self, at: int, around: bytes, place: int, page: bytes) -> int:
         """Return the size of what was replaced at an address, if the new bytes do its work; else 0."""
-        ahead, old, new = around[:_MARGIN], around[_MARGIN:], processes.peek(self._pid, at, 8)
+        ahead, old, new = around[:_MARGIN], around[_MARGIN:], pod_processes.peek(self._pid, at, 8)
         if new == struct.pack("<Q", place + _CLOCK):
             is_vdso = any(
                 "x" in one.permissions and not one.inode and one.start <= int.from_bytes(page[8:16], "little") < one.end
@@ -67,9 +67,9 @@ class _Before:
 
     def _follow(self, at: int, place: int, page: bytes) -> tuple[bytes, int, int] | None:
         """Follow a jump into the page.  Return what is executed first, the address to return to, and the entry."""
-        opcode, short = struct.unpack("Bb", processes.peek(self._pid, at, 2))
+        opcode, short = struct.unpack("Bb", pod_processes.peek(self._pid, at, 2))
         at += 2 + short if opcode == 0xEB else 0
-        opcode, distance = struct.unpack("<Bi", processes.peek(self._pid, at, 5))
+        opcode, distance = struct.unpack("<Bi", pod_processes.peek(self._pid, at, 5))
         start = at + 5 + distance - place
         load = page.find(b"\x48\x8d\x0d", start, start + 8) if opcode == 0xE9 and 0 <= start <= _PAGE - 20 else -1
         if load < 0:

@@ -16,7 +16,7 @@ from typing import Any
 from omcore.capture import criu_images
 from omcore.capture.compare import descriptors
 from omcore.capture.compare.fingerprint import Fingerprint
-from omcore.capture.temp_files.files import SEMAPHORES
+from omcore.capture.temp_files.home_search import SEMAPHORES
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
 

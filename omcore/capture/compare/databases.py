@@ -9,7 +9,7 @@ from __future__ import annotations
 import fcntl
 import os
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 
 ROLLBACK, WAL = "rollback", "wal"
 _MAGIC, _VERSION_AT, _WAL_VERSION = b"SQLite format 3\0", 18, b"\2"
@@ -36,7 +36,7 @@ def journal(pid: int, fd: int, path: str, size: int, locks: str) -> str:
 
     `locks`: the descriptor's lines of fdinfo.  They and the name are all that a new or encrypted database shows.
     """
-    if size % _SMALLEST_PAGE or path.startswith(("/proc/", "/sys/")) or (ours := processes.borrow(pid, fd)) < 0:
+    if size % _SMALLEST_PAGE or path.startswith(("/proc/", "/sys/")) or (ours := pod_processes.borrow(pid, fd)) < 0:
         return ""
     try:  # through the process's own open file, because another opening would break a lease
         if fcntl.fcntl(ours, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDWR:

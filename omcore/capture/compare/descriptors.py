@@ -10,11 +10,11 @@ import stat
 import struct
 import termios
 
-from omcore.capture import pipe_ends, processes, terminal
+from omcore.capture import pipe_ends, pod_processes, pod_terminal
 from omcore.capture.compare import databases, messages
 from omcore.capture.kinds.network import socket_options
-from omcore.capture.temp_files.files import PAGED
-from omcore.capture.temp_files.state import ACLS, attributes_of
+from omcore.capture.temp_files.file_state import ACLS, attributes_of
+from omcore.capture.temp_files.home_search import PAGED
 from omcore.host.linux import io_uring, kcmp, procfs, syscalls
 from omcore.host.linux.kernel import eventfd
 
@@ -142,10 +142,10 @@ def _of_kernel_object(rows: list[tuple[str, str]]) -> Facts:
 
 def _of_open_file(pid: int, fd: int, facts: Facts, options: socket_options.Reader) -> Facts:
     """Return the facts about a pipe, socket, terminal or memfd that need a call on the open file itself."""
-    kind, master = facts.get("type"), facts["file"] in terminal.MASTERS
+    kind, master = facts.get("type"), facts["file"] in pod_terminal.MASTERS
     if not (kind in ("p", "s") or master or facts["file"].startswith("/memfd:")) or int(facts["flags"], 8) & os.O_PATH:
         return {}
-    if (ours := processes.borrow(pid, fd)) < 0:
+    if (ours := pod_processes.borrow(pid, fd)) < 0:
         return {}
     try:
         if master:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection
 from omcore.capture.compare import stand_ins
 from omcore.capture.compare.descriptors import Facts
 from omcore.capture.kinds.descriptors.fish_notifier import is_notifier
-from omcore.capture.temp_files.files import SEMAPHORES, SERVED
+from omcore.capture.temp_files.home_search import SEMAPHORES, SERVED
 from omcore.host.linux import procfs, syscalls
 
 PROCESS, THREAD, DESCRIPTOR, MAPPING = "process", "thread", "descriptor", "mapping"

@@ -6,7 +6,7 @@ import os
 import zlib
 from typing import Any
 
-from omcore.capture import criu_images, processes, vdso
+from omcore.capture import criu_images, pod_processes, vdso
 from omcore.capture.compare import descriptors
 from omcore.capture.compare.descriptors import Facts
 from omcore.capture.compare.expected import HIDDEN, STACK_POINTER
@@ -130,7 +130,7 @@ def _describe(process: Process, task: procfs.Stat, pids: set[int]) -> None:
     for thread in procfs.threads(task.pid):
         status = procfs.status(f"{task.pid}/task/{thread}")
         if "Seccomp" in status:
-            status["Seccomp"] = processes.seccomp_mode(thread, status)
+            status["Seccomp"] = pod_processes.seccomp_mode(thread, status)
         blocked = int(status["SigBlk"], 16)
         blocked_by_all &= blocked
         facts = process.threads[str(thread)] = {fact: status[row] for row, fact in _OF_THREAD.items() if row in status}

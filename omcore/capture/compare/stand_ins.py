@@ -12,7 +12,7 @@ import stat
 from collections.abc import Collection
 
 from omcore.capture import criu_images
-from omcore.capture.temp_files.files import RUN, place_of
+from omcore.capture.temp_files.home_search import RUN, place_of
 
 PLACE = "/run/omview/stand-ins"
 _FILES, _REMAPS = "files.img", "remap-fpath.img"

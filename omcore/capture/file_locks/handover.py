@@ -16,15 +16,15 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from omcore.capture import criu_images, processes
+from omcore.capture import criu_images, pod_processes
 from omcore.capture.failures import Refused
 from omcore.capture.file_locks import listed
 from omcore.capture.file_locks.listed import FileLock
 from omcore.capture.kinds.descriptors.home_locks import FLOCK, OF_CRIU, POSIX
 from omcore.capture.kinds.memory import record_locks
-from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.nfs.network_mounts import NetworkMounts
-from omcore.capture.temp_files.files import place_of
+from omcore.capture.temp_files.home_search import place_of
 from omcore.capture.tracing.agent import Agent, CallFailed
 from omcore.host.linux import procfs
 from omcore.host.linux.kernel import thread_starter
@@ -116,7 +116,7 @@ class Handover:
             if (guard and guard.take()) or (deposited and not self._streamed):
                 del self._stamps[claim]
         if self._guards:
-            processes.keep_clear_of(self._pids)  # a thread takes a PID
+            pod_processes.keep_clear_of(self._pids)  # a thread takes a PID
             self._idle.acquire()
             self._asking = True
             try:

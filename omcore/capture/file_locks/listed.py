@@ -12,7 +12,7 @@ from typing import Any
 from omcore.capture.compare.databases import LOCKED_BYTES, is_its_lock
 from omcore.capture.kinds.descriptors.home_locks import FLOCK, OFD, POSIX, Lock
 from omcore.capture.kinds.memory import record_locks
-from omcore.capture.temp_files.files import RUN, place_of
+from omcore.capture.temp_files.home_search import RUN, place_of
 from omcore.host.linux import procfs
 
 ENTRY = "file_locks"

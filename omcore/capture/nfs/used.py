@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from omcore.capture import task_line
 from omcore.capture.nfs.network_mounts import NetworkMounts, refresh
-from omcore.capture.temp_files.files import paths_in
+from omcore.capture.temp_files.home_search import paths_in
 from omcore.host.linux import procfs
 
 MOST_WORDS = 1000

@@ -15,9 +15,17 @@ import struct
 from collections.abc import Iterator
 from typing import Any
 
-from omcore.capture import processes
-from omcore.capture.temp_files.files import TempFile, check, reach
-from omcore.capture.temp_files.state import Checksum, State, attributes_of, checksum, extents_of, open_quietly, pieces
+from omcore.capture import pod_processes
+from omcore.capture.temp_files.file_state import (
+    Checksum,
+    State,
+    attributes_of,
+    checksum,
+    extents_of,
+    open_quietly,
+    pieces,
+)
+from omcore.capture.temp_files.home_search import TempFile, check, reach
 from omcore.common.writing import write_all
 from omcore.migrations import scratch
 from omcore.protocol import frames
@@ -89,7 +97,7 @@ def _add_content(entry: TempFile, handle: int, out: int, lease: tuple[int, int] 
 
 
 def _borrow(path: str, pid: int, number: int) -> int:
-    if (fd := processes.borrow(pid, number)) >= 0:
+    if (fd := pod_processes.borrow(pid, number)) >= 0:
         flags = fcntl.fcntl(fd, fcntl.F_GETFL)
         if flags & os.O_ACCMODE != os.O_WRONLY and not flags & os.O_DIRECT:
             return fd

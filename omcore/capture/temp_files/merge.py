@@ -12,10 +12,10 @@ import errno
 import os
 import stat
 
-from omcore.capture.temp_files.files import TempFile
+from omcore.capture.temp_files.file_state import ACLS, UNKNOWN, State
+from omcore.capture.temp_files.home_search import TempFile
 from omcore.capture.temp_files.image import History
 from omcore.capture.temp_files.safe_files import Maker, Misplaced, Spot, attempt, difference
-from omcore.capture.temp_files.state import ACLS, UNKNOWN, State
 
 _SET_ID = stat.S_ISUID | stat.S_ISGID
 

@@ -13,11 +13,11 @@ import stat
 from collections.abc import Iterable
 
 from omcore.capture.temp_files import on_disk
-from omcore.capture.temp_files.files import PLACES, RUN, TempFile, Wanted, place_of, survey
+from omcore.capture.temp_files.file_state import State
+from omcore.capture.temp_files.home_search import PLACES, RUN, TempFile, Wanted, place_of, survey
 from omcore.capture.temp_files.image import FILE, History, add, read, read_with_earlier, write_list
 from omcore.capture.temp_files.merge import Merge
 from omcore.capture.temp_files.safe_files import Maker, Misplaced, Spot, attempt, difference
-from omcore.capture.temp_files.state import State
 from omcore.host.linux import procfs, syscalls
 
 MOST_ENTRIES = 200_000

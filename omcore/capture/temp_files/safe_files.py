@@ -11,9 +11,7 @@ import os
 import stat
 from collections.abc import Callable
 
-from omcore.capture.temp_files.files import TempFile, place_of
-from omcore.capture.temp_files.image import fill
-from omcore.capture.temp_files.state import (
+from omcore.capture.temp_files.file_state import (
     ACLS,
     UNKNOWN,
     State,
@@ -23,6 +21,8 @@ from omcore.capture.temp_files.state import (
     open_quietly,
     pieces,
 )
+from omcore.capture.temp_files.home_search import TempFile, place_of
+from omcore.capture.temp_files.image import fill
 
 Trusts = Callable[[str, int], bool]
 

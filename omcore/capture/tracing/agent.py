@@ -12,7 +12,7 @@ import os
 import struct
 from collections.abc import Callable
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.host.linux import procfs, ptrace, syscalls
 from omcore.host.linux.ptrace import SeizeError
 
@@ -63,7 +63,7 @@ class Agent:
         self.pid, self._tid = pid, tid
         self._machine = ptrace.MACHINES[os.uname().machine]
         status = procfs.status(pid)
-        if processes.seccomp_mode(pid, status) != "0":
+        if pod_processes.seccomp_mode(pid, status) != "0":
             ptrace.suspend_filter(tid)
         elif status.get("Seccomp", "0") != "0":  # omview's own filter lets a call run once it has stopped for us
             ptrace.set_options(tid, ptrace.O_TRACE_SECCOMP)
@@ -72,7 +72,7 @@ class Agent:
         self._blocked = ptrace.mask(tid)
         # Running outside of a restartable sequence makes the kernel forget that the thread was inside one.
         area = ptrace.sequence_area(tid)
-        self._sequence = (area + _SEQUENCE_AT, processes.peek(self.pid, area + _SEQUENCE_AT, 8)) if area else None
+        self._sequence = (area + _SEQUENCE_AT, pod_processes.peek(self.pid, area + _SEQUENCE_AT, 8)) if area else None
         ptrace.mask(tid, ptrace.ALL_SIGNALS)
         self._late: list[int] = []
         self._dead = self._in_call = False
@@ -84,7 +84,7 @@ class Agent:
         data = procfs.read(self.pid, "maps")
         lines = data[: data.find(b" [vdso]\n") + 1].rpartition(b"\n")[2]
         start, end = (int(word, 16) for word in (lines.partition(b" ")[0] or b"0-0").split(b"-"))
-        found = self._machine.find_call(processes.peek(self.pid, start, end - start)) if end else -1
+        found = self._machine.find_call(pod_processes.peek(self.pid, start, end - start)) if end else -1
         if found < 0:
             raise SeizeError("no system call instruction was found in its memory")
         return start + found
@@ -165,11 +165,11 @@ class Agent:
         """Write into a scratch page in the process, which is mapped on first use."""
         if not self._room:
             self._room = self.map(0, _PAGE, 3, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
-        processes.poke(self.pid, self._room + at, data)
+        pod_processes.poke(self.pid, self._room + at, data)
 
     def read(self, address: int, size: int) -> bytes:
         """Read from the process's memory."""
-        return processes.peek(self.pid, address, size)
+        return pod_processes.peek(self.pid, address, size)
 
     def map(self, *arguments: int) -> int:
         """Call mmap() in the process; `leave` unmaps the result."""
@@ -233,6 +233,6 @@ class Agent:
         ptrace.set_registers(self._tid, self._before)
         ptrace.mask(self._tid, self._blocked)
         if self._sequence and any(self._sequence[1]):
-            processes.poke(self.pid, *self._sequence)
+            pod_processes.poke(self.pid, *self._sequence)
         for number in self._late:
             os.kill(self.pid, number)

@@ -14,7 +14,7 @@ import os
 import struct
 from collections.abc import Iterator
 
-from omcore.capture.processes import peek, poke
+from omcore.capture.pod_processes import peek, poke
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.host.linux import procfs, ptrace
 

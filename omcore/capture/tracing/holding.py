@@ -6,7 +6,7 @@ import os
 import time
 from collections.abc import Callable, Container
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import Agent
 from omcore.host.linux import procfs, ptrace, syscalls
@@ -52,7 +52,7 @@ def leave_stopped(threads: dict[int, int], stopped: Container[int] = ()) -> None
     for pid, (first, *_) in held.items():
         try:
             if first not in stopped:
-                syscalls.signal_thread(pid, first, processes.SIGSTOP)
+                syscalls.signal_thread(pid, first, pod_processes.SIGSTOP)
         except ProcessLookupError:
             pass  # it was killed
         ptrace.let_go(first)

@@ -17,7 +17,7 @@ import os
 import struct
 from collections.abc import Iterable
 
-from omcore.capture import criu_images, processes
+from omcore.capture import criu_images, pod_processes
 from omcore.capture.clocks import Clock
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.tracing import short_calls
@@ -205,7 +205,7 @@ class Waits:
         self._stopped = self.clock.now() if self.clock else 0
         for thread in list(self._ends):
             try:
-                woke = processes.sleeps(thread) > self._sleeps[thread] + 1  # the stop itself counts as one
+                woke = pod_processes.sleeps(thread) > self._sleeps[thread] + 1  # the stop itself counts as one
                 if woke and _call_of(thread) == self._calls[thread]:
                     del self._ends[thread]
             except OSError:
@@ -232,7 +232,8 @@ class Waits:
         if any(fails_after_stop(*call) for call in self._calls.values() if call[0] not in _RECEIVING):
             return True
         return any(
-            processes.expects_signal(pid) or (pid not in self._calls and processes.mostly_waits(pid)) for pid in pids
+            pod_processes.expects_signal(pid) or (pid not in self._calls and pod_processes.mostly_waits(pid))
+            for pid in pids
         )
 
     def of(self, pid: int) -> list[int]:
@@ -383,7 +384,7 @@ def _remainder_at(number: int, arguments: list[int]) -> int:
 def _span(thread: int, address: int) -> int:
     """Read a timespec from a thread's memory, as nanoseconds; raises OSError."""
     try:
-        seconds, rest = struct.unpack("qq", processes.peek(thread, address, 16))
+        seconds, rest = struct.unpack("qq", pod_processes.peek(thread, address, 16))
     except (struct.error, OverflowError) as error:
         raise OSError(f"thread {thread} has no time at {address:#x}") from error
     return min(int(seconds * _SECOND + rest), _ENDLESS)  # it must fit into the relay state
@@ -412,7 +413,7 @@ def shortened(thread: int, number: int, arguments: list[int], left: int) -> Call
     if number in (X86_64["rt_sigtimedwait"], X86_64["semtimedop"]):  # no call that counts in ms does their work
         address = _put_below_stack(thread, struct.pack("qq", *divmod(left, _SECOND)))
         return number, [address if address and at == _TIMES[number] else one for at, one in enumerate(arguments)]
-    if processes.filters_calls(thread):
+    if pod_processes.filters_calls(thread):
         return number, arguments  # it may not be allowed the other one
     if number == X86_64["epoll_pwait2"]:
         return X86_64["epoll_pwait"], [*arguments[:3], wait]
@@ -423,7 +424,7 @@ def _write_remainder(thread: int, place: int, left: int) -> None:
     """Update a sleep's remainder, as a stop at this moment would.  A handler that is due then finds it right."""
     try:
         if _span(thread, place) < _ENDLESS:
-            processes.poke(thread, place, struct.pack("qq", *divmod(left, _SECOND)))
+            pod_processes.poke(thread, place, struct.pack("qq", *divmod(left, _SECOND)))
     except OSError:
         return  # the page of a lazy move has not arrived; it holds what was left at the freeze
 
@@ -432,7 +433,7 @@ def _put_below_stack(thread: int, data: bytes) -> int:
     """Write `data` to unused stack space, where a signal frame would go; return its address, or 0 on failure."""
     try:
         address = int(procfs.read(thread, "syscall").split()[-2], 16) - _RED_ZONE - len(data)
-        processes.poke(thread, address, data)
+        pod_processes.poke(thread, address, data)
     except (OSError, IndexError, OverflowError):
         return 0
     return address

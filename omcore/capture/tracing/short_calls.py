@@ -12,8 +12,8 @@ import os
 import stat
 import struct
 
-from omcore.capture.processes import peek, poke
-from omcore.capture.temp_files.files import SERVED
+from omcore.capture.pod_processes import peek, poke
+from omcore.capture.temp_files.home_search import SERVED
 from omcore.capture.tracing.detours import CALL_BYTES, RESTARTS, take_room, way_back
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.call_numbers import X86_64, x86_64_calls

@@ -14,8 +14,8 @@ import sys
 import time
 from collections.abc import Iterable, Sequence
 
-from omcore.capture import criu_images, processes
-from omcore.capture.processes import SIGCHLD, SIGCONT, SIGSTOP
+from omcore.capture import criu_images, pod_processes
+from omcore.capture.pod_processes import SIGCHLD, SIGCONT, SIGSTOP
 from omcore.capture.tracing import interrupted_calls, short_calls
 from omcore.capture.tracing.detours import ARGUMENTS, CALL_BYTES
 from omcore.host.linux import procfs, ptrace, syscalls
@@ -32,9 +32,9 @@ class ChildNews:
     """The SIGCHLD state of the parents in a process tree, from before we stopped it."""
 
     def __init__(self, found: Sequence[procfs.Stat] = ()) -> None:
-        self.heard = [task.pid for task in found if task.ended and not processes.pending(task.ppid, SIGCHLD)]
+        self.heard = [task.pid for task in found if task.ended and not pod_processes.pending(task.ppid, SIGCHLD)]
         """Ended children whose parent has had its SIGCHLD."""
-        self.unread = [task.pid for task in found if processes.held_back(task.pid, (SIGCHLD,))]
+        self.unread = [task.pid for task in found if pod_processes.held_back(task.pid, (SIGCHLD,))]
         """Processes with a blocked, pending SIGCHLD, into which that of our stop is merged."""
 
 
@@ -91,20 +91,20 @@ def stop_job() -> set[int]:
     told: set[int] = set()
     ours: set[int] = set()
     while time.monotonic() < until:
-        fresh = {task.pid: task.ppid for task in processes.tasks() if task.pid not in told and _runs(task)}
+        fresh = {task.pid: task.ppid for task in pod_processes.tasks() if task.pid not in told and _runs(task)}
         if not fresh:
             break
         first = [pid for pid, parent in fresh.items() if parent not in fresh]
-        ours.update(pid for pid in first if not processes.pending(pid, SIGSTOP) and procfs.state(pid) != "T")
+        ours.update(pid for pid in first if not pod_processes.pending(pid, SIGSTOP) and procfs.state(pid) != "T")
         stop_and_wait(first, until)
         told.update(first)
     return ours
 
 
-def _runs(task: processes.Task) -> bool:
+def _runs(task: pod_processes.Task) -> bool:
     """Return whether a task counts as running, even if a worker's server holds it briefly to restart a call."""
-    if task.state == "t" and processes.OURS:
-        return int(procfs.status_or_empty(task.pid).get("TracerPid", "0")) in (0, *processes.OURS)
+    if task.state == "t" and pod_processes.OURS:
+        return int(procfs.status_or_empty(task.pid).get("TracerPid", "0")) in (0, *pod_processes.OURS)
     return task.state not in "ZXTt"
 
 
@@ -115,7 +115,7 @@ def stop_and_wait(pids: list[int], until: float = 0.0) -> None:
         while thread != pid and procfs.state(thread) not in "TZX" and time.monotonic() < until:
             time.sleep(0.0002)
         if thread != pid and "T" not in (procfs.state(thread), procfs.state(pid)):
-            processes.stop([pid])  # the signal has ended with its thread
+            pod_processes.stop([pid])  # the signal has ended with its thread
         wait_until_stopped(pid, until)
 
 
@@ -132,12 +132,12 @@ def _ask_to_stop(pid: int) -> int:
             except OSError:
                 continue  # it has ended
             return thread
-    processes.stop([pid])
+    pod_processes.stop([pid])
     return pid
 
 
 def forget(
-    found: list[processes.Task], asleep: list[int], waits: interrupted_calls.Waits, frozen: bool, news: ChildNews
+    found: list[pod_processes.Task], asleep: list[int], waits: interrupted_calls.Waits, frozen: bool, news: ChildNews
 ) -> list[int]:
     """Wait until these processes stop, undo the SIGCHLD and EINTR that this causes, and return the stopped PIDs.
 
@@ -147,7 +147,7 @@ def forget(
     until = time.monotonic() + _STANDS_S
     standing = [task.pid for task in found if frozen or task.state == "T" or wait_until_stopped(task.pid, until)]
     for pid in standing:  # all are stopped now, so no further SIGCHLD can arrive
-        told = processes.pending(pid, SIGCHLD)
+        told = pod_processes.pending(pid, SIGCHLD)
         for thread in {*waits.of(pid), *([pid] if told else [])}:
             try:
                 ptrace.hold(thread)
@@ -271,7 +271,7 @@ def drop_signal(pid: int, number: int) -> None:
     blocked = ptrace.mask(pid)
     ptrace.mask(pid, ptrace.ALL_SIGNALS & ~(1 << number - 1))
     try:
-        while processes.pending(pid, number):
+        while pod_processes.pending(pid, number):
             ptrace.ptrace(ptrace.CONT, pid)
             try:
                 status = arrive(pid)

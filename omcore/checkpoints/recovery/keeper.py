@@ -14,10 +14,10 @@ from functools import partial
 from pathlib import Path
 
 from omcore.checkpoints.recovery.archive import ARCHIVE, free_bytes, need_room
-from omcore.checkpoints.recovery.calls import ASK_S, Once, ask_long, refusing_os_errors
 from omcore.checkpoints.recovery.files.undo import log
 from omcore.checkpoints.recovery.owners import about_of, aside_bytes, owner_of, trusted
 from omcore.checkpoints.recovery.restart_checks import Prospect, Prospects, list_of
+from omcore.checkpoints.recovery.slow_requests import ASK_S, Once, ask_long, refusing_os_errors
 from omcore.checkpoints.recovery.store import Note, Store, StoredCheckpoint, files_of
 from omcore.common import faults
 from omcore.common.file_server import bounded

@@ -6,10 +6,10 @@ import asyncio
 from collections import defaultdict
 
 from omcore.checkpoints.recovery import verdict
-from omcore.checkpoints.recovery.calls import ASK_S, Once, ask_long
 from omcore.checkpoints.recovery.owners import about_of
 from omcore.checkpoints.recovery.protected import Protected
 from omcore.checkpoints.recovery.restart import choose
+from omcore.checkpoints.recovery.slow_requests import ASK_S, Once, ask_long
 from omcore.checkpoints.recovery.supervisor import Supervisor
 from omcore.common.text import clean
 from omcore.errors import PeerUnreachable, Refused, RemoteProtocolError, UsageError

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.checkpoints.recovery.calls import ASK_S
 from omcore.checkpoints.recovery.input_log import InputLog
+from omcore.checkpoints.recovery.slow_requests import ASK_S
 from omcore.checkpoints.recovery.store import write_synced
 from omcore.common.file_server import bounded
 from omcore.common.text import clean

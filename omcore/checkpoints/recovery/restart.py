@@ -10,13 +10,13 @@ from contextlib import AbstractAsyncContextManager
 from typing import NamedTuple
 
 from omcore.checkpoints.recovery import verdict
-from omcore.checkpoints.recovery.calls import ASK_S, ask_long, refusing_os_errors
 from omcore.checkpoints.recovery.files import open_files
 from omcore.checkpoints.recovery.keeper import LOOK_S, Keeper
 from omcore.checkpoints.recovery.owners import check_whose, owner_of, trusted
 from omcore.checkpoints.recovery.protected import Protected
 from omcore.checkpoints.recovery.restart_checks import list_of
 from omcore.checkpoints.recovery.restoring import report_changed
+from omcore.checkpoints.recovery.slow_requests import ASK_S, ask_long, refusing_os_errors
 from omcore.common import faults, file_server
 from omcore.common.text import clean
 from omcore.errors import FILES_CHANGED, ImageRefused, OmError, PeerUnreachable, Refused, UsageError

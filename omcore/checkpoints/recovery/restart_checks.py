@@ -9,12 +9,12 @@ import time
 from typing import NamedTuple
 
 from omcore.checkpoints.recovery import archive, node_fit
-from omcore.checkpoints.recovery.calls import refusing_os_errors
 from omcore.checkpoints.recovery.files import open_files, rollback
 from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, Stamp
 from omcore.checkpoints.recovery.files.spares import SYSTEM
 from omcore.checkpoints.recovery.owners import about_of, new_images, stops
+from omcore.checkpoints.recovery.slow_requests import refusing_os_errors
 from omcore.checkpoints.recovery.store import Store, StoredCheckpoint, open_archives
 from omcore.common.text import clean
 from omcore.errors import OTHER_FILES, OmError, Refused

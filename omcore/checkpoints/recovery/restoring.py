@@ -12,9 +12,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from omcore.capture.temp_files.files import PLACES
+from omcore.capture.temp_files.home_search import PLACES
 from omcore.checkpoints.recovery import archive
-from omcore.checkpoints.recovery.calls import Once, refusing_os_errors
 from omcore.checkpoints.recovery.files import rollback
 from omcore.checkpoints.recovery.files.open_files import writers
 from omcore.checkpoints.recovery.files.plan_types import Restart
@@ -23,6 +22,7 @@ from omcore.checkpoints.recovery.files.undo.steps import KEEPING
 from omcore.checkpoints.recovery.keeper import Keeper, holds_copy
 from omcore.checkpoints.recovery.owners import ON_DISK, about_of, aside_of, check_whose, new_images, owner_of
 from omcore.checkpoints.recovery.restart_checks import Prospect
+from omcore.checkpoints.recovery.slow_requests import Once, refusing_os_errors
 from omcore.checkpoints.recovery.store import open_archives
 from omcore.common import faults
 from omcore.common.text import clean

@@ -13,13 +13,13 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import NamedTuple
 
-from omcore.capture.temp_files.files import RUN, place_of
+from omcore.capture.temp_files.home_search import RUN, place_of
 from omcore.checkpoints.recovery import archive, trial
-from omcore.checkpoints.recovery.calls import Once
 from omcore.checkpoints.recovery.files import open_files
 from omcore.checkpoints.recovery.files.open_files import Found, Saving
 from omcore.checkpoints.recovery.keeper import Keeper
 from omcore.checkpoints.recovery.owners import about_of, check_whose, needs_disk, new_images, stops
+from omcore.checkpoints.recovery.slow_requests import Once
 from omcore.checkpoints.recovery.store import StoredCheckpoint, open_archives
 from omcore.common import faults
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, NotMovable, OmError
@@ -37,7 +37,7 @@ from omcore.protocol.messages import Base, Examine, Examined, Manifest, Serial, 
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
 from omcore.transfer import compression
-from omcore.transfer.memory import SMALL, TAKE_S, Ballast
+from omcore.transfer.preallocation import SMALL, TAKE_S, Ballast
 from omcore.types import JobId, NodeId, replace
 from omcore.users.rules import ROOT
 from omcore.users.run_as import UserRunner

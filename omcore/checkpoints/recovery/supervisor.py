@@ -7,12 +7,12 @@ import contextlib
 import logging
 from collections import Counter
 
-from omcore.checkpoints.recovery.calls import ASK_S
 from omcore.checkpoints.recovery.keeper import Keeper
 from omcore.checkpoints.recovery.protected import FIRST_S, QUIET_S, Protected
 from omcore.checkpoints.recovery.restart import DRAINED, Restarter
 from omcore.checkpoints.recovery.restoring import Restorer
 from omcore.checkpoints.recovery.saving import Saver
+from omcore.checkpoints.recovery.slow_requests import ASK_S
 from omcore.checkpoints.recovery.store import Note
 from omcore.checkpoints.recovery.takeover import KeeperTakeover, ledger_of
 from omcore.checkpoints.recovery.taking import Taker

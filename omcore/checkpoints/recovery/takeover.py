@@ -7,11 +7,11 @@ import time
 from collections.abc import Iterable
 
 from omcore.checkpoints.recovery import verdict
-from omcore.checkpoints.recovery.calls import ASK_S
 from omcore.checkpoints.recovery.keeper import Keeper, holds_copy
 from omcore.checkpoints.recovery.owners import about_of
 from omcore.checkpoints.recovery.protected import LEDGER, Counted, Ledger
 from omcore.checkpoints.recovery.restart import choose, risk_of
+from omcore.checkpoints.recovery.slow_requests import ASK_S
 from omcore.checkpoints.recovery.store import Note, StoredCheckpoint, write_synced
 from omcore.errors import PeerUnreachable, Refused, UsageError
 from omcore.handoff.records import Duty, End, Epoch, How, Journal, Leftover

@@ -6,11 +6,11 @@ import asyncio
 import contextlib
 import time
 
-from omcore.checkpoints.recovery.calls import ask_long, refusing_os_errors
 from omcore.checkpoints.recovery.keeper import Keeper
 from omcore.checkpoints.recovery.owners import trusted
 from omcore.checkpoints.recovery.protected import QUIET_S, Counted, Protected
 from omcore.checkpoints.recovery.restart_checks import not_shown, trial_failure
+from omcore.checkpoints.recovery.slow_requests import ask_long, refusing_os_errors
 from omcore.common import faults
 from omcore.common.file_server import Stalled, stalled
 from omcore.common.text import clean, mib

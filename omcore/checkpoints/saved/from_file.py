@@ -12,7 +12,7 @@ import secrets
 import shlex
 from pathlib import Path
 
-from omcore.checkpoints.recovery.calls import Once
+from omcore.checkpoints.recovery.slow_requests import Once
 from omcore.checkpoints.saved import marks
 from omcore.checkpoints.saved.file_format import Label, SavedFile, view_of
 from omcore.checkpoints.saved.order import Order

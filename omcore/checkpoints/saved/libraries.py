@@ -15,8 +15,8 @@ from omcore.checkpoints.recovery.files.spares import SYSTEM
 from omcore.checkpoints.saved.file_format import Member, SavedFile, checksum
 from omcore.errors import Refused
 from omcore.files.copies import DIGEST_BYTES, PERSON, check_path
+from omcore.files.copy_store import FileStore
 from omcore.files.placement import place
-from omcore.files.store import FileStore
 from omcore.types import ShippedFile
 
 

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from omcore.capture import criu_images
-from omcore.capture.temp_files.files import RUN, place_of
+from omcore.capture.temp_files.home_search import RUN, place_of
 from omcore.checkpoints.recovery.files.image_files import AS_REGULAR, ID, MODE, NAME, SIZE
 from omcore.checkpoints.saved import workspace
 from omcore.checkpoints.saved.file_format import SavedPart

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from omcore.capture.temp_files.files import PLACES
+from omcore.capture.temp_files.home_search import PLACES
 from omcore.checkpoints.recovery import node_fit
 from omcore.checkpoints.recovery.files import open_files, rollback
 from omcore.checkpoints.recovery.files.plan_types import Restart
@@ -25,8 +25,8 @@ from omcore.checkpoints.saved.file_format import Label, Member, SavedFile, image
 from omcore.common.paths import ASIDE, host_tag
 from omcore.common.text import clean, mib
 from omcore.errors import CheckpointFailed, CopyDiffers, Refused, WrongProcessor
+from omcore.files.copy_store import FileStore
 from omcore.files.placement import place
-from omcore.files.store import FileStore
 from omcore.handoff.records import Record, first_record
 from omcore.jobs.network_options import NetworkOptions, checked
 from omcore.jobs.registry import Jobs

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from omcore.capture.criu_images import read_relay
 from omcore.capture.nfs import image as network_paths
-from omcore.capture.temp_files.files import PLACES, RUN
+from omcore.capture.temp_files.home_search import PLACES, RUN
 from omcore.checkpoints.recovery.files import image_files, open_files
 from omcore.checkpoints.recovery.files.saved_files import some
 from omcore.checkpoints.recovery.files.spares import SYSTEM

@@ -13,9 +13,9 @@ import signal
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from omcore.checkpoints.recovery.calls import Once, refusing_os_errors
 from omcore.checkpoints.recovery.keeper import holds_copy
 from omcore.checkpoints.recovery.protected import Protected
+from omcore.checkpoints.recovery.slow_requests import Once, refusing_os_errors
 from omcore.checkpoints.saved import workspace
 from omcore.checkpoints.saved.file_format import Label, SavedFile, view_of
 from omcore.checkpoints.saved.from_file import input_mark

@@ -11,7 +11,7 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from omcore.capture.temp_files.files import IMAGES_PREFIX, listing, place_of
+from omcore.capture.temp_files.home_search import IMAGES_PREFIX, listing, place_of
 from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.saved.file_format import Label, is_saved_job
 from omcore.checkpoints.saved.marks import mark_of

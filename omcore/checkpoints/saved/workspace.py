@@ -10,7 +10,7 @@ import shutil
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
-from omcore.capture.temp_files.files import IMAGES_PREFIX as PREFIX
+from omcore.capture.temp_files.home_search import IMAGES_PREFIX as PREFIX
 from omcore.common.text import clean
 from omcore.errors import Refused
 

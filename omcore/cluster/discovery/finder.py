@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from omcore.cluster.discovery.address_book import AddressBook
+from omcore.cluster.discovery.host_names import keep_resolved
 from omcore.cluster.discovery.lan import Lan, Situation
 from omcore.cluster.discovery.map_file import find_map
-from omcore.cluster.discovery.names import keep_resolved
 from omcore.cluster.discovery.openmosix import parse_lines, parse_map
 from omcore.config import DEFAULT_PORT, Config
 from omcore.protocol import requests

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from omcore.cluster.discovery.marks import HOUR_S, MARK_LENGTH, MAX_LABEL, Recogniser, mark
-from omcore.host.sensors.interfaces import InterfaceEntry, interface_entries
+from omcore.host.sensors.network_interfaces import InterfaceEntry, interface_entries
 from omcore.keys.tokens import join_address, split_address
 from omcore.types import NodeId
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from omcore.cluster.transport.join_request import answers_as
 from omcore.errors import ConfigError
-from omcore.keys.state import State
-from omcore.runtime.cluster import load_known
+from omcore.keys.node_directory import State
+from omcore.runtime.known_nodes import load_known
 
 
 def lock_state(directory: Path) -> int:

@@ -19,9 +19,9 @@ from omcore.keys import own_key
 from omcore.keys.passes import Role
 from omcore.keys.provision import MAX_SEAT_BYTES, pack_seat, take_seat
 from omcore.protocol import requests
-from omcore.runtime.cluster import MAX_ADDRESSES, save_known
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
+from omcore.runtime.known_nodes import MAX_ADDRESSES, save_known
 from omcore.types import NodeId, NodeInfo
 
 _DIGITS = frozenset("0123456789abcdef")

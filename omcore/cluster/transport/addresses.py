@@ -6,7 +6,7 @@ import ipaddress
 import socket
 
 from omcore.config import DEFAULT_PORT
-from omcore.host.sensors.interfaces import interface_addresses, interfaces_up
+from omcore.host.sensors.network_interfaces import interface_addresses, interfaces_up
 from omcore.keys.tokens import join_address, split_address
 
 _NOT_OURS = ("lo", "docker", "br-", "veth", "virbr", "vnet", "cni", "flannel", "cali", "lxc", "lxd", "podman", "kube")

@@ -16,7 +16,7 @@ import zmq
 from omcore.cluster.transport.addresses import source_of
 from omcore.cluster.transport.base import Failure, TransportStats
 from omcore.cluster.transport.counters import Tally
-from omcore.cluster.transport.sockets import Socket, client_socket, endpoint, next_event, watch
+from omcore.cluster.transport.curve_sockets import Socket, client_socket, endpoint, next_event, watch
 from omcore.errors import UsageError
 from omcore.keys.keys import NodeKey
 from omcore.keys.tokens import split_address

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
-from omcore.cluster.transport.sockets import dup_connection, shut
+from omcore.cluster.transport.curve_sockets import dup_connection, shut
 
 MAX_INBOUND = 256
 

@@ -8,11 +8,11 @@ import time
 
 import zmq
 
-from omcore.cluster.transport.sockets import client_socket, endpoint, new_context, next_event, watch
+from omcore.cluster.transport.curve_sockets import client_socket, endpoint, new_context, next_event, watch
 from omcore.errors import NotTrusted, OmError, PeerUnreachable
 from omcore.keys.invites import accept_joined, check_token, make_join
 from omcore.keys.keys import NodeKey
-from omcore.keys.state import State
+from omcore.keys.node_directory import State
 from omcore.keys.tokens import Token, join_address, split_address
 from omcore.types import NodeId
 

@@ -12,11 +12,11 @@ import ipaddress
 import logging
 from collections.abc import Awaitable, Callable
 
+from omcore.cluster.transport.address_changes import InterfaceWatch
 from omcore.cluster.transport.addresses import default_listen, public_addresses
 from omcore.cluster.transport.base import Transport
-from omcore.cluster.transport.interfaces import InterfaceWatch
 from omcore.errors import OmError, TransportError
-from omcore.host.sensors.interfaces import interface_addresses
+from omcore.host.sensors.network_interfaces import interface_addresses
 from omcore.keys.tokens import join_address, split_address
 from omcore.runtime.context import Context
 

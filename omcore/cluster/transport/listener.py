@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 import zmq
 
-from omcore.cluster.transport.sockets import Context, endpoint, plain_host, server_socket
+from omcore.cluster.transport.curve_sockets import Context, endpoint, plain_host, server_socket
 from omcore.config import ENGINE_PORTS
 from omcore.errors import TransportError
 from omcore.keys.keys import NodeKey

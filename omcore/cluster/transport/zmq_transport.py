@@ -21,15 +21,15 @@ import zmq
 
 from omcore.cluster.transport.base import MAX_PACKET_BYTES, NO_KEYS, Bounds, Failure, Packet, TransportStats
 from omcore.cluster.transport.counters import Tally
-from omcore.cluster.transport.dials import MAX_DIALS, TWO_WAY, Dial, Dials, Peer
-from omcore.cluster.transport.inbound import Inbound
-from omcore.cluster.transport.listener import Listener
-from omcore.cluster.transport.sockets import (
+from omcore.cluster.transport.curve_sockets import (
     connection_of,
     new_context,
     plain_host,
     shut,
 )
+from omcore.cluster.transport.dials import MAX_DIALS, TWO_WAY, Dial, Dials, Peer
+from omcore.cluster.transport.inbound import Inbound
+from omcore.cluster.transport.listener import Listener
 from omcore.cluster.transport.zap import Refusal, Zap
 from omcore.errors import TransportError
 from omcore.keys.keys import NodeKey

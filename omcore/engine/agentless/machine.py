@@ -16,10 +16,10 @@ from omcore.engine.agentless.login import Login
 from omcore.errors import OmError, PeerUnreachable
 from omcore.host.linux.proc import TICKS_PER_S, Stat
 from omcore.host.sensors.host import HostSensor
-from omcore.host.sensors.limits import Limits
-from omcore.host.sensors.processes import differs, row_of
+from omcore.host.sensors.node_limits import Limits
+from omcore.host.sensors.process_scan import differs, row_of
 from omcore.host.sensors.session_changes import SessionChange, SessionTracker
-from omcore.host.sensors.sessions import SessionSensor, parse_connection
+from omcore.host.sensors.session_scan import SessionSensor, parse_connection
 from omcore.types import (
     VIEW_ONLY,
     Connection,

@@ -14,7 +14,7 @@ from omcore.common.text import clean
 from omcore.host.linux.proc import PAGE_BYTES, Stat, parse_stat
 from omcore.host.sensors.logins import parse_who
 from omcore.host.sensors.session_leaders import LOGINS
-from omcore.host.sensors.sessions import parse_sockets
+from omcore.host.sensors.session_scan import parse_sockets
 from omcore.language.programs import MULTIPLEXERS
 from omcore.types import Connection, LoadSample, replace
 
@@ -99,7 +99,7 @@ def names(lines: Iterable[str]) -> Names:
 
 
 class ToldHost(msgspec.Struct):
-    """A remote machine's processes and logins, from `there.sh`.  Implements `omcore.host.sensors.sessions.Host`."""
+    """A remote machine's processes and logins, from `there.sh`.  Implements `omcore.host.sensors.session_scan.Host`."""
 
     stats: dict[int, Stat]
     known: Names

@@ -67,7 +67,7 @@ from omcore.moves.driver.takeover import Takeovers
 from omcore.moves.parts import leaver
 from omcore.moves.parts.home import Parts
 from omcore.moves.parts.runner import PartRunner
-from omcore.pods.control import limits
+from omcore.pods.control import guest_limits
 from omcore.protocol.messages import (
     AskOwner,
     NotOwner,
@@ -204,7 +204,7 @@ class JobManager:
         undelivered = await asyncio.to_thread(self._ends.recover)
         records = await asyncio.to_thread(lambda: [leaver.recovered(self.records, one) for one in self.records.load()])
         self.jobs.grants.sweep()
-        limits.sweep()
+        guest_limits.sweep()
         self.records.sweep_images({record.job for record in records})
         await asyncio.to_thread(self.jobs.addresses.sweep)
         claiming = {record.job for record in records if self.takeovers.unfinished(record) is not None}

@@ -60,19 +60,20 @@ from omcore.host.linux.net.firewall import firewall_here
 from omcore.host.processor.cpuid import this_kind
 from omcore.host.sensors.gpus import cuda_devices, kinds_of
 from omcore.host.sensors.host import HostSensor
-from omcore.host.sensors.processes import ProcessSensor
+from omcore.host.sensors.process_scan import ProcessSensor
 from omcore.host.sensors.speed import known_speed
 from omcore.jobs.attach import Attach
 from omcore.jobs.rename_node import rename_node
 from omcore.keys import own_key
 from omcore.keys.guard import Guard, Verdict
 from omcore.keys.keys import NODE_KEY
+from omcore.keys.node_directory import State, open_state
 from omcore.keys.passes import Role
-from omcore.keys.state import State, open_state
 from omcore.language.alert_rules import Rule
 from omcore.language.node_names import usable_name
 from omcore.monitor.alerts import Alerting, configured_rules
 from omcore.monitor.busiest import BusiestPrograms
+from omcore.monitor.cluster_journal import Journal
 from omcore.monitor.decisions import Decisions
 from omcore.monitor.diagnostics import Diagnostics
 from omcore.monitor.ends import Ends
@@ -80,16 +81,15 @@ from omcore.monitor.follow import Follow
 from omcore.monitor.gauges import Gauging
 from omcore.monitor.hardware import Hardware
 from omcore.monitor.history import Figures, HistoryFile, Recorder
-from omcore.monitor.journal import Journal
+from omcore.monitor.kept_output import JobOutputs
 from omcore.monitor.local import LocalView
 from omcore.monitor.metrics import MetricsServer
 from omcore.monitor.move_counts import MoveCounts
 from omcore.monitor.named_jobs import NamedJobs
 from omcore.monitor.news import News
 from omcore.monitor.one_process import OneProcess
-from omcore.monitor.output import JobOutputs
 from omcore.monitor.overview import Overview
-from omcore.monitor.processes import ProcessLists
+from omcore.monitor.process_lists import ProcessLists
 from omcore.monitor.sessions import Sessions
 from omcore.moves.adopting.process_requests import ProcessRequests
 from omcore.moves.driver.reachability import Reachability
@@ -99,10 +99,10 @@ from omcore.protocol import messages, requests
 from omcore.protocol.codec import PROTO
 from omcore.protocol.messages import PEER
 from omcore.runtime.audit_trail import AuditTrail
-from omcore.runtime.cluster import MAX_ADDRESSES, Cluster
 from omcore.runtime.context import Context
 from omcore.runtime.control_socket import ControlServer
 from omcore.runtime.handlers import Handlers, HandlerTable
+from omcore.runtime.known_nodes import MAX_ADDRESSES, Cluster
 from omcore.runtime.receipts import Receipts
 from omcore.runtime.rpc import Calls
 from omcore.runtime.tasks import logging_errors, tick_each

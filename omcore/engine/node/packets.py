@@ -14,8 +14,8 @@ from omcore.keys.guard import Guard, Verdict
 from omcore.protocol import messages
 from omcore.protocol.messages import GOSSIP_KIND, PEER, ROWS
 from omcore.runtime import updates
-from omcore.runtime.cluster import VERSION_LIMIT
 from omcore.runtime.context import LOOK_ONLY, Context
+from omcore.runtime.known_nodes import VERSION_LIMIT
 from omcore.types import Drop, NodeId
 
 log = logging.getLogger(__name__)

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.capture.temp_files.files import PLACES, is_login_file, paths_in, place_of
+from omcore.capture.temp_files.home_search import PLACES, is_login_file, paths_in, place_of
 from omcore.files.places.table import IN_MEMORY, KERNEL, LOCAL, TEMPORARY, Work
 from omcore.host.linux import procfs, syscalls
 from omcore.protocol.messages.disks import (

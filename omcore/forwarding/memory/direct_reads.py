@@ -10,7 +10,7 @@ import os
 import struct
 import time
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.forwarding import fuse, holdings
 from omcore.forwarding.memory import regions
 from omcore.host.linux import procfs, syscalls
@@ -25,7 +25,7 @@ _INTO_SEVERAL = x86_64_calls("readv", "preadv", "preadv2")
 def start() -> int:
     """Start, from the shim, the process that inspects read buffers, and return the socket for `DirectReads`."""
     ours, theirs = syscalls.socketpair()
-    processes.start_own(holdings.SERVER, [theirs], lambda: _serve(theirs))
+    pod_processes.start_own(holdings.SERVER, [theirs], lambda: _serve(theirs))
     return ours
 
 
@@ -45,7 +45,7 @@ def _reads_into_shared(thread: int) -> bool:
         return False
     pieces = [(address := int(words[2], 16), count := int(words[3], 16))]
     if call in _INTO_SEVERAL:
-        pieces = list(_PIECE.iter_unpack(processes.peek(thread, address, (count & 0xFFFF) * _PIECE.size)))
+        pieces = list(_PIECE.iter_unpack(pod_processes.peek(thread, address, (count & 0xFFFF) * _PIECE.size)))
     return any(at < one.end and one.start < at + size for one in regions.paged_mappings(thread) for at, size in pieces)
 
 

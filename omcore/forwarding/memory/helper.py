@@ -12,7 +12,7 @@ import os
 import struct
 import time
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.common.libc import libc
 from omcore.forwarding.memory import regions
 from omcore.forwarding.memory.directory import BLOCK
@@ -77,7 +77,7 @@ class Helper:
         found_at = time.monotonic()
         while True:
             began = time.thread_time()
-            for pid in processes.pids():
+            for pid in pod_processes.pids():
                 try:
                     for region, offset in _awaited(pid):
                         _call(X86_64["futex"], self._file(region)[1] + offset, _WAKE, _EVERYBODY)

@@ -6,8 +6,8 @@ import os
 import sys
 import time
 
-from omcore.capture import processes
-from omcore.capture.temp_files.files import PAGED
+from omcore.capture import pod_processes
+from omcore.capture.temp_files.home_search import PAGED
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.forwarding.holdings import SERVER
@@ -76,7 +76,7 @@ class JobMemory:
         """
         if self.paged and (why := self.ask()["gathers"]):
             raise ValueError(f"another worker is returning for {why}")
-        if fresh := regions.unpaged(tree, processes.pids()):
+        if fresh := regions.unpaged(tree, pod_processes.pids()):
             if self._lent():
                 raise ValueError("a worker that has returned to the job may use that memory too")
             if len(self._files) + len(fresh) > regions.MOST:
@@ -91,7 +91,7 @@ class JobMemory:
 
     def _hold_and_page(self, fresh: set[Region], clock: Clock) -> None:
         def users() -> list[int]:
-            found = regions.users(processes.pids())
+            found = regions.users(pod_processes.pids())
             return sorted({pid for which in fresh for pid in found.get(which, ())})
 
         waits = Waits(users(), clock)
@@ -99,7 +99,7 @@ class JobMemory:
             try:
                 hold.take(users)
                 waits.confirm()
-                passing, pids = real_files.passes_descriptors(processes.pids()), users()
+                passing, pids = real_files.passes_descriptors(pod_processes.pids()), users()
                 if passing or not set(pids) <= set(hold.threads.values()):
                     raise ValueError("its job is passing descriptors")
                 for pid, text in regions.obstacles(fresh, pids):
@@ -130,7 +130,7 @@ class JobMemory:
         if not self.paged:
             orders, theirs = syscalls.socketpair(packets=True)
             given = [*pager.mount(), theirs]
-            processes.start_own(SERVER, given, lambda: keeper.Keeper(*given).serve())
+            pod_processes.start_own(SERVER, given, lambda: keeper.Keeper(*given).serve())
             self._orders = orders
 
     # -- the end
@@ -170,8 +170,8 @@ class JobMemory:
                     worker_memory.say(link, worker_memory.RESUME)
 
     def _switch(self, links: list[int]) -> None:
-        pids = processes.pids()
-        if not processes.all_stopped() or real_files.passes_descriptors(pids):
+        pids = pod_processes.pids()
+        if not pod_processes.all_stopped() or real_files.passes_descriptors(pids):
             return
         rehearse(pids)
         if self.ask()["workers"] != len(links) or not self.collect():

@@ -12,12 +12,12 @@ import stat
 import struct
 import time
 
-from omcore.capture import processes
-from omcore.capture.temp_files.files import PAGED
+from omcore.capture import pod_processes
+from omcore.capture.temp_files.home_search import PAGED
 from omcore.forwarding import fuse, holdings, restarts
+from omcore.forwarding.fuse_nodes import Node
 from omcore.forwarding.memory.blocks import Blocks
 from omcore.forwarding.memory.helper import PAGE, Helper
-from omcore.forwarding.nodes import Node
 from omcore.host.linux import syscalls
 
 CONTENDED = "memory that it kept passing back and forth"
@@ -38,7 +38,7 @@ def mount() -> tuple[int, int]:
     os.makedirs(PAGED, 0o755, exist_ok=True)
     device = fuse.mount(holdings.SERVER, PAGED, PAGE)
     ours, theirs = syscalls.socketpair()
-    processes.start_own(holdings.SERVER, [theirs], Helper(theirs).serve)
+    pod_processes.start_own(holdings.SERVER, [theirs], Helper(theirs).serve)
     return device, ours
 
 

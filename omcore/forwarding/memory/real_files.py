@@ -11,7 +11,7 @@ import os
 import time
 
 from omcore.capture.kinds.memory import contents, nameless
-from omcore.capture.kinds.memory.calls import Helpers
+from omcore.capture.kinds.memory.calls_inside import Helpers
 from omcore.forwarding.memory import regions
 from omcore.forwarding.memory.pager import store_whole
 from omcore.host.linux import procfs

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import stat
 
-from omcore.capture import elf, processes
-from omcore.capture.temp_files.files import PAGED
+from omcore.capture import elf, pod_processes
+from omcore.capture.temp_files.home_search import PAGED
 from omcore.forwarding.holdings import is_semaphore
 from omcore.host.linux import io_uring, procfs
 
@@ -52,7 +52,7 @@ def mappings(pids: Iterable[int], flags: bool = False) -> Iterator[tuple[Region,
         except (FileNotFoundError, ProcessLookupError):
             continue
         except PermissionError:
-            if processes.is_fork_of_shim(pid):
+            if pod_processes.is_fork_of_shim(pid):
                 continue
             raise
         for one in found:

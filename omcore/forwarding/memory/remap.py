@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import processes
-from omcore.capture.kinds.memory.calls import Helpers
+from omcore.capture import pod_processes
+from omcore.capture.kinds.memory.calls_inside import Helpers
 from omcore.capture.kinds.memory.contents import View
 from omcore.capture.tracing.agent import Agent, DescriptorPasser
 from omcore.forwarding.memory import regions
@@ -98,7 +98,9 @@ class _Change:
     def copy_private_pages(self) -> None:
         for agent, new, old in self._mappings:
             for start, end in View(agent.pid, old.start, old.size, 0, old.shared).own_pages(old.size):
-                processes.poke(agent.pid, new + start, processes.peek(agent.pid, old.start + start, end - start))
+                pod_processes.poke(
+                    agent.pid, new + start, pod_processes.peek(agent.pid, old.start + start, end - start)
+                )
 
     def commit(self) -> None:
         try:

@@ -11,7 +11,7 @@ import os
 import select
 import sys
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.forwarding.memory import regions
 from omcore.forwarding.memory.remap import CannotRemap, HalfDone, rehearse, remap
 from omcore.host.linux import syscalls
@@ -64,7 +64,7 @@ def take_real_files(link: int, pids: list[int]) -> bool:
         remap(pids, {which: f"/proc/self/fd/{files[number]}" for which, number in regions.paged(pids).items()})
     except (OSError, SeizeError, IndexError, HalfDone) as error:
         print(f"its shared memory could not be replaced: {error}", file=sys.stderr, flush=True)
-        processes.kill_job()
+        pod_processes.kill_job()
     finally:
         for fd in files:
             os.close(fd)

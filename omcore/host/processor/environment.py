@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from omcore.host.processor.features import BITS, OF_GLIBC, V3
-from omcore.host.processor.history import History
 from omcore.host.processor.kind import Kind
+from omcore.host.processor.past_processors import History
 
 _TUNABLES, _HWCAPS = "GLIBC_TUNABLES", "glibc.cpu.hwcaps="
 _WITHOUT_AVX512 = {

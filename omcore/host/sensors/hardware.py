@@ -7,7 +7,7 @@ from pathlib import Path
 
 import psutil
 
-from omcore.host.sensors.limits import Limits
+from omcore.host.sensors.node_limits import Limits
 from omcore.types import HardwareView
 
 CPU_CHIPS = frozenset(("coretemp", "k10temp", "zenpower", "cpu_thermal", "soc_thermal"))

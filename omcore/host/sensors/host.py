@@ -10,11 +10,11 @@ import os
 from collections.abc import Callable, Collection
 
 from omcore.host.linux import procfs
-from omcore.host.linux.memory import ARCSTATS, available_bytes
+from omcore.host.linux.available_memory import ARCSTATS, available_bytes
 from omcore.host.linux.proc import cpu_ticks, tree
 from omcore.host.sensors.busy_processes import Unit, units
 from omcore.host.sensors.job_trees import JobTrees
-from omcore.host.sensors.limits import Limits, detect
+from omcore.host.sensors.node_limits import Limits, detect
 from omcore.host.sensors.shared_pages import SharedPages
 from omcore.host.sensors.task_meter import TaskMeter
 from omcore.types import LoadSample

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from omcore.host.linux.memory import oom_kills
+from omcore.host.linux.available_memory import oom_kills
 
 LATELY_S = 5.0
 """A large process takes seconds to exit, and what it leaves behind delays the end of its job."""

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import Stat, cpu_ns, run_wait_ns, stat, task_ids
-from omcore.host.sensors.processes import KERNEL_THREAD
+from omcore.host.sensors.process_scan import KERNEL_THREAD
 
 SEAT = Path("/run/systemd/seats/seat0")
 BUSY = 0.2  # of a core; the owner's programs compete with the guests at first

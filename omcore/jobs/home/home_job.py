@@ -25,12 +25,12 @@ from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
 from omcore.jobs.home.doubts import AWAITED, doubt_view, waits_view
 from omcore.jobs.home.exit_messages import farewell, left_behind
+from omcore.jobs.home.home_streams import Terminal
 from omcore.jobs.home.interfaces import Checkpoints
 from omcore.jobs.home.job_view import job_view
 from omcore.jobs.home.lost_runner import RunnerWatch
 from omcore.jobs.home.progress import BY_ITSELF, MoveProgress
 from omcore.jobs.home.streams import HomeStreams
-from omcore.jobs.home.terminal import Terminal
 from omcore.jobs.home.use_record import UseRecord
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.move_log import MoveLog

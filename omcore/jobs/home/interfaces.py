@@ -9,7 +9,7 @@ from omcore.handoff.home import Home
 from omcore.handoff.inputs import Input
 from omcore.handoff.outcome import Outcome
 from omcore.handoff.records import End, Epoch
-from omcore.jobs.home.terminal import Terminal
+from omcore.jobs.home.home_streams import Terminal
 from omcore.jobs.store import Meta
 from omcore.runtime.context import Context
 from omcore.types import JobId, NodeId, Protection

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from omcore.jobs.home.terminal import Viewer
+from omcore.jobs.home.home_streams import Viewer
 from omcore.protocol import pieces, requests
 
 

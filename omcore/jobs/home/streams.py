@@ -12,8 +12,8 @@ from omcore.common.text import clean
 from omcore.handoff import inputs
 from omcore.handoff.records import End, Epoch
 from omcore.jobs.home.descriptors import DescriptorRelay
+from omcore.jobs.home.home_streams import Terminal
 from omcore.jobs.home.interfaces import JobAtHome
-from omcore.jobs.home.terminal import Terminal
 from omcore.jobs.store import Meta
 from omcore.protocol import requests
 from omcore.protocol.frames import ALONE, ONLY_OTHERS, OTHERS, STEPS, STREAMS

@@ -12,7 +12,7 @@ import os
 import stat
 from collections.abc import Iterator
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.compare.databases import LOCKED_BYTES
 from omcore.capture.kinds.descriptors import home_locks
 from omcore.capture.kinds.memory import record_locks
@@ -81,7 +81,7 @@ def deposit(frozen: tuple[str, int, PlaceTable], server: int) -> None:
             if stat.S_ISDIR(os.stat(f"/proc/{pid}/fd/{fd}").st_mode):
                 text = f"it has locked the directory {link}, which on another node would keep nobody out"
                 raise CheckpointFailed(text, "Try again when it has released the lock.")
-            if words[1] in ("FLOCK", "OFDLCK") and (ours := processes.borrow(pid, fd)) >= 0:
+            if words[1] in ("FLOCK", "OFDLCK") and (ours := pod_processes.borrow(pid, fd)) >= 0:
                 opened.callback(os.close, ours)
                 files.append(ours)
             elif (words[1], words[3]) == ("POSIX", "READ"):

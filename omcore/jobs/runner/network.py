@@ -16,7 +16,7 @@ from omcore.errors import OmError, PeerUnreachable, PodError, Refused, RemotePro
 from omcore.jobs.context import JobContext
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import TapSpec
-from omcore.pods.home_network import names, orders
+from omcore.pods.home_network import orders, resolver_files
 from omcore.pods.home_network.relays import uid_of
 from omcore.pods.home_network.requirements import tun_checks
 from omcore.protocol.messages import AskNetwork, Network
@@ -57,8 +57,8 @@ class RunnerNetwork:
         if home is not None and (needed or self._offered is None):
             with contextlib.suppress(*(() if needed else (OmError,))):
                 await self._ask(home)
-        offered = self._offered or Network(None, names.resolv_conf(), names.hosts())
-        files = {"resolv.conf": offered.resolv_conf, "hosts": names.with_own_name(offered.hosts)}
+        offered = self._offered or Network(None, resolver_files.resolv_conf(), resolver_files.hosts())
+        files = {"resolv.conf": offered.resolv_conf, "hosts": resolver_files.with_own_name(offered.hosts)}
         return TapSpec(self._jobs.records.network(self._id).home_ports, offered.small_windows, files)
 
     async def attach(self, pod: Pod, home: NodeId | None, needed: bool) -> None:

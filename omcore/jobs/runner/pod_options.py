@@ -18,7 +18,7 @@ from omcore.handoff.records import Epoch
 from omcore.jobs.context import JobContext
 from omcore.jobs.runner.home_view import view_for
 from omcore.jobs.runner.spool_place import spool_place
-from omcore.pods.control import limits
+from omcore.pods.control import guest_limits
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import PodSpec, TapSpec
 from omcore.types import Account, HomeDoor, JobId, NodeId
@@ -80,11 +80,11 @@ class PodOptions:
 
         def enter() -> None:
             if user is not None:
-                limits.share_cores(self._id, epoch, user, shim)
+                guest_limits.share_cores(self._id, epoch, user, shim)
                 if view is not None:
                     with contextlib.suppress(OSError):  # its death is the watch's business
-                        limits.share_cores(_VIEWS, Epoch(0, 0), user, view.pid())
-            limits.confine(self._id, epoch, config.guest_tasks, config.guest_memory, user, shim)
+                        guest_limits.share_cores(_VIEWS, Epoch(0, 0), user, view.pid())
+            guest_limits.confine(self._id, epoch, config.guest_tasks, config.guest_memory, user, shim)
 
         if home != self._context.me and (user is not None or config.guest_tasks or config.guest_memory):
             self._unconfined.discard(epoch)
@@ -95,7 +95,7 @@ class PodOptions:
     def remove_cgroups(self, epoch: Epoch) -> None:
         """Remove a dead pod's cgroups.  The search takes milliseconds, and is skipped if it certainly has none."""
         if epoch not in self._unconfined:
-            limits.lift(self._id, epoch)
+            guest_limits.lift(self._id, epoch)
         self._unconfined.discard(epoch)
 
     def sweep_disk(self) -> Coroutine[Any, Any, None]:

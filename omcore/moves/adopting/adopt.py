@@ -21,10 +21,10 @@ import time
 from collections.abc import AsyncIterator
 
 from omcore.adoption import deputy_program
+from omcore.adoption.adoption_rules import Adopter, guard, notes
 from omcore.adoption.deputy_registry import Adopted, DeputyRegistry, is_deputy_in_place
 from omcore.adoption.hints import NEXT_TIME, with_preflight
-from omcore.adoption.rules import Adopter, guard, notes
-from omcore.adoption.steps import Inspection, stand
+from omcore.adoption.inspection import Inspection, stand
 from omcore.adoption.yama import permission
 from omcore.common import build, faults
 from omcore.common.text import clean

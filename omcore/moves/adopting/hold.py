@@ -14,8 +14,8 @@ from pathlib import Path
 import msgspec
 
 from omcore.adoption import holder, image
-from omcore.adoption.rules import is_below_su, parent_to_hold
-from omcore.capture import processes
+from omcore.adoption.adoption_rules import is_below_su, parent_to_hold
+from omcore.capture import pod_processes
 from omcore.errors import TRANSIENT, CheckpointFailed, OmError, PodError
 from omcore.handoff.records import FIRST
 from omcore.host.criu import Criu
@@ -112,7 +112,7 @@ class Hold:
                 await self.thaw()
             except PodError as error:
                 await self.end()
-                self._continue_all_but(processes.stopped_by_user(before))
+                self._continue_all_but(pod_processes.stopped_by_user(before))
                 if self._ended.done() and isinstance(refusal := self._ended.exception(), OmError):
                     raise refusal from error
                 raise CheckpointFailed(_HOLDER_ENDED, "Try again.") from error
@@ -124,7 +124,7 @@ class Hold:
     def _continue_all_but(self, asleep: list[int]) -> None:
         """Resume what CRIU has left stopped for a holder that was killed."""
         for task in reversed(tasks := self._tasks()):
-            if task.pid in processes.stopped_by_user(tasks) and task.pid not in asleep:
+            if task.pid in pod_processes.stopped_by_user(tasks) and task.pid not in asleep:
                 self._signal(task.pid, task.start, signal.SIGCONT)
 
     def _signal(self, pid: int, start: int, number: int) -> None:

@@ -38,10 +38,10 @@ from omcore.moves.driver.node_checks import (
 )
 from omcore.moves.driver.options import HAS_GPUS, check_options, is_lazy
 from omcore.moves.driver.past_times import NOTHING, PastTimes
-from omcore.moves.driver.queue import Queue
 from omcore.moves.driver.reachability import Reachability
 from omcore.moves.driver.retry import MOST_TRIES, with_looks, with_retries
 from omcore.moves.driver.tracks import Tracks
+from omcore.moves.driver.waiting_moves import Queue
 from omcore.preflight.needs import Needs
 from omcore.preflight.obstacles import named_after_move
 from omcore.protocol.messages import Examined

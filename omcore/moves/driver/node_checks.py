@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from omcore.capture.temp_files.files import PLACES
+from omcore.capture.temp_files.home_search import PLACES
 from omcore.common.text import mib
 from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError
 from omcore.files import scratch

@@ -9,14 +9,14 @@ from collections.abc import Iterable
 
 import msgspec
 
-from omcore.capture.temp_files.files import PLACES, RUN
+from omcore.capture.temp_files.home_search import PLACES, RUN
 from omcore.common.text import clean
 from omcore.errors import NotMovable, PodError, Refused
 from omcore.files import scratch
 from omcore.files.home_mount import mount_checks
 from omcore.host.linux import freezer
 from omcore.host.private_criu import note_wanted
-from omcore.host.processor.history import new_history
+from omcore.host.processor.past_processors import new_history
 from omcore.jobs.network_options import checked_tcp
 from omcore.jobs.ownership import account_for
 from omcore.jobs.processors import kinds

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from omcore.errors import OmError
 from omcore.host.processor.features import in_words
-from omcore.host.processor.history import History, history_of
 from omcore.host.processor.kind import kind_of
+from omcore.host.processor.past_processors import History, history_of
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.migrate import Migrator

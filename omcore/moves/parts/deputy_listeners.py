@@ -12,7 +12,7 @@ import os
 import secrets
 import socket
 
-from omcore.capture.temp_files.files import CALLS, DEPUTIES_SOCKET
+from omcore.capture.temp_files.home_search import CALLS, DEPUTIES_SOCKET
 from omcore.common.credentials import FileUser
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.home_view import HomeView

@@ -21,8 +21,8 @@ import msgspec
 
 from omcore.adoption import image
 from omcore.adoption.deputy_registry import is_deputy_in_place
+from omcore.adoption.inspection import Inspection, stand
 from omcore.adoption.part_rules import STOPPED, shares_input
-from omcore.adoption.steps import Inspection, stand
 from omcore.common import faults
 from omcore.common.stored import replace_file
 from omcore.errors import IN_A_MOMENT, NEEDS_CRIU, TRANSIENT, CheckpointFailed, NotMovable, PodError

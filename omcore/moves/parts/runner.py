@@ -8,8 +8,8 @@ import os
 from collections.abc import Iterator
 from weakref import WeakValueDictionary
 
+from omcore.adoption.inspection import Inspection, stand
 from omcore.adoption.part_rules import STOPPED
-from omcore.adoption.steps import Inspection, stand
 from omcore.common.text import clean
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.files.home_mount import check_door
@@ -17,8 +17,8 @@ from omcore.forwarding import fuse
 from omcore.forwarding.holdings import MACHINE
 from omcore.handoff.records import FIRST, first_record
 from omcore.host.linux.proc import tree
-from omcore.host.processor.history import history_of
-from omcore.host.processor.rules import TRACED_JOB, TRACED_WORKER
+from omcore.host.processor.allowed_processors import TRACED_JOB, TRACED_WORKER
+from omcore.host.processor.past_processors import history_of
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy

@@ -13,7 +13,7 @@ from collections.abc import Set
 from pathlib import Path
 
 from omcore.host.linux.proc import CROWD_GROUP
-from omcore.pods.control.limits import group_of
+from omcore.pods.control.guest_limits import group_of
 
 _WEIGHTS = {1: ("cpu.shares", 1024), 2: ("cpu.weight", 100)}  # of one process
 _MOST_CORES = 100

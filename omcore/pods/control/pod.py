@@ -26,7 +26,7 @@ from typing import Any, Self
 import msgspec
 
 from omcore.capture.criu_images import MAX_RELAY, RELAY
-from omcore.capture.temp_files.files import LIVE
+from omcore.capture.temp_files.home_search import LIVE
 from omcore.common.text import clean
 from omcore.errors import (
     MAY_HAVE_STARTED,
@@ -47,7 +47,7 @@ from omcore.host.criu import (
     probe_argv,
     restore_argv,
 )
-from omcore.host.processor.history import history_of
+from omcore.host.processor.past_processors import history_of
 from omcore.pods.control.counts import reading_of
 from omcore.pods.control.events import (
     Continued,

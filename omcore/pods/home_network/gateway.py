@@ -12,13 +12,13 @@ from collections.abc import Callable
 from omcore.errors import Refused, RemoteProtocolError
 from omcore.host.linux.net.tap import HOME4, LOOPBACK4
 from omcore.pods.home_network import packets
+from omcore.pods.home_network.allowed_traffic import Rules
 from omcore.pods.home_network.callers import REPEATED_S, Callers
 from omcore.pods.home_network.connection import CALM, DONE, FRAMES, HOLD, JOIN, LEAVE, LINGER_S, GatewayConnection
 from omcore.pods.home_network.orders import Open
 from omcore.pods.home_network.packets import TCP, UDP, Flow
 from omcore.pods.home_network.passt import Passt, check_free
 from omcore.pods.home_network.routes import has_route
-from omcore.pods.home_network.rules import Rules
 from omcore.protocol.codec import unpack
 from omcore.types import HomeDoor, NodeId, replace
 

@@ -21,9 +21,9 @@ from omcore.host.linux.net import tap
 from omcore.language.ports import clash
 from omcore.pods.home_network import packets
 from omcore.pods.home_network.connection import BATCH
-from omcore.pods.home_network.names import stand_ins
 from omcore.pods.home_network.orders import Open, Program
 from omcore.pods.home_network.requirements import BUFFER_BYTES
+from omcore.pods.home_network.resolver_files import stand_ins
 from omcore.pods.home_network.stream import Stream
 from omcore.types import JobId, JobPort
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from omcore.capture.temp_files.files import place_of
+from omcore.capture.temp_files.home_search import place_of
 from omcore.common.text import clean
 from omcore.preflight.job_facts import ComparedFile
 from omcore.preflight.table import row_of

@@ -16,7 +16,7 @@ import os
 import stat
 from collections.abc import Iterable, Iterator
 
-from omcore.capture.temp_files.files import place_of
+from omcore.capture.temp_files.home_search import place_of
 from omcore.common.text import clean
 from omcore.host.linux import procfs
 from omcore.host.linux.call_numbers import NATIVE

@@ -11,7 +11,7 @@ from enum import Enum
 
 import msgspec
 
-from omcore.decisions.leases import Promises
+from omcore.decisions.lease_rules import Promises
 from omcore.handoff import messages as handoff
 from omcore.protocol.codec import MAX_PEER_BYTES, Codec
 from omcore.protocol.messages import (

@@ -116,7 +116,7 @@ class Stranded(msgspec.Struct, frozen=True):
     """From runner to home, once a second: the job is held up by a CPU instruction that the runner lacks."""
 
     job: JobId
-    history: str  # of `omcore.host.processor.history`
+    history: str  # of `omcore.host.processor.past_processors`
 
 
 class AskNetwork(msgspec.Struct, frozen=True):

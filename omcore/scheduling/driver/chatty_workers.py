@@ -7,7 +7,7 @@ import logging
 import msgspec
 
 from omcore.adoption.balancer_rules import CALL_S, RETURNS_ABOVE
-from omcore.decisions.rules import LEAST_LOAD
+from omcore.decisions.balancing_rules import LEAST_LOAD
 from omcore.errors import OmError
 from omcore.jobs.registry import Jobs
 from omcore.moves.parts.call_lines import CallLines

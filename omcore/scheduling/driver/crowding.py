@@ -10,7 +10,7 @@ import asyncio
 import logging
 import os
 
-from omcore.capture.temp_files.files import DEPUTY
+from omcore.capture.temp_files.home_search import DEPUTY
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
 from omcore.jobs.registry import Jobs

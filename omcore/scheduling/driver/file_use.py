@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from omcore.decisions.balancing_rules import LEAST_LOAD
 from omcore.decisions.file_cost import Done, FileCost
-from omcore.decisions.rules import LEAST_LOAD
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import io_counters
 from omcore.jobs.registry import Jobs

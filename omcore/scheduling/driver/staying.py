@@ -12,8 +12,8 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from omcore.common.text import clean
+from omcore.decisions.balancing_rules import why_files_hold
 from omcore.decisions.facts import Candidate, Seen
-from omcore.decisions.rules import why_files_hold
 from omcore.errors import OmError, Refused
 from omcore.host.linux import procfs
 from omcore.host.sensors.busy_processes import Unit

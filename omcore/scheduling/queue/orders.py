@@ -11,7 +11,7 @@ from omcore.jobs.home.output_files import with_files
 from omcore.jobs.ownership import as_owner
 from omcore.language.job_settings import changed, checkpoint_setting, list_settings
 from omcore.language.signals import ENDING
-from omcore.monitor.output import read_output
+from omcore.monitor.kept_output import read_output
 from omcore.protocol import requests
 from omcore.protocol.codec import CHUNK
 from omcore.scheduling.queue import large_output

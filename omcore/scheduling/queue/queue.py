@@ -15,8 +15,8 @@ from omcore.common.text import clean
 from omcore.errors import Refused, RemoteProtocolError, UsageError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.info import CWD_CHARS
+from omcore.jobs.job_names import name_of
 from omcore.jobs.job_settings import JobSettings
-from omcore.jobs.names import name_of
 from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
 from omcore.jobs.start import JobStarter, shown_command

@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Callable
 from omcore.errors import UsageError
 from omcore.files.places.survey import needed_places
 from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.names import LONGEST
+from omcore.jobs.job_names import LONGEST
 from omcore.jobs.network_options import network_options_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.start import shown_command

@@ -19,7 +19,7 @@ from omcore.errors import LabError
 from omcore.host.linux import syscalls
 from omcore.host.linux.procfs import start_of
 from omcore.setup.lab import variety
-from omcore.setup.lab.cluster import host_environment
+from omcore.setup.lab.cluster_plan import host_environment
 from omcore.setup.lab.host import go_to
 from omcore.setup.lab.manage import status
 from omcore.setup.lab.plumbing import leave

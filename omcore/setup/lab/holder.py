@@ -18,7 +18,7 @@ from omcore.errors import LabError, OmError
 from omcore.host.linux import syscalls
 from omcore.setup.lab import cgroups, host, own_disks, record
 from omcore.setup.lab import namespaces as ns
-from omcore.setup.lab.cluster import Plan, host_name, host_uptime_s, provision_states
+from omcore.setup.lab.cluster_plan import Plan, host_name, host_uptime_s, provision_states
 from omcore.setup.lab.plumbing import ended_children, leave, receive, report, run_ip
 from omcore.setup.lab.record import LabStatus
 

@@ -16,7 +16,7 @@ from omcore.errors import OmError
 from omcore.host.linux import syscalls
 from omcore.setup.lab import cached_view, own_disks, variety
 from omcore.setup.lab import namespaces as ns
-from omcore.setup.lab.cluster import (
+from omcore.setup.lab.cluster_plan import (
     COMMANDS,
     COVERED,
     ENGINE_LOG,

@@ -28,7 +28,7 @@ from omcore.host.linux import syscalls
 from omcore.host.linux.procfs import start_of
 from omcore.setup.lab import cgroups, record
 from omcore.setup.lab import namespaces as ns
-from omcore.setup.lab.cluster import Plan, host_address, host_name
+from omcore.setup.lab.cluster_plan import Plan, host_address, host_name
 from omcore.setup.lab.holder import hold
 from omcore.setup.lab.plumbing import PROCESS_NAME, receive
 from omcore.setup.lab.record import HostStatus, LabStatus

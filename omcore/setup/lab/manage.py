@@ -23,7 +23,7 @@ from omcore.common import remedies
 from omcore.errors import LabError
 from omcore.setup.lab import namespaces as ns
 from omcore.setup.lab import own_disks, record
-from omcore.setup.lab.cluster import (
+from omcore.setup.lab.cluster_plan import (
     COVERED,
     ENGINE_LOG,
     MAX_HOSTS,

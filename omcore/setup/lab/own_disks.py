@@ -19,7 +19,7 @@ import omcore
 from omcore.common.paths import find_paths
 from omcore.errors import LabError
 from omcore.host.linux import syscalls
-from omcore.setup.lab.cluster import COVERED, Plan, host_name
+from omcore.setup.lab.cluster_plan import COVERED, Plan, host_name
 
 _STORES = "/var/tmp"  # /run and /tmp are often in memory
 _SYSTEM = ("/bin", "/etc", "/lib", "/lib64", "/sbin", "/usr/bin", "/usr/lib", *COVERED)

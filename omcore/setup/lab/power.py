@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from omcore.host.linux.proc import tree
 from omcore.setup.lab import cached_view
-from omcore.setup.lab.cluster import HOST_ROOT
+from omcore.setup.lab.cluster_plan import HOST_ROOT
 from omcore.setup.lab.enter import enter
 from omcore.setup.lab.manage import status
 from omcore.setup.lab.plumbing import name_of

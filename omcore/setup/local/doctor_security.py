@@ -16,8 +16,8 @@ from pathlib import Path
 
 from omcore.client import connect
 from omcore.cluster.transport.addresses import is_private
+from omcore.cluster.transport.curve_sockets import OLDEST, fails_closed, library
 from omcore.cluster.transport.join_request import ask_once
-from omcore.cluster.transport.sockets import OLDEST, fails_closed, library
 from omcore.common import remedies
 from omcore.common.paths import Paths, filesystem, places_in_use, system_socket
 from omcore.errors import EngineUnreachable, NotTrusted, OmError

@@ -16,7 +16,7 @@ from omcore.common.paths import Paths
 from omcore.common.text import clean
 from omcore.config import load_config
 from omcore.errors import ConfigError, OmError, UsageError
-from omcore.host.sensors.interfaces import interface_entries
+from omcore.host.sensors.network_interfaces import interface_entries
 from omcore.protocol.requests import NodeMap
 from omcore.types import DoctorLine, NodeView
 

@@ -22,7 +22,7 @@ from omcore.common import paths
 from omcore.errors import NotTrusted, OmError, UsageError
 from omcore.host.linux import systemd
 from omcore.host.linux.user_name import user_name
-from omcore.pods.control.limits import SUBGROUP
+from omcore.pods.control.guest_limits import SUBGROUP
 from omcore.setup.local.doctor_pods import CAPABILITIES
 from omcore.setup.local.systemd_unit import (
     MARK,

@@ -9,13 +9,13 @@ from __future__ import annotations
 import os
 import struct
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.holding import while_held
 from omcore.common.libc import libc
 from omcore.host.linux import ptrace, syscalls, written_pages
 from omcore.host.linux.file_maps import FileMap
-from omcore.shim.ahead import memory, protocol, threads
+from omcore.shim.ahead import copyable_memory, protocol, threads
 from omcore.shim.ahead.watch import userfaultfd_of
 
 TYPE_CHECKING = False
@@ -120,10 +120,10 @@ def _expect_pages(pid: int, mappings: list[Mapping]) -> int:
     """Return a userfaultfd that takes pages for the mappings of a process that get no huge ones; -1 for none."""
     faults = -1
     try:
-        if processes.filters_calls(pid):
+        if pod_processes.filters_calls(pid):
             return faults
         # CRIU's SIGSTOP may still be on its way, and a tracer could swallow it.
-        if (small := memory.of_small_pages(mappings)) and stops.wait_until_stopped(pid):
+        if (small := copyable_memory.of_small_pages(mappings)) and stops.wait_until_stopped(pid):
             try:
                 faults = while_held(pid, userfaultfd_of)
             finally:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.clocks import Clock
 from omcore.capture.kinds.memory import criu_calls, spans
 from omcore.capture.tracing import stops
@@ -17,7 +17,7 @@ from omcore.common import faults
 from omcore.host.linux import kcmp, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.thread_hold import ThreadHold
-from omcore.shim.ahead import memory, protocol
+from omcore.shim.ahead import copyable_memory, protocol
 from omcore.shim.ahead.watch import Protected, Watch
 from omcore.shim.processor.tracer import Tracer
 
@@ -73,14 +73,14 @@ class Rounds:
             self.end()
 
     def _round(self, clock: Clock) -> dict[str, Any]:
-        found = self._tracer.as_untraced(processes.tasks())
-        if processes.stopped_by_user(found):
+        found = self._tracer.as_untraced(pod_processes.tasks())
+        if pod_processes.stopped_by_user(found):
             raise SeizeError("one of its processes is stopped")
-        wanted = memory.candidates(found, tuple(pid for pid, watch in self.watches.items() if watch.alive()))
+        wanted = copyable_memory.candidates(found, tuple(pid for pid, watch in self.watches.items() if watch.alive()))
         self.waits = Waits((task.pid for task in found), clock, self.waits.lasting())
         hold = self._tracer if self._tracer.traced else ThreadHold()
         try:
-            hold.take(processes.pids)
+            hold.take(pod_processes.pids)
             self.waits.confirm()
             faults.point("source.ahead.held")
             protected = self._protect(list(wanted), set(hold.threads.values()))
@@ -98,14 +98,14 @@ class Rounds:
 
     def _protect(self, wanted: list[int], held: set[int]) -> dict[int, Protected]:
         """Write-protect the memory of the held job, so that later writes can be detected."""
-        if criu_calls.filtered(processes.tasks()):
+        if criu_calls.filtered(pod_processes.tasks()):
             raise SeizeError("it filters its system calls")
         for pid in [pid for pid, watch in self.watches.items() if pid not in held or not watch.alive()]:
             self.watches.pop(pid).close()
         protected = {}
         for pid in sorted(held & {*self.watches, *wanted}):
-            mappings = memory.Mappings(pid)
-            if memory.written_unseen(pid, mappings):
+            mappings = copyable_memory.Mappings(pid)
+            if copyable_memory.written_unseen(pid, mappings):
                 raise SeizeError("it has begun asynchronous I/O")
             # Each of two watches on it would hide writes from the other.
             if any(kcmp.shared(pid, other, kcmp.VM) for other in held - {pid}):

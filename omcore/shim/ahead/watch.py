@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 from bisect import bisect_left, bisect_right
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.memory import spans
 from omcore.capture.kinds.memory.spans import Spans
 from omcore.capture.tracing.agent import Agent
 from omcore.host.linux import procfs, ptrace, written_pages
 from omcore.host.linux.written_pages import PAGE, WATCHED, WRITTEN
-from omcore.shim.ahead.memory import Mappings
+from omcore.shim.ahead.copyable_memory import Mappings
 
 Protected = tuple[list[tuple[int, int, int]], Spans]
 """What a round found in the held process: its runs of pages, and `Watch._thread_areas`."""
@@ -20,7 +20,7 @@ Protected = tuple[list[tuple[int, int, int]], Spans]
 def userfaultfd_of(pid: int) -> int:
     """Return a new userfaultfd for the memory of a held process, which keeps none; raises OSError or SeizeError."""
     with Agent(pid, pid) as agent:
-        faults = processes.borrow(pid, agent.open("userfaultfd", written_pages.OPEN_FLAGS))
+        faults = pod_processes.borrow(pid, agent.open("userfaultfd", written_pages.OPEN_FLAGS))
     if faults < 0:
         raise ptrace.SeizeError(f"process {pid} does not hand over its descriptor")
     return faults

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-    from omcore.capture.terminal import Pty
+    from omcore.capture.pod_terminal import Pty
 
 _LOOK_S, _LOOK_MOST_S = 0.001, 0.25
 _BEHIND_BYTES = 192 << 10  # a full pipe, and what a shell or the C library reads ahead and gives back

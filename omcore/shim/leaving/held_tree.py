@@ -13,7 +13,7 @@ import os
 import select
 import time
 
-from omcore.capture import clocks, criu_images, failures, processes
+from omcore.capture import clocks, criu_images, failures, pod_processes
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.descriptors.inner_terminals import WhileHeld
 from omcore.capture.kinds.memory.criu_calls import filtered
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from omcore.capture.transaction import Repair
     from omcore.shim.leaving.scripted_criu import ScriptedCriu
 
-    Tasks = Callable[[], list[processes.Task]]
+    Tasks = Callable[[], list[pod_processes.Task]]
 
 _PARENT_S, STOPS_S = 2.0, 5.0
 
@@ -109,7 +109,7 @@ class HeldTree:
     `rootless`: CRIU has no capability on the machine.  `around` lists at least the tree, its parent and its siblings.
     """
 
-    def __init__(self, root: int, rootless: bool, around: Tasks = processes.tasks, adopted: bool = False) -> None:
+    def __init__(self, root: int, rootless: bool, around: Tasks = pod_processes.tasks, adopted: bool = False) -> None:
         self.root = root
         self.clock = clocks.Clock(clocks.offset(), root)  # a fork has the clocks of PID 1's children, not its own
         self.pids: list[int] = []  # once it is held
@@ -121,7 +121,7 @@ class HeldTree:
         self._seizure = Seizure(root, self.pids, self._held)
         self._stopping = False  # CRIU leaves the tree stopped, and we do not hold all of it yet
 
-    def tasks(self) -> list[processes.Task]:
+    def tasks(self) -> list[pod_processes.Task]:
         """Return the root's task, followed by its descendants."""
         every = self._around()
         found = [task for task in every if task.pid == self.root]
@@ -131,7 +131,7 @@ class HeldTree:
 
     def tell_user(self, text: str) -> None:
         """Write a message from omview to the root's standard error."""
-        if (fd := processes.borrow(self.root, 2)) >= 0:
+        if (fd := pod_processes.borrow(self.root, 2)) >= 0:
             with open(fd, "wb", buffering=0) as stream:
                 if events(fd, select.POLLOUT, 0) & select.POLLOUT:
                     stream.write(f"omview: {text}\n".encode())
@@ -192,7 +192,7 @@ class HeldTree:
             finally:
                 hold.release()
 
-    def _terminals(self, found: list[processes.Task]) -> WhileHeld | None:
+    def _terminals(self, found: list[pod_processes.Task]) -> WhileHeld | None:
         """Return what guards the terminals that an adopted program has made, if CRIU's calls can be trapped for it."""
         if not self.carried.adopted:
             return None
@@ -294,11 +294,11 @@ class HeldTree:
 
     def _send_signals_again(self) -> None:
         held = self._held.threads
-        processes.resume([pid for pid in self.carried.owed if pid in held])
+        pod_processes.resume([pid for pid in self.carried.owed if pid in held])
         waking.send_again([row for row in self.carried.reports.pending if row[0] in held])
 
     def _continue_unheld(self) -> None:
         if self._stopping:
             asleep = self.carried.asleep
-            processes.resume([task.pid for task in reversed(self.tasks()) if task.pid not in asleep])
+            pod_processes.resume([task.pid for task in reversed(self.tasks()) if task.pid not in asleep])
             self._stopping = False

@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import os
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.host.linux import procfs
 from omcore.protocol.frames import MAX_DATA
 from omcore.shim.inherited.channels import Output
@@ -59,7 +59,7 @@ class Daemons:
 
     def are_over(self) -> bool:
         """Return whether the engine has let go of the pod, and its last process has ended."""
-        return not os.fstat(self._lock).st_nlink and not processes.pids()
+        return not os.fstat(self._lock).st_nlink and not pod_processes.pids()
 
 
 def writes_at_home(pid: int) -> bool:

@@ -7,7 +7,7 @@ import os
 import termios
 import time
 
-from omcore.capture import failures, processes
+from omcore.capture import failures, pod_processes
 from omcore.capture.failures import Refused
 from omcore.capture.file_locks import listed, moments
 from omcore.capture.kind import Changed, Passing, WholeJob
@@ -17,7 +17,7 @@ from omcore.capture.kinds.proc_view import deputy_looks, stat_files
 from omcore.capture.kinds.process import landlock
 from omcore.capture.nfs.watch import FINISH_S
 from omcore.capture.state import criu_words
-from omcore.capture.temp_files.files import leased_by
+from omcore.capture.temp_files.home_search import leased_by
 from omcore.capture.tracing import interrupted_calls
 from omcore.capture.transaction import Transaction, repair
 from omcore.common import faults
@@ -25,13 +25,13 @@ from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.protocol.frames import PAGES_FD
 from omcore.shim import exec, part
-from omcore.shim.ahead import memory
+from omcore.shim.ahead import copyable_memory
 from omcore.shim.ahead.protocol import MEMORY_SOCKET
 from omcore.shim.ahead.rounds import Rounds
 from omcore.shim.ahead.skipping import Skipping
 from omcore.shim.lifecycle.criu import Criu, CriuRun
 from omcore.shim.lifecycle.engine import Engine, micro
-from omcore.shim.lifecycle.files import UsedFiles
+from omcore.shim.lifecycle.following_files import UsedFiles
 from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import Job
 from omcore.shim.lifecycle.parts import Parts
@@ -57,7 +57,7 @@ _FAULTS_OF_CHILDREN = 11  # the field cminflt of /proc/PID/stat
 class _Dump:
     """What was decided for a dump.  `running`: CRIU stops the job.  `own_ipc`: it saves System V objects."""
 
-    def __init__(self, call: DumpCall, tasks: list[processes.Task], running: bool, own_ipc: bool) -> None:
+    def __init__(self, call: DumpCall, tasks: list[pod_processes.Task], running: bool, own_ipc: bool) -> None:
         self.call = call
         self.tasks = tasks
         self.running = running
@@ -96,11 +96,11 @@ class Dumper:
 
     def measure_memory(self, call: MemoryCall) -> None:
         """Report how much memory could be copied ahead, and how much of it the job has touched."""
-        found = processes.tasks()
+        found = pod_processes.tasks()
         # Nobody can hold a running worker: its forwarded calls would end with EINTR.
         hindered = self._job.pages.fetching or self._job.forwarder.pid or criu_calls.filtered(found)
-        sizes = {} if hindered else memory.candidates(found)
-        touched = sum(memory.touched(pid, call["count"] == "anew") for pid in sizes if call["count"])
+        sizes = {} if hindered else copyable_memory.candidates(found)
+        touched = sum(copyable_memory.touched(pid, call["count"] == "anew") for pid in sizes if call["count"])
         self._engine.succeed(call, bytes=sum(sizes.values()), touched=touched)
 
     def copy_ahead(self, call: ImagesCall) -> None:
@@ -114,7 +114,7 @@ class Dumper:
 
     def before_freeze(self, call: Call) -> None:
         """Note which system calls the job waits in, before a cgroup freezes it."""
-        self._seen = interrupted_calls.before_freeze(task.pid for task in processes.tasks())
+        self._seen = interrupted_calls.before_freeze(task.pid for task in pod_processes.tasks())
         self._engine.succeed(call)
 
     def quick_images(self, call: Call) -> None:
@@ -159,20 +159,20 @@ class Dumper:
         """Raise Refused, with these fields, if the job is in a transaction that this dump would open to others."""
         if not call.get("awaits_locks"):
             return
-        pids, home = processes.pids(), self._hardening.home
+        pids, home = pod_processes.pids(), self._hardening.home
         at_home = home.locks_of(pids) if home and not call["hand_over"] else []
         if lock := self._freezer.lock_ages.short(
             listed.held_by(pids, self._hardening.apart, at_home), time.monotonic()
         ):
             raise moments.refusal(lock, **fields)
 
-    def _check_processes(self, found: list[processes.Task]) -> bool:
+    def _check_processes(self, found: list[pod_processes.Task]) -> bool:
         """Return whether CRIU must save the System V objects of these tasks; raises Refused.
 
         The job may change all this while it runs, so only the answer for the frozen job counts.
         """
         root = self._job.root
-        if left := processes.strays(found, root):
+        if left := pod_processes.strays(found, root):
             names = ", ".join(f"{task.pid} ({task.name})" for task in left[:3])
             raise Refused(
                 f"process {names} left the job's tree (a daemon)",
@@ -183,7 +183,7 @@ class Dumper:
         has_ours = self._job.tracer.trap or self._recording.seeks
         if has_ours and criu_calls.filtered([task for task in found if not task.ended]):
             raise Refused("one of its processes is debugged, or has a seccomp filter", "Try again when that has ended.")
-        counts = processes.system_v(root)
+        counts = pod_processes.system_v(root)
         if self._hardening.userns and (queues.filled() or counts[2] or system_v.apart(task.pid for task in found)):
             text = "the job has System V semaphores, messages in a queue, or memory that no process of it has attached"
             raise Refused(text, "A job that root starts can move with it.")
@@ -233,7 +233,7 @@ class Dumper:
                 raise
         work.started, work.skipping, work.undo = began, skipping, dump
 
-    def _criu_may_stop(self, call: DumpCall, found: list[processes.Task], waits: interrupted_calls.Waits) -> bool:
+    def _criu_may_stop(self, call: DumpCall, found: list[pod_processes.Task], waits: interrupted_calls.Waits) -> bool:
         """Return whether the job may run until CRIU stops it, which keeps the 10 ms of CRIU's start out of the freeze.
 
         That is so for one process that computes and has never had a child.  `_complete_images` looks at it again.
@@ -243,7 +243,7 @@ class Dumper:
             return False
         if self._has_failed or self._freezer.lock_ages.has_met_one or call["tcp"] == "keep":
             return False
-        if processes.expects_signal(job.root):  # it would enter its handler when CRIU lets go of it
+        if pod_processes.expects_signal(job.root):  # it would enter its handler when CRIU lets go of it
             return False
         if job.forwarder.pid or job.tracer.wanted or self._freezer.reads_clocks or waits.endangered(pids):
             return False
@@ -301,7 +301,7 @@ class Dumper:
             self._freezer.criu_ended(last.status)
         self._job.pages.stop()
         woken = [pid for pid in self._freezer.carried.asleep if procfs.state(pid) not in "Tt"]  # by CRIU, for its work
-        processes.stop(woken)
+        pod_processes.stop(woken)
 
     def give_up(self, error: Exception) -> None:
         """Let a dumping CRIU fail, after an error of ours in one of its trapped calls; `finish` will raise that."""
@@ -349,7 +349,7 @@ class Dumper:
         if self._job.phase == "frozen" and not self._dump.call["lazy"]:
             self._freezer.hold()
 
-    def _look_again(self, images: int, found: list[processes.Task]) -> None:
+    def _look_again(self, images: int, found: list[pod_processes.Task]) -> None:
         """Check and correct what was read of a job that ran until CRIU stopped it; raises Refused or Changed."""
         self._freezer.carried.collect_again(images, self._job.tasks_to_save())
         self._freezer.note_root_stop()
@@ -383,7 +383,7 @@ class Dumper:
             "processor": job.history(),
             "ahead": ahead,
             "streamed": call["streamed"],
-            "last": processes.last_number(),
+            "last": pod_processes.last_number(),
             "outsider": False,
             "stopped": job.stopped,
             "family": job.family.save(job.root),

@@ -8,7 +8,7 @@ from __future__ import annotations
 import select
 import time
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.host.linux import syscalls
 from omcore.protocol import frames
 
@@ -67,7 +67,7 @@ class Family:
     def look(self) -> None:
         """Look for the running part's first child."""
         if self.fd >= 0:
-            self._forked = self._forked or len(processes.pids()) > 1
+            self._forked = self._forked or len(pod_processes.pids()) > 1
 
     def wait(self, poll: select.poll, timeout_ms: float | None) -> list[tuple[int, int]]:
         """Poll, but return early for the part's first child.  A turn of the main loop for each look would cost more."""
@@ -75,7 +75,7 @@ class Family:
             return poll.poll(timeout_ms)
         if timeout_ms is not None:
             return poll.poll(min(timeout_ms, _LOOK_MS))
-        while not (ready := poll.poll(_LOOK_MS)) and len(processes.pids()) < 2:
+        while not (ready := poll.poll(_LOOK_MS)) and len(pod_processes.pids()) < 2:
             pass
         return ready
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.failures import Refused
 from omcore.capture.file_locks.moments import LockAges
 from omcore.capture.kind import WholeJob
@@ -78,7 +78,7 @@ class Freezer:
 
     def _leave_clocks(self) -> None:
         if self.reads_clocks:
-            vdso.step_out([pid for pid in processes.pids() if pid not in self.carried.asleep])
+            vdso.step_out([pid for pid in pod_processes.pids() if pid not in self.carried.asleep])
 
     def _hold_and_stop(self, change: Transaction, waits: Waits) -> None:
         held = HeldJob(self._job, waits)
@@ -101,11 +101,11 @@ class Freezer:
 
     def _stop_by_signal(self, change: Transaction, waits: Waits) -> bool:
         """Stop a job that cannot be held; return whether the processes that were stopped before are still the same."""
-        self.carried.collect(processes.tasks(), waits)
+        self.carried.collect(pod_processes.tasks(), waits)
         ours: set[int] = set()
         self._stop_all(change, lambda: ours.update(stops.stop_job()))
         waits.confirm()
-        return self.carried.correct_stops(sorted({*processes.stopped_by_user(processes.tasks())} - ours))
+        return self.carried.correct_stops(sorted({*pod_processes.stopped_by_user(pod_processes.tasks())} - ours))
 
     def note_root_stop(self) -> None:
         """Bring the job's own record of its root's stop up to date; wait() may not have reported the last change."""
@@ -114,7 +114,7 @@ class Freezer:
             job.stopped = 0
         elif not job.stopped:
             news = os.waitid(os.P_PID, job.root, os.WSTOPPED | os.WNOHANG)
-            job.stopped = news.si_status if news else processes.SIGSTOP
+            job.stopped = news.si_status if news else pod_processes.SIGSTOP
 
     def criu_ended(self, status: int) -> None:
         """Note what a dumping CRIU with this wait status has left stopped.  One that fails resumes what it stopped.
@@ -139,7 +139,7 @@ class Freezer:
         with Transaction(self._job.tell_user) as stop:
             self._resume_on_rollback(stop)
             if self._cannot_be_held() or not self._holds_for_a_moment():
-                self._stop_by_signal(stop, Waits(processes.pids(), self._job.clock()))
+                self._stop_by_signal(stop, Waits(pod_processes.pids(), self._job.clock()))
             self._leave_clocks()
             work(stop)
         stop.roll_back()
@@ -148,7 +148,7 @@ class Freezer:
         """Stop the job exactly; False if it cannot be held, as under a debugger."""
         try:
             with Transaction(self._job.tell_user) as hold:
-                self._hold_and_stop(hold, Waits(processes.pids(), self._job.clock()))
+                self._hold_and_stop(hold, Waits(pod_processes.pids(), self._job.clock()))
         except SeizeError:
             if self._job.tracer.traced:
                 raise
@@ -160,7 +160,7 @@ class Freezer:
         change.on_rollback("its connection to its job", self._job.forwarder.go)
         try:
             self._job.forwarder.settle()
-            step([task.pid for task in processes.tasks() if not task.ended])
+            step([task.pid for task in pod_processes.tasks() if not task.ended])
         except ValueError as error:
             raise Refused.for_now(str(error)) from error
 
@@ -279,7 +279,7 @@ class Freezer:
         stopped = [
             task
             for task in job.tasks()
-            if certain or task.state == "T" or processes.pending(task.pid, processes.SIGSTOP)
+            if certain or task.state == "T" or pod_processes.pending(task.pid, pod_processes.SIGSTOP)
         ]
         ignored_traps.ignore_again([] if was.frozen else was.trapless)
         tracer = job.tracer.take_over if job.tracer.wanted else None
@@ -294,10 +294,12 @@ class Freezer:
             return
         job = self._job
         try:
-            holding.let_go_of_all(processes.pids(), but=job.tracer.traced)
+            holding.let_go_of_all(pod_processes.pids(), but=job.tracer.traced)
             if job.tracer.wanted:
                 job.tracer.take_rest()
         finally:
             asleep = self.carried.asleep
-            processes.resume([task.pid for task in processes.leaves_first(job.tasks()) if task.pid not in asleep])
+            pod_processes.resume(
+                [task.pid for task in pod_processes.leaves_first(job.tasks()) if task.pid not in asleep]
+            )
         self._stopped = "no"

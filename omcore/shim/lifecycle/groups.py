@@ -9,16 +9,16 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import criu_images, processes
+from omcore.capture import criu_images, pod_processes
 from omcore.common.credentials import leave_groups
 
 _GROUPS = 14  # of creds_entry in CRIU's images/creds.proto
-_COLUMN = processes.PAPERS.index("Groups")
+_COLUMN = pod_processes.PAPERS.index("Groups")
 
 
 def prepare(images: int, credentials: dict[str, list[str]], userns: bool) -> None:
     """Prepare the images or the pod for threads with these saved credentials; raises OSError or ValueError."""
-    saved, own = {row[_COLUMN] for row in credentials.values() if row}, processes.own_groups()
+    saved, own = {row[_COLUMN] for row in credentials.values() if row}, pod_processes.own_groups()
     if userns and saved - {own, ""}:
         for name in os.listdir(images):
             if name.startswith("core-"):

@@ -7,7 +7,7 @@ traced process stays stopped, and its tracer learns of its death and can discard
 
 from __future__ import annotations
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.thread_hold import ThreadHold
 
@@ -23,7 +23,7 @@ class Hold:
         """The process of each held thread."""
         return self._hold.threads
 
-    def take(self, found: list[processes.Task]) -> None:
+    def take(self, found: list[pod_processes.Task]) -> None:
         """Hold all threads of these stopped processes; one that has ended, or that we may not trace, is left out."""
         for task in found:
             try:
@@ -33,5 +33,5 @@ class Hold:
 
     def leave(self) -> None:
         """Release the threads and leave them stopped, even those that got a SIGCONT meanwhile."""
-        processes.stop(sorted(set(self.threads.values())))
+        pod_processes.stop(sorted(set(self.threads.values())))
         self._hold.release()

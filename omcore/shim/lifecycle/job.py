@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import clocks, failures, processes
+from omcore.capture import clocks, failures, pod_processes
 from omcore.forwarding.forwarder import Forwarder
 from omcore.protocol import frames, pieces
 from omcore.shim.lazy_pages import Pages
@@ -76,12 +76,12 @@ class Job:
             **counters,
         }
 
-    def tasks(self) -> list[processes.Task]:
+    def tasks(self) -> list[pod_processes.Task]:
         """Return the job's processes: all in the pod except PID 1 and the page helpers of a lazy move."""
         other = self.pages.pid or -1
-        return [task for task in processes.tasks() if other not in (task.pid, task.ppid)]
+        return [task for task in pod_processes.tasks() if other not in (task.pid, task.ppid)]
 
-    def tasks_to_save(self) -> list[processes.Task]:
+    def tasks_to_save(self) -> list[pod_processes.Task]:
         """Return `tasks` without the shim's own children that have ended, such as one that has sent a part."""
         return [task for task in self.tasks() if task.pid == self.root or not (task.ended and task.ppid == 1)]
 
@@ -91,7 +91,7 @@ class Job:
             return False
         if self.tracer.traced:
             return all(task.state in "TZX" for task in self.tracer.as_untraced(self.tasks()))
-        return processes.all_stopped()
+        return pod_processes.all_stopped()
 
     def clock(self) -> clocks.Clock:
         """Return the clock of the job's time namespace."""
@@ -126,7 +126,7 @@ class Job:
                 self._signal(number)
 
     def _signal(self, number: int) -> None:
-        if number & ~frames.ALONE == processes.SIGCONT:
+        if number & ~frames.ALONE == pod_processes.SIGCONT:
             self.stopped = 0  # before wait() says so, or the old stop would pass for one that followed this signal
         self.leftovers.signalled(number & ~frames.ALONE)
         try:

@@ -18,7 +18,7 @@ import contextlib
 import os
 import time
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.proc_view import deputy_looks
 from omcore.host.linux import procfs
 from omcore.protocol import frames
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-    from omcore.capture.terminal import Pty
+    from omcore.capture.pod_terminal import Pty
     from omcore.shim.stdio import Relay
 
 LOOK_MS = 250  # nothing announces that a process has detached itself
@@ -76,7 +76,7 @@ class Leftovers:
         """Return whether the job can last for more than a moment after its root has exited."""
         return self.awaits or self.of_adopted or bool(self.told or self.outlive)
 
-    def final_status(self, status: int, found: list[processes.Task]) -> int | None:
+    def final_status(self, status: int, found: list[pod_processes.Task]) -> int | None:
         """Return the wait status of the job whose root has exited with `status`, or None if it must not end yet."""
         now = time.monotonic()
         if self.has_heir:
@@ -86,7 +86,7 @@ class Leftovers:
             self._first, self._first_at = status, now
         self._until = self._until or now + _GRACE_S
         # Zombies count: their status is still to come, or only their first thread has ended.
-        left = [one for one in found if not processes.is_fork_of_shim(one.pid)]
+        left = [one for one in found if not pod_processes.is_fork_of_shim(one.pid)]
         self._deputies = deputy_looks.among([one.pid for one in left])
         awaited = self._awaited(status, left)
         if awaited and now >= (self._first_at + _MOMENT_S if self.awaits and not self.told else self._until):
@@ -106,7 +106,7 @@ class Leftovers:
         self.root_status, self.killed, self.daemons = None, _names(doomed, self._deputies), _names(daemons)
         return 0 if self._outlived else status or self._failure  # the job has had the status of a worker's root
 
-    def _awaited(self, status: int, left: list[processes.Task]) -> list[processes.Task]:
+    def _awaited(self, status: int, left: list[pod_processes.Task]) -> list[pod_processes.Task]:
         if self.of_adopted or self.told == _SIGTERM:
             return left
         if told := self.told:  # a shell has its background processes ignore SIGINT and SIGQUIT
@@ -120,11 +120,11 @@ class Leftovers:
             return not self._deputies[pid]
         return session == os.getsid(0) or writes_at_home(pid) or (self._is_worker and writes_a_file(pid))
 
-    def _is_daemon(self, task: processes.Task) -> bool:
+    def _is_daemon(self, task: pod_processes.Task) -> bool:
         can_stay = self.spares_daemons and not (self._is_worker or task.pid in self._deputies)
         return self.awaits and can_stay and not (self.told or task.ended) and task.sid != os.getsid(0)
 
-    def take_heir(self, found: list[processes.Task]) -> int:
+    def take_heir(self, found: list[pod_processes.Task]) -> int:
         """Return the process that becomes the root of a job without one, or 0.  CRIU saves only a single tree."""
         tops = [one for one in found if one.ppid == 1]
         may = self.awaits and self.awaited and self.root_status == self._first and not (self.told or self._is_worker)
@@ -170,7 +170,7 @@ class Leftovers:
     def _holds_input(self, relay: Relay) -> bool:
         if self._reads_input and (now := time.monotonic()) >= self._input_due:
             pipe = f"pipe:[{relay.inodes[0]}]"
-            self._reads_input = any(link == pipe for _, _, link in procfs.descriptors(processes.pids()))
+            self._reads_input = any(link == pipe for _, _, link in procfs.descriptors(pod_processes.pids()))
             self._input_due = now + LOOK_MS / 1000
         return self._reads_input
 
@@ -211,11 +211,11 @@ class Leftovers:
             self._failure = status
 
 
-def _ignores(task: processes.Task, number: int) -> bool:
+def _ignores(task: pod_processes.Task, number: int) -> bool:
     return bool(task.field(_IGNORED) >> number - 1 & 1)
 
 
-def hang_up_orphans(found: list[processes.Task], root: int, pty: Pty | None) -> None:
+def hang_up_orphans(found: list[pod_processes.Task], root: int, pty: Pty | None) -> None:
     """Do what Linux does when a shell has ended: hang up its command in the foreground, and its stopped ones.
 
     In a pod it does not, because the shim leads the session and takes in the orphans.
@@ -228,10 +228,10 @@ def hang_up_orphans(found: list[processes.Task], root: int, pty: Pty | None) -> 
     for group in {task.pgid for task in ours if task.pgid == front or task.state == "T"}:
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(group, _SIGHUP)
-            os.killpg(group, processes.SIGCONT)
+            os.killpg(group, pod_processes.SIGCONT)
 
 
-def _names(found: list[processes.Task], deputies: dict[int, str] | None = None) -> str:
+def _names(found: list[pod_processes.Task], deputies: dict[int, str] | None = None) -> str:
     shown = ((deputies or {}).get(one.pid) or one.name for one in found)
     names = sorted({os.fsencode(name).decode("utf-8", "replace") for name in shown})
     return ", ".join(names[:_MOST_NAMES]) + " and more" * (len(names) > _MOST_NAMES)

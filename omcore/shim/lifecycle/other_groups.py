@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.common import batch_steps
 
 TYPE_CHECKING = False
@@ -20,25 +20,25 @@ class OtherGroups:
     def __init__(self) -> None:
         self._stopped = False
 
-    def signal(self, tasks: Callable[[], list[processes.Task]], root: int, to_root: int, number: int) -> None:
+    def signal(self, tasks: Callable[[], list[pod_processes.Task]], root: int, to_root: int, number: int) -> None:
         """Send the signal `number`, unless it is 0.  `to_root` is the one that the root's group gets."""
-        if self._stopped and to_root == processes.SIGCONT:
+        if self._stopped and to_root == pod_processes.SIGCONT:
             number = to_root  # `fg` must continue what `omview kill -s STOP` has stopped
         if not number:
             return
-        self._stopped = number in _STOPS or (self._stopped and number != processes.SIGCONT)
+        self._stopped = number in _STOPS or (self._stopped and number != pod_processes.SIGCONT)
         found = tasks()
         of_root = next((task.pgid for task in found if task.pid == root), None)
-        found = [task for task in found if task.pgid != of_root and not processes.is_fork_of_shim(task.pid)]
+        found = [task for task in found if task.pgid != of_root and not pod_processes.is_fork_of_shim(task.pid)]
         _signal_groups(found, number)
 
 
-def signal_steps(tasks: list[processes.Task], number: int) -> bool:
+def signal_steps(tasks: list[pod_processes.Task], number: int) -> bool:
     """Signal the tasks that `srun` has started, and their descendants.  Return False if the job has no script."""
     if (pids := batch_steps.task_pids()) is None:
         return False
     found = []
-    for task in reversed(processes.leaves_first(tasks)):
+    for task in reversed(pod_processes.leaves_first(tasks)):
         if task.pgid in pids or task.ppid in pids:
             pids.add(task.pid)
             found.append(task)
@@ -46,7 +46,7 @@ def signal_steps(tasks: list[processes.Task], number: int) -> bool:
     return True
 
 
-def _signal_groups(tasks: list[processes.Task], number: int) -> None:
+def _signal_groups(tasks: list[pod_processes.Task], number: int) -> None:
     """Signal whole groups, so that a child that is just being forked gets it too; but never the shim's."""
     ours = (0, 1, os.getpgrp())
     for target in {task.pid if task.pgid in ours else -task.pgid for task in tasks}:

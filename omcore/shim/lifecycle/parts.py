@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import failures, processes
+from omcore.capture import failures, pod_processes
 from omcore.capture.compare import clock_patch
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.proc_view import deputy_looks, stat_files
@@ -18,12 +18,12 @@ from omcore.forwarding.memory.remap import CannotRemap
 from omcore.forwarding.places import Loans
 from omcore.forwarding.semaphore_files import SemaphoreFiles
 from omcore.host.linux import procfs, ptrace
-from omcore.host.processor.rules import TRACED_JOB, TRACED_WORKER
+from omcore.host.processor.allowed_processors import TRACED_JOB, TRACED_WORKER
 from omcore.shim import part
 from omcore.shim.departure import Shared
 from omcore.shim.lifecycle.criu import Criu
 from omcore.shim.lifecycle.engine import Engine
-from omcore.shim.lifecycle.files import UsedFiles
+from omcore.shim.lifecycle.following_files import UsedFiles
 from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import Job
 from omcore.shim.lifecycle.stopping import HeldJob
@@ -131,7 +131,7 @@ class Parts:
     def _pause_tracer(self) -> None:
         """Stop tracing the job, so that the fork that saves a part can attach to it; `sender_ended` traces it again."""
         if self._job.tracer.traced:
-            held = HeldJob(self._job, Waits(processes.pids(), self._job.clock()))
+            held = HeldJob(self._job, Waits(pod_processes.pids(), self._job.clock()))
             with Transaction(self._job.tell_user) as hold:
                 hold.on_rollback("its waiting calls", held.release)
                 held.take()
@@ -202,7 +202,7 @@ class Parts:
         try:
             away = self._memory.ask()["workers"]
             if named := not away and self._memory.leases.names():
-                processes.kill_job()
+                pod_processes.kill_job()
             self._end_paging(whole=bool(named) and self._memory.collect())
         except MemoryLost as lost:
             self._lose_memory(lost)

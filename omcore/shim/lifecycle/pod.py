@@ -5,16 +5,16 @@ from __future__ import annotations
 import os
 import time
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.memory import queues
 from omcore.capture.kinds.proc_view import deputy_looks
-from omcore.capture.temp_files.files import DEPUTY
+from omcore.capture.temp_files.home_search import DEPUTY
 from omcore.common import faults
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.net import pod_interface, tap
-from omcore.host.processor.history import History, history_of
 from omcore.host.processor.kind import Kind
+from omcore.host.processor.past_processors import History, history_of
 from omcore.protocol.frames import STOPPED_ALONE, STOPPED_LIKE_PART
 from omcore.shim import exec, part
 from omcore.shim.lazy_pages import Pages
@@ -22,7 +22,7 @@ from omcore.shim.lifecycle.criu import Criu
 from omcore.shim.lifecycle.daemons import Daemons
 from omcore.shim.lifecycle.dump import Dumper
 from omcore.shim.lifecycle.engine import Engine
-from omcore.shim.lifecycle.files import UsedFiles
+from omcore.shim.lifecycle.following_files import UsedFiles
 from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import Job
 from omcore.shim.lifecycle.leftovers import Leftovers
@@ -158,7 +158,7 @@ class Pod:
             relay.redirections.begin(redirections)
             confirm(call, "run.redirections")
         if run["first"]:
-            processes.count_from(run["first"] - 1)
+            pod_processes.count_from(run["first"] - 1)
         if self._kind and not self.series.task:
             self.job.tracer.begin(history_of(run["processor"]) or History(self._kind))
         if self._kind and history_of(run["processor"]):
@@ -201,7 +201,7 @@ class Pod:
             self.engine.succeed(call)
 
     def _system_v(self, call: Call) -> None:
-        segments, all_queues, semaphores = processes.system_v(self.job.root)
+        segments, all_queues, semaphores = pod_processes.system_v(self.job.root)
         self.engine.succeed(
             call, counts=[segments, queues.filled() if self._hardening.userns else all_queues, semaphores]
         )
@@ -225,14 +225,14 @@ class Pod:
             found = unpaused(pid, part.deputy_state(tasks))
             witnesses = self.job.tracer.as_untraced(procfs.stats(procfs.children(pid))) if found == "T" else []
             states = {unpaused(one.pid, one.state) for one in witnesses if not one.ended}
-            if found == "T" and "T" not in states and not tasks[0].field(_BLOCKED) >> processes.SIGCHLD - 1 & 1:
+            if found == "T" and "T" not in states and not tasks[0].field(_BLOCKED) >> pod_processes.SIGCHLD - 1 & 1:
                 return STOPPED_LIKE_PART  # see moves/parts/own_stop.c
             return STOPPED_ALONE if states and "T" not in states else found
 
         for pid in () if self.pause.in_effect else call["wake"]:
             try:
                 if state(pid) == STOPPED_LIKE_PART:
-                    syscalls.signal_thread(pid, pid, processes.SIGCONT)
+                    syscalls.signal_thread(pid, pid, pod_processes.SIGCONT)
             except ProcessLookupError:
                 continue
         states = {pid: state(pid) for pid in call["pids"]}

@@ -6,7 +6,7 @@ import os
 import resource
 import time
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.compare import rehearsal
 from omcore.host.linux import ptrace
 from omcore.shim.lifecycle.criu import Criu, CriuRun
@@ -57,7 +57,7 @@ class Reaper:
 
     def _is_of_job(self, pid: int) -> bool:
         job, work = self._job, self._criu.run
-        ours = job.pages.pid, job.forwarder.pid, work.pid if work else 0, *processes.OURS, *self._parts.senders
+        ours = job.pages.pid, job.forwarder.pid, work.pid if work else 0, *pod_processes.OURS, *self._parts.senders
         return job.phase in ("running", "dumping") and pid not in ours
 
     def _concerns_tracer(self, pid: int, status: int) -> bool:
@@ -93,9 +93,9 @@ class Reaper:
         elif pid == self._job.forwarder.pid:
             if exited:
                 self._server_ended(status)
-        elif pid in processes.OURS:
+        elif pid in pod_processes.OURS:
             if exited:
-                processes.OURS.remove(pid)
+                pod_processes.OURS.remove(pid)
         elif pid in self._parts.senders and exited:
             self._parts.sender_ended(pid)
         elif self._freezer.holds and exited:

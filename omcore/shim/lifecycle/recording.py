@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import failures, processes
+from omcore.capture import failures, pod_processes
 from omcore.capture.nfs.network_mounts import refresh
-from omcore.capture.temp_files.files import RUN, place_of
+from omcore.capture.temp_files.home_search import RUN, place_of
 from omcore.capture.transaction import Transaction
 from omcore.host.linux import procfs
 from omcore.shim.lifecycle.engine import Engine
@@ -14,7 +14,7 @@ from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import Job
 from omcore.shim.trapped import deputy_files
 from omcore.shim.trapped.seeks import Seeks
-from omcore.shim.undo_log import journal, recorder, records
+from omcore.shim.undo_log import recorder, records, segment_writer
 from omcore.shim.undo_log.recorder import Recorder
 from omcore.shim.undo_log.remains import Remains
 
@@ -101,9 +101,9 @@ class Recording:
             return f"{within}/{records.PREFIX}-{name}"
         places = [os.readlink(f"/proc/{root}/cwd"), os.path.realpath(procfs.environment(root).get("HOME", "/"))]
         for place in sorted(places, key=lambda one: bool(place_of(one))):  # a reboot may empty /tmp
-            for top in () if place_of(place) in (*self._apart, RUN) else journal.tops_of(place):
+            for top in () if place_of(place) in (*self._apart, RUN) else segment_writer.tops_of(place):
                 try:
-                    os.makedirs(directory := journal.place_in(top, name), 0o700)
+                    os.makedirs(directory := segment_writer.place_in(top, name), 0o700)
                 except OSError:
                     continue  # on its home's files, only trying tells
                 return directory
@@ -140,7 +140,7 @@ class Recording:
         if found := self._job.tracer.recorder:
             self._job.tracer.recorder = None
             found.ready.close()
-            os.rmdir(processes.TRAP_NOTE)
+            os.rmdir(pod_processes.TRAP_NOTE)
 
     def resume(self, saved: dict[str, Any]) -> None:
         """Continue the log of a copy that is about to run, if it is on a disk that this node sees."""
@@ -157,7 +157,7 @@ class Recording:
             if found:
                 found.begin(directory, segment, after, self._room)
             else:
-                journal.Journal(directory, segment, after, 0).close(is_complete=False)
+                segment_writer.Journal(directory, segment, after, 0).close(is_complete=False)
         except OSError as error:
             failures.log(f"its undo log is not continued: {error}")
 

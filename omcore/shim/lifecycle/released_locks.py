@@ -10,7 +10,7 @@ from omcore.capture.failures import Refused
 from omcore.capture.file_locks import handover, listed
 from omcore.capture.kinds.descriptors.home_locks import Lock
 from omcore.capture.kinds.memory import record_locks
-from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.tracing.agent import CallFailed
 from omcore.host.linux import procfs
 

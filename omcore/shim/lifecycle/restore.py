@@ -6,7 +6,7 @@ import os
 import sys
 import termios
 
-from omcore.capture import criu_images, failures, processes
+from omcore.capture import criu_images, failures, pod_processes
 from omcore.capture.compare import fingerprint, rehearsal, stand_ins
 from omcore.capture.compare.check import Comparison
 from omcore.capture.failures import Refused
@@ -20,9 +20,9 @@ from omcore.capture.transaction import Transaction, repair
 from omcore.common import faults
 from omcore.host.linux import ptrace
 from omcore.host.linux.net import pod_interface
-from omcore.host.processor.history import history_of
+from omcore.host.processor.allowed_processors import TRACED_WORKER, Unfit
 from omcore.host.processor.kind import Kind, kind_of
-from omcore.host.processor.rules import TRACED_WORKER, Unfit
+from omcore.host.processor.past_processors import history_of
 from omcore.protocol.frames import GATE_FD
 from omcore.shim import exec
 from omcore.shim.ahead import streamed
@@ -30,7 +30,7 @@ from omcore.shim.ahead.fill import Store
 from omcore.shim.lifecycle import groups
 from omcore.shim.lifecycle.criu import Criu, CriuRun
 from omcore.shim.lifecycle.engine import Engine, micro
-from omcore.shim.lifecycle.files import UsedFiles
+from omcore.shim.lifecycle.following_files import UsedFiles
 from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import KILL, Job, kill_all
 from omcore.shim.lifecycle.recording import Recording
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from omcore.capture.transaction import Repair
     from omcore.forwarding.server import Server
     from omcore.shim.protocol import Call, ImagesCall, RestoreCall
-    from omcore.shim.trapped.calls import TrappedCalls
+    from omcore.shim.trapped.worker_calls import TrappedCalls
 
 NOT_COMPARED = "the job has resumed without being compared with its original, because an early release has saved it"
 
@@ -54,7 +54,7 @@ NOT_COMPARED = "the job has resumed without being compared with its original, be
 def load_worker_code() -> tuple[type[Server], type[TrappedCalls]]:
     """Import what only the pod of a worker needs.  It would add 5 % to the memory of a shim that is not forked."""
     from omcore.forwarding.server import Server
-    from omcore.shim.trapped.calls import TrappedCalls
+    from omcore.shim.trapped.worker_calls import TrappedCalls
 
     return Server, TrappedCalls
 
@@ -155,7 +155,7 @@ class Restorer:
         self._criu.fetch_kdat()
         self._until_restored.on_rollback("the stand-in processes", self._stand_ins.end)
         self._stand_ins.begin(images, saved["pids"])
-        processes.keep_clear_of(saved["pids"])
+        pod_processes.keep_clear_of(saved["pids"])
         self._told = self._files.scratch.load(images)
         if "worker" in saved:
             self._serve_worker(saved)
@@ -254,7 +254,7 @@ class Restorer:
             os.waitpid(child, 0)
             self._born(work, child)
         if ptrace.signalled(status):
-            if not processes.catches(pid, processes.SIGCHLD):
+            if not pod_processes.catches(pid, pod_processes.SIGCHLD):
                 self._block_signals(pid)
             faults.point("dest.restore.signalled")
         ptrace.let_on(pid, status)
@@ -317,7 +317,7 @@ class Restorer:
             self._engine.succeed(call, criu_s=micro(took), told=self._told, conflict=self._files.scratch.conflict)
             restore.commit()  # the engine discards a copy by killing its pod
 
-    def _restored_tasks(self, work: CriuRun, failed: bool) -> list[processes.Task]:
+    def _restored_tasks(self, work: CriuRun, failed: bool) -> list[pod_processes.Task]:
         """Return the processes that CRIU has restored; raises Refused if they cannot be the job."""
         saved = work.saved
         faults.point("dest.restore.failed" if failed else "dest.restore.done")
@@ -330,7 +330,7 @@ class Restorer:
             raise Refused(f"the image was tampered with: {doctored}", doctored=True)
         if lost := tcp.broken(saved.get("connections", [])):
             raise Refused(f"{lost} of its TCP connections did not survive the restore", "Try again when they are idle.")
-        if beside := processes.strays(found, saved["root"]):
+        if beside := pod_processes.strays(found, saved["root"]):
             text = f"its daemon {beside[0].name} came back outside of the job's tree"
             raise self._unusable(text, "End that process, or keep the job here.")
         return found
@@ -356,7 +356,7 @@ class Restorer:
         comparison.note_relayed((pid, fd) for pid, fd, *_ in worker.get("sockets", []))
         relay.close_job_ends()
         job.root, job.stopped = saved["root"], saved["stopped"]
-        processes.count_from(saved.get("last") or max(saved["pids"]))  # for CRIU it was told to count elsewhere
+        pod_processes.count_from(saved.get("last") or max(saved["pids"]))  # for CRIU it was told to count elsewhere
         if relay.pty and saved["relay"]["pty"]:
             relay.pty.apply(saved["relay"]["pty"][1])
             relay.pty.set_foreground(saved["relay"]["pty"][4])
@@ -397,7 +397,7 @@ class Restorer:
         self._recording.load(work.undo, saved)
         deputy_looks.show_all(job.root, found)
 
-    def _trap_calls(self, restore: Transaction, trapped: TrappedCalls, found: list[processes.Task]) -> None:
+    def _trap_calls(self, restore: Transaction, trapped: TrappedCalls, found: list[pod_processes.Task]) -> None:
         def forget() -> None:
             self._job.tracer.trapped = self._job.leftovers.outlive = None
             trapped.close()
@@ -414,7 +414,7 @@ class Restorer:
         """Return the refusal of a restored copy.  After a trial restore, it rolls the move back."""
         return Refused(text, hint, differs=self._call["rehearsal"])
 
-    def _compare(self, comparison: Comparison, found: list[processes.Task]) -> None:
+    def _compare(self, comparison: Comparison, found: list[pod_processes.Task]) -> None:
         """Raise Refused if the copy differs from the original."""
         try:
             differs = comparison.result(found)
@@ -429,12 +429,12 @@ class Restorer:
                 "its memory cannot be verified, because its images have no checksums of it", "Move it without --verify."
             )
 
-    def _tampering(self, saved: dict[str, Any], found: list[processes.Task]) -> str:
+    def _tampering(self, saved: dict[str, Any], found: list[pod_processes.Task]) -> str:
         """Describe how the restored tasks differ from those that were saved; "" if they do not."""
-        if self._hardening.userns and (mighty := processes.overprivileged(found, os.getuid())):
+        if self._hardening.userns and (mighty := pod_processes.overprivileged(found, os.getuid())):
             return f"it gives rights to {mighty[0]} that no job has"
-        own = processes.own_groups() if self._hardening.userns else None
-        return processes.difference(saved["papers"], processes.credentials(found), own)
+        own = pod_processes.own_groups() if self._hardening.userns else None
+        return pod_processes.difference(saved["papers"], pod_processes.credentials(found), own)
 
     def resume(self, call: Call) -> None:
         """Let the restored copy run."""

@@ -10,8 +10,8 @@ from __future__ import annotations
 import os
 import time
 
-from omcore.capture import processes
-from omcore.capture.temp_files.files import RUN
+from omcore.capture import pod_processes
+from omcore.capture.temp_files.home_search import RUN
 from omcore.common.engine_socket import IN_JOB
 from omcore.protocol.frames import MAX_TASK_OUTPUT, SERIES_S
 from omcore.shim.lifecycle.job import Job
@@ -87,6 +87,6 @@ class Series:
         """Count what a task can leave in the pod: processes, files and System V objects.  None if that fails."""
         try:
             files = [os.statvfs(place).f_ffree for place in self._private]
-            return processes.pids(), files, processes.system_v(os.getpid())
+            return pod_processes.pids(), files, pod_processes.system_v(os.getpid())
         except OSError:
             return None

@@ -9,9 +9,9 @@ from __future__ import annotations
 import os
 import time
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.failures import Refused
-from omcore.capture.processes import SIGCONT, SIGSTOP
+from omcore.capture.pod_processes import SIGCONT, SIGSTOP
 from omcore.capture.tracing import holding, stops
 from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.host.linux import procfs, ptrace
@@ -32,7 +32,7 @@ class HeldJob:
         self._own = ThreadHold()
         self._hold = job.tracer if self._traced else self._own
 
-    def take(self) -> list[processes.Task]:
+    def take(self) -> list[pod_processes.Task]:
         """Hold the job at a moment at which no process is stopping or continuing, and return its tasks.
 
         Only the stopped ones have the state "T".  Raises Refused or SeizeError, after which `release` must be called.
@@ -48,18 +48,18 @@ class HeldJob:
                 raise Refused("the job has just ended")
             self.waits.confirm()
             if not any(map(self._is_changing, self._hold.threads.items())):
-                return self._job.tracer.as_untraced(processes.tasks())
+                return self._job.tracer.as_untraced(pod_processes.tasks())
             if time.monotonic() > until:
                 raise SeizeError("its processes stop and continue all the time")
             self.release()
             time.sleep(_PAUSE_S)
             if self._traced:
                 self._job.tracer.let_run(_PAUSE_S)
-            self.waits = Waits(processes.pids(), self._job.clock(), self.waits.lasting())
+            self.waits = Waits(pod_processes.pids(), self._job.clock(), self.waits.lasting())
 
     def _take_traced(self) -> None:
         try:
-            self._job.tracer.take(processes.pids)
+            self._job.tracer.take(pod_processes.pids)
         except SeizeError as error:
             if self._job.forwarder.pid:
                 raise Refused.for_now("it waits for an answer from its job") from error
@@ -102,7 +102,7 @@ def _not_stopped() -> list[int]:
 
     Parents come first, because one that waits in vfork() cannot stop while its child is held.
     """
-    living = [task for task in reversed(processes.leaves_first(processes.tasks())) if not task.ended]
+    living = [task for task in reversed(pod_processes.leaves_first(pod_processes.tasks())) if not task.ended]
     return [
         task.pid
         for task in living
@@ -112,7 +112,7 @@ def _not_stopped() -> list[int]:
 
 def _pass_on_ends() -> None:
     """Collect the processes that ended as we took hold of them.  Only then do their parents get SIGCHLD."""
-    for task in processes.tasks():
+    for task in pod_processes.tasks():
         if task.ended and task.ppid > 1:
             try:
                 os.waitpid(task.pid, os.WNOHANG | ptrace.WALL)

@@ -9,9 +9,9 @@ from __future__ import annotations
 import os
 import resource
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.proc_view import stat_files
-from omcore.capture.kinds.time.cpu import table
+from omcore.capture.kinds.time.cpu import earlier_times
 from omcore.host.linux import procfs
 
 TYPE_CHECKING = False
@@ -39,22 +39,24 @@ class Use:
             self._settled += round((usage.ru_utime + usage.ru_stime) * 1e6)
             self._peak_bytes = max(self._peak_bytes, usage.ru_maxrss << 10)
 
-    def close(self, left: list[processes.Task]) -> None:
+    def close(self, left: list[pod_processes.Task]) -> None:
         """End the count.  `left`: the processes that are about to be killed, or that live on."""
         if not self._is_final:
             self._settled, self._is_final = self._settled + _counted(left), True
             peaks = (procfs.bytes_in(procfs.status_or_empty(one.pid), "VmHWM") for one in left)
             self._peak_bytes = max((self._peak_bytes, *peaks))
 
-    def save(self, found: list[processes.Task]) -> list[int]:
+    def save(self, found: list[pod_processes.Task]) -> list[int]:
         """Return the entry for relay.img; the job must be stopped."""
         return [max(self._began, self._settled + _counted(found)), self._peak_bytes]
 
-    def load(self, saved: dict[str, Any], found: list[processes.Task]) -> None:
+    def load(self, saved: dict[str, Any], found: list[pod_processes.Task]) -> None:
         """Continue from relay.img, without the cost of the restore; raises ValueError or TypeError."""
-        clocks = table.load(saved.get("cpu_times", []))
+        clocks = earlier_times.load(saved.get("cpu_times", []))
         rows = [
-            one.get(table.key(kind), table.Times()) for one in clocks.values() for kind in (table.OWN, table.REAPED)
+            one.get(earlier_times.key(kind), earlier_times.Times())
+            for one in clocks.values()
+            for kind in (earlier_times.OWN, earlier_times.REAPED)
         ]
         outside = sum(one.user + one.system for one in rows) // 1000 if saved.get("is_adopted") else 0
         self._began, peak = (min(max(0, int(one)), _MOST) for one in saved.get("use", (outside, 0)))
@@ -66,7 +68,7 @@ class Use:
         return [self._copy, self._task, self._began, self._settled, self._peak_bytes]
 
 
-def _counted(found: list[processes.Task]) -> int:
+def _counted(found: list[pod_processes.Task]) -> int:
     """Return the CPU time that this kernel has counted for processes, and for those that they have reaped."""
     total, edited = 0, set(stat_files.edited())
     for task in found:

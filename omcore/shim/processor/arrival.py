@@ -6,10 +6,10 @@ from omcore.capture.kinds.memory import attributes
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
-from omcore.host.processor import rules
-from omcore.host.processor.history import History
+from omcore.host.processor import allowed_processors
+from omcore.host.processor.allowed_processors import Unfit
 from omcore.host.processor.kind import PKRU, Kind
-from omcore.host.processor.rules import Unfit
+from omcore.host.processor.past_processors import History
 from omcore.shim.processor import debuggers, loader, registers, signal_frames
 
 TYPE_CHECKING = False
@@ -33,7 +33,7 @@ class Arrival:
 
     def check_images(self, images: int) -> None:
         """Check that the images fit the destination's processor, before CRIU runs."""
-        rules.check(self._history, self._dest, self._saved.get("lazy") is True)
+        allowed_processors.check(self._history, self._dest, self._saved.get("lazy") is True)
         if self._source.layout != self._dest.layout:
             registers.check_images(images, self._source, self._dest)
             if PKRU not in self._dest.layout and any(map(attributes.has_keys, self._saved["memory"].values())):
@@ -51,7 +51,7 @@ class Arrival:
     def _fit_process(self, images: int, task: procfs.Stat) -> None:
         who = f"{task.name} {task.pid}"
         try:
-            if debuggers.is_32_bit(task.pid) and rules.is_plain(self._history, self._dest):
+            if debuggers.is_32_bit(task.pid) and allowed_processors.is_plain(self._history, self._dest):
                 return
             if self._history.lacking(self._dest) and (why := debuggers.why_untraceable(task.pid)):
                 raise Unfit(f"{why}, so it cannot be traced for instructions that the other processor lacks")

@@ -12,12 +12,12 @@ from __future__ import annotations
 import os
 import struct
 
-from omcore.capture.processes import peek, poke
+from omcore.capture.pod_processes import peek, poke
 from omcore.errors import IN_A_MOMENT
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.call_numbers import x86_64_calls
+from omcore.host.processor.allowed_processors import Unfit
 from omcore.host.processor.kind import Kind
-from omcore.host.processor.rules import Unfit
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from omcore.capture import criu_images
 from omcore.errors import IN_A_MOMENT
 from omcore.host.linux import ptrace
 from omcore.host.processor import cpuid
+from omcore.host.processor.allowed_processors import COMMON, Unfit
 from omcore.host.processor.kind import LEGACY_BYTES, PKRU, Kind
-from omcore.host.processor.rules import COMMON, Unfit
 
 USUAL_RIGHTS = struct.pack("<I", 0x55555554)
 """The PKRU with which Linux starts a program."""

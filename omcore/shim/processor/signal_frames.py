@@ -13,11 +13,11 @@ from __future__ import annotations
 import struct
 
 from omcore.capture.compare.contents import Memory
-from omcore.capture.processes import poke
+from omcore.capture.pod_processes import poke
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.host.linux import procfs
+from omcore.host.processor.allowed_processors import Unfit
 from omcore.host.processor.kind import HEADER_BYTES, LEGACY_BYTES, PKRU, Kind
-from omcore.host.processor.rules import Unfit
 from omcore.shim.processor import registers
 
 TYPE_CHECKING = False

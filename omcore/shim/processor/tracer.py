@@ -14,14 +14,14 @@ import os
 import sys
 import time
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.tracing import holding, stops
 from omcore.capture.tracing.agent import Agent
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.thread_hold import STOPS_S, ThreadHold, has_signal_to_take, release_process
 from omcore.host.processor import cpuid
-from omcore.host.processor.history import History
+from omcore.host.processor.past_processors import History
 from omcore.shim.processor import debuggers, instructions, loader
 from omcore.shim.processor.actions import Actions
 from omcore.shim.processor.woken_calls import WokenCalls
@@ -31,8 +31,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from omcore.shim.trapped.calls import TrappedCalls
     from omcore.shim.trapped.deputy_files import DeputyFiles
+    from omcore.shim.trapped.worker_calls import TrappedCalls
     from omcore.shim.undo_log.recorder import Recorder
 
 _X86 = ptrace.MACHINES["x86_64"]
@@ -132,7 +132,7 @@ class Tracer:
 
     def _untraced(self, hold: ThreadHold) -> list[int]:
         free, left_out = [], set()
-        for task in reversed(processes.leaves_first(processes.tasks())):
+        for task in reversed(pod_processes.leaves_first(pod_processes.tasks())):
             if task.pid in self.traced or task.ended:
                 continue
             if task.ppid in left_out or self._must_not_trace(task.pid):

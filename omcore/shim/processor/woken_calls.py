@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.tracing import interrupted_calls, short_calls
 from omcore.capture.tracing.detours import ARGUMENTS, Detours
 from omcore.host.linux import ptrace
@@ -39,7 +39,7 @@ class WokenCalls:
         failed = result == _EINTR and interrupted_calls.fails_after_stop(number, arguments)
         if not (failed or short_calls.is_short(thread, number, arguments, result, pc, rcx)):
             return False
-        if signal and not processes.ignores(thread, signal):
+        if signal and not pod_processes.ignores(thread, signal):
             return False
         if failed:
             Detours().restart(thread, now, number, self._again(thread, (number, arguments)))

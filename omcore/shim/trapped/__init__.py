@@ -1,8 +1,9 @@
 """Traps the system calls of a worker whose result depends on where it runs.  x86-64 only.
 
 `table.py` has a row for each call.  `call_filter.py` makes a seccomp filter of it, which stops the caller for the pod's
-tracer.  `calls.py` then has the deputy make the call (`relatives.py`, `outputs.py`), or holds it until the worker is on
-its job's node (`distant.py`).  CRIU never sees the filter, so each move drops it, and the next pod installs a new one.
+tracer.  `worker_calls.py` then has the deputy make the call (`relatives.py`, `outputs.py`), or holds it until the
+worker is on its job's node (`distant.py`).  CRIU never sees the filter, so each move drops it, and the next pod
+installs a new one.
 
 A job with checkpoints gets such a filter too, for the calls of `file_calls.py`: see `undo_log/`.
 

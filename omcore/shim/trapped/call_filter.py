@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import struct
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.host.linux import kernel, procfs
 from omcore.host.linux.call_numbers import X86_64, X86_64_RANGES
@@ -91,7 +91,7 @@ def fits(pid: int) -> bool:
     """Return whether a process can be given the filter, and has none that ours could be mistaken for."""
     own = procfs.status(pid)
     allowed = own["NoNewPrivs"] == "1" or bool(int(own["CapEff"], 16) >> _CAP_SYS_ADMIN & 1)
-    return allowed and not any(map(processes.filters_calls, procfs.threads(pid)))
+    return allowed and not any(map(pod_processes.filters_calls, procfs.threads(pid)))
 
 
 def install(agent: Agent, code: bytes, listens: bool = False) -> int:
@@ -100,7 +100,7 @@ def install(agent: Agent, code: bytes, listens: bool = False) -> int:
     With `listens`, returns the process's descriptor for its notifications, which the agent closes as it leaves.
     """
     start = agent.map(0, _PROGRAM.size + len(code), 3, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
-    processes.poke(agent.pid, start, _PROGRAM.pack(len(code) // _STEP.size, start + _PROGRAM.size) + code)
+    pod_processes.poke(agent.pid, start, _PROGRAM.pack(len(code) // _STEP.size, start + _PROGRAM.size) + code)
     if listens:
         return agent.open("seccomp", _SET_FILTER, LISTENING, start)
     return agent.call("seccomp", _SET_FILTER, _ALL_THREADS | _KEEP_SPECULATION, start)

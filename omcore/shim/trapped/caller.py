@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.tracing.detours import CALL_BYTES
 from omcore.host.linux import procfs, ptrace
 
@@ -44,7 +44,7 @@ class Caller:
 
     def memory(self, address: int, size: int) -> bytes:
         """Return up to `size` bytes of the thread's memory."""
-        return processes.peek(self.thread, address % (1 << 62), size)
+        return pod_processes.peek(self.thread, address % (1 << 62), size)
 
     def text(self, index: int) -> str:
         """Return the string to which an argument points."""

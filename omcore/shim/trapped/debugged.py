@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import select
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.tracing.agent import Agent
 from omcore.host.linux import call_trap, procfs, ptrace
 from omcore.shim.trapped import call_filter
@@ -44,7 +44,7 @@ class Debugged:
             try:
                 with Agent(thread, thread) as agent:
                     fd = call_filter.install(agent, self._second_filter, listens=True)
-                    self._ready.register(processes.borrow(pid, fd), select.POLLIN)
+                    self._ready.register(pod_processes.borrow(pid, fd), select.POLLIN)
                 self._filtered[pid] = True
             except (ptrace.SeizeError, ValueError):  # the latter if it has just been killed
                 self._failed.add(pid)

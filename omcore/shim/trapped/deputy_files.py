@@ -10,7 +10,7 @@ import errno
 import struct
 import time
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.call_numbers import X86_64
 from omcore.protocol import pieces
@@ -53,7 +53,7 @@ class DeputyFiles:
 
     def conditions(self) -> dict[str, table.Condition]:
         """Return the calls to trap: those on the files' descriptors, and on 1 and 2, which a child may get."""
-        open_as = {fd for _, fd, link in procfs.descriptors(processes.pids()) if link in self._links}
+        open_as = {fd for _, fd, link in procfs.descriptors(pod_processes.pids()) if link in self._links}
         return dict.fromkeys(_NAMES.values(), call_filter.on_descriptors(sorted({1, 2, *open_as})))
 
     def enters(self, thread: int, holding: bool) -> int | None:

@@ -12,7 +12,7 @@ import os
 import stat
 import struct
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.compare import databases
 from omcore.capture.nfs.network_mounts import CurrentMounts
 from omcore.forwarding.call_connection import HERE
@@ -104,7 +104,7 @@ def _needs_one_kernel(path: str) -> bool:
 
 def _of_socket(caller: Caller) -> str:
     if caller.name == "listen":
-        sockets = processes.borrow_sockets([(caller.pid, caller.signed(0))])
+        sockets = pod_processes.borrow_sockets([(caller.pid, caller.signed(0))])
         return "a port" if [sock for _, _, sock in sockets if sock.family in _HOSTS] else ""
     if caller.name == "sendmmsg":
         place, size = struct.unpack("QI", caller.memory(caller.arguments[1], 12))
@@ -118,7 +118,7 @@ def _of_socket(caller: Caller) -> str:
         return ""
     host, port = _socket.inet_ntop(family, address[_HOSTS[family]]), int.from_bytes(address[2:4], "big")
     if binds and not port:  # libraries do that to find out whether IPv6 works; a server goes on to listen()
-        sockets = processes.borrow_sockets([(caller.pid, caller.signed(0))])
+        sockets = pod_processes.borrow_sockets([(caller.pid, caller.signed(0))])
         return "a port" if [sock for _, _, sock in sockets if sock.type == _socket.SOCK_DGRAM] else ""
     return f"port {port} of {host}" if binds or (port not in (0, _DNS) and _is_own(family, host)) else ""
 

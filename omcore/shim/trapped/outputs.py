@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from omcore.capture.temp_files.files import SERVED
+from omcore.capture.temp_files.home_search import SERVED
 from omcore.forwarding import fuse
 from omcore.host.linux import procfs
 from omcore.protocol import frames

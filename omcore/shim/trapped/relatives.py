@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.shim.trapped.caller import Caller, DeputyCall
 
 _SIGINFO_BYTES = 128
@@ -46,4 +46,4 @@ class Relatives:
 
 
 def _is_in_job(pid: int) -> bool:
-    return pid > 1 and (pid in processes.OURS or not os.path.exists(f"/proc/{pid}"))
+    return pid > 1 and (pid in pod_processes.OURS or not os.path.exists(f"/proc/{pid}"))

@@ -12,9 +12,9 @@ import select
 import struct
 import time
 
-from omcore.capture import failures, processes
-from omcore.capture.kinds.memory.calls import Inside
-from omcore.capture.temp_files.files import DEPUTY
+from omcore.capture import failures, pod_processes
+from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.temp_files.home_search import DEPUTY
 from omcore.host.linux import call_trap, ptrace
 from omcore.host.linux.call_numbers import X86_64
 from omcore.shim.inherited.file_output import FileOutput
@@ -66,14 +66,14 @@ class Seeks:
         rows["lseek"] = call_filter.on_descriptors([0, *outputs] if False in kinds else outputs)
         rows = {name: [*when, [table.within(5, table.FOR_WORKER, table.FOR_WORKER)]] for name, when in rows.items()}
         code = call_filter.for_only(call_filter.NOTIFY, rows | _ON_INPUT if False in kinds else rows)
-        os.makedirs(processes.SEEKS_NOTE, exist_ok=True)
+        os.makedirs(pod_processes.SEEKS_NOTE, exist_ok=True)
         for link, file in self._files.items():
             if not (isinstance(file, FileOutput) and file.appends):
-                os.makedirs(f"{processes.SEEKS_NOTE}/{link}", exist_ok=True)
+                os.makedirs(f"{pod_processes.SEEKS_NOTE}/{link}", exist_ok=True)
         try:
             for pid in pids:
                 with Inside(pid) as agent:
-                    listener = processes.borrow(pid, call_filter.install(agent, code, listens=True))
+                    listener = pod_processes.borrow(pid, call_filter.install(agent, code, listens=True))
                 self.ready.register(listener, select.POLLIN)
                 self._listeners.add(listener)
         except (ptrace.SeizeError, OSError, ValueError) as error:
@@ -134,10 +134,10 @@ class Seeks:
         while self._listeners:
             os.close(self._listeners.pop())
         self.ready.close()
-        if os.path.exists(processes.SEEKS_NOTE):
-            for link in os.listdir(processes.SEEKS_NOTE):
-                os.rmdir(f"{processes.SEEKS_NOTE}/{link}")
-            os.rmdir(processes.SEEKS_NOTE)
+        if os.path.exists(pod_processes.SEEKS_NOTE):
+            for link in os.listdir(pod_processes.SEEKS_NOTE):
+                os.rmdir(f"{pod_processes.SEEKS_NOTE}/{link}")
+            os.rmdir(pod_processes.SEEKS_NOTE)
 
 
 def _tell_size(call: call_trap.Call, size: int) -> None:
@@ -145,11 +145,11 @@ def _tell_size(call: call_trap.Call, size: int) -> None:
     name = _STATS[call.number]
     try:
         path = 0 if name == "fstat" else call.arguments[1] % _LARGEST
-        if path and processes.peek(call.pid, path, 1) != b"\0":
+        if path and pod_processes.peek(call.pid, path, 1) != b"\0":
             return
         pipe = os.stat(f"/proc/{call.pid}/fd/0")
         place = call.arguments[{"fstat": 1, "newfstatat": 2, "statx": 4}[name]]
-        processes.poke(call.pid, place % _LARGEST, (_statx if name == "statx" else _stat)(pipe, size))
+        pod_processes.poke(call.pid, place % _LARGEST, (_statx if name == "statx" else _stat)(pipe, size))
     except OSError:
         return  # the kernel names the error
     call.answer(0)
@@ -202,7 +202,7 @@ def _change(file: FileOutput, name: str, call: call_trap.Call) -> int:
         return 0
     size = min(call.arguments[2], _MOST_WRITTEN)
     try:
-        data = processes.peek(call.pid, call.arguments[1] % _LARGEST, size)
+        data = pod_processes.peek(call.pid, call.arguments[1] % _LARGEST, size)
     except OSError:
         return -errno.EFAULT
     file.write_at(place, data)

@@ -1,9 +1,9 @@
 """Records how to undo what a job does to its files after a checkpoint.  x86-64 only.
 
 The calls of `trapped/file_calls.py` stop for the pod's tracer.  `recorder.py` hands each to `changes.py`, which decides
-what must be recorded before the call may run.  `journal.py` puts that on the disk, in the format of `records.py`.
-`other_writers.py` and `open_logs.py` notice when another program writes to the same files.  `remains.py` uses the same
-calls to judge the second run of a task, which needs no log.
+what must be recorded before the call may run.  `segment_writer.py` puts that on the disk, in the format of
+`records.py`.  `other_writers.py` and `open_logs.py` notice when another program writes to the same files.  `remains.py`
+uses the same calls to judge the second run of a task, which needs no log.
 
 A restart reads the log backwards: see `omcore/checkpoints/recovery/files/undo/`.
 """

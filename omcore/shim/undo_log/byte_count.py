@@ -11,7 +11,7 @@ import os
 import resource
 import time
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.host.linux import procfs
 from omcore.shim.undo_log import holders
 
@@ -61,7 +61,7 @@ class ByteCount:
         if holders.may_be_writing(held, time.monotonic() - self._suspected[1]) or (last := self._count()) is None:
             return None
         own = last[0] - base[0]
-        if last[1] != base[1] or not 0 <= own < sum(grown.values()) or any(map(_drops_counts, processes.pids())):
+        if last[1] != base[1] or not 0 <= own < sum(grown.values()) or any(map(_drops_counts, pod_processes.pids())):
             return []
         return [path for path, more in grown.items() if more > own] or list(grown)
 
@@ -70,7 +70,7 @@ class ByteCount:
 
         An ordinary user can read neither the count of a zombie nor the shim's own, to which those of orphans go.
         """
-        pids, total, zombies = processes.pids(), 0, []
+        pids, total, zombies = pod_processes.pids(), 0, []
         for pid in sorted(pids):
             try:
                 total += _written_by(pid)
@@ -79,7 +79,7 @@ class ByteCount:
                     return None
                 zombies.append(pid)
         are_new, self._zombies = zombies and zombies != self._zombies, zombies  # as a rule they are soon reaped
-        if are_new or processes.pids() != pids:
+        if are_new or pod_processes.pids() != pids:
             return None
         orphans = resource.getrusage(resource.RUSAGE_CHILDREN)  # each of them has given up its processor at least once
         return total, (orphans.ru_nvcsw + orphans.ru_nivcsw + orphans.ru_minflt, *zombies)

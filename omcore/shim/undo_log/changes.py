@@ -8,13 +8,13 @@ from __future__ import annotations
 import os
 import stat
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.host.linux import procfs, syscalls
 from omcore.shim.trapped import file_calls
 from omcore.shim.trapped.file_calls import FileCall
 from omcore.shim.undo_log import records
-from omcore.shim.undo_log.journal import Journal, TooLarge
 from omcore.shim.undo_log.records import Record
+from omcore.shim.undo_log.segment_writer import Journal, TooLarge
 
 TOO_LARGE = "is too large to protect"
 
@@ -149,7 +149,7 @@ def _look_afresh(path: str) -> os.stat_result | None:
 
 
 def _is_in_use(path: str) -> bool:
-    pids, mapped = processes.pids(), b" %b\n" % os.fsencode(path)
+    pids, mapped = pod_processes.pids(), b" %b\n" % os.fsencode(path)
     if any(link == path for _, _, link in procfs.descriptors(pids)):
         return True
     for pid in pids:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import stat
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.host.linux import kcmp, procfs
 from omcore.host.linux.call_numbers import X86_64
 
@@ -22,7 +22,7 @@ _WRITES = {b"%d" % X86_64[name] for name in ("write", "writev", "pwrite64", "pwr
 def of(among: Iterable[str] | None = None) -> dict[str, list[Holder]]:
     """Return the paths that the job has open for writing, each with its descriptors."""
     wanted, found = None if among is None else set(among), dict[str, list[Holder]]()
-    for pid, fd, link in procfs.descriptors(processes.pids()) if wanted != set() else ():
+    for pid, fd, link in procfs.descriptors(pod_processes.pids()) if wanted != set() else ():
         try:
             if (wanted is None or link in wanted) and os.lstat(f"/proc/{pid}/fd/{fd}").st_mode & stat.S_IWUSR:
                 found.setdefault(link, []).append((pid, fd))

@@ -14,9 +14,9 @@ import time
 
 from omcore.host.linux import syscalls
 from omcore.shim.undo_log import holders, records
-from omcore.shim.undo_log.journal import Journal
 from omcore.shim.undo_log.open_logs import OpenLogs
 from omcore.shim.undo_log.records import ABSENT, Record
+from omcore.shim.undo_log.segment_writer import Journal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

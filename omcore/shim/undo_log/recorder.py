@@ -10,10 +10,10 @@ import os
 import select
 import stat
 
-from omcore.capture import failures, processes
+from omcore.capture import failures, pod_processes
 from omcore.capture.kinds.descriptors import rings
-from omcore.capture.kinds.memory.calls import Inside
-from omcore.capture.temp_files.files import RUN, place_of
+from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.temp_files.home_search import RUN, place_of
 from omcore.host.linux import ptrace
 from omcore.host.linux.call_numbers import X86_64
 from omcore.shim.trapped import call_filter, file_calls, table
@@ -22,9 +22,9 @@ from omcore.shim.trapped.debugged import Debugged
 from omcore.shim.trapped.file_calls import FileCall
 from omcore.shim.undo_log import holders, records
 from omcore.shim.undo_log.changes import TOO_LARGE, Changes
-from omcore.shim.undo_log.journal import Journal
 from omcore.shim.undo_log.other_writers import OtherWriters
 from omcore.shim.undo_log.records import Record, Segment
+from omcore.shim.undo_log.segment_writer import Journal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -90,7 +90,7 @@ class Recorder:
     def install(self, pids: list[int]) -> None:
         """Give the stopped processes the filter.  They must be traced from then on, even if this has failed."""
         code = self._filter(call_filter.TRACE)
-        os.makedirs(processes.TRAP_NOTE, exist_ok=True)
+        os.makedirs(pod_processes.TRAP_NOTE, exist_ok=True)
         try:
             for pid in pids:
                 with Inside(pid) as agent:
@@ -115,7 +115,7 @@ class Recorder:
 
     def begin(self, directory: str, segment: Segment, after: str, room: int) -> None:
         """Begin a segment, and end the one before.  If this raises OSError, that one goes on."""
-        journal, pids = Journal(directory, segment, after, room), processes.pids()
+        journal, pids = Journal(directory, segment, after, room), pod_processes.pids()
         if not (self._open and self._open.has_unprotected):
             self.unprotected = ""
         self._guarded(lambda now: now.others.pause())

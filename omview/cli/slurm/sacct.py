@@ -6,8 +6,8 @@ import copy
 import os
 import time
 
-from omview.cli.slurm import jobs, option_variables, values
-from omview.cli.slurm.jobs import Job
+from omview.cli.slurm import batch_jobs, option_variables, values
+from omview.cli.slurm.batch_jobs import Job
 from omview.cli.slurm.layout import duration, moment, show, size
 from omview.cli.slurm.options import Given, Options, unsupported
 from omview.own_slurm import CLUSTER
@@ -95,10 +95,10 @@ def main(words: list[str]) -> int:
     given = option_variables.added(OPTIONS.parse(words), OPTIONS, option_variables.SACCT, os.environ)
     if given.rest:
         raise unsupported(f"the argument {given.rest[0]}")
-    jobs.check_users(given)
+    batch_jobs.check_users(given)
     if (unit := given.get("units").upper()) not in ("", *"KMGTP"):
         raise values.invalid("units", unit, "G")
-    fields = _fields(jobs.user(), unit)
+    fields = _fields(batch_jobs.user(), unit)
     if "helpformat" in given:
         show(sorted(fields))
         return 0
@@ -149,8 +149,8 @@ def _selected(given: Given, details: bool, steps: bool) -> list[Job]:
     since = moment_of("starttime", given.get("starttime", "today"), now) if "starttime" in given or not asked else 0.0
     until = given.get("endtime", "now")
     last = float("inf") if until == "now" else moment_of("endtime", until, now)  # the home's clock may be ahead
-    states = jobs.states(given.items("state") or ["all"])
-    found = jobs.find(ids, given.items("name"), since=since, details=details) if ids or not asked else []
+    states = batch_jobs.states(given.items("state") or ["all"])
+    found = batch_jobs.find(ids, given.items("name"), since=since, details=details) if ids or not asked else []
     return [job for job in found if job.state in states and job.submitted <= last]
 
 

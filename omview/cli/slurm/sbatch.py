@@ -8,7 +8,16 @@ import sys
 import time
 
 from omcore.errors import UsageError
-from omview.cli.slurm import batch_script, engine, environment, inherited, jobs, needs, option_variables, submission
+from omview.cli.slurm import (
+    batch_jobs,
+    batch_script,
+    engine,
+    environment,
+    inherited,
+    needs,
+    option_variables,
+    submission,
+)
 from omview.cli.slurm.options import Given, Options, unsupported
 
 USAGE = "sbatch [OPTIONS] [SCRIPT [ARGUMENT...]]"
@@ -73,7 +82,7 @@ def _caller(given: Given) -> submission.Caller:
         raise UsageError("The current directory no longer exists.", "cd to another one first.") from error
     os.umask(umask := os.umask(0))
     caller = submission.Caller(
-        user=jobs.user(),
+        user=batch_jobs.user(),
         host=os.uname().nodename,
         cwd=cwd,
         env=inherited.environment(),
@@ -99,10 +108,10 @@ def _submit(request: dict[str, object]) -> int:
 def _wait(number: int) -> int:
     """Return the highest exit code of the job's tasks, and at least 1 unless all have succeeded."""
     pause_s = _POLL_S / 8
-    while jobs.find({number: None}, [], unended=True):
+    while batch_jobs.find({number: None}, [], unended=True):
         time.sleep(pause_s)
         pause_s = min(2 * pause_s, _POLL_S)
-    ended = jobs.find({number: None}, [])
-    if job := next((job for job in ended if job.reason == jobs.NOT_STARTED), None):
+    ended = batch_jobs.find({number: None}, [])
+    if job := next((job for job in ended if job.reason == batch_jobs.NOT_STARTED), None):
         print(f"sbatch: job {job.id} could not start. The reason: omview tasks {job.own_id}", file=sys.stderr)
     return max((max(job.status, int(job.state != "COMPLETED")) for job in ended), default=1)

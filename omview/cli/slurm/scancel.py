@@ -6,7 +6,7 @@ import os
 import sys
 
 from omcore.errors import Refused, UsageError
-from omview.cli.slurm import engine, jobs, option_variables, values
+from omview.cli.slurm import batch_jobs, engine, option_variables, values
 from omview.cli.slurm.options import Given, Options, listed
 
 USAGE = "scancel [OPTIONS] [JOB[_INDEX]...]"
@@ -17,14 +17,14 @@ _KILL = 9
 def main(words: list[str]) -> int:
     """Act on all selected jobs.  As with Slurm, it is no error to cancel a job that has ended or is unknown."""
     given = option_variables.added(OPTIONS.parse(words), OPTIONS, option_variables.SCANCEL, os.environ)
-    jobs.check_users(given)
+    batch_jobs.check_users(given)
     ids = values.job_ids(listed(given.rest))
     names = [value for option, value in given.pairs if option in ("name", "jobname") and value]
     if not (ids or names or given.items("user") or given.items("state") or "me" in given):
         raise UsageError("No job identification provided", "scancel JOB, or for all your jobs: scancel --me")
     signum = values.signal_number(given.get("signal")) if "signal" in given else 0
-    states = jobs.states(given.items("state") or ["all"])
-    found = [job for job in jobs.find(ids, names, unended=True) if job.state in states]
+    states = batch_jobs.states(given.items("state") or ["all"])
+    found = [job for job in batch_jobs.find(ids, names, unended=True) if job.state in states]
     # Waiting jobs first, or they would start in the room that the others leave.
     found.sort(key=lambda job: (job.state != "PENDING", -job.number))
     if signum not in (0, _KILL):

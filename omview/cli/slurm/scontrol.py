@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from omcore.errors import UsageError
-from omview.cli.slurm import engine, jobs, show_job, values
+from omview.cli.slurm import batch_jobs, engine, show_job, values
 from omview.cli.slurm.layout import show
 from omview.cli.slurm.options import Options, listed, unsupported
 from omview.own_slurm import CLUSTER
@@ -16,7 +16,7 @@ CONFIG = {
     "ClusterName": CLUSTER,
     "KillWait": "30 sec",
     "MaxArraySize": values.MOST_INDEX + 1,
-    "MinJobAge": f"{jobs.ENDED_S} sec",
+    "MinJobAge": f"{batch_jobs.ENDED_S} sec",
 }
 
 
@@ -46,9 +46,9 @@ def _requeue(ids: dict[int, set[int] | None]) -> None:
 
 
 def _show_jobs(ids: dict[int, set[int] | None], on_one_line: bool) -> None:
-    found = jobs.recent(ids, [], unended=False, details=True)
+    found = batch_jobs.recent(ids, [], unended=False, details=True)
     if ids and not found:
-        raise UsageError(jobs.UNKNOWN)
+        raise UsageError(batch_jobs.UNKNOWN)
     between, end = (" ", "") if on_one_line else ("\n   ", "\n")
     show([between.join(show_job.lines_of(job)) + end for job in found] or ["No jobs in the system"])
 

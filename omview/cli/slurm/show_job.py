@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 
-from omview.cli.slurm import jobs
-from omview.cli.slurm.jobs import Job
+from omview.cli.slurm import batch_jobs
+from omview.cli.slurm.batch_jobs import Job
 from omview.cli.slurm.layout import duration, moment, size
 from omview.own_slurm import CLUSTER
 
@@ -18,7 +18,7 @@ def lines_of(job: Job) -> list[str]:
     per_core = job.details.get("mem-per-cpu")
     return [
         f"JobId={job.own_number}{in_array} JobName={job.name}",
-        f"UserId={jobs.user()}({os.getuid()}) GroupId={_group()}({os.getgid()})",
+        f"UserId={batch_jobs.user()}({os.getuid()}) GroupId={_group()}({os.getgid()})",
         f"Nice={told('nice', '0')} Account={told('account')} QOS={told('qos')}",
         f"JobState={job.state} Reason={job.reason} Dependency={job.dependency}",
         f"Requeue={told('requeue', '1')} Restarts={job.restarts} BatchFlag=1 ExitCode={job.exit_code}",

@@ -6,8 +6,8 @@ import os
 import time
 
 from omcore.errors import UsageError
-from omview.cli.slurm import jobs, option_variables, values
-from omview.cli.slurm.jobs import Job
+from omview.cli.slurm import batch_jobs, option_variables, values
+from omview.cli.slurm.batch_jobs import Job
 from omview.cli.slurm.layout import Format, duration, moment, show, size
 from omview.cli.slurm.options import Given, Options, unsupported
 from omview.own_slurm import CLUSTER
@@ -44,7 +44,7 @@ def _fields(user: str) -> dict[str, tuple[str, Callable[[Job], str]]]:
         "j": ("NAME", lambda job: job.name),
         "u": ("USER", lambda _: user),
         "P": ("PARTITION", lambda _: CLUSTER),
-        "t": ("ST", lambda job: jobs.LETTERS[job.state]),
+        "t": ("ST", lambda job: batch_jobs.LETTERS[job.state]),
         "T": ("STATE", lambda job: job.state),
         "r": ("REASON", lambda job: job.reason),
         "R": ("NODELIST(REASON)", _node_or_reason),
@@ -82,8 +82,8 @@ def main(words: list[str]) -> int:
     given = option_variables.added(OPTIONS.parse(words), OPTIONS, option_variables.SQUEUE, os.environ)
     if given.rest:
         raise unsupported(f"the argument {given.rest[0]}")
-    jobs.check_users(given)
-    fields = _fields(jobs.user())
+    batch_jobs.check_users(given)
+    fields = _fields(batch_jobs.user())
     form = _format(given, fields)
     found = _selected(given, details=not _NEED_DETAILS.isdisjoint(form.letters))
     found = sorted(found if "array" in given else _folded(found), key=lambda job: job.state != "PENDING")
@@ -106,10 +106,10 @@ def _format(given: Given, letters: Container[str]) -> Format:
 
 def _selected(given: Given, details: bool) -> list[Job]:
     ids, names = values.job_ids(given.items("jobs")), given.items("name")
-    states = jobs.states(given.items("states")) if given.items("states") else jobs.UNENDED
-    found = jobs.recent(ids, names, unended=states <= jobs.UNENDED and len(ids) != 1, details=details)
+    states = batch_jobs.states(given.items("states")) if given.items("states") else batch_jobs.UNENDED
+    found = batch_jobs.recent(ids, names, unended=states <= batch_jobs.UNENDED and len(ids) != 1, details=details)
     if len(ids) == 1 and not found and not names:
-        raise UsageError(jobs.UNKNOWN)
+        raise UsageError(batch_jobs.UNKNOWN)
     return [job for job in found if job.state in states]
 
 

@@ -9,7 +9,7 @@ from omcore.types.queue import STALLED
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import job_label
-from omview.model.jobs import list_of, recent_failures, time_left
+from omview.model.job_rows import list_of, recent_failures, time_left
 from omview.model.workflows import folded, workflows
 from omview.widgets.bars import share_bar
 from omview.widgets.draw_context import DrawContext

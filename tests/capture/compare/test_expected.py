@@ -14,7 +14,7 @@ from omcore.capture.compare.expected import (
     Surroundings,
     is_expected,
 )
-from omcore.capture.temp_files.files import SERVED
+from omcore.capture.temp_files.home_search import SERVED
 
 PROXY = {"file": f"{SERVED}/3", "flags": oct(os.O_WRONLY)}
 EPOLL, INOTIFY = {"file": "anon_inode:[eventpoll]"}, {"file": "anon_inode:inotify"}

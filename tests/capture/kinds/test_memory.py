@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from omcore.capture.kinds.memory import contents, nameless
-from omcore.capture.kinds.memory.calls import Helpers, Inside
+from omcore.capture.kinds.memory.calls_inside import Helpers, Inside
 from omcore.host.linux import procfs
 from tests.support.adoptkit import CAN_ADOPT, adopted
 from tests.support.engines.kit import pair, until

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from omcore.capture.temp_files.file_state import State
 from omcore.capture.temp_files.merge import Merge
-from omcore.capture.temp_files.state import State
 
 
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM, socket.SOCK_SEQPACKET])

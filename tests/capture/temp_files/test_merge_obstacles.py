@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from omcore.capture.temp_files import image, places
-from omcore.capture.temp_files.files import TempFile
+from omcore.capture.temp_files.home_search import TempFile
 from omcore.capture.temp_files.merge import Merge
 from omcore.capture.temp_files.safe_files import Maker, Spot
 

@@ -8,9 +8,9 @@ import struct
 import pytest
 
 from omcore.capture.temp_files import image, places, safe_files
-from omcore.capture.temp_files.files import TempFile, Wanted
+from omcore.capture.temp_files.file_state import State, extents_of
+from omcore.capture.temp_files.home_search import TempFile, Wanted
 from omcore.capture.temp_files.safe_files import Maker, Spot
-from omcore.capture.temp_files.state import State, extents_of
 from omcore.host.linux import procfs
 from omcore.protocol import frames
 

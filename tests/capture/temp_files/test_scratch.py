@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from omcore.capture.kinds.descriptors import inotify
-from omcore.capture.temp_files.files import PLACES
+from omcore.capture.temp_files.home_search import PLACES
 from omcore.errors import CheckpointFailed
 from omcore.pods.control.pod import Scratch
 from omcore.preflight import unopened_paths

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.capture.temp_files.files import TempFile
+from omcore.capture.temp_files.file_state import State
+from omcore.capture.temp_files.home_search import TempFile
 from omcore.capture.temp_files.image import FILE, add, read, write_list
 from omcore.capture.temp_files.places import bring
-from omcore.capture.temp_files.state import State
 
 OUTSIDE = (
     "/tmp/../etc/passwd",

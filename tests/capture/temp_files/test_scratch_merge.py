@@ -13,9 +13,9 @@ import pytest
 
 from omcore.capture.temp_files import places as scratch
 from omcore.capture.temp_files import safe_files as scratch_spot
-from omcore.capture.temp_files.files import TempFile
+from omcore.capture.temp_files.file_state import BLOCK, checksum
+from omcore.capture.temp_files.home_search import TempFile
 from omcore.capture.temp_files.image import FILE, add, write_list
-from omcore.capture.temp_files.state import BLOCK, checksum
 from omcore.protocol import frames
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs a second user")

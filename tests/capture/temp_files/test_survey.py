@@ -5,8 +5,8 @@ import time
 
 import pytest
 
-from omcore.capture.temp_files import files
-from omcore.capture.temp_files.files import TempFile, Wanted
+from omcore.capture.temp_files import home_search
+from omcore.capture.temp_files.home_search import TempFile, Wanted
 from omcore.host.linux import procfs
 
 BEFORE, AFTER = 0, time.time_ns() + 10**16  # starts of a job for which all files are new, or older than it
@@ -15,17 +15,17 @@ BEFORE, AFTER = 0, time.time_ns() + 10**16  # starts of a job for which all file
 @pytest.fixture
 def moving(tmp_path, children, monkeypatch):
     """Makes these files, and returns the paths that a job takes along."""
-    monkeypatch.setattr(files, "tmpdirs_of", lambda pids: set())
+    monkeypatch.setattr(home_search, "tmpdirs_of", lambda pids: set())
 
     def survey(names, since, used=(), named=(), wanted=None):
         for name in names:
             (tmp_path / name[1:]).parent.mkdir(parents=True, exist_ok=True)
             (tmp_path / name[1:]).touch()
-        monkeypatch.setattr(files, "used_by", lambda pids: set(used))
-        monkeypatch.setattr(files, "named_by", lambda pids: set(named))
+        monkeypatch.setattr(home_search, "used_by", lambda pids: set(used))
+        monkeypatch.setattr(home_search, "named_by", lambda pids: set(named))
         wanted = wanted or Wanted(["/tmp"], since)
         wanted.look([children.holding().pid], str(tmp_path))
-        return [entry.path for entry in files.survey([], wanted, str(tmp_path))]
+        return [entry.path for entry in home_search.survey([], wanted, str(tmp_path))]
 
     return survey
 
@@ -66,12 +66,12 @@ def test_other_users_directories_are_closed_unless_something_in_them_is_open(tmp
     for name in ("small/a", "large/a", "large/b", "open/a", "partly/open/a"):
         (tmp_path / "tmp" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "tmp" / name).touch()
-    assert files.closed_to_us(str(tmp_path), "/tmp") == []
+    assert home_search.closed_to_us(str(tmp_path), "/tmp") == []
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     monkeypatch.setattr(os, "access", lambda path, mode: path.endswith("/open"))
-    assert files.closed_to_us(str(tmp_path), "/tmp") == ["/tmp/large", "/tmp/small"]
+    assert home_search.closed_to_us(str(tmp_path), "/tmp") == ["/tmp/large", "/tmp/small"]
 
 
 @pytest.mark.parametrize(("path", "place"), [("/run/a", "/run"), ("/run/media/disk/a", ""), ("/tmpfiles/a", "")])
 def test_a_removable_disk_or_a_longer_name_is_no_temporary_directory(path, place):
-    assert files.place_of(path) == place
+    assert home_search.place_of(path) == place

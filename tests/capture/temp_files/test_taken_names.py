@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from omcore.capture.temp_files import places
-from omcore.capture.temp_files.files import TempFile
+from omcore.capture.temp_files.home_search import TempFile
 from omcore.capture.temp_files.image import FILE, add, write_list
 from omcore.checkpoints.recovery.files import rollback
 from omcore.checkpoints.recovery.files.plan_types import Restart

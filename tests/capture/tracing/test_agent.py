@@ -7,8 +7,8 @@ import signal
 
 import pytest
 
-from omcore.capture import processes
-from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture import pod_processes
+from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.tracing import detours, in_child
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, CallFailed, DescriptorPasser
 from omcore.host.linux import procfs, ptrace, syscalls
@@ -108,7 +108,7 @@ def test_the_programs_own_anonymous_code_is_no_room_for_detours(child):
         page = page_in(agent, protection=5)
         with pytest.raises(SeizeError, match="frozen cgroup"):
             detours.take_room(child.pid, 10, frozen=True)
-        assert processes.peek(child.pid, page, 16) == bytes(16)
+        assert pod_processes.peek(child.pid, page, 16) == bytes(16)
 
 
 @x86_only

@@ -9,7 +9,7 @@ import struct
 
 import pytest
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.tracing import interrupted_calls, short_calls
 from omcore.capture.tracing.detours import RESTARTS
 from omcore.capture.tracing.interrupted_calls import Waits
@@ -79,7 +79,7 @@ def test_a_call_tells_how_a_handler_ends_it(name, operation, code):
     ],
 )
 def test_a_wait_is_restarted_with_the_time_that_it_has_left(monkeypatch, call, left, filtered, instead):
-    monkeypatch.setattr(processes, "filters_calls", lambda thread: filtered)
+    monkeypatch.setattr(pod_processes, "filters_calls", lambda thread: filtered)
     assert interrupted_calls.shortened(ME, X86_64[call[0]], [*call[1:]], left) == (X86_64[instead[0]], [*instead[1:]])
 
 
@@ -93,7 +93,7 @@ def test_a_sleep_that_asked_for_its_remainder_sleeps_that():
 def test_a_wait_for_a_signal_gets_its_new_timeout_below_the_stack(children):
     pid, waits = children.holding().stop().pid, X86_64["rt_sigtimedwait"]
     number, arguments = interrupted_calls.shortened(pid, waits, [3, 4, 5, 8], SECOND + 5)
-    assert (number, processes.peek(pid, arguments[2], 16)) == (waits, struct.pack("2q", 1, 5))
+    assert (number, pod_processes.peek(pid, arguments[2], 16)) == (waits, struct.pack("2q", 1, 5))
 
 
 @pytest.mark.parametrize(
@@ -169,7 +169,7 @@ def test_the_sleep_of_a_process_that_the_user_had_stopped_is_not_made_longer(wai
     child = waiting("libc.clock_nanosleep(1, 0, span, ctypes.byref(span, 16))", SLEEP).stop()
     waits = Waits([child.pid], Clock())
     ((_, ends, number, *arguments),) = waits.save([child.pid])
-    processes.poke(child.pid, arguments[3], struct.pack("2q", 900, 0))
+    pod_processes.poke(child.pid, arguments[3], struct.pack("2q", 900, 0))
     assert waits.timed(child.pid, number, arguments)
     assert waits.save([child.pid])[0][1] == ends
 

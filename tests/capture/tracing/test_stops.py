@@ -6,8 +6,8 @@ import time
 
 import pytest
 
-from omcore.capture import processes
-from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture import pod_processes
+from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.host.linux import procfs, ptrace, syscalls
@@ -49,8 +49,8 @@ def test_the_stop_signal_goes_to_another_thread_than_the_main_one(children, monk
 @pytest.mark.parametrize("by_pod", [True, False])
 def test_a_process_that_the_pod_holds_for_a_moment_is_stopped_and_a_debuggers_is_not(children, monkeypatch, by_pod):
     pid = children.holding().pid
-    monkeypatch.setattr(processes, "pids", lambda: [pid])
-    monkeypatch.setattr(processes, "OURS", {1, os.getpid()} if by_pod else {1})
+    monkeypatch.setattr(pod_processes, "pids", lambda: [pid])
+    monkeypatch.setattr(pod_processes, "OURS", {1, os.getpid()} if by_pod else {1})
     monkeypatch.setattr(stops, "wait_until_stopped", lambda *_: True)
     with ThreadHold() as hold:
         hold.take_stopped([pid])
@@ -71,12 +71,12 @@ def test_a_sigchld_is_dropped_unless_it_was_pending_before_the_freeze(children, 
     child = children.python("signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])").stop()
     early = stops.ChildNews(child.tasks)
     os.kill(child.pid, signal.SIGCHLD)
-    until(lambda: processes.pending(child.pid, signal.SIGCHLD))
+    until(lambda: pod_processes.pending(child.pid, signal.SIGCHLD))
     news = stops.ChildNews(child.tasks) if before_the_freeze else early
     with ThreadHold() as hold:
         hold.take_stopped([child.pid])
         stops.drop_child_signal(child.pid, news)
-        assert processes.pending(child.pid, signal.SIGCHLD) == before_the_freeze
+        assert pod_processes.pending(child.pid, signal.SIGCHLD) == before_the_freeze
 
 
 def test_only_one_of_two_queued_signals_is_dropped(children):

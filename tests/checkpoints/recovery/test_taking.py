@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from omcore.checkpoints.recovery import calls, orders, saving, taking
+from omcore.checkpoints.recovery import orders, saving, slow_requests, taking
 from omcore.common.file_server import Stalled
 from omcore.handoff.records import End, How
 from omcore.protocol import messages, requests
@@ -120,7 +120,7 @@ async def test_a_long_question_ends_when_its_node_is_lost(scene, monkeypatch):
         scene.birch.is_lost = True
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(calls, "ASK_S", 0.001)
+    monkeypatch.setattr(slow_requests, "ASK_S", 0.001)
     await scene.protect()
     scene.birch.handlers.nodes[messages.TakeCheckpoint] = go_down
     assert (await refusal(scene.checkpoint())).startswith("birch is not responding.")

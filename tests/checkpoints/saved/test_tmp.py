@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.capture.temp_files.files import PLACES
+from omcore.capture.temp_files.home_search import PLACES
 from omcore.errors import CheckpointFailed, Refused
 from omcore.protocol.requests import ResumeFile
 from tests.support.savedkit import contents, kill, resume, save, start

@@ -18,10 +18,10 @@ from omcore.cluster.transport.base import Failure, Packet
 from omcore.cluster.transport.join_request import ask_once, join
 from omcore.cluster.transport.zmq_transport import ZmqTransport
 from omcore.errors import NotTrusted, PeerUnreachable, TransportError
-from omcore.host.sensors.interfaces import interface_addresses
+from omcore.host.sensors.network_interfaces import interface_addresses
 from omcore.keys.invites import decode_join, encode, handle_join
 from omcore.keys.keys import NodeKey, generate_node_key
-from omcore.keys.state import State, open_state
+from omcore.keys.node_directory import State, open_state
 from omcore.keys.tokens import parse_token, split_address
 from omcore.types import NodeId
 

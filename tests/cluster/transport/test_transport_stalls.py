@@ -19,7 +19,7 @@ import pytest
 import zmq
 
 from omcore.cluster.transport import listener, zmq_transport
-from omcore.cluster.transport.sockets import client_socket, endpoint
+from omcore.cluster.transport.curve_sockets import client_socket, endpoint
 from omcore.cluster.transport.zmq_transport import ZmqTransport
 from omcore.keys.keys import generate_node_key
 from omcore.keys.tokens import split_address

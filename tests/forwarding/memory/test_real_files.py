@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from omcore.capture.kinds.memory.calls import Helpers
+from omcore.capture.kinds.memory.calls_inside import Helpers
 from omcore.forwarding.memory import real_files, regions, worker_memory
 from omcore.forwarding.memory.remap import remap
 from omcore.host.linux.ptrace import SeizeError

@@ -6,7 +6,7 @@ from omcore.language.fields import PROCESSES
 from omcore.language.query import parse
 from omcore.types import Forecast, MovePlan, replace
 from omview.model import bulk
-from omview.model import processes as procs
+from omview.model import process_rows as procs
 from omview.model.bulk import BulkAction
 from tests.support import demo
 from tests.support.appkit import STILL, running, shows, until

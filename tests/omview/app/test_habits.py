@@ -15,7 +15,7 @@ from omview.keymap import remapped
 from omview.model import palette, typed
 from omview.model.adoptable import Adoptable
 from omview.model.node_words import settings_sentence
-from omview.model.output import MOST_LINES, Printed
+from omview.model.output_lines import MOST_LINES, Printed
 from omview.model.process_list import ProcList
 from tests.support import demo
 from tests.support.appkit import FFMPEG, STILL, asked, running, shows, text, until

@@ -13,9 +13,9 @@ import pytest
 from omcore.cluster.discovery import map_file
 from omcore.common.paths import find_paths
 from omcore.config import Config
+from omcore.decisions.balancing_rules import gain
 from omcore.decisions.config import BalanceConfig
 from omcore.decisions.facts import Candidate, Here, Seen
-from omcore.decisions.rules import gain
 from omcore.errors import UsageError
 from omcore.language.node_settings import changed
 from omcore.setup.local.node_map import map_lines

@@ -19,13 +19,13 @@ from omcore.types import OutputFiles, Resources, TimeLimit, batches
 from omcore.types.queue import GRACE_S, MOST_TASKS
 from omview.batch.slurm import Allocation
 from omview.cli.slurm import (
+    batch_jobs,
     batch_script,
     binding,
     engine,
     environment,
     file_names,
     inherited,
-    jobs,
     layout,
     option_variables,
     sacct,
@@ -252,9 +252,9 @@ def test_squeue_forgets_a_job_that_ended_long_ago(monkeypatch, capsys):
         more = {"node": "ash", "entry": "e", "task": 1, "job": "j", "runs": 1, "cores": 1, "mem_bytes": 0}
         return msgspec.to_builtins(batches.BatchRow(7, -1, "a", "done", "", 0, **when, **more))
 
-    monkeypatch.setattr(engine, "ask", lambda *_: [{"rows": [row(jobs.ENDED_S - 60)]}])
+    monkeypatch.setattr(engine, "ask", lambda *_: [{"rows": [row(batch_jobs.ENDED_S - 60)]}])
     assert (squeue.main(["-h", "-j", "7", "-t", "all", "-O", "State:4|"]), capsys.readouterr().out) == (0, "COMP|\n")
-    monkeypatch.setattr(engine, "ask", lambda *_: [{"rows": [row(jobs.ENDED_S + 1)]}])
+    monkeypatch.setattr(engine, "ask", lambda *_: [{"rows": [row(batch_jobs.ENDED_S + 1)]}])
     with pytest.raises(UsageError, match="Invalid job id specified"):
         squeue.main(["-j", "7"])
 

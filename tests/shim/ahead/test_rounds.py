@@ -9,10 +9,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.memory import criu_calls
 from omcore.host.linux import kcmp, ptrace, syscalls, written_pages
-from omcore.shim.ahead import memory, protocol, watch
+from omcore.shim.ahead import copyable_memory, protocol, watch
 from omcore.shim.ahead.skipping import Skipping
 from tests.shim.kit import stop
 
@@ -30,7 +30,7 @@ def first_round(rig, images):
 
 def test_a_small_job_has_nothing_to_copy(rig, image_dir):
     rig.run()
-    assert memory.candidates(processes.tasks()) == {}
+    assert copyable_memory.candidates(pod_processes.tasks()) == {}
     assert first_round(rig, image_dir) == {"runs": b"", "pids": []}
 
 
@@ -43,14 +43,14 @@ def test_a_stopped_job_ends_the_rounds(rig, image_dir):
     ("module", "name", "reason"),
     [
         (criu_calls, "filtered", "it filters its system calls"),
-        (memory, "written_unseen", "it has begun asynchronous I/O"),
+        (copyable_memory, "written_unseen", "it has begun asynchronous I/O"),
         (kcmp, "shared", "two of its processes have one address space"),
     ],
 )
 def test_writes_that_could_not_be_seen_end_the_rounds(rig, image_dir, monkeypatch, module, name, reason):
     root = rig.run().pid
     rig.space.cat()
-    monkeypatch.setattr(memory, "candidates", lambda *_: {root: 1 << 30})
+    monkeypatch.setattr(copyable_memory, "candidates", lambda *_: {root: 1 << 30})
     monkeypatch.setattr(module, name, lambda *_: True)
     assert first_round(rig, image_dir) == {"no": reason}
     assert rig.pod.dumper.rounds.fd < 0
@@ -65,9 +65,9 @@ def test_a_worker_that_hangs_up_is_noticed():
 
 def test_touched_memory_is_counted_from_a_reset(space):
     pid = space.python("data = b'x' * (4 << 20)").pid
-    assert memory.touched(pid, reset=False) > 2 << 20
-    assert memory.touched(pid, reset=True) == 0
-    assert memory.touched(pid, reset=False) < 2 << 20
+    assert copyable_memory.touched(pid, reset=False) > 2 << 20
+    assert copyable_memory.touched(pid, reset=True) == 0
+    assert copyable_memory.touched(pid, reset=False) < 2 << 20
 
 
 @pytest.mark.parametrize("is_known", [True, False])

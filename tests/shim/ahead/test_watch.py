@@ -10,7 +10,7 @@ import pytest
 from omcore.capture.kinds.memory import spans
 from omcore.host.linux import written_pages
 from omcore.host.linux.thread_hold import ThreadHold
-from omcore.shim.ahead.memory import Mappings
+from omcore.shim.ahead.copyable_memory import Mappings
 from omcore.shim.ahead.watch import Watch
 from tests.support.engines.copy_ahead import MIB, REMAPS
 

@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.memory import criu_calls, queues
 from omcore.capture.state import CarriedState
 from omcore.host.linux import procfs
@@ -16,7 +16,7 @@ pytestmark = UNFILTERED
 
 @pytest.fixture
 def call(tmp_path, monkeypatch):
-    monkeypatch.setattr(processes, "mostly_waits", lambda _: False)  # that depends on the load of the machine
+    monkeypatch.setattr(pod_processes, "mostly_waits", lambda _: False)  # that depends on the load of the machine
     (tmp_path / "images").mkdir()
     argv = ["/bin/sh", "-c", "exit 1"]
     unset = dict.fromkeys(("lazy", "ahead", "streamed", "verify", "to_file"), False)

@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.host.linux import ptrace
 from omcore.protocol import frames, pieces
 from omcore.shim.lifecycle import leftovers
@@ -85,10 +85,10 @@ def test_an_adopted_programs_deputy_may_end_once_nothing_writes_to_it(space, rel
     rest.of_adopted = True
     relay.close_job_ends()
     relay.drain()
-    assert rest.final_status(3 << 8, processes.tasks()) is None
+    assert rest.final_status(3 << 8, pod_processes.tasks()) is None
     assert rest.root_end(relay) is None
     clock.sleep(5)
-    assert rest.final_status(3 << 8, processes.tasks()) is None
+    assert rest.final_status(3 << 8, pod_processes.tasks()) is None
     assert rest.root_end(relay) == [3, [0, 0, 0]]
 
 
@@ -119,7 +119,7 @@ def test_a_killed_frozen_copy_ends_only_its_pod(rig):
 
 def test_a_worker_ends_only_after_its_server_has_delivered(rig, monkeypatch):
     root, server, forwarder = rig.run(), rig.space.cat(), rig.job.forwarder
-    monkeypatch.setattr(processes, "OURS", {1, server.pid})
+    monkeypatch.setattr(pod_processes, "OURS", {1, server.pid})
     monkeypatch.setattr(forwarder, "finish", lambda: None)
     forwarder.pid, forwarder.relays = server.pid, True
     root.stdin.close()

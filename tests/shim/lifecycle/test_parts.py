@@ -5,7 +5,7 @@ import pytest
 from omcore.capture.failures import Refused
 from omcore.forwarding.memory.job_memory import JobMemory
 from omcore.forwarding.places import Loans
-from omcore.host.processor.rules import TRACED_JOB, TRACED_WORKER
+from omcore.host.processor.allowed_processors import TRACED_JOB, TRACED_WORKER
 
 
 def put(rig, path, value):

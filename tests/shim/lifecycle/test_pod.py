@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from omcore.capture.temp_files.files import DEPUTY
+from omcore.capture.temp_files.home_search import DEPUTY
 from omcore.protocol import frames
 from omcore.shim.lifecycle import series
 from tests.shim.kit import hold, stop

@@ -5,12 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.file_locks.handover import Handover
 from omcore.capture.state import CarriedState
 from omcore.host.linux import ptrace
-from omcore.host.processor.history import History
 from omcore.host.processor.kind import Kind
+from omcore.host.processor.past_processors import History
 from omcore.shim.lifecycle import restore
 from tests.shim.kit import echoes, is_traced, raising, stop
 
@@ -20,7 +20,7 @@ class Copy:
         self.rig, self.pid = rig, rig.run().pid
         stop(self.pid)
         rig.job.phase = "restoring"
-        papers = processes.credentials(processes.tasks())
+        papers = pod_processes.credentials(pod_processes.tasks())
         self.saved = {"processor": "", "root": self.pid, "pids": [self.pid], "stopped": 0, "papers": papers}
         self.saved["file_locks"] = {}
         self.differences, self.original = "", "its fingerprint"
@@ -73,7 +73,7 @@ def other_owner(copy):
 
 def daemon(copy):
     copy.rig.space.cat()
-    copy.saved["papers"] = processes.credentials(processes.tasks())
+    copy.saved["papers"] = pod_processes.credentials(pod_processes.tasks())
 
 
 def traced_worker(copy):

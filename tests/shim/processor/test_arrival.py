@@ -9,8 +9,8 @@ from omcore.capture.tracing import stops
 from omcore.errors import IN_A_MOMENT, WrongProcessor
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
+from omcore.host.processor.allowed_processors import Unfit
 from omcore.host.processor.kind import PKRU, Kind
-from omcore.host.processor.rules import Unfit
 from omcore.protocol import frames
 from omcore.shim.processor import registers
 from tests.shim.processor.kit import MARKS, build, is_traced, result, waiting

@@ -7,8 +7,8 @@ from omcore.errors import NotMovable, OmError
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
 from omcore.host.processor.features import AVX512, BITS
-from omcore.host.processor.history import History
 from omcore.host.processor.kind import Kind
+from omcore.host.processor.past_processors import History
 from omcore.protocol.requests import Migrate
 from omcore.types import BY_PROCESSOR, Step, replace
 from omview.cli.decisions import _requested_move_line

@@ -7,8 +7,8 @@ import struct
 import pytest
 
 from omcore.host.linux import procfs
+from omcore.host.processor.allowed_processors import Unfit
 from omcore.host.processor.kind import Kind
-from omcore.host.processor.rules import Unfit
 from omcore.shim.processor import debuggers, instructions, loader
 
 SMALL, LARGE = Kind(0, {2: (576, 256)}), Kind(0, {2: (576, 256), 7: (1664, 1024)})

@@ -7,10 +7,10 @@ import pytest
 from omcore.capture.criu_images import message
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, ptrace
+from omcore.host.processor.allowed_processors import Unfit
 from omcore.host.processor.features import BITS
-from omcore.host.processor.history import History
 from omcore.host.processor.kind import PKRU, Kind
-from omcore.host.processor.rules import Unfit
+from omcore.host.processor.past_processors import History
 from omcore.shim.processor import debuggers, registers, signal_frames
 from omcore.shim.processor.arrival import Arrival
 from tests.shim.kit import ON_X86, hold, write_image

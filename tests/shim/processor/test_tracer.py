@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.errors import CheckpointFailed, WrongProcessor
 from omcore.host.linux import procfs
 from omcore.host.processor.features import BITS
@@ -131,7 +131,7 @@ async def test_a_program_that_can_no_longer_be_traced_gets_the_true_cpuid(progra
         place.history = traced_history()
         job = await waiting(place, "env", "XD_PRELOAD=libasan.so", program, "deaf", "11")
         pid = job.pod.root_pid
-        processes.poke(pid, procfs.stat(pid).field(50) + procfs.read(pid, "environ").index(b"XD_PRELOAD"), b"L")
+        pod_processes.poke(pid, procfs.stat(pid).field(50) + procfs.read(pid, "environ").index(b"XD_PRELOAD"), b"L")
         (broken := place.images() / "inventory.img").mkdir()
         with pytest.raises(CheckpointFailed):
             await job.pod.dump(broken.parent, 20)

@@ -8,11 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from omcore.forwarding import errands, files, network_files
+from omcore.forwarding import errands, fuse_files, network_files
 from omcore.host.linux import ptrace
 from omcore.host.linux.call_numbers import X86_64
 from omcore.protocol import frames
-from omcore.shim.trapped import call_filter, calls, network_paths
+from omcore.shim.trapped import call_filter, network_paths, worker_calls
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, WAITS
 from omcore.shim.trapped.debugged import Debugged
 from tests.shim.kit import ON_X86, UNFILTERED, hold
@@ -33,7 +33,7 @@ class Worker:
             note=lambda _: None,
         )
         saved = {"group": 0, "outputs": [], "locks": False}
-        self.calls = calls.TrappedCalls(saved, trap.pid, relay, self.forwarder, self.changed)
+        self.calls = worker_calls.TrappedCalls(saved, trap.pid, relay, self.forwarder, self.changed)
         stack.callback(self.calls.close)
 
     def enters(self, *call):
@@ -54,7 +54,7 @@ class Worker:
 
 @pytest.fixture
 def start(space, relay, stack, places, clock):
-    clock.give_to(calls, network_paths)
+    clock.give_to(worker_calls, network_paths)
     return lambda has_network=False, fds=(): Worker(Trap(space, cwd=places, pass_fds=fds), relay, stack, has_network)
 
 
@@ -93,11 +93,11 @@ def test_a_call_for_the_jobs_node_waits_until_the_worker_is_there(start, places)
 
 
 def test_the_lock_of_a_served_directory_goes_to_the_server(start, stack, places, monkeypatch):
-    monkeypatch.setattr(calls, "SERVED", str(places))
+    monkeypatch.setattr(worker_calls, "SERVED", str(places))
     worker = start(fds=[fd := opened(stack, places / "live", os.O_RDONLY)])
     assert worker.enters("flock", fd, fcntl.LOCK_EX) == RUNS_TO_ITS_END
     assert worker.trap.get("asked") == X86_64["ioctl"]
-    assert worker.trap.get("second") == files.LOCK_DIRECTORY | fcntl.LOCK_EX
+    assert worker.trap.get("second") == fuse_files.LOCK_DIRECTORY | fcntl.LOCK_EX
     worker.leaves(0)
     assert worker.trap.get("second") == fcntl.LOCK_EX
 

@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 
-from omcore.shim.undo_log.journal import Journal
+from omcore.shim.undo_log.segment_writer import Journal
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from omcore.shim.trapped.file_calls import APPENDS, LINKS, MAKES, REMOVES, RENAMES, SETS_MODE, SWAPS, WRITES, FileCall
-from omcore.shim.undo_log import journal, records
+from omcore.shim.undo_log import records, segment_writer
 from omcore.shim.undo_log.changes import Changes
 from tests.shim.kit import raising
 
@@ -91,9 +91,9 @@ def test_a_removed_file_is_kept_by_a_link_unless_the_job_still_uses_it(space, be
 
 @pytest.mark.parametrize(("fault", "why"), [("room", "is too large to protect"), ("shrinks", "it became shorter")])
 def test_a_file_that_cannot_be_copied_is_recorded_as_unprotected(before, monkeypatch, fault, why):
-    monkeypatch.setattr(journal.fcntl, "ioctl", raising(OSError("no shared blocks")))
+    monkeypatch.setattr(segment_writer.fcntl, "ioctl", raising(OSError("no shared blocks")))
     if fault == "room":
-        monkeypatch.setattr(journal, "SMALL_BYTES", 5)
+        monkeypatch.setattr(segment_writer, "SMALL_BYTES", 5)
     else:
         monkeypatch.setattr(os, "sendfile", lambda *_: 0)
     (record,) = before(WRITES, "old")

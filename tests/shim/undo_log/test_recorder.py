@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from omcore.capture.temp_files import files
+from omcore.capture.temp_files import home_search
 from omcore.host.linux import ptrace
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END
 from omcore.shim.undo_log import records
@@ -39,7 +39,7 @@ class Job:
 @pytest.fixture
 def job(space, work, tmp_path, monkeypatch):
     places = (str(tmp_path / "tmp"), str(tmp_path / "own"))
-    monkeypatch.setattr(files, "_ALL_PLACES", places)
+    monkeypatch.setattr(home_search, "_ALL_PLACES", places)
     for place in places:
         os.mkdir(place)
     job = Job(Trap(space, cwd=work), work)

@@ -21,9 +21,9 @@ from omcore.jobs.store import Meta, new_job_id
 from omcore.keys.passes import Role
 from omcore.pods.control.pod import Counters, Criu
 from omcore.protocol.codec import PROTO, pack, unpack
-from omcore.runtime.cluster import Cluster
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Caller, HandlerTable
+from omcore.runtime.known_nodes import Cluster
 from omcore.types import Actor, LoadSample, NodeId, NodeInfo, NodeState, replace
 from omcore.users.permissions import Permissions
 from tests.support.engines.kit import until

@@ -13,7 +13,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from omcore.setup.lab.cluster import host_address
+from omcore.setup.lab.cluster_plan import host_address
 from tests.support.lab.cluster import SECONDS, Cluster, finish
 
 TRAFFIC = (sys.executable, "-I", str(Path(__file__).parents[3] / "tools/bench/programs/traffic.py"))

@@ -17,8 +17,8 @@ from omcore.files.service.process import ServerTask, ViewTask
 from omcore.host.criu import find_criu
 from omcore.host.processor.cpuid import this_kind
 from omcore.host.processor.features import BITS
-from omcore.host.processor.history import History
 from omcore.host.processor.kind import Kind
+from omcore.host.processor.past_processors import History
 from omcore.pods.control.events import Continued, Ended, Gone, Output, PodEvent, SignalTaken, Stopped, Taken
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import PodForkServer, PodSpec

@@ -125,7 +125,7 @@ def main():
         holder.main()
     from omcore.shim import main as shim
 
-    sys.modules["omcore.capture.processes"].mostly_waits = lambda pid: False  # however busy the machine is
+    sys.modules["omcore.capture.pod_processes"].mostly_waits = lambda pid: False  # however busy the machine is
     call = shim.Pod.call
     shim.Pod.call = lambda pod, asked: (take_order(), call(pod, asked))
     shim.main()

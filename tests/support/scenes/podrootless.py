@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from omcore.capture.temp_files.files import PLACES
+from omcore.capture.temp_files.home_search import PLACES
 from omcore.errors import CheckpointFailed, ImageRefused
 from omcore.files.scratch import settle
 from omcore.host.linux import procfs

@@ -7,7 +7,7 @@ import sys
 
 import zmq
 
-from omcore.cluster.transport import sockets, zmq_transport
+from omcore.cluster.transport import curve_sockets, zmq_transport
 from omcore.cluster.transport.zmq_transport import ZmqTransport
 from omcore.keys.keys import generate_node_key
 
@@ -17,8 +17,8 @@ SHORTER = 100
 async def echo(stall_s: str) -> None:
     """Print each packet that is a number.  After the packet "block", block the event loop until a line is typed."""
     key, member = pickle.load(sys.stdin.buffer)  # noqa: S301  # the test wrote it
-    for option in sockets._OPTIONS.keys() & {zmq.HEARTBEAT_IVL, zmq.HEARTBEAT_TIMEOUT, zmq.HEARTBEAT_TTL}:
-        sockets._OPTIONS[option] //= SHORTER
+    for option in curve_sockets._OPTIONS.keys() & {zmq.HEARTBEAT_IVL, zmq.HEARTBEAT_TIMEOUT, zmq.HEARTBEAT_TTL}:
+        curve_sockets._OPTIONS[option] //= SHORTER
     zmq_transport.STALL_S = float(stall_s)
     transport = ZmqTransport(key)
     transport.set_peers({member: ()})
@@ -34,7 +34,9 @@ async def echo(stall_s: str) -> None:
 async def unplug(traffic: str) -> None:
     """In a network namespace of its own: return once both ends have noticed that their connection is dead."""
     shorter = {zmq.TCP_KEEPALIVE_IDLE: 1, zmq.TCP_KEEPALIVE_INTVL: 1, zmq.TCP_MAXRT: 1000}
-    sockets._OPTIONS.update({option: shorter[option] for option in shorter.keys() & sockets._OPTIONS.keys()})
+    curve_sockets._OPTIONS.update(
+        {option: shorter[option] for option in shorter.keys() & curve_sockets._OPTIONS.keys()}
+    )
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)  # noqa: ASYNC221
     keys = generate_node_key(), generate_node_key()
     caller, listener = map(ZmqTransport, keys)

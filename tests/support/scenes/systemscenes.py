@@ -17,7 +17,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from omcore.capture.temp_files.files import PLACES
+from omcore.capture.temp_files.home_search import PLACES
 from omcore.client import SocketClient, Stream, connect
 from omcore.common.paths import places_in_use
 from omcore.engine.launch import places_of

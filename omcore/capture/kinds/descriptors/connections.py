@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kind import Kind, Tree, WholeJob
 from omcore.capture.kinds.network import both_ends, loopback, round_trips, socket_options, tcp, tcp_windows
 
@@ -49,7 +49,7 @@ class KeptConnections(Kind):
     def roll_back(self, tree: Tree) -> None:
         """Let the connections work again."""
         if self._before is not None:
-            tasks = processes.tasks()
+            tasks = pod_processes.tasks()
             try:
                 self._deaf.end(tasks)
             finally:
@@ -73,7 +73,7 @@ class InnerConnections(Kind):
     def __init__(self, tcp_mode: str, adopted: bool = False) -> None:
         self._tcp_mode, self._adopted = tcp_mode, adopted
         self._borrowed = loopback.Borrowed()
-        self._tasks: list[processes.Task] = []
+        self._tasks: list[pod_processes.Task] = []
         self._displaced: list[list[Any]] = []  # the pairs that have yet to get their own ports
 
     @property

@@ -14,7 +14,7 @@ import select
 import sys
 from typing import Any
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.network.tcp import Address, plain
 from omcore.host.linux import procfs
 from omcore.host.linux.net.tcp_queues import is_loopback
@@ -35,7 +35,7 @@ def look(pids: list[int]) -> list[list[Any]]:
     holders: dict[Address, list[int]] = {}
     queues: dict[tuple[int, int], list[tuple[Address, bytes]]] = {}
     room = _MOST_BYTES
-    for pid, fd, sock in processes.borrow_sockets(procfs.sockets(pids)):
+    for pid, fd, sock in pod_processes.borrow_sockets(procfs.sockets(pids)):
         if not _is_udp(sock):
             continue
         holders[plain(sock.getsockname())] = [pid, fd]
@@ -53,7 +53,7 @@ def look(pids: list[int]) -> list[list[Any]]:
 def waiting_ports(pids: list[int]) -> list[int]:
     """Return the ports of a tree whose next unread datagram came over loopback.  The tree may be running."""
     ports = []
-    for _, _, sock in processes.borrow_sockets(procfs.sockets(pids)):
+    for _, _, sock in pod_processes.borrow_sockets(procfs.sockets(pids)):
         if _is_udp(sock) and _may_peek(sock) and sock.getsockopt(*PEEK_OFFSET) < 0:  # else a peek would advance it
             try:
                 sender = sock.recvfrom(1, _socket.MSG_PEEK | _socket.MSG_DONTWAIT)[1]
@@ -121,7 +121,7 @@ def give(saved: list[list[Any]]) -> None:
 
 
 def _address(pid: int, fd: int) -> Address:
-    sock = _socket.socket(fileno=processes.borrow(pid, fd))
+    sock = _socket.socket(fileno=pod_processes.borrow(pid, fd))
     try:
         if not _is_udp(sock):
             raise ValueError("its unread datagrams are damaged")
@@ -144,7 +144,9 @@ def _users_of_ports() -> dict[int, int]:
 def _send(holder: list[int], sender: Address, target: Address, data: bytes) -> None:
     """Send through the copy's own socket, or else through a new one with the sender's address."""
     family = _socket.AF_INET6 if ":" in sender[0] else _socket.AF_INET
-    sock = _socket.socket(fileno=processes.borrow(*holder)) if holder else _socket.socket(family, _socket.SOCK_DGRAM)
+    sock = (
+        _socket.socket(fileno=pod_processes.borrow(*holder)) if holder else _socket.socket(family, _socket.SOCK_DGRAM)
+    )
     try:
         if not holder:
             sock.bind(sender)

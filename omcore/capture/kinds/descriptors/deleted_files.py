@@ -14,7 +14,7 @@ import stat
 from collections.abc import Iterable
 
 from omcore.capture import criu_images
-from omcore.capture.temp_files.state import ACLS, attributes_of
+from omcore.capture.temp_files.file_state import ACLS, attributes_of
 from omcore.host.linux import procfs
 
 _FILES, _REMAPS = "files.img", "remap-fpath.img"

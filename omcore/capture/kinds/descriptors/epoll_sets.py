@@ -18,7 +18,7 @@ import stat
 import termios
 from collections.abc import Callable, Iterable
 
-from omcore.capture import criu_images, processes
+from omcore.capture import criu_images, pod_processes
 from omcore.capture.tracing import in_child
 from omcore.host.linux import epoll, kcmp, procfs, syscalls
 from omcore.host.linux.epoll import EpollEntry
@@ -106,7 +106,7 @@ def _quiet(pid: int, fd: int, found: list[EpollEntry], running: Callable[[], Ite
 
 def _level(pid: int, entry: EpollEntry) -> int:
     """Return a value that changes with each new event on an epoll entry's file; 0 if not ready or not measurable."""
-    fd = processes.borrow(pid, entry.fd)
+    fd = pod_processes.borrow(pid, entry.fd)
     if fd < 0:
         return 0
     try:
@@ -191,7 +191,7 @@ def _make_ready(pid: int, number: int, numbers: set[int]) -> Callable[[], object
     """
     if not _link(pid, number).startswith("pipe:"):
         return lambda: None
-    end = in_child.clear_of(processes.borrow(pid, number), numbers)
+    end = in_child.clear_of(pod_processes.borrow(pid, number), numbers)
     try:
         if events(end, _ANY):
             return lambda: None
@@ -224,7 +224,7 @@ class _Set:
 
     def __init__(self, pid: int, fd: int, numbers: set[int]) -> None:
         self.pid, self._theirs, self.numbers = pid, fd, numbers
-        self.fd = in_child.clear_of(processes.borrow(pid, fd), numbers)
+        self.fd = in_child.clear_of(pod_processes.borrow(pid, fd), numbers)
         # A signalfd's readiness depends on the caller's signals, and epoll forgets an event that is not ready for us.
         # So make all signals pending, except SIGCONT: it would discard the stop signals, and the job gets it again.
         wanted = _signal.valid_signals() - {_signal.SIGKILL, _signal.SIGSTOP, _signal.SIGCONT}
@@ -236,7 +236,7 @@ class _Set:
         return epoll.entries(self.pid, self._theirs)
 
     def control(self, operation: int, entry: EpollEntry, more: int = 0) -> None:
-        file = processes.borrow(self.pid, entry.fd)
+        file = pod_processes.borrow(self.pid, entry.fd)
         if file != entry.number:
             os.dup2(file, entry.number)
             os.close(file)

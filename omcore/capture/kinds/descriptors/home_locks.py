@@ -12,7 +12,7 @@ import struct
 
 from omcore.capture import criu_images
 from omcore.capture.kinds.memory import record_locks
-from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.tracing.agent import CallFailed
 from omcore.host.linux.ptrace import SeizeError
 

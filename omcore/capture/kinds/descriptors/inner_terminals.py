@@ -16,7 +16,7 @@ import struct
 import termios
 from collections.abc import Callable, Container, Iterable, Iterator
 
-from omcore.capture import processes, terminal
+from omcore.capture import pod_processes, pod_terminal
 from omcore.capture.kind import Changed, Kind, Tree
 from omcore.host.linux import procfs
 from omcore.host.linux.polling import events
@@ -88,7 +88,7 @@ class InnerTerminals(Kind):
             pid, fd, printed, typed = self._unread.pop()
             try:
                 with _Borrowed(pid, fd) as pty:
-                    terminal.retype(pty.master, pty.slave(), typed, _write_all)
+                    pod_terminal.retype(pty.master, pty.slave(), typed, _write_all)
                     _reprint(pty.slave(), printed)
             except (OSError, termios.error) as error:
                 failure = error if procfs.state(pid) not in "ZX" else failure
@@ -120,7 +120,7 @@ def _inherited(pids: list[int]) -> set[str]:
     own, opened = procfs.stat(pids[0]).tty, {target for _, _, target in procfs.descriptors(pids)}
     found = {f"/dev/pts/{os.minor(own)}"} if own else set()
     for pid, fd in masters(pids):
-        master = processes.borrow(pid, fd)
+        master = pod_processes.borrow(pid, fd)
         try:
             if (path := f"/dev/pts/{_number(master)}") not in opened and not _ready(master, select.POLLHUP, 0):
                 found.add(path)
@@ -139,7 +139,7 @@ def numbers_reserved(wanted: set[int], others: list[int]) -> Iterator[None]:
     held: dict[int, int] = {}
     try:
         while wanted and max(held, default=0) <= max(wanted):
-            fd = os.open(terminal.MASTERS[0], os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
+            fd = os.open(pod_terminal.MASTERS[0], os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
             held[_number(fd)] = fd
         if held:
             os.close(held.pop(min(held.keys() - wanted)))
@@ -158,7 +158,7 @@ def _number(master: int) -> int:
 
 def masters(pids: Iterable[int]) -> list[tuple[int, int]]:
     """Return the PID and descriptor of every terminal master that these processes hold."""
-    return [(pid, fd) for pid, fd, target in procfs.descriptors(pids) if target in terminal.MASTERS]
+    return [(pid, fd) for pid, fd, target in procfs.descriptors(pids) if target in pod_terminal.MASTERS]
 
 
 def _empty(pids: list[int], found: list[Unread], foreign: Container[str]) -> None:
@@ -172,8 +172,8 @@ def _empty(pids: list[int], found: list[Unread], foreign: Container[str]) -> Non
                 hung_up = _ready(pty.master, select.POLLHUP, 0)
                 # To open and close a slave that nobody has opened yet would look like a hangup to its master.
                 if hung_up or pty.path() in opened or _ready(pty.master, select.POLLIN, 0):
-                    typed = terminal.take_input(pty.slave())
-                    printed = terminal.read_all(pty.master)
+                    typed = pod_terminal.take_input(pty.slave())
+                    printed = pod_terminal.read_all(pty.master)
                     if hung_up or printed or typed:
                         found.append((pid, fd, printed, typed))
         except (OSError, termios.error):
@@ -184,7 +184,7 @@ class _Borrowed:
     """A terminal of the job, non-blocking and out of packet mode for the length of a `with`."""
 
     def __init__(self, pid: int, fd: int) -> None:
-        self.master, self._slave = processes.borrow(pid, fd), -1
+        self.master, self._slave = pod_processes.borrow(pid, fd), -1
         self._blocking = os.get_blocking(self.master)
         try:
             self._packets = fcntl.ioctl(self.master, _TIOCGPKT, bytes(4))

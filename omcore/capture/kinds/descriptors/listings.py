@@ -13,7 +13,7 @@ import zlib
 from collections.abc import Iterable
 from itertools import islice
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.host.linux import procfs, syscalls
 
 SAVED = 4
@@ -50,7 +50,7 @@ def go_on(listings: list[Listing]) -> None:
         if names:
             path = os.readlink(f"/proc/{pid}/fd/{fd}")
             raise ListingMismatch(f"it is in the middle of listing {path}, whose names come in another order here")
-        theirs = processes.borrow(pid, fd)
+        theirs = pod_processes.borrow(pid, fd)
         syscalls.skip_names(theirs)
         os.close(theirs)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import criu_images, processes
+from omcore.capture import criu_images, pod_processes
 from omcore.host.linux import procfs, syscalls
 
 _FILES, _REMAPS = "files.img", "remap-fpath.img"
@@ -61,7 +61,7 @@ class StandIns:
         if _NOTE in os.listdir(images):
             wanted.update(map(int, criu_images.read(images, _NOTE).split()))
         for pid in wanted.difference(used):
-            processes.count_from(pid - 1)
+            pod_processes.count_from(pid - 1)
             self.hold([])
         left = [one for one in remaps if one.get(_REMAP_KIND) != _OF_PROCESS or one[_REMAP_ID] not in self._pids]
         if len(left) < len(remaps):

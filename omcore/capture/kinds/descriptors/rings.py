@@ -10,7 +10,7 @@ import os
 import time
 from collections.abc import Callable, Iterable
 
-from omcore.capture import criu_images, processes
+from omcore.capture import criu_images, pod_processes
 from omcore.capture.failures import Refused
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.tracing import stops
@@ -223,6 +223,6 @@ def _map_at(agent: Agent, start: int, size: int, *how: int) -> None:
 
 
 def _borrow(pid: int, number: int) -> int:
-    if (fd := processes.borrow(pid, number)) < 0:
+    if (fd := pod_processes.borrow(pid, number)) < 0:
         raise ValueError(f"the io_uring of process {pid} cannot be read")
     return fd

@@ -13,7 +13,7 @@ import struct
 from collections.abc import Iterable
 from typing import Any
 
-from omcore.capture import criu_images, processes
+from omcore.capture import criu_images, pod_processes
 from omcore.host.linux import procfs
 
 ImageEntry = dict[int, Any]
@@ -141,7 +141,7 @@ def _holders(images: int, pids: Iterable[int]) -> dict[int, list[tuple[int, int]
 
 def _device(held: list[tuple[int, int]]) -> int:
     """Return the terminal that /dev/tty stood for when these descriptors were opened."""
-    fd = processes.borrow(*held[0]) if held else -1
+    fd = pod_processes.borrow(*held[0]) if held else -1
     if fd < 0:
         raise ValueError(f"its {ALIAS} cannot be examined")
     try:

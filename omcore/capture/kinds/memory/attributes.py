@@ -15,7 +15,7 @@ from typing import Any
 
 from omcore.capture import criu_images, mapping_images
 from omcore.capture.kinds.memory import keys
-from omcore.capture.kinds.memory.calls import Helpers, Inside
+from omcore.capture.kinds.memory.calls_inside import Helpers, Inside
 from omcore.capture.mapping_images import ACCESS, FLAGS, START, Entry
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent, CallFailed
 from omcore.host.linux.procfs import Mapping

@@ -13,7 +13,7 @@ import struct
 from collections.abc import Callable, Iterator
 
 from omcore.capture.kinds.memory import spans, system_v
-from omcore.capture.kinds.memory.calls import Helpers
+from omcore.capture.kinds.memory.calls_inside import Helpers
 from omcore.capture.kinds.memory.nameless import NamelessFile
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.common.libc import libc

@@ -15,17 +15,17 @@ import time
 from collections.abc import Callable
 from typing import Protocol
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.host.linux import call_trap, procfs, syscalls, written_pages
 
 Handler = Callable[[call_trap.Call], None]
 
 
-def filtered(found: list[processes.Task]) -> bool:
+def filtered(found: list[pod_processes.Task]) -> bool:
     """Return whether any thread has a seccomp filter.  CRIU cannot dump such a thread while it has a filter itself."""
     for thread in (thread for task in found for thread in procfs.threads(task.pid)):
         try:
-            if processes.filters_calls(thread):
+            if pod_processes.filters_calls(thread):
                 return True
         except OSError:
             continue  # it has ended
@@ -35,7 +35,7 @@ def filtered(found: list[processes.Task]) -> bool:
 def _answer_capget(call: call_trap.Call) -> None:
     """Report CAP_CHECKPOINT_RESTORE, which CRIU asks for and a dump does not use.  The kernel checks each call."""
     if sets := call.arguments[1]:
-        processes.poke(call.pid, sets, struct.pack("12xI8x", 1 << syscalls.CAP_CHECKPOINT_RESTORE - 32))
+        pod_processes.poke(call.pid, sets, struct.pack("12xI8x", 1 << syscalls.CAP_CHECKPOINT_RESTORE - 32))
         call.answer(0)
 
 

@@ -11,7 +11,7 @@ import sys
 from typing import Any
 
 from omcore.capture import criu_images
-from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.host.linux import procfs, robust_lists
 from omcore.host.linux.ptrace import SeizeError
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import mapping_images, processes
-from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture import mapping_images, pod_processes
+from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.kinds.memory.contents import PAGE
 from omcore.capture.mapping_images import PROTECTION
 from omcore.host.linux import procfs
@@ -63,11 +63,11 @@ def _make_executable(images: int, pid: int, starts: set[int]) -> None:
 
 def _follow_the_file(pid: int, start: int) -> None:
     """Drop the private page copy that CRIU's write caused, unless the process had modified the page itself."""
-    before = processes.peek(pid, start, PAGE)
+    before = pod_processes.peek(pid, start, PAGE)
     try:
         with Inside(pid) as agent:
             agent.call("madvise", start, PAGE, _DONT_NEED)
     except SeizeError:
         return  # it is locked or sealed
-    if processes.peek(pid, start, PAGE) != before:
-        processes.poke(pid, start, before)
+    if pod_processes.peek(pid, start, PAGE) != before:
+        pod_processes.poke(pid, start, before)

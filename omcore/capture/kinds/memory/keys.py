@@ -9,7 +9,7 @@ import errno
 import os
 
 from omcore.capture import criu_images
-from omcore.capture.kinds.memory.calls import Helpers
+from omcore.capture.kinds.memory.calls_inside import Helpers
 from omcore.capture.tracing.agent import Agent, CallFailed
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError

@@ -17,7 +17,7 @@ import os
 import stat
 import sys
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.memory import first_code, nameless, unreadable
 from omcore.capture.kinds.memory.system_v import MARK
 from omcore.capture.open_files import open_as_owner
@@ -130,7 +130,7 @@ class Lookups:
         return b" ".join([*line.split()[:4], b"%d" % inode, name])
 
     def _link(self, call: Call) -> None:
-        """Fake CRIU's linkat() of a deleted file that has another name; `names.py` puts that name into the images.
+        """Fake CRIU's linkat() of a deleted file that has another name; `deleted_names.py` corrects the images.
 
         A file that NFS keeps needs the link.  Before Linux 6.10 only root can make one in CRIU's way.
         """
@@ -163,7 +163,9 @@ def _hide_own_filter(call: Call) -> None:
     if not thread.isdigit() or int(thread) == call.pid:
         return
     data = procfs.read(thread, "status")
-    if processes.are_own_filters(int(thread), int(data.partition(b"\nSeccomp_filters:")[2].partition(b"\n")[0] or 0)):
+    if pod_processes.are_own_filters(
+        int(thread), int(data.partition(b"\nSeccomp_filters:")[2].partition(b"\n")[0] or 0)
+    ):
         _answer_with_text(call, data.replace(b"\nSeccomp:\t2\n", b"\nSeccomp:\t0\n"))
 
 
@@ -183,7 +185,11 @@ def _hand_over(call: Call, fd: int) -> None:
 
 def _borrow(pid: int, fd: int) -> int:
     """Return a readable descriptor for a process's file, borrowed if possible: reopening would break a lease."""
-    if fd >= 0 and not int(procfs.fdinfo(pid, fd)["flags"], 8) & os.O_PATH and (copy := processes.borrow(pid, fd)) >= 0:
+    if (
+        fd >= 0
+        and not int(procfs.fdinfo(pid, fd)["flags"], 8) & os.O_PATH
+        and (copy := pod_processes.borrow(pid, fd)) >= 0
+    ):
         return copy
     return os.open(nameless.link_of(pid, fd), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
 
@@ -197,4 +203,4 @@ def _directory(call: Call) -> str:
 
 
 def _text(call: Call, argument: int) -> str:
-    return os.fsdecode(processes.peek(call.pid, call.arguments[argument], _LONGEST_PATH).partition(b"\0")[0])
+    return os.fsdecode(pod_processes.peek(call.pid, call.arguments[argument], _LONGEST_PATH).partition(b"\0")[0])

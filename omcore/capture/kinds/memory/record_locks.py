@@ -14,7 +14,7 @@ import struct
 import time
 
 from omcore.capture import criu_images
-from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.tracing.agent import Agent, CallFailed
 from omcore.host.linux import procfs
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from omcore.capture import criu_images
 from omcore.capture.kind import Passing
 from omcore.capture.kinds.memory import contents, nameless, page_images
-from omcore.capture.kinds.memory.calls import Helpers
+from omcore.capture.kinds.memory.calls_inside import Helpers
 from omcore.capture.kinds.memory.lookups import Lookups
 from omcore.host.linux import procfs
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from omcore.capture import criu_images, mapping_images
 from omcore.capture.kinds.memory import nameless, page_images, segment_numbers
-from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.mapping_images import BACKING, START, STATUS
 from omcore.capture.tracing.agent import Agent
 from omcore.common.libc import libc

@@ -8,12 +8,12 @@ from __future__ import annotations
 import os
 import time
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.tracing import holding, stops
 from omcore.capture.vdso import Vdso
 from omcore.errors import IN_A_MOMENT
 from omcore.host.linux import procfs, ptrace
-from omcore.host.processor.rules import Unfit
+from omcore.host.processor.allowed_processors import Unfit
 
 _CALL_GETRES = bytes.fromhex("b8e5000000 0f05 c3")  # mov $229,%eax; syscall; ret
 _SIGTRAP, _STOPS_S = 5, 1.0
@@ -56,7 +56,7 @@ def give(rows: list[list[int]], last_copy: bool) -> None:
             text = f"{who} relies on vDSO functions that the destination kernel has at different addresses"
             raise Unfit(text, "Choose a node with the same kernel.")
         if now.proxy and found[0] and os.uname().machine == "x86_64":
-            processes.poke(pid, found[0], _CALL_GETRES)
+            pod_processes.poke(pid, found[0], _CALL_GETRES)
 
 
 def step_out(pids: list[int]) -> None:
@@ -71,7 +71,7 @@ def step_out(pids: list[int]) -> None:
 
 
 def _step_process(vdso: Vdso) -> None:
-    trapped = os.path.exists(processes.TRAP_NOTE)  # without its tracer a call would fail
+    trapped = os.path.exists(pod_processes.TRAP_NOTE)  # without its tracer a call would fail
     for thread in filter(may_step, _inside(vdso)):
         holding.while_held(thread, lambda held: step(vdso, held, to_call=trapped))
 

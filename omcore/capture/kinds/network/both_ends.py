@@ -12,9 +12,9 @@ import struct
 import sys
 from collections.abc import Iterator
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.network import loopback, tcp
-from omcore.capture.processes import Task
+from omcore.capture.pod_processes import Task
 from omcore.host.linux.net import tcp_resets
 from omcore.host.linux.net.tcp_queues import unacknowledged
 
@@ -70,7 +70,7 @@ def hold_back_resets(ports: list[list[int]]) -> int:
 def _borrowed(connections: list[tcp.Connection]) -> Iterator[tuple[tcp.Connection, _socket.socket]]:
     """Borrow each connection's socket in turn: a job may have more sockets than one process can hold open."""
     for one in connections:
-        if (fd := processes.borrow(one.pid, one.fd)) >= 0:
+        if (fd := pod_processes.borrow(one.pid, one.fd)) >= 0:
             sock = _socket.socket(fileno=fd)
             try:
                 yield one, sock

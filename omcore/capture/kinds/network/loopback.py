@@ -17,10 +17,10 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kind import Passing
 from omcore.capture.kinds.network import tcp
-from omcore.capture.processes import Task
+from omcore.capture.pod_processes import Task
 from omcore.host.linux import syscalls
 from omcore.host.linux.net.tcp_queues import MOST_UNREAD, RESETTER, closed_by_move, is_loopback, unacknowledged, unread
 from omcore.host.linux.polling import events
@@ -56,7 +56,7 @@ class Borrowed:
 
     def take(self, pid: int, fd: int) -> _socket.socket:
         """Borrow one socket.  Raises ValueError or OSError."""
-        sock = _socket.socket(fileno=processes.borrow(pid, fd))
+        sock = _socket.socket(fileno=pod_processes.borrow(pid, fd))
         self._sockets.append((sock, os.get_blocking(sock.fileno())))
         return sock
 

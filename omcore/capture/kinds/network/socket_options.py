@@ -9,7 +9,7 @@ import _socket  # `socket` would load much more into every pod
 import sys
 from typing import Any
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.host.linux import procfs
 
 Values = dict[str, bytes]
@@ -98,7 +98,7 @@ class Reader:
 def look(pids: list[int]) -> list[list[Any]]:
     """Return PID, descriptor and changed options for the sockets of a stopped tree; raises OSError."""
     reader = Reader()
-    rows = ([pid, fd, reader.chosen(sock)] for pid, fd, sock in processes.borrow_sockets(procfs.sockets(pids)))
+    rows = ([pid, fd, reader.chosen(sock)] for pid, fd, sock in pod_processes.borrow_sockets(procfs.sockets(pids)))
     return [row for row in rows if row[2]]
 
 
@@ -108,7 +108,7 @@ def give(rows: list[list[Any]]) -> None:
     An option that cannot be set is left for the comparison with the original: the images may be the job's last copy.
     """
     wanted = {(pid, fd): dict(values) for pid, fd, values in rows}
-    for pid, fd, sock in processes.borrow_sockets(wanted):
+    for pid, fd, sock in pod_processes.borrow_sockets(wanted):
         _write(sock, wanted[pid, fd])
 
 

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from omcore.capture.open_files import Duplicate, borrow_each
-from omcore.capture.processes import Task
+from omcore.capture.pod_processes import Task
 from omcore.host.linux import procfs, syscalls
 
 Address = tuple[str, int]

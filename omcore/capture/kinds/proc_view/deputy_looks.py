@@ -10,10 +10,10 @@ from __future__ import annotations
 import contextlib
 import os
 
-from omcore.capture import failures, processes
+from omcore.capture import failures, pod_processes
 from omcore.capture.kinds.proc_view import start_times, stat_files
 from omcore.capture.kinds.time.cpu import ancestors
-from omcore.capture.temp_files.files import DEPUTY
+from omcore.capture.temp_files.home_search import DEPUTY
 from omcore.host.linux import procfs
 
 NAME = os.path.basename(DEPUTY)
@@ -66,7 +66,7 @@ def _usages(pids: list[int]) -> dict[int, bytes]:
 
 def heirs() -> dict[int, int]:
     """Return the deputies of what workers have left running, by the PIDs of those workers; see `calls.c`."""
-    workers = {pid: own[1:].partition(b";")[0] for pid, own in _usages(processes.pids()).items() if own[:1] == b"i"}
+    workers = {pid: own[1:].partition(b";")[0] for pid, own in _usages(pod_processes.pids()).items() if own[:1] == b"i"}
     return {int(worker): pid for pid, worker in workers.items() if worker.isdigit()}
 
 

@@ -19,7 +19,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.tracing import holding
 from omcore.capture.tracing.agent import Agent, DescriptorPasser
 from omcore.host.linux import procfs, syscalls
@@ -178,10 +178,10 @@ def _mount_links(files: list[File]) -> None:
 
 
 def _note_mount(place: str) -> None:
-    if os.path.exists(processes.MOUNTS_NOTE):
+    if os.path.exists(pod_processes.MOUNTS_NOTE):
         fd = os.open(place, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
         try:
-            with open(processes.MOUNTS_NOTE, "a", encoding="ascii") as note:
+            with open(pod_processes.MOUNTS_NOTE, "a", encoding="ascii") as note:
                 note.write(" " + procfs.fdinfo("self", fd)["mnt_id"])
         finally:
             os.close(fd)
@@ -191,7 +191,7 @@ def take_over_open_files() -> None:
     """Show old start times in the /proc/PID/stat files that the job already has open; raises OSError, SeizeError."""
     kernels = {f"/proc/{pid}/stat": pid for pid in _starts}
     ours = {f"{PLACE}/{pid}{procfs.DELETED}": pid for pid in _starts}
-    for holder, fd, target in list(procfs.descriptors(processes.pids())):
+    for holder, fd, target in list(procfs.descriptors(pod_processes.pids())):
         if target in ours:
             file = os.open(f"/proc/{holder}/fd/{fd}", os.O_RDWR | os.O_CLOEXEC)
             with _lock:

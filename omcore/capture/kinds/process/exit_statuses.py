@@ -10,7 +10,7 @@ import os
 
 from omcore.capture import criu_images
 from omcore.capture.kind import Tree
-from omcore.capture.kinds.memory import calls
+from omcore.capture.kinds.memory import calls_inside
 from omcore.host.linux import procfs
 
 _STATUS = 2  # exit_code of task_core_entry, in CRIU's images/core.proto
@@ -48,7 +48,7 @@ def correct(tree: Tree) -> None:
 
 
 def _ask_parent(child: procfs.Stat) -> int:
-    code, number = calls.pending_report(child, os.WEXITED)
+    code, number = calls_inside.pending_report(child, os.WEXITED)
     return number << 8 if code == os.CLD_EXITED else number | _CORE_DUMPED * (code == os.CLD_DUMPED)
 
 

@@ -12,7 +12,7 @@ import os
 import select
 import struct
 
-from omcore.capture import failures, processes
+from omcore.capture import failures, pod_processes
 from omcore.capture.kind import Tree
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import Agent, CallFailed
@@ -43,13 +43,13 @@ def refuse(tree: Tree) -> None:
             raise ValueError(f"{who} may be confined by Landlock, and cannot be asked")
 
 
-def explain_failure(tasks: list[processes.Task]) -> None:
+def explain_failure(tasks: list[pod_processes.Task]) -> None:
     """Raise `Refused` if a thread of these stopped tasks is confined.  Such rules can make CRIU fail inside it."""
     with contextlib.suppress(OSError):  # a process has ended
         _ask(tasks, can_call=True)
 
 
-def _ask(tasks: list[processes.Task], can_call: bool) -> list[tuple[str, dict[str, str]]]:
+def _ask(tasks: list[pod_processes.Task], can_call: bool) -> list[tuple[str, dict[str, str]]]:
     """Raise `Refused` for a confined thread.  Return the process and the status of each one that cannot be asked."""
     if libc.syscall(NATIVE["landlock_create_ruleset"], None, 0, _VERSION) < 0:
         return []
@@ -101,7 +101,7 @@ def _sees_us(pid: int) -> bool:
 
 
 def _note(thread: int) -> None:
-    if processes.is_fork_of_shim(os.getpid()):
+    if pod_processes.is_fork_of_shim(os.getpid()):
         os.makedirs(f"{NOTES}/{thread}", exist_ok=True)
 
 
@@ -152,7 +152,7 @@ def _witness(uid: int, gid: int) -> int:
 
 
 def _become_witness(uid: int, gid: int) -> None:
-    processes.keep_only()
+    pod_processes.keep_only()
     os.closerange(0, 3)
     os.chdir("/")
     if procfs.is_capable(_CAP_SETPCAP):

@@ -8,7 +8,7 @@ therefore restored with its signals blocked.  They stay pending, and `stops.py` 
 
 from __future__ import annotations
 
-from omcore.capture import criu_images, processes
+from omcore.capture import criu_images, pod_processes
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, ptrace, syscalls
@@ -17,7 +17,7 @@ from omcore.host.linux.thread_hold import ThreadHold
 SAVED = 3
 Mask = list[int]
 """A process, one of its threads, and the signals that this thread blocks."""
-_HELD = ptrace.ALL_SIGNALS & ~(1 << processes.SIGCONT - 1)  # CRIU cannot restore a blocked SIGCONT that is pending
+_HELD = ptrace.ALL_SIGNALS & ~(1 << pod_processes.SIGCONT - 1)  # CRIU cannot restore a blocked SIGCONT that is pending
 _OF_MAIN_THREAD, _OF_OTHER_THREAD = 3, 5  # the parts tc and thread_core of core_entry, in CRIU's images/core.proto
 _MASKS = {_OF_MAIN_THREAD: 5, _OF_OTHER_THREAD: 6}  # the field blk_sigset in those
 
@@ -46,7 +46,7 @@ class SignalMasks(Kind):
         unblock(self._masks)
 
 
-def look(images: int, found: list[processes.Task]) -> list[Mask]:
+def look(images: int, found: list[pod_processes.Task]) -> list[Mask]:
     """Return the signal masks of the processes whose handlers could start during a restore; raises OSError, ValueError.
 
     They come from the images: the original may have entered a handler since, which blocks further signals.
@@ -55,7 +55,7 @@ def look(images: int, found: list[processes.Task]) -> list[Mask]:
     return [
         [pid, thread, _saved_mask(images, pid, thread)]
         for pid in sorted(task.pid for task in found if not task.ended)
-        if processes.expects_signal(pid) or (pid in parents and processes.catches(pid, processes.SIGCHLD))
+        if pod_processes.expects_signal(pid) or (pid in parents and pod_processes.catches(pid, pod_processes.SIGCHLD))
         for thread in procfs.threads(pid)
     ]
 
@@ -74,7 +74,7 @@ def stop_first(pids: list[int]) -> None:
     for pid in pids:
         for thread in procfs.threads(pid):
             try:
-                syscalls.signal_thread(pid, thread, processes.SIGSTOP)
+                syscalls.signal_thread(pid, thread, pod_processes.SIGSTOP)
             except ProcessLookupError:
                 continue  # it was killed
 

@@ -11,10 +11,10 @@ import _thread
 import os
 import time
 
-from omcore.capture import criu_images, processes
+from omcore.capture import criu_images, pod_processes
 from omcore.capture.kind import Kind, Tree
-from omcore.capture.kinds.memory import calls
-from omcore.capture.processes import SIGCHLD, SIGSTOP
+from omcore.capture.kinds.memory import calls_inside
+from omcore.capture.pod_processes import SIGCHLD, SIGSTOP
 from omcore.capture.tracing import holding, stops
 from omcore.host.linux import kernel, procfs, ptrace
 from omcore.host.linux.kernel import thread_starter
@@ -52,9 +52,9 @@ class StopReports(Kind):
         children = [task for task in found if task.ppid in pids and not task.ended]
         maybe = {*self.continued, *self._told}
         self.continued = [task.pid for task in found if task.pid in maybe and task.state not in "TZX"]
-        self._told = {task.pid: processes.pending(task.ppid, SIGCHLD) for task in children if task.state == "T"}
+        self._told = {task.pid: pod_processes.pending(task.ppid, SIGCHLD) for task in children if task.state == "T"}
         self.news = stops.ChildNews(found)
-        self.pending = [[pid, number] for pid in tree.living for number in processes.waiting(pid, _FROM_TERMINAL)]
+        self.pending = [[pid, number] for pid in tree.living for number in pod_processes.waiting(pid, _FROM_TERMINAL)]
 
     def save(self, tree: Tree) -> None:
         """Save the wait() reports; a dump does not change the report of a stopped child."""
@@ -107,7 +107,7 @@ class UserStops(Kind):
 
     def collect(self, tree: Tree) -> None:
         """Find the stopped processes."""
-        self.pids = processes.stopped_by_user(tree.tasks)
+        self.pids = pod_processes.stopped_by_user(tree.tasks)
 
     def prepare_images(self, tree: Tree) -> None:
         """Make stops by SIGTTIN or SIGTTOU, which CRIU refuses, look like SIGSTOP; not possible in a frozen cgroup."""
@@ -122,7 +122,7 @@ class UserStops(Kind):
         self.pids = tree.saved["asleep"]
 
 
-def as_saved(images: int, found: list[processes.Task]) -> list[processes.Task]:
+def as_saved(images: int, found: list[pod_processes.Task]) -> list[pod_processes.Task]:
     """Give these tasks the state that they had when CRIU stopped them, "T" or else "S", and return them."""
     names = os.listdir(images)  # a daemon that has just left the tree has no image
     for task in (task for task in found if not task.ended and f"core-{task.pid}.img" in names):
@@ -137,7 +137,7 @@ def _report(child: procfs.Stat, frozen: bool) -> int:
         return child.field(_EXIT_CODE)
     if frozen:
         raise ValueError("before Linux 5.17 a job with a stopped child cannot move lazily")
-    return calls.pending_report(child, os.WSTOPPED)[1]
+    return calls_inside.pending_report(child, os.WSTOPPED)[1]
 
 
 def _continued(pids: list[int]) -> list[int]:

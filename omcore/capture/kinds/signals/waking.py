@@ -9,9 +9,9 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.signals.stop_reports import StopReports
-from omcore.capture.processes import SIGCHLD, SIGCONT, SIGSTOP
+from omcore.capture.pod_processes import SIGCHLD, SIGCONT, SIGSTOP
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.common import faults
@@ -21,9 +21,9 @@ from omcore.host.linux.thread_hold import release_process
 _CONTINUED = 6  # CLD_CONTINUED
 
 
-def owed(found: list[processes.Task]) -> list[int]:
+def owed(found: list[pod_processes.Task]) -> list[int]:
     """Return the processes that have a SIGCONT pending.  Ask before they are stopped, because a stop discards it."""
-    return [task.pid for task in found if processes.pending(task.pid, SIGCONT)]
+    return [task.pid for task in found if pod_processes.pending(task.pid, SIGCONT)]
 
 
 def owed_in_images(images: int, pids: list[int]) -> list[int]:
@@ -32,7 +32,7 @@ def owed_in_images(images: int, pids: list[int]) -> list[int]:
 
 
 def go_on(
-    stopped: list[processes.Task],
+    stopped: list[pod_processes.Task],
     asleep: list[int],
     owed: list[int],
     waits: Waits,
@@ -49,11 +49,11 @@ def go_on(
     """
     never_stopped = [task.pid for task in stopped if frozen and not _stops(task.pid)]
     standing = set(stops.forget(stopped, asleep, waits, frozen, reports.news))
-    pids = [task.pid for task in processes.leaves_first(processes.tasks())]
+    pids = [task.pid for task in pod_processes.leaves_first(pod_processes.tasks())]
     if frozen or (len(pids) == 1 and not tracer and not _needs_hold(pids[0])):  # keeps the usual freeze short
         standing.clear()
     held = {pid: threads for pid in pids if pid in standing and (threads := _hold(pid))}
-    told = [pid for pid in held if processes.pending(pid, SIGCHLD)]
+    told = [pid for pid in held if pod_processes.pending(pid, SIGCHLD)]
     for pid in held:
         try:
             if pid not in asleep:
@@ -72,7 +72,7 @@ def go_on(
 
 
 def _needs_hold(pid: int) -> bool:
-    return processes.notices(pid, SIGCONT) or (len(procfs.threads(pid)) > 1 and processes.expects_signal(pid))
+    return pod_processes.notices(pid, SIGCONT) or (len(procfs.threads(pid)) > 1 and pod_processes.expects_signal(pid))
 
 
 def _hold(pid: int) -> list[int]:
@@ -100,7 +100,7 @@ def send_again(pending: list[list[int]]) -> None:
 
 def _stops(pid: int) -> bool:
     """Return whether a signal has stopped a process of a frozen cgroup, or will at the thaw."""
-    return processes.pending(pid, SIGSTOP) or any(procfs.state(one) in "Tt" for one in procfs.threads(pid))
+    return pod_processes.pending(pid, SIGSTOP) or any(procfs.state(one) in "Tt" for one in procfs.threads(pid))
 
 
 def _continue(pid: int) -> None:

@@ -22,7 +22,7 @@ from typing import Any
 
 from omcore.capture import clocks, criu_images
 from omcore.capture.kind import Kind, Tree
-from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.kinds.time import alarms
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import Agent, CallFailed

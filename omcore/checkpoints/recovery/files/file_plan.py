@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from omcore.capture.nfs.network_mounts import NetworkMounts, refresh
-from omcore.capture.temp_files.files import place_of
+from omcore.capture.temp_files.home_search import place_of
 from omcore.checkpoints.recovery.files import locks
 from omcore.checkpoints.recovery.files.file_places import Places
 from omcore.checkpoints.recovery.files.inodes import is_same_inode, untouched

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 
-from omcore.capture.temp_files.files import PLACES, place_of
+from omcore.capture.temp_files.home_search import PLACES, place_of
 from omcore.checkpoints.recovery.files.inodes import stamp_of
 from omcore.checkpoints.recovery.files.saved_files import Saved, Stamp
 from omcore.checkpoints.recovery.files.spares import SYSTEM

@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Literal, NamedTuple
 
 from omcore.capture.nfs.network_mounts import NetworkMounts
-from omcore.capture.temp_files.files import place_of
+from omcore.capture.temp_files.home_search import place_of
 from omcore.checkpoints.recovery.files.file_places import Places
 from omcore.checkpoints.recovery.files.inodes import born_ns, entries, is_same_inode, stamp_of, untouched
 from omcore.checkpoints.recovery.files.nearby import MOST_ENTRIES, MOST_NAMES, in_and_below, is_listed

@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.capture.criu_images import read_relay
-from omcore.capture.temp_files.files import PLACES, RUN, leased_by, place_of
+from omcore.capture.temp_files.home_search import PLACES, RUN, leased_by, place_of
 from omcore.checkpoints.recovery.files import locks
 from omcore.checkpoints.recovery.files.directories import Directories, is_shared
 from omcore.checkpoints.recovery.files.inodes import stamp_of

@@ -6,7 +6,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from omcore.capture.temp_files.files import place_of
+from omcore.capture.temp_files.home_search import place_of
 from omcore.checkpoints.recovery.files.saved_files import Saved
 
 Action = Literal["rename", "make", "create", "cut", "replace", "remove", "rmdir", "chmod"]

@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.capture import criu_images
-from omcore.capture.temp_files.files import PLACES, place_of
+from omcore.capture.temp_files.home_search import PLACES, place_of
 from omcore.checkpoints.recovery.files import file_steps, image_files
 from omcore.checkpoints.recovery.files.file_plan import Planner
 from omcore.checkpoints.recovery.files.inodes import entries

@@ -15,7 +15,7 @@ from typing import Literal
 
 import msgspec
 
-from omcore.capture.temp_files.state import extents_of
+from omcore.capture.temp_files.file_state import extents_of
 from omcore.common.text import clean
 from omcore.host.linux import procfs
 from omcore.pods.control.pod import UndoLog

@@ -12,12 +12,12 @@ from functools import partial
 from typing import Any
 
 from omcore.files.service import wire
-from omcore.files.service.view.files import Files
+from omcore.files.service.view.file_requests import Files
 from omcore.files.service.view.guests import Guest
 from omcore.files.service.view.kernel import Call, Handler, Mount
+from omcore.files.service.view.known_files import Nodes
 from omcore.files.service.view.link import Asked, Link
 from omcore.files.service.view.loop import Future, Loop, finished, spawn
-from omcore.files.service.view.nodes import Nodes
 from omcore.files.service.view.recovery import Recovery
 from omcore.forwarding import fuse
 

@@ -14,9 +14,9 @@ from functools import partial
 
 from omcore.files.service.view.guests import Guests
 from omcore.files.service.view.kernel import Call, Handler
+from omcore.files.service.view.known_files import Node, Nodes, inode
 from omcore.files.service.view.loop import Loop, spawn
-from omcore.files.service.view.names import Names
-from omcore.files.service.view.nodes import Node, Nodes, inode
+from omcore.files.service.view.name_requests import Names
 from omcore.files.service.wire import failure
 from omcore.forwarding import fuse
 from omcore.host.linux import procfs

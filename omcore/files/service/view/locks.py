@@ -11,9 +11,9 @@ from omcore.files.service import wire
 from omcore.files.service.ranges import Range, with_range
 from omcore.files.service.view.guests import Guest
 from omcore.files.service.view.kernel import Call
+from omcore.files.service.view.known_files import Handle, Node, Nodes
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.loop import Future, Loop, finished
-from omcore.files.service.view.nodes import Handle, Node, Nodes
 from omcore.forwarding import fuse
 from omcore.host.linux import procfs
 from omcore.shim.view_calls import PROBE, HeldLock, owner_mark

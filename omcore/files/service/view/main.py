@@ -16,17 +16,17 @@ from omcore.files.service.view import kernel, mounter
 from omcore.files.service.view.barriers import Barriers
 from omcore.files.service.view.cache import Cache
 from omcore.files.service.view.directory_locks import DirectoryLocks
-from omcore.files.service.view.files import Files
+from omcore.files.service.view.file_requests import Files
 from omcore.files.service.view.first_use import FirstUse
 from omcore.files.service.view.guests import Guest, Guests, is_killed
 from omcore.files.service.view.kernel import Call, Handler, Mount
+from omcore.files.service.view.known_files import Node, Nodes
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.local_calls import LocalCalls
 from omcore.files.service.view.locks import Locks
 from omcore.files.service.view.loop import Future, Loop, finished, spawn
 from omcore.files.service.view.mount_points import MountPoints
-from omcore.files.service.view.names import Names
-from omcore.files.service.view.nodes import Node, Nodes
+from omcore.files.service.view.name_requests import Names
 from omcore.files.service.view.recovery import Recovery
 from omcore.forwarding import fuse
 from omcore.host.linux import syscalls

@@ -24,9 +24,9 @@ import msgspec
 from omcore.files.service import wire
 from omcore.files.service.view.guests import Guest, Guests
 from omcore.files.service.view.kernel import Call, Mount
+from omcore.files.service.view.known_files import Node, Nodes
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.loop import Future, Loop, spawn
-from omcore.files.service.view.nodes import Node, Nodes
 from omcore.host.linux import procfs
 
 Way = tuple[Node, bytes]

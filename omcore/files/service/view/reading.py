@@ -11,9 +11,9 @@ from functools import partial
 
 from omcore.files.service import wire
 from omcore.files.service.view.cache import Cache
+from omcore.files.service.view.known_files import Content, Handle, Node, Nodes
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.loop import Future, finished, spawn
-from omcore.files.service.view.nodes import Content, Handle, Node, Nodes
 from omcore.files.service.wire import BLOCK, failure
 
 _MOST_AHEAD, _MOST_IN_MEMORY = 16, 48

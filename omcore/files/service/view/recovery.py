@@ -11,13 +11,13 @@ import msgspec
 
 from omcore.common import stored
 from omcore.files.service import wire
-from omcore.files.service.view.files import Files
+from omcore.files.service.view.file_requests import Files
 from omcore.files.service.view.guests import Guest, Guests
+from omcore.files.service.view.known_files import Handle, Node, Nodes
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.locks import Locks
 from omcore.files.service.view.loop import Future, finished, spawn
-from omcore.files.service.view.names import Names
-from omcore.files.service.view.nodes import Handle, Node, Nodes
+from omcore.files.service.view.name_requests import Names
 
 _MOST_REMEMBERED = 2000
 _ALL_VOLUMES = 1

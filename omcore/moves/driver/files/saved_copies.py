@@ -1,7 +1,7 @@
 """Takes a job's saved copies of files along: those that are mounted in its pod, and exist at their paths nowhere.
 
-They go from the store of its node to that of its destination (`omcore/files/store.py`), on a stream of their own and
-while the job runs.  The move then names them by a digest.  A system engine resumes no saved job, and takes none.
+They go from the store of its node to that of its destination (`omcore/files/copy_store.py`), on a stream of their own
+and while the job runs.  The move then names them by a digest.  A system engine resumes no saved job, and takes none.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from pathlib import Path
 
 from omcore.errors import IN_A_MOMENT, TRANSIENT, NotMovable, OmError, Refused, UsageError
 from omcore.files.copies import check_files, digest_of, size_of
+from omcore.files.copy_store import FileStore, in_place
 from omcore.files.placement import Places, place
-from omcore.files.store import FileStore, in_place
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import PodFiles

@@ -8,11 +8,11 @@ import struct
 
 import pytest
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.memory import library_numbers, record_locks, vdso
 from omcore.capture.tracing.agent import CallFailed
 from omcore.host.linux import procfs
-from omcore.host.processor.rules import Unfit
+from omcore.host.processor.allowed_processors import Unfit
 from tests.support.capturekit import encoded
 
 
@@ -62,12 +62,12 @@ def test_the_loader_learns_the_new_numbers_of_a_library(children):
     entry, mapped = child.ask("entry"), {child.pid: procfs.maps(child.pid)}
     about = os.stat(next(one.path for one in mapped[child.pid] if "/libc.so" in one.path or "/libc-2" in one.path))
     numbers = struct.pack("2Q", about.st_dev, about.st_ino)
-    place = entry + processes.peek(child.pid, entry, 1280).index(numbers)
-    processes.poke(child.pid, place, old := struct.pack("2Q", 1, 2))
+    place = entry + pod_processes.peek(child.pid, entry, 1280).index(numbers)
+    pod_processes.poke(child.pid, place, old := struct.pack("2Q", 1, 2))
     library_numbers.give(library_numbers.look(mapped), mapped)
-    assert processes.peek(child.pid, place, 16) == old
+    assert pod_processes.peek(child.pid, place, 16) == old
     library_numbers.give([[child.pid, 0]], mapped)
-    assert processes.peek(child.pid, place, 16) == numbers
+    assert pod_processes.peek(child.pid, place, 16) == numbers
 
 
 def test_a_static_program_has_no_libraries(monkeypatch):

@@ -8,10 +8,10 @@ import sys
 
 import pytest
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.memory import criu_calls, first_code, stand_ins
+from omcore.capture.kinds.memory.carried_memory import Memory
 from omcore.capture.kinds.memory.lookups import Lookups
-from omcore.capture.kinds.memory.state import Memory
 from omcore.host.linux import procfs, syscalls
 from tests.support.capturekit import PAGE
 
@@ -141,7 +141,7 @@ def test_a_trapped_call_is_answered_while_the_pod_waits_for_something_else(keep,
         return subprocess.Popen([sys.executable, "-ISc", program], preexec_fn=prepare, **options)
 
     def lookup(call):
-        if processes.peek(call.pid, call.arguments[1], 2) == b"a\0":
+        if pod_processes.peek(call.pid, call.arguments[1], 2) == b"a\0":
             call.answer_with(memfd)
 
     with calls.start(start, scan=None, lookup=lookup) as criu:

@@ -5,11 +5,11 @@ import os
 
 import pytest
 
-from omcore.capture import mapping_images, processes
+from omcore.capture import mapping_images, pod_processes
 from omcore.capture.kinds.memory import attributes, inherited, keys, unreadable
-from omcore.capture.kinds.memory.calls import Helpers, Inside
+from omcore.capture.kinds.memory.calls_inside import Helpers, Inside
+from omcore.capture.kinds.memory.carried_memory import Memory
 from omcore.capture.kinds.memory.exits import Exits
-from omcore.capture.kinds.memory.state import Memory
 from omcore.capture.mapping_images import ACCESS, END, START, STATUS
 from omcore.capture.tracing.agent import CallFailed
 from omcore.host.linux import procfs, syscalls
@@ -123,15 +123,15 @@ def test_a_page_that_its_process_cannot_read_is_carried(sealed, images):
     child, page = sealed
     images.put(f"mm-{child.pid}.img", {14: {START: page, STATUS: 4}})
     runs = unreadable.save(images.fd, {child.pid: {page}}, {child.pid: procfs.smaps(child.pid)})
-    processes.poke(child.pid, page, bytes(4))
+    pod_processes.poke(child.pid, page, bytes(4))
     unreadable.restore(images.fd, runs, [child.pid])
-    assert processes.peek(child.pid, page, 4) == b"kept"
+    assert pod_processes.peek(child.pid, page, 4) == b"kept"
     assert mapping_images.read(images.fd, child.pid) == [{START: page, STATUS: 1}]
 
 
 def test_such_a_page_needs_crius_calls_trapped_and_refuses_a_frozen_dump(sealed, images, children):
     child, page = sealed
-    if processes.filters_calls(child.pid):
+    if pod_processes.filters_calls(child.pid):
         pytest.skip("the tests run under a seccomp filter")
     plain, memory = children.holding(), Memory(rootless=False)
     assert memory.lookups(plain.pid, plain.tasks, thorough=False) is None

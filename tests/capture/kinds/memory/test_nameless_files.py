@@ -6,8 +6,8 @@ import stat
 
 import pytest
 
-from omcore.capture.kinds.memory import contents, nameless, names, stand_ins
-from omcore.capture.kinds.memory.calls import Helpers
+from omcore.capture.kinds.memory import contents, deleted_names, nameless, stand_ins
+from omcore.capture.kinds.memory.calls_inside import Helpers
 from omcore.host.linux import procfs
 from tests.support.capturekit import GHOST, LINKED, PAGE, encoded, mapping, regular, remap
 
@@ -69,7 +69,7 @@ def linked_by_criu(images, other_name, lost):
     (link := other_name.with_name("link_remap.2")).hardlink_to(other_name)
     images.put("files.img", regular(1, other_name.with_name(lost)), regular(2, link))
     images.put("remap-fpath.img", remap(1, 2, LINKED))
-    names.correct(images.fd, [], {}, rootless=False)
+    deleted_names.correct(images.fd, [], {}, rootless=False)
     return link
 
 
@@ -88,7 +88,7 @@ def test_a_deleted_regular_file_is_given_to_the_user_of_the_pod(images, tmp_path
     images.put("files.img", regular(1, tmp_path / "lost"))
     images.put("remap-fpath.img", remap(1, 5, GHOST))
     images.put("ghost-file-5.img", {1: 61240, 2: 61240, 3: kind})
-    names.correct(images.fd, [], {}, rootless=True)
+    deleted_names.correct(images.fd, [], {}, rootless=True)
     owner = {1: os.getuid(), 2: os.getgid()} if ours else {1: 61240, 2: 61240}
     assert images.get("ghost-file-5.img") == encoded(owner | {3: kind})
 

@@ -6,7 +6,7 @@ import os
 import pytest
 
 from omcore.capture.kinds.memory import contents, nameless, page_images, segment_numbers, system_v
-from omcore.capture.kinds.memory.calls import Helpers
+from omcore.capture.kinds.memory.calls_inside import Helpers
 from omcore.common.libc import libc
 from tests.support.capturekit import PAGE, mapping
 

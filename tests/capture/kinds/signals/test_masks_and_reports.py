@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.signals import early_signals, ignored_traps
 from omcore.capture.kinds.signals.stop_reports import StopReports
 from omcore.capture.tracing import stops
@@ -72,7 +72,7 @@ def test_a_parent_hears_of_the_stop_that_it_had_yet_to_collect(children, number)
 
 def test_a_child_that_handles_its_stop_signal_by_now_does_not_get_it(children):
     (family := Family(children, handles=True)).give(signal.SIGTSTP)
-    assert not processes.pending(family.pid, signal.SIGTSTP)
+    assert not pod_processes.pending(family.pid, signal.SIGTSTP)
     assert int(procfs.status(family.pid)["SigBlk"], 16) == 0
     os.kill(family.pid, signal.SIGCONT)
     until(lambda: procfs.state(family.pid) in "SZ")

@@ -7,7 +7,7 @@ import sys
 import msgspec
 import pytest
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.compare import clock_patch
 from omcore.capture.kinds.time.cpu import patch, sites
 from omcore.capture.tracing import stops
@@ -24,14 +24,14 @@ def stopped():
         process.stdout.readline()
         stops.stop_and_wait([process.pid])
         yield process.pid
-        os.kill(process.pid, processes.SIGCONT)
+        os.kill(process.pid, pod_processes.SIGCONT)
         process.communicate(b"\n")
     assert process.returncode == 0
 
 
 def library_of(pid):
     mappings = (one for one in procfs.maps(pid) if "/libc.so" in one.path or "/ld-" in one.path)
-    return [processes.peek(pid, one.start, one.size) for one in mappings if one.permissions in ("r-xp", "r--p")]
+    return [pod_processes.peek(pid, one.start, one.size) for one in mappings if one.permissions in ("r-xp", "r--p")]
 
 
 def test_a_patched_process_runs_on_without_a_table(stopped):

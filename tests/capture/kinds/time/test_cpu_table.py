@@ -2,8 +2,8 @@
 
 import pytest
 
-from omcore.capture.kinds.time.cpu import sites, table
-from omcore.capture.kinds.time.cpu.table import CHILD, OWN, REAPED, THREAD, Times, key
+from omcore.capture.kinds.time.cpu import earlier_times, sites
+from omcore.capture.kinds.time.cpu.earlier_times import CHILD, OWN, REAPED, THREAD, Times, key
 from omcore.migrations import relay
 
 READS_USAGE = bytes.fromhex("b862000000 0f05 483d00f0ffff 7701 c3")
@@ -14,9 +14,9 @@ def exactly(user, system=0, peak=0):
 
 
 def moved(rows, at_source, at_destination):
-    saved = table.save(7, table.totals(at_source, rows))
-    data = table.pack(1, 7, table.following(table.load(saved)[7], at_destination))
-    return table.unpack(data[table.HEAD.size :])
+    saved = earlier_times.save(7, earlier_times.totals(at_source, rows))
+    data = earlier_times.pack(1, 7, earlier_times.following(earlier_times.load(saved)[7], at_destination))
+    return earlier_times.unpack(data[earlier_times.HEAD.size :])
 
 
 def test_a_hundred_moves_add_nothing_and_keep_the_peak():
@@ -24,7 +24,7 @@ def test_a_hundred_moves_add_nothing_and_keep_the_peak():
     rows = moved(rows, {key(OWN): exactly(50, 3, peak=99)}, restore)
     for _ in range(100):
         rows = moved(rows, {key(OWN): exactly(12, 900, peak=10)}, restore)
-    assert table.totals(restore, rows)[key(OWN)] == exactly(1050, 3, peak=99)
+    assert earlier_times.totals(restore, rows)[key(OWN)] == exactly(1050, 3, peak=99)
 
 
 def test_an_estimate_is_not_read_below_what_may_have_been_read_before():
@@ -37,20 +37,22 @@ def test_an_estimate_is_not_read_below_what_may_have_been_read_before():
 @pytest.mark.parametrize("kind", [CHILD, CHILD + 1, CHILD + 2])
 def test_the_earlier_time_of_a_child_that_is_gone_is_its_parents(kind):
     rows = {key(REAPED): exactly(5), key(kind, 8): exactly(100, peak=70), key(CHILD, 9): exactly(1000)}
-    total = table.totals({key(REAPED): exactly(20), key(CHILD, 9): exactly(1)}, rows)
+    total = earlier_times.totals({key(REAPED): exactly(20), key(CHILD, 9): exactly(1)}, rows)
     assert (total[key(REAPED)].user, total[key(REAPED)].peak, total[key(CHILD, 9)].user) == (125, 70, 1001)
 
 
 def test_a_time_that_would_overflow_is_refused():
     with pytest.raises(ValueError, match="too long"):
-        table.load([[7, key(OWN), 2**63, 0, 0, 0, 0, 0]])
+        earlier_times.load([[7, key(OWN), 2**63, 0, 0, 0, 0, 0]])
 
 
 def test_a_worker_of_an_earlier_release_keeps_its_times():
     trapped = {"times": [[7, 1, 2, 10, 20, 100, 200], [8, 3, 4, 10, 20, 100, 200]], "clocks": [4096]}
     state = relay.upgrade({"papers": {"7/7": [], "7/8": []}, "worker": {"trapped": trapped}})
     own = {key(OWN): exactly(10, 20), key(REAPED): exactly(100, 200)}
-    assert table.load(state["cpu_times"]) == {7: own | {key(THREAD, 7): exactly(1, 2), key(THREAD, 8): exactly(3, 4)}}
+    assert earlier_times.load(state["cpu_times"]) == {
+        7: own | {key(THREAD, 7): exactly(1, 2), key(THREAD, 8): exactly(3, 4)}
+    }
     assert state["clock_functions"] == [[4096]]
 
 

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from omcore.capture import clocks, processes
+from omcore.capture import clocks, pod_processes
 from omcore.capture.kinds.time import alarms, signal_timers
 from omcore.capture.kinds.time.signal_timers import SignalTimers
 from omcore.capture.tracing import stops
@@ -42,7 +42,7 @@ def with_timer(children, number, when="0, 1", clock=time.CLOCK_MONOTONIC, flags=
 
 def expired(children, number):
     child = with_timer(children, number)
-    until(lambda: processes.pending(child.pid, number))
+    until(lambda: pod_processes.pending(child.pid, number))
     return child.stop().pid
 
 

@@ -6,7 +6,7 @@ import stat
 
 import pytest
 
-from omcore.capture.temp_files import files as temp_files
+from omcore.capture.temp_files import home_search as temp_files
 from omcore.checkpoints.recovery.files import nearby, open_files, rollback
 from omcore.checkpoints.recovery.files.tmp import plan
 from omcore.common.libc import libc

@@ -4,8 +4,8 @@ from omcore.errors import UsageError
 from omcore.language.fields import PROCESSES, Seen
 from omcore.language.query import parse
 from omcore.types import JobState, ProcDelta, ProcKey, ProcView
-from omview.model import processes as procs
-from omview.model.processes import ProcBook
+from omview.model import process_rows as procs
+from omview.model.process_rows import ProcBook
 from omview.widgets import process_table
 from omview.widgets.sheet import Sheet
 from tests.support import demo

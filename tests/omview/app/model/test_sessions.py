@@ -6,7 +6,7 @@ import pytest
 
 from omcore.protocol.requests import SessionsSeen
 from omcore.types import Connection, replace
-from omview.model.sessions import groups, paths, sums, through
+from omview.model.session_groups import groups, paths, sums, through
 from tests.support import demo
 
 VIEW = demo.view()

@@ -13,7 +13,7 @@ from omcore.types import EventView, replace
 from omview.app import OmView
 from omview.model.decisions import entries
 from omview.model.filters import ENTRIES, MOVES, SESSIONS, named
-from omview.model.sessions import paths
+from omview.model.session_groups import paths
 from omview.screens.filtered import FilteredScreen
 from tests.support import demo
 from tests.support.appkit import running, shows, text

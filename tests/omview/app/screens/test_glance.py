@@ -7,7 +7,7 @@ import re
 import pytest
 
 from omcore.types import Gauges, JobState, NodeSettings, QueueView, Resources, Series, replace
-from omview.model.jobs import recent_failures
+from omview.model.job_rows import recent_failures
 from omview.widgets.glance.room import free_cores
 from tests.support import demo
 from tests.support.appkit import many, running, shows, text

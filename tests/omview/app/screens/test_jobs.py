@@ -14,7 +14,7 @@ from omcore.types import SAVED_STATUS, Gauges, JobState, NodeSettings, QueueView
 from omview import commands
 from omview.commands import Situation
 from omview.keymap import in_force
-from omview.model import cluster, jobs
+from omview.model import cluster, job_rows
 from omview.model.job_order import ordered
 from omview.model.move_log import asked_by
 from omview.saved_layouts import Memory
@@ -42,17 +42,17 @@ def test_ended_jobs_are_in_the_order_of_their_ends_and_old_or_dismissed_failures
     seen = ended(1, "seen", 1, 30)
     rest = ended(2, "old", 1, 4e5), ended(3, "good", 0, 60), ended(4, "last", 0, 10), ended(5, "shot", -9, 900)
     view = demo.view(jobs=(seen, *rest, ended(6, "bad", 2, 600)))
-    assert names(view, "state", demo.NOW, {jobs.failure_key(seen)}) == "bad shot last seen good old"
+    assert names(view, "state", demo.NOW, {job_rows.failure_key(seen)}) == "bad shot last seen good old"
     assert names(view, "age", demo.NOW) == "last seen good bad shot old"
 
 
 def test_screen_1_does_not_count_a_lost_job_as_present():
     view = demo.view(jobs=(NAMED["ffmpeg"], replace(NAMED["povray"], state=JobState.LOST)))
-    assert (cluster.sums(view).jobs, jobs.counts(view)) == (1, [("running", 1), ("lost", 1)])
+    assert (cluster.sums(view).jobs, job_rows.counts(view)) == (1, [("running", 1), ("lost", 1)])
 
 
 def test_status_137_is_explained():
-    said = jobs.explanation(replace(NAMED["tests"], status=137, note=""))
+    said = job_rows.explanation(replace(NAMED["tests"], status=137, note=""))
     assert "a shell says that SIGKILL has ended its command" in said
     assert "when memory runs out" in said
 
@@ -98,7 +98,7 @@ def test_a_task_is_listed_even_if_its_list_is_unknown():
 
 
 def test_a_list_counts_as_its_tasks():
-    counts = dict(jobs.counts(VIEW))
+    counts = dict(job_rows.counts(VIEW))
     assert (counts["running"], counts["waiting"]) == (4, 284)
     assert cluster.sums(VIEW).jobs == 6
     assert [job.name for job in cluster.jobs_on(VIEW, 1)] == ["ffmpeg", "nap"]
@@ -106,7 +106,7 @@ def test_a_list_counts_as_its_tasks():
 
 def test_a_cancelled_job_has_not_failed():
     job = replace(WAITING, state=JobState.ENDED, status=-15, queue=QueueView(False, cancelled=1))
-    assert jobs.state_of(job) == "cancelled"
+    assert job_rows.state_of(job) == "cancelled"
 
 
 @pytest.mark.parametrize(
@@ -125,9 +125,9 @@ def test_each_kind_of_end_is_named(end, state, words):
     outcome = outcome_of(EndRecord(end=end, runner="birch"))
     job = replace(NAMED["tests"], status=outcome.status, note=farewell(end, outcome))
     job = replace(job, end=kind_of_end(end, outcome))
-    assert jobs.state_of(replace(job, note="")) == state  # as other users see it
-    assert jobs.counts(demo.view(jobs=(job,))) == [(state, 1)]
-    assert jobs.explanation(job).startswith(words)
+    assert job_rows.state_of(replace(job, note="")) == state  # as other users see it
+    assert job_rows.counts(demo.view(jobs=(job,))) == [(state, 1)]
+    assert job_rows.explanation(job).startswith(words)
 
 
 async def test_a_superscript_digit_chooses_no_signal():
@@ -140,8 +140,8 @@ async def test_a_superscript_digit_chooses_no_signal():
     [("state=waiting", "assemble"), ("list !ended", "sweep"), ("fail", "tests"), ("task node=birch", "sweep.217")],
 )
 def test_the_filter_knows_states_lists_and_tasks(typed, names):
-    test = parse(typed, jobs.JOBS)
-    assert [job.name for job in VIEW.jobs if test(jobs.as_seen(job, {2: "birch"}))] == names.split()
+    test = parse(typed, job_rows.JOBS)
+    assert [job.name for job in VIEW.jobs if test(job_rows.as_seen(job, {2: "birch"}))] == names.split()
 
 
 @pytest.mark.parametrize(
@@ -215,7 +215,7 @@ async def test_each_task_has_a_cell_that_follows_its_state():
 @pytest.mark.parametrize("ended", [0, 69, 70, 215, 499])
 @pytest.mark.parametrize("rows", [1, 2, 5])
 def test_a_part_of_a_list_includes_the_next_task(ended, rows):
-    assert 0 <= ended - jobs.first_shown(ended, 500, 70 * rows, 70) < 70 * rows
+    assert 0 <= ended - job_rows.first_shown(ended, 500, 70 * rows, 70) < 70 * rows
 
 
 async def test_reserved_cores_and_live_output_are_beside_the_details():

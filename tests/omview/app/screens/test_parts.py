@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from omcore.types import JobId, ProcDelta, ProcKey, ProcView, replace
-from omview.model import parts, processes
+from omview.model import parts, process_rows
 from omview.model.process_list import ProcList
 from tests.support import demo
 from tests.support.appkit import asked, running, shows, text
@@ -31,7 +31,7 @@ PROCS = (
 
 
 def test_a_part_stands_below_its_parent_and_its_deputy_is_not_shown() -> None:
-    rows = processes.tree(processes.see(PROCS, VIEW, None), parts.parents(PROCS))
+    rows = process_rows.tree(process_rows.see(PROCS, VIEW, None), parts.parents(PROCS))
     assert [branch + seen.proc.command for seen, branch in rows] == ["bash four.sh", "├ awk here", "└ awk there"]
 
 

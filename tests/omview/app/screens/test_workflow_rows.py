@@ -6,7 +6,7 @@ from omcore.types import EventView, QueueView, replace
 from omcore.types.workflows import BatchView
 from omcore.users.visibility import jobs_seen
 from omview.model.job_order import ordered
-from omview.model.jobs import row_label, state_of
+from omview.model.job_rows import row_label, state_of
 from omview.model.workflows import workflows
 from tests.omview.steps import FLOW, STEPS, step
 from tests.support import demo

@@ -6,7 +6,7 @@ and end at an exec.
 
     cpu_clocks.py   the kind of state: what the source saves, and what the destination writes into the table
     counted.py      what the kernel of one node has counted
-    table.py        the table, and how the times of two nodes add up
+    earlier_times.py        the table, and how the times of two nodes add up
     in_process.py   reads and writes the table in a process
     ancestors.py    gives the processes above a deputy the time of its part
     sites.py        recognises the instructions of glibc that may be patched

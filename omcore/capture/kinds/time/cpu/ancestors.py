@@ -6,15 +6,15 @@ ends, each gets the difference in the row of its child on the way there.
 
 from __future__ import annotations
 
-from omcore.capture import failures, processes
-from omcore.capture.kinds.time.cpu import in_process, patch, table
+from omcore.capture import failures, pod_processes
+from omcore.capture.kinds.time.cpu import earlier_times, in_process, patch
 from omcore.capture.kinds.time.cpu.counted import TICK
 from omcore.host.linux import procfs
 
 _TIMES = 14  # the first of four fields of proc_pid_stat(5)
 
 
-def _above(pid: int) -> list[tuple[processes.Task, int]]:
+def _above(pid: int) -> list[tuple[pod_processes.Task, int]]:
     """Return the job's processes above one, nearest first, each with its child on the way; raises OSError."""
     found = []
     while (parent := _unedited(pid).ppid) > 1:
@@ -23,7 +23,7 @@ def _above(pid: int) -> list[tuple[processes.Task, int]]:
     return found
 
 
-def _unedited(pid: int) -> processes.Task:
+def _unedited(pid: int) -> pod_processes.Task:
     return procfs.stat(f"{pid}/task/{pid}")  # the thread that serves the edited files must not open one
 
 
@@ -34,9 +34,9 @@ class Ancestors:
         self._check = check
         self._unfit: set[tuple[int, int]] = set()  # by PID and start
 
-    def unprepared(self, deputies: list[int]) -> list[processes.Task]:
+    def unprepared(self, deputies: list[int]) -> list[pod_processes.Task]:
         """Return the processes above these deputies that need `prepare`."""
-        found: dict[int, processes.Task] = {}
+        found: dict[int, pod_processes.Task] = {}
         for deputy in deputies:
             try:
                 found |= {task.pid: task for task, _ in _above(deputy)}
@@ -54,7 +54,7 @@ class Ancestors:
                 self._unfit.add((task.pid, task.start))
 
 
-def _lacks_table(task: processes.Task) -> bool:
+def _lacks_table(task: pod_processes.Task) -> bool:
     try:
         return not task.ended and not in_process.Table(task.pid).rows
     except OSError:
@@ -71,8 +71,10 @@ def credit(deputy: procfs.Stat, ticks: list[int], peak_kib: int) -> None:
     if not tables or not tables[0][0].rows:
         return
     lacking = [(one - deputy.field(_TIMES + at)) * TICK for at, one in enumerate(ticks)]
-    given = tables[0][0].rows.get(table.key(table.CHILD, deputy.pid), table.Times())
+    given = tables[0][0].rows.get(earlier_times.key(earlier_times.CHILD, deputy.pid), earlier_times.Times())
     user, system = sum(lacking[0::2]) - given.user, sum(lacking[1::2]) - given.system
-    more = table.Times(user=max(0, user), system=max(0, system), peak=peak_kib)
+    more = earlier_times.Times(user=max(0, user), system=max(0, system), peak=peak_kib)
     for one, child in tables:
-        one.set_child(child, one.rows.get(table.key(table.CHILD, child), table.Times()).plus(more))
+        one.set_child(
+            child, one.rows.get(earlier_times.key(earlier_times.CHILD, child), earlier_times.Times()).plus(more)
+        )

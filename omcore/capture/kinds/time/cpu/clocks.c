@@ -1,6 +1,6 @@
 /* Adds the CPU time that a process has used on earlier nodes to what the kernel tells it.  x86-64, no C library.
  *
- * `patch.py` puts this into one page, and `table.py` describes the table in the pages that follow.  The shim replaces
+ * `patch.py` puts this into one page, and `earlier_times.py` describes the table in the pages that follow.  The shim replaces
  * the table at each restore, at whichever instruction a thread stands, and counts `moves` up.
  * `make deputy` builds it.
  */

@@ -7,9 +7,9 @@ import struct
 import time
 from collections.abc import Callable
 
-from omcore.capture import processes
-from omcore.capture.kinds.memory.calls import Inside
-from omcore.capture.kinds.time.cpu.table import CHILD, OWN, REAPED, THREAD, Rows, Times, key
+from omcore.capture import pod_processes
+from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.time.cpu.earlier_times import CHILD, OWN, REAPED, THREAD, Rows, Times, key
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
 
@@ -23,10 +23,10 @@ ReadStat = Callable[[int], procfs.Stat]
 """Returns the kernel's own stat of a process, in which a pod may show other times."""
 
 
-def of_tree(tasks: list[processes.Task], can_call: bool, stat: ReadStat) -> dict[int, Rows]:
+def of_tree(tasks: list[pod_processes.Task], can_call: bool, stat: ReadStat) -> dict[int, Rows]:
     """Return the counts of each living process; raises OSError.  `can_call`: no cgroup holds the processes."""
     found: dict[int, Rows] = {task.pid: {} for task in tasks}
-    for task in processes.leaves_first(tasks):
+    for task in pod_processes.leaves_first(tasks):
         own, reaped = _of_process(task, can_call, stat)
         rows = found[task.pid]
         whole = Times()
@@ -40,9 +40,9 @@ def of_tree(tasks: list[processes.Task], can_call: bool, stat: ReadStat) -> dict
     return {task.pid: found[task.pid] for task in tasks if not task.ended}
 
 
-def _of_process(task: processes.Task, can_call: bool, stat: ReadStat) -> tuple[Times, Times]:
+def _of_process(task: pod_processes.Task, can_call: bool, stat: ReadStat) -> tuple[Times, Times]:
     """Return the times of a process and of its reaped children.  Only the process itself is told them exactly."""
-    if can_call and not task.ended and not processes.filters_calls(task.pid):
+    if can_call and not task.ended and not pod_processes.filters_calls(task.pid):
         try:
             own, reaped = _asked(task.pid)
         except SeizeError:

@@ -6,9 +6,9 @@ import os
 from collections.abc import Callable
 from functools import partial
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kind import Kind, Tree
-from omcore.capture.kinds.time.cpu import counted, in_process, patch, table
+from omcore.capture.kinds.time.cpu import counted, earlier_times, in_process, patch
 
 Ticks = Callable[[], list[int]]
 
@@ -21,22 +21,22 @@ class CpuClocks(Kind):
     def __init__(self, check: patch.Check, stat: counted.ReadStat, show: Callable[[int, Ticks], None]) -> None:
         """`show` adds a restored process's earlier times to its /proc/PID/stat."""
         self._check, self._stat, self._show = check, stat, show
-        self._totals: dict[int, table.Rows] = {}
+        self._totals: dict[int, earlier_times.Rows] = {}
         self._former: list[int] = []
-        self._tables: dict[int, table.Rows] = {}
+        self._tables: dict[int, earlier_times.Rows] = {}
 
     def save(self, tree: Tree) -> None:
         """Add what each process has used on all nodes to relay.img."""
         found = counted.of_tree(tree.tasks, can_call=not tree.frozen, stat=self._stat) if _IS_X86 else {}
-        totals = ((pid, table.totals(rows, in_process.Table(pid).rows)) for pid, rows in found.items())
-        tree.saved["cpu_times"] = [row for pid, total in totals for row in table.save(pid, total)]
+        totals = ((pid, earlier_times.totals(rows, in_process.Table(pid).rows)) for pid, rows in found.items())
+        tree.saved["cpu_times"] = [row for pid, total in totals for row in earlier_times.save(pid, total)]
 
     def load(self, tree: Tree) -> None:
         """Load the times from relay.img."""
-        self._totals = table.load(tree.rows("cpu_times", table.SAVED))
+        self._totals = earlier_times.load(tree.rows("cpu_times", earlier_times.SAVED))
         self._former = [address for (address,) in tree.rows("clock_functions", 1)]
 
-    def go_on(self, found: list[processes.Task]) -> None:
+    def go_on(self, found: list[pod_processes.Task]) -> None:
         """Let the clocks of the stopped copy continue; raises OSError.
 
         This changes its memory, so it follows the comparison.  A process that cannot be patched stays as it is.
@@ -45,7 +45,7 @@ class CpuClocks(Kind):
         saved = [task for task in found if task.pid in self._totals and _IS_X86]
         places = {task.pid: in_process.patched(task, known, self._former, self._check) for task in saved}
         for pid, rows in counted.of_tree(found, can_call=True, stat=self._stat).items() if places else ():
-            self._tables[pid] = table.following(self._totals.get(pid, {}), rows)
+            self._tables[pid] = earlier_times.following(self._totals.get(pid, {}), rows)
             if place := places.get(pid):
                 in_process.replace(pid, place, self._tables[pid])
             self._show(pid, self.earlier_ticks(pid))
@@ -55,10 +55,14 @@ class CpuClocks(Kind):
         return partial(_lacking_ticks, dict(self._tables.get(pid, {})))
 
 
-def _lacking_ticks(rows: table.Rows) -> list[int]:
-    own, reaped = (rows.get(table.key(kind), table.Times()) for kind in (table.OWN, table.REAPED))
+def _lacking_ticks(rows: earlier_times.Rows) -> list[int]:
+    own, reaped = (
+        rows.get(earlier_times.key(kind), earlier_times.Times()) for kind in (earlier_times.OWN, earlier_times.REAPED)
+    )
     for which, times in list(rows.items()):
-        if which % table.KINDS == table.CHILD and not os.path.exists(f"/proc/{which // table.KINDS}"):
-            rows[table.key(table.REAPED)] = reaped = reaped.plus(times)
+        if which % earlier_times.KINDS == earlier_times.CHILD and not os.path.exists(
+            f"/proc/{which // earlier_times.KINDS}"
+        ):
+            rows[earlier_times.key(earlier_times.REAPED)] = reaped = reaped.plus(times)
             del rows[which]  # its PID may be given again
     return [max(0, -(-one // counted.TICK)) for times in (own, reaped) for one in (times.user, times.system)]

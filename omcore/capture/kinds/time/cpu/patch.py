@@ -11,10 +11,10 @@ import os
 import struct
 from collections.abc import Callable
 
-from omcore.capture import elf, processes
+from omcore.capture import elf, pod_processes
 from omcore.capture.kinds.memory import vdso
-from omcore.capture.kinds.memory.calls import Inside
-from omcore.capture.kinds.time.cpu import sites, table
+from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.time.cpu import earlier_times, sites
 from omcore.capture.tracing import holding, stops
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS
 from omcore.capture.vdso import Vdso
@@ -22,7 +22,7 @@ from omcore.host.linux import procfs, ptrace, syscalls
 
 PAGE = 4096
 _MARK_BYTES, _VDSO, _READS, _WAITED, _CLOCK, _THUNKS, _THUNK_BYTES = 8, 8, 16, 32, 48, 3584, 32  # offsets in the page
-_SIZE, _REACH, _LOWEST = PAGE + table.BYTES, 2**31 - 2 * PAGE, 1 << 20
+_SIZE, _REACH, _LOWEST = PAGE + earlier_times.BYTES, 2**31 - 2 * PAGE, 1 << 20
 _READ_WRITE, _READ_EXECUTE, _NO_REPLACE = 3, 5, 0x100000
 _MOST_DATA, _MOST_STEPS, _AT_BASE = 16 << 20, 100, 7
 _X86 = ptrace.MACHINES["x86_64"]
@@ -60,7 +60,7 @@ def install(pid: int, known: Symbols, former: list[int], check: Check) -> int:
 
     `former`: other addresses that the loader's pointer may have.
     """
-    if processes.filters_calls(pid):
+    if pod_processes.filters_calls(pid):
         raise Unknown("its seccomp filter may forbid our calls")
     mappings = procfs.maps(pid)
     text, loader = _library(pid, mappings)
@@ -69,17 +69,17 @@ def install(pid: int, known: Symbols, former: list[int], check: Check) -> int:
     pointer = _pointer(pid, [one for one in mappings if one.path == loader], [real, *former] if real else [])
     found = _sites(pid, text, mappings, known, static=loader == text.path)
     place = _map(pid, _room(mappings, text))
-    code, edits = _link(place, real, found, lambda at, size: processes.peek(pid, at, size))
+    code, edits = _link(place, real, found, lambda at, size: pod_processes.peek(pid, at, size))
     edits.append((pointer, struct.pack("<Q", place + _CLOCK)))
     fault_of = check(pid, [address for address, _ in edits])
-    processes.poke(pid, place, code)
-    old = [(address, processes.peek(pid, address, len(data))) for address, data in edits]
+    pod_processes.poke(pid, place, code)
+    old = [(address, pod_processes.peek(pid, address, len(data))) for address, data in edits]
     for edit in edits:
-        processes.poke(pid, *edit)
+        pod_processes.poke(pid, *edit)
     if fault := fault_of(place, _CODE):
         for edit in reversed(old):
-            processes.poke(pid, *edit)
-        processes.poke(pid, place, bytes(_MARK_BYTES))
+            pod_processes.poke(pid, *edit)
+        pod_processes.poke(pid, place, bytes(_MARK_BYTES))
         raise Unknown(f"its patch was rolled back, because {fault}")
     _divert(clocks, text, real, place)
     return place
@@ -110,7 +110,7 @@ def _pointer(pid: int, mappings: list[procfs.Mapping], targets: list[int]) -> in
     """Return the address of glibc's pointer to the vDSO's clock_gettime(): in its last data that is read-only."""
     found = []
     for one in [one for one in mappings if one.permissions == "r--p" and one.size <= _MOST_DATA][-1:]:
-        data = processes.peek(pid, one.start, one.size)
+        data = pod_processes.peek(pid, one.start, one.size)
         for word in (struct.pack("<Q", target) for target in targets):
             found += [one.start + at for at in sites.every(data, word) if not at % 8]
     if len(found) != 1:
@@ -122,7 +122,7 @@ def _sites(
     pid: int, text: procfs.Mapping, mappings: list[procfs.Mapping], known: Symbols, static: bool
 ) -> list[sites.Site]:
     def within(address: int, size: int) -> bytes:
-        return processes.peek(pid, address, size) if text.start <= address <= text.end - size else b""
+        return pod_processes.peek(pid, address, size) if text.start <= address <= text.end - size else b""
 
     if static or text.deleted:  # an update of the library has taken its symbols away
         functions = sites.functions_in(within(text.start, text.size), text.start)
@@ -159,7 +159,7 @@ def _room(mappings: list[procfs.Mapping], text: procfs.Mapping) -> int:
 
 def _map(pid: int, place: int) -> int:
     with Inside(pid) as agent:
-        parts = (place, PAGE, _READ_EXECUTE), (place + PAGE, table.BYTES, _READ_WRITE)
+        parts = (place, PAGE, _READ_EXECUTE), (place + PAGE, earlier_times.BYTES, _READ_WRITE)
         for start, size, rights in parts:
             if agent.map(start, size, rights, PRIVATE_ANONYMOUS | _NO_REPLACE, 2**64 - 1, 0) != start:
                 raise Unknown("the kernel has chosen another address")
@@ -206,7 +206,7 @@ def _divert(clocks: Vdso, text: procfs.Mapping, real: int, place: int) -> None:
 
     for thread in procfs.threads(clocks.pid):
         at = int(procfs.read(thread, "syscall").split()[-1], 16)
-        computes = text.start + 2 <= at < text.end and _X86.call not in processes.peek(thread, at - 2, 4)
+        computes = text.start + 2 <= at < text.end and _X86.call not in pod_processes.peek(thread, at - 2, 4)
         if computes or clocks.has(at):
             try:
                 holding.while_held(thread, lead)

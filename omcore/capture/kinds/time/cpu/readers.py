@@ -11,7 +11,7 @@ import os
 from collections.abc import Iterator
 from functools import lru_cache
 
-from omcore.capture import elf, processes
+from omcore.capture import elf, pod_processes
 from omcore.capture.kinds.time.cpu import sites
 from omcore.host.linux import procfs
 
@@ -54,7 +54,7 @@ def lost_call(pid: int) -> str:
     if name := _of_go(program):  # it calls the kernel itself
         return name
     paths = list(dict.fromkeys(one.path for one in procfs.maps(pid) if one.inode and "x" in one.permissions))
-    if _IS_X86 and not processes.filters_calls(pid) and any(_can_be_patched(pid, path) for path in paths):
+    if _IS_X86 and not pod_processes.filters_calls(pid) and any(_can_be_patched(pid, path) for path in paths):
         return ""
     found = set(_imports(program))
     for path in paths:

@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from omcore.capture.temp_files.files import PLACES, place_of
+from omcore.capture.temp_files.home_search import PLACES, place_of
 
 LENGTH_SUFFIX = ".length"
 """The suffix of a side file that gives the length of the memory in an image with other data appended."""

@@ -20,9 +20,9 @@ from typing import Literal
 import msgspec
 
 from omcore.capture.temp_files import image
-from omcore.capture.temp_files.files import PLACES, TempFile, listing, place_of, used_by
+from omcore.capture.temp_files.file_state import State, checksum, open_quietly, pieces
+from omcore.capture.temp_files.home_search import PLACES, TempFile, listing, place_of, used_by
 from omcore.capture.temp_files.safe_files import Spot
-from omcore.capture.temp_files.state import State, checksum, open_quietly, pieces
 from omcore.checkpoints.recovery.files.inodes import born_ns
 from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.recovery.files.saved_files import SavedFiles

@@ -12,10 +12,10 @@ from pathlib import Path
 import msgspec
 
 from omcore.capture.temp_files import image
-from omcore.capture.temp_files.files import place_of
+from omcore.capture.temp_files.file_state import State
+from omcore.capture.temp_files.home_search import place_of
 from omcore.capture.temp_files.merge import Merge
 from omcore.capture.temp_files.safe_files import Spot
-from omcore.capture.temp_files.state import State
 from omcore.checkpoints.recovery.files.file_steps import make_aside
 from omcore.checkpoints.recovery.files.saved_files import copy
 from omcore.checkpoints.recovery.files.tmp.plan import Plan, TmpPlanner, some_paths

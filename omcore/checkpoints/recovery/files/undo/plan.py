@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterable, Iterator
 
 from omcore.capture.nfs.network_mounts import NetworkMounts, kind_of, refresh
-from omcore.capture.temp_files.files import place_of
+from omcore.capture.temp_files.home_search import place_of
 from omcore.capture.temp_files.safe_files import Spot
 from omcore.checkpoints.recovery.files.open_files import writers
 from omcore.checkpoints.recovery.files.plan_types import Restart

@@ -19,7 +19,7 @@ from typing import Literal
 
 import msgspec
 
-from omcore.capture.temp_files.files import place_of
+from omcore.capture.temp_files.home_search import place_of
 from omcore.capture.temp_files.safe_files import Spot
 from omcore.checkpoints.recovery.files.file_steps import make_aside, unused
 from omcore.checkpoints.recovery.files.saved_files import copy

@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 from omcore.capture.temp_files import image
-from omcore.capture.temp_files.files import TempFile
+from omcore.capture.temp_files.home_search import TempFile
 from omcore.checkpoints.recovery.files import rollback
 from omcore.checkpoints.recovery.files.tmp import names
 from omcore.errors import ImageRefused

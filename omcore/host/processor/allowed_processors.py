@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from omcore.host.processor.features import V3, in_words
-from omcore.host.processor.history import MOST_KINDS, History
 from omcore.host.processor.kind import Kind
+from omcore.host.processor.past_processors import MOST_KINDS, History
 
 SAME_KIND = "Choose a node with the same kind of processor."
 COMMON = "Start it with: omview run --processor common"

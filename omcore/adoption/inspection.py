@@ -10,8 +10,8 @@ import os
 import msgspec
 
 from omcore.adoption import idle_files, own_locks, own_positions, paged_memory, system_v, terminals, trapping
+from omcore.adoption.adoption_rules import replaceable
 from omcore.adoption.part_rules import may_leave, needs_forwarding
-from omcore.adoption.rules import replaceable
 from omcore.capture.kinds.descriptors import datagrams
 from omcore.capture.kinds.descriptors.fish_notifier import is_notifier
 from omcore.preflight import live_tmp, relayed_sockets, workers

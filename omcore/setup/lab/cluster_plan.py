@@ -16,7 +16,7 @@ import omcore
 from omcore.common.paths import find_paths
 from omcore.config import DEFAULT_PORT, parse_config
 from omcore.errors import LabError
-from omcore.host.sensors.limits import LAB_HOST
+from omcore.host.sensors.node_limits import LAB_HOST
 
 HOST_ROOT = LAB_HOST  # in each host, on its own tmpfs: everything that belongs to that host alone
 COMMANDS = f"{HOST_ROOT}/bin"

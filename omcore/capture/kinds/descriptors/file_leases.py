@@ -9,7 +9,7 @@ from __future__ import annotations
 import fcntl
 import os
 
-from omcore.capture import criu_images, processes
+from omcore.capture import criu_images, pod_processes
 from omcore.host.linux import procfs
 
 SAVED = 3
@@ -51,7 +51,7 @@ def _keeps_readers_out(pid: int, fd: int) -> bool:
 
 def break_again(leases: list[Lease]) -> None:
     """Break these leases of a restored job without a signal; raises OSError."""
-    files = [processes.borrow(pid, fd) for pid, fd, _ in leases]
+    files = [pod_processes.borrow(pid, fd) for pid, fd, _ in leases]
     try:
         owners = [fcntl.fcntl(file, _GETOWN_EX, _NOBODY) for file in files]
         for file in files:  # all first: one open() breaks the leases of all readers

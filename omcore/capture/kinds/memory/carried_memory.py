@@ -6,12 +6,12 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.memory import (
     attributes,
+    deleted_names,
     first_code,
     nameless,
-    names,
     record_locks,
     stand_ins,
     system_v,
@@ -37,7 +37,7 @@ class Memory:
         self._lookups: Lookups | None = None
 
     def lookups(
-        self, root: int, found: list[processes.Task], thorough: bool, trapped: bool = False
+        self, root: int, found: list[pod_processes.Task], thorough: bool, trapped: bool = False
     ) -> Callable[[Call], None] | None:
         """Return the handler for CRIU's trapped calls during the dump; None for most jobs, which need no trap.
 
@@ -45,7 +45,7 @@ class Memory:
         `trapped`: it has omview's own seccomp filter.
         """
         pids = [task.pid for task in found]
-        trapped = trapped or os.path.exists(processes.SEEKS_NOTE)
+        trapped = trapped or os.path.exists(pod_processes.SEEKS_NOTE)
         needed = trapped or (self._rootless and (thorough or nameless.any_in(pids)))
         if needed or (self._trap_helps(pids, thorough) and not filtered(found)):
             self._lookups = Lookups(root, self._rootless, thorough, trapped)
@@ -59,7 +59,7 @@ class Memory:
 
     def correct_names(self, images: int, pids: list[int]) -> None:
         """Correct the names of deleted files.  Call before /tmp is copied, as this removes CRIU's links there."""
-        names.correct(images, pids, self._lookups.links if self._lookups else {}, self._rootless)
+        deleted_names.correct(images, pids, self._lookups.links if self._lookups else {}, self._rootless)
 
     def save(self, images: int, mappings: dict[int, list[procfs.Mapping]], frozen: bool) -> dict[str, Any]:
         """Complete the images of the stopped tree, and return its entries for relay.img; raises OSError, ValueError.

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from omcore.capture import task_line
-from omcore.capture.temp_files.state import State, open_quietly
+from omcore.capture.temp_files.file_state import State, open_quietly
 from omcore.common.engine_socket import IN_JOB
 from omcore.host.linux import procfs
 from omcore.host.linux.removable import is_on_disks

@@ -13,14 +13,14 @@ import struct
 
 from omcore.forwarding import foreign, fuse
 from omcore.forwarding.call_connection import HERE, OUT, RESULT, Call
+from omcore.forwarding.fuse_nodes import NO_HANDLE, STAT, Handle, Node, Tree
 from omcore.forwarding.holdings import is_in_view
-from omcore.forwarding.nodes import NO_HANDLE, STAT, Handle, Node, Tree
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from omcore.forwarding.nodes import Steps
+    from omcore.forwarding.fuse_nodes import Steps
     from omcore.forwarding.recall import Recall
 
 LOCK_DIRECTORY, LOCK_OPERATION = 0x6F70, 0xF

@@ -8,7 +8,7 @@ import os
 import stat
 
 from omcore.capture.nfs.network_mounts import mount_at
-from omcore.capture.temp_files.state import extents_of
+from omcore.capture.temp_files.file_state import extents_of
 from omcore.common.writing import write_all
 from omcore.host.linux import procfs
 from omcore.shim.undo_log import records

@@ -5,14 +5,14 @@ from __future__ import annotations
 import os
 import time
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.failures import Refused
 from omcore.capture.nfs import image as network_paths
 from omcore.capture.nfs import used
 from omcore.capture.nfs.network_mounts import NetworkMounts, refresh
 from omcore.capture.nfs.watch import SKEW_S, Watch
 from omcore.capture.temp_files import places as scratch
-from omcore.capture.temp_files.files import Wanted
+from omcore.capture.temp_files.home_search import Wanted
 from omcore.capture.temp_files.places import Scratch
 from omcore.host.linux import procfs
 from omcore.shim.lifecycle.engine import Engine
@@ -53,14 +53,14 @@ class UsedFiles:
     def watch_directories(self) -> None:
         """Start watching for changes in the directories that the job uses on network file systems."""
         mounts = NetworkMounts()
-        self.watch.add(used.by_processes(processes.pids(), mounts), mounts)
+        self.watch.add(used.by_processes(pod_processes.pids(), mounts), mounts)
 
     def stop_watching(self, _: Exception) -> None:
         """Switch off the watch that runs beside the job."""
         self.watching = False
         self.watch.close()
 
-    def save(self, images: int, found: list[processes.Task], selection: Selection | None, moves: bool) -> None:
+    def save(self, images: int, found: list[pod_processes.Task], selection: Selection | None, moves: bool) -> None:
         """Save the selected temporary files and the network paths of a stopped job.  `moves`: it is no checkpoint."""
         if selection:
             wanted = Wanted(**selection)

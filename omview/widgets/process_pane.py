@@ -8,7 +8,7 @@ from omcore.language.fields import Seen
 from omcore.types import NodeState, replace
 from omview import format as fmt
 from omview.commands import key_for
-from omview.model import processes as procs
+from omview.model import process_rows as procs
 from omview.model.cluster import live_jobs, movable, node_name, running_moves
 from omview.model.process_list import ProcList
 from omview.widgets import process_table

@@ -15,7 +15,7 @@ import msgspec
 from omcore.adoption import shells
 from omcore.adoption.deputy_program import job_behind
 from omcore.adoption.hints import AS_JOB, NEXT_TIME
-from omcore.capture.temp_files.files import PLACES, place_of
+from omcore.capture.temp_files.home_search import PLACES, place_of
 from omcore.common.text import clean
 from omcore.host.linux.kernel.yama import ANCESTOR, SETTING
 from omcore.host.linux.procfs import DELETED

@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 
 from omcore.monitor.events import OWN, EventFile, Kind, LogLine, Noted
 from omcore.monitor.history import HistoryFile, Recorder
-from omcore.runtime.cluster import MAX_EVENTS
 from omcore.runtime.context import Context
+from omcore.runtime.known_nodes import MAX_EVENTS
 from omcore.runtime.user_shares import for_all
 from omcore.types import DecisionView, EventView, MoveView, PastEvent, Step, replace
 

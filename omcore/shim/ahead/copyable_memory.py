@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.capture.kinds.memory import spans
 from omcore.host.linux import procfs
 from omcore.shim.ahead.protocol import MOST_PROCESSES
@@ -45,7 +45,7 @@ def written_unseen(pid: int, mappings: Mappings) -> bool:
     return mappings.rings or procfs.bytes_in(procfs.status(pid), "VmPin") > 0
 
 
-def candidates(found: list[processes.Task], known: tuple[int, ...] = ()) -> dict[int, int]:
+def candidates(found: list[pod_processes.Task], known: tuple[int, ...] = ()) -> dict[int, int]:
     """Return the processes whose memory is worth copying ahead, with their private bytes, except `known` ones.
 
     Memory that is still shared since a fork is left to CRIU, which restores it shared.

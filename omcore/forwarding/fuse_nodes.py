@@ -7,7 +7,7 @@ import os
 import stat
 import struct
 
-from omcore.capture.temp_files.files import LIVE
+from omcore.capture.temp_files.home_search import LIVE
 from omcore.forwarding import fuse
 
 TYPE_CHECKING = False

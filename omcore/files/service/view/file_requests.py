@@ -16,11 +16,11 @@ from omcore.files.service.view.cache import Cache
 from omcore.files.service.view.callers import bytes_being_written
 from omcore.files.service.view.guests import Guests
 from omcore.files.service.view.kernel import Call
+from omcore.files.service.view.known_files import Handle, Node, Nodes
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.locks import Locks
 from omcore.files.service.view.loop import Future, Loop, finished, spawn
-from omcore.files.service.view.names import Names
-from omcore.files.service.view.nodes import Handle, Node, Nodes
+from omcore.files.service.view.name_requests import Names
 from omcore.files.service.view.reading import Reading
 from omcore.files.service.view.twin import PAGE, Twin
 from omcore.files.service.wire import failure

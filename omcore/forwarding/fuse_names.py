@@ -10,14 +10,14 @@ import struct
 from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.forwarding import foreign, fuse
 from omcore.forwarding.call_connection import HERE, OUT, RESULT, Call
+from omcore.forwarding.fuse_nodes import STAT, Handle, Node, Tree
 from omcore.forwarding.holdings import is_in_view
-from omcore.forwarding.nodes import STAT, Handle, Node, Tree
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from omcore.forwarding.nodes import Steps
+    from omcore.forwarding.fuse_nodes import Steps
     from omcore.forwarding.recall import Recall
 
 _NO_FOLLOW, _DIRECTORY, _FOLLOW, _EXCHANGE = 0x100, 0x200, 0x400, 2

@@ -14,10 +14,10 @@ from omcore.files.service import wire
 from omcore.files.service.view.callers import is_opening
 from omcore.files.service.view.guests import Guests
 from omcore.files.service.view.kernel import Call
+from omcore.files.service.view.known_files import Listing, Node, Nodes, inode
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.loop import Future, Loop, spawn
 from omcore.files.service.view.mount_points import MountPoints
-from omcore.files.service.view.nodes import Listing, Node, Nodes, inode
 from omcore.files.service.wire import failure
 from omcore.forwarding import fuse
 from omcore.host.linux import file_calls

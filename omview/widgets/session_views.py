@@ -10,7 +10,7 @@ from omcore.types import NodeState, ProcKey, SessionEvent, SessionView
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import job_sign, live_job, live_jobs, node_name
-from omview.model.sessions import IDLE_S, Group, Path, Sums, addresses, in_front, through
+from omview.model.session_groups import IDLE_S, Group, Path, Sums, addresses, in_front, through
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Ink, Sheet, ink_width
 

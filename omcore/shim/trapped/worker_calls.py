@@ -6,11 +6,11 @@ import os
 import select
 import time
 
-from omcore.capture import processes
-from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture import pod_processes
+from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.kinds.proc_view import deputy_looks, stat_files
-from omcore.capture.temp_files.files import SERVED
-from omcore.forwarding import errands, files, restarts
+from omcore.capture.temp_files.home_search import SERVED
+from omcore.forwarding import errands, fuse_files, restarts
 from omcore.forwarding.holdings import is_in_view
 from omcore.forwarding.recall import Recall
 from omcore.host.linux import ptrace
@@ -49,7 +49,7 @@ class TrappedCalls:
         self._names = {X86_64[name]: name for name in (*table.TRAPPED, *table.ON_PATHS)}
         self._relatives = Relatives(root, int(saved["group"]))
         self._outputs = Outputs(relay, list(map(int, saved["outputs"])))
-        self._descriptors = self._outputs.descriptors(processes.pids())
+        self._descriptors = self._outputs.descriptors(pod_processes.pids())
         self._debugged = Debugged(self._filter(call_filter.NOTIFY), self.ready)
         self._distant = Distant()
         flags = forwarder.flags
@@ -74,7 +74,7 @@ class TrappedCalls:
         if not all(map(call_filter.fits, pids)):
             raise ptrace.SeizeError("one of its processes cannot be given a seccomp filter")
         code = self._filter(call_filter.TRACE)
-        os.mkdir(processes.TRAP_NOTE)
+        os.mkdir(pod_processes.TRAP_NOTE)
         for pid in pids:
             with Inside(pid) as agent:
                 call_filter.install(agent, code)
@@ -82,8 +82,8 @@ class TrappedCalls:
     def close(self) -> None:
         """Undo `install` for a copy that has been killed."""
         self.ready.close()
-        if os.path.exists(processes.TRAP_NOTE):
-            os.rmdir(processes.TRAP_NOTE)
+        if os.path.exists(pod_processes.TRAP_NOTE):
+            os.rmdir(pod_processes.TRAP_NOTE)
 
     def save(self) -> dict[str, Any]:
         """Return the entry of relay.img for the stopped worker."""
@@ -214,8 +214,12 @@ class TrappedCalls:
         """FUSE would lock a directory only in this kernel, so that call becomes an ioctl() for the server."""
         operation, opened = caller.signed(1), f"/proc/{caller.thread}/fd/{caller.signed(0)}"
         is_directory = is_in_view(caller.file(0)) and os.path.isdir(opened)
-        if is_directory and 0 < operation <= files.LOCK_OPERATION and os.stat(opened).st_dev == os.stat(SERVED).st_dev:
-            caller.change(asked=X86_64["ioctl"], second=files.LOCK_DIRECTORY | operation)
+        if (
+            is_directory
+            and 0 < operation <= fuse_files.LOCK_OPERATION
+            and os.stat(opened).st_dev == os.stat(SERVED).st_dev
+        ):
+            caller.change(asked=X86_64["ioctl"], second=fuse_files.LOCK_DIRECTORY | operation)
             self._at_end[caller.thread] = lambda: caller.change(result=caller.result())
             return RUNS_TO_ITS_END
         # close() does not wait until the deputy has closed a locked file.  Any later call of the deputy does.
