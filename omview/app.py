@@ -50,7 +50,7 @@ from omview.model.cluster import (
 )
 from omview.paint import Paint, colour_depth, needs_ascii, pick_theme
 from omview.palettes import SIXTEEN_THEME, THEME_NAMES
-from omview.saved_layouts import Memory, View
+from omview.saved_layouts import SavedLayouts, View
 from omview.screens.base import OmScreen
 from omview.screens.cluster import ClusterScreen
 from omview.theme import Styles, themes, tokens_of
@@ -108,7 +108,7 @@ class OmView(App[int]):
         slow: bool = False,
         keys: Keys | None = None,
         mosmon: bool = False,
-        memory: Memory | None = None,
+        memory: SavedLayouts | None = None,
         first: FirstFrame | None = None,
     ) -> None:
         chosen = theme or pick_theme(os.environ, memory.theme if memory else "")
@@ -124,7 +124,7 @@ class OmView(App[int]):
             chosen = SIXTEEN_THEME
         self.animation_level = "none"
         self.clock = clock
-        self.memory = memory or Memory()
+        self.memory = memory or SavedLayouts()
         wanted, self._complaint = in_force(keys or {}, mosmon)
         commands.use(wanted)
         if wanted is not commands.COMMANDS:

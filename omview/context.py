@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from omview.feed import Feed
     from omview.model.cluster import MetricHistory
     from omview.paint import Paint
-    from omview.saved_layouts import Memory
+    from omview.saved_layouts import SavedLayouts
     from omview.time_travel import Travel
     from omview.widgets.draw_context import DrawContext, Toast
     from omview.widgets.sheet import Ink
@@ -54,7 +54,7 @@ class AppContext(Protocol):
     book: MetricHistory  # past loads, for charts
     travel: Travel  # the moment that all screens show
     feed: Feed  # its `client` asks the engine
-    memory: Memory  # layouts and saved views
+    memory: SavedLayouts  # layouts and saved views
     paint: Paint
     toasts: list[Toast]
     host: str  # the ssh host whose engine is shown; "" for the local engine

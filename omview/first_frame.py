@@ -19,7 +19,7 @@ from omview.commands import Situation
 from omview.model.cluster import MetricHistory, Moments
 from omview.paint import Paint, colour_depth, needs_ascii, pick_theme
 from omview.palettes import palette
-from omview.saved_layouts import Memory, State
+from omview.saved_layouts import SavedLayouts, State
 from omview.screens.cluster_picture import ClusterPicture
 from omview.widgets import frame
 from omview.widgets.draw_context import DrawContext
@@ -53,7 +53,7 @@ class FirstFrame:
                 print(_END, end="", flush=True)
 
 
-async def show_first(client: Client, memory: Memory, node: int, plain: bool) -> FirstFrame | None:
+async def show_first(client: Client, memory: SavedLayouts, node: int, plain: bool) -> FirstFrame | None:
     """Draw the cluster screen before Textual loads, with the cursor on `node`. Return None if nothing was drawn."""
     width, height = shutil.get_terminal_size()
     state = memory.states.get("cluster", {})

@@ -32,7 +32,7 @@ class View(msgspec.Struct):
     state: State
 
 
-class Memory(msgspec.Struct):
+class SavedLayouts(msgspec.Struct):
     """The stored layouts.  With `path` None nothing is written."""
 
     path: Path | None = None
@@ -45,7 +45,7 @@ class Memory(msgspec.Struct):
     _stored: dict[str, State] | None = None  # written instead of `states`
 
     @classmethod
-    def read(cls, path: Path) -> Memory:
+    def read(cls, path: Path) -> SavedLayouts:
         """Read the stored layouts, and skip invalid entries."""
         found = cls(path)
         told = stored.read(path, dict[str, object]) or {}
@@ -93,7 +93,7 @@ class Memory(msgspec.Struct):
             make_private(self.path.parent)
             with open(self.path.with_suffix(".lock"), "wb", opener=_private) as lock:
                 fcntl.flock(lock, fcntl.LOCK_EX)
-                theirs = Memory.read(self.path)
+                theirs = SavedLayouts.read(self.path)
                 views = self._merged(theirs.views)
                 newest = sorted(self.dismissed | theirs.dismissed, key=lambda key: key.partition(" ")[2])
                 states = self.states if self._stored is None else self._stored

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from omcore.host.criu import COMMON, TCP, Criu
-from omcore.preflight.surroundings import End, Surroundings
+from omcore.preflight.surroundings import StreamTarget, Surroundings
 from omcore.shim.protocol import AdoptedTree
 
 
@@ -40,6 +40,6 @@ def names(surroundings: Surroundings) -> list[int | str]:
     return [_name_of(end) if fd in pipes else 0 for fd, end in enumerate(surroundings.ends)]
 
 
-def _name_of(end: End) -> int | str:
+def _name_of(end: StreamTarget) -> int | str:
     """Return CRIU's name for a stream that the pod's pipe replaces: a pipe's inode or a file's path."""
     return end.key if end.kind == "output" else end.inode

@@ -22,7 +22,7 @@ from omcore.preflight.job_facts import Findings
 from omcore.preflight.needs import needs_of
 from omcore.preflight.shared_objects import WITH_STATE, add_shared_objects
 from omcore.preflight.steps import Look, Seen, judged
-from omcore.preflight.surroundings import End, Surroundings
+from omcore.preflight.surroundings import StreamTarget, Surroundings
 from omcore.preflight.survey import look_at
 from omcore.types import Check, Movable, replace
 
@@ -95,7 +95,7 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
     if surroundings.forwards_streams:
         links = {f"socket:[{inode}]" for inode in surroundings.relayed}
         first, second, third = (
-            End("null") if end.kind == "pipe" or end.path in links else end for end in surroundings.ends
+            StreamTarget("null") if end.kind == "pipe" or end.path in links else end for end in surroundings.ends
         )
         surroundings.ends = first, second, third
         surroundings.unrest = workers.unrest(question.pid) if question.samples else 0.0
@@ -107,7 +107,7 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
         question.part and not surroundings.forwards_streams and stdin_at_eof(question.pid)
     ):  # its copy's input is at EOF too
         surroundings.outside.pop(surroundings.ends[0].inode, None)
-        surroundings.ends = (End("null"), *surroundings.ends[1:])
+        surroundings.ends = (StreamTarget("null"), *surroundings.ends[1:])
     if findings.sockets or findings.holds.keys() & {f"fd {kind}" for kind in WITH_STATE}:
         add_shared_objects(findings, surroundings.pids, neighbours(question.pid, question.part))
     if findings.alive and not question.part:

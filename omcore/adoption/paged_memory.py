@@ -9,7 +9,7 @@ from omcore.common.text import clean
 from omcore.forwarding.memory import regions
 from omcore.host.linux import procfs
 from omcore.preflight import workers
-from omcore.preflight.shared_memory import Shared
+from omcore.preflight.shared_memory import SharedObject
 from omcore.preflight.surroundings import Surroundings
 from omcore.types import SHARE_MEMORY, Check
 
@@ -41,5 +41,5 @@ def obstacles(surroundings: Surroundings) -> Iterator[Check]:
             yield Check.refusal("shared_memory", clean(f"{procfs.stat(pid).name} {pid} {text}", 300), _WHOLE)
             return
         mapped = (one for which, _, one in regions.mappings(job) if which in fresh)
-        shared = {("", f"{one.device} {one.inode}"): Shared(one.path, read_only=False) for one in mapped}
+        shared = {("", f"{one.device} {one.inode}"): SharedObject(one.path, read_only=False) for one in mapped}
         yield from workers.outsiders("memory", shared, surroundings.pid, job)

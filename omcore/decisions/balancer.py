@@ -20,7 +20,7 @@ from omcore.decisions.config import BalanceConfig
 from omcore.decisions.explain import weigh
 from omcore.decisions.facts import Candidate, Here, Seen
 from omcore.decisions.load import LastingLoad, LoadFilters
-from omcore.decisions.offers import Answer, Offer, Refusal
+from omcore.decisions.offers import Offer, OfferReply, Refusal
 from omcore.decisions.outputs import Ask, Cancel, Decision, Move, Output
 from omcore.decisions.reservations import Reservations
 from omcore.types import Considered, JobId, Rule, Thought, Weighed, replace
@@ -109,7 +109,7 @@ class Balancer:
             outputs += self._why_none(here, nodes, staying, jobs, now)
         return outputs
 
-    def answered(self, answer: Answer, now: float) -> list[Output]:
+    def answered(self, answer: OfferReply, now: float) -> list[Output]:
         """Process the answer of a node that was asked to take a job."""
         leaving = self._leaving.get(answer.job)
         if leaving is None or leaving.moving or leaving.offer.dest != answer.dest:
@@ -134,7 +134,7 @@ class Balancer:
         self._pauses.pop(job, None)
         self._reserved.release(job)
 
-    def offered(self, offer: Offer, here: Here, now: float) -> Answer:
+    def offered(self, offer: Offer, here: Here, now: float) -> OfferReply:
         """Answer a node that wants to send a job here; a yes reserves room.  A repeated question changes nothing.
 
         The free memory of `here` must exclude what is promised to other jobs.  After a yes the caller promises this
@@ -142,12 +142,12 @@ class Balancer:
         """
         self._reserved.expire(now)
         if self._reserved.get(offer.job) == offer:
-            return Answer(offer.job, self.me, self._live(here))
+            return OfferReply(offer.job, self.me, self._live(here))
         self._reserved.release(offer.job)
         refusal = self._refusal(offer, here)
         if refusal is None:
             self._reserved.hold(offer, self.holds_until(offer, now))
-        return Answer(offer.job, self.me, self._live(here), refusal)
+        return OfferReply(offer.job, self.me, self._live(here), refusal)
 
     def holds_until(self, offer: Offer, now: float) -> float:
         """Return the time until which room is kept for an accepted guest."""

@@ -34,7 +34,7 @@ class Offer(msgspec.Struct, frozen=True):
     expected_s: float = 0.0  # how long the move will take
 
 
-class Answer(msgspec.Struct, frozen=True):
+class OfferReply(msgspec.Struct, frozen=True):
     """The reply to an offer: room is reserved unless `refusal` is set.  `load` includes the node's reservations."""
 
     job: JobId

@@ -31,7 +31,7 @@ class PlannedNode(msgspec.Struct, frozen=True):
         return self.cores * self.speed
 
 
-class Step(msgspec.Struct, frozen=True):
+class RebalanceMove(msgspec.Struct, frozen=True):
     """One move, with the loads of both nodes before and after it."""
 
     job: JobId
@@ -45,14 +45,14 @@ class Step(msgspec.Struct, frozen=True):
 
 def rebalance(
     nodes: Sequence[PlannedNode], jobs: dict[int, list[Candidate]], config: BalanceConfig, most: int
-) -> tuple[list[Step], list[PlannedNode]]:
+) -> tuple[list[RebalanceMove], list[PlannedNode]]:
     """Return the moves, most urgent first (memory, then gain), and the nodes after them.  No job moves twice.
 
     `jobs` maps a node's number to the jobs that run there.
     """
     now = {node.number: node for node in nodes}
     left = {number: list(there) for number, there in jobs.items()}
-    steps: list[Step] = []
+    steps: list[RebalanceMove] = []
     while len(steps) < most:
         found = _best(now, left, config)
         if found is None:
@@ -64,7 +64,7 @@ def rebalance(
         now[source.number] = _with(source, job, -1)
         now[dest] = _with(there, job, +1)
         steps.append(
-            Step(
+            RebalanceMove(
                 job.id,
                 source.number,
                 dest,

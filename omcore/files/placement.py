@@ -26,14 +26,14 @@ _FOR_ALL = ("/tmp", "/var/tmp")
 _COPY = "Put it there yourself, or let the job finish where it is."
 
 
-class Places(msgspec.Struct, frozen=True):
+class CopyMounts(msgspec.Struct, frozen=True):
     """The mounts for saved copies: a tmpfs on each of `covers`, outermost first, then (source, target) `binds`."""
 
     covers: tuple[str, ...] = ()
     binds: tuple[tuple[str, str], ...] = ()  # the source is a name in the store
 
 
-def place(files: Iterable[ShippedFile], working: Iterable[str], hidden: Iterable[str]) -> Places:
+def place(files: Iterable[ShippedFile], working: Iterable[str], hidden: Iterable[str]) -> CopyMounts:
     """Plan the mounts that put saved copies at their paths in a pod.  Raises `Refused` if one is impossible.
 
     `working`: directories the job works in; `hidden`: what no job may see.
@@ -56,7 +56,7 @@ def place(files: Iterable[ShippedFile], working: Iterable[str], hidden: Iterable
         if not stat.S_ISREG(mode):
             covers.add(_coverable(parent, name, working))
         binds.append((file.name, target))
-    return Places(tuple(sorted(covers, key=lambda path: (path.count("/"), path))), tuple(sorted(binds)))
+    return CopyMounts(tuple(sorted(covers, key=lambda path: (path.count("/"), path))), tuple(sorted(binds)))
 
 
 def _coverable(parent: str, name: str, working: Iterable[str]) -> str:

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     class FileOrder(Protocol):
         """Adds calls of its own before each call and each answer: see `network_files.py`."""
 
-        def asking(self, call: Call) -> None:
+        def asking(self, call: DeputyCall) -> None:
             """Hear of a call before it is queued."""
 
-        def holds_back(self, call: Call, result: int, back: bytes) -> bool:
+        def holds_back(self, call: DeputyCall, result: int, back: bytes) -> bool:
             """Return True to deliver this answer later."""
 
 
@@ -55,13 +55,13 @@ _SLOTS, _BUFFER = 256, 136 << 10
 _WAITING_SLOTS = 208  # the others are for calls that end without the worker's help
 _TURN_S, _PER_TURN = 0.05, 32  # each change costs both nodes a call
 RESULT = -1
-"""A value for `Call.back`: the call's result is the number of bytes to send back."""
+"""A value for `DeputyCall.back`: the call's result is the number of bytes to send back."""
 HERE = -100  # AT_FDCWD
 OUT = b""
-"""A `Call` argument that stands for the address of the output buffer."""
+"""A `DeputyCall` argument that stands for the address of the output buffer."""
 
 
-class Call:
+class DeputyCall:
     """A system call that a deputy makes for its worker.
 
     An argument of type bytes is passed as a pointer to a NUL-terminated copy in the deputy's buffer.  `back`: how many
@@ -104,15 +104,15 @@ class CallConnection:
         self.paused = False  # nothing new is sent, and no connection is taken
         self.network: FileOrder | None = None
         self.made = 0
-        self.open: dict[int, Call] = {}
+        self.open: dict[int, DeputyCall] = {}
         self.outgoing = bytearray()
         self._incoming = bytearray()
-        self._waiting: list[Call] = []  # for a slot
+        self._waiting: list[DeputyCall] = []  # for a slot
         # Of the calls that take turns, each in the order of their coming:
-        self._in_turn: dict[Call, None] = {}  # those that have a slot
-        self._next: dict[Call, None] = {}  # those for which room is made
-        self._resting: dict[Call, None] = {}  # those that have made room
-        self._yielding: set[Call] = set()  # those of `_in_turn` that are being interrupted
+        self._in_turn: dict[DeputyCall, None] = {}  # those that have a slot
+        self._next: dict[DeputyCall, None] = {}  # those for which room is made
+        self._resting: dict[DeputyCall, None] = {}  # those that have made room
+        self._yielding: set[DeputyCall] = set()  # those of `_in_turn` that are being interrupted
         self._turn_at = 0.0
         self._server = int.from_bytes(os.urandom(8), "little")
 
@@ -126,7 +126,7 @@ class CallConnection:
         """Whether calls take turns, so that `take_turns` must be called every few milliseconds."""
         return bool(self._next or self._resting)
 
-    def ask(self, call: Call, then: Callable[[int, bytes], None]) -> None:
+    def ask(self, call: DeputyCall, then: Callable[[int, bytes], None]) -> None:
         """Queue a call for the deputy; `then` receives its result and output bytes."""
         if self.network:
             self.network.asking(call)
@@ -134,7 +134,7 @@ class CallConnection:
         self._waiting.append(call)
         self.start()
 
-    def tell(self, call: Call) -> bool:
+    def tell(self, call: DeputyCall) -> bool:
         """Send a call that cannot block and whose answer nobody waits for; False if that is not possible now."""
         if self.fd < 0 or self.paused or self.outgoing or len(self.open) >= _SLOTS:
             return False
@@ -173,7 +173,7 @@ class CallConnection:
             self._next[call] = None
         self.start()
 
-    def _give_slot(self, call: Call) -> None:
+    def _give_slot(self, call: DeputyCall) -> None:
         self.made += 1
         call.serial, call.slot, call.sent = self.made, 0, False
         while call.slot in self.open:
@@ -190,7 +190,7 @@ class CallConnection:
                 self._yielding.add(call)
                 self._interrupt(call)
 
-    def cancel(self, call: Call) -> None:
+    def cancel(self, call: DeputyCall) -> None:
         """Ask the deputy to interrupt a call with EINTR.  The call may still succeed; its reply tells which."""
         self._yielding.discard(call)
         if call in self._waiting:
@@ -204,11 +204,11 @@ class CallConnection:
         elif self.open.get(call.slot) is call:
             self._interrupt(call)
 
-    def _interrupt(self, call: Call) -> None:
+    def _interrupt(self, call: DeputyCall) -> None:
         if self.fd >= 0:
             self.outgoing += _ASK.pack(self._server, call.serial, *call.arguments, call.slot, 0, 0, 0, 0, _CANCEL)
 
-    def _send(self, call: Call) -> None:
+    def _send(self, call: DeputyCall) -> None:
         if self.fd >= 0:
             call.sent, kind = True, _MAY_BLOCK if call.blocks else _AT_ONCE
             details = call.slot, call.number, len(call.data), call.back, call.pointers, kind
@@ -260,7 +260,7 @@ class CallConnection:
             if (call := self.open.get(slot)) and call.serial == serial:
                 self._answered(call, result, back)
 
-    def _answered(self, call: Call, result: int, back: bytes) -> None:
+    def _answered(self, call: DeputyCall, result: int, back: bytes) -> None:
         del self.open[call.slot]
         self._in_turn.pop(call, None)
         rests = result == -errno.EINTR and call in self._yielding

@@ -12,7 +12,7 @@ import os
 import select
 
 from omcore.forwarding import fuse
-from omcore.forwarding.call_connection import Call, CallConnection
+from omcore.forwarding.call_connection import CallConnection, DeputyCall
 from omcore.protocol import frames
 
 TYPE_CHECKING = False
@@ -64,7 +64,7 @@ class Errands:
 
     def flush(self) -> int:
         """Send what can be sent, and return the events to wait for."""
-        if self._usage and self._line.tell(Call("usage", self._usage)):
+        if self._usage and self._line.tell(DeputyCall("usage", self._usage)):
             self._usage = b""
         try:
             while self._unsent:
@@ -104,5 +104,5 @@ class Errands:
         name, *arguments = calls[0]
         if name == "outlive":  # the deputy forks, and its waiting threads do not come along
             self._line.repeat_interrupted()
-        call = Call(name, *arguments, blocks=name in _SLOW)
+        call = DeputyCall(name, *arguments, blocks=name in _SLOW)
         self._line.ask(call, lambda result, _: self._make(serial, calls[1:], result))

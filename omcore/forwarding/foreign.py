@@ -14,7 +14,7 @@ import stat
 import struct
 
 from omcore.capture import pod_processes
-from omcore.forwarding.call_connection import HERE, OUT, Call
+from omcore.forwarding.call_connection import HERE, OUT, DeputyCall
 from omcore.forwarding.fuse_nodes import STAT
 from omcore.host.linux import procfs
 from omcore.host.linux.call_numbers import X86_64
@@ -24,29 +24,29 @@ if TYPE_CHECKING:
     from collections.abc import Generator
 
     from omcore.forwarding.fuse import Request
-    from omcore.forwarding.fuse_nodes import Node
+    from omcore.forwarding.fuse_nodes import FuseNode
     from omcore.forwarding.recall import Recall
 
-    Question = Generator[Call, tuple[int, bytes], bool]
+    Question = Generator[DeputyCall, tuple[int, bytes], bool]
 
 _NOBODY = 65534  # what a pod shows for any owner that it does not know
 _LOOKS, _PAUSE_MS = 100, 5
 _NAMES = {X86_64[name]: name for name in ("open", "openat", "openat2", "creat", "readlink", "readlinkat")}
 
 
-def _is_foreign(node: Node) -> bool:
+def _is_foreign(node: FuseNode) -> bool:
     return node.owner[0] != os.getuid() or node.owner[0] == _NOBODY
 
 
-def _is_guarded(node: Node) -> Question:
+def _is_guarded(node: FuseNode) -> Question:
     """Return whether a node is another user's, in a sticky directory."""
     if not _is_foreign(node) or node.fixed or node.parent is None:
         return False
-    _, data = yield Call("fstatat", HERE, node.parent.path(), OUT, 0, back=STAT.size)
+    _, data = yield DeputyCall("fstatat", HERE, node.parent.path(), OUT, 0, back=STAT.size)
     return bool(STAT.unpack(data)[3] & stat.S_ISVTX)
 
 
-def _call_of(thread: int) -> Generator[Call, tuple[int, bytes], tuple[str, list[int]] | None]:
+def _call_of(thread: int) -> Generator[DeputyCall, tuple[int, bytes], tuple[str, list[int]] | None]:
     """Return the call in which a thread waits for us, named only if it is in `_NAMES`; None if that cannot be read."""
     for _ in range(_LOOKS):
         try:
@@ -55,11 +55,11 @@ def _call_of(thread: int) -> Generator[Call, tuple[int, bytes], tuple[str, list[
             return None
         if arguments:
             return _NAMES.get(int(number), ""), [int(one, 16) for one in arguments]
-        yield Call("poll", 0, 0, _PAUSE_MS)  # it has not gone to sleep yet
+        yield DeputyCall("poll", 0, 0, _PAUSE_MS)  # it has not gone to sleep yet
     return None
 
 
-def meant_to_create(request: Request, node: Node) -> Question:
+def meant_to_create(request: Request, node: FuseNode) -> Question:
     """Return whether another user's file is opened with O_CREAT, which FUSE does not say.  If in doubt, yes."""
     if stat.S_ISDIR(node.mode) or not (yield from _is_guarded(node)):
         return False
@@ -80,7 +80,7 @@ def is_followed(request: Request) -> Question:
     return call is None or not call[0].startswith("readlink")
 
 
-def guard_link(request: Request, node: Node, recall: Recall) -> Generator[Call, tuple[int, bytes], None]:
+def guard_link(request: Request, node: FuseNode, recall: Recall) -> Generator[DeputyCall, tuple[int, bytes], None]:
     """Hold a request that would follow another user's link; raises PermissionError if the worker cannot return.
 
     Asking the deputy to try the link would not do: its owner could exchange it meanwhile.

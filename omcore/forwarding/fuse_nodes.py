@@ -14,9 +14,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from omcore.forwarding.call_connection import Call
+    from omcore.forwarding.call_connection import DeputyCall
 
-    Steps = Generator[Call, tuple[int, bytes], bytes]
+    Steps = Generator[DeputyCall, tuple[int, bytes], bytes]
     """How a request is answered: yields calls, gets their results, and returns the reply or raises OSError."""
 
 STAT = struct.Struct("<3Q3I4xQ9q24x")
@@ -41,13 +41,13 @@ def inode_of(about: list[int]) -> int:
     return (about[1] ^ about[0] << 44) & (1 << 63) - 1
 
 
-class Node:
+class FuseNode:
     """A FUSE inode.  A `fixed` node is created by the server itself, and the kernel may cache its name for ever."""
 
-    def __init__(self, number: int, parent: Node | None, name: bytes, mode: int, fixed: bool = False) -> None:
+    def __init__(self, number: int, parent: FuseNode | None, name: bytes, mode: int, fixed: bool = False) -> None:
         self.number, self.parent, self.name, self.fixed = number, parent, name, fixed
-        self.children: dict[bytes, Node] = {}
-        self.handles: list[Handle] = []
+        self.children: dict[bytes, FuseNode] = {}
+        self.handles: list[FuseHandle] = []
         self.lookups = 0
         self.cached: tuple[int, ...] = ()  # its size and times when the kernel's cache was begun
         self.identity: tuple[int, ...] = ()
@@ -123,16 +123,16 @@ def identity_of(data: bytes) -> tuple[int, ...]:
     return (stat.S_IFDIR,) if stat.S_ISDIR(mode) else (stat.S_IFMT(mode), device, inode)
 
 
-class Handle:
+class FuseHandle:
     """An open file in the deputy.  Its descriptor doubles as the FUSE file handle."""
 
-    def __init__(self, fd: int, node: Node, flags: int) -> None:
+    def __init__(self, fd: int, node: FuseNode, flags: int) -> None:
         self.fd, self.node, self.flags = fd, node, flags
         self.opened = 0  # CRIU opens and closes a file more than once
         self.position = 0  # in a directory
         self.pollers: set[int] = set()
         self.events = 0  # that they wait for
-        self.watched: dict[int, Call] = {}  # the poll() that waits for each of these
+        self.watched: dict[int, DeputyCall] = {}  # the poll() that waits for each of these
         self.in_turns = self.locked = False  # see `kept_files.py`
         self.first_path = b""  # of a file that was open before the worker came here
         node.handles.append(self)
@@ -148,31 +148,31 @@ class Handle:
         return self.flags & os.O_ACCMODE == os.O_RDWR and not (self.locked or self.node.pipe)
 
 
-class Tree:
+class FuseNodes:
     """All FUSE nodes and file handles of a worker's server."""
 
     def __init__(self) -> None:
-        self.root = Node(fuse.ROOT, None, b"", stat.S_IFDIR | 0o555, fixed=True)
+        self.root = FuseNode(fuse.ROOT, None, b"", stat.S_IFDIR | 0o555, fixed=True)
         self.nodes = {fuse.ROOT: self.root}
-        self.handles: dict[int, Handle] = {}
+        self.handles: dict[int, FuseHandle] = {}
         self._last = fuse.ROOT
         for place in LIVE:
             self.add(self.root, top_name(place).encode(), stat.S_IFDIR | 0o1777, fixed=True)
 
-    def add(self, parent: Node, name: bytes, mode: int, fixed: bool = False) -> Node:
+    def add(self, parent: FuseNode, name: bytes, mode: int, fixed: bool = False) -> FuseNode:
         """Create a node for `name` in `parent`, replacing any existing one."""
         self.remove(parent, name)
         self._last += 1
-        node = self.nodes[self._last] = parent.children[name] = Node(self._last, parent, name, mode, fixed)
+        node = self.nodes[self._last] = parent.children[name] = FuseNode(self._last, parent, name, mode, fixed)
         return node
 
-    def remove(self, parent: Node, name: bytes) -> Node | None:
+    def remove(self, parent: FuseNode, name: bytes) -> FuseNode | None:
         """Unlink and return a node, which lives on until the kernel forgets it."""
         if node := parent.children.pop(name, None):
             node.parent = None
         return node
 
-    def found(self, parent: Node, name: bytes, data: bytes) -> Node:
+    def found(self, parent: FuseNode, name: bytes, data: bytes) -> FuseNode:
         """Return the node for a name, created or updated from the deputy's stat() result."""
         node = parent.children.get(name)
         if node is None or node.identity != identity_of(data):
@@ -180,7 +180,7 @@ class Tree:
         node.note(data)
         return node
 
-    def rename(self, node: Node | None, parent: Node, name: bytes) -> None:
+    def rename(self, node: FuseNode | None, parent: FuseNode, name: bytes) -> None:
         """Link a node that `remove` returned under a new name, replacing any node of that name."""
         self.remove(parent, name)
         if node:
@@ -204,18 +204,18 @@ class Tree:
             node = known if known and stat.S_ISDIR(known.mode) else self.add(node, name, stat.S_IFDIR | 0o700)
             node.identity = (stat.S_IFDIR,)
 
-    def open(self, fd: int, node: Node, flags: int) -> Handle:
+    def open(self, fd: int, node: FuseNode, flags: int) -> FuseHandle:
         """Create the FUSE file handle for a descriptor that the deputy has opened."""
-        handle = self.handles[fd] = Handle(fd, node, flags)
+        handle = self.handles[fd] = FuseHandle(fd, node, flags)
         return handle
 
-    def handle(self, number: int) -> Handle:
+    def handle(self, number: int) -> FuseHandle:
         """Look up a FUSE file handle; raises OSError if it is not a descriptor of the deputy."""
         if number not in self.handles:
             raise OSError(errno.EIO, "no such handle")
         return self.handles[number]
 
-    def close(self, handle: Handle) -> None:
+    def close(self, handle: FuseHandle) -> None:
         """Remove a FUSE file handle; the caller has the deputy close its descriptor."""
         del self.handles[handle.fd]
         handle.node.handles.remove(handle)

@@ -18,7 +18,7 @@ from mmap import mmap
 
 from omcore.capture import pod_processes
 from omcore.capture.nfs.network_mounts import CurrentMounts
-from omcore.forwarding.call_connection import HERE, OUT, Call, CallConnection
+from omcore.forwarding.call_connection import HERE, OUT, CallConnection, DeputyCall
 from omcore.host.linux import procfs, syscalls
 
 TYPE_CHECKING = False
@@ -34,7 +34,7 @@ MOST_FOLLOWED = 8
 _MOST_NOTED = 1000
 _NO_FOLLOW, _FORCE_SYNC = 0x100, 0x2000
 _TICK_S = 0.02  # two writes within this time may leave the same timestamp
-_MESSAGES = {Call(name).number for name in ("read", "sem_wait", "sem_trywait")}
+_MESSAGES = {DeputyCall(name).number for name in ("read", "sem_wait", "sem_trywait")}
 
 
 def open_files(writing: bool) -> set[str]:
@@ -49,7 +49,7 @@ def open_files(writing: bool) -> set[str]:
     return found
 
 
-class _Stat(Call):
+class _Stat(DeputyCall):
     """A stat() for its effect on the cache of the job's node.  Neither it nor its answer is a message."""
 
     def __init__(self, path: str, flags: int = 0) -> None:
@@ -90,7 +90,7 @@ class NetworkFiles:
         self._changed: set[str] = set()
         self._written: dict[str, _Written] = {}
         self._read: dict[str, None] = {}  # it may still have these open
-        self._last: Call | None = None  # of the stat() calls in progress
+        self._last: DeputyCall | None = None  # of the stat() calls in progress
         self._awaiting: list[Callable[[], None]] = []
 
     @property
@@ -126,7 +126,7 @@ class NetworkFiles:
 
     # -- from the worker to its job
 
-    def asking(self, call: Call) -> None:
+    def asking(self, call: DeputyCall) -> None:
         """Put the worker's changes in front of a call."""
         if (self._flags[NOTED] or self._changed or self._written) and not isinstance(call, _Stat):
             self.share()
@@ -149,7 +149,7 @@ class NetworkFiles:
             self._last = call = _Stat(path, _FORCE_SYNC)
             self._line.ask(call, self._when_seen(call))
 
-    def _when_seen(self, call: Call) -> Callable[[int, bytes], None]:
+    def _when_seen(self, call: DeputyCall) -> Callable[[int, bytes], None]:
         def seen(*_: object) -> None:
             if call is self._last:
                 self._last = None
@@ -168,7 +168,7 @@ class NetworkFiles:
 
     # -- from the job to the worker
 
-    def holds_back(self, call: Call, result: int, back: bytes) -> bool:
+    def holds_back(self, call: DeputyCall, result: int, back: bytes) -> bool:
         """Note an answer.  If the worker must first see more of the files that it has open, deliver it after that."""
         if isinstance(call, _Stat):
             return False

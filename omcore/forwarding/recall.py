@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from omcore.forwarding.fuse import Request
-    from omcore.forwarding.fuse_nodes import Handle
+    from omcore.forwarding.fuse_nodes import FuseHandle
 
 _AGAIN_S, _RECENT_S, _WAIVED_S = 0.05, 0.9, 60.0
 _UNKNOWN = b"running"
@@ -36,7 +36,7 @@ _FLAGS_OF_OPEN = {
 }  # which argument of open() and openat() has them
 
 
-class Held(Exception):
+class NeedsRecall(Exception):
     """The FUSE request needs the worker to be on its job's node; it is queued in `Recall.held`, unanswered."""
 
 
@@ -59,7 +59,7 @@ class Recall:
         debugged = procfs.status_or_empty(request.thread).get("TracerPid") not in ("0", "1" if self.trapped else "0")
         if not debugged and self.wants(path, vital):  # we could not restart a call under a debugger
             self.held.append((time.monotonic() + _AGAIN_S, request))
-            raise Held
+            raise NeedsRecall
 
     def wants(self, path: bytes, vital: bool = True) -> bool:
         """Note that a call needs the job's node, and return whether it is to wait for that."""
@@ -74,7 +74,7 @@ class Recall:
         if flags & os.O_ACCMODE == os.O_RDWR and (vital or not (self.trapped and flags & os.O_EXCL)):
             self.require(request, path, vital)
 
-    def ties(self, request: Request, handles: Iterable[Handle]) -> None:
+    def ties(self, request: Request, handles: Iterable[FuseHandle]) -> None:
         """Hold a request after which one of these open files could not be exchanged for the real one."""
         for handle in handles:
             if self.trapped and handle.mappable and handle.opened:

@@ -15,7 +15,7 @@ import struct
 
 from omcore.capture import pod_processes
 from omcore.forwarding import sockets
-from omcore.forwarding.call_connection import OUT, RESULT, Call, CallConnection
+from omcore.forwarding.call_connection import OUT, RESULT, CallConnection, DeputyCall
 from omcore.host.linux.net.tcp_queues import unacknowledged
 
 TYPE_CHECKING = False
@@ -28,17 +28,17 @@ _AGAIN = (-errno.EINTR, -errno.EAGAIN)
 _OPEN, _ENDS, _OVER = range(3)  # of one direction: its source has ended, and then its target has been told
 
 
-class Relay:
+class RelayedConnection:
     """A relayed connection.  `kept`: the deputy's descriptor; `inode`: the worker's socket; `fd`: its other end."""
 
     def __init__(self, line: CallConnection, kept: int, inode: int, fd: int, incoming: bytes, outgoing: bytes) -> None:
         self._line, self.kept, self._inode = line, kept, inode
         self.sock = _socket.socket(fileno=fd)
         self.sock.setblocking(False)
-        self.calls: dict[str, Call] = {}
+        self.calls: dict[str, DeputyCall] = {}
         self._incoming, self._outgoing, self._taken_back = bytearray(incoming), bytearray(outgoing), bytearray()
         self._in = self._out = _OPEN
-        line.ask(Call("fcntl", kept, fcntl.F_SETFL, 0), lambda *_: None)
+        line.ask(DeputyCall("fcntl", kept, fcntl.F_SETFL, 0), lambda *_: None)
 
     @property
     def delivered(self) -> bool:
@@ -78,7 +78,7 @@ class Relay:
                 then(result, data)
 
         if way not in self.calls:
-            self.calls[way] = Call(name, *arguments, back=RESULT if name == "read" else 0, blocks=True)
+            self.calls[way] = DeputyCall(name, *arguments, back=RESULT if name == "read" else 0, blocks=True)
             self._line.ask(self.calls[way], answered)
 
     def _read(self, result: int, data: bytes) -> None:
@@ -163,13 +163,15 @@ class Relays:
 
     def __init__(self, line: CallConnection, saved: list[list[Any]]) -> None:
         self._line, self._coming = line, list(saved)
-        self._all: list[Relay] = []
+        self._all: list[RelayedConnection] = []
         self.running = False  # there are relays, and the server is not pausing
 
     def add(self, other_end: int) -> None:
         """Start the relay for the next saved socket."""
         pid, fd, kept, incoming, outgoing = self._coming.pop(0)
-        self._all.append(Relay(self._line, kept, os.stat(f"/proc/{pid}/fd/{fd}").st_ino, other_end, incoming, outgoing))
+        self._all.append(
+            RelayedConnection(self._line, kept, os.stat(f"/proc/{pid}/fd/{fd}").st_ino, other_end, incoming, outgoing)
+        )
 
     def resume(self) -> None:
         """Restart the relays before the worker runs, since it may already have seen that it has unread data."""
@@ -187,10 +189,10 @@ class Relays:
             if one.over and not one.calls:
                 self._all.remove(one)
                 one.sock.close()
-                self._line.ask(Call("close", one.kept), lambda *_: None)
+                self._line.ask(DeputyCall("close", one.kept), lambda *_: None)
         return any(one.over for one in self._all)
 
-    def unwanted(self) -> list[Call]:
+    def unwanted(self) -> list[DeputyCall]:
         """Return the pending calls of closed or paused relays, which should be cancelled."""
         return [call for one in self._all if one.over or not self.running for call in one.calls.values()]
 

@@ -14,7 +14,7 @@ from omcore.capture import elf, pod_processes
 from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS
 from omcore.forwarding import fuse
-from omcore.forwarding.call_connection import Call
+from omcore.forwarding.call_connection import DeputyCall
 from omcore.forwarding.holdings import MACHINE, is_semaphore
 from omcore.forwarding.semaphore_files import mapped
 from omcore.host.linux import procfs, ptrace
@@ -33,10 +33,10 @@ _READ_WRITE, _READ_EXECUTE = 3, 5
 _NEAR_STACK = 256  # bytes in which a function that sem_wait() calls has saved its registers
 _LOOK_S = 0.004
 _X86 = ptrace.MACHINES[MACHINE]
-_SEM_WAIT = Call("sem_wait").number
+_SEM_WAIT = DeputyCall("sem_wait").number
 
 
-class _TimedWait(Call):
+class _TimedWait(DeputyCall):
     """A wait until `deadline_ns` by this node's clock.  The deputy has another clock, and is told the time left."""
 
     def __init__(self, fd: int, deadline_ns: int) -> None:
@@ -54,13 +54,15 @@ def forward(request: fuse.Request) -> Steps:
         raise OSError(errno.ENODATA, "no call")
     function, fd, deadline = struct.unpack(">3q", bytes.fromhex(name[5:].decode()))
     if function < _WAIT:
-        value, _ = yield Call(FUNCTIONS[function], fd)
+        value, _ = yield DeputyCall(FUNCTIONS[function], fd)
     else:
-        value, _ = yield _TimedWait(fd, deadline) if function == _TIMED_WAIT else Call("sem_wait", fd, -1, blocks=True)
+        value, _ = (
+            yield _TimedWait(fd, deadline) if function == _TIMED_WAIT else DeputyCall("sem_wait", fd, -1, blocks=True)
+        )
     return struct.pack("<i", value)
 
 
-def is_timed(call: Call) -> bool:
+def is_timed(call: DeputyCall) -> bool:
     """Return whether a call is a semaphore wait with a deadline, which is not restarted after a signal handler."""
     return call.number == _SEM_WAIT and call.arguments[1] >= 0
 

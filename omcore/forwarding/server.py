@@ -17,16 +17,16 @@ import time
 from omcore.capture import pod_processes
 from omcore.capture.temp_files.home_search import SEMAPHORES
 from omcore.forwarding import commands, fuse, holdings, restarts, semaphores
-from omcore.forwarding.call_connection import Call, CallConnection
+from omcore.forwarding.call_connection import CallConnection, DeputyCall
 from omcore.forwarding.errands import Errands
 from omcore.forwarding.fuse_files import FileRequests, open_reply
-from omcore.forwarding.fuse_names import Names, attributes_reply
-from omcore.forwarding.fuse_nodes import NO_HANDLE, Handle, Node, Tree
+from omcore.forwarding.fuse_names import FuseNames, attributes_reply
+from omcore.forwarding.fuse_nodes import NO_HANDLE, FuseHandle, FuseNode, FuseNodes
 from omcore.forwarding.memory import direct_reads
 from omcore.forwarding.memory.guest import WorkerPager
 from omcore.forwarding.network_files import NetworkFiles
 from omcore.forwarding.pipes import Pipes
-from omcore.forwarding.recall import Held, Recall
+from omcore.forwarding.recall import NeedsRecall, Recall
 from omcore.forwarding.relays import Relays
 from omcore.host.linux import procfs, syscalls
 from omcore.protocol import frames
@@ -51,7 +51,7 @@ class Work:
     """A FUSE request in progress, whose reply depends on calls to the deputy."""
 
     __slots__ = ("call", "interrupted", "replied", "request", "steps")
-    call: Call
+    call: DeputyCall
 
     def __init__(self, request: fuse.Request, steps: Steps) -> None:
         self.request, self.steps = request, steps
@@ -67,7 +67,7 @@ class Server:
     def __init__(self, saved: dict[str, Any], root: int, fds: list[int], flags: mmap | None) -> None:
         device, orders, errands, notes, *paging = fds
         self._device, self._orders, self._root = fuse.Device(device), orders, root
-        self._line, self._tree, self._restarts = CallConnection(), Tree(), restarts.Restarts()
+        self._line, self._tree, self._restarts = CallConnection(), FuseNodes(), restarts.Restarts()
         self._recall = Recall(trapped=bool(saved.get("trapped")))
         self._network = self._line.network = None if flags is None else NetworkFiles(notes, flags, self._line)
         self._relays = Relays(self._line, saved.get("sockets", []))
@@ -77,10 +77,10 @@ class Server:
         self._memory = WorkerPager(self._line, self._restarts, saved["memory"], *paging) if paging else None
         self._files = FileRequests(self._tree, self._recall)
         self._pipes = Pipes(self._tree, self._line, self._device, lambda unique: self._works[unique].interrupted)
-        self._handlers = Names(self._tree, self._recall, self._device).handlers() | self._files.handlers()
+        self._handlers = FuseNames(self._tree, self._recall, self._device).handlers() | self._files.handlers()
         self._pipe_handlers = self._pipes.handlers()
         self._works: dict[int, Work] = {}
-        self._closing: set[Handle] = set()  # a poll() of the deputy may still keep these open
+        self._closing: set[FuseHandle] = set()  # a poll() of the deputy may still keep these open
         self._line.paused, self._settle_by, self._cancel_at = True, 0.0, 0.0
         name = os.path.basename(SEMAPHORES).encode()
         self._semaphores = self._tree.add(self._tree.root, name, stat.S_IFREG | 0o600, fixed=True)
@@ -302,7 +302,7 @@ class Server:
         elif self._memory:
             self._memory.reads.interrupt(unique)
 
-    def _steps(self, request: fuse.Request, node: Node) -> Steps | None:
+    def _steps(self, request: fuse.Request, node: FuseNode) -> Steps | None:
         """Return the steps that forward a FUSE request, or None if it is answered locally."""
         operation = request.operation
         outsider = request.thread < 2 and operation not in _OF_THE_KERNEL
@@ -315,7 +315,7 @@ class Server:
         handler = (self._pipe_handlers.get(operation) if node.pipe else None) or self._handlers.get(operation)
         return handler(request, node) if handler else None
 
-    def _local_reply(self, request: fuse.Request, node: Node) -> bytes:
+    def _local_reply(self, request: fuse.Request, node: FuseNode) -> bytes:
         """Return the reply to a request that is not forwarded; raises OSError."""
         operation = request.operation
         if operation == fuse.LOOKUP and (child := node.children.get(request.names()[0])):
@@ -349,7 +349,7 @@ class Server:
                 work.call = work.steps.send((result, data))
             self._line.ask(work.call, lambda result, data: self._step(work, result, data))
             return
-        except Held:
+        except NeedsRecall:
             work.replied = True
         except StopIteration as done:
             body = done.value
@@ -394,10 +394,10 @@ class Server:
         status = procfs.status_or_empty(self._root)
         return "VmSize" not in status and status.get("Threads", "1") == "1"
 
-    def _close(self, handle: Handle) -> None:
+    def _close(self, handle: FuseHandle) -> None:
         self._tree.close(handle)
         handle.pollers.clear()
         self._closing.add(handle)
         for fd in (*self._files.release_locks(handle), handle.fd):
-            self._line.ask(Call("close", fd), lambda *_: None)
+            self._line.ask(DeputyCall("close", fd), lambda *_: None)
         self._cancel()

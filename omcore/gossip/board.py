@@ -24,7 +24,7 @@ from random import Random
 
 from omcore.errors import LocalProtocolError
 from omcore.gossip import codec, formulas
-from omcore.gossip.clock import EPSILON_S, Clock
+from omcore.gossip.clock import EPSILON_S, InnerClock
 from omcore.gossip.config import GossipConfig
 from omcore.gossip.member_numbers import MemberNumbers, cast_with
 from omcore.gossip.outputs import Output, Send
@@ -56,7 +56,7 @@ class Board:
         self._rng = rng
         self._owns_roster = roster is None
         self._roster = Roster() if roster is None else roster
-        self._clock = Clock()
+        self._clock = InnerClock()
         self._next = -inf
         self._cast = MemberNumbers((me,))
         self._own = 0  # slot

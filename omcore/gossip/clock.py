@@ -11,7 +11,7 @@ STALL_S = 0.25  # any later, and the process was frozen or starved, so the silen
 BEHIND_MOST_S = 10.0  # a permanent message backlog delays failure detection by at most this much
 
 
-class Clock:
+class InnerClock:
     """The gossip protocol's own (inner) time, which never decreases and excludes stalls of this process.
 
     `t` is the inner time; it starts at the first `now`.  A stall is a reading that comes more than STALL_S after `due`,
@@ -72,7 +72,7 @@ class Clock:
 
 
 class Timers:
-    """Callbacks scheduled in the time of a `Clock`.  Each callback must check whether it is still needed."""
+    """Callbacks scheduled in the time of a `InnerClock`.  Each callback must check whether it is still needed."""
 
     __slots__ = ("_count", "_heap")
 

@@ -20,7 +20,7 @@ from omcore.gossip import messages
 from omcore.gossip.config import GossipConfig
 from omcore.gossip.local import Local
 from omcore.gossip.member_numbers import MemberNumbers, cast_with
-from omcore.gossip.messages import INCARNATION_LIMIT, Kind, Message, Status
+from omcore.gossip.messages import INCARNATION_LIMIT, Message, ProbeKind, Status
 from omcore.gossip.opinions import Opinions
 from omcore.gossip.outputs import Output
 from omcore.gossip.prober import Prober
@@ -146,7 +146,7 @@ class Members:
         """Announce this node to members that may still believe it has left."""
         self._advance(now)
         for number in self._opinions.roster.down.draw(self._local.rng, TOLD):
-            self._opinions.send(number, Kind.NEWS)
+            self._opinions.send(number, ProbeKind.NEWS)
         return self._local.collect()
 
     def leave(self, now: float) -> list[Output]:
@@ -154,10 +154,10 @@ class Members:
         self._advance(now)
         local = self._local
         local.leaving = True
-        goodbye = messages.Record(Status.LEFT, local.me, local.incarnation, local.me)
+        goodbye = messages.LivenessReport(Status.LEFT, local.me, local.incarnation, local.me)
         self._opinions.spread(Status.LEFT, local.me, local.incarnation)
         for number in self._opinions.roster.alive.draw(local.rng, TOLD):
-            self._opinions.send(number, Kind.NEWS, records=[goodbye])
+            self._opinions.send(number, ProbeKind.NEWS, records=[goodbye])
         return local.collect()
 
     def _advance(self, now: float) -> None:
@@ -185,24 +185,24 @@ class Members:
 
     def _handle(self, message: Message, sender: int) -> None:
         self._opinions.alive(sender, message.incarnation, direct=True)
-        if message.kind not in (Kind.DIGEST, Kind.PAGE):
+        if message.kind not in (ProbeKind.DIGEST, ProbeKind.PAGE):
             for record in message.records:
                 self._opinions.apply(record)
         self._prober.heard(sender)
         match message.kind:
-            case Kind.PING:
-                self._opinions.send(sender, Kind.ACK, message.a)
-            case Kind.ACK:
+            case ProbeKind.PING:
+                self._opinions.send(sender, ProbeKind.ACK, message.a)
+            case ProbeKind.ACK:
                 self._prober.acked(sender, message.a)
-            case Kind.NACK:
+            case ProbeKind.NACK:
                 self._prober.nacked(sender, message.a)
-            case Kind.ASK:
+            case ProbeKind.ASK:
                 self._prober.asked(sender, message.a, message.b)
-            case Kind.DIGEST:
+            case ProbeKind.DIGEST:
                 self._sync.digest_came(sender, message)
-            case Kind.PAGE:
+            case ProbeKind.PAGE:
                 self._sync.page_came(sender, message)
-            case Kind.PULL:
+            case ProbeKind.PULL:
                 self._sync.pull_came(sender, message)
-            case Kind.NEWS:
+            case ProbeKind.NEWS:
                 pass

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from omcore.gossip.clock import Clock, Timers
+from omcore.gossip.clock import InnerClock, Timers
 from omcore.gossip.config import GossipConfig
 from omcore.gossip.outputs import Output
 
@@ -25,7 +25,7 @@ class Local:
         self.incarnation = incarnation
         self.health = 0
         self.leaving = False
-        self.clock = Clock()
+        self.clock = InnerClock()
         self.timers = Timers()
         self._outputs: list[Output] = []
 

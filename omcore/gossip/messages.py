@@ -23,7 +23,7 @@ _HEAD = Struct("<BBI")
 _RECORD = Struct("<BIII")
 
 
-class Kind(IntEnum):
+class ProbeKind(IntEnum):
     """Failure detector message types; the comments give the meaning of the fields `a` and `b`."""
 
     PING = 1  # a: sequence number, to be given back
@@ -46,18 +46,18 @@ class Status(IntEnum):
 
 
 _BODIES = {
-    Kind.PING: Struct("<I"),
-    Kind.ACK: Struct("<I"),
-    Kind.ASK: Struct("<II"),
-    Kind.NACK: Struct("<I"),
-    Kind.NEWS: Struct("<"),
-    Kind.DIGEST: Struct("<II"),
-    Kind.PAGE: Struct("<II"),
-    Kind.PULL: Struct("<I"),
+    ProbeKind.PING: Struct("<I"),
+    ProbeKind.ACK: Struct("<I"),
+    ProbeKind.ASK: Struct("<II"),
+    ProbeKind.NACK: Struct("<I"),
+    ProbeKind.NEWS: Struct("<"),
+    ProbeKind.DIGEST: Struct("<II"),
+    ProbeKind.PAGE: Struct("<II"),
+    ProbeKind.PULL: Struct("<I"),
 }
 
 
-class Record(msgspec.Struct, frozen=True):
+class LivenessReport(msgspec.Struct, frozen=True):
     """A report that a node is alive, suspected, dead or gone.  The reporter, `by`, matters only for suspicions."""
 
     status: Status
@@ -69,11 +69,11 @@ class Record(msgspec.Struct, frozen=True):
 class Message(msgspec.Struct, frozen=True):
     """One message of the failure detector."""
 
-    kind: Kind
+    kind: ProbeKind
     incarnation: int
     a: int = 0
     b: int = 0
-    records: tuple[Record, ...] = ()
+    records: tuple[LivenessReport, ...] = ()
 
 
 def pack(message: Message) -> bytes:
@@ -89,9 +89,9 @@ def unpack(data: bytes) -> Message:
     if len(data) < _HEAD.size:
         raise RemoteProtocolError(f"members: {len(data)} bytes")
     magic, type_, incarnation = _HEAD.unpack_from(data)
-    if magic != KIND or type_ not in Kind._value2member_map_ or incarnation >= INCARNATION_LIMIT:
+    if magic != KIND or type_ not in ProbeKind._value2member_map_ or incarnation >= INCARNATION_LIMIT:
         raise RemoteProtocolError(f"members: kind={magic} type={type_} {incarnation=}")
-    kind = Kind(type_)
+    kind = ProbeKind(type_)
     body = _BODIES[kind]
     end = _HEAD.size + body.size
     count, odd = divmod(len(data) - end, _RECORD.size)
@@ -99,12 +99,12 @@ def unpack(data: bytes) -> Message:
         raise RemoteProtocolError(f"members: {kind.name} of {len(data)} bytes")
     fields = (*body.unpack_from(data, _HEAD.size), 0, 0)
     records = tuple(_record(*values) for values in iter_unpack(_RECORD.format, data[end:]))
-    if kind in (Kind.DIGEST, Kind.PAGE) and not all(fields[0] <= r.number <= fields[1] for r in records):
+    if kind in (ProbeKind.DIGEST, ProbeKind.PAGE) and not all(fields[0] <= r.number <= fields[1] for r in records):
         raise RemoteProtocolError("members: a record outside its page")
     return Message(kind, incarnation, fields[0], fields[1], records)
 
 
-def _record(status: int, number: int, incarnation: int, by: int) -> Record:
+def _record(status: int, number: int, incarnation: int, by: int) -> LivenessReport:
     if status not in Status._value2member_map_ or incarnation >= INCARNATION_LIMIT:
         raise RemoteProtocolError(f"members: claim {status=} {incarnation=}")
-    return Record(Status(status), number, incarnation, by)
+    return LivenessReport(Status(status), number, incarnation, by)

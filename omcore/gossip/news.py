@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from heapq import nsmallest
 
-from omcore.gossip.messages import Record
+from omcore.gossip.messages import LivenessReport
 
 PER_MESSAGE = 64  # reports: 832 bytes
 
@@ -15,12 +15,12 @@ class News:
     __slots__ = ("_pieces",)
 
     def __init__(self) -> None:
-        self._pieces: dict[int, tuple[int, int, Record]] = {}  # number -> (times sent, times allowed, record)
+        self._pieces: dict[int, tuple[int, int, LivenessReport]] = {}  # number -> (times sent, times allowed, record)
 
     def __len__(self) -> int:
         return len(self._pieces)
 
-    def put(self, record: Record, times: int) -> None:
+    def put(self, record: LivenessReport, times: int) -> None:
         """Queue a liveness report to be sent `times` times, replacing any older one about the same node."""
         self._pieces[record.number] = (0, times, record)
 
@@ -28,7 +28,7 @@ class News:
         """Stop spreading news of a node."""
         self._pieces.pop(number, None)
 
-    def take(self, but: int | None = None, room: int = PER_MESSAGE) -> list[Record]:
+    def take(self, but: int | None = None, room: int = PER_MESSAGE) -> list[LivenessReport]:
         """Return up to `room` records for one message, none about the node `but`; each counts as sent."""
         chosen = nsmallest(room, self._pieces.values(), key=lambda piece: piece[0])
         records = []

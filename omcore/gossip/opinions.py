@@ -15,7 +15,7 @@ from math import inf
 from omcore.gossip.clock import EPSILON_S
 from omcore.gossip.local import Local
 from omcore.gossip.member_numbers import MemberNumbers
-from omcore.gossip.messages import INCARNATION_LIMIT, Kind, Message, Record, Status, pack
+from omcore.gossip.messages import INCARNATION_LIMIT, LivenessReport, Message, ProbeKind, Status, pack
 from omcore.gossip.news import News
 from omcore.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeLost, NodeSuspected, Send
 from omcore.gossip.roster import Roster
@@ -25,7 +25,7 @@ NEVER = -inf
 INSIST_TOLD = 8  # nodes told directly that we are alive; gossip informs the rest
 
 
-class Member:
+class Opinion:
     """One other node, as this one sees it.  `status` is None if it was never heard of."""
 
     __slots__ = ("added", "incarnation", "number", "pinged", "status", "suspicion")
@@ -38,9 +38,9 @@ class Member:
         self.added = t
         self.pinged = NEVER  # when last asked "do you run after all?"
 
-    def copy(self, number: int) -> Member:
+    def copy(self, number: int) -> Opinion:
         """Return a copy of this row for another node number."""
-        made = Member(number, self.added)
+        made = Opinion(number, self.added)
         made.status, made.incarnation = self.status, self.incarnation
         return made
 
@@ -55,8 +55,8 @@ class Opinions:
     def __init__(self, local: Local, roster: Roster) -> None:
         self.cast = MemberNumbers((local.me,))
         self.roster = roster
-        self._members: dict[int, Member] = {}
-        self._initial = Member(0, local.t)
+        self._members: dict[int, Opinion] = {}
+        self._initial = Opinion(0, local.t)
         self._local = local
         self._news = News()
         self._gossiping = False
@@ -72,7 +72,7 @@ class Opinions:
             self._news.drop(number)
         for number in sorted(cast.slots.keys() - known.slots.keys() - {self._local.me}):
             if self._local.clock.started:
-                self._members[number] = Member(number, self._local.t)
+                self._members[number] = Opinion(number, self._local.t)
             self.roster.lower(number)
 
     def fill(self, cast: MemberNumbers) -> None:
@@ -86,7 +86,7 @@ class Opinions:
         for member in self._members.values():
             member.added = self._local.t
 
-    def find(self, number: int) -> Member | None:
+    def find(self, number: int) -> Opinion | None:
         """Return a member's liveness record for modification; None for non-members and for this node."""
         member = self._members.get(number)
         if member is None and number != self._local.me and (slot := self.cast.slots.get(number)) is not None:
@@ -94,7 +94,7 @@ class Opinions:
             member = self._members[number] = self._initial.copy(number)
         return member
 
-    def peek(self, number: int) -> Member | None:
+    def peek(self, number: int) -> Opinion | None:
         """Return a member's liveness record, which must not be modified; None for non-members and for this node.
 
         Members whose state has never changed share one record, whose `number` is meaningless.
@@ -106,7 +106,7 @@ class Opinions:
 
     # --- claims ---------------------------------------------------------------------------------------------
 
-    def apply(self, record: Record) -> None:
+    def apply(self, record: LivenessReport) -> None:
         """Update the member table with one received report of a node's liveness."""
         if record.number == self._local.me:
             self.about_me(record)
@@ -119,7 +119,7 @@ class Opinions:
         else:
             self.left(record.number, record.incarnation)
 
-    def about_me(self, record: Record) -> None:
+    def about_me(self, record: LivenessReport) -> None:
         """Refute a report that this node is not alive, unless it is leaving."""
         mine = self._local.incarnation
         beaten = record.incarnation > mine or (record.incarnation == mine and record.status is not Status.ALIVE)
@@ -138,7 +138,7 @@ class Opinions:
         local.incarnation += 1
         self.spread(Status.ALIVE, local.me, local.incarnation)
         for number in self.roster.alive.draw(local.rng, INSIST_TOLD):
-            self.send(number, Kind.NEWS)
+            self.send(number, ProbeKind.NEWS)
 
     def alive(self, number: int, incarnation: int, *, direct: bool = False, spread: bool = True) -> None:
         """Note that `number` runs with this incarnation; `direct` if it said so itself."""
@@ -202,7 +202,7 @@ class Opinions:
             self._local.emit(NodeLeft(number))
             self.spread(Status.LEFT, number, incarnation)
 
-    def _wait_for(self, member: Member) -> None:
+    def _wait_for(self, member: Opinion) -> None:
         if member.suspicion is not None:
             self._local.timers.at(member.suspicion.deadline, self._waited, member.number)
 
@@ -211,7 +211,7 @@ class Opinions:
         if member and member.suspicion and self._local.t >= member.suspicion.deadline - EPSILON_S:
             self._declare_dead(member)
 
-    def _declare_dead(self, member: Member) -> None:
+    def _declare_dead(self, member: Opinion) -> None:
         member.status, member.suspicion = Status.DEAD, None
         self.roster.lower(member.number)
         self._local.emit(NodeLost(member.number))
@@ -219,7 +219,9 @@ class Opinions:
 
     # --- talking --------------------------------------------------------------------------------------------
 
-    def send(self, to: int, kind: Kind, a: int = 0, b: int = 0, records: Sequence[Record] | None = None) -> None:
+    def send(
+        self, to: int, kind: ProbeKind, a: int = 0, b: int = 0, records: Sequence[LivenessReport] | None = None
+    ) -> None:
         """Send a message with `records`; by default with the queued liveness reports and our view of the receiver."""
         if records is None:
             records = self._report_about(to) + self._news.take(but=to)
@@ -229,7 +231,7 @@ class Opinions:
     def spread(self, status: Status, number: int, incarnation: int, by: int | None = None) -> None:
         """Queue a report of a node's liveness for gossip."""
         local = self._local
-        record = Record(status, number, incarnation, local.me if by is None else by)
+        record = LivenessReport(status, number, incarnation, local.me if by is None else by)
         self._news.put(record, retransmits(self.roster.running, local.config))
         if not self._gossiping:
             self._gossiping = True
@@ -239,13 +241,13 @@ class Opinions:
         local = self._local
         for number in self.roster.alive.draw(local.rng, local.config.news_fanout):
             if len(self._news):
-                self.send(number, Kind.NEWS)
+                self.send(number, ProbeKind.NEWS)
         self._gossiping = len(self._news) > 0 and len(self.roster.alive) > 0
         if self._gossiping:
             local.timers.at(local.t + local.config.news_s, self._gossip)
 
-    def _report_about(self, to: int) -> list[Record]:
+    def _report_about(self, to: int) -> list[LivenessReport]:
         member = self.peek(to)
         if member is None or member.status is None or member.status is Status.ALIVE:
             return []
-        return [Record(member.status, to, member.incarnation, self._local.me)]
+        return [LivenessReport(member.status, to, member.incarnation, self._local.me)]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from array import array
 
 from omcore.gossip.local import Local
-from omcore.gossip.messages import Kind, Record, Status
+from omcore.gossip.messages import LivenessReport, ProbeKind, Status
 from omcore.gossip.opinions import Opinions
 
 NACK_PART = 0.8  # a helper says "no answer yet" after this part of ack_s, so that it arrives in time
@@ -60,9 +60,9 @@ class Prober:
         wait_s = self._local.config.ack_s * self._local.patience
         self._local.timers.at(self._local.t + wait_s, self._ended, sequence)
 
-    def ping(self, number: int, records: list[Record] | None = None) -> None:
+    def ping(self, number: int, records: list[LivenessReport] | None = None) -> None:
         """Ping a node without suspecting it if it does not answer."""
-        self._opinions.send(number, Kind.PING, self._next(), records=records)
+        self._opinions.send(number, ProbeKind.PING, self._next(), records=records)
 
     def heard(self, number: int) -> None:
         """Ping a node that sent a message although it is believed down, so that it can declare itself alive."""
@@ -79,7 +79,7 @@ class Prober:
             return
         mine = self._next()
         self._relays[mine] = (sender, sequence, target)
-        self._opinions.send(target, Kind.PING, mine)
+        self._opinions.send(target, ProbeKind.PING, mine)
         config = self._local.config
         self._local.timers.at(self._local.t + NACK_PART * config.ack_s, self._relay_late, mine)
         self._local.timers.at(self._local.t + 4 * config.probe_s, self._relay_over, mine)
@@ -93,7 +93,7 @@ class Prober:
         relay = self._relays.get(sequence)
         if relay is not None and relay[2] == sender:
             del self._relays[sequence]
-            self._opinions.send(relay[0], Kind.ACK, relay[1])
+            self._opinions.send(relay[0], ProbeKind.ACK, relay[1])
 
     def nacked(self, sender: int, sequence: int) -> None:
         """Record that a node pinging on our behalf has no answer yet, which shows that our own network works."""
@@ -108,7 +108,7 @@ class Prober:
         if target is not None:
             self.probes += 1
             sequence = self._open(target)
-            self._opinions.send(target, Kind.PING, sequence)
+            self._opinions.send(target, ProbeKind.PING, sequence)
             patience, config = local.patience, local.config
             local.timers.at(local.t + config.ack_s * patience, self._unanswered, sequence)
             local.timers.at(local.t + config.probe_s * patience, self._ended, sequence)
@@ -154,7 +154,7 @@ class Prober:
         chosen = well[:helpers]
         probe.helpers = frozenset(chosen)
         for number in chosen:
-            self._opinions.send(number, Kind.ASK, sequence, probe.target)
+            self._opinions.send(number, ProbeKind.ASK, sequence, probe.target)
 
     def _ended(self, sequence: int) -> None:
         probe = self._probes.pop(sequence, None)
@@ -182,7 +182,7 @@ class Prober:
     def _relay_late(self, sequence: int) -> None:
         relay = self._relays.get(sequence)
         if relay is not None:
-            self._opinions.send(relay[0], Kind.NACK, relay[1])
+            self._opinions.send(relay[0], ProbeKind.NACK, relay[1])
 
     def _relay_over(self, sequence: int) -> None:
         self._relays.pop(sequence, None)

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from omcore.errors import RemoteProtocolError
 from omcore.gossip import codec, messages
-from omcore.gossip.messages import Kind, Message, Record, Status
+from omcore.gossip.messages import LivenessReport, Message, ProbeKind, Status
 
-_TALKS = (Kind.PING, Kind.ACK, Kind.NACK, Kind.NEWS)
-_ASKS = (Kind.DIGEST, Kind.PULL)
+_TALKS = (ProbeKind.PING, ProbeKind.ACK, ProbeKind.NACK, ProbeKind.NEWS)
+_ASKS = (ProbeKind.DIGEST, ProbeKind.PULL)
 
 
 def filter_read_only(data: bytes, sender: int) -> bytes | None:
@@ -28,7 +28,7 @@ def filter_read_only(data: bytes, sender: int) -> bytes | None:
     return None
 
 
-def _of_itself(record: Record, sender: int) -> bool:
+def _of_itself(record: LivenessReport, sender: int) -> bool:
     return record.number == sender and record.status in (Status.ALIVE, Status.LEFT)
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from omcore.gossip.local import Local
-from omcore.gossip.messages import Kind, Message, Record, Status
+from omcore.gossip.messages import LivenessReport, Message, ProbeKind, Status
 from omcore.gossip.opinions import Opinions
 from omcore.gossip.prober import Prober
 
@@ -57,7 +57,7 @@ class Sync:
             and (record.incarnation, record.status) > theirs.get(record.number, (-1, Status.ALIVE))
         ]
         if better:
-            self._opinions.send(sender, Kind.PAGE, message.a, message.b, better)
+            self._opinions.send(sender, ProbeKind.PAGE, message.a, message.b, better)
 
     def page_came(self, sender: int, message: Message) -> None:
         """Merge a page of the member table that came as a reply; if fetching the whole table, request the next."""
@@ -72,7 +72,7 @@ class Sync:
     def pull_came(self, sender: int, message: Message) -> None:
         """Reply with the page of the member table that begins at the requested node number."""
         low, high, records = self._page(message.a)
-        self._opinions.send(sender, Kind.PAGE, low, high, records)
+        self._opinions.send(sender, ProbeKind.PAGE, low, high, records)
 
     def _digest(self, _key: int) -> None:
         local = self._local
@@ -81,34 +81,34 @@ class Sync:
         low, high, records = self._page(self._cursor)
         self._cursor = 0 if high >= LAST else high + 1
         for number in self._opinions.roster.alive.draw(local.rng, 1):
-            self._opinions.send(number, Kind.DIGEST, low, high, records)
+            self._opinions.send(number, ProbeKind.DIGEST, low, high, records)
 
-    def _page(self, low: int) -> tuple[int, int, list[Record]]:
+    def _page(self, low: int) -> tuple[int, int, list[LivenessReport]]:
         size = self._local.config.page
         numbers = self._opinions.cast.page(low, size + 1)
         high = numbers[size] - 1 if len(numbers) > size else LAST
         return low, high, self._records(numbers[:size])
 
-    def _records(self, numbers: Sequence[int]) -> list[Record]:
+    def _records(self, numbers: Sequence[int]) -> list[LivenessReport]:
         local, opinions = self._local, self._opinions
         records = []
         for number in numbers:
             if number == local.me:
                 status = Status.LEFT if local.leaving else Status.ALIVE
-                records.append(Record(status, number, local.incarnation, number))
+                records.append(LivenessReport(status, number, local.incarnation, number))
                 continue
             member = opinions.peek(number)
             if member is not None and member.status is not None:
                 by = member.suspicion.first if member.suspicion else local.me
-                records.append(Record(member.status, number, member.incarnation, by))
+                records.append(LivenessReport(member.status, number, member.incarnation, by))
         return records
 
-    def _merge(self, records: Sequence[Record]) -> None:
+    def _merge(self, records: Sequence[LivenessReport]) -> None:
         opinions = self._opinions
         for record in records:
             member = opinions.peek(record.number)
             if member is not None and self._contradicts(member.status, member.incarnation, record):
-                claim = Record(Status.DEAD, record.number, record.incarnation, self._local.me)
+                claim = LivenessReport(Status.DEAD, record.number, record.incarnation, self._local.me)
                 self._prober.ping(record.number, [claim])
             elif member is not None and record.status is Status.ALIVE:
                 opinions.alive(record.number, record.incarnation, spread=False)
@@ -116,7 +116,7 @@ class Sync:
                 opinions.apply(record)
 
     @staticmethod
-    def _contradicts(status: Status | None, incarnation: int, record: Record) -> bool:
+    def _contradicts(status: Status | None, incarnation: int, record: LivenessReport) -> bool:
         """True if one node holds a member dead and the other alive, and no incarnation decides between them."""
         if record.status is Status.DEAD:
             return status in (Status.ALIVE, Status.SUSPECT) and record.incarnation >= incarnation
@@ -134,7 +134,7 @@ class Sync:
             self._stop()
             return
         self._tries += 1
-        self._opinions.send(self._peer, Kind.PULL, low)
+        self._opinions.send(self._peer, ProbeKind.PULL, low)
         self._local.timers.at(self._local.t + PULL_WAIT_S, self._ask, low)
 
     def _stop(self) -> None:

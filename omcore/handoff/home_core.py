@@ -5,14 +5,14 @@ from __future__ import annotations
 from omcore.errors import LocalProtocolError
 from omcore.handoff.home_state import HomeState, Sync
 from omcore.handoff.inputs import MoveRequested
-from omcore.handoff.machine import Machine, Timer, Timing
+from omcore.handoff.machine import StateMachine, Timer, Timing
 from omcore.handoff.messages import Ended, Message, Prepared
 from omcore.handoff.outputs import WriteJournal
 from omcore.handoff.records import Journal, Move
 from omcore.types import JobId, NodeId, replace
 
 
-class HomeCore(Machine):
+class HomeCore(StateMachine):
     """The state of `Home`, for the actions of `home_move.py`, `home_doubt.py`, `home_end.py` and `takeover.py`."""
 
     __slots__ = (

@@ -43,7 +43,7 @@ class Timing(msgspec.Struct, frozen=True):
     """Messages that are sent only when an answer is late; a normal move does not need them."""
 
 
-class Machine:
+class StateMachine:
     """A state machine for one job.  It takes one input at a time and returns actions to perform; not thread-safe."""
 
     __slots__ = ("_jitter", "_now", "_out", "_spoken", "_step_s", "job", "me", "patience", "timers", "timing")

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from omcore.errors import LocalProtocolError
-from omcore.handoff.machine import Machine, Timer, Timing
+from omcore.handoff.machine import StateMachine, Timer, Timing
 from omcore.handoff.messages import Message
 from omcore.handoff.outputs import WriteRecord
 from omcore.handoff.records import CopyState, Epoch, Journal, Record
 from omcore.types import JobId, NodeId
 
 
-class ParticipantCore(Machine):
+class ParticipantCore(StateMachine):
     """The state of `Participant`, for the actions of `source.py`, `dest.py`, `answers.py` and `takeover.py`."""
 
     __slots__ = (

@@ -47,7 +47,7 @@ class TerminalConnection(Protocol):
         ...
 
 
-class Sessions(Protocol):
+class Attachments(Protocol):
     """Tracks which process is attached to which job."""
 
     def seat(self, pid: int, job: JobId) -> None:
@@ -78,7 +78,7 @@ class Attach:
         self,
         jobs: Jobs,
         start: Callable[[Caller, RunSpec], Awaitable[HomeJob | None]],
-        sessions: Sessions,
+        sessions: Attachments,
         home_name: Callable[[JobId], str],
         send_kept_output: Callable[[Caller, requests.AskLogs], Awaitable[bool]],
     ) -> None:

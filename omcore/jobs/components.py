@@ -75,7 +75,7 @@ class _HomeLeases(Protocol):
 
 
 class _Holder(Protocol):
-    """`omcore.leases.holder.Holder`"""
+    """`omcore.leases.holder.GuestLeases`"""
 
     def is_frozen(self, job: JobId) -> bool: ...
     async def release(self, job: JobId, confirmed: bool) -> None: ...

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable
 
 from omcore.handoff.inputs import Input
-from omcore.handoff.machine import Machine
+from omcore.handoff.machine import StateMachine
 from omcore.handoff.outputs import Output
 
 RETRY_S = 0.5
@@ -27,7 +27,7 @@ class Driver:
 
     def __init__(
         self,
-        machine: Machine,
+        machine: StateMachine,
         act: Callable[[Output], bool | None],
         now: Callable[[], float],
         patience: Callable[[], float] = lambda: 1.0,

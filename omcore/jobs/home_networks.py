@@ -29,7 +29,7 @@ class HomeNetworks:
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
         self._context = jobs.context
-        self._program: orders.Program | None = None
+        self._program: orders.PasstCommands | None = None
         self._settled: set[JobId] = set()  # only their runner has a key
         self._turns: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)  # keeps each relay's orders in order
 

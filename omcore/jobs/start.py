@@ -46,7 +46,7 @@ from omcore.jobs.processors import mode_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.reservations import Reservations
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.jobs.store import Clock, Meta, PodFiles, new_job_id, valid_job_id
+from omcore.jobs.store import Meta, PodFiles, RunTime, new_job_id, valid_job_id
 from omcore.jobs.waiting import until
 from omcore.keys.private_files import sync_path
 from omcore.language import job_variables
@@ -262,7 +262,7 @@ class JobStarter:
             restarts=spec.restart == ALWAYS,
             trapped=bool(spec.remains_since_ns),
             limits=spec.limits if account else (),
-            clock=Clock(spec.time, since=time.time()) if spec.time else None,
+            clock=RunTime(spec.time, since=time.time()) if spec.time else None,
             output=spec.output.out[:_LONGEST_PATH] if spec.output else "",
             errors=spec.output.err[:_LONGEST_PATH] if spec.output else "",
             input=InputMark(closed=spec.detach and not spec.tty) if spec.checkpoints and 0 not in spec.tty else None,

@@ -26,7 +26,7 @@ from omcore.common.stored import replace_file
 from omcore.common.text import clean
 from omcore.common.writing import write_all
 from omcore.errors import RemoteProtocolError
-from omcore.files.placement import Places
+from omcore.files.placement import CopyMounts
 from omcore.handoff.journal import FILE_BYTES, Slots, decode_file, encode_slot
 from omcore.handoff.outcome import EndRecord, Why
 from omcore.handoff.records import NEVER, End, Epoch, How, Journal, Record
@@ -62,7 +62,7 @@ T = TypeVar("T")
 D = TypeVar("D")
 
 
-class Clock(msgspec.Struct, frozen=True):
+class RunTime(msgspec.Struct, frozen=True):
     """How long a job with a time limit has run; see `omcore.scheduling.queue.time_limits`."""
 
     limit: TimeLimit
@@ -119,7 +119,7 @@ class Meta(msgspec.Struct, frozen=True):
     input: InputMark | None = None  # of a job that has checkpoints or has resumed: it has at least this much
     cancelled: tuple[int, float] | None = None  # the signal by which `omview kill` has told it to end, and its time
     detached: bool = False  # it was started so
-    clock: Clock | None = None
+    clock: RunTime | None = None
     ending: Ending | None = None
     output: str = ""  # the file that it was given for its output
     limits: tuple[tuple[int, int, int], ...] = ()  # as in `RunSpec`; only of a user's job in a system engine
@@ -174,7 +174,7 @@ class PodFiles(msgspec.Struct, frozen=True):
     """A guest's shipped files (names in the store and paths in its pod), or the endpoint for home's files."""
 
     names: tuple[str, ...] = ()
-    places: Places = Places()
+    places: CopyMounts = CopyMounts()
     home: HomeDoor | None = None
     apart: tuple[str, ...] = ()  # scratch directories that are private to its pod
 

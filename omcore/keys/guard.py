@@ -18,7 +18,7 @@ BAD_WINDOW_S = 60.0
 CUT_S = 60.0
 
 
-class Verdict(StrEnum):
+class MessageVerdict(StrEnum):
     """The result for a message; all but OK are reasons to drop it."""
 
     OK = "ok"
@@ -30,7 +30,7 @@ class Verdict(StrEnum):
     RATE = "rate"
 
 
-_BAD = (Verdict.UNKNOWN, Verdict.MALFORMED, Verdict.ROLE)
+_BAD = (MessageVerdict.UNKNOWN, MessageVerdict.MALFORMED, MessageVerdict.ROLE)
 """Verdicts that an honest engine never causes; exceeding a rate or being unaware of `share` can be innocent."""
 
 
@@ -57,36 +57,36 @@ class Guard:
 
     def __init__(self, role: Callable[[NodeId], Role | None], share: Role = Role.WORK) -> None:
         self.sure = True
-        self.dropped: Counter[tuple[NodeId, Verdict]] = Counter()
-        self.on_drop: Callable[[NodeId, Verdict], None] = lambda node, why: None
+        self.dropped: Counter[tuple[NodeId, MessageVerdict]] = Counter()
+        self.on_drop: Callable[[NodeId, MessageVerdict], None] = lambda node, why: None
         self.on_cut: Callable[[NodeId], None] = lambda node: None
         self._role = role
         self._share = share
         self._keys: dict[NodeId, _Key] = {}
 
-    def judge(self, sender: NodeId, kind: type | None, now: float, question: bool = False) -> Verdict:
+    def judge(self, sender: NodeId, kind: type | None, now: float, question: bool = False) -> MessageVerdict:
         """Return whether to accept a message of `kind` (None: unknown) from `sender`, and count refusals.
 
         A `question` beyond the sender's role may be a user's honest mistake, unless it comes faster than people type.
         """
         verdict = self._judge(sender, kind, now)
-        if verdict is not Verdict.OK:
-            honest = question and verdict is Verdict.ROLE and self._take(sender, Rate.TALK, now)
+        if verdict is not MessageVerdict.OK:
+            honest = question and verdict is MessageVerdict.ROLE and self._take(sender, Rate.TALK, now)
             self.drop(sender, verdict, now, honest)
         return verdict
 
-    def _judge(self, sender: NodeId, kind: type | None, now: float) -> Verdict:
+    def _judge(self, sender: NodeId, kind: type | None, now: float) -> MessageVerdict:
         row = ROWS.get(kind) if kind is not None else None
         if row is None:
-            return Verdict.UNKNOWN
+            return MessageVerdict.UNKNOWN
         roles = _ROLES[row.who]
         if self._role(sender) not in roles:
-            return Verdict.ROLE
+            return MessageVerdict.ROLE
         if self._share not in roles:
-            return Verdict.SHARE
+            return MessageVerdict.SHARE
         if row.begins and not self.sure:
-            return Verdict.UNSURE
-        return Verdict.OK if self._take(sender, row.rate, now) else Verdict.RATE
+            return MessageVerdict.UNSURE
+        return MessageVerdict.OK if self._take(sender, row.rate, now) else MessageVerdict.RATE
 
     def _take(self, sender: NodeId, rate: Rate, now: float) -> bool:
         burst, per_s = rate.value
@@ -97,7 +97,7 @@ class Guard:
         key.left[rate] = (tokens - taken, max(at, now))
         return taken
 
-    def drop(self, sender: NodeId, why: Verdict, now: float, honest: bool = False) -> None:
+    def drop(self, sender: NodeId, why: MessageVerdict, now: float, honest: bool = False) -> None:
         """Count a dropped message.  Twenty unknown, malformed or forbidden ones in a minute ban the sender.
 
         Messages marked `honest` do not count toward the ban, which lasts a minute.

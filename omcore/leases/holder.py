@@ -38,7 +38,7 @@ REMEMBERED = 1000
 """How many copies that have ended are kept in mind.  One on a paused machine can end before its home is heard."""
 
 
-class Held:
+class GuestLease:
     """The lease of one guest.  `found` is its record while its pod has not answered a new engine."""
 
     def __init__(self, jobs: Jobs, job: JobId, home: NodeId, lease: Lease, directory: Path) -> None:
@@ -74,16 +74,16 @@ class Held:
         return asked_ns + int(rules.holds_s(lease) * 1e9) if lease.witness else deadlines.FOREVER
 
 
-class Holder:
+class GuestLeases:
     """The leases of this node's guests.
 
     `on_obsolete` gets each that its home has replaced or given up, with its copy unless that is gone.
     """
 
-    def __init__(self, jobs: Jobs, on_obsolete: Callable[[Held, LocalCopy | None], None]) -> None:
+    def __init__(self, jobs: Jobs, on_obsolete: Callable[[GuestLease, LocalCopy | None], None]) -> None:
         self._jobs, self._context, self._on_obsolete = jobs, jobs.context, on_obsolete
-        self._held: dict[JobId, Held] = {}
-        self._ended: dict[JobId, Held] = {}  # oldest first
+        self._held: dict[JobId, GuestLease] = {}
+        self._ended: dict[JobId, GuestLease] = {}  # oldest first
         self._due: dict[tuple[NodeId, NodeId], float] = defaultdict(float)  # by home and grantor
         self._unanswered: set[NodeId] = set()
         self.sleep = SleepWatch(self._freeze_all)
@@ -103,7 +103,7 @@ class Holder:
             lease = self._jobs.records.about(record.job).lease
             if lease is not None and record.authority != self._context.me and record.state is not CopyState.GONE:
                 directory = self._jobs.records.directory(record.job, record.pod)
-                held = self._held[record.job] = Held(self._jobs, record.job, record.authority, lease, directory)
+                held = self._held[record.job] = GuestLease(self._jobs, record.job, record.authority, lease, directory)
                 held.found = record
                 with contextlib.suppress(OSError), open(directory / LOCK, "rb") as lock:
                     held.deadline_ns = max(deadlines.read_deadline(lock.fileno()), deadlines.EXPIRED)
@@ -116,7 +116,7 @@ class Holder:
             return
         held = self._held.get(job)
         if held is None or held.lease != lease:
-            held = self._held[job] = Held(self._jobs, job, home, lease, directory)
+            held = self._held[job] = GuestLease(self._jobs, job, home, lease, directory)
         held.directory, held.ended_ns = directory, 0
         held.set(held.deadline_ns if lease.witness else deadlines.FOREVER)
         if held.expired:
@@ -143,7 +143,7 @@ class Holder:
         self._jobs.records.write_about(job, replace(self._jobs.records.about(job), lease=None))
         held.set(deadlines.FOREVER)
 
-    def withdraw(self, job: JobId) -> Held | None:
+    def withdraw(self, job: JobId) -> GuestLease | None:
         """Return the lease of a copy that its home has replaced, if it has one, and never renew it."""
         self._note_ends()
         return self._held.pop(job, None)
@@ -153,7 +153,7 @@ class Holder:
     def tick(self, now: float) -> None:
         """Ask the grantors whose turn it is; called once a second."""
         self._note_ends()
-        groups: dict[tuple[NodeId, NodeId], list[Held]] = defaultdict(list)
+        groups: dict[tuple[NodeId, NodeId], list[GuestLease]] = defaultdict(list)
         for held in self._held.values():
             for grantor in filter(None, (held.home, held.lease.witness)):
                 groups[held.home, grantor].append(held)
@@ -173,13 +173,13 @@ class Holder:
         for job in tuple(self._ended)[:-REMEMBERED]:
             del self._ended[job]
 
-    def _has_ended(self, held: Held) -> bool:
+    def _has_ended(self, held: GuestLease) -> bool:
         if not self._is_here(held.job):
             return True
         copy = self._jobs.copies[held.job]
         return bool(copy.pod and copy.pod.phase == "ended") or bool(copy.record and copy.record.end)
 
-    def _is_settled(self, held: Held) -> bool:
+    def _is_settled(self, held: GuestLease) -> bool:
         """Return whether a copy runs or has ended here.  One that moves is left to the move protocol."""
         copy = self._jobs.copies.get(held.job)
         record = (copy.record or held.found) if copy else None
@@ -189,7 +189,7 @@ class Holder:
         copy = self._jobs.copies.get(job)
         return copy is not None and (copy.record is None or copy.record.state is not CopyState.GONE or bool(copy.pods))
 
-    async def _renew(self, home: NodeId, grantor: NodeId, group: list[Held]) -> None:
+    async def _renew(self, home: NodeId, grantor: NodeId, group: list[GuestLease]) -> None:
         try:
             if grantor in self._unanswered and not await self._answers(home, grantor):
                 return
@@ -213,7 +213,7 @@ class Holder:
             self._unanswered.discard(grantor)
         return grantor not in self._unanswered
 
-    async def _ask_home(self, home: NodeId, group: list[Held]) -> None:
+    async def _ask_home(self, home: NodeId, group: list[GuestLease]) -> None:
         asked = [(held, held.lease) for held in group]
         claims = tuple(Claim(held.job, held.lease.number, held.spent) for held in group)
         settled = {held.job for held in group if self._is_settled(held)}  # of a copy that arrives, an answer is stale
@@ -232,7 +232,7 @@ class Holder:
             elif lease is not None and lease.number > held.lease.number:
                 self._switch(held, lease, asked_ns)
 
-    async def _ask_witness(self, home: NodeId, witness: NodeId, group: list[Held]) -> None:
+    async def _ask_witness(self, home: NodeId, witness: NodeId, group: list[GuestLease]) -> None:
         asked = [(held, held.lease) for held in group if held.lease.witness == witness]
         question = RenewAtWitness(home, max((lease.number for _, lease in asked), default=0))
         asked_ns = deadlines.now_ns()
@@ -261,7 +261,7 @@ class Holder:
             else:
                 self._on_obsolete(self._ended.pop(held.job), None)
 
-    def _heed(self, held: Held, promises: Promises) -> bool:
+    def _heed(self, held: GuestLease, promises: Promises) -> bool:
         """Act on a witness's revocation or release; return whether it has done neither."""
         said = promises.for_runner(held.lease.number)
         if said != "granted":
@@ -273,14 +273,14 @@ class Holder:
             self._due[held.home, held.home] = 0.0
         return said == "granted"
 
-    def _unchanged(self, asked: list[tuple[Held, Lease]]) -> list[Held]:
+    def _unchanged(self, asked: list[tuple[GuestLease, Lease]]) -> list[GuestLease]:
         return [held for held, lease in asked if self._held.get(held.job) is held and held.lease == lease]
 
-    def _extend(self, held: Held, deadline_ns: int, asked_ns: int) -> None:
+    def _extend(self, held: GuestLease, deadline_ns: int, asked_ns: int) -> None:
         if deadline_ns > held.deadline_ns and self.sleep.lets_run(asked_ns):
             held.set(deadline_ns)
 
-    def _switch(self, held: Held, lease: Lease, asked_ns: int) -> None:
+    def _switch(self, held: GuestLease, lease: Lease, asked_ns: int) -> None:
         """Take new terms.  The deadline comes first: the home takes the next question for proof that it is set."""
         about = self._jobs.records.about(held.job)
         if about.lease == held.lease and self.sleep.lets_run(asked_ns):  # else another copy of the job is arriving
@@ -290,7 +290,7 @@ class Holder:
                 held.lease, held.spent = lease, 0
                 self._due[held.home, held.home] = 0.0
 
-    def _obsolete(self, held: Held) -> None:
+    def _obsolete(self, held: GuestLease) -> None:
         """Have a copy killed, whatever our clock says of its lease."""
         if self._is_settled(held):
             del self._held[held.job]

@@ -25,7 +25,7 @@ from omcore.host.linux import procfs
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import volatile_directory
-from omcore.leases.holder import Held
+from omcore.leases.holder import GuestLease
 from omcore.protocol import requests
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import MOST_FILES, PATH_CHARS, Nothing, OldCopyKilled
@@ -63,7 +63,7 @@ class OldCopies:
 
     # -- on the old copy's node
 
-    def end(self, held: Held, copy: LocalCopy | None) -> None:
+    def end(self, held: GuestLease, copy: LocalCopy | None) -> None:
         """Kill an obsolete `copy`, or with None take note of one that is gone, and tell its home."""
         self.report(held, copy)
         if copy:
@@ -71,7 +71,7 @@ class OldCopies:
             self._context.cluster.event("ended", held.name, "its old copy was killed: it was lost, or has restarted")
             self._context.spawn(self._discard(copy))
 
-    def report(self, held: Held | None, copy: LocalCopy | None) -> None:
+    def report(self, held: GuestLease | None, copy: LocalCopy | None) -> None:
         """Tell its home what an old copy may have written, if it had a lease.  Call this before it is killed."""
         shim = copy.pod.shim_pid if copy and copy.pod else 0
         if held is None or (held.is_served and not _has_network_mounts(shim)):  # home has refused all its writes

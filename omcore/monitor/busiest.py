@@ -11,8 +11,8 @@ from omcore.common.text import PROGRAM_LIMIT, USER_LIMIT, clean
 from omcore.errors import RemoteProtocolError
 from omcore.host.sensors.busiest import BusySensor
 from omcore.jobs.registry import Jobs
-from omcore.monitor.cluster_journal import Journal
-from omcore.monitor.history import KEEP_S, MOST_PROGRAMS, Figures, HistoryFile, Recorder
+from omcore.monitor.cluster_journal import ClusterJournal
+from omcore.monitor.history import KEEP_S, MOST_PROGRAMS, Figures, HistoryFile, MinuteRecorder
 from omcore.protocol import messages, requests
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Caller, Handlers
@@ -33,9 +33,9 @@ class BusiestPrograms:
         context: Context,
         permissions: Permissions,
         past: HistoryFile,
-        recorder: Recorder,
+        recorder: MinuteRecorder,
         jobs: Jobs,
-        journal: Journal,
+        journal: ClusterJournal,
     ) -> None:
         self._journal = journal
         self._context = context

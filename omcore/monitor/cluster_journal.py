@@ -6,8 +6,8 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 
-from omcore.monitor.events import OWN, EventFile, Kind, LogLine, Noted
-from omcore.monitor.history import HistoryFile, Recorder
+from omcore.monitor.events import OWN, EventFile, LineKind, LogLine, Noted
+from omcore.monitor.history import HistoryFile, MinuteRecorder
 from omcore.runtime.context import Context
 from omcore.runtime.known_nodes import MAX_EVENTS
 from omcore.runtime.user_shares import for_all
@@ -19,11 +19,15 @@ SAME_S = 10.0  # move ids restart with the engine, so start times must match too
 _NOTICED_BY_EACH = frozenset(("lost", "joined", "left", "alert"))
 
 
-class Journal:
+class ClusterJournal:
     """Buffers writes to the `EventFile`, and keeps recent moves in memory."""
 
     def __init__(
-        self, context: Context, past: HistoryFile, recorder: Recorder, moves: Callable[[float], Sequence[MoveView]]
+        self,
+        context: Context,
+        past: HistoryFile,
+        recorder: MinuteRecorder,
+        moves: Callable[[float], Sequence[MoveView]],
     ) -> None:
         """`moves(now)` returns the moves of the jobs whose home is this node."""
         self._context = context
@@ -43,7 +47,9 @@ class Journal:
             LogLine(OWN, 0, one.at, EventView(0, 0.0, one.kind, one.subject, one.text, private=one.private))
             for one in self._past.latest(MAX_EVENTS)
         ]
-        self._show([*noticed, *self.file.latest(MAX_EVENTS, Kind.EVENT), *self.file.latest(MOVES_SHOWN, Kind.MOVE)])
+        self._show(
+            [*noticed, *self.file.latest(MAX_EVENTS, LineKind.EVENT), *self.file.latest(MOVES_SHOWN, LineKind.MOVE)]
+        )
 
     def note(self, event: EventView) -> None:
         """Record a local event.  Observations about other nodes are not shared, since each node makes its own."""
@@ -112,13 +118,13 @@ class Journal:
 
     async def moves_until(self, until: float, job: str = "") -> tuple[MoveView, ...]:
         """Return the last moves that began before a Unix time, newest first."""
-        lines, now = await asyncio.to_thread(self.file.latest, MOVES_READ, Kind.MOVE, until, job), time.time()
+        lines, now = await asyncio.to_thread(self.file.latest, MOVES_READ, LineKind.MOVE, until, job), time.time()
         return tuple(_aged(one.what, one.at, now) for one in lines if isinstance(one.what, MoveView))
 
     async def decisions_until(self, until: float, job: str = "") -> list[DecisionView]:
         """Return the last decisions before a Unix time.  Decisions to stay never crowd out decisions to move."""
-        lines = await asyncio.to_thread(self.file.latest, MOVES_READ, Kind.SENT, until, job)
-        lines += await asyncio.to_thread(self.file.latest, LEFT_READ, Kind.LEFT, until, job)
+        lines = await asyncio.to_thread(self.file.latest, MOVES_READ, LineKind.SENT, until, job)
+        lines += await asyncio.to_thread(self.file.latest, LEFT_READ, LineKind.LEFT, until, job)
         now, here = time.time(), self._context.info.number
         return [
             replace(one.what, node=here if one.node == OWN else one.node, age_s=max(0.0, now - one.at))

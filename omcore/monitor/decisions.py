@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterable
 
 from omcore.common.text import NODE_LIMIT, clean
-from omcore.monitor.cluster_journal import SAME_S, Journal
+from omcore.monitor.cluster_journal import SAME_S, ClusterJournal
 from omcore.monitor.diagnostics import ANSWER_S
 from omcore.monitor.events import is_about
 from omcore.protocol import messages, requests
@@ -22,7 +22,9 @@ WHY_LIMIT = 200
 class Decisions:
     """Answers `omview decisions`, `omview why` and the app."""
 
-    def __init__(self, context: Context, journal: Journal, decided: Callable[[], tuple[DecisionView, ...]]) -> None:
+    def __init__(
+        self, context: Context, journal: ClusterJournal, decided: Callable[[], tuple[DecisionView, ...]]
+    ) -> None:
         """`decided` returns the latest decisions of this node's balancer."""
         self._context, self._journal, self._decided = context, journal, decided
 

@@ -27,7 +27,7 @@ OWN = 0  # in place of this node's number, which may change
 LEAST_ID = 8  # letters; a shorter word would fit some job of 30 days by chance
 
 
-class Kind(IntEnum):
+class LineKind(IntEnum):
     """The kind of a log line, as stored in the column `move`."""
 
     EVENT = 0
@@ -36,11 +36,11 @@ class Kind(IntEnum):
     LEFT = 3  # it left a job, or all, where they were
 
 
-MOST_LINES = {Kind.EVENT: 10_000, Kind.MOVE: 5_000, Kind.SENT: 5_000, Kind.LEFT: 2_000}
+MOST_LINES = {LineKind.EVENT: 10_000, LineKind.MOVE: 5_000, LineKind.SENT: 5_000, LineKind.LEFT: 2_000}
 """Lines kept per node and kind, so that none can push out the others."""
 
 Noted = EventView | MoveView | DecisionView
-_TYPES: dict[int, type[Noted]] = {Kind.EVENT: EventView, Kind.MOVE: MoveView}
+_TYPES: dict[int, type[Noted]] = {LineKind.EVENT: EventView, LineKind.MOVE: MoveView}
 
 _TABLES = """
 create table if not exists line (node integer, serial integer, at real, move integer, what blob, unique (node, serial));
@@ -58,10 +58,10 @@ class LogLine(msgspec.Struct, frozen=True):
     what: Noted
 
     @property
-    def kind(self) -> Kind:
+    def kind(self) -> LineKind:
         if isinstance(self.what, DecisionView):
-            return Kind.LEFT if self.what.dest is None else Kind.SENT
-        return Kind.MOVE if isinstance(self.what, MoveView) else Kind.EVENT
+            return LineKind.LEFT if self.what.dest is None else LineKind.SENT
+        return LineKind.MOVE if isinstance(self.what, MoveView) else LineKind.EVENT
 
 
 class EventFile(Database):
@@ -95,7 +95,7 @@ class EventFile(Database):
         """Return this node's log lines after a given serial number, oldest first."""
         return self._lines("node = ? and serial > ? order by serial limit ?", OWN, serial, count)
 
-    def latest(self, count: int, kind: Kind, until: float = math.inf, job: str = "") -> list[LogLine]:
+    def latest(self, count: int, kind: LineKind, until: float = math.inf, job: str = "") -> list[LogLine]:
         """Return the newest log lines of all nodes up to a time; with `job`, only those about that job."""
         where = "move = ? and at <= ? and instr(what, ?) order by at desc limit ?"  # spares decoding most others
         lines = self._lines(where, kind, until, job.encode(errors="replace"), MOST_LINES[kind] if job else count)
@@ -120,7 +120,7 @@ class EventFile(Database):
 
 
 def _noted(kind: int, data: bytes) -> Noted:
-    if kind == Kind.EVENT:
+    if kind == LineKind.EVENT:
         data = pack(upgrade(unpack(data, dict[str, Any])))
     return unpack(data, _TYPES.get(kind, DecisionView))
 

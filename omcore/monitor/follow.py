@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 
 from omcore.monitor.alerts import Alerting
-from omcore.monitor.cluster_journal import Journal
-from omcore.monitor.news import News
+from omcore.monitor.cluster_journal import ClusterJournal
+from omcore.monitor.news import NewsPoller
 from omcore.monitor.overview import Overview
 from omcore.protocol import requests
 from omcore.runtime.context import Context
@@ -30,8 +30,8 @@ class Follow:
         context: Context,
         overview: Overview,
         alerts: Alerting,
-        news: News,
-        journal: Journal,
+        news: NewsPoller,
+        journal: ClusterJournal,
         best: Callable[[Sequence[NodeView], Sequence[JobView]], ProposedMove | None],
     ) -> None:
         """`best` returns the move that would improve the cluster's balance most."""

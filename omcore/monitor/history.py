@@ -159,7 +159,7 @@ class HistoryFile(Database):
         db.execute("delete from event where rowid <= (select max(rowid) from event) - ?", (MOST_EVENTS,))
 
 
-class Recorder:
+class MinuteRecorder:
     """Aggregates metrics and events by the minute; `add` returns each completed minute."""
 
     def __init__(self) -> None:

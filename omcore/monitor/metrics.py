@@ -13,7 +13,7 @@ import re
 import socket
 
 from omcore.keys.tokens import split_address
-from omcore.monitor.news import News
+from omcore.monitor.news import NewsPoller
 from omcore.runtime.context import Context
 from omcore.runtime.node_views import node_views
 
@@ -31,7 +31,7 @@ KEEP_S = 1.0
 class MetricsServer:
     """Serves Prometheus metrics at the address in `config.metrics`."""
 
-    def __init__(self, context: Context, news: News) -> None:
+    def __init__(self, context: Context, news: NewsPoller) -> None:
         self._context, self._news = context, news
         self._open: list[asyncio.StreamWriter] = []  # the oldest first
         self._answers: dict[tuple[str, str], tuple[float, bytes, str]] = {}  # by path and format, with their time

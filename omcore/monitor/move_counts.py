@@ -26,7 +26,7 @@ MOST_ROWS = 500  # those that moved last
 ASK_S = 2.0
 
 
-class Row(msgspec.Struct, frozen=True):
+class ProgramMoves(msgspec.Struct, frozen=True):
     """The moves of one program of one user; `reason` is that of the last failure."""
 
     program: str
@@ -39,7 +39,7 @@ class Row(msgspec.Struct, frozen=True):
 class Stored(msgspec.Struct, frozen=True):
     """The content of move-counts.json."""
 
-    rows: tuple[Row, ...] = ()
+    rows: tuple[ProgramMoves, ...] = ()
 
 
 class MoveCounts:
@@ -79,7 +79,7 @@ class MoveCounts:
         if home is None or not home.meta.command:
             return
         key = clean(os.path.basename(home.meta.command[0]), 64).lower(), move.user
-        row = self._rows.pop(key, None) or Row(*key)
+        row = self._rows.pop(key, None) or ProgramMoves(*key)
         if move.step is Step.DONE:
             self._rows[key] = replace(row, moved=row.moved + 1)
         else:

@@ -15,7 +15,7 @@ from omcore.common.text import NODE_LIMIT, USER_LIMIT, clean
 from omcore.errors import OmError, RemoteProtocolError
 from omcore.keys.passes import Role
 from omcore.monitor import gauges
-from omcore.monitor.cluster_journal import Journal
+from omcore.monitor.cluster_journal import ClusterJournal
 from omcore.monitor.decisions import plain_decision
 from omcore.monitor.events import OWN, LogLine
 from omcore.monitor.history import KEEP_S
@@ -37,14 +37,14 @@ PAGE = 64  # lines in one answer
 TEXT_LIMIT = 400
 
 
-class News:
+class NewsPoller:
     """Polls the nodes for GPU, disk and program metrics (`context.gauges`) and for new lines of the cluster's log."""
 
     def __init__(
         self,
         context: Context,
         permissions: Permissions,
-        journal: Journal,
+        journal: ClusterJournal,
         gauging: gauges.Gauging,
         users: Callable[[], int],
         queue: Callable[[], tuple[Resources, int]],

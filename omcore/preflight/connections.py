@@ -19,7 +19,7 @@ from omcore.host.linux.proc import children, read_bytes, stat, tree
 from omcore.preflight import process_state, shared_files
 from omcore.preflight.file_positions import Position, SharedPosition, is_carried, is_shared, position
 from omcore.preflight.outsiders import other_end_is_outside
-from omcore.preflight.surroundings import End, FurtherPipe, Holder, Surroundings
+from omcore.preflight.surroundings import FurtherPipe, PipePeer, StreamTarget, Surroundings
 from omcore.protocol.pieces import MOST_DESCRIPTORS
 
 _TTY_ALIAS = os.makedev(5, 0)  # /dev/tty
@@ -86,7 +86,7 @@ def read_connections(found: Surroundings, part: bool) -> None:
             is_open = partial(_has_other_end, ends[inode], inode, reads)
             if len(own[inode]) == 1 and other_end_is_outside(found.pid, f"pipe:[{inode}]", reads, is_open):
                 # The descriptors of a user's shim cannot be listed; it relays such a pipe to the job's caller.
-                found.outside[inode] = [Holder(1, "omview-pod", False in own[inode])]
+                found.outside[inode] = [PipePeer(1, "omview-pod", False in own[inode])]
         for path, pid, on_network in shared_files.find(found.pids, set(others) - set(found.pids), found.outputs):
             shared = (SharedPosition(path, f"{name_of(pid)} {pid}", False),)
             if on_network:
@@ -99,7 +99,8 @@ def _keep_inner_pipes(found: Surroundings) -> None:
     """Leave to CRIU the standard streams that lead to the tree's own processes, as after `exec > >(tee log)`."""
     inner = set(found.both) - found.outside.keys()
     first, second, third = (
-        End("inner", end.path, end.inode) if end.kind == "pipe" and end.inode in inner else end for end in found.ends
+        StreamTarget("inner", end.path, end.inode) if end.kind == "pipe" and end.inode in inner else end
+        for end in found.ends
     )
     found.ends, found.both = (first, second, third), tuple(inode for inode in found.both if inode not in inner)
 
@@ -174,7 +175,7 @@ def _outputs(found: Surroundings, files: list[Position], turns: tuple[SharedPosi
     mine = (file for file in files if file.pid == found.pid and file.fd in (1, 2) and file.path in shared)
     carried = {file.fd: file for file in mine if is_carried(file, files)}
     ends = [
-        End("output", end.path, end.inode, carried[fd].key) if fd in carried else end
+        StreamTarget("output", end.path, end.inode, carried[fd].key) if fd in carried else end
         for fd, end in enumerate(found.ends)
     ]
     found.ends = (ends[0], ends[1], ends[2])
@@ -185,10 +186,10 @@ def _outputs(found: Surroundings, files: list[Position], turns: tuple[SharedPosi
 
 def _holders(
     inodes: Iterable[int], fifos: list[str], files: list[Position], own: tuple[int, ...], others: Iterable[int]
-) -> tuple[dict[int, list[Holder]], tuple[tuple[str, str], ...], tuple[SharedPosition, ...]]:
+) -> tuple[dict[int, list[PipePeer]], tuple[tuple[str, str], ...], tuple[SharedPosition, ...]]:
     """Return the outside processes that also hold these pipes, FIFOs and open files."""
     wanted, mine, name = set(inodes), {*own, os.getpid()}, cache(name_of)
-    found: dict[int, list[Holder]] = {}
+    found: dict[int, list[PipePeer]] = {}
     named: dict[str, str] = {}
     turns: dict[tuple[str, bool], SharedPosition] = {}
     for pid in others:
@@ -199,7 +200,7 @@ def _holders(
                 if path.startswith("pipe:[") and (inode := int(path[6:-1])) in wanted:
                     # With O_PATH, by which a pod's shim finds a pipe again, neither end is open.
                     if not (flags := _flags(pid, fd)) & os.O_PATH:
-                        found.setdefault(inode, []).append(Holder(pid, name(pid), not flags & os.O_ACCMODE))
+                        found.setdefault(inode, []).append(PipePeer(pid, name(pid), not flags & os.O_ACCMODE))
                 elif path in fifos:
                     named[path] = f"{name_of(pid)} {pid}"
                 for file in files:

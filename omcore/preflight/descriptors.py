@@ -16,7 +16,7 @@ from omcore.host.linux import io_uring, kcmp, procfs, ptrace
 from omcore.host.linux.kernel import eventfd
 from omcore.host.linux.procfs import DELETED
 from omcore.preflight import losses, priorities
-from omcore.preflight.job_facts import Findings, Held, OpenFile
+from omcore.preflight.job_facts import Findings, Holding, OpenFile
 
 HELPED = os.uname().machine in ptrace.MACHINES
 """Whether a pod can inject system calls on this architecture, to remove state that CRIU cannot save."""
@@ -187,7 +187,7 @@ class Descriptors:
             found.nameless[s.st_ino] = 2 if key == "fd memfd" else 1
         if key == "fd memfd":
             return
-        if "lock" in info and (held := Held(who, path.removesuffix(DELETED))) not in found.locks:
+        if "lock" in info and (held := Holding(who, path.removesuffix(DELETED))) not in found.locks:
             found.locks.append(held)
         foreign = bool(self.mount_ids) and info.get("mnt_id") not in self.mount_ids
         if (st.S_ISCHR(s.st_mode) and not foreign) or (path, flags) in self._seen_files:

@@ -32,7 +32,7 @@ from omcore.preflight import (
 from omcore.preflight.descriptors import Descriptors
 from omcore.preflight.file_numbers.compared_numbers import compared_files
 from omcore.preflight.file_numbers.moments import momentary_files
-from omcore.preflight.job_facts import Findings, Held, Task
+from omcore.preflight.job_facts import Findings, Holding, Task
 from omcore.preflight.mappings import Mappings
 from omcore.preflight.outsiders import Members
 from omcore.preflight.process_state import ends
@@ -93,7 +93,7 @@ class _Examination:
         self._pids = dict.fromkeys(tree(root_pid))  # parents first
         self._members = Members(root_pid, self._pids)
         self._numbers: set[int] = set()  # the same PIDs, in their own namespace
-        self._in_proc: list[Held] = []  # working directories
+        self._in_proc: list[Holding] = []  # working directories
         self._space: dict[str, str] = {}
         self._root_dir = "/"
         self._confined: set[int] = set()  # by the pod's numbers
@@ -144,7 +144,7 @@ class _Examination:
         if self._mappings.shared:
             for pid, name in find_sharers(self._mappings.shared, self._pids):
                 if pid not in self._members:
-                    found.sharers.append(Held(_name(pid), name.removesuffix(DELETED)))
+                    found.sharers.append(Holding(_name(pid), name.removesuffix(DELETED)))
         return found
 
     def _outsiders(self, root: int) -> None:
@@ -174,7 +174,7 @@ class _Examination:
     def _outside_proc_directories(self) -> None:
         """Record each /proc/PID that the job uses of a live process outside it, except PID 1, which every pod has."""
         found = self.found
-        for held in (*self._in_proc, *(Held(file.owner, file.path) for file in found.files)):
+        for held in (*self._in_proc, *(Holding(file.owner, file.path) for file in found.files)):
             named = _OF_A_PROCESS.fullmatch(held.thing)
             if not named or int(named[1]) in self._numbers or (found.in_pod and named[1] == "1"):
                 continue
@@ -308,7 +308,7 @@ class _Examination:
                 self.found.hold("cgroup", who, path)
         cwd = os.readlink(f"/proc/{pid}/cwd")
         if _OF_A_PROCESS.match(cwd):  # no destination has that before the job is there
-            self._in_proc.append(Held(who, cwd))
+            self._in_proc.append(Holding(who, cwd))
         elif not cwd.endswith(DELETED) and cwd not in self.found.directories:
             self.found.directories.append(cwd)
 
@@ -371,19 +371,19 @@ def _in_user_namespace(pid: int) -> bool:
     return os.readlink(f"/proc/{pid}/ns/user") != _FIRST_USER_NAMESPACE
 
 
-def private_files(pid: int, who: str, mounts: bytes, most: int = 64) -> list[Held]:
+def private_files(pid: int, who: str, mounts: bytes, most: int = 64) -> list[Holding]:
     """Return the files in a pod's private /run, which does not move with the program."""
     if b" /run " not in mounts or b" omview-run " not in mounts:
         return []
     top = f"/proc/{pid}/root/run"
-    found: list[Held] = []
+    found: list[Holding] = []
     try:
         device = os.stat(top).st_dev
         for place, folders, names in os.walk(top):
             for listed in (folders, names):  # what is mounted there is the node's
                 listed[:] = [name for name in listed if _is_on(device, f"{place}/{name}")]
             where = place.removeprefix(f"/proc/{pid}/root")
-            found += [Held(who, f"{where}/{name}") for name in sorted(names) if f"{where}/{name}" not in _OURS]
+            found += [Holding(who, f"{where}/{name}") for name in sorted(names) if f"{where}/{name}" not in _OURS]
             if len(found) >= most:
                 break
     except OSError:

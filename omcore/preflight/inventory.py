@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from omcore.common.text import clean
 from omcore.host.linux.net.sockets import Sock
-from omcore.preflight.job_facts import Findings, Held
+from omcore.preflight.job_facts import Findings, Holding
 
 DEPUTY = "omview-deputy"
 """The process name of a deputy, which stands in for a process that runs elsewhere."""
@@ -23,7 +23,9 @@ _Holds = Iterator[tuple[str, str, str]]
 """Key, owner, detail."""
 
 
-def inventory(findings: Findings, tcp: str = "refuse", ghost_limit: int = GHOST_LIMIT_BYTES) -> dict[str, list[Held]]:
+def inventory(
+    findings: Findings, tcp: str = "refuse", ghost_limit: int = GHOST_LIMIT_BYTES
+) -> dict[str, list[Holding]]:
     """Map each key of the preflight table to the processes that hold it.  `tcp`: "refuse", "close" or "keep"."""
     found = {key: list(holders) for key, holders in findings.holds.items()}
     for key, owner, thing in (
@@ -37,7 +39,7 @@ def inventory(findings: Findings, tcp: str = "refuse", ghost_limit: int = GHOST_
         *_sockets(findings),
         *_connections(findings, tcp),
     ):
-        found.setdefault(key, []).append(Held(owner, thing))
+        found.setdefault(key, []).append(Holding(owner, thing))
     return found
 
 

@@ -67,7 +67,7 @@ class ComparedFile(msgspec.Struct, frozen=True):
     faint: bool = False  # the sign is weak, and counts only where a view of home's files changes them
 
 
-class Held(msgspec.Struct, frozen=True):
+class Holding(msgspec.Struct, frozen=True):
     """A process that holds a resource, and a detail for the message about it."""
 
     owner: str  # "blender 31290"
@@ -94,15 +94,15 @@ class Findings(msgspec.Struct):
     filter_inherited: bool = False  # omview itself runs below a seccomp filter
     watched: list[str] = []  # paths with an inotify watch; "" for one whose name was not found
     sockets: list[Sock] = []
-    holds: dict[str, dict[Held, None]] = {}  # by key of the table: who holds that, in the order seen
-    sharers: list[Held] = []  # outside processes that share memory with the job
+    holds: dict[str, dict[Holding, None]] = {}  # by key of the table: who holds that, in the order seen
+    sharers: list[Holding] = []  # outside processes that share memory with the job
     attached: set[str] = set()  # System V segments that its processes have attached
     own_sysv: tuple[int, int, int] = (0, 0, 0)  # a pod's segments, queues, semaphore sets; only its PID 1 can count
-    locks: list[Held] = []  # files of which it holds locks
+    locks: list[Holding] = []  # files of which it holds locks
     databases: list[str] = []  # of SQLite, open for writing
     highest_pid: int = 0  # in the job's PID namespace
     asked: list[Asked] = []  # scheduling settings that the destination should provide
-    private: list[Held] = []  # files in the pod's own /run, which stays behind
+    private: list[Holding] = []  # files in the pod's own /run, which stays behind
     worker: bool = False  # its calls on what it shares are forwarded, or would be: see `forwarding`
     trapped: bool = False  # it would be a worker whose calls are trapped: see `shim/trapped`
     regions: tuple[tuple[str, int], ...] = ()  # of shared memory that would be paged: see `forwarding/memory`
@@ -117,7 +117,7 @@ class Findings(msgspec.Struct):
 
     def hold(self, key: str, owner: str, thing: str = "") -> None:
         """Record that a process holds the resource `key`, which may be missing from the preflight table."""
-        self.holds.setdefault(key, {})[Held(owner, thing)] = None
+        self.holds.setdefault(key, {})[Holding(owner, thing)] = None
 
     @property
     def threads(self) -> int:

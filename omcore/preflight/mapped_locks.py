@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import lock_rows, tree
-from omcore.preflight.job_facts import Held
+from omcore.preflight.job_facts import Holding
 
 _KINDS = ("FLOCK", "OFDLCK", "LEASE")
 _LOOKS = 4  # an ordinary lock that is released while we look seems to have no descriptor either
@@ -19,7 +19,7 @@ _OF_JAVA = re.compile(r"/hsperfdata_[^/]*/\d+$")
 """Java's counters.  Their lock only keeps another JVM from clearing the file away, and the program needs neither."""
 
 
-def find(mapped: Mapping[str, Held], root: int) -> list[Held]:
+def find(mapped: Mapping[str, Holding], root: int) -> list[Holding]:
     """Return the files in `mapped` (keyed by "DEVICE:INODE") that a tree locks through a mapping alone."""
     mapped = {file: held for file, held in mapped.items() if not _OF_JAVA.search(held.thing)}
     for _ in range(_LOOKS):

@@ -13,8 +13,8 @@ from omcore.host.linux import io_uring, procfs
 from omcore.host.linux.build_id import build_id
 from omcore.host.linux.procfs import DELETED, Mapping
 from omcore.preflight.descriptors import HELPED, SECRET, device_name, object_kind
-from omcore.preflight.job_facts import Findings, Held, MappedFile
-from omcore.preflight.shared_memory import Key, Shared, memory_key
+from omcore.preflight.job_facts import Findings, Holding, MappedFile
+from omcore.preflight.shared_memory import Key, SharedObject, memory_key
 
 _NO_DEVICES = re.compile(r"/dev/(null|zero|full|random|urandom|tty|console|ptmx|pts/.*|shm/.*)$", re.DOTALL)
 _IN_MEMORY = ("/dev/shm/", "/memfd:", "/SYSV", "/dev/zero")
@@ -35,8 +35,8 @@ class Mappings:
     def __init__(self, found: Findings) -> None:
         self._found = found
         self._files: dict[str, tuple[int, str, bool]] = {}  # by device and inode: a PID, the path, whether it is code
-        self.lockable: dict[str, Held] = {}  # files, also deleted ones, as /proc/locks names them
-        self.shared: dict[Key, Shared] = {}
+        self.lockable: dict[str, Holding] = {}  # files, also deleted ones, as /proc/locks names them
+        self.shared: dict[Key, SharedObject] = {}
         self.rings: dict[tuple[int, int], str] = {}  # of io_uring, by PID and inode
 
     def add(self, pid: int, who: str, flags: bool) -> None:
@@ -94,11 +94,11 @@ class Mappings:
         found, path, deleted, key = self._found, one.path, one.deleted, f"{one.device} {one.inode}"
         if found.worker and (is_semaphore(one) or path == SEMAPHORES or is_forwarded(path)):
             return "file"  # it stays in the job; `workers.py` judges it
-        self.lockable.setdefault(f"{one.device}:{one.inode}", Held(who, path.removesuffix(DELETED)))
+        self.lockable.setdefault(f"{one.device}:{one.inode}", Holding(who, path.removesuffix(DELETED)))
         changes = "w" in one.permissions or path.startswith(_IN_MEMORY)
         if one.shared and (deleted or changes):
             # After an update of the C library, all programs have its deleted gconv-modules.cache mapped.
-            shared = Shared(path, read_only=not changes and "mw" not in one.flags.split())
+            shared = SharedObject(path, read_only=not changes and "mw" not in one.flags.split())
             if not shared.read_only or memory_key(pid, key, path) not in self.shared:
                 self.shared[memory_key(pid, key, path)] = shared
         if deleted:

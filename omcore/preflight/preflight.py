@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from omcore.common.text import clean, mib
 from omcore.preflight.findings import examine
 from omcore.preflight.inventory import DEPUTY, GHOST_LIMIT_BYTES, count, fate_of_connections, inventory, named
-from omcore.preflight.job_facts import Findings, Held
+from omcore.preflight.job_facts import Findings, Holding
 from omcore.preflight.needs import NeededFile, Needs, check_needs, needs_of
 from omcore.preflight.table import ROWS, Fate, Row, row_of
 from omcore.types import Check, Movable
@@ -39,7 +39,7 @@ def judge(
     if not findings.alive:
         return Movable.NO, (Check.refusal("gone", f"{named(findings)} has ended"),)
     held = inventory(findings, tcp, ghost_limit_bytes)
-    rows: dict[tuple[str, ...], tuple[Row, list[Held]]] = {}
+    rows: dict[tuple[str, ...], tuple[Row, list[Holding]]] = {}
     for key in sorted(held, key=lambda key: _PLACES.get(key, len(ROWS))):
         row = row_of(key)
         rows.setdefault(row.keys, (row, []))[1].extend(held[key])
@@ -61,7 +61,7 @@ def _locks(findings: Findings) -> Iterator[Check]:
         yield Check.passed("locks", text)
 
 
-def _checks(row: Row, holders: list[Held]) -> Iterator[Check]:
+def _checks(row: Row, holders: list[Holding]) -> Iterator[Check]:
     """Yield a check for each of the first few holders of a resource, and one that counts the rest."""
     if not row.text:
         return

@@ -16,7 +16,7 @@ from omcore.common.text import clean
 from omcore.host.linux import procfs
 from omcore.host.processor import allowed_processors
 from omcore.host.processor.features import BITS, in_words
-from omcore.host.processor.kind import Kind
+from omcore.host.processor.kind import ProcessorKind
 from omcore.host.processor.past_processors import History
 from omcore.preflight.job_facts import Task
 from omcore.preflight.obstacles import ON_REQUEST
@@ -52,7 +52,7 @@ def _uses_avx512(thread: int) -> bool:
     return False
 
 
-def checks(history: History, use: ProcessorUse, dest: Kind, lazy: bool = False) -> Iterator[Check]:
+def checks(history: History, use: ProcessorUse, dest: ProcessorKind, lazy: bool = False) -> Iterator[Check]:
     """Yield at most one check: why the job cannot run on the destination's processor, or how the two differ."""
     try:
         allowed_processors.check(history, dest, lazy)

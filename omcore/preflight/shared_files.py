@@ -20,7 +20,7 @@ from omcore.preflight import process_state
 _NO_FILES = ("/dev/zero", "/SYSV", "/anon_hugepage")  # `shared_memory.py` finds who shares these, and semaphores
 
 
-class Use(NamedTuple):
+class OpenUse(NamedTuple):
     """A descriptor or a mapping of a regular file."""
 
     path: str
@@ -30,7 +30,7 @@ class Use(NamedTuple):
     unlinked: bool
 
 
-class Shared(NamedTuple):
+class CommonFile(NamedTuple):
     """A file that the part and a process outside of it both use, and one of them writes."""
 
     path: str
@@ -38,7 +38,7 @@ class Shared(NamedTuple):
     on_network: bool
 
 
-def find(part: tuple[int, ...], others: Iterable[int], carried: set[str]) -> Iterator[Shared]:
+def find(part: tuple[int, ...], others: Iterable[int], carried: set[str]) -> Iterator[CommonFile]:
     """Yield the files that a part shares with `others`, except outputs that a deputy will write (`carried`)."""
     mounts = procfs.mounts(part[0])
     network = network_mounts.NetworkMounts(mounts)
@@ -51,10 +51,10 @@ def find(part: tuple[int, ...], others: Iterable[int], carried: set[str]) -> Ite
         with contextlib.suppress(OSError):
             for use in _uses(pid):
                 if (mine := at_risk.get((use.path, use.inode))) and (mine[0] or use.writes):
-                    yield Shared(os.fsencode(use.path).decode("utf-8", "replace"), pid, mine[1])
+                    yield CommonFile(os.fsencode(use.path).decode("utf-8", "replace"), pid, mine[1])
 
 
-def _unless_ended(pid: int) -> set[Use]:
+def _unless_ended(pid: int) -> set[OpenUse]:
     try:
         return _uses(pid)
     except OSError:
@@ -63,15 +63,15 @@ def _unless_ended(pid: int) -> set[Use]:
         raise
 
 
-def _uses(pid: int) -> set[Use]:
+def _uses(pid: int) -> set[OpenUse]:
     found = set()
     for _, fd, path in procfs.descriptors([pid]):
         with contextlib.suppress(FileNotFoundError):
             if path.startswith("/") and st.S_ISREG((about := os.stat(f"/proc/{pid}/fd/{fd}")).st_mode):
                 writes = int(procfs.fdinfo(pid, fd)["flags"], 8) & os.O_ACCMODE != os.O_RDONLY
-                found.add(Use(path, about.st_dev, about.st_ino, writes, not about.st_nlink))
+                found.add(OpenUse(path, about.st_dev, about.st_ino, writes, not about.st_nlink))
     for one in procfs.maps(pid):
         if one.path.startswith("/") and not one.path.startswith(_NO_FILES) and not is_semaphore(one):
             device = os.makedev(*(int(number, 16) for number in one.device.split(":")))
-            found.add(Use(one.path, device, one.inode, one.shared and "w" in one.permissions, one.deleted))
+            found.add(OpenUse(one.path, device, one.inode, one.shared and "w" in one.permissions, one.deleted))
     return found

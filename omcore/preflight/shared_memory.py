@@ -18,7 +18,7 @@ Key = tuple[str, str]
 """(IPC namespace, or "" where it does not matter; "device inode" as in /proc/PID/maps)."""
 
 
-class Shared(NamedTuple):
+class SharedObject(NamedTuple):
     """A memory object that a process outside the tree may also map."""
 
     name: str
@@ -30,7 +30,7 @@ def memory_key(pid: int, device_inode: str, path: str) -> Key:
     return (os.readlink(f"/proc/{pid}/ns/ipc") if path.startswith("/SYSV") else ""), device_inode
 
 
-def find_sharers(shared: Mapping[Key, Shared], own: Container[int]) -> Iterator[tuple[int, str]]:
+def find_sharers(shared: Mapping[Key, SharedObject], own: Container[int]) -> Iterator[tuple[int, str]]:
     """Yield each process not in `own` that maps any of the `shared` memory, with the name of that memory.
 
     Reads the maps of every process (0.1 ms each).  Those of other users are unreadable, but they can map the memory
@@ -51,7 +51,7 @@ def find_sharers(shared: Mapping[Key, Shared], own: Container[int]) -> Iterator[
             continue  # ended, or not ours to read
 
 
-def _shares(pid: int, data: bytes, shared: Mapping[Key, Shared]) -> str:
+def _shares(pid: int, data: bytes, shared: Mapping[Key, SharedObject]) -> str:
     for line in data.splitlines():
         fields = line.split(None, 5)
         if len(fields) == 6 and fields[1][3:4] == b"s":

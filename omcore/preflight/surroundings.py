@@ -16,7 +16,7 @@ ELSEWHERE = 3
 """Among the streams that are a terminal: it is none of them, but is open at another descriptor."""
 
 
-class End(msgspec.Struct, frozen=True):
+class StreamTarget(msgspec.Struct, frozen=True):
     """The target of the root process's stdin, stdout or stderr."""
 
     # "inner" is a pipe between the processes of an adopted tree.
@@ -26,7 +26,7 @@ class End(msgspec.Struct, frozen=True):
     key: str = ""  # as CRIU names it: of a terminal hexadecimal rdev:dev, of a file that takes output its path
 
 
-class Holder(msgspec.Struct, frozen=True):
+class PipePeer(msgspec.Struct, frozen=True):
     """A process outside the tree that holds an end of a pipe of the tree."""
 
     pid: int
@@ -75,14 +75,18 @@ class Surroundings(msgspec.Struct):
     exe: str = ""
     pids: tuple[int, ...] = ()  # the tree, root first
     users: tuple[int, ...] = ()  # all uids in the tree
-    ends: tuple[End, End, End] = (End("closed"), End("closed"), End("closed"))
+    ends: tuple[StreamTarget, StreamTarget, StreamTarget] = (
+        StreamTarget("closed"),
+        StreamTarget("closed"),
+        StreamTarget("closed"),
+    )
     makes_terminal: bool = False
     terminals: tuple[str, ...] = ()  # other terminals than its own that the tree has open, and cannot take along
     shared_terminals: tuple[tuple[str, str], ...] = ()  # those that it has made, and that an outsider has: as `fifos`
     inherited_terminals: tuple[tuple[str, str], ...] = ()  # those of which it only shares the master with an outsider
     dead_terminals: tuple[str, ...] = ()  # CRIU's names for those whose window has been closed
     fifos: tuple[tuple[str, str], ...] = ()  # named pipes that a process outside has open, too: path, "cat 4711"
-    outside: dict[int, list[Holder]] = {}  # by inode: who else holds that pipe
+    outside: dict[int, list[PipePeer]] = {}  # by inode: who else holds that pipe
     places: dict[int, str] = {}  # by inode: which descriptor of whom that pipe is, "Descriptor 3 of cat 4711"
     both: tuple[int, ...] = ()  # pipes of 0, 1, 2 of which the tree itself holds the other end
     seekable: tuple[int, ...] = ()  # its "output" streams that do not only append

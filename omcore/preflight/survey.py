@@ -16,7 +16,7 @@ from omcore.host.linux import cgroups, procfs
 from omcore.host.linux.proc import Stat, io_counters, read_bytes, stat, tree
 from omcore.preflight import process_state
 from omcore.preflight.connections import link_target, name_of, read_connections, slaves_of_masters
-from omcore.preflight.surroundings import End, Surroundings
+from omcore.preflight.surroundings import StreamTarget, Surroundings
 from omcore.types import replace
 
 KERNEL_THREAD = 0x00200000  # PF_KTHREAD
@@ -109,24 +109,24 @@ def _read_context(found: Surroundings, machine: Mapping[str, str]) -> None:
     found.ends = (ends[0], ends[1], ends[2])
 
 
-def _end(pid: int, fd: int, tty: int) -> End:
+def _end(pid: int, fd: int, tty: int) -> StreamTarget:
     try:
         handle = os.open(f"/proc/{pid}/fd/{fd}", os.O_PATH | os.O_CLOEXEC)  # the process may replace it at any moment
     except FileNotFoundError:
-        return End("closed")
+        return StreamTarget("closed")
     try:
         path, s = link_target(f"/proc/self/fd/{handle}"), os.fstat(handle)
     finally:
         os.close(handle)
     if path.startswith("pipe:["):
-        return End("pipe", path, s.st_ino)
+        return StreamTarget("pipe", path, s.st_ino)
     if path == "/dev/null":
-        return End("null", path)
+        return StreamTarget("null", path)
     if st.S_ISCHR(s.st_mode) and path.startswith(("/dev/pts/", "/dev/tty")):
-        return End("tty" if s.st_rdev == tty else "other", path, s.st_ino, f"{s.st_rdev:x}:{s.st_dev:x}")
+        return StreamTarget("tty" if s.st_rdev == tty else "other", path, s.st_ino, f"{s.st_rdev:x}:{s.st_dev:x}")
     if st.S_ISREG(s.st_mode):
-        return End("file", path, s.st_ino)
-    return End("other", path)
+        return StreamTarget("file", path, s.st_ino)
+    return StreamTarget("other", path)
 
 
 def _choose_terminal(found: Surroundings) -> None:

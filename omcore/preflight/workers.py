@@ -21,7 +21,7 @@ from omcore.host.linux import procfs
 from omcore.host.linux.proc import cpu_ns, read_bytes
 from omcore.preflight.connections import neighbours
 from omcore.preflight.job_facts import Findings
-from omcore.preflight.shared_memory import Key, Shared, find_sharers
+from omcore.preflight.shared_memory import Key, SharedObject, find_sharers
 from omcore.preflight.surroundings import Surroundings
 from omcore.types import Check
 
@@ -44,9 +44,9 @@ def has_own_pool(tree: tuple[int, ...]) -> bool:
     return bool(_semaphores(tree[1:]))
 
 
-def _semaphores(pids: Iterable[int]) -> dict[Key, Shared]:
+def _semaphores(pids: Iterable[int]) -> dict[Key, SharedObject]:
     found = (one for pid in pids for one in _maps(pid) if holdings.is_semaphore(one))
-    return {("", f"{one.device} {one.inode}"): Shared(one.path, read_only=False) for one in found}
+    return {("", f"{one.device} {one.inode}"): SharedObject(one.path, read_only=False) for one in found}
 
 
 def unrest(pid: int) -> float:
@@ -137,7 +137,7 @@ def in_its_job(findings: Findings, surroundings: Surroundings) -> Iterator[Check
     )
 
 
-def outsiders(what: str, shared: dict[Key, Shared], member: int, job: list[int]) -> Iterator[Check]:
+def outsiders(what: str, shared: dict[Key, SharedObject], member: int, job: list[int]) -> Iterator[Check]:
     """Yield a refusal for each process outside the job that maps `shared` memory, which a worker would unshare."""
     for pid, _ in find_sharers(shared, set(job)) if shared else ():
         if procfs.state(pid) not in "ZX" and not _is_in_pod_of(member, pid):

@@ -14,7 +14,7 @@ from omcore.common.audit import Audit, Value, read_rights
 from omcore.common.text import USER_LIMIT, clean
 from omcore.config import Config
 from omcore.errors import NotTrusted, OmError, ProtocolError, Refused
-from omcore.keys.guard import Verdict
+from omcore.keys.guard import MessageVerdict
 from omcore.keys.keys import fingerprint
 from omcore.keys.node_directory import State
 from omcore.language.node_settings import MOST_WORDS
@@ -37,7 +37,7 @@ class AuditTrail:
         self._cluster = cluster
         self._audit = audit
         self.note = audit.note
-        self._dropped: Counter[tuple[NodeId, Verdict]] = Counter()
+        self._dropped: Counter[tuple[NodeId, MessageVerdict]] = Counter()
 
     def key(self, node: NodeId) -> str:
         """Return the fingerprint of a node's current key."""
@@ -66,7 +66,7 @@ class AuditTrail:
         if (now := _rights(config))["digest"] != noted[-1].get("digest"):
             self.note("rights", **now)
 
-    def dropped(self, counts: Counter[tuple[NodeId, Verdict]]) -> None:
+    def dropped(self, counts: Counter[tuple[NodeId, MessageVerdict]]) -> None:
         """Log newly dropped messages; `counts` has the totals per member since the start."""
         new = counts - self._dropped
         for (node, why), count in new.items():

@@ -23,7 +23,7 @@ from omcore.protocol.codec import CHUNK, MAX_CONTROL_BYTES
 from omcore.protocol.requests import CONTROL, Cancel, Done, Failed, Hello
 from omcore.runtime.cpu_shares import CpuShares
 from omcore.runtime.tasks import origin
-from omcore.runtime.user_shares import OPEN_REQUESTS, Share, decoded_bytes
+from omcore.runtime.user_shares import OPEN_REQUESTS, UserShare, decoded_bytes
 from omcore.users.accounts import person_of
 from omcore.users.confinement import FREE, Confinement, confinement_of
 
@@ -219,7 +219,7 @@ class ControlServer:
         self._cpu = cpu or CpuShares(divided=False)
         self._path = path
         self._everybody = everybody
-        self._shares: dict[int, Share] = {}
+        self._shares: dict[int, UserShare] = {}
         self._handler = handler
         self._server: asyncio.Server | None = None
         self._writers: set[asyncio.StreamWriter] = set()
@@ -276,7 +276,7 @@ class ControlServer:
                 writer.transport.abort()  # close() would keep unread answers, and nothing counts them any more
             writer.close()
 
-    def _share_of(self, uid: int) -> Share:
+    def _share_of(self, uid: int) -> UserShare:
         """Return a user's resource counters, which outlive their connections until their rate limit has recovered."""
         now = asyncio.get_running_loop().time()
         self._shares = {
@@ -284,9 +284,9 @@ class ControlServer:
         }
         limited = uid not in (os.getuid(), 0)
         user = person_of(uid) if limited else uid
-        return self._shares.setdefault(user, Share(user, limited))
+        return self._shares.setdefault(user, UserShare(user, limited))
 
-    def _welcome(self, share: Share, spared: int) -> bool:
+    def _welcome(self, share: UserShare, spared: int) -> bool:
         """Return whether a user may open another connection.  Root and the engine's owner ignore the total limit."""
         own = len(share.writers)
         if not share.limited:
@@ -299,7 +299,12 @@ class _Connection:
     """One front end, with its open requests."""
 
     def __init__(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, uid: int, share: Share, job: JobCaller | None
+        self,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        uid: int,
+        share: UserShare,
+        job: JobCaller | None,
     ) -> None:
         self._reader = reader
         self.writer = writer

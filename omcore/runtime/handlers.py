@@ -37,7 +37,7 @@ class Handlers(msgspec.Struct, frozen=True):
     front_ends: Mapping[type, Callable[[Caller, Any], object]] = {}
 
 
-class Part(Protocol):
+class Component(Protocol):
     """An engine component that handles requests."""
 
     def handlers(self) -> Handlers:
@@ -52,7 +52,7 @@ class HandlerTable:
         self.nodes: dict[type, Callable[[NodeId, Any], object]] = {}
         self.front_ends: dict[type, Callable[[Caller, Any], object]] = {}
 
-    def add(self, *parts: Part) -> None:
+    def add(self, *parts: Component) -> None:
         """Register the handlers of these components, replacing earlier ones for the same requests."""
         for part in parts:
             handlers = part.handlers()

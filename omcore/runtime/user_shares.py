@@ -50,7 +50,7 @@ class Bucket:
         return self._due <= now - self._ahead_s
 
 
-class Share:
+class UserShare:
     """One user's resources at the control socket, across all their connections.  Root is not `limited`."""
 
     def __init__(self, user: int, limited: bool) -> None:

@@ -12,9 +12,9 @@ from statistics import fmean
 import msgspec
 
 from omcore.decisions.config import BalanceConfig
-from omcore.simulator.balancing_cluster import BalanceSim, Machine, Outcome, Policy
+from omcore.simulator.balancing_cluster import BalanceSim, NodeSpec, Outcome, Policy
 from omcore.simulator.ranges import within
-from omcore.simulator.workload import Job, Places, arriving, lengths, together
+from omcore.simulator.workload import SimulatedJob, StartNodes, arriving, lengths, together
 
 MOST_NODES = 1024
 MOST_JOBS = 1_000_000
@@ -48,7 +48,7 @@ class BalancePlan(msgspec.Struct, frozen=True):
         for speed in self.speeds:
             within("--speeds", speed, 0.05, 100)
         lengths(self.length)
-        Places(self.born_on, self.nodes, Random(0))
+        StartNodes(self.born_on, self.nodes, Random(0))
         BalanceConfig(margin=self.margin, bandwidth=self.bandwidth)
 
 
@@ -68,7 +68,7 @@ def simulate_balance(plan: BalancePlan, say: Say = lambda what, part: None) -> B
 
 
 def run_with_baselines(
-    machines: list[Machine], jobs: list[Job], policy: Policy, config: BalanceConfig, seed: int, say: Say
+    machines: list[NodeSpec], jobs: list[SimulatedJob], policy: Policy, config: BalanceConfig, seed: int, say: Say
 ) -> tuple[Outcome, Outcome, Outcome]:
     """Simulate the same jobs three times: under `policy`, without moves, and with moves that cost nothing."""
     last = max(job.born_s for job in jobs)
@@ -81,11 +81,11 @@ def run_with_baselines(
     return run(policy), run(Policy.STATIC), run(Policy.OPTIMAL)
 
 
-def _machines(plan: BalancePlan) -> list[Machine]:
-    return [Machine(plan.cores, plan.speeds[at % len(plan.speeds)]) for at in range(plan.nodes)]
+def _machines(plan: BalancePlan) -> list[NodeSpec]:
+    return [NodeSpec(plan.cores, plan.speeds[at % len(plan.speeds)]) for at in range(plan.nodes)]
 
 
-def _jobs(plan: BalancePlan) -> list[Job]:
+def _jobs(plan: BalancePlan) -> list[SimulatedJob]:
     rng, length = Random(plan.seed), lengths(plan.length)
     if plan.busy:
         capacity = fmean(machine.cores * machine.speed for machine in _machines(plan))

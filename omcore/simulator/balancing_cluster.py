@@ -20,13 +20,13 @@ from omcore.decisions.admission import Admission
 from omcore.decisions.balancer import Balancer
 from omcore.decisions.config import BalanceConfig
 from omcore.decisions.facts import Candidate, Here, Seen
-from omcore.decisions.offers import Answer, Offer
+from omcore.decisions.offers import Offer, OfferReply
 from omcore.decisions.outputs import Ask, Cancel, Decision, Move, Output
 from omcore.gossip.board import Board
 from omcore.gossip.config import GossipConfig
 from omcore.gossip.outputs import Send
-from omcore.simulator.cpus import Cpus, Work
-from omcore.simulator.workload import Job
+from omcore.simulator.cpus import Cpus, RemainingWork
+from omcore.simulator.workload import SimulatedJob
 from omcore.types import JobId, LoadSample, replace
 
 TICK_S = 1.0
@@ -47,7 +47,7 @@ BACK_S = 60.0
 """A job that returns to a node within this time should have stayed; a later return is an ordinary move."""
 
 
-class Machine(msgspec.Struct, frozen=True):
+class NodeSpec(msgspec.Struct, frozen=True):
     """One node to simulate; `mem_bytes` 0: memory does not matter."""
 
     cores: float = 1.0
@@ -78,7 +78,7 @@ class BalanceSim:
 
     def __init__(
         self,
-        machines: Iterable[Machine],
+        machines: Iterable[NodeSpec],
         *,
         policy: Policy = Policy.BALANCE,
         config: BalanceConfig | None = None,
@@ -113,7 +113,7 @@ class BalanceSim:
         self._old: list[list[tuple[float, tuple[Seen, ...]]]] = [[] for _ in range(n)]
         self._warm_s = WARM_S + 4 * n / self.boards[0].window
 
-    def run(self, jobs: Iterable[Job], until: float = float("inf")) -> Outcome:
+    def run(self, jobs: Iterable[SimulatedJob], until: float = float("inf")) -> Outcome:
         """Simulate the jobs until all have ended, or until the time `until`."""
         live = self.policy is Policy.BALANCE or self.policy is Policy.TWO
         for number in range(len(self.machines)):
@@ -136,10 +136,10 @@ class BalanceSim:
     def _at(self, when: float, do: Callable[[], None]) -> None:
         heapq.heappush(self._heap, (when, next(self._count), do))
 
-    def _birth(self, job: Job, index: int) -> Callable[[], None]:
+    def _birth(self, job: SimulatedJob, index: int) -> Callable[[], None]:
         def born() -> None:
             node = self._birthplace(job.node)
-            work = Work(JobId(f"{index:032x}"), job.size_s, self.t, node, job.rss_bytes)
+            work = RemainingWork(JobId(f"{index:032x}"), job.size_s, self.t, node, job.rss_bytes)
             if node != job.node:  # it starts there, over the network
                 self._at(self.t + self.config.fixed_s, lambda: self._put(work, node))
             else:
@@ -161,12 +161,12 @@ class BalanceSim:
                 return best.number
         return node
 
-    def _put(self, work: Work, node: int) -> None:
+    def _put(self, work: RemainingWork, node: int) -> None:
         work.node = node
         self.cpus[node].add(work, self.t)
         self._plan_end(node)
 
-    def _take(self, work: Work) -> None:
+    def _take(self, work: RemainingWork) -> None:
         self.cpus[work.node].take(work, self.t)
         self._plan_end(work.node)
 
@@ -177,7 +177,7 @@ class BalanceSim:
             when, work = following
             self._at(max(when, self.t), lambda: self._end(node, plan, work))
 
-    def _end(self, node: int, plan: int, work: Work) -> None:
+    def _end(self, node: int, plan: int, work: RemainingWork) -> None:
         if plan != self._ends[node]:
             return
         self._take(work)
@@ -294,7 +294,7 @@ class BalanceSim:
                 case Decision():
                     self.outcome.decisions.append((number, output))
 
-    def _offer(self, offer: Offer) -> Answer:
+    def _offer(self, offer: Offer) -> OfferReply:
         balancer, ledger, here = self.balancers[offer.dest], self._ledgers[offer.dest], self._here(offer.dest)
         ledger.expire(self.t)
         here = replace(here, mem_free_bytes=here.mem_free_bytes - ledger.promised_bytes({}, but=offer.job))

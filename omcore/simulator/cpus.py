@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from omcore.types import JobId
 
 
-class Work:
+class RemainingWork:
     """One simulated job: `size_s` seconds of work for an idle core of speed 1."""
 
     __slots__ = ("left_at", "born", "done", "id", "left_s", "moved_at", "moves", "node", "rss_bytes", "size_s")
@@ -39,7 +39,7 @@ class Cpus:
         self._given = 0.0
         self._t = 0.0
         self._heap: list[tuple[float, int]] = []
-        self._jobs: dict[int, tuple[Work, float]] = {}  # key -> (job, mark at which it ends)
+        self._jobs: dict[int, tuple[RemainingWork, float]] = {}  # key -> (job, mark at which it ends)
         self._keys: dict[JobId, int] = {}
         self._next = 0
         self._busy = 0.0  # integral of the number of jobs
@@ -48,7 +48,7 @@ class Cpus:
     def __len__(self) -> int:
         return len(self._jobs)
 
-    def __iter__(self) -> Iterator[Work]:
+    def __iter__(self) -> Iterator[RemainingWork]:
         return (job for job, _ in self._jobs.values())
 
     @property
@@ -64,7 +64,7 @@ class Cpus:
         self._busy += span * len(self._jobs)
         self._t = now
 
-    def add(self, job: Work, now: float) -> None:
+    def add(self, job: RemainingWork, now: float) -> None:
         """Start running a job on these cores."""
         self.advance(now)
         key = self._next
@@ -74,19 +74,19 @@ class Cpus:
         self._keys[job.id] = key
         heapq.heappush(self._heap, (mark, key))
 
-    def take(self, job: Work, now: float) -> None:
+    def take(self, job: RemainingWork, now: float) -> None:
         """Remove a job from these cores, and store its remaining work in `left_s`."""
         self.advance(now)
         key = self._keys.pop(job.id)
         _, mark = self._jobs.pop(key)
         job.left_s = max(0.0, mark - self._given)
 
-    def used_s(self, job: Work) -> float:
+    def used_s(self, job: RemainingWork) -> float:
         """Return the seconds of work that a job has completed."""
         _, mark = self._jobs[self._keys[job.id]]
         return job.size_s - max(0.0, mark - self._given)
 
-    def next_end(self) -> tuple[float, Work] | None:
+    def next_end(self) -> tuple[float, RemainingWork] | None:
         """Return the end time of the job that finishes next if nothing changes, and that job."""
         heap = self._heap
         while heap and heap[0][1] not in self._jobs:

@@ -39,7 +39,7 @@ SUSPECTED_S = 2.0  # after a crash, with the default probe of 1 s
 Say = Callable[[str, float], None]
 
 
-class Plan(msgspec.Struct, frozen=True):
+class GossipScenario(msgspec.Struct, frozen=True):
     """The parameters of a gossip simulation; raises UsageError for invalid values.  One interval is one second."""
 
     nodes: int
@@ -110,7 +110,7 @@ class Expected(msgspec.Struct, frozen=True):
 class Report(msgspec.Struct, frozen=True):
     """The result of a gossip simulation."""
 
-    plan: Plan
+    plan: GossipScenario
     window: int
     ages: Ages
     predicted: Expected  # own formulas
@@ -141,13 +141,13 @@ def published(n: int, window: int, loss: float = 0.0) -> Expected:
     )
 
 
-def simulate(plan: Plan, say: Say = lambda what, part: None) -> Report:
+def simulate(plan: GossipScenario, say: Say = lambda what, part: None) -> Report:
     """Run a gossip simulation.  `say` receives the stage and the fraction completed."""
     return _Run(plan, say).report()
 
 
 class _Run:
-    def __init__(self, plan: Plan, say: Say) -> None:
+    def __init__(self, plan: GossipScenario, say: Say) -> None:
         config = GossipConfig() if plan.window is None else fixed(plan.window)
         self.plan = plan
         self.window = formulas.window_size(plan.nodes, config.window_min, config.window_max)

@@ -45,7 +45,7 @@ class Core(Protocol):
         ...
 
 
-class Node:
+class SimulatedNode:
     """One simulated node; its clock shows `skew_s` + time * (1 + drift)."""
 
     __slots__ = (
@@ -118,7 +118,7 @@ class SimNet:
         self.part: Callable[[int], int] | None = None
         self._heap: list[tuple[float, int, Callable[[], None]]] = []
         self._count = count()
-        self.nodes = [Node(make(number, Random(self.rng.getrandbits(64)))) for number in range(n)]
+        self.nodes = [SimulatedNode(make(number, Random(self.rng.getrandbits(64)))) for number in range(n)]
         for number in range(n):
             self._plan(number, self.nodes[number])
 
@@ -159,7 +159,7 @@ class SimNet:
 
     def replace(self, number: int, core: Core) -> None:
         """Restart a node with a new state machine."""
-        self.nodes[number] = node = Node(core)
+        self.nodes[number] = node = SimulatedNode(core)
         self._plan(number, node)
 
     def live(self) -> list[int]:
@@ -182,14 +182,14 @@ class SimNet:
         """Return how often a node began to suspect another."""
         return sum(isinstance(event, NodeSuspected) for _, _, event in self.events)
 
-    def _plan(self, number: int, node: Node) -> None:
+    def _plan(self, number: int, node: SimulatedNode) -> None:
         """Schedule a node's next tick at its deadline, replacing the one scheduled before."""
         due = (max(node.core.deadline, node.clock(0.0)) - node.skew_s) / (1 + node.drift)
         node.wake = wake = max(due, self.t, node.busy_until)
         if wake != float("inf"):
             self.at(wake, lambda: self._tick(number, node, wake))
 
-    def _tick(self, number: int, node: Node, wake: float) -> None:
+    def _tick(self, number: int, node: SimulatedNode, wake: float) -> None:
         if wake != node.wake or node is not self.nodes[number] or not node.alive:
             return
         if node.stands_until > self.t:
@@ -236,7 +236,7 @@ class SimNet:
             return
         self._take(to, node, data, sender)
 
-    def _read(self, number: int, node: Node) -> None:
+    def _read(self, number: int, node: SimulatedNode) -> None:
         """Deliver a node's queued messages: all at once, or one at a time if it is starved of CPU."""
         while node.inbox and node.alive and node is self.nodes[number]:
             if node.stands_until > self.t:
@@ -245,7 +245,7 @@ class SimNet:
             data, sender = node.inbox.popleft()
             self._take(number, node, data, sender)
 
-    def _take(self, number: int, node: Node, data: bytes, sender: int) -> None:
+    def _take(self, number: int, node: SimulatedNode, data: bytes, sender: int) -> None:
         node.received += 1
         node.busy_until = self.t + node.pace_s
         self._note_unread(node)
@@ -255,7 +255,7 @@ class SimNet:
         if node.core.deadline < node.clock(node.wake) - EPSILON_S:
             self._plan(number, node)
 
-    def _note_unread(self, node: Node) -> None:
+    def _note_unread(self, node: SimulatedNode) -> None:
         """Tell a node's state machine, as the engine does, since when it has had unread messages."""
         if not node.inbox:
             node.read_at = self.t

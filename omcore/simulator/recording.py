@@ -12,8 +12,8 @@ import msgspec
 from omcore.decisions.config import BalanceConfig
 from omcore.errors import UsageError
 from omcore.simulator.balance import MOST_JOBS, MOST_NODES, Say, run_with_baselines
-from omcore.simulator.balancing_cluster import Machine, Outcome, Policy
-from omcore.simulator.workload import LONGEST_S, Job
+from omcore.simulator.balancing_cluster import NodeSpec, Outcome, Policy
+from omcore.simulator.workload import LONGEST_S, SimulatedJob
 from omcore.types import ClusterView, JobId, JobState, NodeState, replace
 
 LEAST_S = 0.05  # jobs that used less CPU time are left out
@@ -108,8 +108,8 @@ def replay(
     """Replay a recording under `policy` and both baselines.  Raises `UsageError`, or `ConfigError` for `margin`."""
     _check(recording)
     at = {node.number: index for index, node in enumerate(recording.nodes)}
-    machines = [Machine(node.cores, node.speed, node.mem_bytes) for node in recording.nodes]
-    jobs = [Job(job.work_s, job.born_s, at[job.home], job.rss_bytes) for job in recording.jobs]
+    machines = [NodeSpec(node.cores, node.speed, node.mem_bytes) for node in recording.nodes]
+    jobs = [SimulatedJob(job.work_s, job.born_s, at[job.home], job.rss_bytes) for job in recording.jobs]
     return ReplayReport(policy, *run_with_baselines(machines, jobs, policy, BalanceConfig(margin=margin), seed, say))
 
 

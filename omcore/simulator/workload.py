@@ -15,7 +15,7 @@ PARETO_S = (0.1, 1e4)
 REDRAWN_S = 600.0  # interval at which `--born-on uneven` draws new weights for the nodes
 
 
-class Job(msgspec.Struct, frozen=True):
+class SimulatedJob(msgspec.Struct, frozen=True):
     """One job: `size_s` seconds of work for an idle core of speed 1, born on a node at a time."""
 
     size_s: float
@@ -63,10 +63,12 @@ def bounded_pareto(rng: Random, low: float, high: float) -> float:
     return low / (1 - part * (1 - low / high))
 
 
-def together(count: int, length: Lengths, born_on: str, nodes: int, rng: Random, rss_bytes: int = 0) -> list[Job]:
+def together(
+    count: int, length: Lengths, born_on: str, nodes: int, rng: Random, rss_bytes: int = 0
+) -> list[SimulatedJob]:
     """Return `count` jobs that start at once: on node 0 ("one"), round-robin ("all"), or by random weights."""
-    places = Places(born_on, nodes, rng)
-    return [Job(length.draw(rng), 0.0, places.at(index, 0.0), rss_bytes) for index in range(count)]
+    places = StartNodes(born_on, nodes, rng)
+    return [SimulatedJob(length.draw(rng), 0.0, places.at(index, 0.0), rss_bytes) for index in range(count)]
 
 
 def arriving(
@@ -77,18 +79,18 @@ def arriving(
     busy: float,
     rng: Random,
     rss_bytes: Callable[[Random], int] = lambda rng: 0,
-) -> list[Job]:
+) -> list[SimulatedJob]:
     """Return `count` jobs that arrive at random, at a rate that keeps `busy` cores of speed 1 per node occupied."""
     rate = busy * nodes / length.mean_s
-    places = Places(born_on, nodes, rng)
+    places = StartNodes(born_on, nodes, rng)
     t, jobs = 0.0, []
     for index in range(count):
         t += rng.expovariate(rate)
-        jobs.append(Job(length.draw(rng), t, places.at(index, t), rss_bytes(rng)))
+        jobs.append(SimulatedJob(length.draw(rng), t, places.at(index, t), rss_bytes(rng)))
     return jobs
 
 
-class Places:
+class StartNodes:
     """Chooses the start node of each simulated job."""
 
     def __init__(self, born_on: str, nodes: int, rng: Random) -> None:

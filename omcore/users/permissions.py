@@ -19,7 +19,7 @@ from omcore.host.sensors.process_details import look_inside
 from omcore.types import Account, Actor, NodeId, NodeInfo, ProcKey, ProcSection
 from omcore.users import accounts, helper
 from omcore.users.helper import Helper
-from omcore.users.rules import QUESTIONS, ROOT, ProcessAction, Question, listed, ruling, why_not_actor, why_not_run
+from omcore.users.rules import QUESTIONS, ROOT, AccessKind, ProcessAction, listed, ruling, why_not_actor, why_not_run
 from omcore.users.run_as import UserRunner
 from omcore.users.visibility import Sight, proc_hides
 
@@ -148,7 +148,7 @@ class Permissions:
         if self.system and actor.uid == ROOT:
             return  # root may become anybody; the engine's own capabilities are no measure of that
         account = self.account(actor)
-        if QUESTIONS[action] is Question.KILL:
+        if QUESTIONS[action] is AccessKind.KILL:
             error = await asyncio.to_thread(helper.signal, self.helper, account, pid, start, 0)
         else:
             error = await asyncio.to_thread(helper.read, self.helper, account, pid, start)

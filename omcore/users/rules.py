@@ -33,25 +33,25 @@ class ProcessAction(Enum):
     EXAMINE = "look into"
 
 
-class Question(Enum):
+class AccessKind(Enum):
     """The kind of access to a process that a permission check tests."""
 
     KILL = "kill"  # may the user signal it?
     READ = "read"  # may the user read its memory? (ptrace read access; unlike KILL, denied for a set-uid program)
 
 
-QUESTIONS: dict[ProcessAction, Question] = {
-    ProcessAction.SIGNAL: Question.KILL,
-    ProcessAction.RENICE: Question.KILL,
-    ProcessAction.LOCK: Question.KILL,
-    ProcessAction.MIGRATE: Question.READ,
-    ProcessAction.ADOPT: Question.READ,
-    ProcessAction.EXAMINE: Question.READ,
+QUESTIONS: dict[ProcessAction, AccessKind] = {
+    ProcessAction.SIGNAL: AccessKind.KILL,
+    ProcessAction.RENICE: AccessKind.KILL,
+    ProcessAction.LOCK: AccessKind.KILL,
+    ProcessAction.MIGRATE: AccessKind.READ,
+    ProcessAction.ADOPT: AccessKind.READ,
+    ProcessAction.EXAMINE: AccessKind.READ,
 }
 
 _HINTS = {
-    Question.KILL: "You may signal what you could kill.",
-    Question.READ: "You may move what you could debug: your own processes, but no set-uid programs.",
+    AccessKind.KILL: "You may signal what you could kill.",
+    AccessKind.READ: "You may move what you could debug: your own processes, but no set-uid programs.",
 }
 
 

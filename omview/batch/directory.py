@@ -18,7 +18,7 @@ from omcore.engine.allocation_engine import delete_undo_logs
 from omcore.errors import Refused, UsageError
 
 
-class Facts(msgspec.Struct, frozen=True):
+class BatchFacts(msgspec.Struct, frozen=True):
     """The contents of batch.json: the Slurm job that last used the directory, the command's digest and its TMPDIR."""
 
     slurm_job: str  # the last one that used the directory
@@ -41,10 +41,10 @@ class BatchDirectory:
         self.output = path / "output"
         self._facts = path / "batch.json"
 
-    def read(self) -> Facts | None:
+    def read(self) -> BatchFacts | None:
         """Return the contents of batch.json; None for a new job.  Raises `OmError` if unrelated files are there."""
         try:
-            return stored.decode(self._facts.read_bytes(), Facts)
+            return stored.decode(self._facts.read_bytes(), BatchFacts)
         except stored.Unreadable as error:
             raise Refused(
                 f"{self._facts} is damaged, or was written by a newer omview.", f"omview resume {self.saved}"
@@ -54,7 +54,7 @@ class BatchDirectory:
                 raise UsageError(f"{self.path} has other files in it.", "Name a new directory with --dir.") from None
             return None
 
-    def take(self, facts: Facts) -> None:
+    def take(self, facts: BatchFacts) -> None:
         """Claim the directory for this allocation, and delete the leftovers of a killed one."""
         self.path.mkdir(0o700, parents=True, exist_ok=True)
         replace_file(self._facts, stored.encode(facts), sync=True, mode=0o666)

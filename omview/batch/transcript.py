@@ -24,7 +24,7 @@ _OF_SLURM = re.compile(rb"(?:[^\n]*(?:slurmstepd|\*\*\* (?:JOB|STEP) )[^\n]*\n)*
 _MOST_GAP = 1 << 14
 
 
-class Record(NamedTuple):
+class TranscriptEntry(NamedTuple):
     """One write of the job's output, as stored in the transcript."""
 
     stream: int
@@ -33,14 +33,14 @@ class Record(NamedTuple):
     kept: bytes  # the part from before the save
 
 
-def _records(path: Path, cut: tuple[int, ...]) -> Iterator[Record]:
+def _records(path: Path, cut: tuple[int, ...]) -> Iterator[TranscriptEntry]:
     left = [cut[OUT], cut[ERR], 1 << 62]
     with contextlib.suppress(FileNotFoundError), open(path, "rb") as file:
         while len(head := file.read(_HEAD.size)) == _HEAD.size:
             stream, length, at = _HEAD.unpack(head)
             if stream > OURS or not 0 < length < 1 << 24 or len(data := file.read(length)) < length:
                 return  # a node that died has left half a record
-            yield Record(stream, at, data, data[: max(0, left[stream])])
+            yield TranscriptEntry(stream, at, data, data[: max(0, left[stream])])
             left[stream] -= length
 
 

@@ -13,7 +13,7 @@ from omcore.engine.allocation_engine import check_machine
 from omcore.errors import Refused, UsageError
 from omcore.types import CheckpointPolicy, RunSpec, replace
 from omview.batch import node_steps, slurm
-from omview.batch.directory import BatchDirectory, Facts, digest_of
+from omview.batch.directory import BatchDirectory, BatchFacts, digest_of
 from omview.batch.run import BatchRun, Options
 from omview.batch.temporary import Temporary, choose_tmpdir
 from omview.cli.saved import as_is_option, libraries_option, put_back_option
@@ -64,7 +64,7 @@ def _spec(command: tuple[str, ...], every_s: float) -> RunSpec:
     return replace(spec, descriptors=tuple(passing.passed))
 
 
-def _facts(directory: BatchDirectory, allocation: slurm.Allocation, spec: RunSpec) -> Facts:
+def _facts(directory: BatchDirectory, allocation: slurm.Allocation, spec: RunSpec) -> BatchFacts:
     old = directory.read()
     if old and old.slurm_job != allocation.job and asyncio.run(slurm.field(old.slurm_job, "T")) in ACTIVE:
         raise Refused(f"Slurm job {old.slurm_job} uses {directory.path}.", "Give each job a --dir of its own.")
@@ -74,7 +74,7 @@ def _facts(directory: BatchDirectory, allocation: slurm.Allocation, spec: RunSpe
         return replace(old, slurm_job=allocation.job)
     if not spec.command:
         raise UsageError("There is no command to run, and no saved job in --dir.", "omview batch -- COMMAND")
-    return Facts(allocation.job, digest_of(spec.command), choose_tmpdir(spec))
+    return BatchFacts(allocation.job, digest_of(spec.command), choose_tmpdir(spec))
 
 
 @click.command("batch-node", hidden=True)

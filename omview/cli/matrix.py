@@ -8,7 +8,7 @@ import click
 
 from omcore.client import Client
 from omcore.host.processor.allowed_processors import difference
-from omcore.host.processor.kind import Kind, kind_of
+from omcore.host.processor.kind import ProcessorKind, kind_of
 from omcore.types import Check, MatrixNode, MatrixView, Verdict, verdict
 from omview import format as fmt
 from omview.cli.can_move import check_fields
@@ -157,7 +157,7 @@ def matrix_lines(view: MatrixView, colour: bool) -> list[str]:
 
 def _processors(nodes: tuple[MatrixNode, ...]) -> list[str]:
     """Return lines that compare each kind of processor with that of the first node."""
-    kinds: dict[Kind, list[str]] = {}
+    kinds: dict[ProcessorKind, list[str]] = {}
     for node in nodes:
         if node.machine and (kind := kind_of(node.machine.processor)):
             kinds.setdefault(kind, []).append(node.name)

@@ -52,7 +52,7 @@ async def _open(slow: bool, mosmon: bool, plain: bool, first: int, begin: View |
     from omview import commands
     from omview.first_frame import show_first
     from omview.keymap import in_force
-    from omview.saved_layouts import Memory
+    from omview.saved_layouts import SavedLayouts
 
     elsewhere = Elsewhere.host or Elsewhere.door
     async with (
@@ -61,7 +61,7 @@ async def _open(slow: bool, mosmon: bool, plain: bool, first: int, begin: View |
         contextlib.AsyncExitStack() as undo,
     ):
         places = find_paths()
-        memory = Memory.read(places.state / "face.json")
+        memory = SavedLayouts.read(places.state / "face.json")
         if begin is not None:
             memory.begin_with(begin)
         keys, signals, early = load_config(places.config).keys, _exit_signals(), None

@@ -12,7 +12,7 @@ from omcore.protocol.codec import from_json
 from omcore.simulator.ages import Ages
 from omcore.simulator.balance import BalancePlan, BalanceReport, simulate_balance
 from omcore.simulator.balancing_cluster import Outcome, Policy
-from omcore.simulator.gossip import Detection, Expected, Plan, Report, Split, simulate
+from omcore.simulator.gossip import Detection, Expected, GossipScenario, Report, Split, simulate
 from omcore.simulator.recording import Recording, ReplayReport, replay
 from omview.cli import progress
 from omview.cli.input_files import read_at_most
@@ -65,7 +65,7 @@ def gossip(
     MOSIX papers (2009). 10,000 nodes take some minutes and 3 GB of memory.
     """
     try:
-        plan = Plan(nodes, window, rounds, seed, loss, dead, split)
+        plan = GossipScenario(nodes, window, rounds, seed, loss, dead, split)
     except UsageError as error:
         raise click.UsageError(error.text) from error
     try:

@@ -12,7 +12,7 @@ from omcore.types import HardwareView, replace
 from omview import format as fmt
 from omview.dialogs.base import Dialog
 from omview.model.cluster import WINDOW_S, Metric
-from omview.widgets.charts.lines import ChartSeries, Mark, marks_of, token_of
+from omview.widgets.charts.lines import ChartSeries, MoveMark, marks_of, token_of
 from omview.widgets.charts.plot import Scale, draw
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Sheet
@@ -114,7 +114,7 @@ class ZoomDialog(Dialog[None]):
         sheet.ink(3, sheet.height - 2, [part for key, text in keys for part in ((key, "accent b"), (text, "muted"))])
         sheet.right(sheet.width - 3, sheet.height - 2, [("minutes", "faint")])
 
-    def _of_nodes(self, look: DrawContext, count: int) -> tuple[list[ChartSeries], int, float, tuple[Mark, ...]]:
+    def _of_nodes(self, look: DrawContext, count: int) -> tuple[list[ChartSeries], int, float, tuple[MoveMark, ...]]:
         """Return the nodes' chart lines, the index of the highlighted one, the seconds per value, and the moves."""
         nodes = sorted(look.view.nodes, key=lambda node: (node.number != look.node, -node.sample.load))[:MOST]
         columns = {node.number: look.columns(node, self.metric, count) for node in nodes}

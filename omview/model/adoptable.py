@@ -19,7 +19,7 @@ CURSOR_S, OTHERS_S = 30.0, 600.0  # how long a verdict is cached: for the select
 _OF_THE_ENGINE = frozenset(("no_root", "arch", "no_criu"))  # these hold for every process
 
 
-class Verdict(msgspec.Struct, frozen=True):
+class Adoptability(msgspec.Struct, frozen=True):
     """Whether a process can be adopted: the text and colour token for the `move?` column, and the reason."""
 
     word: str
@@ -32,20 +32,20 @@ class Verdict(msgspec.Struct, frozen=True):
         return self.word in ("yes", "loss")
 
 
-UNKNOWN = Verdict("?", "faint")
+UNKNOWN = Adoptability("?", "faint")
 
 
 class Adoptable:
     """A cache of the engine's verdicts on whether processes can be adopted."""
 
     def __init__(self) -> None:
-        self._known: dict[ProcKey, tuple[float, Verdict]] = {}
-        self._for_all: dict[int, Verdict | None] = {}  # by node
+        self._known: dict[ProcKey, tuple[float, Adoptability]] = {}
+        self._for_all: dict[int, Adoptability | None] = {}  # by node
 
-    def of(self, proc: ProcView, view: ClusterView) -> Verdict:
+    def of(self, proc: ProcView, view: ClusterView) -> Adoptability:
         """Return the current verdict for a process, or `UNKNOWN`."""
         if why := _plainly_not(proc, view):
-            return Verdict("no", "faint", why)
+            return Adoptability("no", "faint", why)
         return self._for_all.get(proc.key.node) or self._known.get(proc.key, (0.0, UNKNOWN))[1]
 
     def due(self, procs: Iterable[ProcView], view: ClusterView, now: float, *, cursor: bool) -> ProcKey | None:
@@ -61,11 +61,13 @@ class Adoptable:
         fatal = next((check for check in checks or () if check.fatal), None)
         loss = next((check for check in checks or () if check.loss), None)
         if fatal is not None:
-            verdict = Verdict("no", "muted", fmt.with_hint(fatal.text, fatal.hint), fatal.code not in _OF_THE_ENGINE)
+            verdict = Adoptability(
+                "no", "muted", fmt.with_hint(fatal.text, fatal.hint), fatal.code not in _OF_THE_ENGINE
+            )
         elif loss is not None:
-            verdict = Verdict("loss", "busy", loss.text, True)
+            verdict = Adoptability("loss", "busy", loss.text, True)
         else:
-            verdict = UNKNOWN if checks is None else Verdict("yes", "accent")
+            verdict = UNKNOWN if checks is None else Adoptability("yes", "accent")
         if fatal is None or fatal.code != "unreadable":
             self._for_all[key.node] = verdict if fatal is not None and not verdict.own else None
         self._known = {other: known for other, known in self._known.items() if other in alive}

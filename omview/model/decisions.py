@@ -104,7 +104,7 @@ def _names(entry: LogEntry, job: JobView) -> bool:
     return entry.event is not None and entry.event.subject.partition(" ")[0] == job_label(job)
 
 
-class Counts(msgspec.Struct, frozen=True):
+class DecisionCounts(msgspec.Struct, frozen=True):
     """The counts of decisions shown above the list on screen 6."""
 
     decisions: int
@@ -151,12 +151,12 @@ def chosen(every: Iterable[LogEntry], view: Views) -> tuple[LogEntry, ...]:
     return tuple(entry for entry in every if entry.decision is not None and (entry.what != "left") == (view == "moved"))
 
 
-def counts(decisions: Iterable[DecisionView]) -> Counts:
+def counts(decisions: Iterable[DecisionView]) -> DecisionCounts:
     """Count the balancers' decisions: in all, and by outcome (moved, left alone, move failed)."""
     some = list(decisions)
     moved = sum(one.dest is not None and not failed(one) for one in some)
     bad = sum(failed(one) for one in some)
-    return Counts(len(some), moved, len(some) - moved - bad, bad)
+    return DecisionCounts(len(some), moved, len(some) - moved - bad, bad)
 
 
 def failed(one: DecisionView) -> bool:

@@ -20,7 +20,7 @@ SPANS: tuple[tuple[str, float], ...] = (
 )
 
 
-class Mark(msgspec.Struct, frozen=True):
+class AxisLabel(msgspec.Struct, frozen=True):
     """A label on the time axis of the history chart."""
 
     column: int
@@ -37,11 +37,11 @@ def column_of(past: PastView, at: float) -> int:
     return int((at - past.start) // past.step_s)
 
 
-def marks(past: PastView, columns: int) -> list[Mark]:
+def marks(past: PastView, columns: int) -> list[AxisLabel]:
     """Return the times below the chart, about one per 20 columns, with the date if it spans more than two days."""
     long = columns * past.step_s > 48 * HOUR_S
     return [
-        Mark(column, fmt.day(moment(past, column)) if long else fmt.clock(moment(past, column), False))
+        AxisLabel(column, fmt.day(moment(past, column)) if long else fmt.clock(moment(past, column), False))
         for column in range(0, max(1, columns - 6), 20)
     ]
 

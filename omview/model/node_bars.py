@@ -60,7 +60,7 @@ DISPLAYS = {
 }
 
 
-class Group(msgspec.Struct, frozen=True):
+class NodeGroup(msgspec.Struct, frozen=True):
     """Nodes whose names differ only in their number."""
 
     prefix: str
@@ -73,7 +73,7 @@ class Group(msgspec.Struct, frozen=True):
         return f"{self.prefix}[{numbers[0]}-{numbers[-1]}]" if len(numbers) > 1 else self.nodes[0].name
 
 
-def groups(nodes: Iterable[NodeView]) -> list[Group]:
+def groups(nodes: Iterable[NodeView]) -> list[NodeGroup]:
     """Group neighbouring nodes with the same prefix, in their order."""
     found: list[tuple[str, list[NodeView]]] = []
     for node in nodes:
@@ -82,7 +82,7 @@ def groups(nodes: Iterable[NodeView]) -> list[Group]:
             found[-1][1].append(node)
         else:
             found.append((prefix, [node]))
-    return [Group(prefix, tuple(some)) for prefix, some in found]
+    return [NodeGroup(prefix, tuple(some)) for prefix, some in found]
 
 
 HEAT = (0.1, 0.3, 0.55, 0.8, 1.05, 1.5, 2.2)

@@ -244,7 +244,7 @@ _UNDER = {"": "", "├ ": "│ ", "└ ": "  "}
 # ---- rows
 
 
-class Row(msgspec.Struct, frozen=True):
+class ProcessCells(msgspec.Struct, frozen=True):
     """The formatted cells of a row in the process table. Pairs are (text, style)."""
 
     key: ProcKey
@@ -291,7 +291,7 @@ def see(procs: Iterable[ProcView], view: ClusterView, test: Test | None, jobs_on
     return found
 
 
-def row(seen: Seen, branch: str, names: Mapping[int, str], here: int | None, stale: bool = False) -> Row:
+def row(seen: Seen, branch: str, names: Mapping[int, str], here: int | None, stale: bool = False) -> ProcessCells:
     """Format a process as a table row. `here` is the node being listed, or None for all nodes."""
     proc, job = seen.proc, seen.job
     elsewhere = proc.key.pid == 0
@@ -302,7 +302,7 @@ def row(seen: Seen, branch: str, names: Mapping[int, str], here: int | None, sta
     away = job is not None and job.home != proc.key.node
     busy = "text b" if proc.cpu_percent >= 10 else quiet if proc.cpu_percent >= 1 else "faint"
     figures = "?" if stale else ""
-    return Row(
+    return ProcessCells(
         key=proc.key,
         job=job.id if job else None,
         sign=("~", "busy") if stale else job_sign(job, here),

@@ -88,7 +88,7 @@ def _outside(session: SessionView, nodes: dict[str, int], view: ClusterView) -> 
     return Hop(session.origin or session.came_by.far_address)
 
 
-class Group(msgspec.Struct, frozen=True):
+class SessionGroup(msgspec.Struct, frozen=True):
     """Sessions with the same user, node or origin."""
 
     name: str
@@ -96,13 +96,13 @@ class Group(msgspec.Struct, frozen=True):
     paths: tuple[Path, ...]
 
 
-def groups(every: Iterable[Path], by: GroupBy, view: ClusterView) -> tuple[Group, ...]:
+def groups(every: Iterable[Path], by: GroupBy, view: ClusterView) -> tuple[SessionGroup, ...]:
     """Return the sessions in groups sorted by name. Each group is sorted by origin, number of hops, then age."""
     found: dict[str, list[Path]] = {}
     for path in every:
         found.setdefault(_group_of(path, by, view), []).append(path)
     return tuple(
-        Group(name, _note(found[name], by), tuple(sorted(found[name], key=_order)))
+        SessionGroup(name, _note(found[name], by), tuple(sorted(found[name], key=_order)))
         for name in sorted(found, key=str.casefold)
     )
 

@@ -16,7 +16,7 @@ from omview.model.use import course
 from omview.screens.base import OmScreen
 from omview.widgets.bars import nice_top
 from omview.widgets.charts.area import LEFT, Axes, area_chart
-from omview.widgets.charts.lines import Mark, draw_marks
+from omview.widgets.charts.lines import MoveMark, draw_marks
 from omview.widgets.dots import ACROSS
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Sheet
@@ -105,5 +105,7 @@ def _chart(
     times = ("start", *(fmt.age(span_s * part / parts) for part in range(1, parts + 1)))
     chart = Region(area.x, area.y + 1, area.width, area.height - 1)
     rows = area_chart(sheet, chart, values, Axes(labels, times), colour)
-    marks = [Mark(min(1.0, one.age_s / span_s), "", fmt.cut_middle(one.node, 12), "move") for one in life.marks[::-1]]
+    marks = [
+        MoveMark(min(1.0, one.age_s / span_s), "", fmt.cut_middle(one.node, 12), "move") for one in life.marks[::-1]
+    ]
     draw_marks(sheet, area.x + LEFT, area.y, area.width - LEFT, rows + 1, marks)

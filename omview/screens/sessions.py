@@ -10,7 +10,7 @@ from omview.dialogs import session_actions
 from omview.model.cluster import node_name
 from omview.model.filters import SESSIONS
 from omview.model.process_rows import Filter
-from omview.model.session_groups import GROUPS, Group, GroupBy, Path, groups, in_words, paths, sums
+from omview.model.session_groups import GROUPS, GroupBy, Path, SessionGroup, groups, in_words, paths, sums
 from omview.model.terminals import way_back, without_terminal
 from omview.saved_layouts import State
 from omview.screens.base import bindings
@@ -68,7 +68,7 @@ class SessionScreen(FilteredScreen, PollingScreen):
         self.error = reason
         self.redraw()
 
-    def _groups(self) -> tuple[Group, ...]:
+    def _groups(self) -> tuple[SessionGroup, ...]:
         view = self.om.view
         hides = self.filter.hides
         return groups(filter(hides, self._paths()) if hides else self._paths(), self.by, view) if view else ()
@@ -158,7 +158,7 @@ class SessionScreen(FilteredScreen, PollingScreen):
         columns = drawing.plan(sheet.width)
         drawing.draw_head(sheet, y, columns, self.by)
         airy = sheet.height >= 46
-        lines: list[Group | Path | None] = []
+        lines: list[SessionGroup | Path | None] = []
         for group in self._groups():
             lines.append(group)
             lines.extend(group.paths)
@@ -174,7 +174,7 @@ class SessionScreen(FilteredScreen, PollingScreen):
         self.top = max(0, min(self.top, len(lines) - room))
         self.top = min(max(self.top, chosen - room + 1), max(0, chosen - 1))
         for row, line in enumerate(lines[self.top : self.top + room], y + 1):
-            if isinstance(line, Group):
+            if isinstance(line, SessionGroup):
                 drawing.draw_group(sheet, row, line)
             elif isinstance(line, Path):
                 at = line.session.key == self.key

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from omview import format as fmt
-from omview.model.decisions import Counts, LogEntry
+from omview.model.decisions import DecisionCounts, LogEntry
 from omview.widgets.sheet import Ink, Sheet, ink_width
 
 
-def counts_line(sheet: Sheet, y: int, total: Counts, shown: str) -> None:
+def counts_line(sheet: Sheet, y: int, total: DecisionCounts, shown: str) -> None:
     """Draw the counts of decisions, and which of them are listed."""
     ink: Ink = [(fmt.count(total.decisions, "decision"), "text b")]
     for number, word in ((total.moved, "moved automatically"), (total.left, "left alone")):

@@ -10,7 +10,7 @@ from omcore.language.fields import Seen
 from omcore.types import Check, Forecast, Movable, MovePlan
 from omview import format as fmt
 from omview.commands import by_id, key_for
-from omview.model.adoptable import Verdict
+from omview.model.adoptable import Adoptability
 from omview.model.cluster import job_label, job_sign, movable, move_share, node_name, running_moves
 from omview.model.parts import Families
 from omview.model.recent_usage import SPAN_S, Trails
@@ -37,7 +37,7 @@ class About(msgspec.Struct, frozen=True):
 
     seen: Seen
     plan: MovePlan | str | None  # or why there is none
-    verdict: Verdict  # applies only to processes outside jobs
+    verdict: Adoptability  # applies only to processes outside jobs
     trails: Trails
     output: Sequence[str]
 

@@ -22,7 +22,7 @@ OFF = 1.5
 """A move counts as matching its forecast if it is within this factor of it."""
 
 
-class Part(msgspec.Struct, frozen=True):
+class ExplanationSection(msgspec.Struct, frozen=True):
     """A section of the explanation: how many rows it needs and can use, and what draws it."""
 
     least: int
@@ -54,25 +54,35 @@ def draw_answer(sheet: Sheet, x: int, y: int, width: int, height: int, entry: Lo
             y += part.least + more
 
 
-def _parts(sheet: Sheet, x: int, width: int, entry: LogEntry, look: DrawContext) -> list[Part]:
+def _parts(sheet: Sheet, x: int, width: int, entry: LogEntry, look: DrawContext) -> list[ExplanationSection]:
     """Return the sections that have content, from top to bottom."""
     parts = []
     one = entry.decision
     move = move_of(entry, look.moves())
     if one is not None and one.considered:
         most = len(one.considered) + 2
-        parts.append(Part(min(most, 5), most, lambda y, rows: _draw_considered(sheet, x, y, width, rows, one, look), 2))
+        parts.append(
+            ExplanationSection(
+                min(most, 5), most, lambda y, rows: _draw_considered(sheet, x, y, width, rows, one, look), 2
+            )
+        )
     if one is not None and one.weighed:
         most = len(one.weighed) + 2
-        parts.append(Part(min(most, 4), most, lambda y, rows: _weighed(sheet, x, y, width, rows, one, look), 1))
+        parts.append(
+            ExplanationSection(min(most, 4), most, lambda y, rows: _weighed(sheet, x, y, width, rows, one, look), 1)
+        )
     if move is not None and move.total_s is not None:
-        parts.append(Part(4, 4, lambda y, rows: _draw_outcome(sheet, x, y, width, move), 0))
+        parts.append(ExplanationSection(4, 4, lambda y, rows: _draw_outcome(sheet, x, y, width, move), 0))
     around = _around(entry, width, look)
     if around:
         rows = CHART_ROWS + 2
-        parts.append(Part(rows, 3 * rows, lambda y, rows: _draw_around(sheet, x, y, width, rows - 2, around, look), 4))
+        parts.append(
+            ExplanationSection(
+                rows, 3 * rows, lambda y, rows: _draw_around(sheet, x, y, width, rows - 2, around, look), 4
+            )
+        )
     if one is not None and one.job is not None:
-        parts.append(Part(3, 3, lambda y, rows: _draw_overrides(sheet, x, y, width, one), 3))
+        parts.append(ExplanationSection(3, 3, lambda y, rows: _draw_overrides(sheet, x, y, width, one), 3))
     return parts
 
 

@@ -33,7 +33,7 @@ def lines(nodes: Sequence[NodeView], width: int, size: int) -> list[tuple[str, S
     return found
 
 
-class Plan(msgspec.Struct, frozen=True):
+class CellLayout(msgspec.Struct, frozen=True):
     """The heat map's layout: cell width, height including the title, and width of the summary at the right."""
 
     size: int
@@ -41,7 +41,7 @@ class Plan(msgspec.Struct, frozen=True):
     side: int
 
 
-def plan(nodes: Sequence[NodeView], width: int, room: int, smallest: int) -> Plan:
+def plan(nodes: Sequence[NodeView], width: int, room: int, smallest: int) -> CellLayout:
     """Return the layout with the largest cells in `SIZES[smallest:]`, with details and summary if they fit."""
     for size in SIZES[smallest:]:
         for below, side in ((10, SIDE + 2), (10, 0), (0, SIDE + 2), (0, 0)):
@@ -51,11 +51,13 @@ def plan(nodes: Sequence[NodeView], width: int, room: int, smallest: int) -> Pla
             rows = len(lines(nodes, width - 4 - side, size))
             rows = (rows + 1) // 2 if size == 1 else rows
             if rows < room - below:
-                return Plan(size, rows + 1, side)
-    return Plan(SIZES[-1], room, 0)
+                return CellLayout(size, rows + 1, side)
+    return CellLayout(SIZES[-1], room, 0)
 
 
-def heatmap(sheet: Sheet, y: int, nodes: Sequence[NodeView], look: DrawContext, display: Display, how: Plan) -> Grid:
+def heatmap(
+    sheet: Sheet, y: int, nodes: Sequence[NodeView], look: DrawContext, display: Display, how: CellLayout
+) -> Grid:
     """Draw the heat map, scrolled to the selected node. Return the grid of nodes, for the arrow keys."""
     width = sheet.width - 4 - how.side
     words = {5: "", 2: "in tenths   ", 1: "a node is half a cell   "}[how.size] if display.colour == "load" else ""

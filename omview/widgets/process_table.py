@@ -8,7 +8,7 @@ from functools import lru_cache
 import msgspec
 
 from omview import format as fmt
-from omview.model.process_rows import Row
+from omview.model.process_rows import ProcessCells
 from omview.widgets.sheet import Sheet
 
 # name, heading, width, right-aligned, sort order; listed in display order
@@ -57,7 +57,7 @@ _YIELDS_BELOW = {"state": 24, "disk": 48, "net": 48}  # the state costs little, 
 REASON_LEAST = 20  # free cells needed after a command to show why it cannot move
 
 
-class Place(msgspec.Struct, frozen=True):
+class PlacedColumn(msgspec.Struct, frozen=True):
     """One column: where it starts, how wide it is, and how to write it."""
 
     name: str
@@ -70,7 +70,7 @@ class Place(msgspec.Struct, frozen=True):
 
 def places(
     width: int, *, names: int, hidden: Collection[str] = HIDDEN, order: str = "", sums: bool = False
-) -> list[Place]:
+) -> list[PlacedColumn]:
     """Lay out the process table's columns. The sort column is always kept, and the command gets the rest."""
     gone = {"user": width < 70, "mem": width < 64}
     chosen = [name for name, *_ in _COLUMNS if (name not in hidden and not gone.get(name)) or name == order != "cpu"]
@@ -90,13 +90,13 @@ def places(
     for name, head, given, right, orders in _COLUMNS:
         if name in chosen:
             size = wide(name, given)
-            made.append(Place(name, head, x, size, right, orders))
+            made.append(PlacedColumn(name, head, x, size, right, orders))
             x += size + 2
-    made.append(Place("command", "command", x, max(0, width - x - 1), False, "command"))
+    made.append(PlacedColumn("command", "command", x, max(0, width - x - 1), False, "command"))
     return made
 
 
-def heads(sheet: Sheet, x0: int, y: int, columns: list[Place], order: str, reverse: bool) -> None:
+def heads(sheet: Sheet, x0: int, y: int, columns: list[PlacedColumn], order: str, reverse: bool) -> None:
     """Draw the names of the columns, with a marker at the one that sorts the list."""
     for column in columns:
         ordering = column.order == order and order != ""
@@ -111,7 +111,7 @@ def heads(sheet: Sheet, x0: int, y: int, columns: list[Place], order: str, rever
 
 
 @lru_cache(maxsize=256)  # most rows are the same as a second ago
-def drawn_row(width: int, columns: tuple[Place, ...], row: Row, ground: str, tag: str) -> Sheet:
+def drawn_row(width: int, columns: tuple[PlacedColumn, ...], row: ProcessCells, ground: str, tag: str) -> Sheet:
     """Render a process as a one-row sheet. `tag` is `+` if tagged, `!` if an alert marks it, an arrow if pinned."""
     sheet = Sheet(width, 1, ground)
     sheet.hit(0, 0, width, 1, "proc", row.key)

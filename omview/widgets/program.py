@@ -18,7 +18,7 @@ from omview.widgets.sheet import Ink, Sheet
 BAR = 12
 
 
-class Answer(msgspec.Struct, frozen=True):
+class VerdictLine(msgspec.Struct, frozen=True):
     """A line of "Can they move?": a verdict shared by some of a program's jobs."""
 
     mark: str
@@ -38,16 +38,16 @@ def can_move(members: Sequence[Seen]) -> tuple[int, int]:
     return sum(movable(job)[0] in ("yes", "loss") for job in jobs.values()), len(jobs)
 
 
-def answers(members: Sequence[Seen]) -> list[Answer]:
+def answers(members: Sequence[Seen]) -> list[VerdictLine]:
     """Return the jobs' move verdicts, most frequent first, followed by the count of processes outside jobs."""
     jobs = {seen.job.id: seen.job for seen in members if seen.job is not None}
     shared = Counter((movable(job)[0], "" if job.locked else job.why_not.rstrip(".")) for job in jobs.values())
     found = []
     for (word, why), count in shared.most_common():
         mark, spec = _MARKS.get(word, ("·", "faint"))
-        found.append(Answer(mark, spec, f"{count} {_WORDS.get(word, word)}{f': {why}' if why else ''}"))
+        found.append(VerdictLine(mark, spec, f"{count} {_WORDS.get(word, word)}{f': {why}' if why else ''}"))
     if strangers := sum(seen.job is None for seen in members):
-        found.append(Answer("·", "faint", f"{fmt.count(strangers, 'process', 'processes')} in no job"))
+        found.append(VerdictLine("·", "faint", f"{fmt.count(strangers, 'process', 'processes')} in no job"))
     return found
 
 

@@ -13,7 +13,7 @@ from omview.model.system_processes import BUSY_PERCENT, has_our_name
 from omview.widgets.sheet import Ink, Sheet
 
 
-class Program(msgspec.Struct, frozen=True):
+class ProgramGroup(msgspec.Struct, frozen=True):
     """A job, or all processes of one name and user on a node."""
 
     name: str
@@ -24,19 +24,19 @@ class Program(msgspec.Struct, frozen=True):
     job: JobView | None = None
 
 
-def of_job(job: JobView) -> Program:
-    """Convert a job to a `Program` row."""
-    return Program(job_label(job), job.user, job.node, job.cpu_percent, job.rss_bytes, job)
+def of_job(job: JobView) -> ProgramGroup:
+    """Convert a job to a `ProgramGroup` row."""
+    return ProgramGroup(job_label(job), job.user, job.node, job.cpu_percent, job.rss_bytes, job)
 
 
-def programs_on(view: ClusterView, nodes: Sequence[NodeView]) -> list[Program]:
+def programs_on(view: ClusterView, nodes: Sequence[NodeView]) -> list[ProgramGroup]:
     """Return what runs on these nodes, the busiest first."""
     numbers = {node.number for node in nodes}
     found = [of_job(job) for job in live_jobs(view) if job.node in numbers]
     for node in nodes:
         others = (one for one in (node.gauges and node.gauges.programs) or () if one.job is None)
         others = (one for one in others if one.cpu_percent >= BUSY_PERCENT or not has_our_name(one.name))
-        found += (Program(one.name, one.user, node.number, one.cpu_percent, one.rss_bytes) for one in others)
+        found += (ProgramGroup(one.name, one.user, node.number, one.cpu_percent, one.rss_bytes) for one in others)
     return sorted(found, key=lambda one: (-(one.cpu_percent or 0.0), one.name, one.job.id if one.job else ""))
 
 
@@ -46,7 +46,9 @@ def cpu_ink(percent: float | None) -> Ink:
     return [(text, "text"), ("%", "faint")] if text[-1].isdigit() else [(text, "faint"), (" ", "faint")]
 
 
-def program_line(sheet: Sheet, x: int, y: int, width: int, one: Program, view: ClusterView, here: int | None) -> None:
+def program_line(
+    sheet: Sheet, x: int, y: int, width: int, one: ProgramGroup, view: ClusterView, here: int | None
+) -> None:
     """Draw a program's symbol, name, user, CPU, memory and any unusual state; also its node if `here` is None."""
     sheet.put(x, y, *job_sign(one.job, here))
     end = x + width - (10 if width >= 50 else 7 if width >= 30 else 0)

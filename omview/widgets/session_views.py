@@ -10,7 +10,7 @@ from omcore.types import NodeState, ProcKey, SessionEvent, SessionView
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import job_sign, live_job, live_jobs, node_name
-from omview.model.session_groups import IDLE_S, Group, Path, Sums, addresses, in_front, through
+from omview.model.session_groups import IDLE_S, Path, SessionGroup, Sums, addresses, in_front, through
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Ink, Sheet, ink_width
 
@@ -19,7 +19,7 @@ MARKS = 6  # number of time labels below the strips
 ARROW = " → "
 
 
-class Plan(msgspec.Struct, frozen=True):
+class ColumnEdges(msgspec.Struct, frozen=True):
     """Column positions in the session table: the right edge for numbers, the left for text, -1 if omitted."""
 
     node: int
@@ -32,17 +32,17 @@ class Plan(msgspec.Struct, frozen=True):
     front: int
 
 
-def plan(width: int) -> Plan:
+def plan(width: int) -> ColumnEdges:
     """Return the layout of the session table for this width."""
     if width >= 130:
         path = min(60, width - 108)
-        return Plan(path + 3, path + 13, path + 29, path + 39, path + 46, path + 54, path + 63, path + 65)
+        return ColumnEdges(path + 3, path + 13, path + 29, path + 39, path + 46, path + 54, path + 63, path + 65)
     if width >= 100:
-        return Plan(-1, 38, 54, 64, 71, 78, -1, 80)
-    return Plan(-1, 29, -1, 46, 51, 58, -1, 60)
+        return ColumnEdges(-1, 38, 54, 64, 71, 78, -1, 80)
+    return ColumnEdges(-1, 29, -1, 46, 51, 58, -1, 60)
 
 
-def draw_head(sheet: Sheet, y: int, columns: Plan, by: str) -> None:
+def draw_head(sheet: Sheet, y: int, columns: ColumnEdges, by: str) -> None:
     """Draw the names of the columns."""
     sheet.put(2, y, "person and path" if by == "person" else f"{by}, person and path", "faint")
     for name, x in (("node", columns.node), ("tty", columns.tty), ("in front", columns.front)):
@@ -59,13 +59,15 @@ def draw_head(sheet: Sheet, y: int, columns: Plan, by: str) -> None:
             sheet.right(x, y, [(name, "faint")])
 
 
-def draw_group(sheet: Sheet, y: int, group: Group) -> None:
+def draw_group(sheet: Sheet, y: int, group: SessionGroup) -> None:
     """Draw the heading of a group."""
     x = sheet.put(2, y, fmt.cut_middle(group.name, 24), "text b") + 2
     sheet.put(x, y, fmt.cut(group.note, sheet.width - x - 2), "faint")
 
 
-def draw_path(sheet: Sheet, y: int, columns: Plan, path: Path, look: DrawContext, by: str, *, chosen: bool) -> None:
+def draw_path(
+    sheet: Sheet, y: int, columns: ColumnEdges, path: Path, look: DrawContext, by: str, *, chosen: bool
+) -> None:
     """Draw one session of the list."""
     one = path.session
     if chosen:

@@ -17,13 +17,13 @@ from omcore.capture.outsider import join_pod
 from omcore.config import Config
 from omcore.host.linux.net.sockets import Sock
 from omcore.preflight.file_positions import SharedPosition
-from omcore.preflight.job_facts import Findings, Held
-from omcore.preflight.surroundings import End, Holder, Surroundings
+from omcore.preflight.job_facts import Findings, Holding
+from omcore.preflight.surroundings import PipePeer, StreamTarget, Surroundings
 from omcore.types import replace
 
 ENGINE = Adopter(pid=700, uid=0, arch="x86_64", has_criu=True)
-TTY = End("tty", "/dev/pts/3", 6, "8803:1a")
-PIPE, OTHER_PIPE = End("pipe", "pipe:[50]", 50), End("pipe", "pipe:[51]", 51)
+TTY = StreamTarget("tty", "/dev/pts/3", 6, "8803:1a")
+PIPE, OTHER_PIPE = StreamTarget("pipe", "pipe:[50]", 50), StreamTarget("pipe", "pipe:[51]", 51)
 
 
 def surroundings(**more: Any) -> Surroundings:
@@ -136,7 +136,7 @@ def test_an_editor_of_a_file_called_omview_is_no_engine() -> None:
 
 def test_output_into_a_file_is_a_loss_only_if_that_travels() -> None:
     def losses(path):
-        ends = (End("null", "/dev/null"), End("file", path), End("null", "/dev/null"))
+        ends = (StreamTarget("null", "/dev/null"), StreamTarget("file", path), StreamTarget("null", "/dev/null"))
         return [check.code for check in replaceable(surroundings(ends=ends), Findings(4242)) if check.loss]
 
     assert (losses("/home/ana/log"), losses("/tmp/log")) == ([], ["stdio_file"])
@@ -185,11 +185,11 @@ def test_members_of_containers_only_when_they_are_meant() -> None:
         ("bits32", {"bits32": True}),
         ("seccomp", {"seccomp": True}),
         ("limit", {"limits": (("RLIMIT_AS", 1 << 20),)}),
-        ("stdio", {"ends": (TTY, End("other", "socket:[9]"), TTY)}),
+        ("stdio", {"ends": (TTY, StreamTarget("other", "socket:[9]"), TTY)}),
         ("terminal", {"terminals": ("/dev/pts/9",)}),
         ("fifo", {"fifos": (("/tmp/fifo", "cat 9"),)}),
         ("pipe", {"ends": (PIPE, TTY, TTY), "both": (50,)}),
-        ("pipe_outside", {"outside": {77: [Holder(9, "cat", True)]}}),
+        ("pipe_outside", {"outside": {77: [PipePeer(9, "cat", True)]}}),
         ("output_turns", {"turns": (SharedPosition("/tmp/log", "bash 9", reads=False),)}),
     ],
 )
@@ -198,7 +198,7 @@ def test_where_no_deputy_can_stand(code: str, more: dict[str, Any]) -> None:
 
 
 def test_what_cannot_be_twice_for_a_moment() -> None:
-    found = Findings(4242, locks=[Held("sleep 4242", "/tmp/lock")])
+    found = Findings(4242, locks=[Holding("sleep 4242", "/tmp/lock")])
     found.sockets.append(Sock("sleep 4242", "unix", local="@door"))
     found.sockets.append(Sock("sleep 4242", "tcp", "listen", "0.0.0.0:80", port=80))
     found.directories.append("/run/user/0")
@@ -212,14 +212,14 @@ def test_what_cannot_be_twice_for_a_moment() -> None:
 
 def test_a_neighbour_in_a_pipeline_is_fine() -> None:
     middle = surroundings(
-        ends=(PIPE, OTHER_PIPE, TTY), outside={50: [Holder(8, "seq", False)], 51: [Holder(9, "cat", True)]}
+        ends=(PIPE, OTHER_PIPE, TTY), outside={50: [PipePeer(8, "seq", False)], 51: [PipePeer(9, "cat", True)]}
     )
     assert list(replaceable(middle, Findings(4242))) == []
     assert (middle.tty_fds, middle.pipe_fds) == ((2,), (0, 1))
 
 
 def test_two_streams_of_one_pipe_are_one() -> None:
-    both = surroundings(ends=(End("null", "/dev/null"), PIPE, PIPE))
+    both = surroundings(ends=(StreamTarget("null", "/dev/null"), PIPE, PIPE))
     assert both.pipe_fds == (1,)
     relay = relay_state([], describe(both, ""))
     assert relay["inodes"] == [0, 50, 0]
@@ -229,8 +229,8 @@ def test_two_streams_of_one_pipe_are_one() -> None:
 
 
 def test_output_to_a_file_of_others_goes_through_a_pipe() -> None:
-    log = End("output", "/tmp/log", 60, "tmp/log")
-    siblings = surroundings(ends=(End("null", "/dev/null"), log, log))
+    log = StreamTarget("output", "/tmp/log", 60, "tmp/log")
+    siblings = surroundings(ends=(StreamTarget("null", "/dev/null"), log, log))
     assert list(replaceable(siblings, Findings(4242))) == []
     assert relay_state([], describe(siblings, ""))["inodes"] == [0, "tmp/log", 0]
 

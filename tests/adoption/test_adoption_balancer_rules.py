@@ -8,10 +8,10 @@ import pytest
 
 from omcore.adoption.balancer_rules import TALKS, why_not_adopted, why_stays, why_worker_stays
 from omcore.config import Config
-from omcore.preflight.surroundings import End, Holder, Surroundings
+from omcore.preflight.surroundings import PipePeer, StreamTarget, Surroundings
 from omcore.types import Check, replace
 
-NULL = End("null")
+NULL = StreamTarget("null")
 PLAIN = Surroundings(7, name="awk", group=7, group_path="/user.slice/user-1000.slice/user@1000.service/tmux.scope")
 
 
@@ -28,8 +28,11 @@ def test_a_busy_program_of_a_person_is_taken() -> None:
         ({"group_path": "/htcondor/slot1"}, "batch"),
         ({"nice": -1}, "priority"),
         ({"sockets": True}, "socket"),
-        ({"ends": (End("tty"), NULL, NULL), "tty_group": 7}, "foreground"),
-        ({"ends": (End("pipe", inode=3), NULL, NULL), "outside": {3: [Holder(6, "sh", True)]}}, "shares its input"),
+        ({"ends": (StreamTarget("tty"), NULL, NULL), "tty_group": 7}, "foreground"),
+        (
+            {"ends": (StreamTarget("pipe", inode=3), NULL, NULL), "outside": {3: [PipePeer(6, "sh", True)]}},
+            "shares its input",
+        ),
         ({"worker": True}, "worker of a pool"),
         ({"stays": True}, "OMVIEW_STAY"),
         ({"traffic_bytes": 1 << 30}, "reads and writes"),

@@ -23,7 +23,7 @@ from omcore.handoff import messages as handoff
 from omcore.handoff.inputs import Received
 from omcore.handoff.records import CopyState, End, Epoch, How
 from omcore.host.sensors.host import HostSensor
-from omcore.keys.guard import Verdict
+from omcore.keys.guard import MessageVerdict
 from omcore.keys.keys import generate_cluster_key, generate_node_key
 from omcore.keys.passes import Grant, Role, sign
 from omcore.keys.tokens import split_address
@@ -117,7 +117,7 @@ async def test_a_member_that_passes_on_forged_entries_is_refused_and_counted(ash
         with pytest.raises(OmError):
             await birch.node.calls.ask(ash.node.me, news, messages.Nothing, 5)
     assert roster.digest() == before
-    assert ash.node.guard.dropped[birch.node.me, Verdict.MALFORMED] == 4
+    assert ash.node.guard.dropped[birch.node.me, MessageVerdict.MALFORMED] == 4
 
 
 def test_for_a_job_that_is_not_its_a_member_moves_ends_and_starts_nothing() -> None:
@@ -198,7 +198,7 @@ async def test_a_member_speaks_for_nobody_else(ash: Engine, birch: Engine, cedar
     for data in (b"\0B" + bytes(10**5), b"\0M" + b"\xff" * 50, bytes((1,)) + b"\xc1"):
         birch.node.transport.send(ash.node.me, data)
     await birch.node.calls.ask(ash.node.me, messages.AskJobs(), messages.Jobs, 5)
-    assert ash.node.guard.dropped[birch.node.me, Verdict.MALFORMED] == 3
+    assert ash.node.guard.dropped[birch.node.me, MessageVerdict.MALFORMED] == 3
     await ash.names("ash", "birch", "cedar")
 
 

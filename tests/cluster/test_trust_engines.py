@@ -13,7 +13,7 @@ from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import NotTrusted
 from omcore.handoff.messages import Go
 from omcore.handoff.records import FIRST
-from omcore.keys.guard import BAD_LIMIT, Verdict
+from omcore.keys.guard import BAD_LIMIT, MessageVerdict
 from omcore.protocol import messages
 from omcore.types import JobId, ProcKey
 from tests.support.engines.kit import Engine
@@ -50,7 +50,7 @@ async def test_a_look_member_sees_figures_and_orders_nothing(ash: Engine, birch:
     for message in (Go(job=JobId("0" * 32), epoch=FIRST), messages.StreamSignal(JobId("0" * 32), 1, 9)):
         birch.node.post(ash.node.me, message)
     await birch.node.calls.ask(ash.node.me, messages.AskRoster(0), messages.RosterPage, 5.0)
-    assert ash.node.guard.dropped[birch.node.me, Verdict.ROLE] == 2  # the signal was refused by its own engine
+    assert ash.node.guard.dropped[birch.node.me, MessageVerdict.ROLE] == 2  # the signal was refused by its own engine
 
 
 async def test_a_look_member_is_not_cut_off_for_its_owners_commands(ash: Engine, birch: Engine) -> None:

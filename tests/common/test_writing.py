@@ -35,7 +35,7 @@ def nearly_full_disk(monkeypatch):
 
 def test_a_checkpoint_image_that_does_not_fit_is_an_error(tmp_path, nearly_full_disk):
     with pytest.raises(OSError, match="No space"):
-        changes.assemble(changes.Plan([("0.img", 20)], 0, 1, [0]), [bytes(20)], tmp_path, 20)
+        changes.assemble(changes.BlockMap([("0.img", 20)], 0, 1, [0]), [bytes(20)], tmp_path, 20)
 
 
 def test_a_journal_that_cannot_be_preallocated_is_an_error(tmp_path, nearly_full_disk):

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from omcore.decisions.balancer import Balancer
 from omcore.decisions.config import BalanceConfig
 from omcore.decisions.facts import Candidate, Here, Seen
-from omcore.decisions.offers import Answer, Offer, Refusal
+from omcore.decisions.offers import Offer, OfferReply, Refusal
 from omcore.decisions.outputs import Ask, Cancel, Decision, Move, Output
 from omcore.types import JobId, Thought, replace
 
@@ -45,7 +45,7 @@ IDLE = (Seen(1, 0.0, 1.0), Seen(2, 0.0, 1.0))
 def test_asks_first_and_moves_on_a_yes() -> None:
     balancer = loaded(2.0)
     (ask,) = asks(balancer.tick(HERE, IDLE, [job(1), job(2)], 1.0))
-    said, move = balancer.answered(Answer(ask.job, ask.dest, 1.0), 1.1)
+    said, move = balancer.answered(OfferReply(ask.job, ask.dest, 1.0), 1.1)
     assert move == Move(ask.job, ask.dest)
     assert isinstance(said, Decision)
     assert (said.job, said.dest) == (ask.job, ask.dest)
@@ -57,9 +57,9 @@ def test_asks_first_and_moves_on_a_yes() -> None:
 def test_a_no_is_followed_by_the_next_node_and_then_by_a_reason() -> None:
     balancer = loaded(2.0)
     (first,) = asks(balancer.tick(HERE, IDLE, [job(1)], 1.0))
-    (second,) = asks(balancer.answered(Answer(first.job, first.dest, 3.0, Refusal.LOAD), 1.1))
+    (second,) = asks(balancer.answered(OfferReply(first.job, first.dest, 3.0, Refusal.LOAD), 1.1))
     assert second.dest != first.dest
-    (said,) = balancer.answered(Answer(second.job, second.dest, 3.0, Refusal.FULL), 1.2)
+    (said,) = balancer.answered(OfferReply(second.job, second.dest, 3.0, Refusal.FULL), 1.2)
     assert isinstance(said, Decision)
     assert said.dest is None
     assert {one.why for one in said.considered} == {Refusal.LOAD.value, Refusal.FULL.value}
@@ -72,14 +72,14 @@ def test_a_job_that_nobody_may_take_is_not_asked_for_each_second() -> None:
         found = asks(balancer.tick(HERE, IDLE[:1], [job(1)], float(second)))
         assert bool(found) is may_ask, second
         for ask in found:
-            balancer.answered(Answer(ask.job, ask.dest, 0.0, Refusal.USER), float(second))
+            balancer.answered(OfferReply(ask.job, ask.dest, 0.0, Refusal.USER), float(second))
 
 
 def test_what_a_node_answered_counts_until_its_news_are_younger() -> None:
     balancer = loaded(2.0)
     only = (Seen(1, 0.0, 1.0),)
     (ask,) = asks(balancer.tick(HERE, only, [job(1)], 1.0))
-    balancer.answered(Answer(ask.job, 1, 3.0, Refusal.LOAD), 1.1)
+    balancer.answered(OfferReply(ask.job, 1, 3.0, Refusal.LOAD), 1.1)
     assert not asks(balancer.tick(HERE, (Seen(1, 0.0, 2.0),), [job(1)], 2.0))
     assert asks(balancer.tick(HERE, (Seen(1, 0.0, 0.5),), [job(1)], 5.0))
 
@@ -90,15 +90,15 @@ def test_silence_is_a_no_and_its_late_yes_is_cancelled() -> None:
     outputs = balancer.tick(HERE, IDLE[:1], [job(1)], 1.0 + CONFIG.answer_s)
     assert Cancel(ask.job, 1) in outputs
     balancer.forget(ask.job)
-    assert balancer.answered(Answer(ask.job, 1, 0.0), 9.0) == [Cancel(ask.job, 1)]
+    assert balancer.answered(OfferReply(ask.job, 1, 0.0), 9.0) == [Cancel(ask.job, 1)]
 
 
 def test_a_second_yes_from_another_node_moves_nothing() -> None:
     balancer = loaded(2.0)
     (ask,) = asks(balancer.tick(HERE, IDLE, [job(1)], 1.0))
-    balancer.answered(Answer(ask.job, ask.dest, 1.0), 1.1)
+    balancer.answered(OfferReply(ask.job, ask.dest, 1.0), 1.1)
     other = 3 - ask.dest
-    assert balancer.answered(Answer(ask.job, other, 1.0), 1.2) == [Cancel(ask.job, other)]
+    assert balancer.answered(OfferReply(ask.job, other, 1.0), 1.2) == [Cancel(ask.job, other)]
 
 
 def test_a_burst_sends_half_of_what_is_too_much() -> None:
@@ -113,7 +113,7 @@ def test_what_is_leaving_is_not_counted_again() -> None:
     nodes = tuple(Seen(number, 0.0, 1.0) for number in range(1, 9))
     first = asks(balancer.tick(HERE, nodes, jobs, 1.0))
     for ask in first:
-        balancer.answered(Answer(ask.job, ask.dest, 1.0), 1.0)
+        balancer.answered(OfferReply(ask.job, ask.dest, 1.0), 1.0)
     left = [one for one in jobs if one.id not in {ask.job for ask in first}]
     assert len(first) == 2
     assert not asks(balancer.tick(HERE, nodes, left, 1.5))
@@ -125,7 +125,7 @@ def test_a_job_that_is_on_its_way_but_still_runs_here_is_not_counted_against_the
     for second in range(1, 20):  # a slow machine: for so long nothing is frozen
         for ask in asks(balancer.tick(HERE, (Seen(1, float(len(gone)), 0.5),), jobs, float(second))):
             gone.add(ask.job)
-            balancer.answered(Answer(ask.job, ask.dest, float(len(gone))), float(second))
+            balancer.answered(OfferReply(ask.job, ask.dest, float(len(gone))), float(second))
         balancer.measure(4.0, {one.id: one.load for one in jobs})
     assert len(gone) == 2
 
@@ -137,7 +137,7 @@ def test_the_work_of_moving_is_no_reason_to_move_more() -> None:
         left = jobs[moved:]
         for ask in asks(balancer.tick(HERE, (Seen(1, float(moved), 0.5),), left, float(second))):
             moved += 1
-            balancer.answered(Answer(ask.job, ask.dest, float(moved)), float(second))
+            balancer.answered(OfferReply(ask.job, ask.dest, float(moved)), float(second))
         balancer.measure(len(left) + 5.0, {one.id: one.load for one in left})  # so much do dumps and copies take
     assert moved == 2
 
@@ -188,7 +188,7 @@ def test_a_job_that_cannot_be_moved_is_let_be_for_longer_each_time() -> None:
             now += 0.5
             balancer.measure(2.0, {})
         waits.append(now - began)
-        balancer.answered(Answer(asked[0].job, asked[0].dest, 0.0), now)
+        balancer.answered(OfferReply(asked[0].job, asked[0].dest, 0.0), now)
         balancer.ended(asked[0].job, False, now)
     assert waits == [0.0, 5.0, 10.0, 20.0]
 
@@ -288,7 +288,7 @@ def test_whatever_comes_no_job_is_promised_to_two_nodes(steps: list[tuple[str, f
             outputs = balancer.tick(HERE, nodes, [job(at) for at in range(number)], now)
         elif what in ("yes", "no") and name in asked:
             refusal = None if what == "yes" else Refusal.LOAD
-            outputs = balancer.answered(Answer(name, asked[name], 1.0, refusal), now)
+            outputs = balancer.answered(OfferReply(name, asked[name], 1.0, refusal), now)
         elif what == "ended":
             balancer.ended(name, bool(value), now)
             moving.discard(name)

@@ -12,13 +12,13 @@ from hypothesis.strategies import binary, integers, lists, sampled_from, text
 
 from omcore.engine.agentless import machine, parse
 from omcore.engine.agentless.machine import NONSENSE, Gauge, Rows
-from omcore.engine.agentless.parse import Machine, Names, ToldHost
+from omcore.engine.agentless.parse import MachineFacts, ProcessNames, ToldHost
 from omcore.errors import PeerUnreachable
 from omcore.host.linux.proc import PAGE_BYTES
 from omcore.host.sensors.session_scan import SessionSensor
 from omcore.types import Connection
 
-FACTS = Machine(2, 4096, "Linux 6.1 x86_64", "little", "10.0.0.7 50000 10.0.0.1 22")
+FACTS = MachineFacts(2, 4096, "Linux 6.1 x86_64", "little", "10.0.0.7 50000 10.0.0.1 22")
 STAT = "{pid} ({comm}) {state} {ppid} {pid} {pid} {tty} {pid} 0 0 0 0 0 {ticks} 0 0 0 20 0 1 0 {start} 1000000 {pages}"
 LOAD = [
     "/proc/stat:cpu  100 0 0 900 0 0 0 0 0 0",
@@ -102,7 +102,7 @@ def test_a_list_tells_what_changed_and_cleans_every_name() -> None:
     assert gone == ()
     stats = parse.processes([line(7, ticks=100), line(9)], 4096)
     assert rows.unknown(stats) == [9]
-    changed, gone = rows.update(stats, Names(), 12.0)
+    changed, gone = rows.update(stats, ProcessNames(), 12.0)
     assert [(row.key.pid, row.cpu_percent) for row in changed] == [(7, 50.0), (9, 0.0)]
     assert changed[0].command == "vi \\x1b]0;x\\x07"
     assert [key.pid for key in gone] == [8]
@@ -110,8 +110,8 @@ def test_a_list_tells_what_changed_and_cleans_every_name() -> None:
 
 def test_a_pid_that_is_used_again_is_another_process() -> None:
     rows = Rows(3)
-    rows.update(parse.processes([line(7, start=9)], 4096), Names(), 10.0)
-    changed, gone = rows.update(parse.processes([line(7, start=11)], 4096), Names(), 12.0)
+    rows.update(parse.processes([line(7, start=9)], 4096), ProcessNames(), 10.0)
+    changed, gone = rows.update(parse.processes([line(7, start=11)], 4096), ProcessNames(), 12.0)
     assert ([row.key.start for row in changed], [key.start for key in gone]) == ([11], [9])
 
 
@@ -161,7 +161,7 @@ def test_whatever_is_said_it_is_understood_or_refused(lines: list[str]) -> None:
         Gauge(FACTS).read,
         lambda lines: parse.processes(lines, 4096),
         parse.names,
-        ToldHost({}, Names(), "little", 0.0).hear,
+        ToldHost({}, ProcessNames(), "little", 0.0).hear,
     ):
         with contextlib.suppress(*NONSENSE):
             read(lines)
@@ -169,8 +169,8 @@ def test_whatever_is_said_it_is_understood_or_refused(lines: list[str]) -> None:
 
 def test_a_process_gets_its_new_name_after_exec() -> None:
     rows = Rows(3)
-    rows.update(parse.processes([line(7, "sh")], 4096), Names(), 10.0)
-    changed, _ = rows.update(parse.processes([line(7, "sleep")], 4096), Names(), 12.0)
+    rows.update(parse.processes([line(7, "sh")], 4096), ProcessNames(), 10.0)
+    changed, _ = rows.update(parse.processes([line(7, "sleep")], 4096), ProcessNames(), 12.0)
     assert [row.name for row in changed] == ["sleep"]
 
 
@@ -183,5 +183,5 @@ async def test_a_machine_that_came_back_is_reported_lost_again(monkeypatch: pyte
     monkeypatch.setattr(machine, "AGAIN_S", (0.0, 0.0))
     monkeypatch.setattr(machine, "SOON_S", 0.0)
     with pytest.raises(asyncio.CancelledError):
-        await machine.Machine(1, "ash", "ash", lambda kind, _: events.append(kind)).run()
+        await machine.WatchedMachine(1, "ash", "ash", lambda kind, _: events.append(kind)).run()
     assert events == ["lost", "back", "lost"]

@@ -13,7 +13,7 @@ from omcore.common import stored
 from omcore.errors import ConfigError, OmError, UsageError
 from omcore.monitor.history import FILE, Figures, HistoryFile
 from omcore.types import JobId, JobState, replace
-from omview.saved_layouts import Memory, View
+from omview.saved_layouts import SavedLayouts, View
 from tests.support.engines.kit import Engine, attached, ended, meet, spec, until
 
 pytestmark = pytest.mark.io
@@ -89,12 +89,12 @@ def test_history_goes_on_after_another_version(tmp_path: Path, change: str, asid
 def test_two_apps_keep_each_others_views(tmp_path: Path) -> None:
     path, view = tmp_path / "face.json", View("cluster", {})
     path.write_text("{")
-    Memory(path, views={"old": view}).save()
-    one, two = Memory.read(path), Memory.read(path)
+    SavedLayouts(path, views={"old": view}).save()
+    one, two = SavedLayouts.read(path), SavedLayouts.read(path)
     one.views, two.views["two"] = {"one": view}, view
     one.save()
     two.save()
-    assert set(Memory.read(path).views) == {"one", "two"}
+    assert set(SavedLayouts.read(path).views) == {"one", "two"}
     assert "face.json is damaged" in stored.warnings(tmp_path)[0]
 
 

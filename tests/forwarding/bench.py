@@ -15,7 +15,7 @@ import pytest
 from omcore.capture import pod_processes
 from omcore.capture.tracing.agent import DescriptorPasser
 from omcore.forwarding import fuse, holdings
-from omcore.forwarding.call_connection import Call, CallConnection
+from omcore.forwarding.call_connection import CallConnection, DeputyCall
 from omcore.forwarding.fuse_nodes import STAT
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.call_numbers import X86_64
@@ -155,7 +155,7 @@ class Asked(NamedTuple):
     cancels: bool
 
     def is_a(self, name):
-        return self.number == Call(name).number
+        return self.number == DeputyCall(name).number
 
     def answer(self, result, data=b""):
         return _ANSWER.pack(self.serial, result, self.slot, len(data)) + data

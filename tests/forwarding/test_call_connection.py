@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from omcore.forwarding import call_connection, errands, network_files, relays, sockets
-from omcore.forwarding.call_connection import OUT, Call
+from omcore.forwarding.call_connection import OUT, DeputyCall
 from omcore.forwarding.network_files import CHANGED, HEARD, NOTED, READ, NetworkFiles
 from omcore.forwarding.relays import Relays
 from tests.forwarding.bench import Bench, Deputy
@@ -35,18 +35,18 @@ def ask(deputy, call):
 
 
 def test_numbers_are_passed_as_they_are_and_bytes_by_their_place(deputy):
-    ask(deputy, Call("renameat", -100, b"old", 5, b"new"))
+    ask(deputy, DeputyCall("renameat", -100, b"old", 5, b"new"))
     (call,) = deputy.calls()
     assert (call.arguments, call.data) == ([-100, 0, 5, 4, 0, 0], b"old\0new\0")
 
 
 def test_a_call_that_does_not_fit_the_deputys_buffer_fails_here():
     with pytest.raises(OSError, match="too long"):
-        Call("write", 3, bytes(136 << 10))
+        DeputyCall("write", 3, bytes(136 << 10))
 
 
 def test_an_answer_is_delivered_when_it_is_whole_and_only_once(deputy):
-    answers = ask(deputy, Call("read", 3, OUT, 4))
+    answers = ask(deputy, DeputyCall("read", 3, OUT, 4))
     whole = deputy.calls()[0].answer(4, b"data")
     for piece, expected in [(whole[:-1], []), (whole[-1:] + whole, [(4, b"data")])]:
         deputy.sock.sendall(piece)
@@ -56,15 +56,15 @@ def test_an_answer_is_delivered_when_it_is_whole_and_only_once(deputy):
 
 def test_a_call_without_an_answer_is_not_sent_while_the_server_is_paused(deputy):
     deputy.line.paused = True
-    assert (deputy.line.tell(Call("usage", b"1")), deputy.calls()) == (False, [])
+    assert (deputy.line.tell(DeputyCall("usage", b"1")), deputy.calls()) == (False, [])
     deputy.line.paused = False
-    assert deputy.line.tell(Call("usage", b"2"))
+    assert deputy.line.tell(DeputyCall("usage", b"2"))
     assert ([call.data for call in deputy.calls()], deputy.line.idle) == ([b"2\0"], True)
 
 
 def test_calls_that_wait_take_turns_without_their_callers_noticing(bench, deputy):
     bench.set_clock(call_connection)
-    answers = [ask(deputy, Call("read", fd, OUT, 1, blocks=True)) for fd in range(209)]
+    answers = [ask(deputy, DeputyCall("read", fd, OUT, 1, blocks=True)) for fd in range(209)]
     for resting, resumed in [(0, 208), (1, 0)]:
         (interruption,) = [call for call in deputy.calls() if call.cancels]
         assert interruption.arguments[0] == resting
@@ -104,7 +104,7 @@ def noting(bench, deputy, kind, path):
 
 def test_the_job_looks_at_a_changed_file_before_the_workers_next_message(bench, deputy):
     flags = noting(bench, deputy, CHANGED, "/nfs/result")
-    ask(deputy, Call("write", 3, b"done", 4))
+    ask(deputy, DeputyCall("write", 3, b"done", 4))
     *looks, message = deputy.calls()
     assert [call.data for call in (*looks, message)] == [b"/nfs\0", b"/nfs/result\0", b"done\0"]
     for look in looks:
@@ -129,7 +129,7 @@ def test_only_a_message_waits_until_the_files_open_for_reading_are_fresh(bench, 
     with open(path := bench.path / "input", "w+b") as file:
         bench.child(file)
     noting(bench, deputy, READ, path)
-    answers = ask(deputy, Call(name, 3, OUT, 1))
+    answers = ask(deputy, DeputyCall(name, 3, OUT, 1))
     deputy.answer(*deputy.calls(), result)
     assert bool(answers) is not held
     for look in deputy.calls():

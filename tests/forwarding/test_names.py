@@ -10,9 +10,9 @@ import pytest
 
 from omcore.capture import pod_processes
 from omcore.forwarding import foreign, fuse, recall
-from omcore.forwarding.fuse_names import Names
-from omcore.forwarding.fuse_nodes import Tree
-from omcore.forwarding.recall import Held, Recall
+from omcore.forwarding.fuse_names import FuseNames
+from omcore.forwarding.fuse_nodes import FuseNodes
+from omcore.forwarding.recall import NeedsRecall, Recall
 from tests.forwarding.bench import Bench, call_line, request, stat_of, waiting
 
 ME, OTHER = 1000, 1001
@@ -30,9 +30,9 @@ class Tmp:
 
     def __init__(self, bench, mode=stat.S_IFREG, owner=ME):
         bench.patch(os, "getuid", lambda: ME)
-        self.pid, tree, self.recall = bench.child(), Tree(), Recall()
+        self.pid, tree, self.recall = bench.child(), FuseNodes(), Recall()
         device, self.kernel = bench.pair()
-        self.handlers = Names(tree, self.recall, fuse.Device(device.fileno())).handlers()
+        self.handlers = FuseNames(tree, self.recall, fuse.Device(device.fileno())).handlers()
         self.top = tree.root.children[b"tmp"]
         self.file = tree.found(self.top, b"file", stat_of(mode, owner)[1])
 
@@ -70,7 +70,7 @@ def test_stat_shows_the_true_owner_and_the_kernel_does_not_keep_it(bench, by_han
 
 def test_a_named_pipe_waits_for_the_jobs_node_and_fails_if_that_is_waived(bench):
     tmp, body = Tmp(bench), struct.pack("<I12x", stat.S_IFIFO) + b"pipe\0"
-    with pytest.raises(Held):
+    with pytest.raises(NeedsRecall):
         tmp.ask(fuse.MKNOD, body, node=tmp.top)
     tmp.recall.waive(vital=True)
     assert tmp.ask(fuse.MKNOD, body, node=tmp.top) == errno.EOPNOTSUPP

@@ -12,7 +12,7 @@ from omcore.errors import RemoteProtocolError
 from omcore.gossip import codec
 from omcore.gossip.config import GossipConfig
 from omcore.gossip.gossip import Gossip
-from omcore.gossip.messages import Kind, Message, Record, Status, pack, unpack
+from omcore.gossip.messages import LivenessReport, Message, ProbeKind, Status, pack, unpack
 from omcore.gossip.outputs import NodeJoined, NodeLeft, Output, Send
 from omcore.types import LoadSample, NodeState
 
@@ -25,8 +25,8 @@ def gossip(me: int = 0, n: int = 3) -> Gossip:
     return made
 
 
-def hello(incarnation: int = 1, *records: Record) -> bytes:
-    return pack(Message(Kind.NEWS, incarnation, records=records))
+def hello(incarnation: int = 1, *records: LivenessReport) -> bytes:
+    return pack(Message(ProbeKind.NEWS, incarnation, records=records))
 
 
 def window(number: int, serial: int = 1) -> bytes:
@@ -49,12 +49,12 @@ def test_view_tells_up_stale_and_lost_apart() -> None:
     g.receive(window(1), 1, 1.0)
     assert g.view(2.0)[1][:2] == (1, NodeState.UP)
     assert g.view(2.0)[1][3] == pytest.approx(1.0)
-    g.receive(hello(1, Record(Status.DEAD, 2, 1, 1)), 1, 2.0)
+    g.receive(hello(1, LivenessReport(Status.DEAD, 2, 1, 1)), 1, 2.0)
     assert g.state(2, 2.0) is NodeState.LOST
     assert g.state(1, 4.5) is NodeState.STALE  # news too old
     g.receive(window(1, 2), 1, 4.5)
     assert g.state(1, 4.5) is NodeState.UP
-    g.receive(hello(1, Record(Status.SUSPECT, 1, 1, 3)), 3, 4.5)
+    g.receive(hello(1, LivenessReport(Status.SUSPECT, 1, 1, 3)), 3, 4.5)
     assert g.state(1, 4.5) is NodeState.STALE  # suspected
     assert g.state(0, 4.5) is NodeState.UP
 
@@ -71,14 +71,14 @@ def test_who_meets_a_node_pulls_its_board_and_its_pages() -> None:
     assert NodeJoined(1) in out
     to_one = [send.data for send in sends(out) if send.to == 1]
     assert codec.pack_pull() in to_one
-    assert any(data[:1] == b"M" and unpack(data).kind is Kind.PULL for data in to_one)
+    assert any(data[:1] == b"M" and unpack(data).kind is ProbeKind.PULL for data in to_one)
     assert codec.pack_pull() not in [send.data for send in sends(g.receive(hello(), 2, 0.0))]  # not all at once
 
 
 def test_a_load_figure_from_a_node_thought_down_has_it_asked() -> None:
     g = gossip()
     out = g.receive(window(2), 2, 0.0)
-    assert [unpack(send.data).kind for send in sends(out) if send.data[:1] == b"M"] == [Kind.PING]
+    assert [unpack(send.data).kind for send in sends(out) if send.data[:1] == b"M"] == [ProbeKind.PING]
     assert g.state(2, 0.0) is NodeState.STALE
     assert sends(g.receive(window(2, 2), 2, 0.0)) == []  # once a second is enough
 

@@ -12,7 +12,7 @@ from omcore.errors import LocalProtocolError, RemoteProtocolError
 from omcore.gossip.clock import BEHIND_MOST_S, STALL_S
 from omcore.gossip.config import GossipConfig
 from omcore.gossip.failure_detection import Members
-from omcore.gossip.messages import INCARNATION_LIMIT, Kind, Message, Record, Status, pack, unpack
+from omcore.gossip.messages import INCARNATION_LIMIT, LivenessReport, Message, ProbeKind, Status, pack, unpack
 from omcore.gossip.news import News
 from omcore.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeLost, NodeSuspected, Output, Send
 from omcore.gossip.roster import Pool
@@ -29,27 +29,27 @@ def members(me: int = 0, n: int = 4, *, seed: int = 1, alive: bool = True, page:
     if alive:
         for number in range(n):
             if number != me:
-                made.receive(pack(Message(Kind.NEWS, 1)), number, 0.0)
+                made.receive(pack(Message(ProbeKind.NEWS, 1)), number, 0.0)
     return made
 
 
-def news(*records: Record, incarnation: int = 1) -> bytes:
-    return pack(Message(Kind.NEWS, incarnation, records=records))
+def news(*records: LivenessReport, incarnation: int = 1) -> bytes:
+    return pack(Message(ProbeKind.NEWS, incarnation, records=records))
 
 
-def suspect(number: int, by: int, incarnation: int = 1) -> Record:
-    return Record(Status.SUSPECT, number, incarnation, by)
+def suspect(number: int, by: int, incarnation: int = 1) -> LivenessReport:
+    return LivenessReport(Status.SUSPECT, number, incarnation, by)
 
 
-def dead(number: int, by: int, incarnation: int = 1) -> Record:
-    return Record(Status.DEAD, number, incarnation, by)
+def dead(number: int, by: int, incarnation: int = 1) -> LivenessReport:
+    return LivenessReport(Status.DEAD, number, incarnation, by)
 
 
 def events(outputs: list[Output]) -> list[Output]:
     return [output for output in outputs if not isinstance(output, Send)]
 
 
-def sends(outputs: list[Output], kind: Kind | None = None) -> list[tuple[int, Message]]:
+def sends(outputs: list[Output], kind: ProbeKind | None = None) -> list[tuple[int, Message]]:
     found = [(output.to, unpack(output.data)) for output in outputs if isinstance(output, Send)]
     return [(to, message) for to, message in found if kind in (None, message.kind)]
 
@@ -61,8 +61,8 @@ def run(machine: Members, since: float, until: float, answer: bool = True) -> li
         now = max(since, machine.deadline)
         came = machine.tick(now)
         outputs += came
-        for to, message in sends(came, Kind.PING) if answer else []:
-            outputs += machine.receive(pack(Message(Kind.ACK, 1, message.a)), to, now)
+        for to, message in sends(came, ProbeKind.PING) if answer else []:
+            outputs += machine.receive(pack(Message(ProbeKind.ACK, 1, message.a)), to, now)
     return outputs
 
 
@@ -70,16 +70,18 @@ def run(machine: Members, since: float, until: float, answer: bool = True) -> li
 
 numbers = st.integers(0, 2**32 - 1)
 incarnations = st.integers(0, INCARNATION_LIMIT - 1)
-records = st.builds(Record, st.sampled_from(Status), numbers, incarnations, numbers)
+records = st.builds(LivenessReport, st.sampled_from(Status), numbers, incarnations, numbers)
 
 
 @settings(deadline=None)
-@given(st.sampled_from(Kind), incarnations, numbers, numbers, st.lists(records, max_size=5).map(tuple))
-def test_a_message_survives_the_wire(kind: Kind, incarnation: int, a: int, b: int, said: tuple[Record, ...]) -> None:
-    if kind in (Kind.DIGEST, Kind.PAGE):
+@given(st.sampled_from(ProbeKind), incarnations, numbers, numbers, st.lists(records, max_size=5).map(tuple))
+def test_a_message_survives_the_wire(
+    kind: ProbeKind, incarnation: int, a: int, b: int, said: tuple[LivenessReport, ...]
+) -> None:
+    if kind in (ProbeKind.DIGEST, ProbeKind.PAGE):
         a, b = 0, 2**32 - 1
     got = unpack(pack(Message(kind, incarnation, a, b, said)))
-    fields = {Kind.ASK: 2, Kind.DIGEST: 2, Kind.PAGE: 2, Kind.NEWS: 0}.get(kind, 1)
+    fields = {ProbeKind.ASK: 2, ProbeKind.DIGEST: 2, ProbeKind.PAGE: 2, ProbeKind.NEWS: 0}.get(kind, 1)
     assert got == Message(kind, incarnation, a if fields else 0, b if fields == 2 else 0, said)
 
 
@@ -100,7 +102,7 @@ def test_bad_bytes_change_nothing(data: bytes) -> None:
         b"M\x05\x00\x00\xff\xff",
         news(suspect(1, 2))[:-13] + b"\x07" + news(suspect(1, 2))[-12:],
         news(suspect(1, 2, INCARNATION_LIMIT)),
-        pack(Message(Kind.PAGE, 1, 10, 20, (suspect(21, 1),))),
+        pack(Message(ProbeKind.PAGE, 1, 10, 20, (suspect(21, 1),))),
         news(*[suspect(1, 2)] * 257),
         b"M",
     ],
@@ -126,17 +128,17 @@ def test_a_suspicion_of_oneself_is_objected_to_and_makes_one_doubt_oneself() -> 
     machine.receive(news(suspect(0, 1)), 1, 0.0)
     assert machine.incarnation == 2
     assert machine.health == 1
-    out = machine.receive(pack(Message(Kind.PING, 1, 77)), 1, 0.0)
-    [(to, answer)] = sends(out, Kind.ACK)
+    out = machine.receive(pack(Message(ProbeKind.PING, 1, 77)), 1, 0.0)
+    [(to, answer)] = sends(out, ProbeKind.ACK)
     assert (to, answer.a, answer.incarnation) == (1, 77, 2)
-    assert Record(Status.ALIVE, 0, 2, 0) in answer.records
+    assert LivenessReport(Status.ALIVE, 0, 2, 0) in answer.records
     machine.receive(news(suspect(0, 1)), 2, 0.0)  # old hat
     assert machine.incarnation == 2
 
 
 def test_an_earlier_life_with_a_greater_incarnation_is_outdone() -> None:
     machine = members()
-    machine.receive(news(Record(Status.ALIVE, 0, 40, 0)), 1, 0.0)
+    machine.receive(news(LivenessReport(Status.ALIVE, 0, 40, 0)), 1, 0.0)
     assert machine.incarnation == 41
     machine.receive(news(dead(0, 1, INCARNATION_LIMIT - 1)), 1, 0.0)  # nothing is beyond: cannot be outdone
     assert machine.incarnation == 41
@@ -146,8 +148,10 @@ def test_an_objection_ends_the_suspicion() -> None:
     machine = members()
     assert events(machine.receive(news(suspect(2, 1)), 1, 0.0)) == [NodeSuspected(2)]
     assert machine.status(2) is Status.SUSPECT
-    assert events(machine.receive(news(Record(Status.ALIVE, 2, 1, 2)), 1, 0.1)) == []
-    assert events(machine.receive(news(Record(Status.ALIVE, 2, 2, 2)), 1, 0.1)) == [NodeBack(2, after_loss=False)]
+    assert events(machine.receive(news(LivenessReport(Status.ALIVE, 2, 1, 2)), 1, 0.1)) == []
+    assert events(machine.receive(news(LivenessReport(Status.ALIVE, 2, 2, 2)), 1, 0.1)) == [
+        NodeBack(2, after_loss=False)
+    ]
     assert NodeLost(2) not in run(machine, 0.1, 60.0)
 
 
@@ -183,7 +187,7 @@ def test_a_verdict_about_a_suspect_is_taken_over() -> None:
     assert events(machine.receive(news(dead(2, 3)), 3, 1.0)) == [NodeLost(2)]
     assert events(machine.receive(news(suspect(2, 1)), 3, 1.0)) == []
     assert events(machine.receive(news(dead(2, 1, 0)), 3, 1.0)) == []
-    [(_, told), *_] = sends(machine.receive(pack(Message(Kind.PING, 1, 5)), 2, 1.0), Kind.ACK)[-1:]
+    [(_, told), *_] = sends(machine.receive(pack(Message(ProbeKind.PING, 1, 5)), 2, 1.0), ProbeKind.ACK)[-1:]
     assert dead(2, 0) in told.records  # it still runs: it hears what is said of it
     assert events(machine.receive(news(incarnation=2), 2, 1.1)) == [NodeBack(2, after_loss=True)]
 
@@ -197,7 +201,7 @@ def test_a_new_suspicion_of_a_newer_incarnation_starts_anew() -> None:
 
 def test_a_leave_is_believed_and_a_return_is_a_join() -> None:
     machine = members()
-    left = Record(Status.LEFT, 2, 1, 2)
+    left = LivenessReport(Status.LEFT, 2, 1, 2)
     assert events(machine.receive(news(left), 2, 0.0)) == [NodeLeft(2)]
     assert events(machine.receive(news(left, dead(2, 1), suspect(2, 1)), 1, 0.0)) == []
     assert machine.status(2) is Status.LEFT
@@ -207,7 +211,7 @@ def test_a_leave_is_believed_and_a_return_is_a_join() -> None:
 def test_claims_about_nodes_never_heard_of() -> None:
     machine = members(n=8, alive=False)
     machine.receive(news(), 1, 0.0)
-    out = machine.receive(news(dead(2, 1), Record(Status.LEFT, 3, 5, 3), suspect(4, 1), suspect(99, 1)), 1, 0.0)
+    out = machine.receive(news(dead(2, 1), LivenessReport(Status.LEFT, 3, 5, 3), suspect(4, 1), suspect(99, 1)), 1, 0.0)
     assert events(out) == [NodeJoined(4), NodeSuspected(4)]
     assert [machine.status(number) for number in (2, 3, 4, 5, 99)] == [
         Status.DEAD,
@@ -217,15 +221,15 @@ def test_claims_about_nodes_never_heard_of() -> None:
         None,
     ]
     for status in (Status.ALIVE, Status.DEAD, Status.LEFT):
-        machine.receive(news(Record(status, 99, 1, 1)), 1, 0.0)
+        machine.receive(news(LivenessReport(status, 99, 1, 1)), 1, 0.0)
     assert machine.status(99) is None
 
 
 def test_one_who_leaves_says_so_and_objects_to_nothing() -> None:
     machine = members()
     out = machine.leave(1.0)
-    assert {to for to, _ in sends(out, Kind.NEWS)} == {1, 2, 3}
-    assert all(Record(Status.LEFT, 0, 1, 0) in message.records for _, message in sends(out))
+    assert {to for to, _ in sends(out, ProbeKind.NEWS)} == {1, 2, 3}
+    assert all(LivenessReport(Status.LEFT, 0, 1, 0) in message.records for _, message in sends(out))
     machine.receive(news(suspect(0, 1)), 1, 1.0)
     assert machine.incarnation == 1
     assert machine.status(0) is Status.LEFT
@@ -256,7 +260,7 @@ def probe_one(machine: Members) -> tuple[float, int, int]:
     """(when, whom, sequence number) of the next probe; what else is asked is answered."""
     while True:
         now = machine.deadline
-        pings = sends(machine.tick(now), Kind.PING)
+        pings = sends(machine.tick(now), ProbeKind.PING)
         if pings:
             return now, pings[0][0], pings[0][1].a
 
@@ -268,27 +272,27 @@ def test_a_probe_goes_by_helpers_and_then_ends_in_suspicion() -> None:
     outputs: list[Output] = []
     while machine.deadline < now + 0.99:
         outputs = machine.tick(machine.deadline)
-        asked += sends(outputs, Kind.ASK)
+        asked += sends(outputs, ProbeKind.ASK)
         assert events(outputs) == []
     assert len({to for to, _ in asked}) == 3
     assert all(message.a == sequence and message.b == target and to != target for to, message in asked)
-    machine.receive(pack(Message(Kind.NACK, 1, sequence)), asked[0][0], now + 0.9)
-    machine.receive(pack(Message(Kind.NACK, 1, sequence)), target, now + 0.9)  # is no helper: does not count
+    machine.receive(pack(Message(ProbeKind.NACK, 1, sequence)), asked[0][0], now + 0.9)
+    machine.receive(pack(Message(ProbeKind.NACK, 1, sequence)), target, now + 0.9)  # is no helper: does not count
     outputs = run(machine, now, now + 1.01, answer=False)
     assert events(outputs) == [NodeSuspected(target)]
     assert machine.health == 2  # two of three helpers were silent: perhaps it is us
-    again = [message for to, message in sends(outputs, Kind.PING) if to == target]
+    again = [message for to, message in sends(outputs, ProbeKind.PING) if to == target]
     assert suspect(target, 0) in again[0].records  # told at once what is said of it
 
 
 def test_an_answer_by_way_of_a_helper_counts_but_not_from_anybody() -> None:
     machine = members(n=6)
     now, target, sequence = probe_one(machine)
-    machine.receive(pack(Message(Kind.ACK, 1, sequence)), target % 5 + 1, now + 0.2)  # neither target nor helper
+    machine.receive(pack(Message(ProbeKind.ACK, 1, sequence)), target % 5 + 1, now + 0.2)  # neither target nor helper
     asked: list[tuple[int, Message]] = []
     while not asked:
-        asked = sends(machine.tick(machine.deadline), Kind.ASK)
-    machine.receive(pack(Message(Kind.ACK, 1, sequence)), asked[0][0], now + 0.8)
+        asked = sends(machine.tick(machine.deadline), ProbeKind.ASK)
+    machine.receive(pack(Message(ProbeKind.ACK, 1, sequence)), asked[0][0], now + 0.8)
     assert NodeSuspected(target) not in run(machine, now, now + 1.5)
     assert machine.health == 0
 
@@ -296,24 +300,26 @@ def test_an_answer_by_way_of_a_helper_counts_but_not_from_anybody() -> None:
 def test_a_helper_passes_the_answer_on_or_says_that_none_came() -> None:
     machine = members(n=4)
     now = 0.0
-    ask = pack(Message(Kind.ASK, 1, 900, 3))
-    [(to, ping)] = sends(machine.receive(ask, 1, now), Kind.PING)
+    ask = pack(Message(ProbeKind.ASK, 1, 900, 3))
+    [(to, ping)] = sends(machine.receive(ask, 1, now), ProbeKind.PING)
     assert to == 3
-    out = machine.receive(pack(Message(Kind.ACK, 1, ping.a)), 3, now + 0.1)
-    assert [(to, m.a) for to, m in sends(out, Kind.ACK)] == [(1, 900)]
-    assert machine.receive(pack(Message(Kind.ACK, 1, ping.a)), 3, now + 0.1) == []
-    machine.receive(pack(Message(Kind.ASK, 1, 901, 3)), 1, now + 0.1)
+    out = machine.receive(pack(Message(ProbeKind.ACK, 1, ping.a)), 3, now + 0.1)
+    assert [(to, m.a) for to, m in sends(out, ProbeKind.ACK)] == [(1, 900)]
+    assert machine.receive(pack(Message(ProbeKind.ACK, 1, ping.a)), 3, now + 0.1) == []
+    machine.receive(pack(Message(ProbeKind.ASK, 1, 901, 3)), 1, now + 0.1)
     outputs = run(machine, now, now + 0.55, answer=False)
-    assert [(to, m.a) for to, m in sends(outputs, Kind.NACK)] == [(1, 901)]
-    assert sends(machine.receive(pack(Message(Kind.ASK, 1, 902, 99)), 1, now + 0.55), Kind.PING) == []
-    assert sends(machine.receive(pack(Message(Kind.ASK, 1, 903, 0)), 1, now + 0.55), Kind.PING) == []  # of oneself
+    assert [(to, m.a) for to, m in sends(outputs, ProbeKind.NACK)] == [(1, 901)]
+    assert sends(machine.receive(pack(Message(ProbeKind.ASK, 1, 902, 99)), 1, now + 0.55), ProbeKind.PING) == []
+    assert (
+        sends(machine.receive(pack(Message(ProbeKind.ASK, 1, 903, 0)), 1, now + 0.55), ProbeKind.PING) == []
+    )  # of oneself
     run(machine, now, now + 6.0)
 
 
 def test_a_failed_connect_asks_others_at_once() -> None:
     machine = members(n=6)
     out = machine.failed(3, 0.0)
-    assert len(sends(out, Kind.ASK)) == 3
+    assert len(sends(out, ProbeKind.ASK)) == 3
     assert machine.failed(3, 0.0) == []
     assert NodeSuspected(3) in run(machine, 0.0, 0.6)
     assert machine.failed(3, 0.7) == []
@@ -329,7 +335,7 @@ def test_a_failed_connect_with_no_helpers_makes_one_doubt_oneself() -> None:
 
 def test_a_node_alone_greets_those_that_are_down() -> None:
     machine = members(n=9, alive=False)
-    assert len(sends(run(machine, 0.0, 1.0, answer=False), Kind.PING)) == 3
+    assert len(sends(run(machine, 0.0, 1.0, answer=False), ProbeKind.PING)) == 3
 
 
 def test_a_stall_of_ours_is_no_fault_of_others() -> None:
@@ -339,7 +345,7 @@ def test_a_stall_of_ours_is_no_fault_of_others() -> None:
     assert events(machine.tick(late)) == []
     assert machine.health == 1
     assert machine.deadline == pytest.approx(late + STALL_S)
-    machine.receive(pack(Message(Kind.ACK, 1, sequence)), target, late + 0.1)  # lay in the queue
+    machine.receive(pack(Message(ProbeKind.ACK, 1, sequence)), target, late + 0.1)  # lay in the queue
     assert events(run(machine, late, late + 3.0)) == []
 
 
@@ -358,7 +364,7 @@ def test_a_clock_that_steps_back_stops_nothing() -> None:
     run(machine, 0.0, 3.0)
     machine.tick(-1000.0)
     outputs = run(machine, -1000.0, -996.0)
-    assert 3 <= len(sends(outputs, Kind.PING)) <= 6
+    assert 3 <= len(sends(outputs, ProbeKind.PING)) <= 6
 
 
 # --- pages --------------------------------------------------------------------------------------------------
@@ -369,9 +375,9 @@ def test_a_newcomer_pulls_page_by_page() -> None:
     old.receive(news(dead(5, 1), suspect(5, 1)), 1, 0.0)
     out = new.receive(news(), 0, 0.0)
     pages = 0
-    while pulls := sends(out, Kind.PULL):
+    while pulls := sends(out, ProbeKind.PULL):
         [(to, pull)] = pulls
-        answer = sends(old.receive(pack(pull), 9, 0.0), Kind.PAGE)
+        answer = sends(old.receive(pack(pull), 9, 0.0), ProbeKind.PAGE)
         assert to == 0
         assert len(answer) == 1
         assert len(answer[0][1].records) <= 4
@@ -385,34 +391,38 @@ def test_a_newcomer_pulls_page_by_page() -> None:
 def test_a_page_that_does_not_come_is_asked_for_again_and_then_given_up() -> None:
     machine = members(9, 10, alive=False)
     outputs = machine.receive(news(), 0, 0.0) + run(machine, 0.0, 30.0)
-    assert len(sends(outputs, Kind.PULL)) == 3
+    assert len(sends(outputs, ProbeKind.PULL)) == 3
 
 
 def test_a_digest_is_answered_with_what_is_known_better() -> None:
     machine = members(0, 6)
     machine.receive(news(incarnation=4), 3, 0.0)
-    said = (Record(Status.ALIVE, 1, 1, 1), Record(Status.ALIVE, 3, 1, 1), Record(Status.ALIVE, 4, 7, 1))
-    out = machine.receive(pack(Message(Kind.DIGEST, 1, 1, 4, said)), 1, 0.0)
-    [(to, page)] = sends(out, Kind.PAGE)
+    said = (
+        LivenessReport(Status.ALIVE, 1, 1, 1),
+        LivenessReport(Status.ALIVE, 3, 1, 1),
+        LivenessReport(Status.ALIVE, 4, 7, 1),
+    )
+    out = machine.receive(pack(Message(ProbeKind.DIGEST, 1, 1, 4, said)), 1, 0.0)
+    [(to, page)] = sends(out, ProbeKind.PAGE)
     assert to == 1
     assert {(record.number, record.incarnation) for record in page.records} == {(2, 1), (3, 4)}
-    better = tuple(Record(Status.ALIVE, number, 9, 1) for number in range(1, 6))
-    whole = (Record(Status.ALIVE, 0, 1, 0), *better)
-    assert sends(machine.receive(pack(Message(Kind.DIGEST, 9, 0, 99, whole)), 1, 0.0), Kind.PAGE) == []
+    better = tuple(LivenessReport(Status.ALIVE, number, 9, 1) for number in range(1, 6))
+    whole = (LivenessReport(Status.ALIVE, 0, 1, 0), *better)
+    assert sends(machine.receive(pack(Message(ProbeKind.DIGEST, 9, 0, 99, whole)), 1, 0.0), ProbeKind.PAGE) == []
 
 
 def test_digests_walk_through_the_pages() -> None:
     machine = members(0, 10, page=4)
-    pages = [(m.a, m.b) for _, m in sends(run(machine, 0.0, 140.0), Kind.DIGEST)]
+    pages = [(m.a, m.b) for _, m in sends(run(machine, 0.0, 140.0), ProbeKind.DIGEST)]
     assert pages[:4] == [(0, 3), (4, 7), (8, 0xFFFFFFFF), (0, 3)]
 
 
 def test_a_page_kills_nobody_but_has_the_node_settle_it() -> None:
     machine = members(0, 4)
-    out = machine.receive(pack(Message(Kind.PAGE, 1, 0, 9, (dead(2, 1), dead(0, 1)))), 1, 0.0)
+    out = machine.receive(pack(Message(ProbeKind.PAGE, 1, 0, 9, (dead(2, 1), dead(0, 1)))), 1, 0.0)
     assert events(out) == []
     assert machine.status(2) is Status.ALIVE
-    [(to, ping)] = sends(out, Kind.PING)
+    [(to, ping)] = sends(out, ProbeKind.PING)
     assert to == 2
     assert ping.records == (dead(2, 0),)
     assert machine.incarnation == 2  # and what was said of itself it settles itself
@@ -421,10 +431,10 @@ def test_a_page_kills_nobody_but_has_the_node_settle_it() -> None:
 def test_a_page_that_says_alive_of_a_dead_node_has_it_asked() -> None:
     machine = members(0, 4)
     machine.receive(news(suspect(2, 1), dead(2, 3)), 1, 0.0)
-    out = machine.receive(pack(Message(Kind.PAGE, 1, 0, 9, (Record(Status.ALIVE, 2, 1, 1),))), 1, 0.0)
-    assert [to for to, _ in sends(out, Kind.PING)] == [2]
+    out = machine.receive(pack(Message(ProbeKind.PAGE, 1, 0, 9, (LivenessReport(Status.ALIVE, 2, 1, 1),))), 1, 0.0)
+    assert [to for to, _ in sends(out, ProbeKind.PING)] == [2]
     assert machine.status(2) is Status.DEAD
-    out = machine.receive(pack(Message(Kind.PAGE, 1, 0, 9, (Record(Status.ALIVE, 2, 2, 1),))), 1, 0.0)
+    out = machine.receive(pack(Message(ProbeKind.PAGE, 1, 0, 9, (LivenessReport(Status.ALIVE, 2, 2, 1),))), 1, 0.0)
     assert events(out) == [NodeBack(2, after_loss=True)]
 
 
@@ -483,7 +493,7 @@ def test_who_has_not_read_all_that_came_judges_nobody() -> None:
             accused += sum(isinstance(out, NodeSuspected) for out in outputs)
         assert (accused > 0) is reads
     m.unread(None)  # and now it has read them
-    m.receive(pack(Message(Kind.ACK, 1, 1)), 1, 6.0)
+    m.receive(pack(Message(ProbeKind.ACK, 1, 1)), 1, 6.0)
     assert m.deadline < 7.0
 
 
@@ -503,7 +513,7 @@ def test_who_was_late_for_long_objects_before_it_has_heard_of_a_suspicion() -> N
     assert m.incarnation == 2
     told = [unpack(out.data) for out in outputs if isinstance(out, Send)]
     assert {message.incarnation for message in told} == {2}
-    assert all(Record(Status.ALIVE, 0, 2, 0) in message.records for message in told)
+    assert all(LivenessReport(Status.ALIVE, 0, 2, 0) in message.records for message in told)
     assert len(told) == 3
     m.tick(wakes + 3.1)
     assert m.incarnation == 2  # once is enough

@@ -46,7 +46,7 @@ from omcore.handoff.inputs import (
     StreamSealed,
     TakeOver,
 )  # fmt: skip
-from omcore.handoff.machine import Machine, Timing
+from omcore.handoff.machine import StateMachine, Timing
 from omcore.handoff.messages import FROM_AUTHORITY, TO_HOME, TO_PARTICIPANT, Message
 from omcore.handoff.outputs import (
     BecomeHome,
@@ -182,7 +182,7 @@ SPEAKS = Timing(reminders=())
 _SKIP = {"_out", "_now", "_jitter", "_spoken", "_step_s", "timing", "sequence", "timers"}
 
 
-def _slots(kind: type[Machine]) -> tuple[str, ...]:
+def _slots(kind: type[StateMachine]) -> tuple[str, ...]:
     names = [name for cls in kind.__mro__ for name in getattr(cls, "__slots__", ())]
     return tuple(sorted(set(names) - _SKIP))
 
@@ -271,14 +271,14 @@ class Explorer:
         nodes = (*world.nodes[:i], number, *world.nodes[i + 1 :])
         return World(world.offices, nodes, world.net, world.left, world.ghost)
 
-    def _freeze(self, machine: Machine) -> int:
+    def _freeze(self, machine: StateMachine) -> int:
         slots = self.home_slots if isinstance(machine, Home) else self.part_slots
         timers = tuple(sorted(t for t, _ in machine.timers if t not in (Timer.RESEND, Timer.FORGET)))
         return self.intern((type(machine), timers, *(getattr(machine, s) for s in slots)))
 
     def thaw(self, number: int) -> Any:
         kind, timers, *values = self._things[number]
-        machine: Machine = kind(JOB, NodeId(""))
+        machine: StateMachine = kind(JOB, NodeId(""))
         for name, value in zip(self.home_slots if kind is Home else self.part_slots, values, strict=True):
             setattr(machine, name, value)
         machine.timers = tuple((t, 0.0) for t in timers)

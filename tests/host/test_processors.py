@@ -10,7 +10,7 @@ from omcore.host.processor import allowed_processors
 from omcore.host.processor.cpuid import this_kind
 from omcore.host.processor.environment import prepare
 from omcore.host.processor.features import BITS, V3, in_words, named
-from omcore.host.processor.kind import Kind, kind_of
+from omcore.host.processor.kind import ProcessorKind, kind_of
 from omcore.host.processor.past_processors import History, history_of
 from omcore.preflight.compatibility import compare
 from omcore.preflight.processors import ProcessorUse
@@ -18,11 +18,13 @@ from omcore.shim.processor.signal_frames import in_layout
 from omcore.types import Machine
 
 WIDE = named("AVX512F AVX512VL AVX512BW AVX512DQ AVX512CD XSAVEC ADX PKU")
-NEHALEM = Kind(named("SSE3 SSSE3 SSE4.1 SSE4.2 POPCNT CX16 LAHF"), {})
-HASWELL = Kind(V3, {2: (576, 256)})
-BROADWELL = Kind(V3 | BITS["ADX"], HASWELL.layout)
-XEON = Kind(V3 | WIDE, {2: (576, 256), 5: (1088, 64), 6: (1152, 512), 7: (1664, 1024), 9: (2688, 8)})
-ZEN4 = Kind(V3 | WIDE | BITS["SSE4a"], {2: (576, 256), 5: (832, 64), 6: (896, 512), 7: (1408, 1024), 9: (2432, 8)})
+NEHALEM = ProcessorKind(named("SSE3 SSSE3 SSE4.1 SSE4.2 POPCNT CX16 LAHF"), {})
+HASWELL = ProcessorKind(V3, {2: (576, 256)})
+BROADWELL = ProcessorKind(V3 | BITS["ADX"], HASWELL.layout)
+XEON = ProcessorKind(V3 | WIDE, {2: (576, 256), 5: (1088, 64), 6: (1152, 512), 7: (1664, 1024), 9: (2688, 8)})
+ZEN4 = ProcessorKind(
+    V3 | WIDE | BITS["SSE4a"], {2: (576, 256), 5: (832, 64), 6: (896, 512), 7: (1408, 1024), 9: (2432, 8)}
+)
 
 
 def travelled(first, *others, mode="auto"):
@@ -66,7 +68,7 @@ def test_what_needs_no_measure_also_moves_lazily_or_under_a_sanitizer():
 
 
 def test_a_job_that_needs_two_kinds_in_turn_is_let_back_to_each():
-    intel = Kind(XEON.features | BITS["RTM"], XEON.layout)
+    intel = ProcessorKind(XEON.features | BITS["RTM"], XEON.layout)
     history = travelled(intel, ZEN4)
     assert history.fail(0x1000)
     history.arrive(intel)

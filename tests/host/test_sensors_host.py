@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.host.linux.cgroups import Group
+from omcore.host.linux.cgroups import Cgroup
 from omcore.host.linux.proc import children, parse_stat, stat, tree
 from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.node_limits import LAB_HOST, _cpu_limit, _memory_limit, detect
@@ -196,7 +196,7 @@ def test_the_tightest_limit_of_version_2_counts(tmp_path: Path) -> None:
     (tmp_path / "a" / "cpu.max").write_text("150000 100000\n")
     (own / "memory.max").write_text("1048576\n")
     (tmp_path / "a" / "memory.max").write_text("max\n")
-    groups = {"": Group("", "/a/b", str(tmp_path), "/")}
+    groups = {"": Cgroup("", "/a/b", str(tmp_path), "/")}
     assert _cpu_limit(groups) == (1.5, str(tmp_path / "a"), 2)
     assert _memory_limit(groups, 1 << 30) == (1048576, str(own))
     assert _memory_limit(groups, 1 << 10) is None  # no limit at all on a machine with less
@@ -205,10 +205,10 @@ def test_the_tightest_limit_of_version_2_counts(tmp_path: Path) -> None:
 def test_a_container_sees_only_a_part_of_the_hierarchy(tmp_path: Path) -> None:
     mount = str(tmp_path)
     (tmp_path / "sub").mkdir()
-    assert Group("", "/sub", mount, "/").upwards()[0] == f"{mount}/sub"
-    assert Group("", "/docker/7/sub", mount, "/docker/7").upwards()[0] == f"{mount}/sub"
-    assert Group("", "/elsewhere", mount, "/docker/7").upwards()[0] == mount
-    assert Group("", "/../../etc", mount, "/").upwards()[0] == mount
+    assert Cgroup("", "/sub", mount, "/").upwards()[0] == f"{mount}/sub"
+    assert Cgroup("", "/docker/7/sub", mount, "/docker/7").upwards()[0] == f"{mount}/sub"
+    assert Cgroup("", "/elsewhere", mount, "/docker/7").upwards()[0] == mount
+    assert Cgroup("", "/../../etc", mount, "/").upwards()[0] == mount
 
 
 PROBE = """

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from omcore.handoff.inputs import CancelRequested, Input
-from omcore.handoff.machine import Machine, Timer, Timing
+from omcore.handoff.machine import StateMachine, Timer, Timing
 from omcore.handoff.messages import Message
 from omcore.handoff.outputs import DiskBad, Output
 from omcore.jobs.handoff_driver import Driver
@@ -17,7 +17,7 @@ from omcore.types import JobId, NodeId
 JOB = JobId("a" * 32)
 
 
-class Script(Machine):
+class Script(StateMachine):
     """Says what it is told to say."""
 
     def __init__(self, *answers: list[str]) -> None:
@@ -34,7 +34,7 @@ class Script(Machine):
         return []
 
 
-def driven(machine: Machine, act: Callable[[str], bool | None]) -> Driver:
+def driven(machine: StateMachine, act: Callable[[str], bool | None]) -> Driver:
     def acted(action: Output) -> bool | None:
         assert isinstance(action, DiskBad)
         return act(action.error)

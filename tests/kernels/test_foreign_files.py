@@ -17,7 +17,7 @@ import pytest
 
 from omcore.forwarding import fuse
 from omcore.forwarding.fuse_files import FileRequests
-from omcore.forwarding.fuse_nodes import STAT, Tree
+from omcore.forwarding.fuse_nodes import STAT, FuseNodes
 from omcore.forwarding.recall import Recall
 from omcore.host.linux.call_numbers import X86_64
 from tests.forwarding.kit import plainly, python
@@ -130,7 +130,7 @@ def test_the_deputy_opens_a_foreign_file_as_the_part_has_asked(tmp_path, creates
     (thread := threading.Thread(target=lambda: os.close(os.open(pipe, os.O_RDONLY | creates)))).start()
     try:
         wait_for(lambda: Path(f"/proc/{thread.native_id}/syscall").read_text().startswith("257 "))
-        tree = Tree()
+        tree = FuseNodes()
         node = tree.add(tree.root.children[b"tmp"], b"out", stat.S_IFREG | 0o666)
         node.about[4] = os.getuid() + 1
         request = fuse.Request(memoryview(struct.pack("<IIQQ8xI4x8x", 0, fuse.OPEN, 1, node.number, thread.native_id)))

@@ -6,10 +6,10 @@ import pytest
 
 from omcore.errors import RemoteProtocolError
 from omcore.gossip import codec
-from omcore.gossip.messages import Kind, Message, Record, Status, pack, unpack
+from omcore.gossip.messages import LivenessReport, Message, ProbeKind, Status, pack, unpack
 from omcore.gossip.read_only_members import filter_read_only
 from omcore.handoff import messages as handoff
-from omcore.keys.guard import BAD_LIMIT, CUT_S, Guard, Verdict
+from omcore.keys.guard import BAD_LIMIT, CUT_S, Guard, MessageVerdict
 from omcore.keys.passes import Role
 from omcore.protocol import messages
 from omcore.protocol.messages import PEER, ROWS, TABLE, Gossip, Rate
@@ -32,8 +32,8 @@ def test_every_kind_and_every_number_stands_in_the_table_once() -> None:
 @pytest.mark.parametrize("kind", [None, messages.Call, str, Guard])
 def test_what_is_not_in_the_table_is_said_by_nobody(guard: Guard, kind: type | None) -> None:
     for sender in (LOOKER, WORKER, STRANGER):
-        assert guard.judge(sender, kind, 0.0) is Verdict.UNKNOWN
-    assert guard.dropped[WORKER, Verdict.UNKNOWN] == 1
+        assert guard.judge(sender, kind, 0.0) is MessageVerdict.UNKNOWN
+    assert guard.dropped[WORKER, MessageVerdict.UNKNOWN] == 1
 
 
 @pytest.mark.parametrize(
@@ -44,30 +44,30 @@ def test_what_is_not_in_the_table_is_said_by_nobody(guard: Guard, kind: type | N
     ],
 )  # fmt: skip
 def test_a_look_member_orders_nothing(guard: Guard, kind: type) -> None:  # attack case 14
-    assert guard.judge(LOOKER, kind, 0.0) is Verdict.ROLE
-    assert guard.judge(STRANGER, kind, 0.0) is Verdict.ROLE
-    assert guard.judge(WORKER, kind, 0.0) is Verdict.OK
+    assert guard.judge(LOOKER, kind, 0.0) is MessageVerdict.ROLE
+    assert guard.judge(STRANGER, kind, 0.0) is MessageVerdict.ROLE
+    assert guard.judge(WORKER, kind, 0.0) is MessageVerdict.OK
 
 
 @pytest.mark.parametrize("kind", [messages.Hello, messages.AskRoster, messages.AskJobs, Gossip])
 def test_a_look_member_sees_figures(guard: Guard, kind: type) -> None:
-    assert guard.judge(LOOKER, kind, 0.0) is Verdict.OK
+    assert guard.judge(LOOKER, kind, 0.0) is MessageVerdict.OK
 
 
 def test_a_node_that_shares_figures_only_obeys_nobody_and_cuts_nobody() -> None:
     guard = Guard(ROLES.get, share=Role.LOOK)
-    assert guard.judge(WORKER, messages.AskJobs, 0.0) is Verdict.OK
+    assert guard.judge(WORKER, messages.AskJobs, 0.0) is MessageVerdict.OK
     for _ in range(3 * BAD_LIMIT):
-        assert guard.judge(WORKER, messages.Launch, 0.0) is Verdict.SHARE
+        assert guard.judge(WORKER, messages.Launch, 0.0) is MessageVerdict.SHARE
     assert not guard.is_cut(WORKER, 0.0)
 
 
 def test_nothing_new_is_obeyed_while_the_roster_may_be_old(guard: Guard) -> None:  # attack case 13
     guard.sure = False
     new: list[type] = [messages.Launch, messages.SignalHere, messages.Forward, handoff.Prepare, messages.CheckNeeds]
-    assert {guard.judge(WORKER, kind, 0.0) for kind in new} == {Verdict.UNSURE}
+    assert {guard.judge(WORKER, kind, 0.0) for kind in new} == {MessageVerdict.UNSURE}
     begun: list[type] = [handoff.Go, messages.StreamIn, messages.AskRoster, messages.Hello]
-    assert {guard.judge(WORKER, kind, 0.0) for kind in begun} == {Verdict.OK}
+    assert {guard.judge(WORKER, kind, 0.0) for kind in begun} == {MessageVerdict.OK}
 
 
 @pytest.mark.parametrize(
@@ -81,21 +81,21 @@ def test_nothing_new_is_obeyed_while_the_roster_may_be_old(guard: Guard) -> None
 def test_each_key_has_its_own_rate(guard: Guard, kind: type, rate: Rate) -> None:
     burst, per_s = rate.value
     said = [guard.judge(WORKER, kind, 5.0) for _ in range(int(burst) + 3)]
-    assert said.count(Verdict.OK) == burst
-    assert said[-1] is Verdict.RATE
-    assert guard.judge(WORKER, kind, 5.0 + 1.01 / per_s) is Verdict.OK
-    assert guard.judge(WORKER, kind, 5.0 + 1.01 / per_s) is Verdict.RATE
-    assert guard.dropped[WORKER, Verdict.RATE] == 4
+    assert said.count(MessageVerdict.OK) == burst
+    assert said[-1] is MessageVerdict.RATE
+    assert guard.judge(WORKER, kind, 5.0 + 1.01 / per_s) is MessageVerdict.OK
+    assert guard.judge(WORKER, kind, 5.0 + 1.01 / per_s) is MessageVerdict.RATE
+    assert guard.dropped[WORKER, MessageVerdict.RATE] == 4
     assert not guard.is_cut(WORKER, 5.0)
     other = Guard(lambda node: Role.WORK)
     other.judge(WORKER, kind, 5.0)
-    assert other.judge(STRANGER, kind, 5.0) is Verdict.OK
+    assert other.judge(STRANGER, kind, 5.0) is MessageVerdict.OK
 
 
 def test_a_clock_that_stands_or_goes_back_gives_nothing_away(guard: Guard) -> None:
     for at in (9.0, 9.0, 8.0, 7.0, 9.0):
         guard.judge(WORKER, messages.WatchProcesses, at)
-    assert guard.judge(WORKER, messages.WatchProcesses, 7.0) is Verdict.RATE
+    assert guard.judge(WORKER, messages.WatchProcesses, 7.0) is MessageVerdict.RATE
 
 
 def test_twenty_bad_messages_in_a_minute_cut_for_a_minute(guard: Guard) -> None:
@@ -104,7 +104,7 @@ def test_twenty_bad_messages_in_a_minute_cut_for_a_minute(guard: Guard) -> None:
     for second in range(BAD_LIMIT - 1):
         guard.judge(LOOKER, messages.Launch, float(second))
     assert not guard.is_cut(LOOKER, 19.0)
-    guard.drop(LOOKER, Verdict.MALFORMED, 20.0)
+    guard.drop(LOOKER, MessageVerdict.MALFORMED, 20.0)
     assert cut == [LOOKER]
     assert guard.is_cut(LOOKER, 20.0 + CUT_S - 0.1)
     assert guard.next_end(21.0) == 20.0 + CUT_S
@@ -130,25 +130,25 @@ def test_who_is_no_member_any_more_is_forgotten(guard: Guard) -> None:
 # -- gossip of a look member
 
 
-def records(*numbers: int, status: Status = Status.DEAD) -> tuple[Record, ...]:
-    return tuple(Record(status, number, 1, 7) for number in numbers)
+def records(*numbers: int, status: Status = Status.DEAD) -> tuple[LivenessReport, ...]:
+    return tuple(LivenessReport(status, number, 1, 7) for number in numbers)
 
 
-@pytest.mark.parametrize("kind", [Kind.PING, Kind.ACK, Kind.NACK, Kind.NEWS])
-def test_of_others_a_look_member_says_nothing(kind: Kind) -> None:
+@pytest.mark.parametrize("kind", [ProbeKind.PING, ProbeKind.ACK, ProbeKind.NACK, ProbeKind.NEWS])
+def test_of_others_a_look_member_says_nothing(kind: ProbeKind) -> None:
     passengers = records(3, 7) + records(7, status=Status.LEFT) + records(4, status=Status.ALIVE)
-    some = filter_read_only(pack(Message(kind, 5, 9 if kind is not Kind.NEWS else 0, 0, passengers)), 7)
+    some = filter_read_only(pack(Message(kind, 5, 9 if kind is not ProbeKind.NEWS else 0, 0, passengers)), 7)
     assert some is not None
     assert unpack(some).records == records(7, status=Status.LEFT)
 
 
 def test_a_look_member_may_ask_but_not_answer_for_the_table() -> None:
-    asked = filter_read_only(pack(Message(Kind.DIGEST, 5, 1, 99, records(3))), 7)
+    asked = filter_read_only(pack(Message(ProbeKind.DIGEST, 5, 1, 99, records(3))), 7)
     assert asked is not None
-    assert unpack(asked) == Message(Kind.DIGEST, 5, 1, 99)
+    assert unpack(asked) == Message(ProbeKind.DIGEST, 5, 1, 99)
     pull = codec.pack_pull()
     assert filter_read_only(pull, 7) == pull
-    for kind in (Kind.PAGE, Kind.ASK):
+    for kind in (ProbeKind.PAGE, ProbeKind.ASK):
         assert filter_read_only(pack(Message(kind, 5, 1, 99)), 7) is None
 
 

@@ -9,7 +9,7 @@ from omcore.errors import Refused
 from omcore.handoff.records import How
 from omcore.jobs.store import PodFiles
 from omcore.leases import witness
-from omcore.leases.holder import Holder
+from omcore.leases.holder import GuestLeases
 from omcore.leases.home import HomeLeases
 from omcore.leases.old_copies import OldCopies
 from omcore.leases.sleep import SleepWatch
@@ -34,7 +34,7 @@ class Scene:
         self.ash.configure(restart_after_s=WAIT_S)
         self.obsolete = []
         self.leases = HomeLeases(self.ash.jobs, self._why_not)
-        self.holder = Holder(self.birch.jobs, lambda held, copy: self.obsolete.append(held.job))
+        self.holder = GuestLeases(self.birch.jobs, lambda held, copy: self.obsolete.append(held.job))
         self.ash.handlers.add(self.leases)
         self.birch.handlers.add(self.holder)
         self.start_witness()

@@ -19,7 +19,7 @@ from omcore.protocol.codec import pack, unpack
 from omcore.runtime.known_nodes import KNOWN_FILE, load_known
 from omcore.scheduling.queue import store
 from omcore.types import SAVED_STATUS, replace
-from omview.saved_layouts import Memory
+from omview.saved_layouts import SavedLayouts
 from tests.released.unpack import FIRST, LATEST, RELEASES, THIRD
 
 FILES_LOST = "its files in /tmp are lost"
@@ -107,7 +107,7 @@ def test_only_a_name_that_commands_cannot_use_is_changed(state_of):
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_app_keeps_its_saved_view_and_theme(state_of, release):
-    memory = Memory.read(state_of(release) / "face.json")
+    memory = SavedLayouts.read(state_of(release) / "face.json")
     assert memory.theme
     assert "job" in memory.views["my jobs"].state.values()
 

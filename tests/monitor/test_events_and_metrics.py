@@ -21,7 +21,7 @@ from omcore.host.sensors.gpus import GpuSensor
 from omcore.language.fields import NODES
 from omcore.language.query import parse
 from omcore.monitor import events, gauges, metrics, news
-from omcore.monitor.events import EventFile, Kind, LogLine
+from omcore.monitor.events import EventFile, LineKind, LogLine
 from omcore.protocol import messages
 from omcore.types import (
     ClusterView,
@@ -77,7 +77,7 @@ async def test_a_node_catches_up_in_pages_while_nobody_looks(ash: Engine, birch:
     for text in texts:
         birch.node.cluster.event("started", "sleep", text)
     await meet(ash, birch)
-    await until(lambda: len(ash.node.journal.file.latest(1000, Kind.EVENT)) == len(texts))
+    await until(lambda: len(ash.node.journal.file.latest(1000, LineKind.EVENT)) == len(texts))
     assert sorted(one.text for one in (await ash.client.past(3600, 60)).events if one.node) == sorted(texts)
 
 
@@ -102,7 +102,7 @@ async def test_large_decisions_come_in_pages_and_are_found_by_job_and_time(ash: 
         one = DecisionView(9, 3600.0 * hour, Rule.BALANCE, 2.0, "", JobId(f"{hour:032}"), f"job{hour}", 1)
         birch.node.decisions.keep(replace(one, weighed=weighed))
     await meet(ash, birch)
-    await ash.until(lambda _: len(ash.node.journal.file.latest(1000, Kind.SENT)) == news.PAGE)
+    await ash.until(lambda _: len(ash.node.journal.file.latest(1000, LineKind.SENT)) == news.PAGE)
     (found,) = (await ash.client.decisions(job="job7")).decisions
     assert (found.node, round(found.age_s / 3600), found.weighed[0].why[:5]) == (2, 7, "\\x1bx")
     assert (await ash.client.decisions(age_s=2.5 * 3600)).decisions[0].name == "job3"
@@ -110,7 +110,7 @@ async def test_large_decisions_come_in_pages_and_are_found_by_job_and_time(ash: 
 
 
 def test_jobs_that_were_left_alone_push_out_no_move(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(events.MOST_LINES, Kind.LEFT, 2)
+    monkeypatch.setitem(events.MOST_LINES, LineKind.LEFT, 2)
     file, left = EventFile(tmp_path), DecisionView(1, 0.0, Rule.BALANCE, 2.0, "")
     file.add([LogLine(0, at, at, left if at > 1 else replace(left, dest=2)) for at in range(1, 9)], 9.0)
     assert [line.serial for line in file.own_after(0, 99)] == [1, 7, 8]

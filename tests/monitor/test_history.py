@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.monitor.history import FILE, KEEP_S, MOST_COLUMNS, Figures, HistoryFile, Recorder
+from omcore.monitor.history import FILE, KEEP_S, MOST_COLUMNS, Figures, HistoryFile, MinuteRecorder
 from omcore.types import PastEvent, PastProgram, PastSeries, replace
 
 NOW = 1_800_000_000 // 3600 * 3600
@@ -21,7 +21,7 @@ def past(tmp_path: Path) -> HistoryFile:
 
 
 def test_a_minute_is_its_highest_load_and_the_means_of_the_rest() -> None:
-    recorder = Recorder()
+    recorder = MinuteRecorder()
     for second, load in ((0, 1.0), (1, 3.0), (2, None)):
         assert recorder.add(NOW + second, [Figures(1, load, 50.0, 20.0 + second, 2, 1)]) is None
     recorder.note(PastEvent(NOW + 3, "moved", "worker", "ash to birch"))
@@ -35,7 +35,7 @@ def test_a_minute_is_its_highest_load_and_the_means_of_the_rest() -> None:
 
 def test_what_happened_in_this_minute_is_told_before_it_is_written(past: HistoryFile) -> None:
     old, new, later = (PastEvent(NOW + second, "moved", name, "") for second, name in ((1, "a"), (62, "b"), (99, "c")))
-    recorder = Recorder()
+    recorder = MinuteRecorder()
     recorder.note(new)
     recorder.note(later)
     past.write(NOW, [Figures(1, 1.0)], [old])

@@ -24,7 +24,7 @@ from omcore.moves.driver.forecast import (
     share,
 )
 from omcore.moves.driver.move_times import MoveTimes
-from omcore.moves.driver.past_times import Factors, Learned, Parts
+from omcore.moves.driver.past_times import DurationParts, Factors, Learned
 from omcore.protocol.messages import Examined
 from omcore.protocol.messages.moves import Counts
 from omcore.types import LoadSample, Movable, NodeId, NodeInfo, NodeState, NodeView, replace
@@ -82,7 +82,7 @@ def test_all_takes_longer_on_a_busy_node() -> None:
 
 def test_a_lazy_move_freezes_for_no_memory_and_takes_as_long() -> None:
     freeze, total = expected(1 << 30, 1, lazy=True)
-    assert freeze == Parts(FIXED_S, 0.0)
+    assert freeze == DurationParts(FIXED_S, 0.0)
     assert total.size_s == (1 << 30) / BYTES_PER_S
 
 

@@ -9,7 +9,7 @@ import pytest
 from omcore.errors import MigrationError, Refused
 from omcore.jobs.guests import MOVES_IN
 from omcore.jobs.home.progress import MoveProgress
-from omcore.moves.driver.waiting_moves import Queue
+from omcore.moves.driver.waiting_moves import WaitingMoves
 from omcore.protocol import requests
 from omcore.runtime.cpu_shares import CpuShares
 from omcore.types import JobId, NodeId, Pace, Step, replace
@@ -28,7 +28,7 @@ def progress(ticket: int) -> MoveProgress:
 
 
 @contextlib.asynccontextmanager
-async def all_turns(queue: Queue) -> AsyncIterator[None]:
+async def all_turns(queue: WaitingMoves) -> AsyncIterator[None]:
     async with contextlib.AsyncExitStack() as stack:
         for number in range(MOVES_IN):
             await stack.enter_async_context(queue.turn(progress(number), 0))
@@ -49,7 +49,7 @@ async def test_more_moves_than_the_dest_takes_in_at_once_all_end_well(ash: Engin
 
 @pytest.mark.long
 async def test_a_move_that_is_ended_while_it_waits_leaves_the_line() -> None:
-    queue = Queue(CpuShares(divided=False))
+    queue = WaitingMoves(CpuShares(divided=False))
     waiting = progress(4)
 
     async def wait() -> None:

@@ -8,18 +8,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.moves.driver.past_times import HALF_LIFE_S, MOST, MOST_PAIRS, NOTHING, Learned, Parts, PastTimes
+from omcore.moves.driver.past_times import HALF_LIFE_S, MOST, MOST_PAIRS, NOTHING, DurationParts, Learned, PastTimes
 from omcore.types import NodeId
 
 A, B, C = NodeId("aa" * 32), NodeId("bb" * 32), NodeId("cc" * 32)
-SMALL, LARGE = Parts(0.1, 0.02), Parts(0.1, 2.0)
+SMALL, LARGE = DurationParts(0.1, 0.02), DurationParts(0.1, 2.0)
 
 
-def learn(seen: PastTimes, parts: Parts, took: float, now: float = 0.0, lazy: bool = False) -> None:
+def learn(seen: PastTimes, parts: DurationParts, took: float, now: float = 0.0, lazy: bool = False) -> None:
     seen.learn((A, B, lazy), (parts, parts), (took, took), now)
 
 
-def freeze(seen: PastTimes, parts: Parts, now: float = 0.0, source: NodeId = A, dest: NodeId = B) -> float:
+def freeze(seen: PastTimes, parts: DurationParts, now: float = 0.0, source: NodeId = A, dest: NodeId = B) -> float:
     return seen.of((source, dest, False), now).freeze.of(parts)
 
 
@@ -44,7 +44,7 @@ def test_small_and_large_jobs_are_learned_each_by_its_own() -> None:
         learn(seen, LARGE, 6.0, float(count))  # and much slower
     assert freeze(seen, SMALL, 12.0) == pytest.approx(0.1, rel=0.25)
     assert freeze(seen, LARGE, 12.0) == pytest.approx(6.0, rel=0.1)
-    assert freeze(seen, Parts(0.1, 1.0), 12.0) == pytest.approx(3.0, rel=0.2)  # one in between, never seen
+    assert freeze(seen, DurationParts(0.1, 1.0), 12.0) == pytest.approx(3.0, rel=0.2)  # one in between, never seen
 
 
 def test_the_way_back_serves_until_something_went_there_itself() -> None:
@@ -89,7 +89,7 @@ times = st.floats(0, 1e9)
 def test_no_figures_break_it(moves: list[tuple[float, float, float, float]]) -> None:
     seen = PastTimes()
     for fixed, size, took, now in moves:
-        learn(seen, Parts(fixed, size), took, now)
+        learn(seen, DurationParts(fixed, size), took, now)
     found = seen.of((A, B, False), 0.0)
     for factor in (found.freeze.fixed, found.freeze.size, found.total.fixed, found.total.size):
         assert abs(factor) <= math.log(MOST)

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from omcore.errors import MigrationError, Refused
-from omcore.monitor.events import Kind
+from omcore.monitor.events import LineKind
 from omcore.protocol import messages
 from omcore.types import Actor, JobId, Rule, Thought, replace
 from tests.support.engines.balancing import BUSY, balanced, told
@@ -31,7 +31,7 @@ async def test_a_job_goes_where_there_is_room_and_everybody_can_read_why(ash: En
     assert about.gain_s > 0
 
     log = birch.node.journal.file
-    await birch.until(lambda _: bool(log.latest(1, Kind.SENT) and log.latest(1, Kind.MOVE)))
+    await birch.until(lambda _: bool(log.latest(1, LineKind.SENT) and log.latest(1, LineKind.MOVE)))
     assert sum(one.dest == 2 for one in (await birch.client.decisions()).decisions) == 1
     await ash.close()
     await birch.revive()

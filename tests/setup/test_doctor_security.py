@@ -11,7 +11,7 @@ import pytest
 import zmq
 
 from omcore.common.paths import SHARED_MEMORY, Paths, filesystem
-from omcore.keys.guard import Verdict
+from omcore.keys.guard import MessageVerdict
 from omcore.setup.local import doctor_security as doctor
 from omcore.setup.local.doctor_security import security_lines
 from omcore.types import DoctorLine, Dropped, Keyholder, KeysView, NodeId, SecurityView, replace
@@ -129,7 +129,7 @@ def test_a_port_that_the_internet_reaches_is_told(address: str, level: str) -> N
 
 
 def test_what_members_sent_that_was_not_taken_is_told() -> None:
-    view = replace(VIEW, dropped=(Dropped("birch", Verdict.MALFORMED.value, 7),))
+    view = replace(VIEW, dropped=(Dropped("birch", MessageVerdict.MALFORMED.value, 7),))
     assert worst(list(doctor.engine_lines(view, uid=1000))) == {("warn", "members")}
     assert worst(list(doctor.engine_lines(VIEW, uid=0))) == {("warn", "engine")}
 

@@ -225,5 +225,5 @@ def test_without_pip_as_after_uv_the_wheels_for_another_python_are_fetched(tmp_p
     monkeypatch.setitem(sys.modules, "pip", None)
     if lacks != "pip":
         monkeypatch.setitem(sys.modules, "ensurepip", None)
-    got = wheels.downloaded(wheels.Kind(*install._here()))
+    got = wheels.downloaded(wheels.WheelPlatform(*install._here()))
     assert {wheel.name for wheel in got} == {wheel.name for wheel in wanted}

@@ -15,8 +15,8 @@ import omcore
 from omcore.errors import OmError
 from omcore.setup.remote import install, installer
 from omcore.setup.remote.wheels import (
-    Kind,
     Wheel,
+    WheelPlatform,
     dependencies,
     downloaded,
     glibc_needed,
@@ -27,7 +27,7 @@ from omcore.setup.remote.wheels import (
 )
 
 ROOT = Path(omcore.__file__).parent.parent
-GLIBC = Kind("3.11", "cpython", "x86_64", "glibc", "2.31")
+GLIBC = WheelPlatform("3.11", "cpython", "x86_64", "glibc", "2.31")
 
 
 def members(wheel: Wheel) -> dict[str, bytes]:
@@ -71,7 +71,10 @@ def test_the_oldest_c_library_is_read_from_their_names() -> None:
     assert glibc_needed([both, Wheel("c-1-cp311-abi3-manylinux_2_34_x86_64.whl", b"")]) == 34
     assert platforms(GLIBC)[0] == "manylinux_2_31_x86_64"
     assert platforms(GLIBC)[-2:] == ["manylinux_2_17_x86_64", "manylinux2014_x86_64"]
-    assert platforms(Kind("3.12", "cpython", "aarch64", "")) == ["musllinux_1_2_aarch64", "musllinux_1_1_aarch64"]
+    assert platforms(WheelPlatform("3.12", "cpython", "aarch64", "")) == [
+        "musllinux_1_2_aarch64",
+        "musllinux_1_1_aarch64",
+    ]
 
 
 @pytest.mark.long
@@ -84,10 +87,10 @@ def test_pip_here_gets_them_for_another_kind_and_says_what_it_lacks(
     own = own_dependencies()
     for wheel in own:
         (tmp_path / wheel.name).write_bytes(wheel.data)
-    here = Kind(*install._here())
+    here = WheelPlatform(*install._here())
     assert {wheel.name for wheel in downloaded(here)} <= {wheel.name for wheel in own}
     with pytest.raises(OmError, match="pip here could not get them either: .*No matching distribution"):
-        downloaded(Kind("3.11", "cpython", "riscv64", "glibc", "2.39"))
+        downloaded(WheelPlatform("3.11", "cpython", "riscv64", "glibc", "2.39"))
 
 
 @pytest.mark.parametrize("word", ["--index-url", "x y", "3.11;", "\x1b", "9" * 40])

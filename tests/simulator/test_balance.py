@@ -10,8 +10,8 @@ import pytest
 from omcore.decisions.config import BalanceConfig
 from omcore.errors import OmError
 from omcore.simulator.balance import BalancePlan, simulate_balance
-from omcore.simulator.balancing_cluster import BalanceSim, Machine, Outcome, Policy
-from omcore.simulator.workload import Job, arriving, lengths, together
+from omcore.simulator.balancing_cluster import BalanceSim, NodeSpec, Outcome, Policy
+from omcore.simulator.workload import SimulatedJob, arriving, lengths, together
 from omcore.types import Rule
 
 pytestmark = pytest.mark.usefixtures("no_search_for_cycles")
@@ -20,8 +20,8 @@ GIB = 1 << 30
 ONE_SECOND = int(0.7 * BalanceConfig().bandwidth)  # the size of a job whose move takes 1 s
 
 
-def run(jobs: list[Job], nodes: int, policy: Policy = Policy.BALANCE, seed: int = 1) -> Outcome:
-    return BalanceSim([Machine()] * nodes, policy=policy, seed=seed).run(jobs)
+def run(jobs: list[SimulatedJob], nodes: int, policy: Policy = Policy.BALANCE, seed: int = 1) -> Outcome:
+    return BalanceSim([NodeSpec()] * nodes, policy=policy, seed=seed).run(jobs)
 
 
 # jobs -> optimal makespan in seconds, moves that were needed
@@ -32,7 +32,7 @@ IDENTICAL = {16: (300, 0), 17: (450, 1), 25: (525, 9), 40: (750, 18)}
 @pytest.mark.parametrize("count", IDENTICAL)
 def test_identical_jobs_end_within_a_fortieth_of_the_optimum(count: int) -> None:
     optimal, moves = IDENTICAL[count]
-    jobs = [Job(300.0, node=index % 16, rss_bytes=ONE_SECOND) for index in range(count)]
+    jobs = [SimulatedJob(300.0, node=index % 16, rss_bytes=ONE_SECOND) for index in range(count)]
     found = run(jobs, 16)
     assert optimal <= found.makespan <= 1.025 * optimal
     assert found.moves_back == 0
@@ -51,13 +51,13 @@ def test_random_lengths_end_almost_as_with_free_moves() -> None:
 
 def test_jobs_born_on_one_node_spread_in_seconds() -> None:
     two_seconds = int(1.7 * BalanceConfig().bandwidth)
-    found = run([Job(300.0, rss_bytes=two_seconds)] * 16, 16)
+    found = run([SimulatedJob(300.0, rss_bytes=two_seconds)] * 16, 16)
     assert found.makespan <= 318
     assert found.moves_most <= 2
 
 
 def test_no_herd_on_a_newcomer() -> None:
-    sim = BalanceSim([Machine()] * 33, joins={32: 10.0})
+    sim = BalanceSim([NodeSpec()] * 33, joins={32: 10.0})
     most = 0
 
     def watch(t: float, sim: BalanceSim) -> None:
@@ -65,7 +65,7 @@ def test_no_herd_on_a_newcomer() -> None:
         most = max(most, sim.jobs_at(32) + sim.balancers[32].coming)
 
     sim.watch = watch
-    jobs = [Job(600.0, node=index % 32, rss_bytes=ONE_SECOND) for index in range(64)]
+    jobs = [SimulatedJob(600.0, node=index % 32, rss_bytes=ONE_SECOND) for index in range(64)]
     found = sim.run(jobs, until=70.0)
     assert 1 <= most <= 2
     assert 1 <= found.migrations <= 3
@@ -73,14 +73,14 @@ def test_no_herd_on_a_newcomer() -> None:
 
 @pytest.mark.long
 def test_a_difference_of_one_job_moves_nothing_in_ten_minutes() -> None:
-    jobs = [Job(1e6, node=index % 16, rss_bytes=ONE_SECOND) for index in range(24)]
-    assert BalanceSim([Machine()] * 16).run(jobs, until=600.0).migrations == 0
+    jobs = [SimulatedJob(1e6, node=index % 16, rss_bytes=ONE_SECOND) for index in range(24)]
+    assert BalanceSim([NodeSpec()] * 16).run(jobs, until=600.0).migrations == 0
 
 
 def test_ushering_makes_room_before_load_is_looked_at() -> None:
-    crowded = [Job(400.0, rss_bytes=int(1.05 * GIB)) for _ in range(10)]  # 105 % of 10 GiB
-    busy = [Job(400.0, node=1, rss_bytes=GIB // 10) for _ in range(12)]
-    sim = BalanceSim([Machine(mem_bytes=10 * GIB)] * 2)
+    crowded = [SimulatedJob(400.0, rss_bytes=int(1.05 * GIB)) for _ in range(10)]  # 105 % of 10 GiB
+    busy = [SimulatedJob(400.0, node=1, rss_bytes=GIB // 10) for _ in range(12)]
+    sim = BalanceSim([NodeSpec(mem_bytes=10 * GIB)] * 2)
     fill: list[tuple[float, float]] = []
     sim.watch = lambda t, sim: fill.append((t, sum(work.rss_bytes for work in sim.cpus[0]) / (10 * GIB)))
     found = sim.run([*crowded, *busy], until=300.0)
@@ -111,10 +111,10 @@ def test_lifetimes_halve_with_each_doubling_of_age() -> None:
 
 
 def test_faster_nodes_end_with_more() -> None:
-    sim = BalanceSim([Machine(speed=1.0), Machine(speed=3.0)])
+    sim = BalanceSim([NodeSpec(speed=1.0), NodeSpec(speed=3.0)])
     ended: dict[int, int] = {}
     sim.watch = lambda t, sim: ended.update({0: sim.jobs_at(0), 1: sim.jobs_at(1)})
-    sim.run([Job(1e6, rss_bytes=ONE_SECOND)] * 8, until=60.0)
+    sim.run([SimulatedJob(1e6, rss_bytes=ONE_SECOND)] * 8, until=60.0)
     assert ended == {0: 2, 1: 6}
 
 

@@ -17,7 +17,7 @@ from omcore.gossip.messages import Status
 from omcore.gossip.suspicion import least_s
 from omcore.simulator import clusters
 from omcore.simulator.clusters import AllBut
-from omcore.simulator.gossip import Plan, predicted, published, simulate
+from omcore.simulator.gossip import GossipScenario, predicted, published, simulate
 from omcore.simulator.steady_ages import AgeLaw
 from tests.support.gossip_trials import crash, first_probes, members_of, spread
 
@@ -73,16 +73,16 @@ def test_filled_machines_know_each_other_and_objections_still_work() -> None:
 
 @pytest.mark.slow
 def test_the_same_seed_tells_the_same_and_another_seed_another() -> None:
-    plan = Plan(24, 8, rounds=5, seed=7, loss=0.05, dead=0.1, split_s=20.0)
+    plan = GossipScenario(24, 8, rounds=5, seed=7, loss=0.05, dead=0.1, split_s=20.0)
     first = simulate(plan)
     assert first == simulate(plan)
-    assert first.ages != simulate(Plan(24, 8, rounds=5, seed=8, loss=0.05, dead=0.1, split_s=20.0)).ages
+    assert first.ages != simulate(GossipScenario(24, 8, rounds=5, seed=8, loss=0.05, dead=0.1, split_s=20.0)).ages
 
 
 @pytest.mark.slow
 def test_a_report_tells_of_crash_and_cut() -> None:
     said: list[tuple[str, float]] = []
-    report = simulate(Plan(32, rounds=10, dead=0.05, split_s=60.0), lambda *what: said.append(what))
+    report = simulate(GossipScenario(32, rounds=10, dead=0.05, split_s=60.0), lambda *what: said.append(what))
     assert report.window == 32
     assert report.ages.average == pytest.approx(report.predicted.average or 0.0, rel=0.08)
     assert report.ages.p50 < report.ages.p90 < report.ages.p99
@@ -118,13 +118,13 @@ def test_a_report_tells_of_crash_and_cut() -> None:
 )
 def test_a_plan_that_makes_no_sense_is_refused_by_name(plan: dict[str, float], flag: str) -> None:
     with pytest.raises(UsageError, match=f"^{flag} "):
-        Plan(**plan)  # type: ignore[arg-type]  # floats where integers belong are part of the test
+        GossipScenario(**plan)  # type: ignore[arg-type]  # floats where integers belong are part of the test
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "window"), [(2, 1), (2, 2), (3, 1), (5, 4)])
 def test_the_smallest_clusters_can_be_simulated(nodes: int, window: int) -> None:
-    report = simulate(Plan(nodes, window, rounds=20))
+    report = simulate(GossipScenario(nodes, window, rounds=20))
     assert 0.3 < report.ages.average < 2.0 * nodes / window
     assert report.false_deaths == 0
 

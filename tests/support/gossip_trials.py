@@ -8,7 +8,7 @@ from omcore.gossip import formulas
 from omcore.gossip.board import Board
 from omcore.gossip.config import GossipConfig
 from omcore.gossip.failure_detection import Members
-from omcore.gossip.messages import KIND, Kind
+from omcore.gossip.messages import KIND, ProbeKind
 from omcore.gossip.outputs import NodeLost, NodeSuspected
 from omcore.gossip.suspicion import least_s
 from omcore.simulator import clusters
@@ -80,7 +80,7 @@ def crash(n: int, crashes: int, *, seed: int = 1, loss: float = 0.0, within_s: f
         net.at(when, lambda number=number: net.crash(number))  # type: ignore[misc]  # a lambda with a default
 
     def watch(by: int, to: int, data: bytes) -> None:
-        if to in at and to not in probed and net.t >= at[to] and data[:2] == bytes((KIND, Kind.PING)):
+        if to in at and to not in probed and net.t >= at[to] and data[:2] == bytes((KIND, ProbeKind.PING)):
             probed[to] = net.t - at[to]
 
     net.watch = watch
@@ -117,7 +117,7 @@ def first_probes(n: int, crashes: int, *, seed: int = 1, for_s: float = 12.0) ->
     probed: dict[int, float] = {}
 
     def watch(by: int, to: int, data: bytes) -> None:
-        if to in left and data[:2] == bytes((KIND, Kind.PING)):
+        if to in left and data[:2] == bytes((KIND, ProbeKind.PING)):
             left.discard(to)
             probed[to] = net.t - began
 

@@ -16,7 +16,7 @@ from omcore.errors import Refused
 from omcore.forwarding import fuse
 from omcore.scheduling.queue import limits
 from omview.batch import node_steps
-from omview.batch.directory import BatchDirectory, Facts
+from omview.batch.directory import BatchDirectory, BatchFacts
 from tests.support.queuekit import queue, submit, wait
 
 pytestmark = pytest.mark.io
@@ -105,7 +105,7 @@ async def test_the_tokens_of_an_allocation_are_private_and_deleted(tmp_path, mon
     )
     srun.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
-    (directory := BatchDirectory(tmp_path / "saves")).take(Facts("7", ""))
+    (directory := BatchDirectory(tmp_path / "saves")).take(BatchFacts("7", ""))
 
     async def invite():
         return "the-secret"

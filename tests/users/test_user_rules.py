@@ -8,7 +8,7 @@ import pytest
 
 from omcore.errors import Refused, UsageError
 from omcore.types import Actor, replace
-from omcore.users.rules import QUESTIONS, Known, ProcessAction, Question, listed, owns, ruling, why_not_actor
+from omcore.users.rules import QUESTIONS, AccessKind, Known, ProcessAction, listed, owns, ruling, why_not_actor
 
 ANA = Actor(1001, "ana")
 HERE = Known(uid=1001, name="ana", login_shell="/bin/sh", shells=frozenset({"/bin/sh", "/bin/bash"}))
@@ -20,7 +20,7 @@ def why(actor: Actor, known: Known = HERE, listed: bool = True) -> str:
 
 
 def test_moving_needs_more_than_signalling() -> None:
-    assert {action for action, question in QUESTIONS.items() if question is Question.READ} == {
+    assert {action for action, question in QUESTIONS.items() if question is AccessKind.READ} == {
         ProcessAction.MIGRATE,
         ProcessAction.ADOPT,
         ProcessAction.EXAMINE,

@@ -15,8 +15,8 @@ from random import Random
 from statistics import fmean
 
 from omcore.decisions.config import BalanceConfig
-from omcore.simulator.balancing_cluster import BalanceSim, Machine, Outcome, Policy
-from omcore.simulator.workload import Job as Work
+from omcore.simulator.balancing_cluster import BalanceSim, NodeSpec, Outcome, Policy
+from omcore.simulator.workload import SimulatedJob as Work
 from omcore.simulator.workload import arriving, lengths, together
 from tools.bench.judge import Number
 from tools.bench.lab import Part, chosen
@@ -33,7 +33,7 @@ def sized(cost_s: float) -> int:
 
 def run(jobs: list[Work], nodes: int, policy: Policy = Policy.BALANCE, seed: int = 1) -> Outcome:
     """Run them to their ends."""
-    return BalanceSim([Machine()] * nodes, policy=policy, seed=seed).run(jobs)
+    return BalanceSim([NodeSpec()] * nodes, policy=policy, seed=seed).run(jobs)
 
 
 def identical(count: int, optimal: float, moves: int) -> list[Number]:
@@ -78,7 +78,7 @@ def fork(nodes: int, cost_s: float, limit: float, reference: float) -> list[Numb
 
 def herd() -> list[Number]:
     """Check 14: an idle node joins 128 with two jobs each."""
-    sim, peak = BalanceSim([Machine()] * 129, joins={128: 20.0}), 0
+    sim, peak = BalanceSim([NodeSpec()] * 129, joins={128: 20.0}), 0
 
     def watch(t: float, sim: BalanceSim) -> None:
         nonlocal peak
@@ -97,7 +97,7 @@ def still(noise: float, limit: float) -> list[Number]:
     jobs = [Work(1e7, node=index % 16, rss_bytes=sized(1.0)) for index in range(24)]
     span, runs = 600.0 if not noise else 4000.0, 3
     moves = sum(
-        BalanceSim([Machine()] * 16, noise=noise, seed=seed).run(jobs, until=span).migrations for seed in range(runs)
+        BalanceSim([NodeSpec()] * 16, noise=noise, seed=seed).run(jobs, until=span).migrations for seed in range(runs)
     )
     return [most(15, f"loads differ by one job, noise +-{noise}: moves per s", moves / (16 * span * runs), limit)]
 
@@ -106,7 +106,7 @@ def tails(busy: float, slowdown: float, tolerance: float, stale_s: float = 0.0) 
     """Check 17: heavy-tailed jobs arriving unevenly."""
     rng, count = Random(3), 100_000
     jobs = arriving(count, lengths("pareto"), "uneven", 16, busy, rng, lambda rng: int(rng.expovariate(1.0) * 110e6))
-    sim = BalanceSim([Machine()] * 16, seed=2, stale_s=stale_s)
+    sim = BalanceSim([NodeSpec()] * 16, seed=2, stale_s=stale_s)
     found = sim.run(jobs)
     news = f", news {stale_s:.0f} s old" if stale_s else ""
     rows = [
@@ -124,7 +124,7 @@ def memory() -> list[Number]:
     """Check 19: a node filled to 105 %, the only other one with more load."""
     crowded = [Work(400.0, rss_bytes=int(1.05 * GIB)) for _ in range(10)]
     busy = [Work(400.0, node=1, rss_bytes=GIB // 10) for _ in range(12)]
-    sim, fill = BalanceSim([Machine(mem_bytes=10 * GIB)] * 2), list[tuple[float, float]]()
+    sim, fill = BalanceSim([NodeSpec(mem_bytes=10 * GIB)] * 2), list[tuple[float, float]]()
     sim.watch = lambda t, sim: fill.append((t, sum(work.rss_bytes for work in sim.cpus[0]) / (10 * GIB)))
     found = sim.run([*crowded, *busy], until=300.0)
     below = next(t for t, used in fill if t >= 0 and used < 0.9)

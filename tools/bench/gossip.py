@@ -21,12 +21,12 @@ from omcore.gossip import codec, formulas
 from omcore.gossip.board import Board
 from omcore.gossip.config import GossipConfig
 from omcore.gossip.gossip import Gossip
-from omcore.gossip.messages import Kind, Message, Record, Status, pack
+from omcore.gossip.messages import LivenessReport, Message, ProbeKind, Status, pack
 from omcore.gossip.outputs import Send
 from omcore.gossip.suspicion import least_s
 from omcore.simulator.ages import Ages, measure
 from omcore.simulator.clusters import boards, gossips, members
-from omcore.simulator.gossip import Plan, simulate
+from omcore.simulator.gossip import GossipScenario, simulate
 from omcore.simulator.net import SAMPLE, SimNet
 from tests.support.gossip_trials import crash, first_probes, members_of, spread
 from tools.bench.judge import Number
@@ -242,7 +242,7 @@ def frozen() -> list[Number]:
 def split() -> list[Number]:
     """Check 21: the network is cut in halves for a minute."""
     n, window = 256, 32
-    found = simulate(Plan(n, window, rounds=5, split_s=60.0)).split
+    found = simulate(GossipScenario(n, window, rounds=5, split_s=60.0)).split
     assert found is not None
     limit, reference = formulas.spread_time(n) + CONFIG.digest_s, formulas.average_age(n // 2, window)
     return [
@@ -265,8 +265,8 @@ def cost() -> list[Number]:
     node.tick(0.0)
     for low in range(1, n, 250):
         numbers = range(low, min(n, low + 250))
-        page = tuple(Record(Status.ALIVE, number, 1, number) for number in numbers)
-        node.receive(pack(Message(Kind.PAGE, 1, low, numbers[-1], page)), 1, 0.0)
+        page = tuple(LivenessReport(Status.ALIVE, number, 1, number) for number in numbers)
+        node.receive(pack(Message(ProbeKind.PAGE, 1, low, numbers[-1], page)), 1, 0.0)
         ages = [0, *(int(rng.expovariate(1 / 20000)) for _ in numbers[1:])]
         node.receive(codec.pack_window(ages, numbers, [7] * len(numbers), [figures] * len(numbers), 0, False), low, 0.0)
     assert node.members.running == n

@@ -12,7 +12,7 @@ from pathlib import Path
 from omcore.host.linux import procfs
 from omcore.host.processor import cpuid
 from omcore.host.processor.features import AVX512, BITS
-from omcore.host.processor.kind import Kind
+from omcore.host.processor.kind import ProcessorKind
 from omcore.host.processor.past_processors import History
 from omcore.pods.control.events import Ended, Output, PodEvent
 from omcore.pods.control.pod import Pod
@@ -35,7 +35,7 @@ def traced(rounds: int) -> Iterator[Number]:
     """A loop in Python, and `make -j4` of small C files, under both kinds of tracing; then numpy without AVX-512."""
     if (here := cpuid.this_kind()) is None:
         return
-    abroad = History(Kind(here.features | BITS["3DNow"], here.layout))
+    abroad = History(ProcessorKind(here.features | BITS["3DNow"], here.layout))
     abroad.arrive(here)
     histories = {"": History(here), "traced": abroad}
     if cpuid.can_fault():

@@ -101,7 +101,7 @@ def fuzz(seconds: int) -> None:
     os.makedirs(HIDDEN[0])
     for path in ("/top/keys/key", HIDDEN[1]):
         Path(path).write_bytes(SECRET)
-    files = tree.Tree(hidden.Hidden(HIDDEN), hidden.MountTable(), 60.0)
+    files = tree.LaneHandles(hidden.Hidden(HIDDEN), hidden.MountTable(), 60.0)
     lent, peer, before = loans.Loans(files, threading.Semaphore(8)), Peer(b"", b""), hidden_state()
     server, top = (
         operations.Operations(files, lent, locks.Locks(locks.Escrow())),

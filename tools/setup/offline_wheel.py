@@ -48,7 +48,7 @@ def libraries(scratch: Path) -> Files:
     needed = {}
     for python in bundled.PYTHONS:
         print(f"getting the libraries for Python {python} ...", flush=True)
-        needed[python] = wheels.downloaded(wheels.Kind(python, "cpython", platform.machine(), "glibc", GLIBC))
+        needed[python] = wheels.downloaded(wheels.WheelPlatform(python, "cpython", platform.machine(), "glibc", GLIBC))
     for python, wanted in needed.items():
         for wheel in wanted:
             folder = bundled.FOR_ALL if all(wheel in others for others in needed.values()) else python

@@ -144,7 +144,7 @@ def read(unpacking: Unpacking, archive: int, base: int = -1) -> str:
         if manifest.base is None:
             vault.lay_out(own, images)
         else:
-            plan = unpack(_first(_PLAN, own), changes.Plan)
+            plan = unpack(_first(_PLAN, own), changes.BlockMap)
             changes.assemble(plan, both(manifest.base), images, manifest.image_bytes)
     except (NotTrusted, RemoteProtocolError):
         return suspect

@@ -24,7 +24,7 @@ BLOCK = 4096
 _DIGEST, _KEY = 16, 32
 
 
-class Plan(msgspec.Struct, frozen=True):
+class BlockMap(msgspec.Struct, frozen=True):
     """The mapping from stored blocks to a checkpoint's images."""
 
     sizes: Sizes
@@ -48,7 +48,7 @@ def digests(chunks: Iterable[bytes], base: bytes = b"") -> bytes:
     return key + b"".join(b"".join(map(digest, blocks([chunk]))) for chunk in chunks)
 
 
-def compare(sizes: Sizes, now: bytes, base: bytes) -> Plan:
+def compare(sizes: Sizes, now: bytes, base: bytes) -> BlockMap:
     """Return the plan for building images with the digests `now` from the base's blocks and new ones."""
     now, base = now[_KEY:], base[_KEY:]
     known = {base[at : at + _DIGEST]: at // _DIGEST for at in range(0, len(base), _DIGEST)}
@@ -56,10 +56,10 @@ def compare(sizes: Sizes, now: bytes, base: bytes) -> Plan:
     for at in range(0, len(now), _DIGEST):
         sources.append(known.get(now[at : at + _DIGEST], old + new))
         new += sources[-1] >= old
-    return Plan(sizes, old, new, sources)
+    return BlockMap(sizes, old, new, sources)
 
 
-def changed(plan: Plan, chunks: Iterable[bytes]) -> Iterator[bytes]:
+def changed(plan: BlockMap, chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield, for each chunk of the images, the blocks that the last full checkpoint lacks."""
     sources = iter(plan.sources)
     for chunk in chunks:
@@ -67,7 +67,7 @@ def changed(plan: Plan, chunks: Iterable[bytes]) -> Iterator[bytes]:
             yield b"".join(new)
 
 
-def assemble(plan: Plan, chunks: Iterable[bytes], images: Path, most_bytes: int) -> None:
+def assemble(plan: BlockMap, chunks: Iterable[bytes], images: Path, most_bytes: int) -> None:
     """Rebuild the images from the last full checkpoint and the blocks added since.  Raises OSError or NotTrusted."""
     starts = [0, *accumulate(-(-size // BLOCK) for _, size in plan.sizes)]
     if starts[-1] != len(plan.sources) or sum(size for _, size in plan.sizes) > most_bytes:
@@ -82,7 +82,7 @@ def assemble(plan: Plan, chunks: Iterable[bytes], images: Path, most_bytes: int)
                 write_all(image.fileno(), block[: size - offset], offset)
 
 
-def _placed(plan: Plan, chunks: Iterable[bytes]) -> Iterator[tuple[int, memoryview]]:
+def _placed(plan: BlockMap, chunks: Iterable[bytes]) -> Iterator[tuple[int, memoryview]]:
     """Yield each block with each of its places in the images."""
     waiting = sorted(range(len(plan.sources)), key=plan.sources.__getitem__, reverse=True)
     for number, block in enumerate(blocks(chunks)):

@@ -19,7 +19,7 @@ from omcore.handoff.records import End, Epoch, How
 from omcore.jobs.home.doubts import lasting
 from omcore.jobs.home.home_job import TELL_S, HomeJob
 from omcore.jobs.registry import Jobs
-from omcore.jobs.store import Clock
+from omcore.jobs.store import RunTime
 from omcore.protocol import requests
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import Authority, CheckpointNews, Serial, Standing, Standings, StreamIn
@@ -209,7 +209,7 @@ class Protected:
         if ran_s is None:
             ran_s = min(meta.clock.ran_s, max(0.0, one.at - meta.started))
         warned = meta.clock.warned and ran_s >= limit.seconds - limit.before_s
-        self.home.write_down(replace(meta, clock=Clock(limit, ran_s, warned=warned), ending=None))
+        self.home.write_down(replace(meta, clock=RunTime(limit, ran_s, warned=warned), ending=None))
 
     def discard(self) -> None:
         """Give up the checkpoints of a job that does not run, so that it never resumes; raises OSError."""

@@ -12,7 +12,7 @@ Survey = Mapping[NodeId, Standing | None]
 """What each responding node knows about a job."""
 
 
-class Verdict(NamedTuple):
+class RestartObstacles(NamedTuple):
     """The obstacles to a restart; a user can override only the `silent` nodes."""
 
     later: Standing | None  # another node has become the job's home
@@ -21,10 +21,10 @@ class Verdict(NamedTuple):
     silent: tuple[NodeId, ...]
 
 
-def judge(survey: Survey, generation: int, must_answer: Iterable[NodeId]) -> Verdict:
+def judge(survey: Survey, generation: int, must_answer: Iterable[NodeId]) -> RestartObstacles:
     """Return the obstacles to a restart by the home of this generation."""
     newest = latest(survey)
-    return Verdict(
+    return RestartObstacles(
         later=newest if newest and newest.generation > generation else None,
         status=newest.status if newest and newest.generation >= generation else None,
         holder=next((node for node, told in survey.items() if told and told.holds), None),

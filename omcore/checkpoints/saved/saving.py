@@ -57,7 +57,7 @@ from omcore.types import PACE, SAVED_STATUS, SavedView, replace
 _ADD_YES = "To accept that, add: --yes"
 
 
-class Piece(NamedTuple):
+class SavedPiece(NamedTuple):
     """A job or one of its parts that is about to be saved, with its pod and its preflight result."""
 
     home: HomeJob
@@ -102,7 +102,7 @@ class FileSaver:
         self._context.audit.note("saved", job=home.id, bytes=view.size_bytes)
         return view
 
-    async def _examine(self, order: Order, home: HomeJob) -> Piece:
+    async def _examine(self, order: Order, home: HomeJob) -> SavedPiece:
         question = Examine(home.id, order.tcp)
         examined = await with_looks(lambda: self._preflight.examine(question, self._context.me))
         checks = (*examined.checks, *copied_databases(unpack(examined.needs, Needs), PLACES))
@@ -115,7 +115,7 @@ class FileSaver:
         copy, pod = self._jobs.copies.get(home.id), self._jobs.running_pod(home.id)
         if not (copy and pod and copy.record and copy.record.resumed):
             raise NotMovable(f"{order.failure}: it does not run here any more.", "See: omview jobs --all")
-        piece = Piece(home, copy, pod, examined, self._jobs.records.files(home.id).apart)
+        piece = SavedPiece(home, copy, pod, examined, self._jobs.records.files(home.id).apart)
         if path := await asyncio.to_thread(open_files.leased, pod.root_pid, (*piece.private, RUN)):
             text = f"{order.failure}: it has a lease on {clean(path, 200)}, and copying the file would break that."
             raise NotMovable(text, "Try again when it has given up the lease.")
@@ -141,14 +141,14 @@ class FileSaver:
             if not pieces[0].copy.is_being_saved:
                 self._connect_again(pieces)
 
-    def _connect_again(self, pieces: list[Piece]) -> None:
+    def _connect_again(self, pieces: list[SavedPiece]) -> None:
         """Reconnect the job's parts to their deputies, once they run again after a save."""
         for piece in pieces if pieces[1:] else ():
             piece.copy.checkpoint, piece.home.terminal.saving = None, False
             if self._jobs.running_pod(piece.home.id):
                 self._jobs.events.runs(piece.home.id)
 
-    async def _check_room(self, order: Order, pieces: list[Piece]) -> Scratch:
+    async def _check_room(self, order: Order, pieces: list[SavedPiece]) -> Scratch:
         """Check that there is room for the save, and return which scratch files it includes."""
         (root, *others), since = (one.pod.root_pid for one in pieces), int(order.home.meta.started * 1e9)
         question = scratch.Question(root, pieces[0].apart, since, tuple(others))
@@ -165,7 +165,7 @@ class FileSaver:
             raise Refused(text, f"Name a file on a disk: omview save {order.home.meta.name} FILE")
         return Scratch(PLACES, since, tuple(left_out))
 
-    async def _write(self, order: Order, pieces: list[Piece], scratch_files: Scratch) -> SavedView:
+    async def _write(self, order: Order, pieces: list[SavedPiece], scratch_files: Scratch) -> SavedView:
         request, job = order.wish, pieces[0]
         async with contextlib.AsyncExitStack() as always, contextlib.AsyncExitStack() as frozen:
             images = await always.enter_async_context(workspace.images_in(order.path.parent, self._context.paths.state))
@@ -210,7 +210,7 @@ class FileSaver:
                 await self._end(order, pieces, label)
         return replace(file_format.view_of(label, size), note="" if request.keep_running else _lock_warning(files))
 
-    async def _dump(self, order: Order, piece: Piece, images: Path, along: Scratch) -> None:
+    async def _dump(self, order: Order, piece: SavedPiece, images: Path, along: Scratch) -> None:
         home, copy, pod, examined, _ = piece
         await asyncio.to_thread(images.mkdir, 0o700, exist_ok=True)
         home.terminal.saving = bool(home.meta.part_of)
@@ -222,7 +222,7 @@ class FileSaver:
         await copy.second_look.check(pod.root_pid, order.unasked, order.accept)
 
     async def _save_files(
-        self, pieces: list[Piece], images: Path, since: int, ours: tuple[str, ...]
+        self, pieces: list[SavedPiece], images: Path, since: int, ours: tuple[str, ...]
     ) -> open_files.Found:
         """Save the open files.  The job and all its parts must be frozen, so that the files are consistent."""
         (job, *others), most = pieces, self._context.config.checkpoint_files
@@ -235,7 +235,7 @@ class FileSaver:
         await asyncio.to_thread(image_files.let_grow, images, (*found.saved, *found.inputs))  # for the trial
         return replace(found, logs=[log for log in found.logs if log.path not in ours])
 
-    async def _try(self, pieces: list[Piece], images: Path) -> None:
+    async def _try(self, pieces: list[SavedPiece], images: Path) -> None:
         """Test-restore and compare the job and its parts, if memory allows; the copies' scratch files use it too."""
         for number, piece in enumerate(pieces):
             own, generation = images_of(images, number), piece.copy.machine.held.pod.generation
@@ -283,7 +283,7 @@ class FileSaver:
         await asyncio.to_thread(home.terminal.sync, dict.fromkeys(home.terminal.logs, 0))
         await asyncio.to_thread(sync_path, self._jobs.homes_store.root)
 
-    async def _end(self, order: Order, pieces: list[Piece], label: Label) -> None:
+    async def _end(self, order: Order, pieces: list[SavedPiece], label: Label) -> None:
         """End a saved job, killing its frozen copy once that is journaled.  If suspended, it prints the rest later."""
         reason = order.suspension
         end = end_of_suspended(reason) if reason else end_of_saved(order.wish.path, label.output_bytes)
@@ -303,7 +303,7 @@ def _own_logs(order: Order) -> str:
     return str(logs_of(order.path)) if order.wish.keep_running and not order.home.meta.checkpoints else ""
 
 
-def _library_bytes(pieces: list[Piece]) -> int:
+def _library_bytes(pieces: list[SavedPiece]) -> int:
     files = {file.path: file for piece in pieces for file in unpack(piece.examined.needs, Needs).files}
     return sum(
         max(file.size, 0)
@@ -321,7 +321,7 @@ def _needs(examined: Examined, files: open_files.Found) -> bytes:
     return pack(lasting_needs(scratch.elsewhere(unpack(examined.needs, Needs), (*PLACES, RUN)), files))
 
 
-def _describe_parts(pieces: list[Piece], files: open_files.Found, images: Path) -> tuple[SavedPart, ...]:
+def _describe_parts(pieces: list[SavedPiece], files: open_files.Found, images: Path) -> tuple[SavedPart, ...]:
     numbers = {piece.home.id: number for number, piece in enumerate(pieces)}
     return tuple(
         parts.describe(home, numbers[home.meta.part_of], _needs(seen, files), apart, images_of(images, number))
@@ -329,7 +329,7 @@ def _describe_parts(pieces: list[Piece], files: open_files.Found, images: Path) 
     )
 
 
-def _check_frozen(pieces: list[Piece]) -> None:
+def _check_frozen(pieces: list[SavedPiece]) -> None:
     if any(piece.pod.phase != "frozen" for piece in pieces):
         raise CheckpointFailed("it did not stay frozen", "Try again.")
 

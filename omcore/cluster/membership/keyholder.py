@@ -19,7 +19,7 @@ from omcore.cluster.membership.signers import ASK_S, Signers
 from omcore.errors import NotTrusted, OmError, PeerUnreachable, RemoteProtocolError, UsageError
 from omcore.keys import own_key
 from omcore.keys.backup import Backup, check_pair, seal, unseal
-from omcore.keys.guard import Guard, Verdict
+from omcore.keys.guard import Guard, MessageVerdict
 from omcore.keys.keys import ClusterKey, fingerprint, short_id, store_next_cluster_key
 from omcore.keys.passes import Role
 from omcore.keys.private_files import replace_private
@@ -287,7 +287,7 @@ class ClusterSigner:
         try:
             await self._news.take(news)
         except (NotTrusted, RemoteProtocolError):
-            self._guard.drop(sender, Verdict.MALFORMED, self._context.now())
+            self._guard.drop(sender, MessageVerdict.MALFORMED, self._context.now())
             raise
 
     async def _offered(self, sender: NodeId, offer: messages.TakeKey) -> None:

@@ -19,7 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
-from omcore.engine.agentless.machine import Machine
+from omcore.engine.agentless.machine import WatchedMachine
 from omcore.errors import OmError, Refused
 from omcore.protocol import requests
 from omcore.protocol.codec import MAX_CONTROL_BYTES
@@ -40,7 +40,7 @@ class AgentlessEngine:
     def __init__(self, hosts: tuple[str, ...]) -> None:
         self._hosts = hosts
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._machines: tuple[Machine, ...] = ()
+        self._machines: tuple[WatchedMachine, ...] = ()
         self._tasks: set[asyncio.Task[None]] = set()
         self._changed = asyncio.Event()
         self._serials = itertools.count(1)
@@ -61,7 +61,7 @@ class AgentlessEngine:
         names = [host.rpartition("@")[2] for host in self._hosts]
         alike = Counter(names)
         self._machines = tuple(
-            Machine(number, host, name if alike[name] == 1 else host, partial(self._add_event, name))
+            WatchedMachine(number, host, name if alike[name] == 1 else host, partial(self._add_event, name))
             for number, (host, name) in enumerate(zip(self._hosts, names, strict=True), 1)
         )
         for machine in self._machines:
@@ -134,7 +134,7 @@ class AgentlessEngine:
                 if not numbers or machine.number in numbers:
                     group.create_task(self._list(machine, channel))
 
-    async def _list(self, machine: Machine, channel: Channel) -> None:
+    async def _list(self, machine: WatchedMachine, channel: Channel) -> None:
         """Stream one machine's process list to a front end, resuming after interruptions."""
         with contextlib.suppress(ConnectionError):
             while True:
@@ -149,7 +149,7 @@ class AgentlessEngine:
     async def _sessions(self, only: int) -> requests.SessionsSeen:
         await self._await_first_answers()
 
-        async def asked(machine: Machine) -> tuple[SessionView, ...] | int:
+        async def asked(machine: WatchedMachine) -> tuple[SessionView, ...] | int:
             try:
                 async with asyncio.timeout(ANSWER_S):
                     return await machine.sessions()

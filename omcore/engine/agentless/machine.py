@@ -48,7 +48,7 @@ MOST_ROWS = 1000  # in one difference: a frame to a front end has a limit
 NONSENSE = (ValueError, KeyError, IndexError, OverflowError)
 
 
-class Machine:
+class WatchedMachine:
     """A machine watched over ssh at `host`.  Calls `tell` with events: "lost" (and why), "back" and "session"."""
 
     def __init__(self, number: int, host: str, name: str, tell: Callable[[str, str], None]) -> None:
@@ -57,7 +57,7 @@ class Machine:
         """Set once the machine has answered or failed, so that its state is worth showing."""
         self._tell = tell
         self._login: Login | None = None
-        self._facts: parse.Machine | None = None
+        self._facts: parse.MachineFacts | None = None
         self._sample, self._heard_at = LoadSample(), 0.0
         self._trouble = ""
         self._sessions = SessionSensor()
@@ -137,12 +137,12 @@ class Machine:
 
     # -- queries on behalf of a front end
 
-    def _current_login(self) -> tuple[Login, parse.Machine]:
+    def _current_login(self) -> tuple[Login, parse.MachineFacts]:
         if self._login is None or self._facts is None:
             raise PeerUnreachable(f"{self.name} does not answer: {self._trouble or 'not yet'}")
         return self._login, self._facts
 
-    async def _stats(self, login: Login, facts: parse.Machine) -> dict[int, Stat]:
+    async def _stats(self, login: Login, facts: parse.MachineFacts) -> dict[int, Stat]:
         return await understood(login, "processes", lambda lines: parse.processes(lines, facts.page_bytes))
 
     async def processes(self) -> AsyncIterator[ProcDelta]:
@@ -173,7 +173,7 @@ class Machine:
         now = time.monotonic()
         return tuple(change.event(self.number, now) for change in reversed(self._past))
 
-    async def _logins(self, login: Login, facts: parse.Machine) -> tuple[SessionView, ...]:
+    async def _logins(self, login: Login, facts: parse.MachineFacts) -> tuple[SessionView, ...]:
         """Return the machine's sessions without our own, and report new ones."""
         if ours := parse_connection(facts.came):
             self._ours.add(ours)
@@ -201,17 +201,17 @@ async def understood(login: Login, question: str, read: Callable[[list[str]], T]
         raise PeerUnreachable("The machine sent an invalid answer.") from error
 
 
-async def named(login: Login, pids: Collection[int]) -> parse.Names:
+async def named(login: Login, pids: Collection[int]) -> parse.ProcessNames:
     """Return user and command line of these processes."""
     if not pids:
-        return parse.Names()
+        return parse.ProcessNames()
     return await understood(login, f"names {' '.join(map(str, sorted(pids)))}", parse.names)
 
 
 class Gauge:
     """Computes load samples from a machine's answers, like an engine there would."""
 
-    def __init__(self, facts: parse.Machine) -> None:
+    def __init__(self, facts: parse.MachineFacts) -> None:
         self._texts: dict[str, str] = {}
         self._cores = float(facts.cores)
         self.terminals: frozenset[str] = frozenset()
@@ -245,7 +245,7 @@ class Rows:
         return known is not None and (known[0].start, known[0].comm) == (one.start, one.comm)
 
     def update(
-        self, stats: Mapping[int, Stat], names: parse.Names, now: float
+        self, stats: Mapping[int, Stat], names: parse.ProcessNames, now: float
     ) -> tuple[tuple[ProcView, ...], tuple[ProcKey, ...]]:
         """Return processes that changed visibly, and those that ended."""
         gone = [
@@ -273,7 +273,7 @@ class Rows:
         return tuple(changed), tuple(gone)
 
 
-def _named(view: ProcView, names: parse.Names) -> ProcView:
+def _named(view: ProcView, names: parse.ProcessNames) -> ProcView:
     pid = view.key.pid
     words = names.words.get(pid, b"").rstrip(b"\0").replace(b"\0", b" ").decode(errors="surrogateescape")
     user = names.users.get(names.uids[pid], "?")

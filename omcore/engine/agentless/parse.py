@@ -24,7 +24,7 @@ MOST_NUMBER = 1 << 53
 MOST_CORES = 1 << 16
 
 
-class Machine(msgspec.Struct, frozen=True):
+class MachineFacts(msgspec.Struct, frozen=True):
     """Facts about a watched machine that do not change while it runs."""
 
     cores: int
@@ -34,10 +34,10 @@ class Machine(msgspec.Struct, frozen=True):
     came: str  # SSH_CONNECTION of our login
 
 
-def machine(lines: Iterable[str]) -> Machine:
+def machine(lines: Iterable[str]) -> MachineFacts:
     """Parse the fixed facts about a machine, which `there.sh` prints for the question `machine`."""
     told = dict(line.partition(" ")[::2] for line in lines)
-    return Machine(
+    return MachineFacts(
         cores=_between(1, int(told["cores"]), MOST_CORES),
         page_bytes=_between(1024, int(told["page"]), 1 << 20),
         system=clean(told["system"], 200),
@@ -76,7 +76,7 @@ def processes(lines: Iterable[str], page_bytes: int) -> dict[int, Stat]:
     return found
 
 
-class Names(msgspec.Struct, frozen=True):
+class ProcessNames(msgspec.Struct, frozen=True):
     """User and command line of some processes."""
 
     uids: dict[int, int] = {}
@@ -84,9 +84,9 @@ class Names(msgspec.Struct, frozen=True):
     words: dict[int, bytes] = {}  # with blanks where /proc has zeros
 
 
-def names(lines: Iterable[str]) -> Names:
+def names(lines: Iterable[str]) -> ProcessNames:
     """Parse the users and command lines of processes, as `there.sh` prints them."""
-    told = Names()
+    told = ProcessNames()
     for path, text in texts(lines).items():
         pid = _pid(path)
         if path.endswith("/cmdline"):
@@ -102,7 +102,7 @@ class ToldHost(msgspec.Struct):
     """A remote machine's processes and logins, from `there.sh`.  Implements `omcore.host.sensors.session_scan.Host`."""
 
     stats: dict[int, Stat]
-    known: Names
+    known: ProcessNames
     order: Literal["little", "big"]
     up_s: float
     rows: list[str] = []  # of its tables of connections

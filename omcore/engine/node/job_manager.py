@@ -45,7 +45,7 @@ from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.start import JobStarter
 from omcore.jobs.store import JOURNAL, JournalFile, Meta, valid_job_id
 from omcore.leases.file_grants import FileGrants
-from omcore.leases.holder import Holder
+from omcore.leases.holder import GuestLeases
 from omcore.leases.home import HomeLeases
 from omcore.leases.old_copies import OldCopies
 from omcore.leases.witness import Witness
@@ -81,7 +81,7 @@ from omcore.protocol.messages import (
     Unreserve,
 )
 from omcore.runtime.context import Context
-from omcore.runtime.handlers import Part
+from omcore.runtime.handlers import Component
 from omcore.runtime.tasks import tick_each
 from omcore.scheduling.queue import time_limits
 from omcore.scheduling.queue.eviction import Evictions
@@ -162,7 +162,7 @@ class JobManager:
         self.leases = HomeLeases(jobs, self.recovery.why_no_restart)
         self.witness = Witness(context)
         self._old_copies = OldCopies(jobs, self.recovery.keeper.discard, self.queue.judge_old_copy)
-        self.holder = Holder(jobs, self._old_copies.end)
+        self.holder = GuestLeases(jobs, self._old_copies.end)
         self.recovery.keeper.on_old_copy = lambda copy: self._old_copies.report(self.holder.withdraw(copy.id), copy)
         self.at_home = AtHome(
             jobs,
@@ -426,7 +426,7 @@ class JobManager:
         elif len(share.waiting) < OUTPUT_WAITING:  # else its runner sends it again
             share.do(hand_over)
 
-    def parts(self) -> tuple[Part, ...]:
+    def parts(self) -> tuple[Component, ...]:
         """Return the job components that answer other nodes or front ends."""
         return (
             self.starting,

@@ -65,7 +65,7 @@ from omcore.host.sensors.speed import known_speed
 from omcore.jobs.attach import Attach
 from omcore.jobs.rename_node import rename_node
 from omcore.keys import own_key
-from omcore.keys.guard import Guard, Verdict
+from omcore.keys.guard import Guard, MessageVerdict
 from omcore.keys.keys import NODE_KEY
 from omcore.keys.node_directory import State, open_state
 from omcore.keys.passes import Role
@@ -73,20 +73,20 @@ from omcore.language.alert_rules import Rule
 from omcore.language.node_names import usable_name
 from omcore.monitor.alerts import Alerting, configured_rules
 from omcore.monitor.busiest import BusiestPrograms
-from omcore.monitor.cluster_journal import Journal
+from omcore.monitor.cluster_journal import ClusterJournal
 from omcore.monitor.decisions import Decisions
 from omcore.monitor.diagnostics import Diagnostics
 from omcore.monitor.ends import Ends
 from omcore.monitor.follow import Follow
 from omcore.monitor.gauges import Gauging
 from omcore.monitor.hardware import Hardware
-from omcore.monitor.history import Figures, HistoryFile, Recorder
+from omcore.monitor.history import Figures, HistoryFile, MinuteRecorder
 from omcore.monitor.kept_output import JobOutputs
 from omcore.monitor.local import LocalView
 from omcore.monitor.metrics import MetricsServer
 from omcore.monitor.move_counts import MoveCounts
 from omcore.monitor.named_jobs import NamedJobs
-from omcore.monitor.news import News
+from omcore.monitor.news import NewsPoller
 from omcore.monitor.one_process import OneProcess
 from omcore.monitor.overview import Overview
 from omcore.monitor.process_lists import ProcessLists
@@ -133,9 +133,9 @@ NO_SETTINGS = NodeSettings()
 CRIU_S = 5.0  # interval of looking for a new or updated CRIU
 TWIN = "another engine uses this node's key: on a copied disk, remove the state directory before the first start"
 DROPS = {
-    Verdict.UNKNOWN: Drop.MALFORMED,
-    Verdict.MALFORMED: Drop.MALFORMED,
-    Verdict.RATE: Drop.TOO_MANY,
+    MessageVerdict.UNKNOWN: Drop.MALFORMED,
+    MessageVerdict.MALFORMED: Drop.MALFORMED,
+    MessageVerdict.RATE: Drop.TOO_MANY,
 }
 """How `omview net` counts the guard's verdicts; all others count as "not allowed"."""
 IDLE_TASKS = 0.5
@@ -158,7 +158,7 @@ class Node:
         self.criu: Criu | None = None
         self._pod_rights = PodRights()
         self.rng = random.Random(secrets.randbits(64))
-        self.recorder = Recorder()
+        self.recorder = MinuteRecorder()
         self.past = HistoryFile(places.state)
         self.guard = Guard(lambda node: self.context.role(node), Role.LOOK if config.share == "look" else Role.WORK)
         self.permissions = Permissions(kind == "system", config)
@@ -259,9 +259,9 @@ class Node:
         self.ends = Ends(jobs.jobs)
         self.move_counts = MoveCounts(jobs.jobs, jobs.migrator)
         self.hardware = Hardware(context, self.host)
-        self.journal = Journal(context, self.past, self.recorder, jobs.migrator.moves)
+        self.journal = ClusterJournal(context, self.past, self.recorder, jobs.migrator.moves)
         self.gauging = Gauging(context, jobs.jobs.roots, self.node_settings.tell)
-        self.news = News(
+        self.news = NewsPoller(
             context,
             self.permissions,
             self.journal,

@@ -10,7 +10,7 @@ from omcore.cluster.transport.base import Packet, Transport
 from omcore.common.text import clean
 from omcore.engine.node.gossip_loop import GossipLoop
 from omcore.errors import NotTrusted, OmError, PeerUnreachable, ProtocolError
-from omcore.keys.guard import Guard, Verdict
+from omcore.keys.guard import Guard, MessageVerdict
 from omcore.protocol import messages
 from omcore.protocol.messages import GOSSIP_KIND, PEER, ROWS
 from omcore.runtime import updates
@@ -21,14 +21,14 @@ from omcore.types import Drop, NodeId
 log = logging.getLogger(__name__)
 
 NO = {
-    Verdict.ROLE: "{name} gives your node read-only access.",
-    Verdict.SHARE: "{name} gives other nodes read-only access (share = look).",
-    Verdict.UNSURE: "{name} was started a moment ago and does not know yet whether its roster is current.",
+    MessageVerdict.ROLE: "{name} gives your node read-only access.",
+    MessageVerdict.SHARE: "{name} gives other nodes read-only access (share = look).",
+    MessageVerdict.UNSURE: "{name} was started a moment ago and does not know yet whether its roster is current.",
 }
 NO_HINT = {
-    Verdict.ROLE: LOOK_ONLY,
-    Verdict.SHARE: "Its owner can change that in its config.toml.",
-    Verdict.UNSURE: "Try again when a keyholder is up: omview key show",
+    MessageVerdict.ROLE: LOOK_ONLY,
+    MessageVerdict.SHARE: "Its owner can change that in its config.toml.",
+    MessageVerdict.UNSURE: "Try again when a keyholder is up: omview key show",
 }
 
 
@@ -74,21 +74,21 @@ class Packets:
                     self._context.calls.received(sender, call)
             elif kind is None and self._may_be_newer(sender):
                 self._transport.dropped(sender, Drop.VERSION)
-            elif self._guard.judge(sender, kind, self._context.now()) is not Verdict.OK:
+            elif self._guard.judge(sender, kind, self._context.now()) is not MessageVerdict.OK:
                 return
             elif kind is messages.Gossip:
                 self._gossip.came(sender, data[1:])
             else:
                 self._dispatch(sender, PEER.decode(data))
         except ProtocolError as error:
-            self._guard.drop(sender, Verdict.MALFORMED, self._context.now())
+            self._guard.drop(sender, MessageVerdict.MALFORMED, self._context.now())
             log.warning("bad packet from=%s error=%s", self._context.cluster.name(sender), error)
 
     def _may_be_newer(self, sender: NodeId) -> bool:
         """Return whether a message of unknown kind may be a valid one from a later version."""
         info, ours = self._context.cluster.infos.get(sender), self._context.info
         other = info is not None and info.version not in ("", clean(ours.version, VERSION_LIMIT))
-        return other and self._guard.judge(sender, messages.Answer, self._context.now()) is Verdict.OK
+        return other and self._guard.judge(sender, messages.Answer, self._context.now()) is MessageVerdict.OK
 
     def _may_ask(self, sender: NodeId, call: messages.Call) -> bool:
         """Return whether to handle a call.  Send a refusal if the caller may be an honest engine."""
@@ -102,7 +102,7 @@ class Packets:
         verdict = self._guard.judge(sender, kind, context.now(), question=True)
         if verdict in NO:
             self._refuse(sender, call, NotTrusted(NO[verdict].format(name=context.info.name), NO_HINT[verdict]))
-        if verdict is not Verdict.OK or kind is None:
+        if verdict is not MessageVerdict.OK or kind is None:
             return False
         refusal: OmError | None = context.other_release(sender) if ROWS[kind].new_work else None
         if refusal and kind is messages.Launch:

@@ -11,7 +11,7 @@ import os
 import time
 
 from omcore.common.libc import libc
-from omcore.forwarding.call_connection import OUT, RESULT, Call, CallConnection
+from omcore.forwarding.call_connection import OUT, RESULT, CallConnection, DeputyCall
 from omcore.forwarding.memory import directory
 from omcore.forwarding.memory.blocks import Blocks
 from omcore.forwarding.memory.direct_reads import DirectReads
@@ -46,7 +46,7 @@ class WorkerPager:
         self.descriptors = (*self.pager.descriptors, reads)
         self.sent_at = 0.0
         self._outgoing: list[bytes] = []
-        self._reading: Call | None = None
+        self._reading: DeputyCall | None = None
         self._writes = 0
         self._gathering = False
         for region, size in saved["regions"]:
@@ -68,11 +68,13 @@ class WorkerPager:
         while self._outgoing and self._writes < (1 if self._outgoing[0][0] == WANT else _MOST_WRITES):
             self._write(self._outgoing.pop(0))
         if not self._reading and not self.delivered:
-            self._reading = Call("read", self._socket, OUT, directory.MOST_BYTES, back=RESULT, blocks=True, stays=True)
+            self._reading = DeputyCall(
+                "read", self._socket, OUT, directory.MOST_BYTES, back=RESULT, blocks=True, stays=True
+            )
             self._line.ask(self._reading, self._read)
         return pause_s
 
-    def unwanted(self) -> list[Call]:
+    def unwanted(self) -> list[DeputyCall]:
         """Return the calls to cancel: the pending read of messages from the job's pod, once all blocks are back."""
         return [self._reading] if self._reading and self.delivered else []
 
@@ -103,7 +105,7 @@ class WorkerPager:
             self._writes, self.sent_at = self._writes - 1, time.monotonic()
 
         self._writes += 1
-        self._line.ask(Call("write", self._socket, message, len(message), blocks=True, stays=True), written)
+        self._line.ask(DeputyCall("write", self._socket, message, len(message), blocks=True, stays=True), written)
 
     def _read(self, result: int, message: bytes) -> None:
         self._reading = None

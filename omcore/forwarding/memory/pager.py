@@ -15,7 +15,7 @@ import time
 from omcore.capture import pod_processes
 from omcore.capture.temp_files.home_search import PAGED
 from omcore.forwarding import fuse, holdings, restarts
-from omcore.forwarding.fuse_nodes import Node
+from omcore.forwarding.fuse_nodes import FuseNode
 from omcore.forwarding.memory.blocks import Blocks
 from omcore.forwarding.memory.helper import PAGE, Helper
 from omcore.host.linux import syscalls
@@ -50,7 +50,7 @@ class Pager:
         self.stores: dict[int, int] = {}  # by region: a file with the bytes of the blocks that are here
         self.closed = False  # all sharers here are stopped, so only an outsider can ask for a page
         self.gathers = ""  # why the workers must be gathered
-        self._nodes = {fuse.ROOT: Node(fuse.ROOT, None, b"", stat.S_IFDIR | 0o500, fixed=True)}
+        self._nodes = {fuse.ROOT: FuseNode(fuse.ROOT, None, b"", stat.S_IFDIR | 0o500, fixed=True)}
         self._held: list[tuple[float, fuse.Device, fuse.Request]] = []
 
     @property
@@ -60,7 +60,7 @@ class Pager:
 
     def add(self, region: int, store: int) -> None:
         """Start serving a shared memory region, with the size of its backing file `store`."""
-        node = self._nodes[_FIRST_NODE + region] = Node(_FIRST_NODE + region, None, b"", stat.S_IFREG | 0o600, True)
+        node = self._nodes[_FIRST_NODE + region] = FuseNode(_FIRST_NODE + region, None, b"", stat.S_IFREG | 0o600, True)
         node.about[7], self.stores[region] = os.fstat(store).st_size, store
 
     def serve(self, ready: dict[int, int]) -> None:

@@ -55,7 +55,7 @@ def install(request: int, lookups: bool, capget: bool = False, detach: bool = Fa
     return checked(libc.syscall(_NUMBERS["seccomp"], _SET_FILTER, _LISTENER | _KEEP_SPECULATION, program), "seccomp")
 
 
-class Call:
+class TrappedCall:
     """A trapped call.  Its caller waits until it is finished, or until a signal interrupts or kills it."""
 
     def __init__(self, trap: int, notice: bytearray) -> None:
@@ -81,7 +81,7 @@ class Call:
             return
 
 
-def take(trap: int) -> Call | None:
+def take(trap: int) -> TrappedCall | None:
     """Return the pending trapped call, if any; raises EOFError once the last process with this trap has exited."""
     poll = select.poll()
     poll.register(trap, select.POLLIN)
@@ -95,4 +95,4 @@ def take(trap: int) -> Call | None:
         fcntl.ioctl(trap, _RECEIVE, notice)
     except FileNotFoundError:
         return None
-    return Call(trap, notice)
+    return TrappedCall(trap, notice)

@@ -11,7 +11,7 @@ import os
 from omcore.host.linux import procfs
 
 
-class Group:
+class Cgroup:
     """A control group as seen through one mount of its hierarchy.
 
     In a container the mount may show only a subtree.  For a group outside that subtree `visible` is False, and
@@ -56,17 +56,17 @@ def mounts() -> list[procfs.Mount]:
     return procfs.parse_mounts(b"\n".join(line for line in lines if b" - cgroup " in line or b" - cgroup2 " in line))
 
 
-def locate(paths: dict[str, str], mounted: list[procfs.Mount]) -> list[Group]:
+def locate(paths: dict[str, str], mounted: list[procfs.Mount]) -> list[Cgroup]:
     """Combine `memberships` and `mounts` into one group for each mount, in the order of the mount table."""
     return [
-        Group(names, path, mount.point, mount.root)
+        Cgroup(names, path, mount.point, mount.root)
         for mount in mounted
         for names, path in paths.items()
         if (names.split(",")[0] in mount.super_options if names else mount.kind == "cgroup2")
     ]
 
 
-def group_of(of: int | str, controller: str = "", mounted: list[procfs.Mount] | None = None) -> Group:
+def group_of(of: int | str, controller: str = "", mounted: list[procfs.Mount] | None = None) -> Cgroup:
     """Return a process's version 1 group for this controller, or else its version 2 group.
 
     Raises LookupError if that hierarchy is not mounted, and OSError if the process has ended.

@@ -39,7 +39,7 @@ class Attributes(msgspec.Struct, frozen=True, gc=False):
         return self.mode, self.links, self.uid, self.gid, self.size, self.blocks, self.atime, self.mtime, self.ctime
 
 
-class Status(Attributes, frozen=True):
+class Statx(Attributes, frozen=True):
     """What statx(2) tells.  `birth` is 0 where the file system keeps none."""
 
     identity: tuple[int, int]  # device and inode
@@ -48,7 +48,7 @@ class Status(Attributes, frozen=True):
     automounts: bool
 
 
-def status(fd: int, name: bytes = b"", cached: bool = False) -> Status:
+def status(fd: int, name: bytes = b"", cached: bool = False) -> Statx:
     """Describe a name in a directory, or the descriptor itself.  With `cached`, no file server is asked."""
     buffer = _Buffer()
     checked(libc.statx(fd, name, _AS_IT_IS | (_DONT_SYNC if cached else 0), _WANTED, buffer))
@@ -56,7 +56,7 @@ def status(fd: int, name: bytes = b"", cached: bool = False) -> Status:
     atime, birth, ctime, mtime = [times[at] * 10**9 + times[at + 1] for at in (0, 2, 4, 6)]
     if abs(atime) | abs(ctime) | abs(mtime) > _LATEST:
         atime, ctime, mtime = (max(-_LATEST, min(_LATEST, one)) for one in (atime, ctime, mtime))
-    return Status(
+    return Statx(
         mode=mode,
         links=links,
         uid=uid,

@@ -39,7 +39,7 @@ class SeizeError(Exception):
     """A ptrace operation failed; the text goes to the engine."""
 
 
-class Machine:
+class Architecture:
     """An architecture's system call convention and its register layout under ptrace."""
 
     def __init__(self, size: int, call: bytes, step: int, numbers: dict[str, int], places: dict[str, int]) -> None:
@@ -78,7 +78,7 @@ class Machine:
 
 MACHINES = {
     # struct user_regs_struct: r15 r14 r13 r12 rbp rbx r11 r10 r9 r8 rax rcx rdx rsi rdi orig_rax rip cs eflags rsp ...
-    "x86_64": Machine(
+    "x86_64": Architecture(
         216, b"\x0f\x05", 1, X86_64,
         {
             **{"pc": 128, "sp": 152, "number": 80, "asked": 120, "result": 80, "rcx": 88, "rbx": 40},
@@ -86,7 +86,7 @@ MACHINES = {
         },
     ),
     # struct user_pt_regs: x0-x30 sp pc pstate
-    "aarch64": Machine(
+    "aarch64": Architecture(
         272, b"\x01\x00\x00\xd4", 4, AARCH64,
         {
             **{"pc": 256, "sp": 248, "number": 64, "result": 0},
@@ -121,7 +121,7 @@ def _write_set(tid: int, which: int, values: bytes) -> None:
     ptrace(_SETREGSET, tid, which, ctypes.addressof(vector))
 
 
-def registers(tid: int, machine: Machine) -> bytes:
+def registers(tid: int, machine: Architecture) -> bytes:
     """Read the registers of a stopped thread; raises SeizeError."""
     if len(values := _read_set(tid, _NT_PRSTATUS, machine.size)) != machine.size:
         raise SeizeError("it is a 32-bit program")

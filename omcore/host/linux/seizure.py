@@ -18,7 +18,7 @@ from omcore.host.linux.ptrace import (
     ALL_SIGNALS,
     CONT,
     WALL,
-    Machine,
+    Architecture,
     SeizeError,
     mask,
     no_restart,
@@ -74,7 +74,7 @@ class Maps:
         self._memory = os.open(f"/proc/{pid}/mem", os.O_RDWR | os.O_CLOEXEC)
         self._mappings = procfs.maps(pid)
 
-    def call(self, machine: Machine) -> int:
+    def call(self, machine: Architecture) -> int:
         """Return the address of a system call instruction in the process; raises SeizeError if there is none."""
         code = [one for one in self._mappings if "x" in one.permissions and one.path != "[vsyscall]"]
         code.sort(key=lambda one: (one.path != "[vdso]", "libc" not in one.path))
@@ -134,7 +134,7 @@ class Seizure:
         path: bytes,
         argv: list[bytes],
         env: list[bytes],
-        machine: Machine,
+        machine: Architecture,
         code: bytes = b"",
         keeps: Sequence[Sequence[int]] = (),
     ) -> None:
@@ -195,7 +195,7 @@ class Seizure:
             maps.close()
         self._stop_timers(machine)
 
-    def _stop_timers(self, machine: Machine) -> None:
+    def _stop_timers(self, machine: Architecture) -> None:
         """Stop the interval timers, which outlive execve(), and drop their signals.  The copy has its own."""
         root = self.root
         try:
@@ -223,7 +223,7 @@ class Seizure:
         except OSError as error:
             raise SeizeError(f"its deputy cannot be written: {error.strerror}") from error
 
-    def run_until_named(self, machine: Machine) -> None:
+    def run_until_named(self, machine: Architecture) -> None:
         """Let the new program run until it has set its name, also if the old one was stopped."""
         number = "asked" if "asked" in machine.places else "number"
         try:
@@ -236,7 +236,7 @@ class Seizure:
         except SeizeError:
             return  # it was killed, or will do that by itself
 
-    def _run(self, machine: Machine, name: str) -> int:
+    def _run(self, machine: Architecture, name: str) -> int:
         """Run the root process until its system call has ended; return its result, or raise SeizeError."""
         inside = False
         while (what := self._next_stop(name)) != _EVENT_EXEC:

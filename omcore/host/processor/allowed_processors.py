@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from omcore.host.processor.features import V3, in_words
-from omcore.host.processor.kind import Kind
+from omcore.host.processor.kind import ProcessorKind
 from omcore.host.processor.past_processors import MOST_KINDS, History
 
 SAME_KIND = "Choose a node with the same kind of processor."
@@ -25,12 +25,12 @@ class Unfit(Exception):
         self.transient = transient  # trying again in a moment may help
 
 
-def is_plain(history: History, dest: Kind) -> bool:
+def is_plain(history: History, dest: ProcessorKind) -> bool:
     """Return whether the job can run on processor `dest` without being changed or traced."""
     return dest.layout == history.last.layout and not history.lacking(dest) and not history.hidden(dest)
 
 
-def check(history: History, dest: Kind, lazy: bool = False) -> None:
+def check(history: History, dest: ProcessorKind, lazy: bool = False) -> None:
     """Raise `Unfit` if the job must not move to processor `dest`."""
     if lazy and not (is_plain(history, dest) and is_plain(history, history.last)):
         raise Unfit("A job cannot move lazily between different processors", "Move it with: omview migrate --plain")
@@ -47,12 +47,12 @@ def check(history: History, dest: Kind, lazy: bool = False) -> None:
         raise Unfit(f"The job has run on {MOST_KINDS} kinds of processors, and the one here would be one more")
 
 
-def needs_consent(history: History, dest: Kind) -> bool:
+def needs_consent(history: History, dest: ProcessorKind) -> bool:
     """Return whether a move to `dest` must be manual: a program that the job starts could test the CPU and quit."""
     return history.mode == "auto" and not dest.covers(history.met[0]) and not dest.covers(history.last)
 
 
-def may_balance(history: History, dest: Kind) -> bool:
+def may_balance(history: History, dest: ProcessorKind) -> bool:
     """Return whether the balancer may try to send the job to processor `dest`."""
     try:
         check(history, dest)
@@ -61,12 +61,12 @@ def may_balance(history: History, dest: Kind) -> bool:
     return not needs_consent(history, dest)
 
 
-def is_one_way(source: Kind, dest: Kind) -> bool:
+def is_one_way(source: ProcessorKind, dest: ProcessorKind) -> bool:
     """Return whether a job that moves from processor `source` to `dest` can never return."""
     return bool(dest.features & ~source.features & V3)
 
 
-def difference(source: Kind, dest: Kind, name: str) -> str:
+def difference(source: ProcessorKind, dest: ProcessorKind, name: str) -> str:
     """Describe in one sentence how the processor of node `name` differs, and what that means for incoming jobs."""
     less, more = source.features & ~dest.features, dest.features & ~source.features
     if less & V3:

@@ -8,7 +8,7 @@ import os
 from omcore.common.libc import libc
 from omcore.host.linux.call_numbers import X86_64
 from omcore.host.processor.features import ALL, BITS, EAX, EBX, WORDS
-from omcore.host.processor.kind import Kind
+from omcore.host.processor.kind import ProcessorKind
 
 ARCH_SET_CPUID = 0x1012
 _XSAVE_LEAF = 0xD
@@ -39,7 +39,7 @@ def ask(leaf: int, subleaf: int = 0) -> list[int]:
     return _run(0, leaf, subleaf)
 
 
-def this_kind() -> Kind | None:
+def this_kind() -> ProcessorKind | None:
     """Describe this machine's processor; return None if it is not x86-64 or a security policy forbids mapping code."""
     if os.uname().machine != "x86_64":
         return None
@@ -54,7 +54,7 @@ def this_kind() -> Kind | None:
         if not enabled >> component & 1:  # these fault while the kernel does not save their registers
             features &= ~sum(bit for name, bit in BITS.items() if name.startswith(names))
     places = {component: ask(_XSAVE_LEAF, component) for component in range(2, 32) if enabled >> component & 1}
-    return Kind(features, {component: (place[EBX], place[EAX]) for component, place in places.items()})
+    return ProcessorKind(features, {component: (place[EBX], place[EAX]) for component, place in places.items()})
 
 
 def can_fault() -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from omcore.host.processor.features import BITS, OF_GLIBC, V3
-from omcore.host.processor.kind import Kind
+from omcore.host.processor.kind import ProcessorKind
 from omcore.host.processor.past_processors import History
 
 _TUNABLES, _HWCAPS = "GLIBC_TUNABLES", "glibc.cpu.hwcaps="
@@ -16,7 +16,7 @@ _WITHOUT_AVX512 = {
 
 
 def prepare(
-    env: tuple[str, ...], mode: str, here: Kind, nodes: Iterable[Kind], can_hide: bool
+    env: tuple[str, ...], mode: str, here: ProcessorKind, nodes: Iterable[ProcessorKind], can_hide: bool
 ) -> tuple[tuple[str, ...], History]:
     """Return the environment and processor history of a new job.  `can_hide`: this node supports CPUID faulting."""
     shared = anywhere = here.features

@@ -8,7 +8,7 @@ MOST_CHARS = 400
 _MOST_BYTES = 1 << 16
 
 
-class Kind:
+class ProcessorKind:
     """A processor's `features` (see `features.py`) and xsave `layout`: offset and size by component, from AVX on."""
 
     def __init__(self, features: int, layout: dict[int, tuple[int, int]]) -> None:
@@ -16,7 +16,7 @@ class Kind:
         self.layout = layout
 
     @classmethod
-    def parse(cls, text: str) -> Kind:
+    def parse(cls, text: str) -> ProcessorKind:
         """Parse a processor description from its `str` form; raises ValueError."""
         features, *parts = text[: MOST_CHARS + 1].split(",")
         rows = [[int(word) for word in part.split(":")] for part in parts]
@@ -31,12 +31,12 @@ class Kind:
         return f"{self.features:x}{''.join(parts)}"
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Kind) and (self.features, self.layout) == (other.features, other.layout)
+        return isinstance(other, ProcessorKind) and (self.features, self.layout) == (other.features, other.layout)
 
     def __hash__(self) -> int:
         return hash(self.features)
 
-    def covers(self, other: Kind) -> bool:
+    def covers(self, other: ProcessorKind) -> bool:
         """Return whether this processor supports every instruction that `other` does."""
         return not other.features & ~self.features
 
@@ -56,9 +56,9 @@ class Kind:
         return self.bytes_for(self.in_frames)
 
 
-def kind_of(text: str) -> Kind | None:
+def kind_of(text: str) -> ProcessorKind | None:
     """Parse a node's processor description; return None if it is empty, as on another architecture, or invalid."""
     try:
-        return Kind.parse(text)
+        return ProcessorKind.parse(text)
     except ValueError:
         return None

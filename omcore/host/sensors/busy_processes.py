@@ -15,7 +15,7 @@ BUSY = 0.3
 """Minimum average of runnable tasks for a busy process; moving one with less frees no useful CPU."""
 
 
-class Reading(Protocol):
+class ProcessReading(Protocol):
     """The measurements of one process, including the children it has waited for."""
 
     ppid: int
@@ -38,27 +38,27 @@ class Unit(msgspec.Struct, frozen=True):
     busy_s: float  # time spent running or waiting for a CPU
 
 
-def units(readings: Mapping[int, Reading], root: int) -> tuple[Unit, ...]:
+def units(readings: Mapping[int, ProcessReading], root: int) -> tuple[Unit, ...]:
     """Return each busy process below `root` that has no busy one below it; none where the job has just one."""
     paths = {pid: path for pid in readings if (path := _path(readings, root, pid))}
     busy = [pid for pid in paths if readings[pid].rate >= BUSY]
     if len(busy) < 2:
         return ()
     above = {one for pid in busy for one in paths[pid][:-1]}
-    trees: dict[int, list[Reading]] = {pid: [] for pid in busy if pid not in above}
+    trees: dict[int, list[ProcessReading]] = {pid: [] for pid in busy if pid not in above}
     for pid, path in paths.items():
         for top in trees.keys() & path:
             trees[top].append(readings[pid])
     return tuple(unit(top, readings[top], tree) for top, tree in trees.items())
 
 
-def unit(pid: int, top: Reading, tree: list[Reading]) -> Unit:
+def unit(pid: int, top: ProcessReading, tree: list[ProcessReading]) -> Unit:
     """Add up the readings of a process and all below it."""
     load, cpu_s = sum(one.rate for one in tree), sum(one.own_s + one.reaped_s for one in tree)
     return Unit(pid, top.start, load, cpu_s, sum(one.rss_bytes for one in tree), top.run_wait_ns / 1e9)
 
 
-def _path(readings: Mapping[int, Reading], root: int, pid: int) -> list[int]:
+def _path(readings: Mapping[int, ProcessReading], root: int, pid: int) -> list[int]:
     """Return the PIDs from `root` down to `pid`; empty if `pid` is not a descendant."""
     path = [pid]
     while path[-1] != root:

@@ -121,7 +121,7 @@ def _own_pid_namespace() -> bool:
         return False
 
 
-def _groups() -> dict[str, cgroups.Group]:
+def _groups() -> dict[str, cgroups.Cgroup]:
     """Return the control groups by controller: "cpu", "memory", "cpuacct" for version 1, "" for version 2."""
     try:
         found = cgroups.locate(cgroups.memberships(), cgroups.mounts())
@@ -130,7 +130,7 @@ def _groups() -> dict[str, cgroups.Group]:
     return {name: group for group in found for name in group.controllers & {"", "cpu", "cpuacct", "memory"}}
 
 
-def _cpu_limit(groups: dict[str, cgroups.Group]) -> tuple[float, str, int] | None:
+def _cpu_limit(groups: dict[str, cgroups.Cgroup]) -> tuple[float, str, int] | None:
     """Return the tightest CPU limit as (cores, directory, version)."""
     found = []
     for name in ("", "cpu"):
@@ -155,7 +155,7 @@ def _quota_v1(directory: str) -> float | None:
     return int(quota) / int(period) if period and int(quota or -1) > 0 else None
 
 
-def _memory_limit(groups: dict[str, cgroups.Group], total: int) -> tuple[int, str] | None:
+def _memory_limit(groups: dict[str, cgroups.Cgroup], total: int) -> tuple[int, str] | None:
     """Return the tightest memory limit below the machine's own memory, as (bytes, directory)."""
     found = []
     for name, file in (("", "memory.max"), ("memory", "memory.limit_in_bytes")):
@@ -168,7 +168,7 @@ def _memory_limit(groups: dict[str, cgroups.Group], total: int) -> tuple[int, st
     return min(found, default=None)
 
 
-def _usage_path(groups: dict[str, cgroups.Group], directory: str, version: int) -> str:
+def _usage_path(groups: dict[str, cgroups.Cgroup], directory: str, version: int) -> str:
     """Return the file with the CPU time of the limited group; "" if version 1 counts it elsewhere."""
     if version == 2:
         return os.path.join(directory, "cpu.stat")

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from omcore.common.text import clean
 from omcore.host.linux.proc import tty_name
-from omcore.host.sensors.session_tree import Tree
+from omcore.host.sensors.session_tree import ProcessSnapshot
 from omcore.language.programs import SHELLS
 
 SSHD = frozenset(("sshd", "sshd-session"))
@@ -34,7 +34,7 @@ class Login(NamedTuple):
     through: str = ""  # the program that serves its terminal, unless that is sshd or the console
 
 
-def find_logins(tree: Tree) -> list[Login]:
+def find_logins(tree: ProcessSnapshot) -> list[Login]:
     """Return all logins, the oldest first."""
     held = [
         Login(holder, leader, _label(holder, tree) if tree.stats[holder].comm == "login" else "")
@@ -47,7 +47,7 @@ def find_logins(tree: Tree) -> list[Login]:
     return sorted((*held, *others), key=lambda login: (tree.stats[login.holder].start, login.holder, login.leader))
 
 
-def is_below_sshd(pid: int, tree: Tree) -> bool:
+def is_below_sshd(pid: int, tree: ProcessSnapshot) -> bool:
     """Return whether a process is an sshd, or descends from one."""
     return any(tree.stats[one].comm in SSHD for one in (pid, *tree.above(pid)))
 
@@ -57,7 +57,7 @@ def known_server(commands: Iterable[str]) -> str:
     return next((name for command in commands for part, name in _KNOWN if part in command.partition(" ")[0]), "")
 
 
-def _label(pid: int, tree: Tree) -> str:
+def _label(pid: int, tree: ProcessSnapshot) -> str:
     """Return the name of the program that serves the terminal of a process; "" at the console."""
     if not any(tty_name(tree.stats[one].tty_nr).startswith("pts/") for one in (pid, *tree.below.get(pid, ()))):
         return ""
@@ -66,13 +66,13 @@ def _label(pid: int, tree: Tree) -> str:
     return known_server(_programs(servers[:1], tree)) or clean(nearest, _LABEL_CHARS)
 
 
-def _programs(pids: Iterable[int], tree: Tree) -> Iterator[str]:
+def _programs(pids: Iterable[int], tree: ProcessSnapshot) -> Iterator[str]:
     for pid in pids:
         yield tree.stats[pid].comm
         yield tree.host.words(pid).partition(b"\0")[0].decode(errors="replace")
 
 
-def _is_holder(pid: int, tree: Tree) -> bool:
+def _is_holder(pid: int, tree: ProcessSnapshot) -> bool:
     """Return whether a process is a login run by root, or serves a session for an sshd of root or of its own user."""
     one = tree.stats[pid]
     if one.comm not in LOGINS:

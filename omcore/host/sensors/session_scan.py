@@ -22,7 +22,7 @@ from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, read_bytes, st
 from omcore.host.linux.user_name import user_name
 from omcore.host.sensors.logins import remote_hosts
 from omcore.host.sensors.session_leaders import CONSOLE, SSHD, Login, find_logins, is_below_sshd, known_server
-from omcore.host.sensors.session_tree import Member, Processes, Tree
+from omcore.host.sensors.session_tree import Processes, ProcessSnapshot, SessionMember
 from omcore.language.programs import MULTIPLEXERS
 from omcore.types import Connection, ProcKey, SessionProc, SessionView, replace
 
@@ -182,7 +182,7 @@ class SessionSensor:
     def read(self, node: int, now: float) -> tuple[SessionView, ...]:
         """Return all sessions at `now` (monotonic seconds), the oldest first; `node` is this node's number."""
         self._node = node
-        tree = Tree.read(self.host, self.host.processes())
+        tree = ProcessSnapshot.read(self.host, self.host.processes())
         logins = [
             (login, tree.of_login(login.leader) if login.leader != login.holder or login.leader in tree.leaders else [])
             for login in find_logins(tree)[:MOST_SESSIONS]
@@ -210,7 +210,7 @@ class SessionSensor:
         self.members = inside
         return tuple(views)
 
-    def _measure(self, tree: Tree, now: float) -> None:
+    def _measure(self, tree: ProcessSnapshot, now: float) -> None:
         """Update the CPU percentage of each process since the last reading."""
         span = now - self._at
         if self._ticks and span < SHORTEST_S:
@@ -228,8 +228,8 @@ class SessionSensor:
     def _view(
         self,
         login: Login,
-        members: list[Member],
-        tree: Tree,
+        members: list[SessionMember],
+        tree: ProcessSnapshot,
         *,
         sockets: Mapping[int, Connection],
         hosts: Mapping[str, str],
@@ -324,7 +324,7 @@ def _stat(pid: int) -> Stat | None:
     return None
 
 
-def _with_children(members: list[Member], own: list[tuple[float, int]]) -> dict[int, tuple[float, int]]:
+def _with_children(members: list[SessionMember], own: list[tuple[float, int]]) -> dict[int, tuple[float, int]]:
     """Return the CPU and memory of each process together with all below it, from those of each alone."""
     sums: dict[int, tuple[float, int]] = {}
     deeper: list[tuple[int, float, int]] = []
@@ -337,7 +337,7 @@ def _with_children(members: list[Member], own: list[tuple[float, int]]) -> dict[
     return sums
 
 
-def _front(first: Stat, tree: Tree, found: list[int]) -> int:
+def _front(first: Stat, tree: ProcessSnapshot, found: list[int]) -> int:
     """Return the leader of a session's foreground group, else that group's lowest PID, else the session's first."""
     group = [pid for pid in found if tree.stats[pid].group == first.front]
     return first.front if first.front in group else min(group, default=found[0] if found else 0)

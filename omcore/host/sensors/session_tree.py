@@ -51,7 +51,7 @@ class Processes(Protocol):
         ...
 
 
-class Member(NamedTuple):
+class SessionMember(NamedTuple):
     """A process of a session."""
 
     pid: int
@@ -60,7 +60,7 @@ class Member(NamedTuple):
     inside: str = ""  # "tmux" or "screen" if it runs in that, and so outlives the login
 
 
-class Tree(msgspec.Struct):
+class ProcessSnapshot(msgspec.Struct):
     """All processes at one moment."""
 
     host: Processes
@@ -70,7 +70,7 @@ class Tree(msgspec.Struct):
     leaders: set[int]  # of the terminals that are not shown in another one
 
     @classmethod
-    def read(cls, host: Processes, stats: dict[int, Stat]) -> Tree:
+    def read(cls, host: Processes, stats: dict[int, Stat]) -> ProcessSnapshot:
         """Arrange the processes, and find the servers and the leaders of terminals among them."""
         tree = cls(host, stats, below={}, servers={}, leaders=set())
         for pid, one in stats.items():
@@ -118,7 +118,7 @@ class Tree(msgspec.Struct):
             ]
         return found
 
-    def of_login(self, leader: int) -> list[Member]:
+    def of_login(self, leader: int) -> list[SessionMember]:
         """Return the processes of a login, each client followed by its server; those that lost their parent last."""
         first, own = self.stats[leader], self.of(leader)
         known = {pid for parent, _ in own for pid in (parent, *self.below.get(parent, ()))}
@@ -129,22 +129,24 @@ class Tree(msgspec.Struct):
                 for pid, one in self.stats.items()
                 if (one.tty_nr, one.session) == terminal and pid not in known
             ]
-        members: list[Member] = []
+        members: list[SessionMember] = []
         for pid, depth in own:
             is_client = self.stats[pid].comm in MULTIPLEXERS
             is_program = depth == 1 or (depth == 0 and not first.tty_nr)
-            members.append(Member(pid, depth, is_program and not is_client))
+            members.append(SessionMember(pid, depth, is_program and not is_client))
             if is_client and (server := self._server_of(pid)) and all(one.pid != server for one in members):
                 members += self.of_server(server, depth + 1)
         return members
 
-    def of_server(self, server: int, depth: int = 0) -> list[Member]:
+    def of_server(self, server: int, depth: int = 0) -> list[SessionMember]:
         """Return a server and all that runs in its windows."""
         kind, members, in_shell = MULTIPLEXERS[self.stats[server].comm], [], False
         for pid, level in self.of(server):
             if level == 1:
                 in_shell = self.stats[pid].comm in SHELLS | {ANCESTOR}
-            members.append(Member(pid, depth + level, level == 1 + in_shell and self.stats[pid].state != "Z", kind))
+            members.append(
+                SessionMember(pid, depth + level, level == 1 + in_shell and self.stats[pid].state != "Z", kind)
+            )
         return members
 
     def _server_of(self, client: int) -> int | None:
@@ -159,7 +161,7 @@ class Tree(msgspec.Struct):
         )
         return next(serving, None)
 
-    def detached(self, taken: Iterable[int]) -> Iterator[tuple[str, list[Member]]]:
+    def detached(self, taken: Iterable[int]) -> Iterator[tuple[str, list[SessionMember]]]:
         """Yield the kind and the processes of each server and background program that is in no login."""
         known = set(taken)
         for pid, one in sorted(self.stats.items()):
@@ -168,7 +170,7 @@ class Tree(msgspec.Struct):
             if pid in self.servers:
                 yield MULTIPLEXERS[one.comm], self.of_server(pid)
             elif self._is_left_behind(pid, one):
-                yield BACKGROUND, [Member(member, depth, not depth) for member, depth in self.of(pid)]
+                yield BACKGROUND, [SessionMember(member, depth, not depth) for member, depth in self.of(pid)]
 
     def _is_left_behind(self, pid: int, one: Stat) -> bool:
         """Return whether a process has outlived the shell that started it.  A daemon has no trace of a login."""

@@ -21,7 +21,7 @@ from omcore.protocol import requests
 from omcore.types import Actor, JobId, MovePlan, MoveResult
 
 
-class Parts(Protocol):
+class PartMover(Protocol):
     """Moves processes out of their job; see `omcore/moves/parts/home.py`."""
 
     async def plan(self, job: JobId, pid: int) -> MovePlan:
@@ -58,7 +58,7 @@ class AtHome:
         migrator: Migrator,
         resolver: Resolver,
         takeovers: Takeovers,
-        parts: Parts,
+        parts: PartMover,
         suspensions: Suspensions,
         queued: Callable[[JobId, object], Awaitable[object]],
     ) -> None:

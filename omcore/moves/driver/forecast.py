@@ -8,7 +8,7 @@ from omcore.capture.temp_files.places import MOST_ENTRIES
 from omcore.common.patience import patience
 from omcore.decisions.config import FILL_BYTES_PER_S
 from omcore.moves.driver.ahead import BYTES_PER_S, PLAIN, Outlook
-from omcore.moves.driver.past_times import NOTHING, Learned, Parts
+from omcore.moves.driver.past_times import NOTHING, DurationParts, Learned
 from omcore.protocol.messages import Examined
 from omcore.types import Check, Forecast, LoadSample, NodeView, replace
 
@@ -76,12 +76,14 @@ def expected(
     lazy: bool = False,
     ahead: Outlook = PLAIN,
     extra: float = 0.0,
-) -> tuple[Parts, Parts]:
+) -> tuple[DurationParts, DurationParts]:
     """Estimate a move's freeze and total time.  Load slows it by the factor `crowd`.  `extra`: see `extra_s`."""
     fixed = freeze_s(0, tasks) + ahead.spared_bytes / FILL_BYTES_PER_S + extra
     size = (rss_bytes - ahead.spared_bytes) / BYTES_PER_S
-    frozen = Parts(fixed * crowd, 0.0 if lazy else size * crowd)
-    return frozen, Parts((AROUND_S + fixed) * crowd, (size + (files_bytes + ahead.copied_bytes) / BYTES_PER_S) * crowd)
+    frozen = DurationParts(fixed * crowd, 0.0 if lazy else size * crowd)
+    return frozen, DurationParts(
+        (AROUND_S + fixed) * crowd, (size + (files_bytes + ahead.copied_bytes) / BYTES_PER_S) * crowd
+    )
 
 
 def share(load: float, speed: float) -> float:

@@ -41,7 +41,7 @@ from omcore.moves.driver.past_times import NOTHING, PastTimes
 from omcore.moves.driver.reachability import Reachability
 from omcore.moves.driver.retry import MOST_TRIES, with_looks, with_retries
 from omcore.moves.driver.tracks import Tracks
-from omcore.moves.driver.waiting_moves import Queue
+from omcore.moves.driver.waiting_moves import WaitingMoves
 from omcore.preflight.needs import Needs
 from omcore.preflight.obstacles import named_after_move
 from omcore.protocol.messages import Examined
@@ -84,7 +84,7 @@ class Migrator:
         self._checks = NodeChecks(jobs, home_files, reachability)
         self._context = jobs.context
         self._tracks = Tracks()
-        self._queue = Queue(jobs.context.cpu)
+        self._queue = WaitingMoves(jobs.context.cpu)
         self._past_times = PastTimes()
         self._tickets = 0
 

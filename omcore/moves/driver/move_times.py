@@ -7,7 +7,7 @@ import msgspec
 from omcore.jobs.move_terms import MOST_AHEAD_S, AheadTerms, MoveTerms
 from omcore.moves.driver.ahead import PLAIN, Outlook
 from omcore.moves.driver.forecast import expected, extra_s
-from omcore.moves.driver.past_times import Learned, Parts
+from omcore.moves.driver.past_times import DurationParts, Learned
 from omcore.protocol.messages import Examined
 
 PARKED_BYTES_S = 50e6
@@ -32,7 +32,7 @@ class MoveTimes(msgspec.Struct, frozen=True):
         """The move's rate limit in bytes per second; 0 if there is none."""
         return min((rate for rate in (self.terms.pace.rate, self.examined.rate) if rate > 0), default=0)
 
-    def parts(self, ahead: Outlook) -> tuple[Parts, Parts]:
+    def parts(self, ahead: Outlook) -> tuple[DurationParts, DurationParts]:
         """Estimate the move's freeze and total time, without the corrections learned from earlier moves."""
         examined = self.examined
         return expected(

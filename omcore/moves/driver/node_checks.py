@@ -71,7 +71,7 @@ class Route(NamedTuple):
     job: HomeJob | None = None  # or that of the process; None: a process of this node that is in no job
 
 
-class Verdict(NamedTuple):
+class NodeVerdict(NamedTuple):
     """A destination's answer, its checks together with home's, and the places that would be home's there."""
 
     answer: NeedsChecked
@@ -148,7 +148,9 @@ class NodeChecks:
             examined = replace(examined, needs=pack(replace(needs, files=files)))
         return examined
 
-    async def check_destination(self, examined: Examined, terms: MoveTerms, route: Route, within_s: float) -> Verdict:
+    async def check_destination(
+        self, examined: Examined, terms: MoveTerms, route: Route, within_s: float
+    ) -> NodeVerdict:
         """Ask a destination whether it can run the job."""
         network, files = terms.ties, route.files
         question = CheckNeeds(
@@ -177,7 +179,7 @@ class NodeChecks:
         if table and route.source in (None, self._context.me):
             closed += lock_gap.foreseen(unpack(examined.needs, Needs), table)
         answer = replace(answer, checks=(*answer.checks, *no_way_back(self._context, route.source, route.dest)))
-        return Verdict(answer, (*closed, *answer.checks, *_left_behind(examined, answer)), table)
+        return NodeVerdict(answer, (*closed, *answer.checks, *_left_behind(examined, answer)), table)
 
     def _mover(self, examined: Examined, route: Route) -> Mover:
         needs, away = unpack(examined.needs, Needs), route.source not in (None, self._context.me)

@@ -20,7 +20,7 @@ MOST = 16.0
 MOST_PAIRS = 512
 
 
-class Parts(msgspec.Struct, frozen=True):
+class DurationParts(msgspec.Struct, frozen=True):
     """A predicted duration, split into a fixed part and a part that grows with the bytes sent."""
 
     fixed_s: float
@@ -33,7 +33,7 @@ class Factors(msgspec.Struct, frozen=True):
     fixed: float = 0.0
     size: float = 0.0
 
-    def of(self, parts: Parts) -> float:
+    def of(self, parts: DurationParts) -> float:
         """Return the corrected duration in seconds."""
         return parts.fixed_s * math.exp(self.fixed) + parts.size_s * math.exp(self.size)
 
@@ -41,7 +41,7 @@ class Factors(msgspec.Struct, frozen=True):
         """Return the corrections scaled by `keep`."""
         return Factors(self.fixed * keep, self.size * keep)
 
-    def corrected(self, parts: Parts, took: float) -> Factors:
+    def corrected(self, parts: DurationParts, took: float) -> Factors:
         """Return the factors updated by one move.  The error is split by each part's share of the forecast."""
         told = self.of(parts)
         if not (math.isfinite(told) and math.isfinite(took) and told > 0 and took > 0):
@@ -80,7 +80,11 @@ class PastTimes:
         self._pairs: dict[tuple[NodeId, NodeId, bool], Learned] = {}
 
     def learn(
-        self, way: tuple[NodeId, NodeId, bool], said: tuple[Parts, Parts], took: tuple[float, float], now: float
+        self,
+        way: tuple[NodeId, NodeId, bool],
+        said: tuple[DurationParts, DurationParts],
+        took: tuple[float, float],
+        now: float,
     ) -> None:
         """Learn from the predicted and actual freeze and total time of a move.  `way` is (source, dest, lazy)."""
         before = self._pairs.pop(way, NOTHING).faded(now)

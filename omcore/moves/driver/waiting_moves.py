@@ -13,7 +13,7 @@ from omcore.runtime.cpu_shares import CpuShares
 from omcore.types import NodeId
 
 
-class Queue:
+class WaitingMoves:
     """A queue of moves for each destination and user."""
 
     def __init__(self, cpu: CpuShares) -> None:

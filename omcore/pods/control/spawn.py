@@ -20,7 +20,7 @@ from omcore.common import build, remedies
 from omcore.common.text import clean
 from omcore.errors import PodError
 from omcore.files.home_mount import prefix_of, root_of
-from omcore.files.placement import Places
+from omcore.files.placement import CopyMounts
 from omcore.files.service.control import NodeView
 from omcore.host.criu import Criu
 from omcore.host.forking.client import OPTIONS, STANDALONE, ForkClient
@@ -60,7 +60,7 @@ class PodSpec(msgspec.Struct, frozen=True):
     own_net: bool = False  # a network namespace of its own, with nothing but its loopback
     apart: tuple[str, ...] = ()  # the scratch directories that are private to this pod
     store: Path | None = None  # where the contents of `files` are
-    files: Places = Places()  # where the files shipped with the job are mounted
+    files: CopyMounts = CopyMounts()  # where the files shipped with the job are mounted
     home: HomeDoor | None = None  # the endpoint of home's file system, if that is the pod's root
     view: NodeView | None = None  # of that home
     call_back: tuple[str, bool] = ("", False)  # for a home that cannot be dialled: see `root_of`

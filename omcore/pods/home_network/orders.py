@@ -12,7 +12,7 @@ from omcore.types import HomeDoor, JobId, JobPort, NodeId
 MOST_BYTES = 128 * 1024
 
 
-class Program(msgspec.Struct, frozen=True):
+class PasstCommands(msgspec.Struct, frozen=True):
     """The commands for passt and for pesto, which changes a running passt's ports; `pesto` is () for an old passt."""
 
     passt: tuple[str, ...]
@@ -24,7 +24,7 @@ class Open(msgspec.Struct, frozen=True, tag=True):
     """Make a job's gateway, or bring its ports and rules up to date."""
 
     job: JobId
-    program: Program
+    program: PasstCommands
     ports: tuple[JobPort, ...] = ()
     home_ports: tuple[int, ...] = ()
     allow: tuple[str, ...] = ()  # `net_allow`

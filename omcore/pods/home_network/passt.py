@@ -21,7 +21,7 @@ from omcore.host.linux.net import tap
 from omcore.language.ports import clash
 from omcore.pods.home_network import packets
 from omcore.pods.home_network.connection import BATCH
-from omcore.pods.home_network.orders import Open, Program
+from omcore.pods.home_network.orders import Open, PasstCommands
 from omcore.pods.home_network.requirements import BUFFER_BYTES
 from omcore.pods.home_network.resolver_files import stand_ins
 from omcore.pods.home_network.stream import Stream
@@ -142,7 +142,7 @@ class Passt:
         return len(frames)
 
 
-async def try_out(program: Program) -> None:
+async def try_out(program: PasstCommands) -> None:
     """Start a passt and end it; raises `Refused` with the reason if this machine does not let it run."""
     passt = Passt(Open(JobId(""), program), lambda _frames: None, lambda _why: None)
     await passt.ready()

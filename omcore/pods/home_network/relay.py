@@ -48,7 +48,7 @@ class Relay:
         self._gateways: dict[JobId, Gateway] = {}
         self._carriers: dict[str, Carrier] = {}
         self._listeners: dict[str, tuple[int, asyncio.Task[None]]] = {}  # by address, with their ports
-        self._tried: set[orders.Program] = set()
+        self._tried: set[orders.PasstCommands] = set()
         self._greetings: set[asyncio.Task[None]] = set()
 
     async def serve(self, control: socket.socket) -> None:

@@ -14,7 +14,7 @@ from omcore.files.home_mount import prefix_of
 from omcore.host.criu import Criu
 from omcore.host.linux.net.tap import TUN
 from omcore.host.private_criu import prefix_command
-from omcore.pods.home_network.orders import Program
+from omcore.pods.home_network.orders import PasstCommands
 from omcore.types import Account, Check
 
 OLDEST = "2025-05-03"
@@ -24,7 +24,7 @@ BUFFER_BYTES = 4 << 20
 _PATH = "/usr/local/bin:/usr/bin:/bin"
 
 
-def find_passt(private: Path, criu: Criu | None = None) -> Program | None:
+def find_passt(private: Path, criu: Criu | None = None) -> PasstCommands | None:
     """Find a passt that is new enough, preferring one that can change ports, and then the system's own.
 
     omview's copy lies beside the CRIU in use, or in `private`.  AppArmor may allow only the system's.
@@ -33,15 +33,15 @@ def find_passt(private: Path, criu: Criu | None = None) -> Program | None:
     return max(found, key=lambda program: bool(program.pesto), default=None)
 
 
-def _programs(private: Path, criu: Criu | None) -> Iterator[Program]:
+def _programs(private: Path, criu: Criu | None) -> Iterator[PasstCommands]:
     if installed := shutil.which("passt", path=_PATH):
         pesto = shutil.which("pesto", path=os.path.dirname(installed))
-        yield Program((installed,), (pesto,) if pesto else (), _version((installed,)))
+        yield PasstCommands((installed,), (pesto,) if pesto else (), _version((installed,)))
     for prefix in dict.fromkeys((Path((criu and prefix_of(criu)) or private), private)):
         # Started through a loader, passt does not find its faster build by itself.
         fast = prefix_command(prefix, "usr/bin/passt.avx2") if " avx2" in Path("/proc/cpuinfo").read_text() else ()
         if command := fast or prefix_command(prefix, "usr/bin/passt"):
-            yield Program(command, prefix_command(prefix, "usr/bin/pesto"), _version(command))
+            yield PasstCommands(command, prefix_command(prefix, "usr/bin/pesto"), _version(command))
 
 
 def _version(command: tuple[str, ...]) -> str:

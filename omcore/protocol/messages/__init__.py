@@ -61,7 +61,7 @@ class Rate(Enum):
     JOB = (4000.0, 2000.0)  # between the two ends of a job, whose windows bound it more closely
 
 
-class Row(msgspec.Struct, frozen=True):
+class MessageRow(msgspec.Struct, frozen=True):
     """A message type with its wire number, required role and rate limit.
 
     `begins` marks orders and private questions, which a node refuses while its roster may be out of date.
@@ -86,165 +86,167 @@ ALL, WORK = Who.ALL, Who.WORK
 TALK, ORDER, LIST, JOB = Rate.TALK, Rate.ORDER, Rate.LIST, Rate.JOB
 
 TABLE = (
-    Row(GOSSIP_KIND, Gossip, ALL, TALK),
-    Row(3, calls.Answer, ALL, TALK),
-    Row(4, calls.Nothing, ALL, TALK),
+    MessageRow(GOSSIP_KIND, Gossip, ALL, TALK),
+    MessageRow(3, calls.Answer, ALL, TALK),
+    MessageRow(4, calls.Nothing, ALL, TALK),
     # the roster, keys, and where nodes are
-    Row(1, members.Hello, ALL, TALK),
-    Row(18, members.AskRoster, ALL, TALK),
-    Row(19, members.RosterPage, ALL, TALK),
-    Row(24, members.AskAdmit, WORK, ORDER, begins=True),
-    Row(25, members.AskForget, WORK, ORDER, begins=True),
-    Row(26, members.AskLeave, ALL, TALK),  # about oneself
-    Row(27, members.AskRekey, ALL, TALK),
-    Row(28, members.TakeEntries, ALL, TALK),  # they verify themselves
-    Row(29, members.TakeKey, WORK, ORDER, begins=True),  # `membership.keyholder` takes it from keyholders only
-    Row(48, members.AskInfos, ALL, TALK),
-    Row(49, members.Infos, ALL, TALK),
+    MessageRow(1, members.Hello, ALL, TALK),
+    MessageRow(18, members.AskRoster, ALL, TALK),
+    MessageRow(19, members.RosterPage, ALL, TALK),
+    MessageRow(24, members.AskAdmit, WORK, ORDER, begins=True),
+    MessageRow(25, members.AskForget, WORK, ORDER, begins=True),
+    MessageRow(26, members.AskLeave, ALL, TALK),  # about oneself
+    MessageRow(27, members.AskRekey, ALL, TALK),
+    MessageRow(28, members.TakeEntries, ALL, TALK),  # they verify themselves
+    MessageRow(29, members.TakeKey, WORK, ORDER, begins=True),  # `membership.keyholder` takes it from keyholders only
+    MessageRow(48, members.AskInfos, ALL, TALK),
+    MessageRow(49, members.Infos, ALL, TALK),
     # machines, and what people set there
-    Row(44, nodes.SetNode, WORK, ORDER, begins=True),  # the handler checks the sender further
-    Row(45, nodes.Said, WORK, TALK),
-    Row(46, nodes.AskDrain, WORK, ORDER, begins=True),
-    Row(47, nodes.Drained, WORK, TALK),
-    Row(52, nodes.AskMachine, WORK, TALK),
-    Row(53, nodes.MachineTold, WORK, TALK),
-    Row(250, nodes.CallBack, WORK, TALK),
-    Row(54, nodes.CheckCpus, WORK, ORDER),
-    Row(55, nodes.CpusChecked, WORK, TALK),
+    MessageRow(44, nodes.SetNode, WORK, ORDER, begins=True),  # the handler checks the sender further
+    MessageRow(45, nodes.Said, WORK, TALK),
+    MessageRow(46, nodes.AskDrain, WORK, ORDER, begins=True),
+    MessageRow(47, nodes.Drained, WORK, TALK),
+    MessageRow(52, nodes.AskMachine, WORK, TALK),
+    MessageRow(53, nodes.MachineTold, WORK, TALK),
+    MessageRow(250, nodes.CallBack, WORK, TALK),
+    MessageRow(54, nodes.CheckCpus, WORK, ORDER),
+    MessageRow(55, nodes.CpusChecked, WORK, TALK),
     # monitoring
-    Row(50, views.AskBoard, ALL, TALK),
-    Row(51, views.BoardRows, ALL, TALK),
-    Row(112, views.AskSessions, WORK, LIST),
-    Row(113, views.Sessions, ALL, TALK),
-    Row(114, views.TellTerminal, WORK, ORDER, begins=True),
-    Row(115, views.Told, WORK, TALK),
-    Row(116, views.AskHardware, ALL, TALK),
-    Row(117, views.Hardware, ALL, TALK),
-    Row(118, views.AskThen, WORK, TALK),  # it tells names of programs, as process lists do
-    Row(119, views.Then, ALL, TALK),
-    Row(120, views.AskNews, ALL, TALK),  # read-only members get metrics, but no events or programs
-    Row(121, views.News, ALL, TALK),
-    Row(244, views.AskMoveCount, WORK, TALK),
-    Row(245, views.MoveCount, WORK, TALK),
+    MessageRow(50, views.AskBoard, ALL, TALK),
+    MessageRow(51, views.BoardRows, ALL, TALK),
+    MessageRow(112, views.AskSessions, WORK, LIST),
+    MessageRow(113, views.Sessions, ALL, TALK),
+    MessageRow(114, views.TellTerminal, WORK, ORDER, begins=True),
+    MessageRow(115, views.Told, WORK, TALK),
+    MessageRow(116, views.AskHardware, ALL, TALK),
+    MessageRow(117, views.Hardware, ALL, TALK),
+    MessageRow(118, views.AskThen, WORK, TALK),  # it tells names of programs, as process lists do
+    MessageRow(119, views.Then, ALL, TALK),
+    MessageRow(120, views.AskNews, ALL, TALK),  # read-only members get metrics, but no events or programs
+    MessageRow(121, views.News, ALL, TALK),
+    MessageRow(244, views.AskMoveCount, WORK, TALK),
+    MessageRow(245, views.MoveCount, WORK, TALK),
     # processes
-    Row(7, processes.WatchProcesses, WORK, LIST),
-    Row(8, processes.Processes, ALL, TALK),  # accepted only while watching
-    Row(15, processes.SignalHere, WORK, ORDER, begins=True),
-    Row(211, processes.LookInside, WORK, ORDER, begins=True),  # environments hold more than figures
-    Row(212, processes.Inside, WORK, TALK),
-    Row(122, processes.ReniceHere, WORK, ORDER, begins=True),
-    Row(123, processes.ReadOutput, WORK, TALK, begins=True),
-    Row(124, JobOutput, WORK, TALK),
-    Row(125, processes.CheckHere, WORK, TALK, begins=True, new_work=True),
-    Row(126, MovePlan, WORK, TALK),
-    Row(127, processes.AdoptHere, WORK, ORDER, begins=True, new_work=True),
-    Row(128, MoveResult, WORK, TALK),
+    MessageRow(7, processes.WatchProcesses, WORK, LIST),
+    MessageRow(8, processes.Processes, ALL, TALK),  # accepted only while watching
+    MessageRow(15, processes.SignalHere, WORK, ORDER, begins=True),
+    MessageRow(211, processes.LookInside, WORK, ORDER, begins=True),  # environments hold more than figures
+    MessageRow(212, processes.Inside, WORK, TALK),
+    MessageRow(122, processes.ReniceHere, WORK, ORDER, begins=True),
+    MessageRow(123, processes.ReadOutput, WORK, TALK, begins=True),
+    MessageRow(124, JobOutput, WORK, TALK),
+    MessageRow(125, processes.CheckHere, WORK, TALK, begins=True, new_work=True),
+    MessageRow(126, MovePlan, WORK, TALK),
+    MessageRow(127, processes.AdoptHere, WORK, ORDER, begins=True, new_work=True),
+    MessageRow(128, MoveResult, WORK, TALK),
     # jobs
-    Row(5, jobs.AskJobs, ALL, TALK),
-    Row(158, jobs.Stays, WORK, JOB),  # accepted from the job's runner only
-    Row(6, jobs.Jobs, ALL, TALK),
-    Row(13, jobs.Forward, WORK, ORDER, begins=True),
-    Row(14, jobs.Forwarded, WORK, TALK),
-    Row(16, jobs.Launch, WORK, ORDER, begins=True, new_work=True),
-    Row(17, jobs.Launched, WORK, TALK),
-    Row(253, jobs.AskBoot, WORK, TALK, begins=True, new_work=True),
-    Row(254, jobs.Boot, WORK, TALK),
-    Row(210, jobs.Wished, WORK, JOB),  # accepted from the job's home only
-    Row(143, jobs.Stranded, WORK, JOB),  # accepted from the job's runner only
-    Row(236, jobs.AskNetwork, WORK, TALK),  # answered to the job's runner, and to the ends of its open move
-    Row(237, jobs.Network, WORK, TALK),
-    Row(251, jobs.CallForDoor, WORK, TALK),  # answered as `AskNetwork` is
+    MessageRow(5, jobs.AskJobs, ALL, TALK),
+    MessageRow(158, jobs.Stays, WORK, JOB),  # accepted from the job's runner only
+    MessageRow(6, jobs.Jobs, ALL, TALK),
+    MessageRow(13, jobs.Forward, WORK, ORDER, begins=True),
+    MessageRow(14, jobs.Forwarded, WORK, TALK),
+    MessageRow(16, jobs.Launch, WORK, ORDER, begins=True, new_work=True),
+    MessageRow(17, jobs.Launched, WORK, TALK),
+    MessageRow(253, jobs.AskBoot, WORK, TALK, begins=True, new_work=True),
+    MessageRow(254, jobs.Boot, WORK, TALK),
+    MessageRow(210, jobs.Wished, WORK, JOB),  # accepted from the job's home only
+    MessageRow(143, jobs.Stranded, WORK, JOB),  # accepted from the job's runner only
+    MessageRow(236, jobs.AskNetwork, WORK, TALK),  # answered to the job's runner, and to the ends of its open move
+    MessageRow(237, jobs.Network, WORK, TALK),
+    MessageRow(251, jobs.CallForDoor, WORK, TALK),  # answered as `AskNetwork` is
     # room for jobs
-    Row(150, queue.Reserve, WORK, JOB, begins=True, new_work=True),
-    Row(151, queue.Reserved, WORK, JOB),
-    Row(152, queue.Unreserve, WORK, JOB),
-    Row(153, queue.RoomFree, WORK, JOB),
-    Row(154, queue.MakeWay, WORK, ORDER, begins=True, new_work=True),  # accepted from the job's runner only
-    Row(155, queue.TaskDone, WORK, JOB),  # likewise
-    Row(156, queue.NextTask, WORK, JOB, begins=True),  # accepted from the job's home only
-    Row(157, queue.FindResults, ALL, TALK),
+    MessageRow(150, queue.Reserve, WORK, JOB, begins=True, new_work=True),
+    MessageRow(151, queue.Reserved, WORK, JOB),
+    MessageRow(152, queue.Unreserve, WORK, JOB),
+    MessageRow(153, queue.RoomFree, WORK, JOB),
+    MessageRow(154, queue.MakeWay, WORK, ORDER, begins=True, new_work=True),  # accepted from the job's runner only
+    MessageRow(155, queue.TaskDone, WORK, JOB),  # likewise
+    MessageRow(156, queue.NextTask, WORK, JOB, begins=True),  # accepted from the job's home only
+    MessageRow(157, queue.FindResults, ALL, TALK),
     # leases: a runner and a home speak only for themselves
-    Row(170, leases.RenewLeases, WORK, JOB),
-    Row(171, leases.LeasesRenewed, WORK, JOB),
-    Row(172, leases.RenewAtWitness, WORK, JOB),
-    Row(173, leases.RevokeLeases, WORK, TALK),
-    Row(174, Promises, WORK, JOB),
-    Row(175, leases.LeasesReleased, WORK, JOB),
-    Row(176, leases.OldCopyKilled, WORK, TALK),
-    Row(177, leases.FilesAwaited, WORK, JOB),
-    Row(178, leases.GrantsEnded, WORK, JOB),
-    Row(169, leases.LeasesRevoked, WORK, JOB),
-    Row(196, leases.AskHomeUse, WORK, TALK),
-    Row(197, leases.HomeUse, WORK, TALK),
+    MessageRow(170, leases.RenewLeases, WORK, JOB),
+    MessageRow(171, leases.LeasesRenewed, WORK, JOB),
+    MessageRow(172, leases.RenewAtWitness, WORK, JOB),
+    MessageRow(173, leases.RevokeLeases, WORK, TALK),
+    MessageRow(174, Promises, WORK, JOB),
+    MessageRow(175, leases.LeasesReleased, WORK, JOB),
+    MessageRow(176, leases.OldCopyKilled, WORK, TALK),
+    MessageRow(177, leases.FilesAwaited, WORK, JOB),
+    MessageRow(178, leases.GrantsEnded, WORK, JOB),
+    MessageRow(169, leases.LeasesRevoked, WORK, JOB),
+    MessageRow(196, leases.AskHomeUse, WORK, TALK),
+    MessageRow(197, leases.HomeUse, WORK, TALK),
     # which disks a home shares with a node
-    Row(188, disks.AskDisks, WORK, JOB, begins=True, new_work=True),
-    Row(189, disks.DisksTold, WORK, JOB),
-    Row(190, disks.AskMarks, WORK, TALK, begins=True, new_work=True),
-    Row(191, disks.Marks, WORK, TALK),
+    MessageRow(188, disks.AskDisks, WORK, JOB, begins=True, new_work=True),
+    MessageRow(189, disks.DisksTold, WORK, JOB),
+    MessageRow(190, disks.AskMarks, WORK, TALK, begins=True, new_work=True),
+    MessageRow(191, disks.Marks, WORK, TALK),
     # moves
-    Row(9, moves.Examine, WORK, TALK, new_work=True),
-    Row(10, moves.Examined, WORK, TALK),
-    Row(11, moves.CheckNeeds, WORK, TALK, begins=True, new_work=True),
-    Row(12, moves.NeedsChecked, WORK, TALK),
-    Row(20, moves.SumFiles, WORK, TALK),
-    Row(21, moves.FilesSummed, WORK, TALK),
-    Row(22, moves.TakeFiles, WORK, TALK, begins=True, new_work=True),
-    Row(23, moves.FilesDoor, WORK, TALK),
-    Row(30, moves.SendFiles, WORK, TALK),
-    Row(31, moves.FilesSent, WORK, TALK),
-    Row(137, moves.FetchFiles, WORK, TALK, begins=True, new_work=True),
-    Row(43, moves.OfferHome, WORK, TALK, begins=True, new_work=True),
-    Row(42, moves.Progressed, WORK, JOB),
-    Row(56, moves.AskStopped, ALL, TALK),
-    Row(57, moves.StoppedHere, ALL, TALK),
-    Row(58, moves.AskRoom, WORK, ORDER, begins=True, new_work=True),
-    Row(59, moves.Room, WORK, TALK),
-    Row(60, moves.CancelRoom, WORK, ORDER),
-    Row(61, moves.AskMove, WORK, ORDER, begins=True, new_work=True),  # accepted from the node that runs the job only
-    Row(62, moves.AskDecisions, ALL, LIST),
-    Row(63, moves.Decisions, ALL, TALK),
-    Row(213, moves.ParkImages, WORK, TALK),  # accepted from the source of the job's open move only
-    Row(214, moves.ParkDoor, WORK, TALK),
-    Row(215, moves.BringFiles, WORK, TALK),  # accepted from the node that runs the job only
-    Row(216, moves.AskCriuLog, WORK, LIST),  # answered to the job's home only
-    Row(217, moves.CriuLog, WORK, TALK),
-    *(Row(64 + at, kind, WORK, JOB, begins=kind is handoff.Prepare) for at, kind in handoff.KINDS.items()),
+    MessageRow(9, moves.Examine, WORK, TALK, new_work=True),
+    MessageRow(10, moves.Examined, WORK, TALK),
+    MessageRow(11, moves.CheckNeeds, WORK, TALK, begins=True, new_work=True),
+    MessageRow(12, moves.NeedsChecked, WORK, TALK),
+    MessageRow(20, moves.SumFiles, WORK, TALK),
+    MessageRow(21, moves.FilesSummed, WORK, TALK),
+    MessageRow(22, moves.TakeFiles, WORK, TALK, begins=True, new_work=True),
+    MessageRow(23, moves.FilesDoor, WORK, TALK),
+    MessageRow(30, moves.SendFiles, WORK, TALK),
+    MessageRow(31, moves.FilesSent, WORK, TALK),
+    MessageRow(137, moves.FetchFiles, WORK, TALK, begins=True, new_work=True),
+    MessageRow(43, moves.OfferHome, WORK, TALK, begins=True, new_work=True),
+    MessageRow(42, moves.Progressed, WORK, JOB),
+    MessageRow(56, moves.AskStopped, ALL, TALK),
+    MessageRow(57, moves.StoppedHere, ALL, TALK),
+    MessageRow(58, moves.AskRoom, WORK, ORDER, begins=True, new_work=True),
+    MessageRow(59, moves.Room, WORK, TALK),
+    MessageRow(60, moves.CancelRoom, WORK, ORDER),
+    MessageRow(
+        61, moves.AskMove, WORK, ORDER, begins=True, new_work=True
+    ),  # accepted from the node that runs the job only
+    MessageRow(62, moves.AskDecisions, ALL, LIST),
+    MessageRow(63, moves.Decisions, ALL, TALK),
+    MessageRow(213, moves.ParkImages, WORK, TALK),  # accepted from the source of the job's open move only
+    MessageRow(214, moves.ParkDoor, WORK, TALK),
+    MessageRow(215, moves.BringFiles, WORK, TALK),  # accepted from the node that runs the job only
+    MessageRow(216, moves.AskCriuLog, WORK, LIST),  # answered to the job's home only
+    MessageRow(217, moves.CriuLog, WORK, TALK),
+    *(MessageRow(64 + at, kind, WORK, JOB, begins=kind is handoff.Prepare) for at, kind in handoff.KINDS.items()),
     # parts of a job: between its home and its runner only
-    Row(218, parts.ExaminePart, WORK, TALK, new_work=True),
-    Row(219, parts.PartExamined, WORK, TALK),
-    Row(220, parts.BeginPart, WORK, ORDER, begins=True, new_work=True),
-    Row(221, parts.PartBegun, WORK, TALK),
-    Row(222, parts.AskDeputies, WORK, JOB),
-    Row(223, parts.DeputyStates, WORK, TALK),
-    Row(224, parts.DeputyBytes, WORK, JOB),
-    Row(144, parts.JoinCalls, WORK, JOB),
-    Row(145, parts.CallsJoined, WORK, JOB),
-    Row(146, parts.Recall, WORK, JOB),  # accepted from the worker's runner only
-    Row(147, parts.Recalled, WORK, JOB),
+    MessageRow(218, parts.ExaminePart, WORK, TALK, new_work=True),
+    MessageRow(219, parts.PartExamined, WORK, TALK),
+    MessageRow(220, parts.BeginPart, WORK, ORDER, begins=True, new_work=True),
+    MessageRow(221, parts.PartBegun, WORK, TALK),
+    MessageRow(222, parts.AskDeputies, WORK, JOB),
+    MessageRow(223, parts.DeputyStates, WORK, TALK),
+    MessageRow(224, parts.DeputyBytes, WORK, JOB),
+    MessageRow(144, parts.JoinCalls, WORK, JOB),
+    MessageRow(145, parts.CallsJoined, WORK, JOB),
+    MessageRow(146, parts.Recall, WORK, JOB),  # accepted from the worker's runner only
+    MessageRow(147, parts.Recalled, WORK, JOB),
     # checkpoints: what changes anything takes the job's token
-    Row(225, checkpoints.AskStandings, WORK, TALK),
-    Row(226, checkpoints.Standings, WORK, TALK),
-    Row(227, checkpoints.TakeCheckpoint, WORK, TALK, begins=True, new_work=True),
-    Row(228, checkpoints.Manifest, WORK, TALK),
-    Row(229, checkpoints.KeepCheckpoint, WORK, TALK, begins=True, new_work=True),
-    Row(230, checkpoints.SendCheckpoint, WORK, TALK),
-    Row(231, checkpoints.CheckpointNews, WORK, TALK),
-    Row(232, checkpoints.PrepareRestart, WORK, TALK, begins=True, new_work=True),
-    Row(233, checkpoints.RestartNow, WORK, TALK),
-    Row(234, checkpoints.CheckpointOrder, WORK, ORDER, begins=True, new_work=True),
+    MessageRow(225, checkpoints.AskStandings, WORK, TALK),
+    MessageRow(226, checkpoints.Standings, WORK, TALK),
+    MessageRow(227, checkpoints.TakeCheckpoint, WORK, TALK, begins=True, new_work=True),
+    MessageRow(228, checkpoints.Manifest, WORK, TALK),
+    MessageRow(229, checkpoints.KeepCheckpoint, WORK, TALK, begins=True, new_work=True),
+    MessageRow(230, checkpoints.SendCheckpoint, WORK, TALK),
+    MessageRow(231, checkpoints.CheckpointNews, WORK, TALK),
+    MessageRow(232, checkpoints.PrepareRestart, WORK, TALK, begins=True, new_work=True),
+    MessageRow(233, checkpoints.RestartNow, WORK, TALK),
+    MessageRow(234, checkpoints.CheckpointOrder, WORK, ORDER, begins=True, new_work=True),
     # streams of a job
-    Row(32, terminal.StreamOut, WORK, JOB),
-    Row(33, terminal.StreamAck, WORK, JOB),
-    Row(34, terminal.StreamIn, WORK, JOB),
-    Row(35, terminal.StreamSignal, WORK, JOB),
-    Row(36, terminal.StreamResize, WORK, JOB),
-    Row(37, terminal.StreamClose, WORK, JOB),
-    Row(38, terminal.Owner, WORK, JOB),
-    Row(39, terminal.Welcome, WORK, JOB),
-    Row(40, terminal.AskOwner, WORK, JOB),
-    Row(41, terminal.NotOwner, WORK, JOB),
-    Row(141, terminal.PieceOut, WORK, JOB),
-    Row(142, terminal.PieceIn, WORK, JOB),
+    MessageRow(32, terminal.StreamOut, WORK, JOB),
+    MessageRow(33, terminal.StreamAck, WORK, JOB),
+    MessageRow(34, terminal.StreamIn, WORK, JOB),
+    MessageRow(35, terminal.StreamSignal, WORK, JOB),
+    MessageRow(36, terminal.StreamResize, WORK, JOB),
+    MessageRow(37, terminal.StreamClose, WORK, JOB),
+    MessageRow(38, terminal.Owner, WORK, JOB),
+    MessageRow(39, terminal.Welcome, WORK, JOB),
+    MessageRow(40, terminal.AskOwner, WORK, JOB),
+    MessageRow(41, terminal.NotOwner, WORK, JOB),
+    MessageRow(141, terminal.PieceOut, WORK, JOB),
+    MessageRow(142, terminal.PieceIn, WORK, JOB),
 )
 """All messages that members may send; the number is the first byte on the wire.  Anything else is rejected."""
 

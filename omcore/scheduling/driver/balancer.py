@@ -21,7 +21,7 @@ import msgspec
 from omcore.decisions.balancer import Balancer
 from omcore.decisions.config import BalanceConfig
 from omcore.decisions.facts import Candidate, Here
-from omcore.decisions.offers import Answer, Offer, Refusal
+from omcore.decisions.offers import Offer, OfferReply, Refusal
 from omcore.decisions.outputs import Ask, Cancel, Decision, Move, Output
 from omcore.errors import OmError, Refused
 from omcore.handoff.records import CopyState
@@ -320,7 +320,7 @@ class Balancing:
 
     async def _ask(self, offer: Offer) -> None:
         key = self._context.cluster.numbers.get(offer.dest)
-        answer = Answer(offer.job, offer.dest, 0.0, Refusal.SILENT)
+        answer = OfferReply(offer.job, offer.dest, 0.0, Refusal.SILENT)
         if key is not None:
             process = self._processes.get(offer.job)
             question = messages.AskRoom(
@@ -335,7 +335,7 @@ class Balancing:
             try:
                 room = await self._context.ask(key, question, messages.Room, self._balancer.config.answer_s)
                 refusal = REFUSALS.get(room.refusal, Refusal.BLOCKED) if room.refusal else None
-                answer = Answer(offer.job, offer.dest, max(0.0, room.load), refusal)
+                answer = OfferReply(offer.job, offer.dest, max(0.0, room.load), refusal)
             except OmError as error:
                 log.info("no room told by=%d error=%s", offer.dest, error)
         self._perform(self._balancer.answered(answer, self._context.now()))

@@ -8,7 +8,7 @@ from collections.abc import Container, Iterable, Sequence
 
 from omcore.decisions.config import BalanceConfig
 from omcore.decisions.facts import Candidate
-from omcore.decisions.rebalance import PlannedNode, Step, evenness, rebalance
+from omcore.decisions.rebalance import PlannedNode, RebalanceMove, evenness, rebalance
 from omcore.jobs.job_settings import JobSettings
 from omcore.language.job_settings import numbers
 from omcore.monitor.overview import Overview
@@ -116,7 +116,7 @@ def _whole(node: NodeView) -> PlannedNode:
     )
 
 
-def _proposed(step: Step, name: str) -> ProposedMove:
+def _proposed(step: RebalanceMove, name: str) -> ProposedMove:
     return ProposedMove(
         step.job, name, step.source, step.dest, step.rule, step.gain_s, step.source_loads, step.dest_loads
     )

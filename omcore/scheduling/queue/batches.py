@@ -15,7 +15,7 @@ from omcore.runtime.handlers import Caller, Handlers
 from omcore.scheduling.queue import batch_store, time_limits
 from omcore.scheduling.queue.batch_store import PAGE_ROWS
 from omcore.scheduling.queue.entry import StoredQueueEntry
-from omcore.scheduling.queue.queued import Shared
+from omcore.scheduling.queue.queued import QueueServices
 from omcore.types import JobId, TaskState, replace
 from omcore.types.batches import BatchRow
 
@@ -26,7 +26,7 @@ PAGE_DETAILS = 100  # so that the longest fit in one message
 class Batches:
     """The batch jobs of this home.  Each user sees and steers only their own."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: QueueServices) -> None:
         self._shared, self._jobs, self._store = shared, shared.jobs, shared.store
 
     def handlers(self) -> Handlers:

@@ -10,11 +10,11 @@ import contextlib
 
 from omcore.errors import Refused
 from omcore.jobs.home.home_job import HomeJob
-from omcore.scheduling.queue.queued import Shared
+from omcore.scheduling.queue.queued import QueueServices
 from omcore.types import JobId, TaskView
 
 
-async def failed_task(shared: Shared, home: HomeJob) -> TaskView:
+async def failed_task(shared: QueueServices, home: HomeJob) -> TaskView:
     """Return the failed task whose last run was this job; raises `Refused` if its list has gone on without it."""
     task = await _task_of(shared, home)
     if task is None or task.state != "failed":
@@ -29,7 +29,7 @@ async def discard(home: HomeJob) -> None:
         home.checkpoints.discard()
 
 
-async def discard_outdated(shared: Shared, entry: JobId) -> None:
+async def discard_outdated(shared: QueueServices, entry: JobId) -> None:
     """Give up the checkpoints of a list's tasks that were queued again."""
     for home in [home for home in shared.jobs.homes.values() if home.meta.task_of == entry and home.checkpoints]:
         task = await _task_of(shared, home)
@@ -43,6 +43,6 @@ def number_of(home: HomeJob) -> int:
     return int(home.meta.name.rpartition(".")[2])
 
 
-async def _task_of(shared: Shared, home: HomeJob) -> TaskView | None:
+async def _task_of(shared: QueueServices, home: HomeJob) -> TaskView | None:
     found = await shared.store.tasks(home.meta.task_of, number_of(home) - 1, None, 1)
     return next((task for task in found if task.job == home.id), None)

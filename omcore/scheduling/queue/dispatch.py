@@ -90,7 +90,7 @@ class Waiter(ABC):
         """Claim the next waiting job now.  Return a coroutine that starts it, or requeues it and raises `OmError`."""
 
 
-class Place(NamedTuple):
+class PlaceInLine(NamedTuple):
     """Where a waiter that is ready stands."""
 
     demand: Demand
@@ -116,7 +116,7 @@ class Dispatcher:
     def __init__(self, jobs: Jobs, settings: JobSettings) -> None:
         self._jobs, self._context, self._settings = jobs, jobs.context, settings
         self._groups: dict[Demand, list[Waiter]] = {}  # the waiters that are ready, each group in its turns
-        self._places: dict[Waiter, Place] = {}
+        self._places: dict[Waiter, PlaceInLine] = {}
         self._arrivals = itertools.count()
         self._stopped = False
         self._lines: dict[Demand, WaitingLine] = {}
@@ -211,7 +211,7 @@ class Dispatcher:
             if not group:
                 del self._groups[old.demand]
         if demand is not None and waiter not in self._places:
-            self._places[waiter] = Place(demand, (waiter.since, next(self._arrivals)))
+            self._places[waiter] = PlaceInLine(demand, (waiter.since, next(self._arrivals)))
             group = self._groups.setdefault(demand, [])
             bisect.insort(group, waiter, key=self._turn)
             if (line := self._lines.get(demand)) and not line.waiters and len(group) == 1:

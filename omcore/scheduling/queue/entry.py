@@ -29,7 +29,7 @@ from omcore.protocol.messages import NextTask, TaskDone
 from omcore.runtime.tasks import origin
 from omcore.scheduling.queue import batch_store, checkpointed, large_output, second_runs, series, time_limits
 from omcore.scheduling.queue.outcome import BATCH_REASONS, FAILURES, earlier_run, task_state
-from omcore.scheduling.queue.queued import Shared
+from omcore.scheduling.queue.queued import QueueServices
 from omcore.scheduling.queue.store import Chunk, Settings, Start, Summary
 from omcore.scheduling.queue.task_choice import LOOKED_AT
 from omcore.scheduling.queue.task_states import TaskStates
@@ -61,7 +61,7 @@ class StoredQueueEntry(TaskStates):
 
     keeps_output = True
 
-    def __init__(self, shared: Shared, settings: Settings, summary: Summary) -> None:
+    def __init__(self, shared: QueueServices, settings: Settings, summary: Summary) -> None:
         super().__init__(shared, settings, summary)
         self._unable: set[str] = set()  # the nodes on which the latest start has failed for another reason
         self._has_failed = bool(self.counts["failed"])

@@ -12,7 +12,7 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.start import Granted
 from omcore.protocol import requests
 from omcore.runtime.control_socket import Channel
-from omcore.scheduling.queue.queued import Queued, Shared
+from omcore.scheduling.queue.queued import Queued, QueueServices
 from omcore.scheduling.queue.store import Settings, Start
 from omcore.types import JobId, NodeId, replace
 
@@ -22,7 +22,7 @@ TELL_S = 1.0
 class Foreground(Queued):
     """A queued job whose `omview run` command waits for it to start."""
 
-    def __init__(self, shared: Shared, settings: Settings, how: Start) -> None:
+    def __init__(self, shared: QueueServices, settings: Settings, how: Start) -> None:
         super().__init__(shared, settings, {"waiting": 1})
         self._how = how
         self._result: asyncio.Future[HomeJob | Exception | None] = asyncio.get_running_loop().create_future()

@@ -20,7 +20,7 @@ from omcore.protocol import requests
 from omcore.protocol.messages import TaskDone
 from omcore.runtime.control_socket import Channel
 from omcore.scheduling.queue.entry import StoredQueueEntry
-from omcore.scheduling.queue.queued import Shared
+from omcore.scheduling.queue.queued import QueueServices
 from omcore.scheduling.queue.store import Reader, Settings, Summary
 from omcore.types import JobView, NodeId, RunSpec, TaskView, replace
 from omcore.types.queue import MOST_AT_ONCE
@@ -58,7 +58,7 @@ class ForegroundList(StoredQueueEntry):
 
     keeps_output = False
 
-    def __init__(self, shared: Shared, settings: Settings, summary: Summary) -> None:
+    def __init__(self, shared: QueueServices, settings: Settings, summary: Summary) -> None:
         assert settings.reader is not None
         self._reader = settings.reader
         self._line: Channel | None = None

@@ -7,7 +7,7 @@ from omcore.errors import Refused, RemoteProtocolError
 from omcore.runtime.node_views import node_views
 from omcore.scheduling.queue.dispatch import Demand
 from omcore.scheduling.queue.entries import Entries
-from omcore.scheduling.queue.queued import Queued, Shared
+from omcore.scheduling.queue.queued import Queued, QueueServices
 from omcore.scheduling.queue.store import ROW_BYTES
 from omcore.types.queue import LONGEST_COMMAND, MOST_TASKS
 from omcore.users.forbidding_nodes import check_some_allow_pods
@@ -16,7 +16,7 @@ MOST_OF_A_USER, MOST_ENTRIES = 20_000, 50_000
 """Limits on unfinished entries in one queue, per user and in total."""
 
 
-def check_possible(shared: Shared, demand: Demand, is_batch: bool = False) -> None:
+def check_possible(shared: QueueServices, demand: Demand, is_batch: bool = False) -> None:
     """Raise `Refused` if no allowed node could ever run a queued job.  A node of unknown size counts as able to."""
     nodes = shared.dispatcher.allowed(demand, node_views(shared.jobs.context))
     if any(node.age_s is None for node in nodes):

@@ -17,7 +17,7 @@ from omcore.protocol.codec import CHUNK
 from omcore.scheduling.queue import large_output
 from omcore.scheduling.queue.entry import StoredQueueEntry
 from omcore.scheduling.queue.limits import check_possible, commands_in
-from omcore.scheduling.queue.queued import Queued, Shared
+from omcore.scheduling.queue.queued import Queued, QueueServices
 from omcore.scheduling.queue.store import Settings
 from omcore.types import JobId, JobOutput, TaskView, replace
 from omcore.types.queue import NewRequest
@@ -31,7 +31,7 @@ _STATES = {
 }
 
 
-async def obey(shared: Shared, entry: Queued, order: object) -> object:
+async def obey(shared: QueueServices, entry: Queued, order: object) -> object:
     """Carry out a request about a queue entry, and return its answer or None; raises `OmError`."""
     if isinstance(entry, StoredQueueEntry) and entry.settings.is_list:
         match order:
@@ -63,7 +63,7 @@ async def obey(shared: Shared, entry: Queued, order: object) -> object:
     raise shared.jobs.has_no_process(entry.view(), NotMovable)
 
 
-def _as_now(shared: Shared, entry: StoredQueueEntry, task: TaskView) -> TaskView:
+def _as_now(shared: QueueServices, entry: StoredQueueEntry, task: TaskView) -> TaskView:
     if task.state != "running":
         return task
     job = JobId("") if task.job in shared.series else task.job
@@ -82,7 +82,7 @@ def _check_number(entry: StoredQueueEntry, number: int) -> None:
         raise UsageError(f"{entry.name} has the tasks 1 to {total}.", f"See: omview tasks {entry.name}")
 
 
-async def _output(shared: Shared, entry: StoredQueueEntry, asked: requests.AskTaskOutput) -> JobOutput:
+async def _output(shared: QueueServices, entry: StoredQueueEntry, asked: requests.AskTaskOutput) -> JobOutput:
     _check_number(entry, asked.number)
     if home := entry.running.get(asked.number):
         return await read_output(shared.jobs, home, asked.offsets, max(0, asked.last_bytes) or 1 << 60)
@@ -93,7 +93,7 @@ async def _output(shared: Shared, entry: StoredQueueEntry, asked: requests.AskTa
     return await with_files(kept, written.files, owner, asked.offsets, asked.last_bytes)
 
 
-async def _kept_output(shared: Shared, asked: requests.AskTaskOutput) -> JobOutput:
+async def _kept_output(shared: QueueServices, asked: requests.AskTaskOutput) -> JobOutput:
     offsets: Sequence[int] = asked.offsets
     if asked.last_bytes > 0:
         ends = await shared.store.output_ends(asked.job, asked.number)
@@ -107,7 +107,7 @@ async def _kept_output(shared: Shared, asked: requests.AskTaskOutput) -> JobOutp
     return JobOutput((pieces[0], pieces[1], pieces[2]), more, task.state not in ("waiting", "running"), task.status)
 
 
-async def _retry(shared: Shared, entry: StoredQueueEntry, ask: NewRequest | None) -> str:
+async def _retry(shared: QueueServices, entry: StoredQueueEntry, ask: NewRequest | None) -> str:
     if not (count := entry.counts["failed"] + entry.counts["cancelled"]):
         return f"{entry.name} has no failed tasks."
     _check_name(shared, entry)
@@ -116,7 +116,7 @@ async def _retry(shared: Shared, entry: StoredQueueEntry, ask: NewRequest | None
     return f"{entry.name}: {count} task{' is' if count == 1 else 's are'} queued again.{asked}{_held(entry)}"
 
 
-async def _retry_job(shared: Shared, entry: Queued, ask: NewRequest | None) -> str:
+async def _retry_job(shared: QueueServices, entry: Queued, ask: NewRequest | None) -> str:
     """Queue a single job again.  The queue has it only until it starts, so it has never run."""
     if not (isinstance(entry, StoredQueueEntry) and entry.ended):
         raise UsageError(f"{entry.name} is still in the queue.", f"See: omview why {entry.name}")
@@ -126,7 +126,7 @@ async def _retry_job(shared: Shared, entry: Queued, ask: NewRequest | None) -> s
     return f"{entry.name} is queued again.{asked}"
 
 
-async def _retry_task(shared: Shared, entry: StoredQueueEntry, number: int, ask: NewRequest | None) -> str:
+async def _retry_task(shared: QueueServices, entry: StoredQueueEntry, number: int, ask: NewRequest | None) -> str:
     _check_number(entry, number)
     _check_name(shared, entry)
     (task,) = await shared.store.tasks(entry.id, number - 1, None, 1)
@@ -137,7 +137,7 @@ async def _retry_task(shared: Shared, entry: StoredQueueEntry, number: int, ask:
     return f"{entry.name}.{number} is queued again.{asked}{_held(entry)}"
 
 
-async def _ask_anew(shared: Shared, entry: StoredQueueEntry, ask: NewRequest | None) -> str:
+async def _ask_anew(shared: QueueServices, entry: StoredQueueEntry, ask: NewRequest | None) -> str:
     """Change what the tasks ask for that start from now on, and return a sentence about it.  Raises `Refused`."""
     if ask is None:
         return ""
@@ -154,7 +154,7 @@ def _held(entry: StoredQueueEntry) -> str:
     return f" The list is held. To let it continue: {command}" if entry.settings.held else ""
 
 
-def _check_name(shared: Shared, entry: StoredQueueEntry) -> None:
+def _check_name(shared: QueueServices, entry: StoredQueueEntry) -> None:
     if entry.ended and shared.jobs.is_taken(entry.name):
         raise UsageError(f"Another job is called {entry.name} now.", "Try again when that one has ended.")
 
@@ -168,7 +168,7 @@ async def _cancel_task(entry: StoredQueueEntry, order: requests.CancelTask) -> N
         raise UsageError(f"{name} {_STATES[state]} already.", f"See: omview tasks {entry.name}")
 
 
-async def _correct(shared: Shared, entry: StoredQueueEntry, commands: dict[int, str]) -> None:
+async def _correct(shared: QueueServices, entry: StoredQueueEntry, commands: dict[int, str]) -> None:
     if entry.settings.number:
         raise UsageError(f"{entry.name} is a batch job, and has no lines to correct.")
     for number in commands:
@@ -182,7 +182,7 @@ async def _correct(shared: Shared, entry: StoredQueueEntry, commands: dict[int, 
     await shared.store.correct(entry.settings.id, commands)
 
 
-async def _set(shared: Shared, entry: Queued, words: tuple[str, ...]) -> str:
+async def _set(shared: QueueServices, entry: Queued, words: tuple[str, ...]) -> str:
     if checkpoint_setting(words)[0] is not None:
         if entry.settings.is_list or not entry.running:
             text = f"{entry.name} is a list of tasks or has not started, so it cannot be given checkpoints now."
@@ -211,7 +211,7 @@ def _with_numbers(settings: Settings, numbers: dict[str, int | None]) -> Setting
     return replace(settings, max_fails=numbers.get("max-fails", settings.max_fails) or 0)
 
 
-async def _signal(shared: Shared, entry: Queued, signum: int) -> None:
+async def _signal(shared: QueueServices, entry: Queued, signum: int) -> None:
     if signum in ENDING:
         await entry.cancel(signum)
     elif not 1 <= signum <= 64:

@@ -44,7 +44,7 @@ from omcore.scheduling.queue.foreground_list import ForegroundList, reader_of
 from omcore.scheduling.queue.lists.common_file import arrange
 from omcore.scheduling.queue.lists.old_entries import OldEntries
 from omcore.scheduling.queue.passed_by import PassedBy, passed_by
-from omcore.scheduling.queue.queued import Queued, Shared
+from omcore.scheduling.queue.queued import Queued, QueueServices
 from omcore.scheduling.queue.results import Results
 from omcore.scheduling.queue.store import ROW_BYTES, QueueStore, Settings, Start, Summary
 from omcore.types import JobId, NodeId, Resources, RunSpec, replace
@@ -78,7 +78,7 @@ class Queue:
         self.dispatcher = Dispatcher(jobs, settings)
         self.displaced = Displaced(jobs, self.dispatcher, suspensions, migrator, self.reach)
         self._store = store = QueueStore(self._context.paths.state)
-        self._shared = Shared(
+        self._shared = QueueServices(
             jobs=jobs,
             settings=settings,
             starter=starter,

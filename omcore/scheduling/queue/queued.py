@@ -34,7 +34,7 @@ from omcore.types.queue import MOST_TASKS
 from omcore.types.workflows import BatchView, Workflow
 
 
-class Shared(NamedTuple):
+class QueueServices(NamedTuple):
     """The engine components and callbacks that all entries of a queue share."""
 
     jobs: Jobs
@@ -59,7 +59,7 @@ def demand_of(settings: Settings) -> Demand:
 class Queued(Waiter):
     """A queued job or task list, which has a row in `omview jobs` but no process."""
 
-    def __init__(self, shared: Shared, settings: Settings, counts: dict[TaskState, int]) -> None:
+    def __init__(self, shared: QueueServices, settings: Settings, counts: dict[TaskState, int]) -> None:
         super().__init__(shared.jobs.context.now())
         self._shared, self._context, self.settings = shared, shared.jobs.context, settings
         self.counts = Counter(counts)

@@ -10,7 +10,7 @@ from omcore.common.text import clean
 from omcore.errors import IN_A_MOMENT, TRANSIENT, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.scheduling.queue import checkpointed
-from omcore.scheduling.queue.queued import Shared
+from omcore.scheduling.queue.queued import QueueServices
 from omcore.scheduling.queue.store import Settings
 from omcore.types import JobId, TaskView, replace
 from omcore.types.leases import OldCopy
@@ -61,7 +61,7 @@ def next_step(name: str, number: int) -> str:
     return f"put its files right, then: omview retry {name}.{number}"
 
 
-async def judge_old_copy(shared: Shared, entry: TaskList, old: OldCopy) -> None:
+async def judge_old_copy(shared: QueueServices, entry: TaskList, old: OldCopy) -> None:
     """Fail the task beside which an old copy may have written.  Raises `Refused` while it starts or ends."""
     number = entry.settings.replaced.get(old.job, 0)
     if old.resumed is not None and (home := shared.jobs.homes.get(old.job)) and home.meta.task_of == old.entry:
@@ -80,7 +80,7 @@ async def judge_old_copy(shared: Shared, entry: TaskList, old: OldCopy) -> None:
         await entry.change(lambda settings: replace(settings, late_writes=both))
 
 
-async def _fail(shared: Shared, entry: TaskList, task: TaskView, why: str) -> bool:
+async def _fail(shared: QueueServices, entry: TaskList, task: TaskView, why: str) -> bool:
     if task.state != "running":
         note = "; ".join(filter(None, (task.note, why, next_step(entry.settings.name, task.number))))
         return why in task.note or await entry.spoil(task, clean(note, 400))

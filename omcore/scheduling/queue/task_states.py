@@ -19,7 +19,7 @@ from omcore.language.failures import ERROR_CHARS, cause
 from omcore.protocol.codec import pack
 from omcore.scheduling.queue import checkpointed, series
 from omcore.scheduling.queue.lists.task_files import written_by
-from omcore.scheduling.queue.queued import Queued, Shared
+from omcore.scheduling.queue.queued import Queued, QueueServices
 from omcore.scheduling.queue.stalls import with_stalls
 from omcore.scheduling.queue.store import WRITTEN, Chunk, Settings, Summary
 from omcore.scheduling.queue.task_choice import TaskChoice
@@ -40,7 +40,7 @@ DISK_S = 2.0
 class TaskStates(Queued):
     """The tasks of an entry that is stored on disk.  `counts` is updated after each write, under the same lock."""
 
-    def __init__(self, shared: Shared, settings: Settings, summary: Summary) -> None:
+    def __init__(self, shared: QueueServices, settings: Settings, summary: Summary) -> None:
         super().__init__(shared, settings, summary.counts)
         self.size_bytes = summary.size_bytes
         self.last = summary.first  # latest task result; explains why a single job could not start

@@ -14,7 +14,7 @@ from omcore.handoff import inputs
 from omcore.handoff.outcome import OUT_OF_TIME, Why
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
-from omcore.jobs.store import Clock, Ending
+from omcore.jobs.store import Ending, RunTime
 from omcore.protocol.frames import ALONE, ONLY_OTHERS, STEPS
 from omcore.types import replace
 from omcore.types.queue import GRACE_S, Whom
@@ -58,7 +58,7 @@ def is_running(home: HomeJob) -> bool:
     return not (home.end or home.launching or stands or home.doubt or home.hearing.silent_s is not None)
 
 
-def _count(jobs: Jobs, home: HomeJob, clock: Clock) -> None:
+def _count(jobs: Jobs, home: HomeJob, clock: RunTime) -> None:
     if home.end is None and not home.streams.heard:  # a new engine does not know yet whether it is stopped
         return
     now, limit = time.time(), clock.limit

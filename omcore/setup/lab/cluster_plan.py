@@ -25,7 +25,7 @@ MAX_HOSTS = 100
 COVERED = ("/tmp", "/run", "/dev/shm")  # each host has its own
 
 
-class Plan(msgspec.Struct, frozen=True):
+class LabPlan(msgspec.Struct, frozen=True):
     """The specification of a lab, passed as JSON to the processes that build and run it."""
 
     name: str
@@ -100,14 +100,14 @@ def host_environment(base: Mapping[str, str], name: str) -> dict[str, str]:
     return env
 
 
-def write_settings(plan: Plan, number: int, env: Mapping[str, str]) -> None:
+def write_settings(plan: LabPlan, number: int, env: Mapping[str, str]) -> None:
     """Write a host's config.toml.  Called inside the host."""
     path = find_paths(env).config
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     path.write_text(_settings(plan, number))
 
 
-def check_settings(plan: Plan) -> None:
+def check_settings(plan: LabPlan) -> None:
     """Validate the lab's extra settings before anything is created.  Raises ConfigError or LabError."""
     if not plan.settings:
         return
@@ -123,7 +123,7 @@ def check_settings(plan: Plan) -> None:
     parse_config(raw, "--set")
 
 
-def _settings(plan: Plan, number: int) -> str:
+def _settings(plan: LabPlan, number: int) -> str:
     peers = ", ".join(f'"{host_address(other)}:{DEFAULT_PORT}"' for other in plan.numbers if other != number)
     own = (
         f'name = "{host_name(number)}"',
@@ -139,7 +139,7 @@ def engine_socket(env: Mapping[str, str]) -> str:
     return str(find_paths(env).socket)
 
 
-def kept_directories(plan: Plan) -> tuple[str, ...]:
+def kept_directories(plan: LabPlan) -> tuple[str, ...]:
     """Return the directories that a lab host's private mounts must not hide: our code, Python, CRIU, HOME, the cwd."""
     criu = plan.environ.get("OMVIEW_CRIU", "")
     wanted = [

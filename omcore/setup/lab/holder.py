@@ -18,7 +18,7 @@ from omcore.errors import LabError, OmError
 from omcore.host.linux import syscalls
 from omcore.setup.lab import cgroups, host, own_disks, record
 from omcore.setup.lab import namespaces as ns
-from omcore.setup.lab.cluster_plan import Plan, host_name, host_uptime_s, provision_states
+from omcore.setup.lab.cluster_plan import LabPlan, host_name, host_uptime_s, provision_states
 from omcore.setup.lab.plumbing import ended_children, leave, receive, report, run_ip
 from omcore.setup.lab.record import LabStatus
 
@@ -26,7 +26,7 @@ _STAGE = "stage"
 _NAMESPACES = syscalls.CLONE_NEWNS | syscalls.CLONE_NEWNET | syscalls.CLONE_NEWUTS | syscalls.CLONE_NEWIPC
 
 
-def hold(plan: Plan, status: LabStatus, channel: socket.socket) -> NoReturn:
+def hold(plan: LabPlan, status: LabStatus, channel: socket.socket) -> NoReturn:
     """Run as the lab's PID 1: create the bridge and the hosts, then reap children until the parent (keeper) exits."""
     signal.signal(signal.SIGTERM, signal.SIG_DFL)  # the keeper's; ignored by the kernel for a PID 1
     code = 1
@@ -43,7 +43,7 @@ def hold(plan: Plan, status: LabStatus, channel: socket.socket) -> NoReturn:
         leave(code)
 
 
-def _build(plan: Plan, status: LabStatus, channel: socket.socket) -> dict[int, int]:
+def _build(plan: LabPlan, status: LabStatus, channel: socket.socket) -> dict[int, int]:
     """Create, connect and start all hosts; return their numbers by the PID of their init in our namespace."""
     syscalls.unshare(_NAMESPACES)
     syscalls.mount("none", "/", "none", syscalls.MS_REC | syscalls.MS_SLAVE)
@@ -64,7 +64,7 @@ def _build(plan: Plan, status: LabStatus, channel: socket.socket) -> dict[int, i
     return inits
 
 
-def _prepare_states(plan: Plan) -> str:
+def _prepare_states(plan: LabPlan) -> str:
     """Create all engines' keys on a private tmpfs and return its path; "" with a custom engine command."""
     if plan.engine_command:
         return ""
@@ -84,7 +84,7 @@ def _prepare_states(plan: Plan) -> str:
     return stage
 
 
-def _spawn(plan: Plan, status: LabStatus, number: int, channel: socket.socket) -> socket.socket:
+def _spawn(plan: LabPlan, status: LabStatus, number: int, channel: socket.socket) -> socket.socket:
     """Fork the init of a host into namespaces of its own; returns the socket on which it waits for us."""
     ours, theirs = socket.socketpair()
     ours.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
@@ -116,7 +116,7 @@ def _init_pid(sock: socket.socket) -> int:
     return pid
 
 
-def _wire(plan: Plan, inits: dict[int, int]) -> None:
+def _wire(plan: LabPlan, inits: dict[int, int]) -> None:
     """Create a bridge, and a veth link from it to each host's eth0."""
     lines = ["link set lo up", "link add switch type bridge", "link set switch up"]
     for pid, number in inits.items():
@@ -145,7 +145,7 @@ def _reap(inits: dict[int, int], channel: socket.socket) -> None:
                 bell.recv(4096)
 
 
-def _clean_up(plan: Plan) -> None:
+def _clean_up(plan: LabPlan) -> None:
     """Clean up the lab after its keeper was killed."""
     with suppress(ProcessLookupError):
         os.kill(-1, signal.SIGKILL)

@@ -21,7 +21,7 @@ from omcore.setup.lab.cluster_plan import (
     COVERED,
     ENGINE_LOG,
     HOST_ROOT,
-    Plan,
+    LabPlan,
     host_address,
     host_environment,
     host_name,
@@ -34,7 +34,7 @@ from omcore.users.namespace import enter_user_namespace
 _MODES = {"/tmp": "mode=1777", "/run": "mode=0755", "/dev/shm": "mode=1777"}
 
 
-def live(plan: Plan, number: int, channel: socket.socket, holder: socket.socket) -> NoReturn:
+def live(plan: LabPlan, number: int, channel: socket.socket, holder: socket.socket) -> NoReturn:
     """Run as a host's PID 1 until the lab ends.  `holder` is a socket to the lab's PID 1, `channel` to its parent."""
     try:
         holder.send(b"1")
@@ -57,7 +57,7 @@ def live(plan: Plan, number: int, channel: socket.socket, holder: socket.socket)
         leave(1)
 
 
-def _set_up(plan: Plan, number: int) -> None:
+def _set_up(plan: LabPlan, number: int) -> None:
     """Set up the name, mounts, network, state and settings of this host."""
     name = host_name(number)
     socket.sethostname(name)
@@ -113,7 +113,7 @@ def _mount(kept: tuple[str, ...]) -> None:
         os.close(fd)
 
 
-def _start_engine(plan: Plan, number: int, channel: socket.socket) -> int:
+def _start_engine(plan: LabPlan, number: int, channel: socket.socket) -> int:
     """Start the engine, report it and return its PID.  Raises OSError if the command cannot be run."""
     env = host_environment(plan.environ, host_name(number))
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})

@@ -28,7 +28,7 @@ from omcore.host.linux import syscalls
 from omcore.host.linux.procfs import start_of
 from omcore.setup.lab import cgroups, record
 from omcore.setup.lab import namespaces as ns
-from omcore.setup.lab.cluster_plan import Plan, host_address, host_name
+from omcore.setup.lab.cluster_plan import LabPlan, host_address, host_name
 from omcore.setup.lab.holder import hold
 from omcore.setup.lab.plumbing import PROCESS_NAME, receive
 from omcore.setup.lab.record import HostStatus, LabStatus
@@ -39,7 +39,7 @@ from omcore.users.namespace import enter_user_namespace
 class Keeper:
     """The process that supervises a lab from outside its namespaces; `run` returns when nothing of the lab is left."""
 
-    def __init__(self, plan: Plan, control: socket.socket) -> None:
+    def __init__(self, plan: LabPlan, control: socket.socket) -> None:
         self._plan = plan
         self._directory = Path(plan.directory)
         self._control = control
@@ -195,7 +195,7 @@ def main() -> None:
         line = lines.readline()
     if not line:
         return  # the caller gave up at once
-    plan = msgspec.convert(json.loads(line), Plan)
+    plan = msgspec.convert(json.loads(line), LabPlan)
     ns.name_process(PROCESS_NAME, plan.name)
     Keeper(plan, control).run()
     os._exit(0)  # nothing to tidy up in the interpreter, and somebody waits for our end

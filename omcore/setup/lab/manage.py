@@ -27,7 +27,7 @@ from omcore.setup.lab.cluster_plan import (
     COVERED,
     ENGINE_LOG,
     MAX_HOSTS,
-    Plan,
+    LabPlan,
     check_settings,
     engine_socket,
     host_environment,
@@ -108,7 +108,7 @@ def down(name: str = DEFAULT_NAME) -> bool:
     return True
 
 
-def _plan(name: str, n: int, cpu: float | None, engine_command: tuple[str, ...], memory_bytes: int | None) -> Plan:
+def _plan(name: str, n: int, cpu: float | None, engine_command: tuple[str, ...], memory_bytes: int | None) -> LabPlan:
     """Validate the options and return a lab's plan, with what hosts inherit from us but no directory yet."""
     if not 1 <= n <= MAX_HOSTS:
         raise LabError(f"a lab of {n} hosts cannot be made", f"1 to {MAX_HOSTS}")
@@ -124,7 +124,7 @@ def _plan(name: str, n: int, cpu: float | None, engine_command: tuple[str, ...],
         cwd = os.getcwd()
     except FileNotFoundError:
         cwd = "/"
-    return Plan(
+    return LabPlan(
         name=name,
         directory="",
         hosts=n,
@@ -170,7 +170,7 @@ def _start_keeper(directory: Path, lock: int) -> tuple[socket.socket, int]:
     return ours, log
 
 
-def _order(control: socket.socket, plan: Plan, log: int) -> None:
+def _order(control: socket.socket, plan: LabPlan, log: int) -> None:
     """Send the lab's specification to its supervisor (keeper) and wait for the reply.  Raises LabError."""
     control.settimeout(_UP_SECONDS)
     try:
@@ -188,7 +188,7 @@ def _order(control: socket.socket, plan: Plan, log: int) -> None:
         raise LabError(message["text"], message.get("hint", ""))
 
 
-def _wait_for_engines(directory: Path, plan: Plan) -> None:
+def _wait_for_engines(directory: Path, plan: LabPlan) -> None:
     """Wait until each engine's control socket is there. Raises LabError with the last log line of one that ended."""
     deadline = time.monotonic() + _UP_SECONDS
     waiting = set(plan.numbers)

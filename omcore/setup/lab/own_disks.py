@@ -19,7 +19,7 @@ import omcore
 from omcore.common.paths import find_paths
 from omcore.errors import LabError
 from omcore.host.linux import syscalls
-from omcore.setup.lab.cluster_plan import COVERED, Plan, host_name
+from omcore.setup.lab.cluster_plan import COVERED, LabPlan, host_name
 
 _STORES = "/var/tmp"  # /run and /tmp are often in memory
 _SYSTEM = ("/bin", "/etc", "/lib", "/lib64", "/sbin", "/usr/bin", "/usr/lib", *COVERED)
@@ -27,7 +27,7 @@ _NO_DISKS = ("/dev", "/proc", "/run", "/sys")
 _HINT = "name a new directory in your home"
 
 
-def checked(directories: Sequence[str], plan: Plan) -> tuple[str, ...]:
+def checked(directories: Sequence[str], plan: LabPlan) -> tuple[str, ...]:
     """Return the real paths of these directories, each once.  Raises LabError if one cannot be a host's own."""
     places = tuple(dict.fromkeys(_checked(directory, plan) for directory in directories))
     for inner, outer in permutations((*places, plan.cached) if plan.cached else places, 2):
@@ -37,7 +37,7 @@ def checked(directories: Sequence[str], plan: Plan) -> tuple[str, ...]:
     return places
 
 
-def _checked(directory: str, plan: Plan) -> str:
+def _checked(directory: str, plan: LabPlan) -> str:
     if not directory:
         raise LabError("--own needs a directory", _HINT)
     if not os.path.isdir(directory):
@@ -59,7 +59,7 @@ def new_store(lab: str) -> str:
     return os.path.join(_STORES, f"omview-lab-{lab}-{os.urandom(8).hex()}")
 
 
-def make(plan: Plan) -> None:
+def make(plan: LabPlan) -> None:
     """Create the store and all disks.  Each has the mode and, for root, the owner of the directory that it covers."""
     os.mkdir(plan.store, 0o700)
     for number in plan.numbers:
@@ -71,7 +71,7 @@ def make(plan: Plan) -> None:
             os.chmod(disk, stat.S_IMODE(covered.st_mode))
 
 
-def open_disks(plan: Plan, number: int) -> dict[str, int]:
+def open_disks(plan: LabPlan, number: int) -> dict[str, int]:
     """Return a descriptor of each of a host's disks, by its place.  Call it before a mount can hide the store."""
     return {place: os.open(disk, os.O_PATH | os.O_DIRECTORY) for place, disk in _disks(plan, number).items()}
 
@@ -94,5 +94,5 @@ def remove(store: str) -> None:
     shutil.rmtree(store, ignore_errors=True)
 
 
-def _disks(plan: Plan, number: int) -> dict[str, str]:
+def _disks(plan: LabPlan, number: int) -> dict[str, str]:
     return {place: os.path.join(plan.store, f"{host_name(number)}-{index}") for index, place in enumerate(plan.own)}

@@ -44,7 +44,7 @@ PATIENCE_S = 300.0  # systemd has limits of its own, a minute and a half for mos
 SOURCES = Path(__file__).parents[3]
 
 
-class Status(msgspec.Struct, frozen=True):
+class ServiceStatus(msgspec.Struct, frozen=True):
     """The state of a service in words, and whether it runs."""
 
     text: str
@@ -117,15 +117,15 @@ class Service:
             self._systemctl("daemon-reload")
         return ["The service is gone. Its keys and settings stay, and jobs run until an engine finds them again."]
 
-    def status(self) -> Status:
+    def status(self) -> ServiceStatus:
         """Report whether the unit is installed, up to date, and running."""
         if not _is_for_us(self.unit):
-            return Status("No service of omview is installed here.", "omview service install")
+            return ServiceStatus("No service of omview is installed here.", "omview service install")
         state = self._state() if _systemd_runs() else "no systemd runs here"
         current = self.unit.read_text(errors="replace") == self.text()
         text = f"{self.unit}: {state}{'' if current else '; written by another omview'}."
         hint = "" if current else "omview service install rewrites it"
-        return Status(text, hint, state.startswith("active"))
+        return ServiceStatus(text, hint, state.startswith("active"))
 
     def goes_down(self) -> bool:
         """True if the systemd that runs this service is shutting down, not only restarting the engine."""

@@ -19,7 +19,7 @@ from omcore.common.ssh import FULL_PATH, LOGIN_S, Session, in_sh
 from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.setup.remote import installer, wheels
-from omcore.setup.remote.wheels import Kind, Wheel
+from omcore.setup.remote.wheels import Wheel, WheelPlatform
 
 KERNEL = (5, 10)  # as the doctor asks
 OLDEST = (3, 11)  # as pyproject asks
@@ -104,7 +104,7 @@ async def _install(talk: InstallerSession, facts: dict[str, Any]) -> None:
         raise _failed(host, fault)
 
 
-def stands_on(kind: Kind) -> list[Wheel]:
+def stands_on(kind: WheelPlatform) -> list[Wheel]:
     """Return wheels of omview's dependencies for a platform: the installed ones if they fit, else pip's downloads.
 
     Raises OmError if neither is possible.
@@ -123,12 +123,12 @@ def _here() -> tuple[str, str, str, str, str]:
     return version, sys.implementation.name, platform.machine(), *platform.libc_ver()
 
 
-def _kind(facts: dict[str, Any]) -> Kind:
+def _kind(facts: dict[str, Any]) -> WheelPlatform:
     words = [str(facts.get(name, "")) for name in ("python", "implementation", "machine", "libc", "libc_version")]
     for word in words:  # they become words of pip's command line
         if len(word) > 32 or word.startswith("-") or not all(char.isalnum() or char in "._" for char in word):
             raise OmError("The machine sent an invalid description of its platform.")
-    return Kind(*words)
+    return WheelPlatform(*words)
 
 
 def _old_kernel(host: str, version: str) -> OmError:

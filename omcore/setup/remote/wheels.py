@@ -51,7 +51,7 @@ class Wheel(msgspec.Struct, frozen=True):
         return hashlib.sha256(self.data).hexdigest()
 
 
-class Kind(msgspec.Struct, frozen=True):
+class WheelPlatform(msgspec.Struct, frozen=True):
     """The platform facts that decide whether a binary wheel runs on a machine."""
 
     python: str  # "3.11"
@@ -179,7 +179,7 @@ def zipped(files: dict[str, bytes], folder: str) -> bytes:
     return buffer.getvalue()
 
 
-def downloaded(kind: Kind) -> list[Wheel]:
+def downloaded(kind: WheelPlatform) -> list[Wheel]:
     """Download wheels of all dependencies for another kind of machine with this machine's pip; raises OmError."""
     own = own_wheel()
     short = kind.python.replace(".", "")
@@ -220,7 +220,7 @@ def _pip() -> list[str]:
     raise OmError("There is neither pip nor uv here to fetch its dependencies.")
 
 
-def platforms(kind: Kind) -> list[str]:
+def platforms(kind: WheelPlatform) -> list[str]:
     """Return the wheel platform tags for this kind of machine, newest first."""
     if kind.libc != "glibc":
         return [f"musllinux_1_{minor}_{kind.machine}" for minor in (2, 1)]

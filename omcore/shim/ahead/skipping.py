@@ -16,7 +16,7 @@ from omcore.shim.ahead import protocol
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from omcore.host.linux.call_trap import Call
+    from omcore.host.linux.call_trap import TrappedCall
     from omcore.shim.ahead.watch import Watch
 
 _MASKS = struct.Struct("3Q")
@@ -29,7 +29,7 @@ class Skipping:
         self._watches = {f"/proc/{pid}/pagemap": watch for pid, watch in watches.items()}
         self._skipped: dict[Watch, spans.Spans] = {}
 
-    def serve(self, call: Call) -> None:
+    def serve(self, call: TrappedCall) -> None:
         """Restrict CRIU's PAGEMAP_SCAN query to pages that were written."""
         criu, fd, query = call.pid, call.arguments[0] & 0xFFFFFFFF, call.arguments[2]
         try:

@@ -64,7 +64,7 @@ def serve(line: int, handlers: dict[str, Callable[[Any], dict[str, object]]], fi
         finish()
 
 
-def _machine() -> ptrace.Machine:
+def _machine() -> ptrace.Architecture:
     if (machine := ptrace.MACHINES.get(os.uname().machine)) is None:
         raise Refused(f"this processor architecture is not supported: {os.uname().machine}")
     return machine

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from omcore.capture.kinds.descriptors.inner_terminals import WhileHeld
-    from omcore.host.linux.call_trap import Call
+    from omcore.host.linux.call_trap import TrappedCall
 
 _KILL = 9
 _SAID, _TOLD = 27, 28  # descriptors in criu: its script reports a step on one, and waits on the other
@@ -41,7 +41,11 @@ class ScriptedCriu:
             self._script = f"/proc/{os.getpid()}/fd/{os.memfd_create('action')}"
 
     def start(
-        self, options: list[str], images: int, lookups: Callable[[Call], None] | None, terminals: WhileHeld | None
+        self,
+        options: list[str],
+        images: int,
+        lookups: Callable[[TrappedCall], None] | None,
+        terminals: WhileHeld | None,
     ) -> None:
         """Start CRIU with these further options; raises OSError."""
         with open(os.open(self._script, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o700), "w", encoding="ascii") as file:

@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from omcore.capture.kinds.descriptors.home_locks import Lock
-    from omcore.host.linux.call_trap import Call as TrappedCall
+    from omcore.host.linux.call_trap import TrappedCall
     from omcore.shim.home_root import HomeRoot
     from omcore.shim.protocol import Call, DumpCall, ImagesCall, MemoryCall
 

@@ -13,7 +13,7 @@ from omcore.capture.temp_files.home_search import DEPUTY
 from omcore.common import faults
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.net import pod_interface, tap
-from omcore.host.processor.kind import Kind
+from omcore.host.processor.kind import ProcessorKind
 from omcore.host.processor.past_processors import History, history_of
 from omcore.protocol.frames import STOPPED_ALONE, STOPPED_LIKE_PART
 from omcore.shim import exec, part
@@ -53,7 +53,9 @@ _NEED_THE_ROOT = ("dump", "ahead", "part", "system_v")
 class Pod:
     """All objects of one pod.  Only the main loop gets the whole; each object gets the others that it needs."""
 
-    def __init__(self, host: Host, hardening: Hardening, kdat: str, pages: int, lock: int, kind: Kind | None) -> None:
+    def __init__(
+        self, host: Host, hardening: Hardening, kdat: str, pages: int, lock: int, kind: ProcessorKind | None
+    ) -> None:
         self.host, self._hardening = host, hardening
         self._kind = kind  # of this node's processor
         self.pause = Pause()

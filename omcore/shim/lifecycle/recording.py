@@ -157,7 +157,7 @@ class Recording:
             if found:
                 found.begin(directory, segment, after, self._room)
             else:
-                segment_writer.Journal(directory, segment, after, 0).close(is_complete=False)
+                segment_writer.SegmentWriter(directory, segment, after, 0).close(is_complete=False)
         except OSError as error:
             failures.log(f"its undo log is not continued: {error}")
 

@@ -21,7 +21,7 @@ from omcore.common import faults
 from omcore.host.linux import ptrace
 from omcore.host.linux.net import pod_interface
 from omcore.host.processor.allowed_processors import TRACED_WORKER, Unfit
-from omcore.host.processor.kind import Kind, kind_of
+from omcore.host.processor.kind import ProcessorKind, kind_of
 from omcore.host.processor.past_processors import history_of
 from omcore.protocol.frames import GATE_FD
 from omcore.shim import exec
@@ -74,7 +74,7 @@ class Restorer:
         files: UsedFiles,
         recording: Recording,
         hardening: Hardening,
-        kind: Kind | None,
+        kind: ProcessorKind | None,
     ) -> None:
         self._job, self._engine, self._criu, self._freezer, self._files = job, engine, criu, freezer, files
         self._recording, self._hardening = recording, hardening

@@ -8,7 +8,7 @@ from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
 from omcore.host.processor import allowed_processors
 from omcore.host.processor.allowed_processors import Unfit
-from omcore.host.processor.kind import PKRU, Kind
+from omcore.host.processor.kind import PKRU, ProcessorKind
 from omcore.host.processor.past_processors import History
 from omcore.shim.processor import debuggers, loader, registers, signal_frames
 
@@ -26,7 +26,7 @@ class Arrival:
     original still exists.
     """
 
-    def __init__(self, saved: dict[str, Any], dest: Kind) -> None:
+    def __init__(self, saved: dict[str, Any], dest: ProcessorKind) -> None:
         # Images that name no processor come only from one that this one can stand in for.
         self._history = History.parse(saved["processor"]) if saved["processor"] else History(dest)
         self._source, self._dest, self._saved = self._history.last, dest, saved

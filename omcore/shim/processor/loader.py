@@ -17,7 +17,7 @@ from omcore.errors import IN_A_MOMENT
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.call_numbers import x86_64_calls
 from omcore.host.processor.allowed_processors import Unfit
-from omcore.host.processor.kind import Kind
+from omcore.host.processor.kind import ProcessorKind
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ def check_outside(pid: int, places: list[int]) -> None:
         raise Unfit("is just loading a library or binding a symbol", IN_A_MOMENT, transient=True)
 
 
-def widen(pid: int, places: list[int], source: Kind, dest: Kind) -> None:
+def widen(pid: int, places: list[int], source: ProcessorKind, dest: ProcessorKind) -> None:
     """Enlarge the stack space that ld.so reserves for xsave in a stopped process, to suit the processor `dest`.
 
     `places`: the addresses at which its threads and signal frames resume.  Raises Unfit or OSError.

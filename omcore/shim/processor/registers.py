@@ -13,7 +13,7 @@ from omcore.errors import IN_A_MOMENT
 from omcore.host.linux import ptrace
 from omcore.host.processor import cpuid
 from omcore.host.processor.allowed_processors import COMMON, Unfit
-from omcore.host.processor.kind import LEGACY_BYTES, PKRU, Kind
+from omcore.host.processor.kind import LEGACY_BYTES, PKRU, ProcessorKind
 
 USUAL_RIGHTS = struct.pack("<I", 0x55555554)
 """The PKRU with which Linux starts a program."""
@@ -34,7 +34,7 @@ def uses(component: int) -> Unfit:
     return Unfit(f"uses {_NAMES.get(component, 'registers')}, which the other processor lacks", COMMON)
 
 
-def check_images(images: int, source: Kind, dest: Kind) -> None:
+def check_images(images: int, source: ProcessorKind, dest: ProcessorKind) -> None:
     """Raise Unfit if a saved thread would lose registers, or have too little room for them."""
     for name in sorted(name for name in os.listdir(images) if name.startswith("core-")):
         (core,) = criu_images.messages(images, name)
@@ -45,7 +45,7 @@ def check_images(images: int, source: Kind, dest: Kind) -> None:
             raise Unfit(f"{who} {name[5:-4]} {error.text}", error.hint, error.transient) from error
 
 
-def _check_thread(core: criu_images.Fields, source: Kind, dest: Kind) -> None:
+def _check_thread(core: criu_images.Fields, source: ProcessorKind, dest: ProcessorKind) -> None:
     saved = _below(core, *_FLOATING, _XSAVE)
     for component in source.layout.keys() - {PKRU}:
         if component not in _WORDS:
@@ -59,7 +59,7 @@ def _check_thread(core: criu_images.Fields, source: Kind, dest: Kind) -> None:
         raise Unfit(f"has a signal stack of {size} bytes, and signal frames have another size on the other processor")
 
 
-def check_copy(images: int, threads: list[int], source: Kind) -> None:
+def check_copy(images: int, threads: list[int], source: ProcessorKind) -> None:
     """Raise Unfit unless these held threads have the registers of their images."""
     layout = _layout()
     for thread in threads:

@@ -17,7 +17,7 @@ from omcore.capture.pod_processes import poke
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.host.linux import procfs
 from omcore.host.processor.allowed_processors import Unfit
-from omcore.host.processor.kind import HEADER_BYTES, LEGACY_BYTES, PKRU, Kind
+from omcore.host.processor.kind import HEADER_BYTES, LEGACY_BYTES, PKRU, ProcessorKind
 from omcore.shim.processor import registers
 
 TYPE_CHECKING = False
@@ -32,7 +32,7 @@ _SLOT, _MARK, _SLOT_BYTES = struct.Struct("<8sQQ40x"), b"omview\0\2", 4096  # it
 _READ_WRITE = 3
 
 
-def convert(pid: int, source: Kind, dest: Kind) -> list[int]:
+def convert(pid: int, source: ProcessorKind, dest: ProcessorKind) -> list[int]:
     """Convert the saved registers in all signal frames of a stopped process to the xsave layout of `dest`.
 
     Returns the address at which each frame resumes.  Raises Unfit, OSError or SeizeError.
@@ -56,7 +56,7 @@ def convert(pid: int, source: Kind, dest: Kind) -> list[int]:
     return places
 
 
-def in_layout(old: bytes, source: Kind, dest: Kind) -> bytes:
+def in_layout(old: bytes, source: ProcessorKind, dest: ProcessorKind) -> bytes:
     """Return the xsave area of a frame as the destination's kernel would have written it; raises Unfit."""
     new = bytearray(old[:_ABOUT_AT].ljust(dest.frame_bytes, b"\0") + _ENDS)
     if len(new) > _SLOT_BYTES - _SLOT.size:

@@ -105,7 +105,7 @@ class Seeks:
                 finally:
                     call.finish()
 
-    def _answer(self, call: call_trap.Call) -> None:
+    def _answer(self, call: call_trap.TrappedCall) -> None:
         name, file = _NAMES.get(call.number), self._file_of(call)
         if name is None:
             if file and not isinstance(file, FileOutput):
@@ -119,7 +119,7 @@ class Seeks:
         elif file.is_served:
             call.answer(_seek(file, call) if name == "lseek" else _change(file, name, call))
 
-    def _file_of(self, call: call_trap.Call) -> FileInput | FileOutput | None:
+    def _file_of(self, call: call_trap.TrappedCall) -> FileInput | FileOutput | None:
         try:
             file = self._files.get(os.readlink(f"/proc/{call.pid}/fd/{call.arguments[0] & table.ALL_BITS}"))
             if call.arguments[5] == table.FOR_WORKER:
@@ -140,7 +140,7 @@ class Seeks:
             os.rmdir(pod_processes.SEEKS_NOTE)
 
 
-def _tell_size(call: call_trap.Call, size: int) -> None:
+def _tell_size(call: call_trap.TrappedCall, size: int) -> None:
     """Answer an fstat() of the input with the file's size.  It stays a pipe, or programs would try to map it."""
     name = _STATS[call.number]
     try:
@@ -172,7 +172,7 @@ def _signed(argument: int) -> int:
     return argument - (argument >> 63 << 64)
 
 
-def _seek(file: FileInput | FileOutput, call: call_trap.Call) -> int:
+def _seek(file: FileInput | FileOutput, call: call_trap.TrappedCall) -> int:
     offset, whence = _signed(call.arguments[1]), call.arguments[2] & table.ALL_BITS
     if whence in (os.SEEK_DATA, os.SEEK_HOLE) and not 0 <= offset < file.size:
         return -errno.ENXIO
@@ -190,7 +190,7 @@ def _seek(file: FileInput | FileOutput, call: call_trap.Call) -> int:
     return position
 
 
-def _change(file: FileOutput, name: str, call: call_trap.Call) -> int:
+def _change(file: FileOutput, name: str, call: call_trap.TrappedCall) -> int:
     if name in ("fsync", "fdatasync"):
         file.sync()
         return 0

@@ -14,7 +14,7 @@ from omcore.shim.trapped import file_calls
 from omcore.shim.trapped.file_calls import FileCall
 from omcore.shim.undo_log import records
 from omcore.shim.undo_log.records import Record
-from omcore.shim.undo_log.segment_writer import Journal, TooLarge
+from omcore.shim.undo_log.segment_writer import SegmentWriter, TooLarge
 
 TOO_LARGE = "is too large to protect"
 
@@ -22,7 +22,7 @@ TOO_LARGE = "is too large to protect"
 class Changes:
     """What the job has changed in one segment."""
 
-    def __init__(self, journal: Journal) -> None:
+    def __init__(self, journal: SegmentWriter) -> None:
         self._journal = journal
         self._new: dict[str, set[str]] = {}  # by directory: names that a restart clears, whatever they lead to by then
         self._kept: dict[tuple[int, int], str] = {}  # by inode: the kind of record that brings its content back

@@ -16,7 +16,7 @@ from omcore.host.linux import syscalls
 from omcore.shim.undo_log import holders, records
 from omcore.shim.undo_log.open_logs import OpenLogs
 from omcore.shim.undo_log.records import ABSENT, Record
-from omcore.shim.undo_log.segment_writer import Journal
+from omcore.shim.undo_log.segment_writer import SegmentWriter
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ _IDLE_PER_LOOK = 50  # the looks take at most one part in so many of a core
 class OtherWriters:
     """Follows the files of one segment from open to closed.  All methods may raise OSError."""
 
-    def __init__(self, journal: Journal, inherited: Iterable[str]) -> None:
+    def __init__(self, journal: SegmentWriter, inherited: Iterable[str]) -> None:
         """`inherited` are the files that the job has open for writing already."""
         self._journal = journal
         self._open = set(inherited)  # perhaps

@@ -24,7 +24,7 @@ from omcore.shim.undo_log import holders, records
 from omcore.shim.undo_log.changes import TOO_LARGE, Changes
 from omcore.shim.undo_log.other_writers import OtherWriters
 from omcore.shim.undo_log.records import Record, Segment
-from omcore.shim.undo_log.segment_writer import Journal
+from omcore.shim.undo_log.segment_writer import SegmentWriter
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ def can_trap(pids: list[int]) -> bool:
 class _Open:
     """The segment that is being written."""
 
-    def __init__(self, journal: Journal, inherited: set[str]) -> None:
+    def __init__(self, journal: SegmentWriter, inherited: set[str]) -> None:
         self.journal, self.changes, self.others = journal, Changes(journal), OtherWriters(journal, inherited)
         self.gaps: set[str] = set()
         self.has_unprotected = False
@@ -109,13 +109,13 @@ class Recorder:
     # -- segments; the job is stopped
 
     @property
-    def journal(self) -> Journal | None:
+    def journal(self) -> SegmentWriter | None:
         """The segment that is being written, if any."""
         return self._open.journal if self._open else None
 
     def begin(self, directory: str, segment: Segment, after: str, room: int) -> None:
         """Begin a segment, and end the one before.  If this raises OSError, that one goes on."""
-        journal, pids = Journal(directory, segment, after, room), pod_processes.pids()
+        journal, pids = SegmentWriter(directory, segment, after, room), pod_processes.pids()
         if not (self._open and self._open.has_unprotected):
             self.unprotected = ""
         self._guarded(lambda now: now.others.pause())

@@ -48,7 +48,7 @@ def place_in(top: str, name: str) -> str:
     return f"{top}/{PREFIX}/{name}" if is_private else f"{top}/{PREFIX}-{name}"
 
 
-class Journal:
+class SegmentWriter:
     """The segment that is being written.  Its copies take at most `room` bytes."""
 
     def __init__(self, directory: str, segment: Segment, after: str, room: int) -> None:

@@ -46,7 +46,7 @@ ST STOPPED""".split()
 """The states of Slurm that tools ask for, and that no job has here."""
 
 
-class Job:
+class BatchJob:
     """A job, or one task of an array."""
 
     def __init__(self, row: dict[str, Any]) -> None:
@@ -133,28 +133,28 @@ def _reason(row: dict[str, Any], state: str) -> str:
 
 def find(
     ids: dict[int, set[int] | None], names: list[str], unended: bool = False, since: float = 0.0, details: bool = False
-) -> list[Job]:
+) -> list[BatchJob]:
     """Return the jobs that meet all conditions, by number.  `ids` is what `values.job_ids` returns."""
     conditions = {"labels": list(map(values.label, names)), "unended": unended, "since": since, "details": details}
     whole = [number for number, wanted in ids.items() if wanted is None or len(wanted) > _MOST_INDEXES]
     parts = [([number], sorted(ids[number] or ())) for number in ids.keys() - whole]
-    found: dict[tuple[int, int], Job] = {}  # a task may be named by its index and by its number
+    found: dict[tuple[int, int], BatchJob] = {}  # a task may be named by its index and by its number
     noted: dict[int, dict[str, str]] = {}
     for numbers, indexes in parts if parts and not whole else [(whole, []), *parts]:
         for page in engine.ask("AskBatches", {"numbers": numbers, "indexes": indexes, **conditions}):
-            found |= {(row["number"], row["task"]): Job(row) for row in page["rows"]}
+            found |= {(row["number"], row["task"]): BatchJob(row) for row in page["rows"]}
             noted |= page.get("details", {})
     for job in found.values() if noted else ():
         job.details = noted.get(job.number, {})
     return [found[key] for key in sorted(found) if not ids or _is_named(found[key], ids)]
 
 
-def _is_named(job: Job, ids: dict[int, set[int] | None]) -> bool:
+def _is_named(job: BatchJob, ids: dict[int, set[int] | None]) -> bool:
     wanted = ids.get(job.number, set())
     return wanted is None or job.index in wanted or ids.get(job.own_number, set()) is None
 
 
-def recent(ids: dict[int, set[int] | None], names: list[str], unended: bool, details: bool) -> list[Job]:
+def recent(ids: dict[int, set[int] | None], names: list[str], unended: bool, details: bool) -> list[BatchJob]:
     """Like `find`, without what has ended more than `ENDED_S` ago.  Tools wait until a job is unknown."""
     since = time.time() - ENDED_S
     return [job for job in find(ids, names, unended, since, details) if job.state in UNENDED or job.ended > since]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from omcore.errors import UsageError
-from omview.cli.slurm.needs import Needs
+from omview.cli.slurm.needs import BatchNeeds
 from omview.cli.slurm.options import Given
 from omview.own_slurm import CLUSTER
 
@@ -68,7 +68,7 @@ def inherited(given: Given, env: dict[str, str], of_login: dict[str, str]) -> di
     return _DEFAULTS | of_login | exported(given, own)
 
 
-def fixed(given: Given, needs: Needs, indexes: list[int], of_caller: dict[str, object]) -> dict[str, str]:
+def fixed(given: Given, needs: BatchNeeds, indexes: list[int], of_caller: dict[str, object]) -> dict[str, str]:
     """Return the variables that are the same in all runs.  `of_caller` has further ones, without "SLURM_"."""
     known = of_caller | {
         "CLUSTER_NAME": CLUSTER,
@@ -101,7 +101,7 @@ def _name(option: str) -> str:
     return option.upper().replace("-", "_")
 
 
-def of_a_run(given: Given, needs: Needs, env: dict[str, str]) -> list[str]:
+def of_a_run(given: Given, needs: BatchNeeds, env: dict[str, str]) -> list[str]:
     """Return the variables that have the queue's placeholders.  They replace those of `env`."""
     found = ["SLURM_JOB_ID=%J", "SLURM_JOBID=%J", "SLURM_RESTART_COUNT=%R", "SLURMD_NODENAME=%N", "HOSTNAME=%N"]
     if "array" in given:

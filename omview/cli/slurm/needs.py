@@ -15,7 +15,7 @@ _MEMORY = ("mem", "mem-per-cpu", "mem-per-gpu")
 _MOST_CORES, _MOST_BYTES, _LONGEST_TYPE = 1 << 16, 1 << 60, 64
 
 
-class Needs:
+class BatchNeeds:
     """What a job, each task of an array, or a step reserves on its one node."""
 
     def __init__(self, given: Given, tasks: int = 1, cores_per_task: int = 1) -> None:

@@ -7,7 +7,7 @@ import os
 import time
 
 from omview.cli.slurm import batch_jobs, option_variables, values
-from omview.cli.slurm.batch_jobs import Job
+from omview.cli.slurm.batch_jobs import BatchJob
 from omview.cli.slurm.layout import duration, moment, show, size
 from omview.cli.slurm.options import Given, Options, unsupported
 from omview.own_slurm import CLUSTER
@@ -51,7 +51,7 @@ def _memory(size_bytes: int, unit: str) -> str:
     return f"{size_bytes / (1024 << 10 * 'KMGTP'.index(unit)):.2f}".removesuffix(".00") + unit
 
 
-def _fields(user: str, unit: str) -> dict[str, tuple[int, Callable[[Job], str]]]:
+def _fields(user: str, unit: str) -> dict[str, tuple[int, Callable[[BatchJob], str]]]:
     """Return the width of each field, negative if it is aligned to the left, and how to write it."""
     return {
         "JobID": (-12, lambda job: job.id + job.step),
@@ -124,7 +124,7 @@ def _field_names(given: Given) -> list[str]:
     return BRIEF if given.last_of("format", "brief") == "brief" else given.items("format") or USUAL
 
 
-def _column(word: str, fields: dict[str, tuple[int, Callable[[Job], str]]]) -> tuple[str, int]:
+def _column(word: str, fields: dict[str, tuple[int, Callable[[BatchJob], str]]]) -> tuple[str, int]:
     """Return the name and width of a field such as state%20."""
     typed, sign, width = word.partition("%")
     name = next((name for name in fields if name.lower() == typed.lower()), "")
@@ -141,7 +141,7 @@ def _line(cells: list[str], widths: list[int]) -> str:
     return line
 
 
-def _selected(given: Given, details: bool, steps: bool) -> list[Job]:
+def _selected(given: Given, details: bool, steps: bool) -> list[BatchJob]:
     asked = given.items("jobs")
     parts = (one.partition(".") for one in asked)
     ids = values.job_ids([job for job, dot, step in parts if not dot or (steps and step in _STEPS)])
@@ -154,7 +154,7 @@ def _selected(given: Given, details: bool, steps: bool) -> list[Job]:
     return [job for job in found if job.state in states and job.submitted <= last]
 
 
-def _with_steps(found: list[Job], asked: list[str]) -> list[Job]:
+def _with_steps(found: list[BatchJob], asked: list[str]) -> list[BatchJob]:
     """Return the lines of the jobs, each with one for the step that stands for it, or for those that were named."""
     words, lines = set(asked), []
     for job in found:

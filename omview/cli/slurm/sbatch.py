@@ -42,7 +42,7 @@ def main(words: list[str]) -> int:
     batch_script.check(script)
     if "wrap" not in given:
         given = _with_script_options(given, script)
-    wanted = needs.Needs(given)
+    wanted = needs.BatchNeeds(given)
     number = _submit(submission.request(given, given.get("job-name") or name, script, wanted, _caller(given)))
     if "quiet" not in given:
         print(number if "parsable" in given else f"Submitted batch job {number}", flush=True)
@@ -75,13 +75,13 @@ def _with_script_options(given: Given, script: bytes) -> Given:
     return Given(written.pairs + given.pairs, given.rest)
 
 
-def _caller(given: Given) -> submission.Caller:
+def _caller(given: Given) -> submission.SubmitContext:
     try:
         cwd = os.getcwd()
     except FileNotFoundError as error:
         raise UsageError("The current directory no longer exists.", "cd to another one first.") from error
     os.umask(umask := os.umask(0))
-    caller = submission.Caller(
+    caller = submission.SubmitContext(
         user=batch_jobs.user(),
         host=os.uname().nodename,
         cwd=cwd,

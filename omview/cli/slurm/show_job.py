@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 
 from omview.cli.slurm import batch_jobs
-from omview.cli.slurm.batch_jobs import Job
+from omview.cli.slurm.batch_jobs import BatchJob
 from omview.cli.slurm.layout import duration, moment, size
 from omview.own_slurm import CLUSTER
 
 
-def lines_of(job: Job) -> list[str]:
+def lines_of(job: BatchJob) -> list[str]:
     """Return the lines of one job or task, which must have its details."""
     told = job.told
     in_array = "" if job.index is None else f" ArrayJobId={job.number} ArrayTaskId={job.task}"

@@ -7,7 +7,7 @@ import time
 
 from omcore.errors import UsageError
 from omview.cli.slurm import batch_jobs, option_variables, values
-from omview.cli.slurm.batch_jobs import Job
+from omview.cli.slurm.batch_jobs import BatchJob
 from omview.cli.slurm.layout import Format, duration, moment, show, size
 from omview.cli.slurm.options import Given, Options, unsupported
 from omview.own_slurm import CLUSTER
@@ -31,11 +31,11 @@ Dependency=E Nice=y NumTasks cpus-per-task RestartCnt StdOut StdErr"""
 _NEED_DETAILS = {*"ZbokaqEy", "NumTasks", "cpus-per-task", "StdOut", "StdErr"}
 
 
-def _node_or_reason(job: Job) -> str:
+def _node_or_reason(job: BatchJob) -> str:
     return f"({job.reason})" if job.state in ("PENDING", "FAILED", "TIMEOUT") else job.node
 
 
-def _fields(user: str) -> dict[str, tuple[str, Callable[[Job], str]]]:
+def _fields(user: str) -> dict[str, tuple[str, Callable[[BatchJob], str]]]:
     return {
         "i": ("JOBID", lambda job: job.id),
         "A": ("JOBID", lambda job: str(job.own_number if job.task.isdecimal() else job.number)),
@@ -104,7 +104,7 @@ def _format(given: Given, letters: Container[str]) -> Format:
     return Format(given.get("format") if option == "format" else LONG if option else USUAL, letters)
 
 
-def _selected(given: Given, details: bool) -> list[Job]:
+def _selected(given: Given, details: bool) -> list[BatchJob]:
     ids, names = values.job_ids(given.items("jobs")), given.items("name")
     states = batch_jobs.states(given.items("states")) if given.items("states") else batch_jobs.UNENDED
     found = batch_jobs.recent(ids, names, unended=states <= batch_jobs.UNENDED and len(ids) != 1, details=details)
@@ -113,7 +113,7 @@ def _selected(given: Given, details: bool) -> list[Job]:
     return [job for job in found if job.state in states]
 
 
-def _folded(found: list[Job]) -> list[Job]:
+def _folded(found: list[BatchJob]) -> list[BatchJob]:
     """Put the waiting tasks of each array in one line."""
     waiting: dict[int, list[int]] = {}
     lines = []

@@ -22,8 +22,8 @@ from omview.cli.slurm import (
     values,
 )
 from omview.cli.slurm.options import Given, Options, unsupported
-from omview.cli.slurm.step_needs import Step
-from omview.cli.slurm.step_table import Share
+from omview.cli.slurm.step_needs import SrunCall
+from omview.cli.slurm.step_table import StepShare
 from omview.own_slurm import in_own_job
 
 USAGE = "srun [OPTIONS] COMMAND [ARGUMENT...]"
@@ -41,13 +41,13 @@ def main(words: list[str]) -> int:
     env = inherited.environment()
     given = option_variables.added(OPTIONS.parse(words), OPTIONS, option_variables.SRUN, env)
     _check(given, env)
-    step, passed_on = Step(given, env), environment.exported(given, env)
+    step, passed_on = SrunCall(given, env), environment.exported(given, env)
     try:
         os.chdir("".join(split_home(given.get("chdir", "."))))
         number = step_table.new_number()
         streams = _open_streams(given, step.tasks, number)
         share = step_table.take(
-            number, Share() if step.overlaps else step.wanted, step.job, lambda: _say_waiting(given)
+            number, StepShare() if step.overlaps else step.wanted, step.job, lambda: _say_waiting(given)
         )
     except OSError as error:
         raise OmError(f"{error.filename or 'The step cannot start'}: {error.strerror}") from error

@@ -5,14 +5,14 @@ from __future__ import annotations
 from omcore.errors import UsageError
 from omview.cli.slurm import binding, values
 from omview.cli.slurm.environment import NODE, OUR_THREADS, THREADS
-from omview.cli.slurm.needs import GPUS, Needs
+from omview.cli.slurm.needs import GPUS, BatchNeeds
 from omview.cli.slurm.options import Given
-from omview.cli.slurm.step_table import Share
+from omview.cli.slurm.step_table import StepShare
 
 _CARDS = "CUDA_VISIBLE_DEVICES"
 
 
-class Step:
+class SrunCall:
     """A call of `srun` in the job that has the variables `env`."""
 
     def __init__(self, given: Given, env: dict[str, str]) -> None:
@@ -22,10 +22,10 @@ class Step:
         self._given, self._env = given, env
         self._is_exact = bool(given.last_of("exact", "exclusive", "cpus-per-task", "cpus-per-gpu"))
         usual_tasks = values.count("ntasks", env.get("SLURM_NTASKS", "1"))
-        self.tasks = Needs(given, usual_tasks).tasks
+        self.tasks = BatchNeeds(given, usual_tasks).tasks
         of_job = 1 if self._is_exact else job.cores // usual_tasks
         of_job = values.count("cpus-per-task", env["SLURM_CPUS_PER_TASK"]) if env.get("SLURM_CPUS_PER_TASK") else of_job
-        needs = Needs(given, usual_tasks, max(1, min(of_job, job.cores // self.tasks)))
+        needs = BatchNeeds(given, usual_tasks, max(1, min(of_job, job.cores // self.tasks)))
         self._cores_per_task, self._cores = needs.cores // self.tasks, min(needs.cores, job.cores)
         if needs.cores > job.cores and "overcommit" not in given:
             raise _too_much("More processors requested than permitted", f"--ntasks={needs.cores}")
@@ -34,7 +34,7 @@ class Step:
         if needs.gpus > len(job.cards):
             raise _too_much("Invalid generic resource (gres) specification", f"--gpus={needs.gpus}")
         places = list(range(self._cores)) if binding.is_wanted(given, env) else []
-        self.wanted = Share(self._cores, needs.mem_bytes if job.mem_bytes else 0, job.cards[: needs.gpus], places)
+        self.wanted = StepShare(self._cores, needs.mem_bytes if job.mem_bytes else 0, job.cards[: needs.gpus], places)
         # A step that a task starts would wait for that task.
         self.overlaps = given.last_of("overlap", "exclusive") == "overlap" or "SLURM_STEP_ID" in env
 
@@ -65,14 +65,14 @@ class Step:
         return found
 
 
-def _share_of_job(env: dict[str, str]) -> Share:
+def _share_of_job(env: dict[str, str]) -> StepShare:
     def number(name: str) -> int:
         return int(text) if values.is_number(text := env.get(f"SLURM_{name}", "")) else 0
 
     cores = number("JOB_CPUS_PER_NODE") or number("CPUS_ON_NODE") or 1
     cards = env.get(_CARDS, "").replace(",", " ").split() if number("GPUS_ON_NODE") else []
     mib = number("MEM_PER_NODE") or number("MEM_PER_CPU") * cores or number("MEM_PER_GPU") * len(cards)
-    return Share(cores, mib << 20, cards)
+    return StepShare(cores, mib << 20, cards)
 
 
 def _too_much(text: str, option: str) -> UsageError:

@@ -20,7 +20,7 @@ _PAUSE_S, _LONGEST_PAUSE_S = 0.1, 3.0
 _THREADS = 20  # the field of /proc/PID/stat
 
 
-class Share:
+class StepShare:
     """What a job has, or what a step takes of it."""
 
     def __init__(
@@ -36,10 +36,10 @@ class Table:
     def __init__(self, text: str, lives: Callable[[int], bool]) -> None:
         head, *lines = text.splitlines() or ["0 0"]
         self.made, self.newest = map(int, head.split())  # how many steps have a number; the highest that has begun
-        self.rows: list[tuple[list[int], int, Share]] = []
+        self.rows: list[tuple[list[int], int, StepShare]] = []
         for tasks, holder, cores, mem_bytes, places, *cards in map(str.split, lines):
             if any(map(lives, pids := [int(holder), *_numbers(tasks)])):
-                self.rows.append((pids[1:], pids[0], Share(int(cores), int(mem_bytes), cards, _numbers(places))))
+                self.rows.append((pids[1:], pids[0], StepShare(int(cores), int(mem_bytes), cards, _numbers(places))))
 
     def __str__(self) -> str:
         lines = [f"{self.made} {self.newest}"]
@@ -48,7 +48,7 @@ class Table:
             lines.append(" ".join(map(str, words)))
         return "".join(f"{line}\n" for line in lines)
 
-    def room_for(self, wanted: Share, job: Share) -> Share | None:
+    def room_for(self, wanted: StepShare, job: StepShare) -> StepShare | None:
         """Return a share of the job that is as large as the wanted one and free, or None."""
         held = [share for _, _, share in self.rows]
         cards = [card for card in job.cards if not any(card in share.cards for share in held)]
@@ -59,7 +59,7 @@ class Table:
         ):
             return None
         places = sorted(set(range(job.cores)).difference(*(share.places for share in held)))
-        return Share(wanted.cores, wanted.mem_bytes, cards[: len(wanted.cards)], places[: len(wanted.places)])
+        return StepShare(wanted.cores, wanted.mem_bytes, cards[: len(wanted.cards)], places[: len(wanted.places)])
 
 
 def _word(numbers: list[int]) -> str:
@@ -95,7 +95,7 @@ def new_number() -> int:
         return table.made - 1
 
 
-def take(number: int, wanted: Share, job: Share, waits: Callable[[], None]) -> Share:
+def take(number: int, wanted: StepShare, job: StepShare, waits: Callable[[], None]) -> StepShare:
     """Return a share that this process then holds.  `waits` is called once if none is free yet."""
     has_waited = False
     while True:

@@ -6,7 +6,7 @@ import os
 
 from omcore.language.home_directory import split_home
 from omview.cli.slurm import environment, file_names, values
-from omview.cli.slurm.needs import Needs
+from omview.cli.slurm.needs import BatchNeeds
 from omview.cli.slurm.options import Given, unsupported
 
 SCRIPT = "/run/batch-script"
@@ -14,7 +14,7 @@ LONGEST_NAME = 1024
 _LONGEST_DETAIL = 1000
 
 
-class Caller:
+class SubmitContext:
     """Who submits, from where, and what a job inherits from them."""
 
     def __init__(
@@ -29,7 +29,7 @@ class Caller:
         self.of_login: dict[str, str] = {}  # the variables of a new login, if the options ask for them
 
 
-def request(given: Given, name: str, script: bytes, needs: Needs, caller: Caller) -> dict[str, object]:
+def request(given: Given, name: str, script: bytes, needs: BatchNeeds, caller: SubmitContext) -> dict[str, object]:
     """Return the request for a script; its arguments follow its name in `given.rest`."""
     if len(name) > LONGEST_NAME:
         raise unsupported(f"a --job-name of more than {LONGEST_NAME} characters")
@@ -147,7 +147,7 @@ def _priority(given: Given) -> int:
     return -min(9, len(text.lstrip("0")))
 
 
-def _details(given: Given, needs: Needs, caller: Caller) -> dict[str, str]:
+def _details(given: Given, needs: BatchNeeds, caller: SubmitContext) -> dict[str, str]:
     """Return what `squeue` and `scontrol` show beyond what the queue knows."""
     found = {one: given.get(one) for one in ("account", "qos", "comment", "dependency", "nodelist", "exclude", "nice")}
     found |= {"ntasks": str(needs.tasks), "cpus-per-task": str(needs.cores_per_task)}

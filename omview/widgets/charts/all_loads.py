@@ -13,7 +13,7 @@ from omview import format as fmt
 from omview.commands import key_for
 from omview.widgets import dots
 from omview.widgets.bars import nice_top
-from omview.widgets.charts.lines import ChartSeries, Mark, draw_marks, draw_names, marks_of, token_of
+from omview.widgets.charts.lines import ChartSeries, MoveMark, draw_marks, draw_names, marks_of, token_of
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Sheet
 
@@ -42,7 +42,7 @@ def cluster_chart(sheet: Sheet, y: int, height: int, nodes: Sequence[NodeView], 
 
 @lru_cache(maxsize=1)  # keys and moves redraw the screen far more often than the chart changes
 def _drawn(
-    width: int, rows: int, lines: tuple[ChartSeries, ...], marks: tuple[Mark, ...], first: str, last: str
+    width: int, rows: int, lines: tuple[ChartSeries, ...], marks: tuple[MoveMark, ...], first: str, last: str
 ) -> tuple[Sheet, float]:
     sheet, cells = Sheet(width, rows + 1), len(lines[0].values) // dots.ACROSS
     top = nice_top([value for line in lines for value in line.values], 1.5)

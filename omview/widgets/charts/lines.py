@@ -58,7 +58,7 @@ def draw_names(
         sheet.put(end + 1, y + row, fmt.load(last), "text b" if index == chosen else "muted")
 
 
-class Mark(msgspec.Struct, frozen=True):
+class MoveMark(msgspec.Struct, frozen=True):
     """A move on a time axis, in the colour of the node that the job went to."""
 
     share: float  # of the axis, from its left end
@@ -67,11 +67,11 @@ class Mark(msgspec.Struct, frozen=True):
     token: str
 
 
-def marks_of(look: DrawContext, end: float, window_s: float, tokens: Mapping[int, str]) -> tuple[Mark, ...]:
+def marks_of(look: DrawContext, end: float, window_s: float, tokens: Mapping[int, str]) -> tuple[MoveMark, ...]:
     """Return the successful moves from or to the nodes in `tokens`, newest first, for an axis that ends at `end`."""
     ends = ((move, began + (move.total_s or 0.0)) for move, began in look.moves() if move.step is Step.DONE)
     return tuple(
-        Mark(
+        MoveMark(
             min(1.0, 1 - (end - at) / window_s),
             fmt.cut_middle(move.name.partition("/")[0], 14),  # a part is called JOB/PID
             fmt.cut_middle(node_name(look.view, move.dest), 12),
@@ -82,7 +82,7 @@ def marks_of(look: DrawContext, end: float, window_s: float, tokens: Mapping[int
     )
 
 
-def draw_marks(sheet: Sheet, x: int, y: int, width: int, height: int, marks: Sequence[Mark]) -> None:
+def draw_marks(sheet: Sheet, x: int, y: int, width: int, height: int, marks: Sequence[MoveMark]) -> None:
     """Mark moves on the axis below a chart.  Each gets a label if there is a place where it hides nothing."""
     stems = []
     for mark in marks:

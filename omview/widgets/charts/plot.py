@@ -17,7 +17,7 @@ from textual.geometry import Region
 from omview import format as fmt
 from omview.paint import Paint
 from omview.widgets.bars import nice_top
-from omview.widgets.charts.lines import ChartSeries, Mark, draw_marks, draw_names
+from omview.widgets.charts.lines import ChartSeries, MoveMark, draw_marks, draw_names
 from omview.widgets.sheet import Sheet
 
 
@@ -40,7 +40,7 @@ def draw(
     paint: Paint,
     scale: Scale,
     window_s: float,
-    marks: Sequence[Mark] = (),
+    marks: Sequence[MoveMark] = (),
 ) -> None:
     """Draw the lines with axes and names; the chosen one last, so that it lies on top."""
     names = max((fmt.cells(line.name) for line in lines), default=0) + 6

@@ -20,7 +20,7 @@ LEAST_GRAPH, MOST_GRAPH = 5, 40
 _NAME, _LOAD, _ROOM = 6, 6, 12  # columns before the name, for the load, and for free cores and memory
 
 
-class Plan(msgspec.Struct, frozen=True):
+class RowLayout(msgspec.Struct, frozen=True):
     """How many rows each column has, and the widths of a column and its parts."""
 
     lines: int
@@ -30,7 +30,7 @@ class Plan(msgspec.Struct, frozen=True):
     room: bool
 
 
-def plan(nodes: Sequence[NodeView], width: int, height: int) -> Plan | None:
+def plan(nodes: Sequence[NodeView], width: int, height: int) -> RowLayout | None:
     """Return the plan with the fewest columns in which all nodes fit, or None."""
     if height < 2:
         return None
@@ -39,10 +39,10 @@ def plan(nodes: Sequence[NodeView], width: int, height: int) -> Plan | None:
     spare = each - _NAME - name - 1 - _LOAD - 1
     room = spare - _ROOM >= LEAST_GRAPH
     graph = min(MOST_GRAPH, spare - _ROOM * room)
-    return Plan(-(-len(nodes) // columns), each, name, graph, room) if graph >= LEAST_GRAPH else None
+    return RowLayout(-(-len(nodes) // columns), each, name, graph, room) if graph >= LEAST_GRAPH else None
 
 
-def short_rows(sheet: Sheet, y: int, nodes: Sequence[NodeView], look: DrawContext, how: Plan) -> None:
+def short_rows(sheet: Sheet, y: int, nodes: Sequence[NodeView], look: DrawContext, how: RowLayout) -> None:
     """Draw the nodes, column by column."""
     for index, node in enumerate(nodes):
         column, row = divmod(index, how.lines)
@@ -57,7 +57,7 @@ def short_rows(sheet: Sheet, y: int, nodes: Sequence[NodeView], look: DrawContex
         _row(sheet, x, y + 1 + row, node, look, how)
 
 
-def _row(sheet: Sheet, x: int, y: int, node: NodeView, look: DrawContext, how: Plan) -> None:
+def _row(sheet: Sheet, x: int, y: int, node: NodeView, look: DrawContext, how: RowLayout) -> None:
     sheet.hit(x, y, how.width, 1, "node", node.number)
     if node.number == look.node:
         sheet.fill(x, y, how.width, 1, "selrow")

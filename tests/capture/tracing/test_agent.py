@@ -40,7 +40,7 @@ def test_a_process_makes_calls_and_then_goes_on_as_it_was(child):
 
 
 def test_a_process_without_an_instruction_for_calls_is_refused(child, monkeypatch):
-    monkeypatch.setattr(ptrace.Machine, "find_call", lambda self, code: -1)
+    monkeypatch.setattr(ptrace.Architecture, "find_call", lambda self, code: -1)
     with pytest.raises(SeizeError, match="no system call instruction"), Inside(child.pid):
         pass
 

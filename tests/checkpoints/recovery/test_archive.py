@@ -97,7 +97,7 @@ def test_an_archive_stays_within_the_users_share_and_the_disk(root):
 )
 def test_a_plan_of_blocks_that_does_not_add_up_is_refused(root, size, sources, said):
     with pytest.raises(NotTrusted, match=said):
-        changes.assemble(changes.Plan([("pages-1.img", size)], 1, 0, sources), [b"block"], root, most_bytes=100)
+        changes.assemble(changes.BlockMap([("pages-1.img", size)], 1, 0, sources), [b"block"], root, most_bytes=100)
 
 
 def test_the_checksum_of_the_input_is_known_only_as_far_as_that_is_kept():

@@ -41,7 +41,7 @@ def state():
 """
 
 
-def plan_of(base: list[bytes], now: list[bytes]) -> changes.Plan:
+def plan_of(base: list[bytes], now: list[bytes]) -> changes.BlockMap:
     sizes = [(f"{number}.img", len(data)) for number, data in enumerate(now)]
     known = changes.digests(base)
     return changes.compare(sizes, changes.digests(now, known), known)

@@ -6,7 +6,7 @@ import pytest
 
 from omcore.checkpoints.recovery.protected import KEPT_S
 from omcore.handoff.records import End, How
-from omcore.jobs.store import Clock, Ending
+from omcore.jobs.store import Ending, RunTime
 from omcore.protocol.requests import ListCheckpoints
 from omcore.types import JobState, TimeLimit, replace
 from tests.checkpoints.in_memory import refusal, scene_in
@@ -88,15 +88,15 @@ async def test_the_checkpoints_of_an_ended_job_go_with_its_record(scene):
 
 
 async def test_a_restart_puts_the_clock_back_to_the_checkpoint(scene):
-    await with_checkpoint(scene, clock=Clock(TimeLimit(50), ran_s=9))
+    await with_checkpoint(scene, clock=RunTime(TimeLimit(50), ran_s=9))
     await scene.lose()
-    scene.home.write_down(replace(scene.home.meta, clock=Clock(TimeLimit(50), ran_s=70)))
+    scene.home.write_down(replace(scene.home.meta, clock=RunTime(TimeLimit(50), ran_s=70)))
     await scene.restore()
-    assert scene.home.meta.clock == Clock(TimeLimit(50), ran_s=9)
+    assert scene.home.meta.clock == RunTime(TimeLimit(50), ran_s=9)
 
 
 async def test_a_job_that_ran_out_of_time_gets_all_of_it_again_also_after_a_further_loss(scene):
-    await with_checkpoint(scene, clock=Clock(TimeLimit(50), ran_s=50))
+    await with_checkpoint(scene, clock=RunTime(TimeLimit(50), ran_s=50))
     await cut_short(scene, End(How.EXITED, 0), ending=Ending("time", 0.0))
     assert "whole time limit again" in (await scene.restore()).text
     assert (scene.home.meta.clock.ran_s, scene.home.meta.ending) == (0, None)

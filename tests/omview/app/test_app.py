@@ -37,7 +37,7 @@ from omcore.types import (
 )
 from omcore.types.losses import unaccepted
 from omview.app import OmView
-from omview.saved_layouts import Memory
+from omview.saved_layouts import SavedLayouts
 from omview.screens.base import OmScreen
 from omview.screens.processes import ProcessScreen
 from omview.widgets.canvas import Canvas
@@ -752,7 +752,9 @@ async def test_tab_goes_from_chart_to_chart_and_enter_zooms_the_chosen_one() -> 
             met.append(text(app).partition("   the last")[0].rpartition("▌")[2].strip())
             await pilot.press("escape")
         assert len(set(met)) == 11
-        assert {"Load per core", "CPU", "Memory", "Swap", "Disk read", "Waited for a core", "Temperature"} <= set(met)
+        assert {"Load per core", "CPU", "SavedLayouts", "Swap", "Disk read", "Waited for a core", "Temperature"} <= set(
+            met
+        )
 
 
 async def test_the_zoomed_cores_are_those_of_the_chosen_node() -> None:
@@ -1250,7 +1252,7 @@ async def test_a_mistake_in_the_keys_is_said_and_the_usual_ones_hold() -> None:
 
 async def test_a_view_is_saved_shown_again_and_outlives_the_app(tmp_path: Path) -> None:
     place = tmp_path / "face.json"
-    async with running(demo.DemoClient(STILL), "3", memory=Memory.read(place)) as (app, pilot):
+    async with running(demo.DemoClient(STILL), "3", memory=SavedLayouts.read(place)) as (app, pilot):
         await pilot.press("t", "slash", *"user=chen", "enter", "v", *"chen", "enter")
         await shows(app, pilot, "Saved this view as chen")
         await pilot.press("escape", "escape", "t", "o", "5")
@@ -1261,13 +1263,13 @@ async def test_a_view_is_saved_shown_again_and_outlives_the_app(tmp_path: Path) 
         assert isinstance(app.screen, ProcessScreen)
         assert (app.screen.text, app.screen.list.as_tree, app.screen.list.order) == ("user=chen", True, "cpu")
         await pilot.press("O", "q")
-    async with running(demo.DemoClient(STILL), "3", memory=Memory.read(place)) as (app, pilot):
+    async with running(demo.DemoClient(STILL), "3", memory=SavedLayouts.read(place)) as (app, pilot):
         assert isinstance(app.screen, ProcessScreen)
         assert (app.screen.text, app.screen.list.as_tree, app.screen.list.reversed) == ("user=chen", True, True)
 
 
 async def test_a_view_is_saved_under_a_part_of_another_name(tmp_path: Path) -> None:
-    memory = Memory.read(tmp_path / "face.json")
+    memory = SavedLayouts.read(tmp_path / "face.json")
     async with running(demo.DemoClient(STILL), "3", memory=memory) as (app, pilot):
         await pilot.press("v", *"chen", "enter")
         await shows(app, pilot, "Saved this view as chen")

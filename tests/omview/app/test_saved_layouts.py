@@ -7,17 +7,17 @@ from pathlib import Path
 
 import pytest
 
-from omview.saved_layouts import Memory, View
+from omview.saved_layouts import SavedLayouts, View
 from omview.screens.cluster_picture import ClusterPicture
 
 
 def test_layouts_and_views_are_found_again(tmp_path: Path) -> None:
-    first = Memory(tmp_path / "state" / "face.json")
+    first = SavedLayouts(tmp_path / "state" / "face.json")
     first.note(View("processes", {"order": "mem", "tree": True}))
     first.views["mine"] = View("processes", {"filter": "user=ana"})
     first.save()
     assert (tmp_path / "state" / "face.json").stat().st_mode & 0o777 == 0o600
-    again = Memory.read(tmp_path / "state" / "face.json")
+    again = SavedLayouts.read(tmp_path / "state" / "face.json")
     assert again.take("processes") == {"order": "mem", "tree": True}
     assert again.take("processes") is None  # once: after that the screen knows better
     assert again.views == first.views
@@ -30,15 +30,15 @@ def test_layouts_and_views_are_found_again(tmp_path: Path) -> None:
 )
 def test_a_damaged_file_costs_nothing(tmp_path: Path, text: str) -> None:
     (tmp_path / "face.json").write_text(text)
-    found = Memory.read(tmp_path / "face.json")
+    found = SavedLayouts.read(tmp_path / "face.json")
     assert not any(found.states.values())
     assert found.views == {}
 
 
 def test_a_place_that_cannot_be_written_costs_nothing(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    Memory(tmp_path / "file" / "face.json").save()
-    Memory().save()
+    SavedLayouts(tmp_path / "file" / "face.json").save()
+    SavedLayouts().save()
     assert json.dumps([each.name for each in tmp_path.iterdir()]) == '["file"]'
 
 

@@ -37,10 +37,10 @@ from omview.cli.slurm import (
     submission,
     values,
 )
-from omview.cli.slurm.needs import Needs
+from omview.cli.slurm.needs import BatchNeeds
 from omview.cli.slurm.packing import packed, unpacked
-from omview.cli.slurm.step_needs import Step
-from omview.cli.slurm.step_table import Share, Table
+from omview.cli.slurm.step_needs import SrunCall
+from omview.cli.slurm.step_table import StepShare, Table
 from omview.own_slurm import COMMANDS
 
 OMVIEW = str(Path(sys.executable).with_name("omview"))
@@ -53,8 +53,8 @@ def submitted(line, env=None, script=b"#!/bin/sh\n"):
         sbatch.OPTIONS.parse(line.split()), sbatch.OPTIONS, option_variables.SBATCH, env or {}
     )
     options = sbatch._with_script_options(options, script)
-    caller = submission.Caller("ana", "ash", "/home/ana", env or {}, 0o22, [(7, 1024, -1)])
-    request = submission.request(options, options.get("job-name", "wrap"), script, Needs(options), caller)
+    caller = submission.SubmitContext("ana", "ash", "/home/ana", env or {}, 0o22, [(7, 1024, -1)])
+    request = submission.request(options, options.get("job-name", "wrap"), script, BatchNeeds(options), caller)
     return requests.CONTROL.decode(bytes([engine.KINDS["SubmitBatch"]]) + packed(request))
 
 
@@ -198,24 +198,24 @@ CARDS = {"SLURM_GPUS_ON_NODE": "2", "CUDA_VISIBLE_DEVICES": "1,3"}
     ],
 )
 def test_a_step_takes_the_cores_of_its_tasks(line, env, cores, threads):
-    made = Step(srun.OPTIONS.parse(line.split()), JOB | env)
+    made = SrunCall(srun.OPTIONS.parse(line.split()), JOB | env)
     assert (made.wanted.cores, made.variables(0, 0, []).get("OMP_NUM_THREADS")) == (cores, threads)
 
 
 def test_steps_get_different_cards_and_the_share_of_one_that_has_ended():
-    made = Step(srun.OPTIONS.parse(["-c1", "--gres=gpu:1"]), JOB | CARDS)
+    made = SrunCall(srun.OPTIONS.parse(["-c1", "--gres=gpu:1"]), JOB | CARDS)
     table = Table("", bool)
     for pid in (10, 11):
         table.rows.append(([pid + 10], pid, table.room_for(made.wanted, made.job)))
     assert [made.variables(0, 0, share.cards)["CUDA_VISIBLE_DEVICES"] for *_, share in table.rows] == ["1", "3"]
     assert Table(str(table), lambda pid: pid in (10, 21)).room_for(made.wanted, made.job) is None
     assert Table(str(table), lambda pid: pid == 10).room_for(made.wanted, made.job).cards == ["3"]
-    assert table.room_for(Share(6), made.job)
-    assert not table.room_for(Share(7), made.job)
+    assert table.room_for(StepShare(6), made.job)
+    assert not table.room_for(StepShare(7), made.job)
 
 
 def test_bound_steps_get_different_processors_and_those_of_one_that_has_ended():
-    made = Step(srun.OPTIONS.parse(["-n2", "-c2", "--cpu-bind=verbose,cores"]), JOB | {environment.WHOLE_NODE: "1"})
+    made = SrunCall(srun.OPTIONS.parse(["-n2", "-c2", "--cpu-bind=verbose,cores"]), JOB | {environment.WHOLE_NODE: "1"})
     table, cpus = Table("", bool), [0, 4, 1, 5, 2, 6, 3, 7]
     for pid in (10, 11):
         table.rows.append(([], pid, table.room_for(made.wanted, made.job)))
@@ -233,7 +233,7 @@ def test_bound_steps_get_different_processors_and_those_of_one_that_has_ended():
 )
 def test_a_binding_that_cannot_be_kept_is_refused(option, named):
     with pytest.raises(UsageError, match=named):
-        Step(srun.OPTIONS.parse([option]), JOB)
+        SrunCall(srun.OPTIONS.parse([option]), JOB)
 
 
 def test_a_job_does_not_inherit_that_its_caller_has_a_whole_node():
@@ -242,7 +242,7 @@ def test_a_job_does_not_inherit_that_its_caller_has_a_whole_node():
 
 
 def test_each_task_sees_only_its_own_cards():
-    made = Step(srun.OPTIONS.parse(["-n2", "--gpus-per-task=1"]), JOB | CARDS)
+    made = SrunCall(srun.OPTIONS.parse(["-n2", "--gpus-per-task=1"]), JOB | CARDS)
     assert [made.variables(0, rank, ["1", "3"])["CUDA_VISIBLE_DEVICES"] for rank in (0, 1)] == ["1", "3"]
 
 

@@ -9,7 +9,7 @@ from omcore.capture import pod_processes
 from omcore.capture.file_locks.handover import Handover
 from omcore.capture.state import CarriedState
 from omcore.host.linux import ptrace
-from omcore.host.processor.kind import Kind
+from omcore.host.processor.kind import ProcessorKind
 from omcore.host.processor.past_processors import History
 from omcore.shim.lifecycle import restore
 from tests.shim.kit import echoes, is_traced, raising, stop
@@ -81,7 +81,7 @@ def traced_worker(copy):
 
 
 def traced_original(copy):
-    (history := History(Kind(1, {}))).arrive(Kind(0, {}))
+    (history := History(ProcessorKind(1, {}))).arrive(ProcessorKind(0, {}))
     copy.saved["processor"] = str(history)
 
 

@@ -10,7 +10,7 @@ from omcore.errors import IN_A_MOMENT, WrongProcessor
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
 from omcore.host.processor.allowed_processors import Unfit
-from omcore.host.processor.kind import PKRU, Kind
+from omcore.host.processor.kind import PKRU, ProcessorKind
 from omcore.protocol import frames
 from omcore.shim.processor import registers
 from tests.shim.processor.kit import MARKS, build, is_traced, result, waiting
@@ -20,11 +20,11 @@ pytestmark = MARKS
 
 
 def wider():
-    return Kind(HERE.features, HERE.layout | {2: (3712, 256)})
+    return ProcessorKind(HERE.features, HERE.layout | {2: (3712, 256)})
 
 
 def without(component):
-    return Kind(HERE.features, {one: place for one, place in HERE.layout.items() if one != component})
+    return ProcessorKind(HERE.features, {one: place for one, place in HERE.layout.items() if one != component})
 
 
 async def refusal(job, kind):

@@ -7,7 +7,7 @@ from omcore.errors import NotMovable, OmError
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
 from omcore.host.processor.features import AVX512, BITS
-from omcore.host.processor.kind import Kind
+from omcore.host.processor.kind import ProcessorKind
 from omcore.host.processor.past_processors import History
 from omcore.protocol.requests import Migrate
 from omcore.types import BY_PROCESSOR, Step, replace
@@ -45,7 +45,7 @@ async def cluster(root, monkeypatch):
 
 
 def less(features):
-    return Kind(HERE.features & ~features, HERE.layout)
+    return ProcessorKind(HERE.features & ~features, HERE.layout)
 
 
 async def start(engine, *command, processor=""):
@@ -128,7 +128,7 @@ async def test_the_balancer_uses_fewer_instructions_only_with_consent(cluster):
 
 
 async def test_own_stays_with_its_kind_and_gets_no_variable(cluster):
-    ash, _ = await cluster(Kind(HERE.features | AVX512, HERE.layout), less(AVX512))
+    ash, _ = await cluster(ProcessorKind(HERE.features | AVX512, HERE.layout), less(AVX512))
     usual, own = await start(ash, "sleep", "600"), await start(ash, "sleep", "600", processor="own")
     assert "-AVX512F" in procfs.environment(pod_of(ash, usual).root_pid)["GLIBC_TUNABLES"]
     assert "GLIBC_TUNABLES" not in procfs.environment(pod_of(ash, own).root_pid)

@@ -8,10 +8,10 @@ import pytest
 
 from omcore.host.linux import procfs
 from omcore.host.processor.allowed_processors import Unfit
-from omcore.host.processor.kind import Kind
+from omcore.host.processor.kind import ProcessorKind
 from omcore.shim.processor import debuggers, instructions, loader
 
-SMALL, LARGE = Kind(0, {2: (576, 256)}), Kind(0, {2: (576, 256), 7: (1664, 1024)})
+SMALL, LARGE = ProcessorKind(0, {2: (576, 256)}), ProcessorKind(0, {2: (576, 256), 7: (1664, 1024)})
 START, SIZE_AT = 0x1000, 0x100
 XSAVE = bytes.fromhex("0fae642440")
 TAKES_ROOM = bytes.fromhex("4883e4c0 482b25") + struct.pack("<i", SIZE_AT - 11)

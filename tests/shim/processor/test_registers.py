@@ -9,14 +9,14 @@ from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, ptrace
 from omcore.host.processor.allowed_processors import Unfit
 from omcore.host.processor.features import BITS
-from omcore.host.processor.kind import PKRU, Kind
+from omcore.host.processor.kind import PKRU, ProcessorKind
 from omcore.host.processor.past_processors import History
 from omcore.shim.processor import debuggers, registers, signal_frames
 from omcore.shim.processor.arrival import Arrival
 from tests.shim.kit import ON_X86, hold, write_image
 
-PLAIN = Kind(0, {2: (576, 256)})
-RICH = Kind(BITS["AVX512F"], {2: (576, 256), 5: (1088, 64), PKRU: (2688, 8), 17: (2752, 64)})
+PLAIN = ProcessorKind(0, {2: (576, 256)})
+RICH = ProcessorKind(BITS["AVX512F"], {2: (576, 256), 5: (1088, 64), PKRU: (2688, 8), 17: (2752, 64)})
 
 
 def core(general=(), floating=(), extended=(), stack=0):
@@ -69,7 +69,9 @@ def test_a_signal_frame_keeps_its_values_in_the_other_layout():
     assert (new[512:-4], new[-4:]) == (frame(PLAIN, {2: 42})[512:], b"EXPF")
 
 
-@pytest.mark.parametrize(("dest", "reason"), [(PLAIN, "uses AVX-512"), (Kind(0, {5: (4096, 64)}), "too large")])
+@pytest.mark.parametrize(
+    ("dest", "reason"), [(PLAIN, "uses AVX-512"), (ProcessorKind(0, {5: (4096, 64)}), "too large")]
+)
 def test_a_signal_frame_that_cannot_be_converted_is_refused(dest, reason):
     with pytest.raises(Unfit, match=reason):
         signal_frames.in_layout(frame(RICH, {5: 1}), RICH, dest)

@@ -9,7 +9,7 @@ from omcore.capture import pod_processes
 from omcore.errors import CheckpointFailed, WrongProcessor
 from omcore.host.linux import procfs
 from omcore.host.processor.features import BITS
-from omcore.host.processor.kind import Kind
+from omcore.host.processor.kind import ProcessorKind
 from tests.shim.processor.kit import FAULTING, MARKS, build, is_traced, result, teach, waiting
 from tests.support.engines.kit import until
 from tests.support.pods.kit import HERE, RICHER, home, traced_history
@@ -92,7 +92,7 @@ async def test_an_instruction_that_fails_on_every_kind_is_its_own_fault(program)
     async with home() as place:
         place.kind = RICHER
         job = await waiting(place, program, "missing")
-        place.kind = Kind(HERE.features | BITS["XOP"], HERE.layout)
+        place.kind = ProcessorKind(HERE.features | BITS["XOP"], HERE.layout)
         await job.hop()
         job.type(b"\n")
         await job.sink.until(lambda: job.pod.stranded)

@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 
-from omcore.shim.undo_log.segment_writer import Journal
+from omcore.shim.undo_log.segment_writer import SegmentWriter
 
 
 @pytest.fixture
@@ -19,5 +19,5 @@ def work(space, tmp_path):
 
 @pytest.fixture
 def log(work):
-    with contextlib.closing(Journal(f"{work}/.omview-undo/log", (0, 1, 0), "", room=0)) as log:
+    with contextlib.closing(SegmentWriter(f"{work}/.omview-undo/log", (0, 1, 0), "", room=0)) as log:
         yield log

@@ -11,13 +11,13 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from omcore.files.placement import Places
+from omcore.files.placement import CopyMounts
 from omcore.files.service.control import FileServer, NodeView
 from omcore.files.service.process import ServerTask, ViewTask
 from omcore.host.criu import find_criu
 from omcore.host.processor.cpuid import this_kind
 from omcore.host.processor.features import BITS
-from omcore.host.processor.kind import Kind
+from omcore.host.processor.kind import ProcessorKind
 from omcore.host.processor.past_processors import History
 from omcore.pods.control.events import Continued, Ended, Gone, Output, PodEvent, SignalTaken, Stopped, Taken
 from omcore.pods.control.pod import Pod
@@ -28,7 +28,7 @@ CRIU = find_criu()
 PYTHON = os.path.realpath(sys.executable)
 LIMIT_S = 40.0
 HERE = this_kind()
-RICHER = HERE and Kind(HERE.features | BITS["3DNow"], HERE.layout)
+RICHER = HERE and ProcessorKind(HERE.features | BITS["3DNow"], HERE.layout)
 """This processor with instructions that none has had since 2010."""
 
 
@@ -164,7 +164,7 @@ class Home:
         self.made = 0
         self.masks: tuple[str, ...] = ()
         self.store: Path | None = None
-        self.files = Places()
+        self.files = CopyMounts()
         self.home: HomeDoor | None = None
         self.apart: tuple[str, ...] = ()
         self.kind = HERE  # that the next pod takes its processor for
@@ -183,7 +183,7 @@ class Home:
         self.store.mkdir(mode=0o700)
         shutil.copy(program, self.store / "content")
         (self.store / "content").chmod(0o755)
-        self.files = Places((str(place),), (("content", str(place / "tool")),))
+        self.files = CopyMounts((str(place),), (("content", str(place / "tool")),))
         return place / "tool"
 
     async def start_file_server(self, *hide: str) -> None:

@@ -16,7 +16,7 @@ from omcore.engine.node import job_manager
 from omcore.host.linux.procfs import start_of
 from omcore.jobs import guests
 from omcore.keys import guard
-from omcore.keys.guard import Verdict
+from omcore.keys.guard import MessageVerdict
 from omcore.keys.keys import CLUSTER_KEY
 from omcore.protocol import messages, requests
 from omcore.runtime import cpu_shares, user_shares
@@ -261,7 +261,7 @@ async def one_user_crowds_out_no_other() -> None:
             await everything(many[20])  # beyond what birch takes at once
             await ana.signal_process(ProcKey(2, hers, start_of(hers)), 18)
             assert many[-1].inbox.empty()  # she did not wait behind him
-            assert not birch.node.guard.dropped[ash.node.me, Verdict.RATE]
+            assert not birch.node.guard.dropped[ash.node.me, MessageVerdict.RATE]
             await bob.close()
 
 

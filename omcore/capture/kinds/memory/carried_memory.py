@@ -23,7 +23,7 @@ from omcore.capture.kinds.memory.criu_calls import filtered
 from omcore.capture.kinds.memory.exits import Exits
 from omcore.capture.kinds.memory.lookups import Lookups
 from omcore.host.linux import procfs
-from omcore.host.linux.call_trap import Call
+from omcore.host.linux.call_trap import TrappedCall
 from omcore.host.linux.ptrace import SeizeError
 
 
@@ -38,7 +38,7 @@ class Memory:
 
     def lookups(
         self, root: int, found: list[pod_processes.Task], thorough: bool, trapped: bool = False
-    ) -> Callable[[Call], None] | None:
+    ) -> Callable[[TrappedCall], None] | None:
         """Return the handler for CRIU's trapped calls during the dump; None for most jobs, which need no trap.
 
         `thorough`: do not rely on a look at the running tree, which may change before CRIU stops it.

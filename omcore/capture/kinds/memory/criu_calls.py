@@ -18,7 +18,7 @@ from typing import Protocol
 from omcore.capture import pod_processes
 from omcore.host.linux import call_trap, procfs, syscalls, written_pages
 
-Handler = Callable[[call_trap.Call], None]
+Handler = Callable[[call_trap.TrappedCall], None]
 
 
 def filtered(found: list[pod_processes.Task]) -> bool:
@@ -32,7 +32,7 @@ def filtered(found: list[pod_processes.Task]) -> bool:
     return False
 
 
-def _answer_capget(call: call_trap.Call) -> None:
+def _answer_capget(call: call_trap.TrappedCall) -> None:
     """Report CAP_CHECKPOINT_RESTORE, which CRIU asks for and a dump does not use.  The kernel checks each call."""
     if sets := call.arguments[1]:
         pod_processes.poke(call.pid, sets, struct.pack("12xI8x", 1 << syscalls.CAP_CHECKPOINT_RESTORE - 32))

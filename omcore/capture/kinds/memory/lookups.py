@@ -22,7 +22,7 @@ from omcore.capture.kinds.memory import first_code, nameless, unreadable
 from omcore.capture.kinds.memory.system_v import MARK
 from omcore.capture.open_files import open_as_owner
 from omcore.host.linux import procfs
-from omcore.host.linux.call_trap import Call
+from omcore.host.linux.call_trap import TrappedCall
 
 _LONGEST_PATH, _LONGEST_MEMFD_NAME = 4096, 249
 _OWN_INODES = 1 << 62  # for edited lines: CRIU takes over the kind of the mapping before if that has the same inode
@@ -48,7 +48,7 @@ class Lookups:
         self.empty: dict[nameless.Key, list[int]] = {}  # the inodes of the memfds that CRIU got for these files
         self.links: dict[str, str] = {}  # the links that CRIU believes it has made, and a real name for each
 
-    def serve(self, call: Call) -> None:
+    def serve(self, call: TrappedCall) -> None:
         """Emulate a trapped open or link call of CRIU.  On an error the kernel runs it, and `answered` omits it."""
         try:
             if call.name == "linkat":
@@ -78,7 +78,7 @@ class Lookups:
             self._tree = tree
         return int(process) in self._tree
 
-    def _map_file(self, call: Call, name: str) -> None:
+    def _map_file(self, call: TrappedCall, name: str) -> None:
         *_, process, directory = f"/{_directory(call)}".split("/")
         if directory != "map_files" or not self._rootless or not self._is_ours(process):
             return
@@ -100,7 +100,7 @@ class Lookups:
         self.empty.setdefault(key, []).append(os.fstat(fd).st_ino)  # a new one each time, as there may be thousands
         return fd
 
-    def _smaps(self, call: Call) -> None:
+    def _smaps(self, call: TrappedCall) -> None:
         if not self._is_ours(process := _directory(call).rpartition("/")[2]):
             return
         pid, data = int(process), procfs.read(process, "smaps")
@@ -129,7 +129,7 @@ class Lookups:
         inode = _OWN_INODES + mapping.start if mapping.device != "00:00" else 0
         return b" ".join([*line.split()[:4], b"%d" % inode, name])
 
-    def _link(self, call: Call) -> None:
+    def _link(self, call: TrappedCall) -> None:
         """Fake CRIU's linkat() of a deleted file that has another name; `deleted_names.py` corrects the images.
 
         A file that NFS keeps needs the link.  Before Linux 6.10 only root can make one in CRIU's way.
@@ -143,7 +143,7 @@ class Lookups:
             call.answer(0)
 
 
-def _open_unreadable(call: Call, path: str) -> None:
+def _open_unreadable(call: TrappedCall, path: str) -> None:
     """Give CRIU a deleted file that its owner may not read.  gunicorn's workers toggle the mode of one as a pulse."""
     about = os.stat(path)
     if stat.S_ISREG(about.st_mode) and not about.st_nlink and not os.access(path, os.R_OK, effective_ids=True):
@@ -158,7 +158,7 @@ def _link_by_path(opened: str, directory: str, name: str) -> None:
         os.close(below)
 
 
-def _hide_own_filter(call: Call) -> None:
+def _hide_own_filter(call: TrappedCall) -> None:
     thread = _directory(call).rpartition("/")[2]
     if not thread.isdigit() or int(thread) == call.pid:
         return
@@ -169,14 +169,14 @@ def _hide_own_filter(call: Call) -> None:
         _answer_with_text(call, data.replace(b"\nSeccomp:\t2\n", b"\nSeccomp:\t0\n"))
 
 
-def _answer_with_text(call: Call, text: bytes) -> None:
+def _answer_with_text(call: TrappedCall, text: bytes) -> None:
     with open(os.memfd_create("edited"), "w+b") as file:
         file.write(text)
         file.seek(0)
         call.answer_with(file.fileno())
 
 
-def _hand_over(call: Call, fd: int) -> None:
+def _hand_over(call: TrappedCall, fd: int) -> None:
     try:
         call.answer_with(fd)
     finally:
@@ -194,13 +194,13 @@ def _borrow(pid: int, fd: int) -> int:
     return os.open(nameless.link_of(pid, fd), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
 
 
-def _descriptor(call: Call, argument: int) -> str:
+def _descriptor(call: TrappedCall, argument: int) -> str:
     return f"/proc/{call.pid}/fd/{call.arguments[argument] & 0xFFFFFFFF}"
 
 
-def _directory(call: Call) -> str:
+def _directory(call: TrappedCall) -> str:
     return os.readlink(_descriptor(call, 0))
 
 
-def _text(call: Call, argument: int) -> str:
+def _text(call: TrappedCall, argument: int) -> str:
     return os.fsdecode(pod_processes.peek(call.pid, call.arguments[argument], _LONGEST_PATH).partition(b"\0")[0])

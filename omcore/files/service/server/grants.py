@@ -18,7 +18,7 @@ _MOST_FENCES, _MOST_CLOSED, _MOST_BYTES = 10_000, 2000, 32 << 20
 _RECORD = "server.json"
 
 
-class Record(msgspec.Struct):
+class GrantRecord(msgspec.Struct):
     """What a server leaves for the next one."""
 
     secret: bytes
@@ -32,7 +32,7 @@ def stored_grants(store: str) -> dict[str, Grant]:
     """Return a server's grants by name, whether it runs or not; raises OSError."""
     try:
         with open(os.open(Path(store, _RECORD), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
-            return stored.decode(file.read(_MOST_BYTES) or b"", Record).grants
+            return stored.decode(file.read(_MOST_BYTES) or b"", GrantRecord).grants
     except FileNotFoundError:
         return {}
     except stored.Unreadable as error:
@@ -56,7 +56,7 @@ class Grants:
         os.makedirs(store, 0o700, exist_ok=True)
         self._linked = linked
         self._path, self._lock = Path(store, _RECORD), threading.RLock()
-        self.record = stored.read(self._path, Record) or Record(secrets.token_bytes(32))
+        self.record = stored.read(self._path, GrantRecord) or GrantRecord(secrets.token_bytes(32))
         self.doors: dict[str, bytes] = {}  # by grant
         self._keep(self.record.grants)
 

@@ -22,7 +22,7 @@ from omcore.files.service.server.loans import Loans
 from omcore.files.service.server.locks import Escrow, Locks
 from omcore.files.service.server.operations import Operations
 from omcore.files.service.server.peer import Peer
-from omcore.files.service.server.tree import Tree
+from omcore.files.service.server.tree import LaneHandles
 from omcore.host.linux import file_calls, syscalls
 
 _SYNC_S, _COMPARE_S, _HANGS_S = 5.0, 1.0, 2.0
@@ -38,7 +38,9 @@ def needs_grant(call: wire.Call) -> bool:
 class Lane:
     """One volume's requests, loans and locks.  Other threads only `post` work to it."""
 
-    def __init__(self, volume: int, tree: Tree, grants: Grants, escrow: Escrow, watches: threading.Semaphore) -> None:
+    def __init__(
+        self, volume: int, tree: LaneHandles, grants: Grants, escrow: Escrow, watches: threading.Semaphore
+    ) -> None:
         self._volume, self._tree, self._grants = volume, tree, grants
         self.loans = Loans(tree, watches)
         self._locks = Locks(escrow)

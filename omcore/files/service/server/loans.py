@@ -19,7 +19,7 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from omcore.files.service.server.peer import Peer
-from omcore.files.service.server.tree import Handle, Tree, is_directory
+from omcore.files.service.server.tree import Handle, LaneHandles, is_directory
 from omcore.files.service.wire import ATTRIBUTES, CONTENT, GONE, Facts, Key, Place, Recall, Stamp, failure
 from omcore.host.linux import file_calls, procfs, syscalls
 
@@ -61,7 +61,7 @@ class Loan:
 class Loans:
     """The loans of one volume."""
 
-    def __init__(self, tree: Tree, budget: threading.Semaphore) -> None:
+    def __init__(self, tree: LaneHandles, budget: threading.Semaphore) -> None:
         self._tree, self._budget = tree, budget
         self._items: dict[Key, Item] = {}
         self._watched: dict[int, Item] = {}

@@ -72,7 +72,7 @@ class Escrow:
             self.settle(job)
 
 
-class Holder:
+class LockDescriptor:
     """A descriptor that carries locks, and the node's handles that have used it."""
 
     def __init__(self, fd: int, grant: str) -> None:
@@ -93,8 +93,8 @@ class LockedFile:
     """
 
     def __init__(self) -> None:
-        self.holders: dict[tuple[bool, int], Holder] = {}  # by handle for flock(), else by owner
-        self.guard: Holder | None = None
+        self.holders: dict[tuple[bool, int], LockDescriptor] = {}  # by handle for flock(), else by owner
+        self.guard: LockDescriptor | None = None
         self.stand_in = -1
         self.users: dict[int, str] = {}  # the grant of each handle that relies on the guard
 
@@ -132,7 +132,7 @@ class Locks:
         if call.test:
             return _apply(holder.fd if holder else source, call.kind, call.start, call.end, _TEST)
         if holder is None:
-            holder = locked.holders[False, call.owner] = Holder(_reopen(source), grant)
+            holder = locked.holders[False, call.owner] = LockDescriptor(_reopen(source), grant)
         holder.handles.add(call.handle)
         if call.kind != fcntl.F_UNLCK and _access(holder.fd) not in (os.O_RDWR, _access(source)):
             _widen(holder, source)
@@ -147,7 +147,7 @@ class Locks:
 
     def _flock(self, locked: LockedFile, file: Handle, call: Lock, grant: str, job: str) -> None:
         if (holder := locked.holders.get((True, call.handle))) is None:
-            holder = locked.holders[True, call.handle] = Holder(_apart_from(file.fd), grant)
+            holder = locked.holders[True, call.handle] = LockDescriptor(_apart_from(file.fd), grant)
             holder.handles.add(call.handle)
         try:
             fcntl.flock(holder.fd, _OPERATIONS[call.kind] | fcntl.LOCK_NB)
@@ -158,7 +158,7 @@ class Locks:
 
     def _guard(self, locked: LockedFile, file: Handle, grant: str, job: str) -> None:
         if locked.guard is None:
-            guard = Holder(_reopen(file.fd, os.O_RDWR), grant)
+            guard = LockDescriptor(_reopen(file.fd, os.O_RDWR), grant)
             with contextlib.ExitStack() as unless_taken:
                 unless_taken.callback(lambda: os.close(guard.fd))
                 try:
@@ -247,7 +247,7 @@ def _apart_from(fd: int) -> int:
         return os.dup(fd)
 
 
-def _widen(holder: Holder, source: int) -> None:
+def _widen(holder: LockDescriptor, source: int) -> None:
     """Give an owner a descriptor for both kinds of lock.  Only shared locks can be taken twice on the way."""
     if any(kind == fcntl.F_WRLCK for kind, _, _ in holder.ranges):
         if _access(source) == os.O_RDONLY:

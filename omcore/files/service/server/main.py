@@ -25,7 +25,7 @@ from omcore.files.service.server.lane import Lane, needs_grant
 from omcore.files.service.server.loans import watch_budget
 from omcore.files.service.server.locks import Escrow
 from omcore.files.service.server.peer import Peer
-from omcore.files.service.server.tree import Tree
+from omcore.files.service.server.tree import LaneHandles
 from omcore.files.service.server_calls import ServerReply
 from omcore.host.linux import procfs, syscalls
 from omcore.types import HomeDoor
@@ -148,8 +148,8 @@ class Server:
             for lane in self._lanes.values():
                 lane.post(partial(lane.forget, peer))
 
-    def _tree(self) -> Tree:
-        return Tree(self._hidden, self._mounts, self._task.young_s)
+    def _tree(self) -> LaneHandles:
+        return LaneHandles(self._hidden, self._mounts, self._task.young_s)
 
     def _dispatch(self, peer: Peer, request: wire.Request) -> None:
         with self._lock:

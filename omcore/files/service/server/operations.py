@@ -19,7 +19,7 @@ from omcore.files.service import wire
 from omcore.files.service.server.loans import Item, Loan, Loans
 from omcore.files.service.server.locks import Locks
 from omcore.files.service.server.peer import Peer
-from omcore.files.service.server.tree import SERVED_ATTRIBUTES, Handle, Tree, is_directory
+from omcore.files.service.server.tree import SERVED_ATTRIBUTES, Handle, LaneHandles, is_directory
 from omcore.files.service.wire import Answer, Entry, Facts, Key, failure
 from omcore.host.linux import file_calls
 
@@ -41,7 +41,7 @@ class Opened(msgspec.Struct):
 class Operations:
     """The requests of one volume.  The lane has checked their grants."""
 
-    def __init__(self, tree: Tree, loans: Loans, locks: Locks) -> None:
+    def __init__(self, tree: LaneHandles, loans: Loans, locks: Locks) -> None:
         self._tree, self._loans, self._locks = tree, loans, locks
         self.opened: dict[tuple[Peer, int], Opened] = {}
         self.sockets: dict[Key, Peer] = {}  # with the node on which each listens

@@ -17,7 +17,7 @@ import msgspec
 from omcore.files.service.server.hidden import Hidden, Identity, MountTable
 from omcore.files.service.wire import NO_END, Facts, Key, Place, failure
 from omcore.host.linux import file_calls
-from omcore.host.linux.file_calls import Status
+from omcore.host.linux.file_calls import Statx
 
 SERVED_ATTRIBUTES = ("user.", "system.")
 _HANDLE = os.O_PATH | os.O_NOFOLLOW
@@ -47,7 +47,7 @@ def check_name(name: bytes) -> None:
         raise failure(errno.EINVAL)
 
 
-class Tree:
+class LaneHandles:
     """One lane's handles.  Those of directories are closed when there are many, and found again by their paths."""
 
     def __init__(self, hidden: Hidden, mounts: MountTable, young_s: float) -> None:
@@ -131,7 +131,7 @@ class Tree:
         hidden = self._hides(directory, name, found)
         return Handle(fd, key, found.identity, found.mount, hidden, _is_foreign(directory, found))
 
-    def _hides(self, directory: Handle, name: bytes, found: Status) -> bool:
+    def _hides(self, directory: Handle, name: bytes, found: Statx) -> bool:
         by_name = (directory.identity, name) in self._hidden.names and not stat.S_ISLNK(found.mode)
         return by_name or found.identity in self._hidden.inodes or self.mounts.is_of_kernel(found.mount)
 
@@ -156,7 +156,7 @@ class Tree:
         if (directory.identity, name) in self._hidden.ways:
             raise failure(errno.EACCES)
 
-    def look(self, directory: Handle, name: bytes) -> tuple[Key, Status, bytes]:
+    def look(self, directory: Handle, name: bytes) -> tuple[Key, Statx, bytes]:
         """Return the key, the status and the link's target of a name.  A mount on it is not contacted."""
         self._check_inside(directory, name)
         found = file_calls.status(directory.fd, name, cached=name in self.mounts.names)
@@ -180,7 +180,7 @@ class Tree:
         path = "" if cached or self.is_hidden(handle) else handle.path
         return self._facts(handle.key, found, None if handle.foreign else target, path)
 
-    def _facts(self, key: Key, found: Status, target: bytes | None, path: str | bytes) -> Facts:
+    def _facts(self, key: Key, found: Statx, target: bytes | None, path: str | bytes) -> Facts:
         may, has_attributes = os.R_OK | os.X_OK if stat.S_ISDIR(found.mode) else 0, False
         if stat.S_ISLNK(found.mode):
             may = os.R_OK | os.W_OK | os.X_OK
@@ -232,12 +232,12 @@ def is_directory(key: Key) -> bool:
     return key[2] & 15 == stat.S_IFDIR >> 12
 
 
-def _key(volume: int, found: Status, target: bytes) -> Key:
+def _key(volume: int, found: Statx, target: bytes) -> Key:
     """An inode's number may be used again within one tick of the clock, so its type and target count too."""
     return volume, found.identity[1], ((found.birth ^ zlib.crc32(target)) << 4 | found.mode >> 12) & NO_END
 
 
-def _volume(directory: Handle, name: bytes, found: Status) -> int:
+def _volume(directory: Handle, name: bytes, found: Statx) -> int:
     """Devices and mounts get other numbers at each boot, so a volume is named after where it begins."""
     is_subvolume = stat.S_ISDIR(found.mode) and found.identity[0] != directory.identity[0]
     if found.mount == directory.mount and not is_subvolume:
@@ -246,7 +246,7 @@ def _volume(directory: Handle, name: bytes, found: Status) -> int:
     return int.from_bytes(digest, "big")
 
 
-def _is_foreign(directory: Handle, found: Status) -> bool:
+def _is_foreign(directory: Handle, found: Statx) -> bool:
     """A node's kernel takes all files for the user's, and so cannot apply fs.protected_symlinks and its like."""
     if found.uid == os.geteuid() or stat.S_ISDIR(found.mode):
         return False

@@ -14,7 +14,7 @@ from typing import Any
 from omcore.files.service import wire
 from omcore.files.service.view.file_requests import Files
 from omcore.files.service.view.guests import Guest
-from omcore.files.service.view.kernel import Call, Handler, Mount
+from omcore.files.service.view.kernel import Handler, KernelRequest, Mount
 from omcore.files.service.view.known_files import Nodes
 from omcore.files.service.view.link import Asked, Link
 from omcore.files.service.view.loop import Future, Loop, finished, spawn
@@ -127,7 +127,7 @@ class Barriers:
         if self.behind.get(volume) is work:
             del self.behind[volume]
 
-    async def when_caught_up(self, handler: Handler, call: Call) -> bytes:
+    async def when_caught_up(self, handler: Handler, call: KernelRequest) -> bytes:
         """Hold a request back while its volume is behind.  If its path changes meanwhile, the kernel walks again."""
         node, operation = self._nodes.of(call), call.request.operation
         if operation not in _NEVER_HELD and (work := self.behind.get(node.volume)):

@@ -13,10 +13,10 @@ import os
 from functools import partial
 
 from omcore.files.service.view.guests import Guests
-from omcore.files.service.view.kernel import Call, Handler
-from omcore.files.service.view.known_files import Node, Nodes, inode
+from omcore.files.service.view.kernel import Handler, KernelRequest
+from omcore.files.service.view.known_files import KnownFile, Nodes, inode
 from omcore.files.service.view.loop import Loop, spawn
-from omcore.files.service.view.name_requests import Names
+from omcore.files.service.view.name_requests import NameRequests
 from omcore.files.service.wire import failure
 from omcore.forwarding import fuse
 from omcore.host.linux import procfs
@@ -32,7 +32,7 @@ _WRITING = os.O_ACCMODE | os.O_TRUNC
 class OpenDirectory:
     """An open directory, and where a process has it.  A lock shows at each descriptor of its open file."""
 
-    def __init__(self, call: Call, node: Node) -> None:
+    def __init__(self, call: KernelRequest, node: KnownFile) -> None:
         self.node, self.thread, self.is_listed = node, call.thread, False
         self._inode = b":%d " % inode(call.mount, node.volume, node.facts.key[1])
         self._fds: list[int] = []
@@ -58,14 +58,14 @@ class OpenDirectory:
 
 
 class DirectoryLocks:
-    """Stands between the kernel and `Names` for open directories, and gives up each job that locks one."""
+    """Stands between the kernel and `NameRequests` for open directories, and gives up each job that locks one."""
 
-    def __init__(self, loop: Loop, nodes: Nodes, names: Names, guests: Guests) -> None:
+    def __init__(self, loop: Loop, nodes: Nodes, names: NameRequests, guests: Guests) -> None:
         self._loop, self._nodes, self._names, self._guests = loop, nodes, names, guests
         self.open: dict[bytes, OpenDirectory] = {}  # by handle
         self._due: set[float] = set()  # the pauses after which a look is coming
 
-    async def opendir(self, call: Call) -> bytes:
+    async def opendir(self, call: KernelRequest) -> bytes:
         """Open a directory, and watch its opener until it is closed."""
         answer = await self._names.opendir(call)
         self.open[answer[:8]] = OpenDirectory(call, self._nodes.of(call))
@@ -73,17 +73,17 @@ class DirectoryLocks:
         self._look_after(_SOON_S)
         return answer
 
-    async def readdir(self, call: Call) -> bytes:
+    async def readdir(self, call: KernelRequest) -> bytes:
         """List a directory."""
         self.open[call.body[:8]].is_listed = True
         return await self._names.readdir(call)
 
-    async def releasedir(self, call: Call) -> bytes:
+    async def releasedir(self, call: KernelRequest) -> bytes:
         """Close a directory."""
         self.open.pop(call.body[:8], None)
         return await self._names.releasedir(call)
 
-    async def unless_locked(self, handler: Handler, call: Call) -> bytes:
+    async def unless_locked(self, handler: Handler, call: KernelRequest) -> bytes:
         """Carry out a request, unless its job holds a lock on a directory."""
         operation, suspects = call.request.operation, []
         if operation in _CHANGES or (operation == fuse.OPEN and int.from_bytes(call.body[:4], "little") & _WRITING):

@@ -15,13 +15,13 @@ from omcore.files.service import wire
 from omcore.files.service.view.cache import Cache
 from omcore.files.service.view.callers import bytes_being_written
 from omcore.files.service.view.guests import Guests
-from omcore.files.service.view.kernel import Call
-from omcore.files.service.view.known_files import Handle, Node, Nodes
+from omcore.files.service.view.kernel import KernelRequest
+from omcore.files.service.view.known_files import KnownFile, Nodes, OpenHandle
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.locks import Locks
 from omcore.files.service.view.loop import Future, Loop, finished, spawn
-from omcore.files.service.view.name_requests import Names
-from omcore.files.service.view.reading import Reading
+from omcore.files.service.view.name_requests import NameRequests
+from omcore.files.service.view.reading import BlockCache
 from omcore.files.service.view.twin import PAGE, Twin
 from omcore.files.service.wire import failure
 from omcore.forwarding import fuse
@@ -42,29 +42,29 @@ class Files:
     """The open files of a view."""
 
     def __init__(
-        self, loop: Loop, link: Link, nodes: Nodes, *, names: Names, guests: Guests, cache: Cache, locks: Locks
+        self, loop: Loop, link: Link, nodes: Nodes, *, names: NameRequests, guests: Guests, cache: Cache, locks: Locks
     ) -> None:
         self._loop, self._link, self._nodes, self._names = loop, link, nodes, names
         self._guests, self._cache, self._locks = guests, cache, locks
-        self._reading = Reading(link, nodes, cache)
-        self.handles: dict[int, Handle] = {}
+        self._reading = BlockCache(link, nodes, cache)
+        self.handles: dict[int, OpenHandle] = {}
         self.syncing = 0  # barriers that wait for mapped pages
         self._numbers = itertools.count(1)
         self._behind = Counter[int]()  # by volume, as are the unanswered writes
         self._writes = defaultdict[int, deque[Future[wire.Answer]]](deque)
-        self._unpinned: list[Handle] = []
-        self._overdue: list[Handle] = []  # at the next turn
+        self._unpinned: list[OpenHandle] = []
+        self._overdue: list[OpenHandle] = []  # at the next turn
 
-    def _handle(self, call: Call) -> Handle:
+    def _handle(self, call: KernelRequest) -> OpenHandle:
         return self.handles[struct.unpack_from("<Q", call.body)[0]]
 
-    def _add(self, node: Node, flags: int, thread: int, number: int = 0) -> Handle:
-        handle = Handle(number or next(self._numbers), node, flags & _PASSED, thread)
+    def _add(self, node: KnownFile, flags: int, thread: int, number: int = 0) -> OpenHandle:
+        handle = OpenHandle(number or next(self._numbers), node, flags & _PASSED, thread)
         self.handles[handle.number] = handle
         node.handles += (handle,)
         return handle
 
-    def _close(self, handle: Handle) -> None:
+    def _close(self, handle: OpenHandle) -> None:
         node = handle.node
         for work in (handle.opening, handle.fetching):
             if work is not None and not work.done:
@@ -90,13 +90,13 @@ class Files:
             node.twin = None
         self._nodes.release(node)
 
-    def endangered(self, node: Node) -> None:
+    def endangered(self, node: KnownFile) -> None:
         """Open at home what is open only here, because the file is changing."""
         for handle in node.handles:
             if handle.content is not None:
                 self._pin(handle)
 
-    def _pin(self, handle: Handle, awaited: bool = True) -> Future[None]:
+    def _pin(self, handle: OpenHandle, awaited: bool = True) -> Future[None]:
         if handle.opening is None:
             handle.opening = spawn(self._open_late(handle, awaited))
         return handle.opening
@@ -109,7 +109,7 @@ class Files:
         if self._overdue:
             self._loop.later(_PIN_S, self._pin_those_left)
 
-    async def _open_late(self, handle: Handle, awaited: bool) -> None:
+    async def _open_late(self, handle: OpenHandle, awaited: bool) -> None:
         node = handle.node
         if handle.at_home or node.frozen is not None:
             return
@@ -124,7 +124,7 @@ class Files:
                 return
         self._nodes.freeze(node, handle.content)
 
-    def _open_at_home(self, handle: Handle, by_key: bool, awaited: bool = True) -> Future[None]:
+    def _open_at_home(self, handle: OpenHandle, by_key: bool, awaited: bool = True) -> Future[None]:
         async def opening() -> None:
             call = wire.Open(handle.node.place(), handle.number, handle.flags, by_key)
             writes = handle.flags & (os.O_ACCMODE | os.O_TRUNC)
@@ -136,7 +136,7 @@ class Files:
 
         return spawn(opening())
 
-    async def open(self, call: Call) -> bytes:
+    async def open(self, call: KernelRequest) -> bytes:
         node, (flags,) = self._nodes.of(call), struct.unpack_from("<I", call.body)
         retried = call.thread in self._names.retrying
         self._names.retrying.discard(call.thread)
@@ -153,7 +153,7 @@ class Files:
             raise
         return self._opened(handle)
 
-    async def _open(self, handle: Handle, executes: bool, by_key: bool, whole: bool = False) -> None:
+    async def _open(self, handle: OpenHandle, executes: bool, by_key: bool, whole: bool = False) -> None:
         node, reading = handle.node, self._reading
         if handle.flags & (os.O_ACCMODE | os.O_TRUNC):
             if node.frozen is not None:
@@ -195,10 +195,10 @@ class Files:
         if (executes or whole) and handle.at_home and reading.fits(content):
             await reading.fetch_whole(handle, content)
 
-    def _is_lent(self, node: Node) -> bool:
+    def _is_lent(self, node: KnownFile) -> bool:
         return node.sure and node.facts.old and bool(node.names) and bool(node.facts.may & os.R_OK)
 
-    def _opened(self, handle: Handle) -> bytes:
+    def _opened(self, handle: OpenHandle) -> bytes:
         """Writes go past the kernel's pages where they can, because it would split an appended line between two."""
         node, access = handle.node, handle.flags & os.O_ACCMODE
         kept = node.outdated not in self._nodes.page_notices.due and node not in self._nodes.written
@@ -219,7 +219,7 @@ class Files:
             finally:
                 self._close(handle)
 
-    async def create(self, call: Call) -> bytes:
+    async def create(self, call: KernelRequest) -> bytes:
         directory, (flags, mode, umask) = self._nodes.of(call), struct.unpack_from("<III", call.body)
         name = call.body[16:-1] if call.request.operation == fuse.CREATE else None
         guest, number = self._guests.acting(call.thread), next(self._numbers)
@@ -234,7 +234,7 @@ class Files:
         named = name is not None and self._nodes.bind(directory, answer.entries[1]) is node
         return self._nodes.entry(call, node, named) + self._opened(handle)
 
-    async def read(self, call: Call) -> bytes:
+    async def read(self, call: KernelRequest) -> bytes:
         number, offset, size, _ = fuse.TRANSFER.unpack_from(call.body)
         node = (handle := self.handles[number]).node
         into_pages = not call.request.reads_directly
@@ -245,7 +245,7 @@ class Files:
             node.twin.note(offset, data, whole=True)
         return data
 
-    async def _read(self, handle: Handle, offset: int, size: int) -> bytes:
+    async def _read(self, handle: OpenHandle, offset: int, size: int) -> bytes:
         node, reading = handle.node, self._reading
         streams = size >= _STREAMING and abs(offset - handle.position) <= wire.BLOCK and not node.writes
         if node.frozen is None and not streams and (node.contested or node in self._nodes.written or node.twin):
@@ -265,7 +265,7 @@ class Files:
             raise failure(errno.EIO)
         return await reading.from_home(handle, self._nodes.content(node), offset, size)
 
-    async def write(self, call: Call) -> bytes:
+    async def write(self, call: KernelRequest) -> bytes:
         number, offset, size, flags = fuse.TRANSFER.unpack_from(call.body)
         handle, data, mapped = self.handles[number], call.body[fuse.TRANSFER.size :], call.body[20] & _FROM_MAPPING
         node, before = handle.node, None
@@ -300,14 +300,14 @@ class Files:
             await finished([self._writes[node.volume][0]])
         return struct.pack("<I4x", size)
 
-    def _send_begun(self, handle: Handle, only: bytes | None = None) -> None:
+    def _send_begun(self, handle: OpenHandle, only: bytes | None = None) -> None:
         """Stop waiting for the rest of an append: a bad address or a limit has cut its call short."""
         if handle.begun and (only is None or only is handle.begun):
             data, handle.begun = handle.begun, b""
             self._send(handle, wire.Write(handle.number, None, data))
             self._nodes.drop_pages(handle.node)
 
-    def _send(self, handle: Handle, write: wire.Write) -> Future[wire.Answer]:
+    def _send(self, handle: OpenHandle, write: wire.Write) -> Future[wire.Answer]:
         node, cost = handle.node, max(_LEAST_WRITE, len(write.data))
         end = wire.NO_END if write.offset is None else write.offset + len(write.data)
         node.reach = max(end, node.reach if node.writes else 0 if node.sure else wire.NO_END)
@@ -331,18 +331,18 @@ class Files:
         written.then(answered)
         return written
 
-    def _note_error(self, handle: Handle, asked: Future[wire.Answer]) -> None:
+    def _note_error(self, handle: OpenHandle, asked: Future[wire.Answer]) -> None:
         if isinstance(asked.error, OSError):
             self._fail(handle, asked.error.errno or errno.EIO)
 
-    def _fail(self, handle: Handle, number: int) -> None:
+    def _fail(self, handle: OpenHandle, number: int) -> None:
         handle.error = handle.error or number
         self._nodes.doubt(handle.node)
         self._nodes.drop_pages(handle.node)
         if handle.guest is not None:
             handle.guest.fail_late(handle.node.shown(), number)
 
-    async def flush(self, call: Call) -> bytes:
+    async def flush(self, call: KernelRequest) -> bytes:
         self._send_begun(handle := self._handle(call))
         await self._before_unlock(handle)
         unlocked = self._locks.flushed(handle, struct.unpack_from("<16xQ", call.body)[0])
@@ -351,7 +351,7 @@ class Files:
             raise failure(handle.error)
         return b""
 
-    async def fsync(self, call: Call) -> bytes:
+    async def fsync(self, call: KernelRequest) -> bytes:
         self._send_begun(handle := self._handle(call))
         await self._pin(handle)
         if handle.at_home:
@@ -360,19 +360,19 @@ class Files:
             raise failure(handle.error)
         return b""
 
-    async def release(self, call: Call) -> bytes:
+    async def release(self, call: KernelRequest) -> bytes:
         await self._before_unlock(handle := self._handle(call))
         self._close(handle)
         return b""
 
-    async def _before_unlock(self, handle: Handle) -> None:
+    async def _before_unlock(self, handle: OpenHandle) -> None:
         """Keep a lock until its job's writes to other volumes are at home: no lane waits for another."""
         if holders := self._locks.held.get(handle.node):
             guests, volume = [holder.guest for holder in holders.values()], handle.node.volume
             asked = self._link.asked.values()
             await finished(one for one in asked if one.changes and one.volume != volume and one.guest in guests)
 
-    async def fallocate(self, call: Call) -> bytes:
+    async def fallocate(self, call: KernelRequest) -> bytes:
         number, offset, size, mode = struct.unpack_from("<QqqI", call.body)
         node = (handle := self.handles[number]).node
         answer = await self._link.ask(node.volume, wire.Allocate(number, mode, offset, size), handle.guest)
@@ -382,7 +382,7 @@ class Files:
             node.twin.forget(offset, size)
         return b""
 
-    async def lseek(self, call: Call) -> bytes:
+    async def lseek(self, call: KernelRequest) -> bytes:
         number, offset, whence = struct.unpack_from("<QqI", call.body)
         await self._pin(handle := self.handles[number])
         if offset < 0:
@@ -390,7 +390,7 @@ class Files:
         answer = await self._link.ask(handle.node.volume, wire.Seek(number, offset, whence))
         return struct.pack("<Q", *answer.numbers)
 
-    async def lock(self, call: Call) -> bytes:
+    async def lock(self, call: KernelRequest) -> bytes:
         await self._pin(handle := self._handle(call))
         if not handle.at_home:
             raise failure(errno.ENOLCK)

@@ -11,7 +11,7 @@ from functools import partial
 from omcore.files.service import wire
 from omcore.files.service.view.barriers import Barriers
 from omcore.files.service.view.guests import Guest, Guests
-from omcore.files.service.view.kernel import Call, Handler
+from omcore.files.service.view.kernel import Handler, KernelRequest
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.loop import Future, Loop, finished, spawn
 from omcore.files.service.view.recovery import Recovery
@@ -63,6 +63,6 @@ class FirstUse:
             await self._loop.within(_PATIENCE_S, [spawn(self._barriers.full())])
 
 
-async def _after(work: Future[None], handler: Handler, call: Call) -> bytes:
+async def _after(work: Future[None], handler: Handler, call: KernelRequest) -> bytes:
     await finished([work])
     return await handler(call)

@@ -66,7 +66,7 @@ class Mount(fuse.Device):
         self.notify(_NAME_GONE, head + name + b"\0")
 
 
-class Call:
+class KernelRequest:
     """A request of the kernel.  `undo` takes back what its answer would have handed over, if that never arrives."""
 
     __slots__ = ("abandoned", "body", "interrupted", "mount", "request", "since", "thread", "undo")
@@ -78,7 +78,7 @@ class Call:
         self.undo: list[Callable[[], object]] = []
 
 
-Handler = Callable[[Call], Coroutine[Any, Any, bytes]]
+Handler = Callable[[KernelRequest], Coroutine[Any, Any, bytes]]
 
 
 class Notifier:

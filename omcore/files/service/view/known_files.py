@@ -15,7 +15,7 @@ import msgspec
 from omcore.files.service import wire
 from omcore.files.service.view.cache import PASSING, Cache
 from omcore.files.service.view.guests import Guest
-from omcore.files.service.view.kernel import Call, Mount, Notifier
+from omcore.files.service.view.kernel import KernelRequest, Mount, Notifier
 from omcore.files.service.view.loop import Future, Loop
 from omcore.files.service.view.twin import Twin
 from omcore.files.service.wire import Entry, Facts, Key, Place, Stamp
@@ -41,7 +41,7 @@ class Listing:
     """The part of a directory that is borrowed."""
 
     def __init__(self) -> None:
-        self.children: dict[bytes, Node] = {}
+        self.children: dict[bytes, KnownFile] = {}
         self.entries: list[tuple[bytes, int, int, int]] | None = None  # all of them, as readdir() tells them
         self.undecided: set[bytes] = set()  # among the entries, but not lent
         self.missing: set[tuple[Mount, bytes]] = set()  # names whose absence the kernel may remember
@@ -50,7 +50,7 @@ class Listing:
         self.misses = 0
 
 
-class Node:
+class KnownFile:
     """A file of home's."""
 
     __slots__ = (
@@ -60,10 +60,10 @@ class Node:
 
     def __init__(self, number: int, facts: Facts) -> None:
         self.number, self.facts, self.sure = number, facts, facts.lent
-        self.names: list[tuple[Node, bytes]] = []
-        self.last: tuple[Node, bytes] | None = None  # its latest name, which it may have lost
+        self.names: list[tuple[KnownFile, bytes]] = []
+        self.last: tuple[KnownFile, bytes] | None = None  # its latest name, which it may have lost
         self.known: dict[Mount, int] = {}  # the kernel's count of lookups
-        self.handles: tuple[Handle, ...] = ()
+        self.handles: tuple[OpenHandle, ...] = ()
         self.listing: Listing | None = None
         self.content: Content | None = None
         self.frozen: Content | None = None  # what its users keep reading, although home has it no longer
@@ -94,7 +94,7 @@ class Node:
             names.append(way[1])
         return tuple(reversed(names))
 
-    def above(self) -> Iterator[Node]:
+    def above(self) -> Iterator[KnownFile]:
         """Yield the directories of its `path`, upwards."""
         node = self
         for _ in self.path():
@@ -116,10 +116,10 @@ class Node:
         )
 
 
-class Handle:
+class OpenHandle:
     """An open file.  One that only reads cached content is not opened at home unless it stays open."""
 
-    def __init__(self, number: int, node: Node, flags: int, thread: int) -> None:
+    def __init__(self, number: int, node: KnownFile, flags: int, thread: int) -> None:
         self.number, self.node, self.flags, self.thread = number, node, flags, thread
         self.guest: Guest | None = None
         self.at_home = self.executes = False
@@ -135,29 +135,29 @@ class Handle:
 class Nodes:
     """All nodes.  One stays as long as it has a name, is open, or is known to the kernel."""
 
-    root: Node
-    endangered: Callable[[Node], object]
-    renamed: Callable[[Node], object]
-    keeps: Callable[[tuple[Node, bytes]], bool]  # these three: see `MountPoints`
-    meet: Callable[[tuple[Node, bytes], Facts, bool], None]
-    changed: Callable[[Node], None]
+    root: KnownFile
+    endangered: Callable[[KnownFile], object]
+    renamed: Callable[[KnownFile], object]
+    keeps: Callable[[tuple[KnownFile, bytes]], bool]  # these three: see `MountPoints`
+    meet: Callable[[tuple[KnownFile, bytes], Facts, bool], None]
+    changed: Callable[[KnownFile], None]
 
     def __init__(self, loop: Loop, cache: Cache) -> None:
         self._cache = cache
-        self.by_key: dict[Key, Node] = {}
-        self.by_number: dict[int, Node] = {}
+        self.by_key: dict[Key, KnownFile] = {}
+        self.by_number: dict[int, KnownFile] = {}
         self.page_notices, self.name_notices = Notifier(loop), Notifier(loop)
-        self.written: set[Node] = set()  # home cannot tell their changes from another's at the same instant
+        self.written: set[KnownFile] = set()  # home cannot tell their changes from another's at the same instant
         self.home_ids = os.getuid(), os.getgid()
         self._own_ids = self.home_ids
         self._numbers = itertools.count(fuse.ROOT + 1)
 
-    def of(self, call: Call, number: int | None = None) -> Node:
+    def of(self, call: KernelRequest, number: int | None = None) -> KnownFile:
         """Return the node that a request of the kernel names."""
         number = call.request.node if number is None else number
         return self.by_number[call.mount.top if number == fuse.ROOT else number]
 
-    def learn(self, facts: Facts | None, own: bool = False) -> Node:
+    def learn(self, facts: Facts | None, own: bool = False) -> KnownFile:
         """Take in what home says.  `own`: it follows this node's change, which the kernel knows."""
         assert facts is not None
         node = self.by_key.get(facts.key)
@@ -165,7 +165,7 @@ class Nodes:
             self.outdate(node, wire.ATTRIBUTES if node.facts.stamp[:2] == facts.stamp[:2] else wire.CONTENT)
             node.suspect = False
         if node is None or self.by_key.get(facts.key) is not node:
-            node = Node(next(self._numbers), facts)
+            node = KnownFile(next(self._numbers), facts)
             self.by_key[facts.key] = self.by_number[node.number] = node
         node.facts, node.sure = facts, facts.lent and not node.writes
         return node
@@ -178,7 +178,7 @@ class Nodes:
             else:
                 self.outdate(node, recall.what)
 
-    def outdate(self, node: Node, what: int) -> None:
+    def outdate(self, node: KnownFile, what: int) -> None:
         """Stop trusting a file's facts and pages.  A program that runs from it keeps its node and content."""
         if node.running and what == wire.CONTENT:
             self.freeze(node, next(handle.content for handle in node.handles if handle.executes))
@@ -195,19 +195,19 @@ class Nodes:
             self.drop_pages(node)
             self.endangered(node)
 
-    def doubt(self, node: Node) -> None:
+    def doubt(self, node: KnownFile) -> None:
         """Have a file's facts asked for again."""
         node.sure, node.reach = False, wire.NO_END
         self._have_kernel_ask(node)
 
-    def _have_kernel_ask(self, node: Node) -> None:
+    def _have_kernel_ask(self, node: KnownFile) -> None:
         for mount in node.known:
             mount.drop_attributes(node.number)
         while node.listing and node.listing.missing:
             mount, name = node.listing.missing.pop()
             self.name_notices.post(node.volume, partial(mount.drop_name, node.number, name, only_expire=True))
 
-    def drop_pages(self, node: Node) -> None:
+    def drop_pages(self, node: KnownFile) -> None:
         """Have the kernel drop a file's pages soon."""
         if node.paged:
             node.paged = False
@@ -223,13 +223,13 @@ class Nodes:
                 if not node.running:
                     self.drop_pages(node)
 
-    def new_content(self, node: Node) -> None:
+    def new_content(self, node: KnownFile) -> None:
         """Stop reading the cached version of a file that has changed."""
         if node.content is not None:
             self._cache.discard(node.content.name)
             node.content = None
 
-    def content(self, node: Node) -> Content:
+    def content(self, node: KnownFile) -> Content:
         """Return the version of a file that its facts describe."""
         if node.frozen is not None:
             return node.frozen
@@ -239,7 +239,7 @@ class Nodes:
             node.content = Content(name, node.facts.stamp)
         return node.content
 
-    def freeze(self, node: Node, content: Content | None) -> None:
+    def freeze(self, node: KnownFile, content: Content | None) -> None:
         """Leave a node to those who have it open."""
         node.frozen, node.sure = content, True
         if self.by_key.get(node.facts.key) is node:
@@ -247,13 +247,13 @@ class Nodes:
         for directory, name in list(node.names):
             self.unbind(directory, name)
 
-    def listing(self, directory: Node) -> Listing:
+    def listing(self, directory: KnownFile) -> Listing:
         """Return the listing of a directory, which home has lent or is about to."""
         if directory.listing is None:
             directory.listing = Listing()
         return directory.listing
 
-    def bind(self, directory: Node, entry: Entry) -> Node | None:
+    def bind(self, directory: KnownFile, entry: Entry) -> KnownFile | None:
         """Take in what home says about a name."""
         if entry.facts:
             self.meet((directory, entry.name), entry.facts, entry.kind != wire.NOT_LENT)
@@ -277,7 +277,7 @@ class Nodes:
                 self.renamed(node)
         return node
 
-    def unbind(self, directory: Node, name: bytes, tell: bool = True, keep: Node | None = None) -> None:
+    def unbind(self, directory: KnownFile, name: bytes, tell: bool = True, keep: KnownFile | None = None) -> None:
         """Forget a name.  Unless the kernel has removed it itself, `tell` it."""
         if directory.listing is None or (node := directory.listing.children.get(name)) is None:
             return
@@ -294,12 +294,12 @@ class Nodes:
         if node is not keep:
             self.release(node)
 
-    def tell_gone(self, directory: Node, name: bytes) -> int:
+    def tell_gone(self, directory: KnownFile, name: bytes) -> int:
         """Have the kernel forget a name soon, and return the number of that notice."""
         notices = [partial(mount.drop_name, directory.number, name) for mount in directory.known]
         return max((self.name_notices.post(directory.volume, notice) for notice in notices), default=0)
 
-    def release(self, node: Node) -> None:
+    def release(self, node: KnownFile) -> None:
         """Drop a node if nothing keeps it.  A borrowed directory waits for the next sweep."""
         if not (node.names or node.known or node.handles or node.listing or node is self.root):
             self.by_number.pop(node.number, None)
@@ -307,7 +307,7 @@ class Nodes:
             if self.by_key.get(node.facts.key) is node:
                 del self.by_key[node.facts.key]
 
-    def forget(self, mount: Mount, node: Node, count: int) -> None:
+    def forget(self, mount: Mount, node: KnownFile, count: int) -> None:
         """Subtract lookups that the kernel has given up."""
         node.known[mount] = node.known.get(mount, 0) - count
         if node.known[mount] <= 0:
@@ -341,14 +341,14 @@ class Nodes:
             self.release(node)
         return returned
 
-    def entry(self, call: Call, node: Node, lent: bool = True) -> bytes:
+    def entry(self, call: KernelRequest, node: KnownFile, lent: bool = True) -> bytes:
         """Return the answer to a lookup.  Its attributes are not for keeping, since a recall could come too early."""
         node.known[call.mount] = node.known.get(call.mount, 0) + 1
         call.undo.append(partial(self.forget, call.mount, node, 1))
         lasts = lent and not (stat.S_ISFIFO(node.facts.mode) and not node.ours)
         return _ENTRY.pack(node.number, 0, fuse.FOR_EVER if lasts else 0, 0) + self.attributes(call.mount, node)
 
-    def absence(self, mount: Mount, directory: Node, name: bytes) -> bytes | None:
+    def absence(self, mount: Mount, directory: KnownFile, name: bytes) -> bytes | None:
         """Return the answer to a lookup with which the kernel remembers that a name is missing, if it may."""
         listing, facts = self.listing(directory), directory.facts
         is_lent = listing.entries is not None and name not in listing.undecided and directory.sure
@@ -357,7 +357,7 @@ class Nodes:
         listing.missing.add((mount, name))
         return _ENTRY.pack(0, 0, fuse.FOR_EVER, 0) + bytes(_ATTRIBUTES.size)
 
-    def attributes(self, mount: Mount, node: Node, least_size: int = 0) -> bytes:
+    def attributes(self, mount: Mount, node: KnownFile, least_size: int = 0) -> bytes:
         """Return a file's facts in the kernel's form."""
         facts, size = node.facts, max(node.facts.size, least_size)
         (atime, atime_ns), (mtime, mtime_ns) = divmod(facts.atime, 10**9), divmod(facts.mtime, 10**9)

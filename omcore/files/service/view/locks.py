@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable, Iterator
 from omcore.files.service import wire
 from omcore.files.service.ranges import Range, with_range
 from omcore.files.service.view.guests import Guest
-from omcore.files.service.view.kernel import Call
-from omcore.files.service.view.known_files import Handle, Node, Nodes
+from omcore.files.service.view.kernel import KernelRequest
+from omcore.files.service.view.known_files import KnownFile, Nodes, OpenHandle
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.loop import Future, Loop, finished
 from omcore.forwarding import fuse
@@ -23,12 +23,12 @@ _OF_SQLITE = range(1 << 30, (1 << 30) + 3)  # where its locks begin
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.05
 
 
-class Holder:
+class OwnerLocks:
     """One owner's locks on one file."""
 
     def __init__(self, guest: Guest, pid: int, owner: int | None, alone: bool) -> None:
         self.guest, self.pid, self.owner, self.alone = guest, pid, owner, alone
-        self.handles: list[Handle] = []
+        self.handles: list[OpenHandle] = []
         self.ranges: list[Range] = []
 
 
@@ -39,10 +39,10 @@ class Locks:
 
     def __init__(self, loop: Loop, link: Link, nodes: Nodes) -> None:
         self._loop, self._link, self._nodes = loop, link, nodes
-        self.held: dict[Node, dict[tuple[bool, int], Holder]] = {}
-        self._waits: dict[Call, tuple[Node, wire.Lock]] = {}  # between two tries
+        self.held: dict[KnownFile, dict[tuple[bool, int], OwnerLocks]] = {}
+        self._waits: dict[KernelRequest, tuple[KnownFile, wire.Lock]] = {}  # between two tries
 
-    async def lock(self, call: Call, handle: Handle, guest: Guest) -> bytes:
+    async def lock(self, call: KernelRequest, handle: OpenHandle, guest: Guest) -> bytes:
         """Take, release or test a lock.  A wait is a series of tries, which any signal ends."""
         owner, start, end, kind, pid, is_flock = _REQUEST.unpack_from(call.body)
         node, test, pause = handle.node, call.request.operation == fuse.GETLK, _FIRST_PAUSE_S
@@ -57,7 +57,7 @@ class Locks:
             self._nodes.drop_pages(node)
             await self._nodes.page_notices.settled(node.volume)
         while True:
-            holder = Holder(guest, pid, wanted.owner, alone)
+            holder = OwnerLocks(guest, pid, wanted.owner, alone)
             if not test:  # before home is asked, since the owner may close the file meanwhile
                 name = bool(is_flock), handle.number if is_flock else owner
                 holder = self.held.setdefault(node, {}).setdefault(name, holder)
@@ -84,7 +84,7 @@ class Locks:
             await self._see_last_holder(node, had_guard, answer.needs_barrier)
         return b""
 
-    async def _wait(self, call: Call, node: Node, wanted: wire.Lock, pause_s: float) -> None:
+    async def _wait(self, call: KernelRequest, node: KnownFile, wanted: wire.Lock, pause_s: float) -> None:
         """Raise EDEADLK, as the kernel would, if those who have the lock on this node wait for its owner."""
         seen, waits = set[int](), [] if wanted.owner is None else [(node, wanted)]
         while waits:
@@ -97,7 +97,7 @@ class Locks:
         await self._loop.sleep(pause_s)
         del self._waits[call]
 
-    def _in_the_way(self, node: Node, wanted: wire.Lock) -> set[int]:
+    def _in_the_way(self, node: KnownFile, wanted: wire.Lock) -> set[int]:
         return {
             holder.owner
             for holder in self.held.get(node, {}).values()
@@ -106,7 +106,7 @@ class Locks:
             if start <= wanted.end and wanted.start <= end and fcntl.F_WRLCK in (kind, wanted.kind)
         }
 
-    def _check_database(self, handle: Handle, owner: int, guest: Guest) -> None:
+    def _check_database(self, handle: OpenHandle, owner: int, guest: Guest) -> None:
         """Stop a process that uses a database through connections from before and after its move at once.
 
         Its locks do not exclude each other, and SQLite's own check fails because the device number has changed.
@@ -118,7 +118,7 @@ class Locks:
             guest.lose(f"it has opened the SQLite database {path} again since its move, and could have lost commits")
             raise wire.failure(errno.EIO)
 
-    async def _see_last_holder(self, node: Node, had_guard: bool, needs_barrier: bool) -> None:
+    async def _see_last_holder(self, node: KnownFile, had_guard: bool, needs_barrier: bool) -> None:
         if not node.facts.old and not had_guard and not node.running:  # a write through a mapping recalls nothing
             self._nodes.new_content(node)
             self._nodes.drop_pages(node)
@@ -128,13 +128,13 @@ class Locks:
         for notices in notifiers:
             await notices.settled(node.volume)
 
-    def flushed(self, handle: Handle, owner: int) -> Future[wire.Answer] | None:
+    def flushed(self, handle: OpenHandle, owner: int) -> Future[wire.Answer] | None:
         """Release the locks of a process that closes any descriptor of the file."""
         if (holder := self.held.get(handle.node, {}).pop((False, owner), None)) is None:
             return None
         return self._link.ask(handle.node.volume, wire.Unlock(holder.handles[-1].number, owner))
 
-    def closed(self, handle: Handle) -> None:
+    def closed(self, handle: OpenHandle) -> None:
         """Forget what home releases with a handle."""
         if (holders := self.held.get(handle.node)) is not None:
             for name, holder in list(holders.items()):
@@ -144,7 +144,7 @@ class Locks:
             if not holders:
                 del self.held[handle.node]
 
-    def holders(self) -> Iterator[tuple[Node, Holder]]:
+    def holders(self) -> Iterator[tuple[KnownFile, OwnerLocks]]:
         """Yield those who hold a lock."""
         return ((node, holder) for node, holders in self.held.items() for holder in holders.values() if holder.ranges)
 

@@ -19,14 +19,14 @@ from omcore.files.service.view.directory_locks import DirectoryLocks
 from omcore.files.service.view.file_requests import Files
 from omcore.files.service.view.first_use import FirstUse
 from omcore.files.service.view.guests import Guest, Guests, is_killed
-from omcore.files.service.view.kernel import Call, Handler, Mount
-from omcore.files.service.view.known_files import Node, Nodes
+from omcore.files.service.view.kernel import Handler, KernelRequest, Mount
+from omcore.files.service.view.known_files import KnownFile, Nodes
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.local_calls import LocalCalls
 from omcore.files.service.view.locks import Locks
 from omcore.files.service.view.loop import Future, Loop, finished, spawn
 from omcore.files.service.view.mount_points import MountPoints
-from omcore.files.service.view.name_requests import Names
+from omcore.files.service.view.name_requests import NameRequests
 from omcore.files.service.view.recovery import Recovery
 from omcore.forwarding import fuse
 from omcore.host.linux import syscalls
@@ -53,7 +53,10 @@ class View:
         self._link, self._nodes, self._guests = link, nodes, guests
         self._mounts: list[Mount] = []
         self._points = points = MountPoints(loop, link, nodes, guests, self._mounts)
-        self._names, self._locks = names, locks = Names(loop, link, nodes, guests, points), Locks(loop, link, nodes)
+        self._names, self._locks = names, locks = (
+            NameRequests(loop, link, nodes, guests, points),
+            Locks(loop, link, nodes),
+        )
         self._files = files = Files(loop, link, nodes, names=names, guests=guests, cache=cache, locks=locks)
         self._recovery = Recovery(link, nodes, names=names, files=files, locks=locks, guests=guests, cache=task.cache)
         self._barriers = barriers = Barriers(loop, link, nodes, files, self._recovery)
@@ -67,7 +70,7 @@ class View:
         self._handlers = _handlers(names, files, self._directories)
         self._first_use = FirstUse(loop, link, guests, barriers, self._recovery)
         self._mounted = ""  # the stamp of home's mount table for which they were made
-        self._waiting: dict[tuple[Mount, int], Call] = {}
+        self._waiting: dict[tuple[Mount, int], KernelRequest] = {}
         self._mounting: Future[None] | None = None
         self._shrinking = self._watching = False
         self._shrink_at, self._used = task.most_files, time.monotonic()
@@ -117,7 +120,7 @@ class View:
             self._nodes.forget(mount, node, node.known[mount])
 
     def _begin(self, mount: Mount, request: fuse.Request) -> None:
-        call, operation = Call(mount, request), request.operation
+        call, operation = KernelRequest(mount, request), request.operation
         if operation == fuse.LOOKUP and (held := self._points.answer(call)):
             (answer := Future[bytes]()).give(held)
             self._reply(call, answer)
@@ -153,7 +156,7 @@ class View:
             return False
         return (guest := self._guests.of(thread)) is not None and bool(guest.lost)
 
-    def _reply(self, call: Call, work: Future[bytes]) -> None:
+    def _reply(self, call: KernelRequest, work: Future[bytes]) -> None:
         self._waiting.pop((call.mount, call.request.unique), None)
         delivered = False
         with contextlib.suppress(OSError):
@@ -205,7 +208,7 @@ class View:
     def _order(self, what: int, path: bytes = b"") -> Future[list[int]]:
         return self._loop.blocking(partial(self._mounter.order, what, path))
 
-    def _renamed(self, directory: Node) -> None:
+    def _renamed(self, directory: KnownFile) -> None:
         """Show the kernel a directory's new name, for the sake of getcwd()."""
         self._barriers.follow(directory.volume, self._order(mounter.TOUCH, b"/" + b"/".join(directory.path())))
 
@@ -316,7 +319,7 @@ class View:
         return Counts(link.trips, link.requests, link.fetched_bytes, self._cache.used, len(self._nodes.by_number))
 
 
-def _handlers(names: Names, files: Files, directories: DirectoryLocks) -> dict[int, Handler]:
+def _handlers(names: NameRequests, files: Files, directories: DirectoryLocks) -> dict[int, Handler]:
     return {
         fuse.LOOKUP: names.lookup, fuse.GETATTR: names.getattr, fuse.SETATTR: names.setattr, fuse.ACCESS: names.access,
         fuse.READLINK: names.readlink, fuse.STATFS: names.statfs, fuse.MKDIR: names.mkdir, fuse.MKNOD: names.mknod,

@@ -23,20 +23,20 @@ import msgspec
 
 from omcore.files.service import wire
 from omcore.files.service.view.guests import Guest, Guests
-from omcore.files.service.view.kernel import Call, Mount
-from omcore.files.service.view.known_files import Node, Nodes
+from omcore.files.service.view.kernel import KernelRequest, Mount
+from omcore.files.service.view.known_files import KnownFile, Nodes
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.loop import Future, Loop, spawn
 from omcore.host.linux import procfs
 
-Way = tuple[Node, bytes]
+Way = tuple[KnownFile, bytes]
 """A name in a directory."""
 _ASK_AGAIN_S = 2.0
 _SEARCH_PAUSE = 20  # times as long as a search for containers has taken
 _ID_BYTES = 16
 
 
-class Use(enum.Enum):
+class MountUse(enum.Enum):
     """What a mount has to do with a file of home's."""
 
     COVERS = enum.auto()  # something of the node's lies on it
@@ -46,11 +46,11 @@ class Use(enum.Enum):
 
 class _Claim(msgspec.Struct, frozen=True):
     guest: Guest | None  # None for the view's own mounts
-    use: Use
-    node: Node
+    use: MountUse
+    node: KnownFile
     way: Way | None
 
-    def ways(self) -> Iterator[tuple[Way, Node]]:
+    def ways(self) -> Iterator[tuple[Way, KnownFile]]:
         way, node = self.way, self.node
         while way is not None:
             yield way, node
@@ -90,8 +90,8 @@ class MountPoints:
         self._marks: dict[int, int] = {}  # by shim: the last notice that the kernel had before it began to mount
         self._claims: list[_Claim] = []
         self._search_at = 0.0
-        self._held: dict[Way, Node] = {}
-        self._untold: dict[Way, Node] = {}  # the kernel keeps them, although they are not lent
+        self._held: dict[Way, KnownFile] = {}
+        self._untold: dict[Way, KnownFile] = {}  # the kernel keeps them, although they are not lent
         self._unconfirmed: set[Way] = set()  # since the server has changed, and home may have rebooted
 
     def prepare(self, shim: int) -> None:
@@ -157,14 +157,14 @@ class MountPoints:
             if own is not None and mount.id in buried:
                 continue
             if own is not None and on is not None and mount.root == "/":
-                yield from self._claim(guest, Use.VOLUME, own, "/")
+                yield from self._claim(guest, MountUse.VOLUME, own, "/")
                 continue
             if own is not None and not only_covers:
-                yield from self._claim(guest, Use.SHOWS, own, mount.root)
+                yield from self._claim(guest, MountUse.SHOWS, own, mount.root)
             if on is not None and below is not None:
-                yield from self._claim(guest, Use.COVERS, on, f"{below.root}/{mount.point[len(below.point) :]}")
+                yield from self._claim(guest, MountUse.COVERS, on, f"{below.root}/{mount.point[len(below.point) :]}")
 
-    def _claim(self, guest: Guest, use: Use, mount: Mount, path: str) -> Iterator[_Claim]:
+    def _claim(self, guest: Guest, use: MountUse, mount: Mount, path: str) -> Iterator[_Claim]:
         node = self._nodes.by_number[mount.top]
         way = node.last
         for name in filter(None, os.fsencode(path).split(b"/")):
@@ -172,10 +172,10 @@ class MountPoints:
                 guest.lose(f"its home has replaced {os.path.join(node.shown(), name.decode(errors='replace'))}")
                 return
             node = child
-        if use is not Use.VOLUME or node.mounted:
+        if use is not MountUse.VOLUME or node.mounted:
             yield _Claim(guest, use, node, way)
 
-    def _known(self, way: Way) -> Node | None:
+    def _known(self, way: Way) -> KnownFile | None:
         """Home does not lend an automounter's directory, so that is in no listing."""
         if node := self._held.get(way) or _lent(way):
             return node
@@ -183,16 +183,16 @@ class MountPoints:
 
     def _index(self) -> None:
         tops = (self._nodes.by_number[mount.top] for mount in self._mounts)
-        claims = [_Claim(None, Use.VOLUME, top, top.last) for top in tops]
+        claims = [_Claim(None, MountUse.VOLUME, top, top.last) for top in tops]
         for pod in (pod for pod in self._pods.values() if not pod.guest.lost):
             claims += [claim for some in (pod.claims or [], *pod.containers.values()) for claim in some]
-        self._claims = [claim for claim in claims if claim.use is not Use.VOLUME or claim.node.mounted]
+        self._claims = [claim for claim in claims if claim.use is not MountUse.VOLUME or claim.node.mounted]
         self._held = {way: node for claim in self._claims for way, node in claim.ways()}
         self._unconfirmed &= self._held.keys()
         for way in self._untold.keys() - self._held.keys():
             self._untold.pop(way).gone = self._nodes.tell_gone(*way)
 
-    def answer(self, call: Call) -> bytes | None:
+    def answer(self, call: KernelRequest) -> bytes | None:
         """Return the answer to a lookup of a held name, which must not fail even for a job that is lost or killed."""
         way = self._nodes.of(call), call.body[:-1]
         if (lent := _lent(way)) and lent.known:
@@ -200,7 +200,7 @@ class MountPoints:
         node = self._held.get(way)
         return None if node is None else self._nodes.entry(call, node, node is lent or way in self._untold)
 
-    def holds(self, node: Node) -> bool:
+    def holds(self, node: KnownFile) -> bool:
         """Return whether a held name stands for this node."""
         return node in self._held.values()
 
@@ -227,7 +227,7 @@ class MountPoints:
             self._ask(way)
         return node is not None
 
-    def changed(self, directory: Node) -> None:
+    def changed(self, directory: KnownFile) -> None:
         """Ask about the held names of a directory that no recall would tell of."""
         for way in [way for way in self._untold if way[0] is directory]:
             self._ask(way)
@@ -297,18 +297,18 @@ class MountPoints:
         fits = facts is not None and stat.S_IFMT(facts.mode) == stat.S_IFMT(node.facts.mode) and not is_taken
         self.transfer(node, facts if fits and (remounted or not _was_entered(node)) else None)
 
-    def _give_up(self, claim: _Claim, changed: Node, rebooted: bool) -> None:
+    def _give_up(self, claim: _Claim, changed: KnownFile, rebooted: bool) -> None:
         is_above = claim.node is not changed
-        if claim.use is Use.VOLUME:  # if home has unmounted it, the job sees what a program there sees
+        if claim.use is MountUse.VOLUME:  # if home has unmounted it, the job sees what a program there sees
             claim.node.mounted = False
             harms = _was_entered(claim.node) and (is_above or rebooted)
         else:
-            harms = is_above or (claim.use is Use.SHOWS and _was_entered(changed))
+            harms = is_above or (claim.use is MountUse.SHOWS and _was_entered(changed))
         if harms and claim.guest is not None:
             mount = f", above its mount on {claim.node.shown()}" if is_above else ""
             claim.guest.lose(f"its home has moved, replaced or unmounted {changed.shown()}{mount}")
 
-    def transfer(self, node: Node, facts: wire.Facts | None) -> None:
+    def transfer(self, node: KnownFile, facts: wire.Facts | None) -> None:
         """Let a node stand for another file.  Without `facts` it stands for none, and only its attributes remain."""
         nodes, key = self._nodes, node.facts.key
         for one in filter(None, (node, nodes.by_key.get(facts.key) if facts else None)):
@@ -326,9 +326,9 @@ class MountPoints:
         node.sure = facts is None  # so that a new pod can cover it too
 
 
-def _lent(way: Way) -> Node | None:
+def _lent(way: Way) -> KnownFile | None:
     return way[0].listing.children.get(way[1]) if way[0].listing else None
 
 
-def _was_entered(node: Node) -> bool:
+def _was_entered(node: KnownFile) -> bool:
     return node.listing is not None and node.listing.tried

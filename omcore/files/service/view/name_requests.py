@@ -13,8 +13,8 @@ import msgspec
 from omcore.files.service import wire
 from omcore.files.service.view.callers import is_opening
 from omcore.files.service.view.guests import Guests
-from omcore.files.service.view.kernel import Call
-from omcore.files.service.view.known_files import Listing, Node, Nodes, inode
+from omcore.files.service.view.kernel import KernelRequest
+from omcore.files.service.view.known_files import KnownFile, Listing, Nodes, inode
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.loop import Future, Loop, spawn
 from omcore.files.service.view.mount_points import MountPoints
@@ -29,7 +29,7 @@ _SETATTR, _DIRENT = struct.Struct("<I4xQq8xqq8xII4xI4xII"), struct.Struct("<QqII
 _SERVED = (b"user.", b"system.")
 
 
-class Names:
+class NameRequests:
     """Answers from what is borrowed, and asks home for the rest."""
 
     def __init__(self, loop: Loop, link: Link, nodes: Nodes, guests: Guests, points: MountPoints) -> None:
@@ -39,14 +39,14 @@ class Names:
         self._reading: dict[int, tuple[Entries, bool]] = {}  # of each open directory, and whether that is all
         self._handles = itertools.count(1)
 
-    def borrow(self, directory: Node, again: bool = False) -> Future[None]:
+    def borrow(self, directory: KnownFile, again: bool = False) -> Future[None]:
         """List a directory, unless that is under way."""
         listing = self._nodes.listing(directory)
         if again or listing.asking is None or listing.asking.done:
             listing.asking = spawn(self._borrow(directory, listing))
         return listing.asking
 
-    async def _borrow(self, directory: Node, listing: Listing) -> None:
+    async def _borrow(self, directory: KnownFile, listing: Listing) -> None:
         for names in wire.batches(listing.children) or [()]:
             self.listed(answer := await self._link.ask(directory.volume, wire.List(directory.place(), names)))
             if answer.complete:
@@ -65,7 +65,7 @@ class Names:
             listing.entries = [(entry.name, entry.inode, entry.kind, entry.position) for entry in answer.entries]
             listing.undecided = {entry.name for entry in answer.entries if entry.facts is None}
 
-    async def find(self, directory: Node, name: bytes, hold: bool = False) -> Node:
+    async def find(self, directory: KnownFile, name: bytes, hold: bool = False) -> KnownFile:
         """Return the file of a name.  Home is asked unless the name, or its absence, is lent."""
         if len(name) > wire.LONGEST_NAME:
             raise failure(errno.ENAMETOOLONG)
@@ -86,7 +86,7 @@ class Names:
             raise failure(errno.ENOENT)
         return node
 
-    async def resolve(self, path: bytes) -> Node:
+    async def resolve(self, path: bytes) -> KnownFile:
         """Return the file of an absolute path that passes no symbolic link."""
         node = self._nodes.root
         for name in filter(None, path.split(b"/")):
@@ -95,7 +95,7 @@ class Names:
             node = await self.find(node, name)
         return node
 
-    async def refresh(self, node: Node) -> None:
+    async def refresh(self, node: KnownFile) -> None:
         """Make sure of a file's facts."""
         if not node.sure:
             for handle in node.handles:
@@ -106,7 +106,7 @@ class Names:
                 self._nodes.listing(node)
             self._nodes.learn((await self._link.ask(node.volume, wire.Stat(node.place()))).facts)
 
-    async def lookup(self, call: Call) -> bytes:
+    async def lookup(self, call: KernelRequest) -> bytes:
         directory, name = self._nodes.of(call), call.body[:-1]
         try:
             node = await self.find(directory, name, call.thread in self.retrying)
@@ -119,7 +119,7 @@ class Names:
             raise failure(errno.EOPNOTSUPP)  # its other end may be on another machine, and both would wait for ever
         return reply
 
-    async def getattr(self, call: Call) -> bytes:
+    async def getattr(self, call: KernelRequest) -> bytes:
         node = self._nodes.of(call)
         if call.body[0] & _OF_OPEN_FILE and node.writes and node.reach < wire.NO_END:  # read() wants only the size
             return bytes(16) + self._nodes.attributes(call.mount, node, node.reach)
@@ -130,7 +130,7 @@ class Names:
                 raise
         return struct.pack("<Q8x", fuse.FOR_EVER if node.sure else 0) + self._nodes.attributes(call.mount, node)
 
-    async def setattr(self, call: Call) -> bytes:
+    async def setattr(self, call: KernelRequest) -> bytes:
         node = self._nodes.of(call)
         valid, handle, size, atime, mtime, atime_ns, mtime_ns, mode, uid, gid = _SETATTR.unpack_from(call.body)
         if node.frozen is not None:
@@ -162,23 +162,23 @@ class Names:
                 node.twin.cut(size)
         return bytes(16) + self._nodes.attributes(call.mount, node)
 
-    async def access(self, call: Call) -> bytes:
+    async def access(self, call: KernelRequest) -> bytes:
         await self.refresh(node := self._nodes.of(call))
         if struct.unpack_from("<I", call.body)[0] & ~node.facts.may:
             raise failure(errno.EACCES)
         return b""
 
-    async def readlink(self, call: Call) -> bytes:
+    async def readlink(self, call: KernelRequest) -> bytes:
         if (target := self._nodes.of(call).facts.target) is None:
             raise failure(errno.EACCES)
         return target
 
-    async def statfs(self, call: Call) -> bytes:
+    async def statfs(self, call: KernelRequest) -> bytes:
         node = self._nodes.of(call)
         node = node if node.frozen is None else self._nodes.by_number[call.mount.top]
         return struct.pack("<5Q3I28x", *(await self._link.ask(node.volume, wire.Space(node.place()))).numbers)
 
-    async def getxattr(self, call: Call) -> bytes:
+    async def getxattr(self, call: KernelRequest) -> bytes:
         node, (size,) = self._nodes.of(call), struct.unpack_from("<I", call.body)
         name = call.body[8:-1] if call.request.operation == fuse.GETXATTR else None
         if name is not None and not name.startswith(_SERVED):  # each write() asks for security.capability
@@ -193,7 +193,7 @@ class Names:
             raise failure(errno.ERANGE)
         return data if size else struct.pack("<I4x", len(data))
 
-    async def setxattr(self, call: Call) -> bytes:
+    async def setxattr(self, call: KernelRequest) -> bytes:
         node = self._nodes.of(call)
         if call.request.operation == fuse.REMOVEXATTR:
             change = wire.SetAttribute(node.place(), call.body[:-1], None)
@@ -203,7 +203,7 @@ class Names:
         self._nodes.learn((await self._link.ask(node.volume, change, self._guests.acting(call.thread))).facts)
         return b""
 
-    async def _change(self, call: Call, change: wire.Make | wire.Link) -> bytes:
+    async def _change(self, call: KernelRequest, change: wire.Make | wire.Link) -> bytes:
         self._nodes.listing(directory := self._nodes.of(call)).entries = None
         answer = await self._link.ask(directory.volume, change, self._guests.acting(call.thread))
         self._nodes.learn(answer.facts)
@@ -212,38 +212,38 @@ class Names:
         node.ours |= isinstance(change, wire.Make)
         return self._nodes.entry(call, node, (directory, change.name) in node.names)
 
-    async def mkdir(self, call: Call) -> bytes:
+    async def mkdir(self, call: KernelRequest) -> bytes:
         mode, umask = struct.unpack_from("<II", call.body)
         place = self._nodes.of(call).place()
         return await self._change(call, wire.Make(place, call.body[8:-1], stat.S_IFDIR | mode, umask))
 
-    async def mknod(self, call: Call) -> bytes:
+    async def mknod(self, call: KernelRequest) -> bytes:
         mode, umask = struct.unpack_from("<I4xI", call.body)
         return await self._change(call, wire.Make(self._nodes.of(call).place(), call.body[16:-1], mode, umask))
 
-    async def symlink(self, call: Call) -> bytes:
+    async def symlink(self, call: KernelRequest) -> bytes:
         name, target = call.request.names()
         return await self._change(call, wire.Make(self._nodes.of(call).place(), name, stat.S_IFLNK, 0, target))
 
-    async def link(self, call: Call) -> bytes:
+    async def link(self, call: KernelRequest) -> bytes:
         directory, file = self._nodes.of(call), self._nodes.of(call, *struct.unpack_from("<Q", call.body))
         if directory.volume != file.volume:
             raise failure(errno.EXDEV)
         return await self._change(call, wire.Link(directory.place(), call.body[8:-1], file.place()))
 
-    def _about_to_lose(self, directory: Node, name: bytes) -> Node | None:
+    def _about_to_lose(self, directory: KnownFile, name: bytes) -> KnownFile | None:
         """Have home open a file that is open here, before it loses its name."""
         if node := self._nodes.listing(directory).children.get(name):
             self._nodes.endangered(node)
         return node
 
-    def _bury(self, node: Node | None, call: Call) -> None:
+    def _bury(self, node: KnownFile | None, call: KernelRequest) -> None:
         """Home may have no handle of a directory that is removed, but it can still be a working directory here."""
         if node is not None and node.is_directory and not call.abandoned:
             node.facts = msgspec.structs.replace(node.facts, links=0)
             self._nodes.freeze(node, self._nodes.content(node))
 
-    async def remove(self, call: Call) -> bytes:
+    async def remove(self, call: KernelRequest) -> bytes:
         directory, name = self._nodes.of(call), call.body[:-1]
         self.points.check_change((directory, name))
         removed = self._about_to_lose(directory, name)
@@ -255,7 +255,7 @@ class Names:
         self._nodes.bind(directory, answer.entries[0])
         return b""
 
-    async def rename(self, call: Call) -> bytes:
+    async def rename(self, call: KernelRequest) -> bytes:
         has_flags = call.request.operation == fuse.RENAME2
         flags = struct.unpack_from("<8xI", call.body)[0] if has_flags else 0
         if flags > _EXCHANGE:
@@ -284,7 +284,7 @@ class Names:
                 self._nodes.tell_gone(directory, entry.name)
         return b""
 
-    async def opendir(self, call: Call) -> bytes:
+    async def opendir(self, call: KernelRequest) -> bytes:
         await self.refresh(node := self._nodes.of(call))
         if not node.facts.may & os.R_OK:
             raise failure(errno.EACCES)
@@ -292,7 +292,7 @@ class Names:
         call.undo.append(lambda: self._reading.pop(handle))
         return struct.pack("<QI4x", handle, 0)
 
-    async def _entries(self, directory: Node, handle: int, position: int, thread: int) -> Entries:
+    async def _entries(self, directory: KnownFile, handle: int, position: int, thread: int) -> Entries:
         """Return entries from a position on.  Positions are home's, so they hold whatever changes meanwhile."""
         entries, whole = self._reading[handle]
         if not position:
@@ -313,7 +313,7 @@ class Names:
         self._reading[handle] = entries, len(entries) < wire.MOST_NAMES
         return entries
 
-    async def readdir(self, call: Call) -> bytes:
+    async def readdir(self, call: KernelRequest) -> bytes:
         directory, reply = self._nodes.of(call), bytearray()
         handle, position, size, _ = fuse.TRANSFER.unpack_from(call.body)
         for name, number, kind, after in await self._entries(directory, handle, position, call.thread):
@@ -323,11 +323,11 @@ class Names:
             reply += name + bytes(-len(name) % 8)
         return bytes(reply)
 
-    async def releasedir(self, call: Call) -> bytes:
+    async def releasedir(self, call: KernelRequest) -> bytes:
         self._reading.pop(struct.unpack_from("<Q", call.body)[0], None)
         return b""
 
-    async def fsyncdir(self, call: Call) -> bytes:
+    async def fsyncdir(self, call: KernelRequest) -> bytes:
         directory = self._nodes.of(call)
         await self._link.ask(directory.volume, wire.Sync(directory.place()))
         return b""

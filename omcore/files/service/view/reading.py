@@ -11,7 +11,7 @@ from functools import partial
 
 from omcore.files.service import wire
 from omcore.files.service.view.cache import Cache
-from omcore.files.service.view.known_files import Content, Handle, Node, Nodes
+from omcore.files.service.view.known_files import Content, KnownFile, Nodes, OpenHandle
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.loop import Future, finished, spawn
 from omcore.files.service.wire import BLOCK, failure
@@ -20,7 +20,7 @@ _MOST_AHEAD, _MOST_IN_MEMORY = 16, 48
 _MOST_CACHED = 256 << 20
 
 
-class Reading:
+class BlockCache:
     """The blocks of all files."""
 
     def __init__(self, link: Link, nodes: Nodes, cache: Cache) -> None:
@@ -37,7 +37,7 @@ class Reading:
         """Return whether all of a file is on the node's disk."""
         return self._cache.count(content.name) >= len(content.blocks)
 
-    def fetch_small(self, node: Node) -> Future[None]:
+    def fetch_small(self, node: KnownFile) -> Future[None]:
         """Get a small file.  Siblings of its kind come along: a few at the first miss in a directory, then many."""
         if (batch := self._batches.get(name := self._nodes.content(node).name)) is not None:
             return batch
@@ -59,7 +59,7 @@ class Reading:
             batch.then(partial(self._batches.pop, name))
         return batch
 
-    async def _fetch_batch(self, directory: Node, names: tuple[bytes, ...]) -> None:
+    async def _fetch_batch(self, directory: KnownFile, names: tuple[bytes, ...]) -> None:
         answer = await self._link.ask(directory.volume, wire.Fetch(directory.place(), names))
         self._nodes.learn(answer.facts)
         for entry in answer.entries:
@@ -75,7 +75,7 @@ class Reading:
             if len(self._recent) > _MOST_IN_MEMORY:
                 self._recent.popitem(last=False)
 
-    def request(self, handle: Handle, content: Content, block: int) -> Future[wire.Answer] | None:
+    def request(self, handle: OpenHandle, content: Content, block: int) -> Future[wire.Answer] | None:
         """Ask home for a block, unless it is here or on its way."""
         key = content.name, block
         if key in self._coming or key in self._recent or self._cache.has(*key):
@@ -92,7 +92,7 @@ class Reading:
         asked.then(came)
         return asked
 
-    async def fetch_whole(self, handle: Handle, content: Content) -> None:
+    async def fetch_whole(self, handle: OpenHandle, content: Content) -> None:
         """Bring all of a file into the cache."""
         coming = []
         for block in content.blocks:
@@ -116,7 +116,7 @@ class Reading:
             offset += wanted
         return b"".join(parts)
 
-    def read_ahead(self, handle: Handle, content: Content, offset: int, size: int) -> None:
+    def read_ahead(self, handle: OpenHandle, content: Content, offset: int, size: int) -> None:
         """Ask for the blocks behind a read, and for more of them the longer the reader goes forward."""
         block, last = (offset + size) // BLOCK, handle.position // BLOCK
         handle.position = offset + size
@@ -125,7 +125,7 @@ class Reading:
             for ahead in content.blocks[block : block + 1 + handle.window] if handle.window else ():
                 self.request(handle, content, ahead)
 
-    async def from_home(self, handle: Handle, content: Content, offset: int, size: int) -> bytes:
+    async def from_home(self, handle: OpenHandle, content: Content, offset: int, size: int) -> bytes:
         """Read whole blocks of a file that is open at home, and return the wanted part."""
         blocks = content.blocks[offset // BLOCK : (offset + size - 1) // BLOCK + 1]
         coming = [asked for block in blocks if (asked := self.request(handle, content, block))]
@@ -134,7 +134,7 @@ class Reading:
         data = self.cached(content, offset, size)
         return await self.exactly(handle, offset, size) if data is None else data
 
-    async def exactly(self, handle: Handle, offset: int, size: int) -> bytes:
+    async def exactly(self, handle: OpenHandle, offset: int, size: int) -> bytes:
         """Read just these bytes at home.  A program that runs gets an error rather than those of another version."""
         node = handle.node
         answer = await self._link.ask(node.volume, wire.Read(handle.number, offset, size))

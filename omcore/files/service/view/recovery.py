@@ -13,11 +13,11 @@ from omcore.common import stored
 from omcore.files.service import wire
 from omcore.files.service.view.file_requests import Files
 from omcore.files.service.view.guests import Guest, Guests
-from omcore.files.service.view.known_files import Handle, Node, Nodes
+from omcore.files.service.view.known_files import KnownFile, Nodes, OpenHandle
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.locks import Locks
 from omcore.files.service.view.loop import Future, finished, spawn
-from omcore.files.service.view.name_requests import Names
+from omcore.files.service.view.name_requests import NameRequests
 
 _MOST_REMEMBERED = 2000
 _ALL_VOLUMES = 1
@@ -37,7 +37,7 @@ class Recovery:
     """Opens files again, repeats what is unanswered, and compares all that was borrowed."""
 
     def __init__(
-        self, link: Link, nodes: Nodes, *, names: Names, files: Files, locks: Locks, guests: Guests, cache: str
+        self, link: Link, nodes: Nodes, *, names: NameRequests, files: Files, locks: Locks, guests: Guests, cache: str
     ) -> None:
         self._link, self._nodes, self._names = link, nodes, names
         self._files, self._locks, self._guests = files, locks, guests
@@ -104,7 +104,7 @@ class Recovery:
             elif rebooted and guest.unsafe:
                 guest.lose("its home has crashed before its last changes were on the disk")
 
-    async def _reopen(self, handle: Handle) -> None:
+    async def _reopen(self, handle: OpenHandle) -> None:
         node = handle.node
         if node.frozen is not None:
             return
@@ -125,7 +125,7 @@ class Recovery:
             self._nodes.doubt(node)
         return [(node.volume, spawn(self._compare_directory(node))) for node in nodes if node.listing]
 
-    async def _compare_directory(self, directory: Node) -> None:
+    async def _compare_directory(self, directory: KnownFile) -> None:
         listing = self._nodes.listing(directory)
         listing.entries = None
         try:

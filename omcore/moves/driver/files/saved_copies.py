@@ -15,7 +15,7 @@ from pathlib import Path
 from omcore.errors import IN_A_MOMENT, TRANSIENT, NotMovable, OmError, Refused, UsageError
 from omcore.files.copies import check_files, digest_of, size_of
 from omcore.files.copy_store import FileStore, in_place
-from omcore.files.placement import Places, place
+from omcore.files.placement import CopyMounts, place
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import PodFiles
@@ -76,7 +76,7 @@ class SavedCopies:
     def __init__(self, jobs: Jobs) -> None:
         self._jobs, self._context = jobs, jobs.context
         store_of(jobs).sweep()
-        self._placed: OrderedDict[bytes, tuple[tuple[ShippedFile, ...], Places]] = OrderedDict()  # by digest
+        self._placed: OrderedDict[bytes, tuple[tuple[ShippedFile, ...], CopyMounts]] = OrderedDict()  # by digest
         self._coming: dict[tuple[NodeId, JobId], asyncio.Future[OmError | None]] = {}
         self._going: dict[bytes, asyncio.Future[OmError | None]] = {}  # by the stream's key
 
@@ -119,7 +119,7 @@ class SavedCopies:
         places = await asyncio.to_thread(place, own, question.working, self._jobs.masks())
         served = ((file.name, file.path) for file in files if file.path in question.served)
         covers = sorted({*places.covers, *question.covers}, key=lambda path: (path.count("/"), path))
-        self._placed[digest_of(files)] = files, Places(tuple(covers), (*places.binds, *served))
+        self._placed[digest_of(files)] = files, CopyMounts(tuple(covers), (*places.binds, *served))
         while len(self._placed) > _REMEMBERED:
             self._placed.popitem(last=False)
         lacking = await asyncio.to_thread(store_of(self._jobs).lacking, files)
@@ -164,7 +164,7 @@ class SavedCopies:
 
     async def unpack(self, digest: bytes) -> PodFiles:
         """Return the copies that a move's digest refers to; raises `Refused`."""
-        files, places = self._placed.get(digest, ((), Places()))
+        files, places = self._placed.get(digest, ((), CopyMounts()))
         if not files or not await asyncio.to_thread(all, map(store_of(self._jobs).holds, files)):
             raise Refused("its saved copies of files are not here", "Move it again.")
         return PodFiles(tuple(file.name for file in files), places)

@@ -13,7 +13,7 @@ from omcore.errors import Refused
 from omcore.jobs.store import valid_job_id
 from omcore.scheduling.queue import batch_store
 from omcore.scheduling.queue.lists import shelf
-from omcore.scheduling.queue.queued import Queued, Shared
+from omcore.scheduling.queue.queued import Queued, QueueServices
 from omcore.scheduling.queue.store import Settings, Summary
 from omcore.types import JobId, JobView
 
@@ -33,7 +33,7 @@ class Results(Protocol):
 class OldEntries:
     """Takes ended entries out of memory, loads a list again when it is wanted, and deletes what is too old."""
 
-    def __init__(self, shared: Shared, results: Results, add: Callable[[Settings, Summary], object]) -> None:
+    def __init__(self, shared: QueueServices, results: Results, add: Callable[[Settings, Summary], object]) -> None:
         self._jobs, self._store, self._entries = shared.jobs, shared.store, shared.entries
         self._results, self._add = results, add
         self._in_use = Counter[JobId]()

@@ -17,7 +17,7 @@ from omview.keymap import in_force
 from omview.model import cluster, job_rows
 from omview.model.job_order import ordered
 from omview.model.move_log import asked_by
-from omview.saved_layouts import Memory
+from omview.saved_layouts import SavedLayouts
 from tests.support import demo
 from tests.support.appkit import asked, running, shows, text, until
 from tests.support.demo import SWEEP, WAITING
@@ -58,11 +58,11 @@ def test_status_137_is_explained():
 
 
 async def test_a_dismissed_failure_goes_to_the_ended_jobs_and_stays_there(tmp_path):
-    async with running(demo.DemoClient(VIEW), "8", memory=Memory(tmp_path / "face.json")) as (app, pilot):
+    async with running(demo.DemoClient(VIEW), "8", memory=SavedLayouts(tmp_path / "face.json")) as (app, pilot):
         assert app.screen.job_at_cursor().name == "tests"
         await pilot.press("X")
         assert app.screen.job_at_cursor().name == "sweep"
-    async with running(demo.DemoClient(VIEW), "8", memory=Memory.read(tmp_path / "face.json")) as (app, pilot):
+    async with running(demo.DemoClient(VIEW), "8", memory=SavedLayouts.read(tmp_path / "face.json")) as (app, pilot):
         assert app.screen.job_at_cursor().name == "sweep"
 
 
