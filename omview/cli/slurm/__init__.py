@@ -1,5 +1,5 @@
 """Slurm's commands on top of the queue, as far as workflow tools call them.  See docs/reference/slurm.md.
 
 They keep no record of their own: a job of `sbatch` is one of the queue's batch jobs.  Tools call them often, so only
-`links` and `sinfo` may import msgspec, asyncio or click at the top; each of those costs more than a whole `squeue`.
+`links` and `sinfo` may import the client, asyncio or click at the top; each would slow every `squeue` down.
 """

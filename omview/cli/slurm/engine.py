@@ -5,25 +5,22 @@ Requests and answers are dictionaries with the fields of their classes in `omcor
 
 from __future__ import annotations
 
-import _socket  # `socket` would load `enum` and `selectors`
+import _socket  # `socket` would load `selectors`
 import os
 import time
 from struct import Struct
+from typing import Any
+
+from msgspec import msgpack
 
 from omcore import __version__, errors
-from omcore.common import engine_socket, releases
+from omcore.common import engine_socket, raw_text, releases
 from omcore.errors import EngineUnreachable, NotTrusted, OmError, Refused, UsageError
-from omview.cli.slurm.packing import packed, unpacked
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 KINDS = {"Hello": 1, "Done": 31, "Failed": 32, "SubmitBatch": 202, "AskBatches": 204, "SteerBatch": 206}
 LONGEST_REQUEST = 4 * 1024 * 1024
 ANSWER_S = 120.0
 _HEAD, _CREDENTIALS = Struct(">II"), Struct("3i")
-_WORTH_MSGSPEC = 300_000  # bytes of answers from which importing it is faster than decoding them here
 _MOST_HANG_UPS = 5  # an engine that cannot read a request hangs up every time
 
 
@@ -42,7 +39,7 @@ def ask(kind: str, request: dict[str, object], may_repeat: bool = True) -> list[
         if (sock := _greeted(new_work=kind == "SubmitBatch")) is not None:
             try:
                 sock.sendall(frame)
-                return _decoded(_answers(sock))
+                return _answers(sock)
             except OSError as error:
                 hang_ups += 1
                 if not may_repeat or hang_ups == _MOST_HANG_UPS or isinstance(error, TimeoutError):
@@ -83,7 +80,7 @@ def _greeted(new_work: bool) -> _socket.socket | None:
             sock.settimeout(ANSWER_S)  # with a timeout, `connect` would fail while the engine's backlog is full
             _check_user(sock, path)
             sock.sendall(_frame(0, "Hello", {}))
-            version = unpacked(_read(sock)[1:]).get("version", "")
+            version = msgpack.decode(_read(sock)[1:]).get("version", "")
         except OSError:
             sock.close()
             continue
@@ -100,6 +97,11 @@ def _check_user(sock: _socket.socket, path: str) -> None:
         raise NotTrusted(f"{path} is served by uid {uid}, not by you.", f"Remove it: rm {path}")
 
 
+def packed(request: dict[str, object]) -> bytes:
+    """Encode a request, whose file names and arguments may have any encoding."""
+    return msgpack.encode(raw_text.in_every_string(request, raw_text.carried))
+
+
 def _frame(number: int, kind: str, request: dict[str, object]) -> bytes:
     body = bytes([KINDS[kind]]) + packed(request)
     if len(body) > LONGEST_REQUEST:
@@ -107,19 +109,11 @@ def _frame(number: int, kind: str, request: dict[str, object]) -> bytes:
     return _HEAD.pack(len(body), number) + body
 
 
-def _answers(sock: _socket.socket) -> list[bytes]:
+def _answers(sock: _socket.socket) -> list[dict[str, Any]]:
     found = []
     while (body := _read(sock))[0] != KINDS["Done"]:
-        found.append(body[1:])
+        found.append(msgpack.decode(body[1:]))
     return found
-
-
-def _decoded(answers: list[bytes]) -> list[dict[str, Any]]:
-    if sum(map(len, answers)) < _WORTH_MSGSPEC:
-        return list(map(unpacked, answers))
-    from msgspec.msgpack import decode
-
-    return [decode(answer) for answer in answers]
 
 
 def _read(sock: _socket.socket) -> bytes:
@@ -127,7 +121,7 @@ def _read(sock: _socket.socket) -> bytes:
     length, _ = _HEAD.unpack(_exactly(sock, _HEAD.size))
     body = _exactly(sock, length)
     if body[0] == KINDS["Failed"]:
-        failed = unpacked(body[1:])
+        failed = msgpack.decode(body[1:])
         kind = getattr(errors, failed["kind"], OmError)
         raise kind(failed["text"], failed.get("hint", ""))
     return body

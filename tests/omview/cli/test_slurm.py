@@ -8,8 +8,6 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from omcore.errors import UsageError
 from omcore.language import job_variables
@@ -38,7 +36,6 @@ from omview.cli.slurm import (
     values,
 )
 from omview.cli.slurm.needs import BatchNeeds
-from omview.cli.slurm.packing import packed, unpacked
 from omview.cli.slurm.step_needs import SrunCall
 from omview.cli.slurm.step_table import StepShare, Table
 from omview.own_slurm import COMMANDS
@@ -55,7 +52,7 @@ def submitted(line, env=None, script=b"#!/bin/sh\n"):
     options = sbatch._with_script_options(options, script)
     caller = submission.SubmitContext("ana", "ash", "/home/ana", env or {}, 0o22, [(7, 1024, -1)])
     request = submission.request(options, options.get("job-name", "wrap"), script, BatchNeeds(options), caller)
-    return requests.CONTROL.decode(bytes([engine.KINDS["SubmitBatch"]]) + packed(request))
+    return requests.CONTROL.decode(bytes([engine.KINDS["SubmitBatch"]]) + engine.packed(request))
 
 
 @pytest.mark.parametrize(
@@ -270,14 +267,9 @@ def test_times_and_sizes_are_written_as_slurm_does():
     assert [layout.size(one << 20) for one in (0, 100, 1536, 2048, 1 << 20)] == ["0", "100M", "1536M", "2G", "1T"]
 
 
-_text = st.text(st.characters(max_codepoint=0xFFFF, codec="utf-8"), max_size=300)
-_plain = st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.floats(allow_nan=False) | _text | st.binary()
-
-
-@settings(derandomize=True, max_examples=60)
-@given(st.recursive(_plain, lambda inner: st.lists(inner, max_size=20) | st.dictionaries(_text, inner, max_size=20)))
-def test_the_small_codec_agrees_with_msgspec(value):
-    assert unpacked(msgspec.msgpack.encode(value)) == msgspec.msgpack.decode(packed(value)) == value
+@pytest.mark.parametrize("value", ["größe", os.fsdecode(b"gr\xf6\xdfe"), "\U0010ff80"])
+def test_a_variable_of_any_encoding_reaches_the_engine(value):
+    assert f"WORD={value}" in submitted("", {"WORD": value}).spec.env
 
 
 def test_the_constants_are_those_of_the_engine():
@@ -393,4 +385,4 @@ def test_what_tools_call_often_loads_little(name):
         return set(subprocess.check_output(words, text=True).split())
 
     added = loaded(f"import omview.__main__, omview.cli.slurm.entry, omview.cli.slurm.{name}") - loaded("pass")
-    assert not added & {"msgspec", "asyncio", "click", "re", "enum", "typing", "pathlib", "collections"}
+    assert not added & {"asyncio", "click", "pathlib", "omcore.client", "omcore.protocol", "omcore.types"}
