@@ -296,7 +296,17 @@ class Balancer:
         dest = offer.dest if leaving.moving else None
         if not why:
             why = "this node is short of memory" if offer.usher else "it is less loaded there"
-        return Decision(now, wish.rule, offer.left_load, offer.job, dest, why, wish.gain_s, thoughts, leaving.weighed)
+        return Decision(
+            at=now,
+            rule=wish.rule,
+            load=offer.left_load,
+            job=offer.job,
+            dest=dest,
+            why=why,
+            gain_s=wish.gain_s,
+            considered=thoughts,
+            weighed=leaving.weighed,
+        )
 
     def _weighed(
         self,
@@ -314,7 +324,9 @@ class Balancer:
             if until > now
         }
         busy |= dict.fromkeys(self._leaving, "it is about to leave")
-        return weigh(here, self._local(here), jobs, nodes, self.config, rule, chosen, busy)
+        return weigh(
+            here, load=self._local(here), jobs=jobs, seen=nodes, config=self.config, rule=rule, chosen=chosen, busy=busy
+        )
 
     def _why_none(
         self, here: Here, nodes: list[Seen], jobs: list[Candidate], every: Sequence[Candidate], now: float

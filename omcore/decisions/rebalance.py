@@ -65,13 +65,13 @@ def rebalance(
         now[dest] = _with(there, job, +1)
         steps.append(
             RebalanceMove(
-                job.id,
-                source.number,
-                dest,
-                wish.rule,
-                wish.gain_s,
-                (source.load, now[source.number].load),
-                (there.load, now[dest].load),
+                job=job.id,
+                source=source.number,
+                dest=dest,
+                rule=wish.rule,
+                gain_s=wish.gain_s,
+                source_loads=(source.load, now[source.number].load),
+                dest_loads=(there.load, now[dest].load),
             )
         )
     return steps, [now[node.number] for node in nodes]
@@ -126,5 +126,12 @@ def _here(node: PlannedNode) -> Here:
 
 def _seen(node: PlannedNode) -> Seen:
     return Seen(
-        node.number, node.load, 0.0, node.cores, node.speed, node.mem_total_bytes, node.mem_free_bytes, node.open
+        node.number,
+        node.load,
+        age_s=0.0,
+        cores=node.cores,
+        speed=node.speed,
+        mem_total_bytes=node.mem_total_bytes,
+        mem_free_bytes=node.mem_free_bytes,
+        open=node.open,
     )

@@ -190,7 +190,15 @@ def unpack_message(data: bytes, sender: int) -> Window | None:
     if columns[count] != sender:
         raise RemoteProtocolError("board: the first entry is not the sender's own")
     numbers, serials = columns[count : 2 * count], columns[2 * count :]
-    return Window(ages_ms, numbers, serials, figures, urgent, type_ == WINDOW_URGENT, _checked_gpus(data[end:], count))
+    return Window(
+        ages_ms,
+        numbers,
+        serials,
+        figures,
+        urgent=urgent,
+        own_urgent=type_ == WINDOW_URGENT,
+        gpus=_checked_gpus(data[end:], count),
+    )
 
 
 def _checked_gpus(tail: bytes, count: int) -> dict[int, bytes]:

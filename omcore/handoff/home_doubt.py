@@ -131,7 +131,17 @@ def source_holds(h: HomeCore, sender: NodeId, message: Status) -> None:
         return
     h.become(HomeState.DOUBT1)
     if not message.dead:
-        h.emit(Doubt(h.job, 1, h.move.epoch, h.move.source, h.move.dest, ("rerun", "drop"), h.ran))
+        h.emit(
+            Doubt(
+                job=h.job,
+                kind=1,
+                epoch=h.move.epoch,
+                holder=h.move.source,
+                gone=h.move.dest,
+                choices=("rerun", "drop"),
+                ran=h.ran,
+            )
+        )
     holder_dead(h, sender, message)
 
 

@@ -282,7 +282,16 @@ def _close_request(h: HomeCore, epoch: Epoch, ok: bool, reason: str, hint: str) 
     ticket = h.request.ticket if h.request else ""
     h.emit(
         Progress(h.job, epoch, Step.DONE if ok else Step.BACK, bounded(reason)),
-        MoveEnded(h.job, epoch, ok, to, ticket, bounded(reason), bounded(hint), "" if ok else h.code),
+        MoveEnded(
+            h.job,
+            epoch,
+            ok,
+            dest=to,
+            ticket=ticket,
+            reason=bounded(reason),
+            hint=bounded(hint),
+            code="" if ok else h.code,
+        ),
     )
     h.forget_move()
     _next(h)

@@ -251,4 +251,6 @@ def first_journal(job: JobId, runner: NodeId, token: bytes) -> Journal:
 
 def first_record(job: JobId, authority: NodeId, token: bytes) -> Record:
     """Return the record of a job that is about to start here."""
-    return Record(job, CopyState.RUNNING, FIRST, authority, 0, token, FIRST)
+    return Record(
+        job=job, state=CopyState.RUNNING, epoch=FIRST, authority=authority, generation=0, token=token, pod=FIRST
+    )

@@ -47,13 +47,13 @@ class KnownSettings:
         if not good:
             raise RemoteProtocolError("wishes out of bounds")
         self._known[message.job] = Known(
-            None if message.allowed is None else frozenset(allowed),
-            frozenset(message.forbidden),
-            message.priority,
-            None if message.moves_left < 0 else message.moves_left,
-            message.hint,
-            message.cpu_s,
-            message.spreads,
+            allowed=None if message.allowed is None else frozenset(allowed),
+            forbidden=frozenset(message.forbidden),
+            priority=message.priority,
+            moves_left=None if message.moves_left < 0 else message.moves_left,
+            hint=message.hint,
+            cpu_s=message.cpu_s,
+            spreads=message.spreads,
         )
 
     def of(self, job: JobId) -> Known:

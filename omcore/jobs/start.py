@@ -311,7 +311,15 @@ class JobStarter:
                 places = await asyncio.to_thread(scratch.places)
                 in_memory = await asyncio.to_thread(needed_in_memory, spec.cwd, spec.command)
                 door = await self._jobs.components.home_files.serve_start(home.id, runner, spec)
-                launch = Launch(home.id, token, spec, actor, pack(home.about(to=runner)), places, door)
+                launch = Launch(
+                    job=home.id,
+                    token=token,
+                    spec=spec,
+                    actor=actor,
+                    about=pack(home.about(to=runner)),
+                    places=places,
+                    home=door,
+                )
                 await self._launch_at(home, runner, replace(launch, boot=granted.boot, in_memory=in_memory))
         except PeerUnreachable as error:
             # The job may be running.  Its runner is asked later, and confirms or denies it.

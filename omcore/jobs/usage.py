@@ -54,14 +54,14 @@ class UsageMeter:
         self._figures[job] = Figures(
             job,
             pid,
-            meter.cpu_percent if figures else None,
-            figures.rss_bytes if figures else None,
-            figures.tasks if figures else None,
-            stopped,
-            movable,
-            why_not,
-            self._host.runnable(pid),
-            self.cpu_time_s(job),
+            cpu_percent=meter.cpu_percent if figures else None,
+            rss_bytes=figures.rss_bytes if figures else None,
+            tasks=figures.tasks if figures else None,
+            stopped=stopped,
+            movable=movable,
+            why_not=why_not,
+            load=self._host.runnable(pid),
+            cpu_s=self.cpu_time_s(job),
         )
 
     def rss_bytes(self, job: JobId) -> int:

@@ -108,7 +108,18 @@ def parse(raw: bytes) -> RosterEntry:
         raise RemoteProtocolError("a roster entry without role or number")
     gone = magic == _REMOVES
     return RosterEntry(
-        gone, cluster, node_id(key), number, Role(role), flags, epoch, serial, issued, expires, inviter, bytes(raw)
+        gone,
+        cluster,
+        node=node_id(key),
+        number=number,
+        role=Role(role),
+        flags=flags,
+        epoch=epoch,
+        serial=serial,
+        issued=issued,
+        expires=expires,
+        inviter=inviter,
+        raw=bytes(raw),
     )
 
 

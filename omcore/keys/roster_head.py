@@ -46,7 +46,16 @@ def parse_head(raw: bytes) -> Head:
     magic, cluster, epoch, flags, serial, count, digest, time = _BODY.unpack_from(raw)
     if magic != _MAGIC or flags & ~CLOSED:
         raise RemoteProtocolError("that is no roster head")
-    return Head(cluster, epoch, bool(flags & CLOSED), serial, count, digest, time, bytes(raw))
+    return Head(
+        cluster,
+        epoch,
+        closed=bool(flags & CLOSED),
+        serial=serial,
+        count=count,
+        digest=digest,
+        time=time,
+        raw=bytes(raw),
+    )
 
 
 def verify_head(head: Head, public: bytes) -> None:

@@ -244,15 +244,15 @@ class Alerting:
         now, rule = self._context.now(), watch.rule
         return [
             AlertView(
-                rule.text,
-                subject.node,
-                subject.name,
-                max(0.0, now - since),
-                rule.deeds,
-                subject.job or None,
-                subject.pid,
-                told,
-                self._said.get((rule.text, subject), ""),
+                rule=rule.text,
+                node=subject.node,
+                name=subject.name,
+                age_s=max(0.0, now - since),
+                deeds=rule.deeds,
+                job=subject.job or None,
+                pid=subject.pid,
+                told=told,
+                said=self._said.get((rule.text, subject), ""),
             )
             for subject, since, told in watch.holding()
         ]
@@ -282,7 +282,15 @@ class Alerting:
         until = time.time()
         minutes = await asyncio.to_thread(self._past.minutes, until - PAST_S, until)
         then = ((at, [_then(nodes[one.node], one) for one in figures if one.node in nodes]) for at, figures in minutes)
-        return RuleView(rule.text, rule.about, rule.deeds, False, holds, past_alerts(rule, then)[:PAST_SHOWN], PAST_S)
+        return RuleView(
+            rule=rule.text,
+            about=rule.about,
+            deeds=rule.deeds,
+            acts=False,
+            holds=holds,
+            past=past_alerts(rule, then)[:PAST_SHOWN],
+            past_s=PAST_S,
+        )
 
     async def _once(self) -> None:
         deltas = self._follow((self._context.info.number,), True)

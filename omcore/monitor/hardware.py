@@ -119,13 +119,13 @@ def _means(some: list[LoadSample], read_bps: float | None, written_bps: float | 
     count = len(some)
     waits = [one.wait_percent for one in some if one.wait_percent is not None]
     return PastFigures(
-        sum(one.cpu_percent for one in some) / count,
-        sum(one.mem_used_bytes for one in some) // count,
-        round(sum(one.net_in_bps for one in some) / count),
-        round(sum(one.net_out_bps for one in some) / count),
-        None if read_bps is None else round(read_bps),
-        None if written_bps is None else round(written_bps),
-        sum(waits) / len(waits) if waits else None,
+        cpu_percent=sum(one.cpu_percent for one in some) / count,
+        mem_used_bytes=sum(one.mem_used_bytes for one in some) // count,
+        net_in_bps=round(sum(one.net_in_bps for one in some) / count),
+        net_out_bps=round(sum(one.net_out_bps for one in some) / count),
+        disk_read_bps=None if read_bps is None else round(read_bps),
+        disk_written_bps=None if written_bps is None else round(written_bps),
+        wait_percent=sum(waits) / len(waits) if waits else None,
     )
 
 

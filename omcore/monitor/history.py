@@ -113,8 +113,10 @@ class HistoryFile(Database):
             fresh = [event for event in reversed(unwritten) if start <= event.at <= until]
             events = tuple(dict.fromkeys((*fresh, *map(_event_of, told))))[:TOLD_EVENTS]
             gpus = db.execute("select at, nodes from gpu where at >= ? and at < ?", (start, until))
-            return _with_gpus(_in_columns(rows, events, start, step, columns, oldest, figures), gpus)
-        return PastView(start, step, (), (), (), (), (), None)
+            return _with_gpus(
+                _in_columns(rows, events, start, step, columns=columns, oldest=oldest, figures=figures), gpus
+            )
+        return PastView(start=start, step_s=step, nodes=(), mem_percent=(), jobs=(), guests=(), events=(), oldest=None)
 
     def latest(self, count: int) -> list[PastEvent]:
         """Return the newest events."""
@@ -206,13 +208,13 @@ def _minute_of(some: list[Figures]) -> Figures:
     heard = [one for one in some if one.load is not None] or some
     count = len(heard)
     return Figures(
-        some[0].node,
-        max(loads) if loads else None,
-        sum(one.cpu_percent for one in heard) / count,
-        sum(one.mem_percent for one in heard) / count,
-        round(sum(one.jobs for one in heard) / count),
-        round(sum(one.guests for one in heard) / count),
-        _mean([one.gpu_percent for one in heard if one.gpu_percent is not None]),
+        node=some[0].node,
+        load=max(loads) if loads else None,
+        cpu_percent=sum(one.cpu_percent for one in heard) / count,
+        mem_percent=sum(one.mem_percent for one in heard) / count,
+        jobs=round(sum(one.jobs for one in heard) / count),
+        guests=round(sum(one.guests for one in heard) / count),
+        gpu_percent=_mean([one.gpu_percent for one in heard if one.gpu_percent is not None]),
     )
 
 
@@ -259,14 +261,16 @@ def _in_columns(
             sums[place].append((mem // heard, jobs + guests, guests))
     means = _means(sums, 3)
     return PastView(
-        start,
-        step,
-        tuple(PastSeries(node, tuple(line), *_means(others.get(node, ()), 4)) for node, line in sorted(loads.items())),
-        means[0],
-        means[1],
-        means[2],
-        events,
-        oldest,
+        start=start,
+        step_s=step,
+        nodes=tuple(
+            PastSeries(node, tuple(line), *_means(others.get(node, ()), 4)) for node, line in sorted(loads.items())
+        ),
+        mem_percent=means[0],
+        jobs=means[1],
+        guests=means[2],
+        events=events,
+        oldest=oldest,
     )
 
 

@@ -32,7 +32,16 @@ class LocalView:
 
     async def _answer(self, caller: Caller, request: requests.AskLocal) -> requests.Local:
         context, sight = self._context, caller.sight
-        view = ClusterView(context.me, context.info.number, "", context.kind, self._overview.nodes(), (), (), ())
+        view = ClusterView(
+            context.me,
+            context.info.number,
+            cluster="",
+            engine=context.kind,
+            nodes=self._overview.nodes(),
+            jobs=(),
+            moves=(),
+            events=(),
+        )
         usual, known = BalanceConfig(), {price.node: price for price in context.settings.prices}
         others = [node.number for node in view.nodes if not node.me]
         prices = tuple(known.get(node) or Price(node, usual.fixed_s, usual.bandwidth) for node in others)

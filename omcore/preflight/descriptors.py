@@ -200,7 +200,18 @@ class Descriptors:
         name = path.removesuffix(DELETED) if deleted else path
         target = _target(entry) if st.S_ISLNK(s.st_mode) else ""
         found.files.append(
-            OpenFile(who, name, flags, s.st_size, s.st_mode, deleted, foreign, s.st_ino, s.st_mtime_ns, target)
+            OpenFile(
+                owner=who,
+                path=name,
+                flags=flags,
+                size=s.st_size,
+                mode=s.st_mode,
+                deleted=deleted,
+                foreign_mount=foreign,
+                inode=s.st_ino,
+                mtime_ns=s.st_mtime_ns,
+                target=target,
+            )
         )
 
     def _key(self, path: str, s: os.stat_result) -> str:

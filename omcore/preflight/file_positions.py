@@ -70,7 +70,7 @@ def position(pid: int, fd: int, path: str) -> Position | None:
         return None
     info = procfs.fdinfo(pid, fd)
     flags, offset = int(info["flags"], 8), int(info["pos"])
-    return Position(pid, fd, path, flags, offset, s.st_size, s.st_nlink == 0)
+    return Position(pid, fd, path, flags, offset=offset, size=s.st_size, unlinked=s.st_nlink == 0)
 
 
 def positions(pids: Iterable[int], only: Container[str] | None = None) -> Iterator[Position]:

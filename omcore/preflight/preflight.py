@@ -70,6 +70,14 @@ def _checks(row: Row, holders: list[Holding]) -> Iterator[Check]:
     said = (row.text.format(owner=clean(held.owner, 40), thing=clean(held.thing, 200)) for held in holders)
     texts = list(dict.fromkeys(said))
     for text in texts[:_SHOWN]:
-        yield Check(False, fatal, row.code, text, hint, loss, row.transient)
+        yield Check(ok=False, fatal=fatal, code=row.code, text=text, hint=hint, loss=loss, transient=row.transient)
     if len(texts) > _SHOWN:
-        yield Check(False, fatal, row.code, f"… and {len(texts) - _SHOWN} more of the same", hint, loss, row.transient)
+        yield Check(
+            ok=False,
+            fatal=fatal,
+            code=row.code,
+            text=f"… and {len(texts) - _SHOWN} more of the same",
+            hint=hint,
+            loss=loss,
+            transient=row.transient,
+        )

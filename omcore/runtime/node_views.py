@@ -17,7 +17,7 @@ def node_views(context: Context, jobs: Iterable[JobView] = ()) -> tuple[NodeView
     seen = {number: (state, sample, age) for number, state, sample, age in context.gossip.view(context.now())}
     newest = updates.newest(context.cluster.infos.values(), context.info)
     return tuple(
-        _view(context, number, node, names[node], seen.get(number), locked[number], newest)
+        _view(context, number, node, name=names[node], seen=seen.get(number), locked=locked[number], newest=newest)
         for number, node in sorted(context.cluster.numbers.items())
     )
 

@@ -113,7 +113,13 @@ class Calls:
             PEER.encode(answer)  # both must fit
         except OmError as error:
             answer = Answer(
-                call.number, b"", type(error).__name__, error.text[:400], error.hint[:1000], error.code, error.missing
+                number=call.number,
+                body=b"",
+                error=type(error).__name__,
+                text=error.text[:400],
+                hint=error.hint[:1000],
+                code=error.code,
+                missing=error.missing,
             )
         except Exception as error:
             log.exception("a question failed")

@@ -74,7 +74,7 @@ def send_off(
         view = [hardening.home.view] if hardening.home else []
         pod_processes.keep_only(line, host.root, watch.fd, *view, *(shared.descriptors() if shared else ()))
         syscalls.set_name(_NAME.encode())
-        Departure(root, host, hardening, usual, watch, history, shared).serve(line)
+        Departure(root, host, hardening, usual, watch=watch, history=history, shared=shared).serve(line)
     finally:
         os._exit(0)
 

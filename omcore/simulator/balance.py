@@ -90,5 +90,13 @@ def _jobs(plan: BalancePlan) -> list[SimulatedJob]:
     if plan.busy:
         capacity = fmean(machine.cores * machine.speed for machine in _machines(plan))
         busy = plan.busy * capacity  # `arriving` assumes that each node has one core of speed 1
-        return arriving(plan.jobs, length, plan.born_on, plan.nodes, busy, rng, lambda rng: plan.rss_bytes)
+        return arriving(
+            plan.jobs,
+            length=length,
+            born_on=plan.born_on,
+            nodes=plan.nodes,
+            busy=busy,
+            rng=rng,
+            rss_bytes=lambda rng: plan.rss_bytes,
+        )
     return together(plan.jobs, length, plan.born_on, plan.nodes, rng, plan.rss_bytes)

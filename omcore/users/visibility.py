@@ -112,7 +112,18 @@ def programs_seen(eye: Eye | None, programs: Iterable[PastProgram]) -> tuple[Pas
         return tuple(programs)
 
     def row(one: PastProgram) -> ProcView:
-        return ProcView(ProcKey(0, 0, 0), 0, one.user, "", 0.0, 0, 0.0, 0, one.name, "")
+        return ProcView(
+            key=ProcKey(0, 0, 0),
+            ppid=0,
+            user=one.user,
+            state="",
+            cpu_percent=0.0,
+            rss_bytes=0,
+            cpu_time_s=0.0,
+            threads=0,
+            name=one.name,
+            command="",
+        )
 
     return tuple(one for one in programs if eye(row(one)) is not None)
 

@@ -214,7 +214,16 @@ def migrate(
         source = node_name(view, found.node)
         try:
             say = None if as_json else tell if watched else _quiet
-            order = requests.Migrate(found.id, to, tcp or "", files, pace, lazy, park, allow_unknown)
+            order = requests.Migrate(
+                job=found.id,
+                to=to,
+                tcp=tcp or "",
+                files=files,
+                pace=pace,
+                lazy=lazy,
+                park=park,
+                allow_unknown=allow_unknown,
+            )
             result = await agreed(
                 client, view, found.id, lambda accept: _move(client, replace(order, accept=accept), say, found.note)
             )

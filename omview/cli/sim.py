@@ -65,7 +65,7 @@ def gossip(
     MOSIX papers (2009). 10,000 nodes take some minutes and 3 GB of memory.
     """
     try:
-        plan = GossipScenario(nodes, window, rounds, seed, loss, dead, split)
+        plan = GossipScenario(nodes, window, rounds, seed, loss=loss, dead=dead, split_s=split)
     except UsageError as error:
         raise click.UsageError(error.text) from error
     try:

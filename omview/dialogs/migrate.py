@@ -309,7 +309,9 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
             home = " ⌂" if target.node == self.job.home else ""
             sheet.put(5, y, fmt.cut_middle(node_name(self.view, target.node), 8) + home, "text b")
             if bar_width:
-                gain_bar(sheet, bar_x, y, bar_width, target.load_now, target.load_with, scale)
+                gain_bar(
+                    sheet, x=bar_x, y=y, width=bar_width, now=target.load_now, with_it=target.load_with, scale=scale
+                )
             spec = level(target.load_with)
             sheet.ink(
                 load_x,

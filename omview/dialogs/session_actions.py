@@ -37,7 +37,18 @@ def ask_migrate(om: AppContext, session: SessionView, at: int = 0) -> None:
         job_actions.ask_migrate(om, job, then=then)
     else:
         name = program_name(proc)
-        row = ProcView(proc.key, 0, session.user, "S", proc.cpu_percent, proc.rss_bytes, 0.0, 1, name, proc.command)
+        row = ProcView(
+            key=proc.key,
+            ppid=0,
+            user=session.user,
+            state="S",
+            cpu_percent=proc.cpu_percent,
+            rss_bytes=proc.rss_bytes,
+            cpu_time_s=0.0,
+            threads=1,
+            name=name,
+            command=proc.command,
+        )
         job_actions.ask_adopt(om, row, then=then)
 
 

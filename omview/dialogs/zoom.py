@@ -106,7 +106,17 @@ class ZoomDialog(Dialog[None]):
         sheet.right(sheet.width - 3, 1, [(scale.unit, "faint")])
         if any(value is not None for line in lines for value in line.values):
             area = Region(3, 3, width, sheet.height - 6)
-            draw(sheet, area, lines, chosen, span_s, self.om.paint, scale, window_s, marks)
+            draw(
+                sheet,
+                area,
+                lines,
+                chosen,
+                span_s=span_s,
+                paint=self.om.paint,
+                scale=scale,
+                window_s=window_s,
+                marks=marks,
+            )
         else:
             sheet.put(3, 4, "Nothing recorded yet.", "muted")
         keys = [("↑ ↓", " another core   ")] if cores else []

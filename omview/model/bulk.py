@@ -53,8 +53,8 @@ def _item(action: BulkAction, job: JobView | None, key: ProcKey, name: str) -> I
     if able and action in {"move", "home"}:
         able, note = False, ASKING
     if job is None:
-        return Item(name, key.pid, key.node, key, None, able, note)
-    return Item(job_label(job), job.pid, job.node, key, job, able, note)
+        return Item(name, key.pid, key.node, key, job=None, able=able, note=note)
+    return Item(name=job_label(job), pid=job.pid, node=job.node, key=key, job=job, able=able, note=note)
 
 
 def in_order(some: Iterable[Item]) -> list[Item]:

@@ -425,7 +425,17 @@ def as_job(proc: ProcView) -> JobView:
     """Return the job that an ordinary process would become if it were adopted."""
     words = tuple(proc.command.split()) or (proc.name,)
     node, pid = proc.key.node, proc.key.pid
-    return JobView(JobId(""), proc.name, words, proc.user, node, node, pid, JobState.RUNNING, rss_bytes=proc.rss_bytes)
+    return JobView(
+        id=JobId(""),
+        name=proc.name,
+        command=words,
+        user=proc.user,
+        home=node,
+        node=node,
+        pid=pid,
+        state=JobState.RUNNING,
+        rss_bytes=proc.rss_bytes,
+    )
 
 
 def forbidden(plan: MovePlan) -> MovePlan:

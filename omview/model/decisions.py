@@ -171,14 +171,49 @@ def _of_decision(one: DecisionView, view: ClusterView, now: float) -> LogEntry:
     key = f"d{one.node}.{one.job or ''}.{round(at)}"
     if one.dest is None:
         where = f"on {source}" if one.job else f"load {fmt.load(per_core(view, one.node, one.load))}"
-        return LogEntry(key, at, fmt.ZERO, "faint", "left", name, where, one.why, False, one)
+        return LogEntry(
+            key,
+            at,
+            sign=fmt.ZERO,
+            spec="faint",
+            what="left",
+            subject=name,
+            where=where,
+            why=one.why,
+            loud=False,
+            decision=one,
+        )
     where = f"{source} → {node_name(view, one.dest)}"
     if failed(one):
-        return LogEntry(key, at, "×", "busy", "not moved", name, where, one.outcome, True, one)
+        return LogEntry(
+            key,
+            at,
+            sign="×",
+            spec="busy",
+            what="not moved",
+            subject=name,
+            where=where,
+            why=one.outcome,
+            loud=True,
+            decision=one,
+        )
     if one.rule is Rule.USHER:
-        return LogEntry(key, at, "!", "busy", "rescue", name, where, one.why, True, one)
+        return LogEntry(
+            key,
+            at,
+            sign="!",
+            spec="busy",
+            what="rescue",
+            subject=name,
+            where=where,
+            why=one.why,
+            loud=True,
+            decision=one,
+        )
     why = one.why if one.gain_s is None else f"gains {fmt.gain(one.gain_s)}"
-    return LogEntry(key, at, "»", "move", "moved", name, where, why, True, one)
+    return LogEntry(
+        key, at, sign="»", spec="move", what="moved", subject=name, where=where, why=why, loud=True, decision=one
+    )
 
 
 def _of_event(event: EventView, at: float) -> LogEntry:
@@ -186,7 +221,18 @@ def _of_event(event: EventView, at: float) -> LogEntry:
     loud = event.kind in _EVENTS
     who = event.subject if event.kind == "session" else ""
     return LogEntry(
-        f"e{event.serial}", at, sign, spec, event.kind, event.subject, "", event.text, loud, None, event, who
+        key=f"e{event.serial}",
+        at=at,
+        sign=sign,
+        spec=spec,
+        what=event.kind,
+        subject=event.subject,
+        where="",
+        why=event.text,
+        loud=loud,
+        decision=None,
+        event=event,
+        user=who,
     )
 
 

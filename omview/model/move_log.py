@@ -46,7 +46,17 @@ def explaining(move: MoveView, began: float, entries: Sequence[LogEntry], view: 
             return entry
     way = f"from {node_name(view, move.source)} to {node_name(view, move.dest)}"
     why = f"The move {way} was requested {asked_by(move)}. {fmt.with_hint(move.error, move.hint)}".strip()
-    return LogEntry(move.id, began + (move.total_s or 0.0), "", "", RESULTS[move.step], move.name, "", why, True)
+    return LogEntry(
+        key=move.id,
+        at=began + (move.total_s or 0.0),
+        sign="",
+        spec="",
+        what=RESULTS[move.step],
+        subject=move.name,
+        where="",
+        why=why,
+        loud=True,
+    )
 
 
 def asked_by(move: MoveView) -> str:

@@ -59,7 +59,7 @@ def covers(past: PastView, at: float) -> bool:
 def _node(node: NodeView, series: PastSeries | None, column: int) -> NodeView:
     """Return a node as it was in that minute.  Name and number are those of now, because they never change."""
     load = logic.at(series.loads, column) if series is not None else None
-    info = NodeInfo(node.id, node.number, node.name, (), "", 0, (), "", "")
+    info = NodeInfo(node.id, node.number, node.name, addresses=(), version="", proto=0, criu=(), kernel="", arch="")
     info = replace(info, settings=NodeSettings())
     gpu = logic.at(series.gpu_percent, column) if series is not None else None
     node = replace(node, gauges=None if gpu is None else Gauges((GpuView("all GPUs", gpu),)))
@@ -82,7 +82,15 @@ def _node(node: NodeView, series: PastSeries | None, column: int) -> NodeView:
 
 
 def _event(number: int, event: PastEvent, at: float) -> EventView:
-    return EventView(number, at - event.at, event.kind, event.subject, event.text, event.node, event.private)
+    return EventView(
+        serial=number,
+        age_s=at - event.at,
+        kind=event.kind,
+        subject=event.subject,
+        text=event.text,
+        node=event.node,
+        private=event.private,
+    )
 
 
 class PastBook(MetricHistory):

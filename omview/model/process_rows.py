@@ -194,7 +194,18 @@ def grouped(seen: Iterable[Seen], by_user: bool = False) -> dict[ProcKey, tuple[
         key = ProcKey(0, GROUP, zlib.crc32(name.encode(errors="replace")))
         users, nodes = {each.proc.user for each in some}, {each.node for each in some}
         user = users.pop() if len(users) == 1 else f"{len(users)} users"
-        empty = ProcView(key, 0, user, "", 0.0, 0, 0.0, 0, name, _busiest_names(some) if by_user else name)
+        empty = ProcView(
+            key=key,
+            ppid=0,
+            user=user,
+            state="",
+            cpu_percent=0.0,
+            rss_bytes=0,
+            cpu_time_s=0.0,
+            threads=0,
+            name=name,
+            command=_busiest_names(some) if by_user else name,
+        )
         whole = added_up(empty, [each.proc for each in some])
         found[key] = (Seen(whole, None, nodes.pop() if len(nodes) == 1 else f"{len(nodes)} nodes"), tuple(some))
     return found

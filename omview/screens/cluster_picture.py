@@ -163,14 +163,14 @@ class ClusterPicture:
             left, right = ((sheet.width - 2) * edge // len(self.grid[row]) for edge in (column, column + 1))
             card(
                 sheet,
-                2 + left,
-                top + row * (grid.height + 1),
-                right - left - 2,
-                grid.height,
-                node,
-                look,
-                most,
-                grid.width,
+                x=2 + left,
+                y=top + row * (grid.height + 1),
+                width=right - left - 2,
+                height=grid.height,
+                node=node,
+                look=look,
+                most=most,
+                narrowest=grid.width,
             )
         if above_chart:
             cluster_chart(sheet, top + grid.rows, room - grid.rows, nodes, look)
@@ -189,7 +189,9 @@ class ClusterPicture:
         first = max(0, min(index - listed // 2, len(nodes) - listed))
         display = DISPLAYS[self.display]
         scale = nice_top([display.of(node) for node in nodes], display.least)
-        node_rows.rows(sheet, top, listed + 1, nodes, look, scale, first, display)
+        node_rows.rows(
+            sheet, y=top, height=listed + 1, nodes=nodes, look=look, scale=scale, first=first, display=display
+        )
         scroll_bar(sheet, sheet.width - 1, top + 1, listed, first, len(nodes))
         self.line = top + 1 + index - first
         if detail:
@@ -236,7 +238,9 @@ class ClusterPicture:
         how = heatmap.plan(nodes, sheet.width, bottom - top, self.cell)
         self.grid = heatmap.heatmap(sheet, top, nodes, look, DISPLAYS[self.display], how)
         if how.side:
-            heatmap.census(sheet, sheet.width - how.side, top, how.side - 2, bottom - top, nodes, look)
+            heatmap.census(
+                sheet, x=sheet.width - how.side, y=top, width=how.side - 2, height=bottom - top, nodes=nodes, look=look
+            )
         detail = min(30, bottom - top - how.height - 1)
         if detail >= 8:
             below = Sheet(sheet.width - how.side - (1 if how.side else 0), detail)

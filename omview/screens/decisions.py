@@ -122,7 +122,9 @@ class DecisionScreen(FilteredScreen, LogScreen):
             text = "No decisions or events yet." if self.shown == "all" else "No entries of this kind yet."
             sheet.put(2, y, text, "muted")
             sheet.put(2, y + 1, f"Press {key_for('node.balance')} to turn on automatic balancing.", "faint")
-            spare_loads(sheet, 2, y + 3, sheet.width - 4, sheet.height - 1, look.view.nodes, look)
+            spare_loads(
+                sheet, x=2, y=y + 3, width=sheet.width - 4, bottom=sheet.height - 1, nodes=look.view.nodes, look=look
+            )
             return
         beside = sheet.width >= 130
         bottom = sheet.height - 1
@@ -132,11 +134,19 @@ class DecisionScreen(FilteredScreen, LogScreen):
         self._list(sheet, y + 1, bottom - low, width)
         entry, look = self._entries[self._at], self.with_kept_moves(look)
         if beside:
-            spare_loads(sheet, 2, y + len(self._entries) + 2, width - 4, bottom, look.view.nodes, look)
+            spare_loads(
+                sheet,
+                x=2,
+                y=y + len(self._entries) + 2,
+                width=width - 4,
+                bottom=bottom,
+                nodes=look.view.nodes,
+                look=look,
+            )
             x = width + 3
-            draw_answer(sheet, x, y, sheet.width - x - 2, bottom - y, entry, look)
+            draw_answer(sheet, x, y, width=sheet.width - x - 2, height=bottom - y, entry=entry, look=look)
         elif low:
-            draw_answer(sheet, 2, bottom - low + 1, sheet.width - 4, low - 1, entry, look)
+            draw_answer(sheet, x=2, y=bottom - low + 1, width=sheet.width - 4, height=low - 1, entry=entry, look=look)
 
     def _list(self, sheet: Sheet, y: int, bottom: int, width: int) -> None:
         room = max(1, bottom - y)

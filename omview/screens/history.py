@@ -194,8 +194,8 @@ class HistoryScreen(FilteredScreen):
         end = bottom - low - cluster - 2
         sheet.title(2, y, sheet.width - 4, "Load per core", self._times(past, cursor))
         top = y + 1
-        y = self._strips(sheet, top, end, past, columns, cursor, look)
-        y = self._cluster(sheet, y, cluster, past, columns, cursor, look)
+        y = self._strips(sheet, y=top, end=end, past=past, columns=columns, cursor=cursor, look=look)
+        y = self._cluster(sheet, y, height=cluster, past=past, columns=columns, cursor=cursor, look=look)
         self._axis(sheet, y, past, columns, cursor)
         sheet.hit(LEFT, top, self._cells(), y + 1 - top, TIME, LEFT)
         if self.marker is not None and 0 <= (marked := logic.column_of(past, self.marker)) < columns:
@@ -205,7 +205,7 @@ class HistoryScreen(FilteredScreen):
             self._ask_then(past, cursor)
             y, half = y + 2, (sheet.width - 4) // 2 if beside else sheet.width - 4
             middle = bottom if beside else y + (bottom - y) // 2
-            draw_busiest(sheet, 2, y, half - 2 * beside, middle, self.then, look)
+            draw_busiest(sheet, x=2, y=y, width=half - 2 * beside, bottom=middle, then=self.then, look=look)
             x, y = (2 + half, y) if beside else (2, middle)
             self._around(sheet, x, y, bottom, past, self.om.travel.at or look.now)
 
@@ -307,7 +307,16 @@ class HistoryScreen(FilteredScreen):
             line = y + each - 1
             sheet.put(2, line, name, "muted")
             cells = logic.stretched(values[:columns], self._cells())
-            area(sheet, LEFT, y, each, cells, nice_top(values, least), spec, pending=self._pending())
+            area(
+                sheet,
+                x=LEFT,
+                y=y,
+                height=each,
+                values=cells,
+                top=nice_top(values, least),
+                colour=spec,
+                pending=self._pending(),
+            )
             self._values(sheet, line, values, cursor, now, form)
             y += each
         return y

@@ -73,7 +73,9 @@ def draw_details(
     causes = by_cause(known.failed)
     below = 1 + (roomy + 1 + min(3 if roomy else 2, len(causes)) if causes else 0)
     if known.tasks:
-        y = _grid(sheet, y, width, max(1, sheet.height - y - below), known.tasks, queue, chosen.number)
+        y = _grid(
+            sheet, y, width, rows=max(1, sheet.height - y - below), tasks=known.tasks, queue=queue, chosen=chosen.number
+        )
     sheet.ink(0, y, _task_line(chosen, width))
     return _failures(sheet, y + 1 + roomy, width, causes, queue, chosen) if causes else y + 1
 

@@ -73,17 +73,26 @@ def draw_graph(sheet: Sheet, area: Region, life: Life, span_s: float) -> bool:
     top = nice_top([0.95 * value for value in cpu], 100.0)  # a sample is exact to a tick only
     _chart(
         sheet,
-        upper,
-        life,
-        span_s,
-        "CPU %",
-        cpu,
-        ((0, "0"), (top, f"{top:.0f}" if top < 1e4 else fmt.short_rate(top))),
-        "own",
+        area=upper,
+        life=life,
+        span_s=span_s,
+        title="CPU %",
+        values=cpu,
+        labels=((0, "0"), (top, f"{top:.0f}" if top < 1e4 else fmt.short_rate(top))),
+        colour="own",
     )
     unit = 1 << 30 if max(memory) > 800 << 20 else 1 << 20
     most = nice_top([value / unit for value in memory], 1.0) * unit
-    _chart(sheet, lower, life, span_s, "Memory", memory, ((0, "0"), (most, fmt.mem(int(most)))), "mem")
+    _chart(
+        sheet,
+        area=lower,
+        life=life,
+        span_s=span_s,
+        title="Memory",
+        values=memory,
+        labels=((0, "0"), (most, fmt.mem(int(most)))),
+        colour="mem",
+    )
     return True
 
 

@@ -326,7 +326,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
                 low = min(16, max(4, rows // 3, rows - len(lines)))
                 rows -= low
                 entry = move_log.explaining(at, look.moments.of_move(at, look.now), entries, look.view)
-                draw_answer(sheet, 2, y + rows + 1, sheet.width - 4, low - 1, entry, look)
+                draw_answer(sheet, x=2, y=y + rows + 1, width=sheet.width - 4, height=low - 1, entry=entry, look=look)
             index = lines.index(at)
             self.top = min(max(0 if at is ended[0] else self.top, index - rows + 1), index)
         self.top = max(0, min(self.top, len(lines) - rows))

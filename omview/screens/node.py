@@ -135,20 +135,28 @@ class NodeScreen(PollingScreen):
         left = sheet.width - side - 4 if wide else sheet.width - 2
         self.cursor_y = None
         if wide:
-            charts(sheet, 2, y, left - 2, bottom, node, look, self._hardware(look))
-            self._lists(sheet, sheet.width - side - 1, y, side, bottom, node, look)
+            charts(sheet, x=2, y=y, width=left - 2, bottom=bottom, node=node, look=look, hardware=self._hardware(look))
+            self._lists(sheet, x=sheet.width - side - 1, y=y, width=side, bottom=bottom, node=node, look=look)
         else:
             lines = 0 if look.past or bottom + 1 - y < TRENDS_LEAST else 3
             height = max(5, (bottom - y) * 2 // 5 - lines)
-            load_chart(sheet, 1, y, left, height, node, look)
+            load_chart(sheet, x=1, y=y, width=left, height=height, node=node, look=look)
             y += height
             if known.cores and lines:
                 hard.draw_meters(sheet, 1, y, left, known.cores)
             elif known.cores:
                 hard.draw_line(sheet, 1, y, left, known)
             y += bool(known.cores)
-            y += hard.trends(sheet, 1, y, left, lines, hard.every(node, known), node, look) if lines else 0
-            self._lists(sheet, 1, y + (sheet.height >= 30), sheet.width - 2, bottom, node, look)
+            y += (
+                hard.trends(
+                    sheet, x=1, y=y, width=left, rows=lines, figures=hard.every(node, known), node=node, look=look
+                )
+                if lines
+                else 0
+            )
+            self._lists(
+                sheet, x=1, y=y + (sheet.height >= 30), width=sheet.width - 2, bottom=bottom, node=node, look=look
+            )
         self._panes = [area.hit[1] for area in sheet.areas if area.hit[0] == "chart"]  # type: ignore[misc]  # metrics
         if self.pane not in self._panes:
             self.pane = "load"
@@ -192,7 +200,16 @@ class NodeScreen(PollingScreen):
         charted = {area.hit[1] for area in sheet.areas if area.hit[0] == "chart"}
         every = [] if self._hidden(look) else hard.every(node, self.hardware or HardwareView())
         draw_sections(
-            sheet, x, y, width, bottom, node, look, seen, job, [one for one in every if one.metric not in charted]
+            sheet,
+            x,
+            y,
+            width,
+            bottom=bottom,
+            node=node,
+            look=look,
+            seen=seen,
+            job=job,
+            figures=[one for one in every if one.metric not in charted],
         )
         self.cursor_y = next((area.y for area in sheet.areas if job and area.hit == ("job", job.id)), None)
         if self.cursor_y is not None:

@@ -65,7 +65,15 @@ def draw_sections(
         for row, line in enumerate(section.lines[first : first + rows], y + 1):
             line(sheet, x, row, width)
         y += 1 + rows + gap
-    spare_loads(sheet, x, y, width, bottom + 1, [one for one in look.view.nodes if one.number != node.number], look)
+    spare_loads(
+        sheet,
+        x,
+        y,
+        width,
+        bottom=bottom + 1,
+        nodes=[one for one in look.view.nodes if one.number != node.number],
+        look=look,
+    )
 
 
 def _share(wanted: Sequence[int], room: int, frame: int) -> list[int]:

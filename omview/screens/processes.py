@@ -213,7 +213,9 @@ class ProcessScreen(FilteredScreen):
         width = sheet.width - SIDE_WIDTH - 1 if pane else sheet.width
         hidden = self.hidden | drawing.pointless(self.list, look)
         if not full:
-            drawing.table(sheet, top, width, bottom - (5 if low else 0), self.list, look, hidden)
+            drawing.table(
+                sheet, y=top, width=width, bottom=bottom - (5 if low else 0), shown=self.list, look=look, hidden=hidden
+            )
             self.notes_corner = width, bottom - (4 if low else 0)
         self._questions.check_rows(look, column=not full and "move" not in hidden)
         seen, members = self.list.current(), self.list.members(self.list.key)
@@ -223,11 +225,13 @@ class ProcessScreen(FilteredScreen):
         plan = self._forecasts.of(seen, look, self.list.moved_at, full=self.full)
         about = details.About(seen, plan, self.list.adoptable.of(seen.proc, look.view), self.list.book.trails, tail)
         if full:
-            details.side(sheet, 2, top, sheet.width - 4, bottom - top, about, look)
+            details.side(sheet, x=2, y=top, width=sheet.width - 4, height=bottom - top, about=about, look=look)
         elif pane and members:
-            program.side(sheet, width + 1, top, SIDE_WIDTH, bottom - top, seen.proc, members)
+            program.side(
+                sheet, x=width + 1, y=top, width=SIDE_WIDTH, height=bottom - top, whole=seen.proc, members=members
+            )
         elif pane:
-            details.side(sheet, width + 1, top, SIDE_WIDTH, bottom - top, about, look)
+            details.side(sheet, x=width + 1, y=top, width=SIDE_WIDTH, height=bottom - top, about=about, look=look)
         elif low and members:
             program.below(sheet, sheet.height - 5, seen.proc, members)
         elif low:

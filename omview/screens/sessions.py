@@ -141,17 +141,32 @@ class SessionScreen(FilteredScreen, PollingScreen):
             self._below(sheet, y, below, at, every, look)
         y += below + 1
         if sheet.height >= 46:
-            y += drawing.draw_strips(sheet, 2, y, sheet.width - 4, 8, every, self.seen.events, look) + 1
+            y += (
+                drawing.draw_strips(
+                    sheet, x=2, y=y, width=sheet.width - 4, height=8, every=every, events=self.seen.events, look=look
+                )
+                + 1
+            )
         if extra and bottom - y >= 3:
-            drawing.draw_lately(sheet, 2, y, sheet.width - 4, min(bottom - y, 12), self.seen.events, look)
+            drawing.draw_lately(
+                sheet, x=2, y=y, width=sheet.width - 4, height=min(bottom - y, 12), events=self.seen.events, look=look
+            )
 
     def _below(self, sheet: Sheet, y: int, height: int, at: Path, every: tuple[Path, ...], look: DrawContext) -> None:
         if sheet.width >= 130:
             half = sheet.width // 2
-            drawing.draw_tree(sheet, 2, y, half - 4, height - 1, at.session, look)
-            drawing.draw_way(sheet, half + 2, y, sheet.width - half - 4, at, every, look)
+            drawing.draw_tree(sheet, x=2, y=y, width=half - 4, height=height - 1, one=at.session, look=look)
+            drawing.draw_way(sheet, x=half + 2, y=y, width=sheet.width - half - 4, path=at, every=every, look=look)
         else:
-            drawing.draw_tree(sheet, 2, y, sheet.width - 4, height - (1 if height > 5 else 0), at.session, look)
+            drawing.draw_tree(
+                sheet,
+                x=2,
+                y=y,
+                width=sheet.width - 4,
+                height=height - (1 if height > 5 else 0),
+                one=at.session,
+                look=look,
+            )
 
     def _list(self, sheet: Sheet, y: int, bottom: int, look: DrawContext) -> int:
         """Draw the list between two rows; return the row below."""

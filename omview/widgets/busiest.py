@@ -32,7 +32,7 @@ def draw_busiest(
     jobs = {job.id: job for job in live_jobs(look.view)}
     rows.sort(key=lambda row: -row[0].cpu_percent)
     for line, (one, node) in enumerate(rows[: bottom - y - 1], y + 1):
-        _row(sheet, x, line, width, one, node, jobs.get(one.job) if one.job else None, look)
+        _row(sheet, x, y=line, width=width, one=one, node=node, job=jobs.get(one.job) if one.job else None, look=look)
 
 
 def _row(

@@ -30,14 +30,16 @@ def card(
     sheet.clear(x, y, width, height, "surface")
     sheet.hit(x, y, width, height, "node", node.number)
     roomy = width >= ROOMY[0] and height >= ROOMY[1]
-    _title(sheet, x, y, width, node, look, roomy)
+    _title(sheet, x, y, width, node=node, look=look, roomy=roomy)
     if chosen:
         for row in range(height):
             sheet.put(x, y + row, "▌", "accent")
     if roomy:
         rows = height - 6 - min(max(3, (height - 3) // 4), most, height - 14)
         rows -= rows % 2  # 1.0 then falls on the edge of a row
-        load_graph(sheet, x + 6, y + 2, width - 6 - _FIGURES - 4, rows, node, look, axis=True)
+        load_graph(
+            sheet, x=x + 6, y=y + 2, width=width - 6 - _FIGURES - 4, height=rows, node=node, look=look, axis=True
+        )
         _figures(sheet, x + width - _FIGURES - 1, y + 2, rows, node, look)
         _shares(sheet, x + 2, y + rows + 3, width - 4, node, look)
         if _has_room_figures(node, look):
@@ -47,7 +49,7 @@ def card(
         _jobs_line(sheet, x + 2, line, width - 4, node, look)
     else:
         rows = height - 3 - min(most, (height - 6) // 2)
-        load_graph(sheet, x + 6, y + 1, width - 7, rows, node, look)
+        load_graph(sheet, x=x + 6, y=y + 1, width=width - 7, height=rows, node=node, look=look)
         line, inner = y + rows + 1, narrowest - 3
         if _has_room_figures(node, look):
             sheet.ink(x + 2, line, room(node, inner))
@@ -55,7 +57,7 @@ def card(
         sheet.fitting(x + 2, line, x + width - 1, _summary(node, look, min(_METER, inner - 6)), gap=2)
     for one in programs_on(look.view, [node])[: y + height - line - 1]:
         line += 1
-        program_line(sheet, x + 2, line, min(width - 4, 100), one, look.view, node.number)
+        program_line(sheet, x=x + 2, y=line, width=min(width - 4, 100), one=one, view=look.view, here=node.number)
 
 
 def _has_room_figures(node: NodeView, look: DrawContext) -> bool:

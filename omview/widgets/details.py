@@ -86,9 +86,9 @@ def side(sheet: Sheet, x: int, y: int, width: int, height: int, about: About, lo
     line = _trail(sheet, left, line, inner, height, trails.columns(seen.proc, inner - 10, look.now)) + 1
     line = _answer(sheet, left, line, inner, bottom, about)
     if seen.job is None or seen.job.doubt is None:
-        line = _targets(sheet, left, line, inner, bottom, look, plan)
+        line = _targets(sheet, x=left, y=line, width=inner, bottom=bottom, look=look, plan=plan)
     if seen.job is not None:
-        line = _moves(sheet, left, line, inner, bottom, seen, look)
+        line = _moves(sheet, x=left, y=line, width=inner, bottom=bottom, seen=seen, look=look)
     if about.output and line + 1 < bottom:
         sheet.title(left, line, inner, "Output", [(key_for("job.output"), "accent b"), (" all", "muted")])
         for row, text in enumerate(about.output[line + 1 - bottom :], line + 1):
@@ -105,7 +105,7 @@ def _trail(sheet: Sheet, x: int, y: int, width: int, height: int, values: Sequen
     if rows > 1:
         sheet.right(x + 8, y + 1, [(f"{top:.0f}%", "faint")])
         sheet.right(x + 8, y + rows - 1, [("0", "faint")])
-    area(sheet, x + 10, y, rows, values, top, "calm")
+    area(sheet, x=x + 10, y=y, height=rows, values=values, top=top, colour="calm")
     return y + rows
 
 
@@ -236,7 +236,7 @@ def _targets(
         if not target.ok:
             sheet.put(x + 10, y, fmt.cut(target.reason, width - 10), "muted")
             continue
-        gain_bar(sheet, x + 10, y, 14, target.load_now, target.load_with, scale)
+        gain_bar(sheet, x=x + 10, y=y, width=14, now=target.load_now, with_it=target.load_with, scale=scale)
         sheet.ink(
             x + 26,
             y,
@@ -249,7 +249,7 @@ def _targets(
         best = target.best
         if best:
             sheet.put(x + 39, y, "best", "accent")
-    return _obstacles(sheet, x, y + 2, width, bottom, targets, look)
+    return _obstacles(sheet, x, y=y + 2, width=width, bottom=bottom, targets=targets, look=look)
 
 
 def _obstacles(

@@ -63,13 +63,18 @@ def _parts(sheet: Sheet, x: int, width: int, entry: LogEntry, look: DrawContext)
         most = len(one.considered) + 2
         parts.append(
             ExplanationSection(
-                min(most, 5), most, lambda y, rows: _draw_considered(sheet, x, y, width, rows, one, look), 2
+                min(most, 5),
+                most,
+                lambda y, rows: _draw_considered(sheet, x, y, width, rows=rows, one=one, look=look),
+                2,
             )
         )
     if one is not None and one.weighed:
         most = len(one.weighed) + 2
         parts.append(
-            ExplanationSection(min(most, 4), most, lambda y, rows: _weighed(sheet, x, y, width, rows, one, look), 1)
+            ExplanationSection(
+                min(most, 4), most, lambda y, rows: _weighed(sheet, x, y, width, rows=rows, one=one, look=look), 1
+            )
         )
     if move is not None and move.total_s is not None:
         parts.append(ExplanationSection(4, 4, lambda y, rows: _draw_outcome(sheet, x, y, width, move), 0))
@@ -78,7 +83,10 @@ def _parts(sheet: Sheet, x: int, width: int, entry: LogEntry, look: DrawContext)
         rows = CHART_ROWS + 2
         parts.append(
             ExplanationSection(
-                rows, 3 * rows, lambda y, rows: _draw_around(sheet, x, y, width, rows - 2, around, look), 4
+                rows,
+                3 * rows,
+                lambda y, rows: _draw_around(sheet, x, y, width, rows=rows - 2, around=around, look=look),
+                4,
             )
         )
     if one is not None and one.job is not None:
@@ -98,7 +106,7 @@ def _draw_considered(sheet: Sheet, x: int, y: int, width: int, rows: int, one: D
     loads = [per_core(look.view, seen.node, seen.load_with or seen.load) for seen in one.considered]
     top = nice_top([*loads, per_core(look.view, one.node, one.load)], 2.5)
     for row, seen in enumerate(one.considered[:shown], y + 2):
-        _node(sheet, x, row, width, seen, top, look)
+        _node(sheet, x, y=row, width=width, seen=seen, top=top, look=look)
 
 
 def _node(sheet: Sheet, x: int, y: int, width: int, seen: Considered, top: float, look: DrawContext) -> None:
@@ -108,7 +116,7 @@ def _node(sheet: Sheet, x: int, y: int, width: int, seen: Considered, top: float
     load = x + 14 + BAR + 1
     sheet.put(x, y, sign, spec)
     sheet.put(x + 2, y, fmt.cut_middle(node_name(look.view, seen.node), 11), "text b" if sign == "✓" else "text")
-    gain_bar(sheet, x + 14, y, BAR, then, with_it, top)
+    gain_bar(sheet, x=x + 14, y=y, width=BAR, now=then, with_it=with_it, scale=top)
     sheet.right(load + 4, y, [(fmt.load(then), "muted")])
     if seen.load_with is not None:
         sheet.ink(load + 4, y, [(" → ", "muted"), (fmt.load(with_it), "text b" if sign == "✓" else "text")])
@@ -129,7 +137,7 @@ def _weighed(sheet: Sheet, x: int, y: int, width: int, rows: int, one: DecisionV
     shown = _fitting(sheet, x, y + rows - 1, len(one.weighed), rows - 2)
     names = {job.id: job_label(job) for job in look.view.jobs}  # a balancer may not know those of guests
     for row, job in enumerate(one.weighed[:shown], y + 2):
-        _job(sheet, x, row, width, job, one, names.get(job.job, job.name))
+        _job(sheet, x, y=row, width=width, job=job, one=one, name=names.get(job.job, job.name))
 
 
 def _job(sheet: Sheet, x: int, y: int, width: int, job: Weighed, one: DecisionView, name: str) -> None:

@@ -43,7 +43,15 @@ def draw_past(sheet: Sheet, x: int, y: int, width: int, most: int, view: Hardwar
         size = (width + 3) // beside
         for core, share in enumerate(view.cores):
             row, column = divmod(core, beside)
-            _line(sheet, x + column * size, y + row, size - 3, core, share, [step[core] for step in past])
+            _line(
+                sheet,
+                x=x + column * size,
+                y=y + row,
+                width=size - 3,
+                core=core,
+                share=share,
+                past=[step[core] for step in past],
+            )
         return
     sheet.right(x + _AXIS - 1, y, [("now", "faint")])
     _strip(sheet, x + _AXIS, y, width - _AXIS, view.cores)

@@ -73,7 +73,9 @@ def heatmap(
         for row, (label, some) in enumerate(seen, y + 1):
             sheet.put(2, row, label, "muted")
             for column, node in enumerate(some):
-                _cell(sheet, 2 + LEFT + column * how.size, row, how.size, node, look, display)
+                _cell(
+                    sheet, x=2 + LEFT + column * how.size, y=row, size=how.size, node=node, look=look, display=display
+                )
     return [[node.number for node in some] for _, some in rows]
 
 

@@ -45,7 +45,7 @@ def load_chart(sheet: Sheet, x: int, y: int, width: int, height: int, node: Node
                 ("   mem ", "muted"),
                 *memory(node.sample.mem_used_bytes, node.sample.mem_total_bytes, look),
             ]
-    pane(sheet, x, y, width, height, "Load per core", head, "load", look)
+    pane(sheet, x, y, width, height=height, title="Load per core", head=head, metric="load", look=look)
     values = _values(node, "load", width, look)
     rows = rows_of(height - 1)
     top = load_scale(values, rows, look)
@@ -73,7 +73,7 @@ def spare_loads(
     for node in nodes:
         load = fmt.load(None if node.state is NodeState.LOST else node.sample.load)
         sheet.title(x, y, width, fmt.cut_middle(node.name, 30), [("load per core ", "muted"), (load, "text b")])
-        load_graph(sheet, x + 5, y + 1, width - 5, rows, node, look)
+        load_graph(sheet, x=x + 5, y=y + 1, width=width - 5, height=rows, node=node, look=look)
         y += rows + 2
 
 
@@ -103,17 +103,27 @@ def charts(
     known = hardware or HardwareView()
     disks = known.disk_read_bps is not None and room >= 36
     height = room if room < 22 else max(10, room * (4 if disks or known.cores else 5) // 10)
-    load_chart(sheet, x, y, width, height, node, look)
+    load_chart(sheet, x, y, width, height=height, node=node, look=look)
     y += height + 1
     rows = hard.core_rows(len(known.cores), width, _CORE_ROWS) if known.cores else 0
     if rows and bottom - y - rows >= 2 * _LEAST + 3:
         minutes = max(1, round(len(known.past) * known.past_step_s / 60))
-        pane(sheet, x, y, width, rows + 1, "Cores", [(f"busy, last {minutes} min", "muted")], "cores", look)
+        pane(
+            sheet,
+            x,
+            y,
+            width,
+            height=rows + 1,
+            title="Cores",
+            head=[(f"busy, last {minutes} min", "muted")],
+            metric="cores",
+            look=look,
+        )
         hard.draw_past(sheet, x, y + 1, width, _CORE_ROWS, known)
         y += rows + 2
     figures = [] if look.past else hard.more(node, known)
     if figures and (bottom - y - 3) // (3 if disks else 2) >= _LEAST:
-        y += hard.trends(sheet, x, y, width, 1, figures, node, look) + 1
+        y += hard.trends(sheet, x, y, width, rows=1, figures=figures, node=node, look=look) + 1
     pair = (bottom - y - 1) // (3 if disks else 2)
     if pair < _LEAST:
         return
@@ -123,17 +133,28 @@ def charts(
     used = memory(sample.mem_used_bytes, sample.mem_total_bytes, look)
     total = float(sample.mem_total_bytes) or 1.0
     top = "100%" if look.past else fmt.gib(int(total))
-    _small(sheet, x, y, half, pair, ("CPU", share, "cpu", 100.0, "100%", "calm"), node, look)
-    _small(sheet, x + half + 3, y, half, pair, ("Memory", used, "mem", total, top, "mem"), node, look)
+    _small(
+        sheet, x, y, width=half, height=pair, what=("CPU", share, "cpu", 100.0, "100%", "calm"), node=node, look=look
+    )
+    _small(
+        sheet,
+        x=x + half + 3,
+        y=y,
+        width=half,
+        height=pair,
+        what=("Memory", used, "mem", total, top, "mem"),
+        node=node,
+        look=look,
+    )
     y += pair + 1
     network: Rates = (("Network in", "in", sample.net_in_bps), ("Network out", "out", sample.net_out_bps))
     if disks:
-        _rates(sheet, x, y, half, pair, network, node, look)
+        _rates(sheet, x, y, half, height=pair, pair=network, node=node, look=look)
         y += pair + 1
         disk: Rates = (("Disk read", "read", known.disk_read_bps), ("Disk written", "written", known.disk_written_bps))
-        _rates(sheet, x, y, half, bottom - y, disk, node, look)
+        _rates(sheet, x, y, half, height=bottom - y, pair=disk, node=node, look=look)
     else:
-        _rates(sheet, x, y, half, bottom - y, network, node, look)
+        _rates(sheet, x, y, half, height=bottom - y, pair=network, node=node, look=look)
 
 
 def _rates(
@@ -154,13 +175,13 @@ def _rates(
         at = x + index * (half + 3)
         _small(
             sheet,
-            at,
-            y,
-            half,
-            height,
-            (name, head, metric, most, fmt.short_rate(most), "mem" if index == 0 else "guest"),
-            node,
-            look,
+            x=at,
+            y=y,
+            width=half,
+            height=height,
+            what=(name, head, metric, most, fmt.short_rate(most), "mem" if index == 0 else "guest"),
+            node=node,
+            look=look,
         )
 
 
@@ -175,7 +196,7 @@ def _small(
     look: DrawContext,
 ) -> None:
     title, head, metric, top, label, colour = what
-    pane(sheet, x, y, width, height, title, head, metric, look)
+    pane(sheet, x, y, width, height=height, title=title, head=head, metric=metric, look=look)
     values = _values(node, metric, width, look)
     axes = Axes(((0.0, "0"), (top, label)), (f"{fmt.age(look.axis_s)} ago", look.when) if height > _LEAST + 2 else ())
     rows = area_chart(sheet, Region(x, y + 1, width, height - 1), values, axes, colour)

@@ -98,7 +98,19 @@ def _plan(width: int, nodes: list[NodeView]) -> _Plan:
     for head, size, value in extra:
         placed.append((head, at + size, value))
         at += size + 2
-    return _Plan(6, bar, load, trend_at, trend_width, cpu, mem, mem_bar, jobs, tuple(placed), bar_width)
+    return _Plan(
+        name=6,
+        bar=bar,
+        load=load,
+        trend=trend_at,
+        trend_width=trend_width,
+        cpu=cpu,
+        mem=mem,
+        mem_bar=mem_bar,
+        jobs=jobs,
+        extra=tuple(placed),
+        bar_width=bar_width,
+    )
 
 
 def rows(
@@ -115,7 +127,7 @@ def rows(
     plan = _plan(sheet.width, nodes)
     _heads(sheet, y, plan, display, look)
     for index, node in enumerate(nodes[first : first + height - 1]):
-        _row(sheet, y + 1 + index, node, look, plan, scale, display)
+        _row(sheet, y=y + 1 + index, node=node, look=look, plan=plan, scale=scale, display=display)
 
 
 def _heads(sheet: Sheet, y: int, plan: _Plan, display: Display, look: DrawContext) -> None:
@@ -215,7 +227,7 @@ def detail(sheet: Sheet, y: int, height: int, node: NodeView, look: DrawContext)
     for part in reversed(machine(node, look)[1:]):
         if at + sum(len(text) for text, _ in part) <= width - 1:
             at = sheet.ink(at, y, part) + 2
-    load_graph(sheet, 5, y + 1, split - 6, height - 2, node, look, axis=True)
+    load_graph(sheet, x=5, y=y + 1, width=split - 6, height=height - 2, node=node, look=look, axis=True)
     line = y + 1
     if node.state is NodeState.LOST and not look.past:
         line = sheet.paragraph(side, line, lost_words(node, look), width - side - 2, 5, "bad") + 1
@@ -240,7 +252,7 @@ def _busiest(sheet: Sheet, x: int, y: int, width: int, bottom: int, look: DrawCo
     if not found:
         sheet.put(x, y + 1, "Past jobs are not recorded." if look.past else "No jobs yet.", "faint")
     for row, one in enumerate(found[: bottom - y - 1], y + 1):
-        program_line(sheet, x, row, width, one, look.view, here)
+        program_line(sheet, x, y=row, width=width, one=one, view=look.view, here=here)
 
 
 def lost_words(node: NodeView, look: DrawContext) -> str:

@@ -36,10 +36,19 @@ def plan(width: int) -> ColumnEdges:
     """Return the layout of the session table for this width."""
     if width >= 130:
         path = min(60, width - 108)
-        return ColumnEdges(path + 3, path + 13, path + 29, path + 39, path + 46, path + 54, path + 63, path + 65)
+        return ColumnEdges(
+            node=path + 3,
+            tty=path + 13,
+            since=path + 29,
+            idle=path + 39,
+            cpu=path + 46,
+            mem=path + 54,
+            movable=path + 63,
+            front=path + 65,
+        )
     if width >= 100:
-        return ColumnEdges(-1, 38, 54, 64, 71, 78, -1, 80)
-    return ColumnEdges(-1, 29, -1, 46, 51, 58, -1, 60)
+        return ColumnEdges(node=-1, tty=38, since=54, idle=64, cpu=71, mem=78, movable=-1, front=80)
+    return ColumnEdges(node=-1, tty=29, since=-1, idle=46, cpu=51, mem=58, movable=-1, front=60)
 
 
 def draw_head(sheet: Sheet, y: int, columns: ColumnEdges, by: str) -> None:

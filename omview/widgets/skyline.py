@@ -32,10 +32,10 @@ def skyline(sheet: Sheet, y: int, height: int, nodes: Sequence[NodeView], look: 
     drawn: list[float | None] = []
     for value in values:
         drawn += [display.drawn(value or 0.0)] * 2 + [0.0]
-    area(sheet, LEFT, y + 1, rows, drawn, scale, display.colour)
+    area(sheet, x=LEFT, y=y + 1, height=rows, values=drawn, top=scale, colour=display.colour)
     _scale(sheet, y + 1, rows, scale, display, top)
     for index, (node, value) in enumerate(zip(nodes, values, strict=True)):
-        _foot(sheet, LEFT + index * EACH, y + 1, rows, node, value, look)
+        _foot(sheet, x=LEFT + index * EACH, y=y + 1, rows=rows, node=node, value=value, look=look)
     sheet.put(2, y + 2 + rows, "jobs", "faint")
     sheet.put(2, y + 3 + rows, "guest", "faint")
     if names:

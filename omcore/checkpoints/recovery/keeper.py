@@ -142,7 +142,7 @@ class Keeper:
         if not trusted(self._jobs, asker, about.uid):  # the reasons name its files
             kept = tuple(replace(one, why_not=one.why_not and "the reason is shown at its home") for one in kept)
         holds = job in self.claiming or holds_copy(self._jobs.copies.get(job))
-        return Standing(job, note.generation, note.home, about.name, kept, note.status, holds)
+        return Standing(job, note.generation, note.home, about.name, kept=kept, status=note.status, holds=holds)
 
     def workers(self) -> list[NodeId]:
         """Return the nodes that could run a job, this one first."""

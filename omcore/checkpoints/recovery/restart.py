@@ -378,7 +378,19 @@ class Restarter:
         home.continue_input(mark, forget=no_input)
         job.rewind_clock(serial)
         home.reopen(
-            Journal(home.id, epoch.generation, node, epoch, 0, book.token, None, left, epoch, None, book.before)
+            Journal(
+                job=home.id,
+                generation=epoch.generation,
+                owner=node,
+                epoch=epoch,
+                last=0,
+                token=book.token,
+                move=None,
+                leftovers=left,
+                out_floor=epoch,
+                end=None,
+                before=book.before,
+            )
         )
 
     async def _go(self, job: Protected, node: NodeId, session: str, table: PlaceTable | None) -> str:

@@ -172,7 +172,15 @@ class Restorer:
             raise Refused(f"{here} no longer waits for that restart.", "Try again.")
         del self._sessions[order.session]
         epoch = Epoch(by.generation, 1)
-        record = Record(by.job, CopyState.RUNNING, epoch, home, by.generation, by.token, epoch)
+        record = Record(
+            job=by.job,
+            state=CopyState.RUNNING,
+            epoch=epoch,
+            authority=home,
+            generation=by.generation,
+            token=by.token,
+            pod=epoch,
+        )
         outcome, failed = rollback.Outcome(), self._keeper.prospects.failed
         failed.pop((by.job, session.manifest.serial), None)
         try:

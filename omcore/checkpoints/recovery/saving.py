@@ -163,7 +163,9 @@ class Saver:
         serial = order.by.generation, order.number
         own = images._replace(fd=os.dup(images.fd))  # the freeze may outlive this call
         # Not one of the engine's tasks: shutdown must wait for it, or the job would stay stopped.
-        freezing = copy.checkpoint = asyncio.create_task(self._freeze(copy, pod, tcp, saving, own, owner, serial))
+        freezing = copy.checkpoint = asyncio.create_task(
+            self._freeze(copy, pod, tcp, saving, images=own, owner=owner, serial=serial)
+        )
         freezing.add_done_callback(lambda _: os.close(own.fd))
         cut = await asyncio.shield(freezing)
         if not over_home and await needs_home(self._jobs, job):

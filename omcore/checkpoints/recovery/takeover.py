@@ -111,7 +111,16 @@ class KeeperTakeover:
         before = () if last.home == context.me else (last.home,)
         depose = tuple(Leftover(Epoch(generation, 0), node, Duty.DEPOSE) for node in before)
         end = End(How.LOST, text=f"the user confirmed that {context.cluster.name(last.home)} is off")
-        journal = Journal(meta.id, generation, context.me, Epoch(generation, 1), 0, token, None, depose)
+        journal = Journal(
+            job=meta.id,
+            generation=generation,
+            owner=context.me,
+            epoch=Epoch(generation, 1),
+            last=0,
+            token=token,
+            move=None,
+            leftovers=depose,
+        )
         self._keeper.write(meta.id, Note(token, generation, context.me))
         if (old := jobs.homes.pop(meta.id, None)) is not None:  # this node was its home once
             old.close()

@@ -80,7 +80,16 @@ def write_down(jobs: Jobs, saved: SavedPart, record: Record, of: Meta, images: P
     """Register a resumed part at this home, with its pending output and signals, as `launching`; raises OSError."""
     about = checked_about(unpack(saved.about, About))
     name = f"{of.name}/{saved.deputy}"
-    meta = Meta(record.job, name, about.command, of.user, of.uid, about.cwd, time.time() - about.age_s, about.tty)
+    meta = Meta(
+        id=record.job,
+        name=name,
+        command=about.command,
+        user=of.user,
+        uid=of.uid,
+        cwd=about.cwd,
+        started=time.time() - about.age_s,
+        tty=about.tty,
+    )
     meta = replace(meta, locked=about.locked, ties=replace(of.ties, lazy=False), files=of.files, wishes=of.wishes)
     meta = replace(meta, part_of=of.id, deputy=saved.deputy, known_as=saved.known_as, began=saved.output_starts)
     jobs.homes_store.save(meta, True)

@@ -229,7 +229,16 @@ class FileSaver:
         for number, part in enumerate(others, 1):
             await asyncio.to_thread(parts.check_files, part.pod.root_pid, part.private, images_of(images, number))
         private = {part.pod.root_pid: part.private for part in others}
-        saving = open_files.Saving(job.pod.root_pid, job.apart, most, True, since, True, private, with_tmp=True)
+        saving = open_files.Saving(
+            pid=job.pod.root_pid,
+            apart=job.apart,
+            most_bytes=most,
+            own_root=True,
+            since_ns=since,
+            unlimited=True,
+            parts=private,
+            with_tmp=True,
+        )
         with workspace.opened(images) as fd:
             found = await asyncio.to_thread(open_files.save, saving, fd)
         await asyncio.to_thread(image_files.let_grow, images, (*found.saved, *found.inputs))  # for the trial

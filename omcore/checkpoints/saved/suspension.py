@@ -158,7 +158,15 @@ class Suspensions:
             self._jobs.events.dropped(home.id)
         book = home.machine.book
         epoch = Epoch(book.generation + 1, 1)
-        record = Record(home.id, CopyState.RUNNING, epoch, self._context.me, epoch.generation, book.token, epoch)
+        record = Record(
+            job=home.id,
+            state=CopyState.RUNNING,
+            epoch=epoch,
+            authority=self._context.me,
+            generation=epoch.generation,
+            token=book.token,
+            pod=epoch,
+        )
         return replace(record, before=book.before)
 
     async def _reopen(self, home: HomeJob, record: Record, label: Label) -> None:

@@ -144,7 +144,13 @@ class Joining:
         try:
             question = decode_join(packet.data)
             answer = handle_join(
-                state.roster, state.invites, state.cluster_key(), context.me, packet.sender, question, time.time()
+                state.roster,
+                state.invites,
+                cluster_key=state.cluster_key(),
+                me=context.me,
+                invitation=packet.sender,
+                join=question,
+                now=time.time(),
             )
         except (RemoteProtocolError, OSError) as error:  # a full disk: the invitation cannot be bound
             log.warning("join refused address=%s error=%s", packet.address, error)
@@ -164,7 +170,9 @@ class Joining:
         try:
             await self._keyholder.admit(need.node, need.role)
             now = time.time()
-            again = handle_join(state.roster, state.invites, None, me, packet.sender, question, now)
+            again = handle_join(
+                state.roster, state.invites, cluster_key=None, me=me, invitation=packet.sender, join=question, now=now
+            )
             if not isinstance(again, NeedsKeyholder):
                 answer = again
         except OmError as error:

@@ -156,11 +156,11 @@ class RosterFreshness:
         head = Head(
             roster.cluster,
             roster.epoch,
-            not roster.open,
-            roster.max_serial,
-            len(roster),
-            roster.digest(),
-            int(time.time()),
+            closed=not roster.open,
+            serial=roster.max_serial,
+            count=len(roster),
+            digest=roster.digest(),
+            time=int(time.time()),
         )
         self._head = sign_head(key, head)
 

@@ -236,7 +236,15 @@ class Dials:
         dealer.setsockopt(zmq.ROUTING_ID, TWO_WAY + secrets.token_bytes(16))
         monitor = watch(self._context, dealer)
         keys, source = (self.key.id, key), source_of(address)
-        dial = Dial(dealer, monitor, monitor.fileno(), self._clock(), address, keys, source)
+        dial = Dial(
+            socket=dealer,
+            monitor=monitor,
+            fd=monitor.fileno(),
+            since=self._clock(),
+            address=address,
+            keys=keys,
+            source=source,
+        )
         try:
             dealer.connect(endpoint(address))
         except zmq.ZMQError:

@@ -67,7 +67,14 @@ class ZmqTransport:
         self._context = new_context()
         self._tally = Tally()
         self._dials = Dials(
-            self._context, key, self.stats, self._tally, clock, rng or random.Random(), self.send, self._readable
+            self._context,
+            key,
+            self.stats,
+            self._tally,
+            clock=clock,
+            rng=rng or random.Random(),
+            send=self.send,
+            wake=self._readable,
         )
         self._inbound = Inbound()
         self._zap = Zap(self._context, self.stats)

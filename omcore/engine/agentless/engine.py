@@ -125,7 +125,17 @@ class AgentlessEngine:
         warning = f"view only, by plain ssh; so that programs can move: {self._add_command()}"
         now = time.monotonic()
         events = tuple(EventView(serial, now - at, kind, name, text) for serial, at, kind, name, text in self._events)
-        return ClusterView(NodeId(""), 0, "", "agentless", nodes, (), (), events, warnings=(warning,))
+        return ClusterView(
+            me=NodeId(""),
+            number=0,
+            cluster="",
+            engine="agentless",
+            nodes=nodes,
+            jobs=(),
+            moves=(),
+            events=events,
+            warnings=(warning,),
+        )
 
     async def _lists(self, channel: Channel, numbers: tuple[int, ...]) -> None:
         await self._await_first_answers()

@@ -122,14 +122,14 @@ class WatchedMachine:
         key = NodeId(self.host)
         info = NodeInfo(key, self.number, self.name, addresses=there, kernel=kernel, arch=arch)
         return NodeView(
-            key,
-            self.number,
-            self.name,
-            state,
-            False,
-            age_s,
-            self._sample,
-            info,
+            id=key,
+            number=self.number,
+            name=self.name,
+            state=state,
+            me=False,
+            age_s=age_s,
+            sample=self._sample,
+            info=info,
             can_guest=False,
             why_not=why,
             view_only=True,

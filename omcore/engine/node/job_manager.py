@@ -165,15 +165,15 @@ class JobManager:
         self.holder = GuestLeases(jobs, self._old_copies.end)
         self.recovery.keeper.on_old_copy = lambda copy: self._old_copies.report(self.holder.withdraw(copy.id), copy)
         self.at_home = AtHome(
-            jobs,
-            self.job_settings,
-            self.networks,
-            self.migrator,
-            self.resolver,
-            self.takeovers,
-            self.parting,
-            self.suspensions,
-            self.queue.obey,
+            jobs=jobs,
+            settings=self.job_settings,
+            networks=self.networks,
+            migrator=self.migrator,
+            resolver=self.resolver,
+            takeovers=self.takeovers,
+            parts=self.parting,
+            suspensions=self.suspensions,
+            queued=self.queue.obey,
         )
         jobs.components = Components(
             job_settings=self.job_settings,

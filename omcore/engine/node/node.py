@@ -207,35 +207,55 @@ class Node:
         self.peers = Peers(context, transport, guard, finder, listening)
         self.roster_freshness = RosterFreshness(context, guard, news, greeting)
         self.cluster_key = ClusterKeyRotation(context, signers, news)
-        self.node_key = NodeKeyRenewal(context, transport, listening, signers, news, greeting, self.numbered)
+        self.node_key = NodeKeyRenewal(
+            context, transport, listening, signers, news=news, greeting=greeting, numbered=self.numbered
+        )
         self.membership = Membership(
             context,
             listening,
             self.peers,
             greeting,
-            news,
-            self.roster_freshness,
-            self.node_key,
-            self.numbered,
-            self.heard_of_me,
+            news=news,
+            freshness=self.roster_freshness,
+            node_key=self.node_key,
+            numbered=self.numbered,
+            heard_of_me=self.heard_of_me,
         )
         self.keyholder = ClusterSigner(
             context,
             guard,
             signers,
             news,
-            self.roster_freshness,
-            self.node_key,
-            self.cluster_key,
+            freshness=self.roster_freshness,
+            node_key=self.node_key,
+            cluster_key=self.cluster_key,
             counts=lambda: self.jobs.jobs.counts(),
             restart=self.restart,
         )
         self.node_settings = NodeSettingsStore(context, greeting, self.numbered)
         joined = self.node_settings.joined
         self.joining = Joining(
-            context, transport, listening, finder, signers, news, greeting, self.keyholder, self.restart, joined
+            context,
+            transport,
+            listening,
+            finder,
+            signers=signers,
+            news=news,
+            greeting=greeting,
+            keyholder=self.keyholder,
+            restart=self.restart,
+            joined=joined,
         )
-        self.ssh_join = SshJoin(context, listening, signers, news, greeting, self.keyholder, self.restart, joined)
+        self.ssh_join = SshJoin(
+            context,
+            listening,
+            signers,
+            news,
+            greeting=greeting,
+            keyholder=self.keyholder,
+            restart=self.restart,
+            joined=joined,
+        )
         self.pass_renewal = PassRenewal(context, signers, news)
         self.address_lookup = AddressLookup(context)
 
@@ -250,9 +270,9 @@ class Node:
             jobs.jobs,
             jobs.home_files,
             jobs.takeovers,
-            jobs.at_home,
-            self.overview,
-            self.node_settings,
+            at_home=jobs.at_home,
+            overview=self.overview,
+            settings=self.node_settings,
             recovery=jobs.recovery,
         )
         self.sessions = Sessions(context, self.permissions, self.overview, jobs.deputies, jobs.adopting)
@@ -455,7 +475,17 @@ class Node:
         await asyncio.to_thread(audit.rights, config)
         gossip = self._new_gossip(info.number)
         receipts = await asyncio.to_thread(Receipts, places.runtime / "receipts", self._answer)
-        context = Context(self.kind, config, places, state, cluster, gossip, audit, self._post, receipts.answer)
+        context = Context(
+            self.kind,
+            config,
+            paths=places,
+            state=state,
+            cluster=cluster,
+            gossip=gossip,
+            audit=audit,
+            post=self._post,
+            answer=receipts.answer,
+        )
         if self.criu is None:
             context.warnings = (NO_CRIU,)
         if config.name not in ("", info.name):
@@ -743,13 +773,15 @@ class Node:
         gpus |= {number: sample.gpu.busy_percent for number, _, sample, _ in board if sample and sample.gpu}
         figures = [
             Figures(
-                number,
-                sample.load if sample and state is not NodeState.LOST else None,
-                sample.cpu_percent if sample else 0.0,
-                100.0 * sample.mem_used_bytes / sample.mem_total_bytes if sample and sample.mem_total_bytes else 0.0,
-                sample.jobs_here if sample else 0,
-                sample.jobs_guest if sample else 0,
-                gpus.get(number) if state is not NodeState.LOST else None,
+                node=number,
+                load=sample.load if sample and state is not NodeState.LOST else None,
+                cpu_percent=sample.cpu_percent if sample else 0.0,
+                mem_percent=100.0 * sample.mem_used_bytes / sample.mem_total_bytes
+                if sample and sample.mem_total_bytes
+                else 0.0,
+                jobs=sample.jobs_here if sample else 0,
+                guests=sample.jobs_guest if sample else 0,
+                gpu_percent=gpus.get(number) if state is not NodeState.LOST else None,
             )
             for number, state, sample, _ in board
         ]

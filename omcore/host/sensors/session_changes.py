@@ -28,7 +28,15 @@ class SessionChange(msgspec.Struct, frozen=True):
     def event(self, node: int, now: float) -> SessionEvent:
         """Return the entry for the list of logins and logouts."""
         view = self.view
-        return SessionEvent(node, now - self.at, view.user, view.tty, self.origin, self.opened, self.lasted_s)
+        return SessionEvent(
+            node=node,
+            age_s=now - self.at,
+            user=view.user,
+            tty=view.tty,
+            origin=self.origin,
+            opened=self.opened,
+            lasted_s=self.lasted_s,
+        )
 
     def words(self) -> str:
         """Return the event text, which follows the user's name."""

@@ -19,7 +19,18 @@ def unreadable_jobs(store: HomeStore) -> Iterator[JobView]:
             meta = store.meta(job)
             name, command, user = (meta.name, meta.command, meta.user) if meta else (job[:8], (), "")
             note = f"unreadable: its {fault}. It may still run. To forget it and its output, delete {folder}"
-            yield JobView(job, name, command, user, 0, 0, 0, JobState.LOST, note=note, movable=Movable.NO)
+            yield JobView(
+                id=job,
+                name=name,
+                command=command,
+                user=user,
+                home=0,
+                node=0,
+                pid=0,
+                state=JobState.LOST,
+                note=note,
+                movable=Movable.NO,
+            )
 
 
 def _fault(store: HomeStore, folder: Path) -> str:

@@ -445,7 +445,18 @@ class LocalCopy:
         """Report a move's progress to the job's home."""
         home = self.home()
         if home is not None:
-            self._context.post(home, Progressed(self.id, epoch[0], epoch[1], step.value, done, total, frozen_s))
+            self._context.post(
+                home,
+                Progressed(
+                    job=self.id,
+                    generation=epoch[0],
+                    epoch=epoch[1],
+                    step=step.value,
+                    done=done,
+                    total=total,
+                    frozen_s=frozen_s,
+                ),
+            )
 
     def shipped_bytes(self, done: int, total: int) -> None:
         """Tell home how much of the images has been sent."""

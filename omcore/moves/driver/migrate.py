@@ -215,7 +215,21 @@ class Migrator:
         if fatal is not None:
             reason, hint = fatal.text, fatal.hint
         others = self._others()
-        return forecast(view, source, examined, here, at_home, reason, hint, checks, size, learned, others, lazy, ahead)
+        return forecast(
+            view,
+            source=source,
+            examined=examined,
+            here=here,
+            home=at_home,
+            reason=reason,
+            hint=hint,
+            checks=checks,
+            files_bytes=size,
+            learned=learned,
+            moves=others,
+            lazy=lazy,
+            ahead=ahead,
+        )
 
     async def migrate(
         self, request: Migrate, by: str, max_freeze_s: float = 0.0, tries: int = MOST_TRIES
@@ -260,7 +274,16 @@ class Migrator:
         most_s = min(max_freeze_s, MOST_FREEZE_S) or None
         self._tickets += 1
         source, started = home.runner, self._context.now()
-        progress = MoveProgress(str(self._tickets), job, home.meta.name, home.meta.user, source, dest, by, started)
+        progress = MoveProgress(
+            ticket=str(self._tickets),
+            job=job,
+            name=home.meta.name,
+            user=home.meta.user,
+            source=source,
+            dest=dest,
+            by=by,
+            started=started,
+        )
         self._tracks.add(progress)
         self._context.changed()
         provided, name = Provided(), self._context.cluster.name

@@ -40,9 +40,9 @@ class MoveTimes(msgspec.Struct, frozen=True):
             examined.tasks,
             self.files_bytes,
             self.crowd,
-            self.terms.lazy,
-            ahead,
-            extra_s(examined),
+            lazy=self.terms.lazy,
+            ahead=ahead,
+            extra=extra_s(examined),
         )
 
     def seconds(self, ahead: Outlook = PLAIN) -> tuple[float, float]:

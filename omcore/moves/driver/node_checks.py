@@ -158,10 +158,10 @@ class NodeChecks:
             network.address,
             files,
             terms.lazy,
-            route.source,
-            route.places,
-            network.at_home,
-            examined.streamed_bytes,
+            source=route.source,
+            places=route.places,
+            home_net=network.at_home,
+            streamed_bytes=examined.streamed_bytes,
         )
         answer, table = await ask_with_places(
             self._home_files.disks,

@@ -158,7 +158,15 @@ class Preflight:
                 counts = await self.system_v(copy)
                 history = copy.pod.history if copy and copy.pod else ""
                 may_stream = may_stream and bool(copy and copy.pod and copy.pod.can_stream)
-                looked = await self.look(pid, counts, tcp_fate, owner, glance, history, may_stream)
+                looked = await self.look(
+                    pid,
+                    system_v=counts,
+                    tcp=tcp_fate,
+                    account=owner,
+                    glance=glance,
+                    history=history,
+                    may_stream=may_stream,
+                )
                 if copy is not None and not glance:
                     copy.second_look.note(before, looked.checks)
             if job in self._jobs.copies:
@@ -211,15 +219,15 @@ class Preflight:
             )
             movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
         return PreflightResult(
-            self._context.now(),
-            movable,
-            checks,
-            seen.needs,
-            seen.rss_bytes,
-            seen.tasks,
-            seen.streamed_bytes,
-            seen.lock_or_fifo,
-            seen.counts,
+            at=self._context.now(),
+            movable=movable,
+            checks=checks,
+            needs=seen.needs,
+            rss_bytes=seen.rss_bytes,
+            tasks=seen.tasks,
+            streamed_bytes=seen.streamed_bytes,
+            lock_or_fifo=seen.lock_or_fifo,
+            counts=seen.counts,
         )
 
     async def system_v(self, copy: LocalCopy | None) -> tuple[int, int, int]:
@@ -354,7 +362,17 @@ class Preflight:
         criu = self._jobs.criu
         version = criu.version if criu else ()
         images = str(self._jobs.images)
-        question = Compare(needs, version, self._jobs.room(), images, machine, criu, files, lazy, asked.streamed_bytes)
+        question = Compare(
+            needs=needs,
+            criu=version,
+            room_bytes=self._jobs.room(),
+            images=images,
+            machine=machine,
+            program=criu,
+            files=files,
+            lazy=lazy,
+            streamed_bytes=asked.streamed_bytes,
+        )
         return self._jobs.permissions.as_user(account).call(compare, question)
 
 

@@ -57,7 +57,9 @@ class Parts:
         frozen_s = max((result.freeze_s or 0.0 for result in moved), default=0.0)
         size = sum(result.bytes for result in moved)
         losses = dict.fromkeys(loss for one in moved for loss in zip(one.losses, one.loss_codes, strict=True))
-        whole = MoveResult(job, source, here, True, frozen_s, self._context.now() - began, size)
+        whole = MoveResult(
+            job, source, dest=here, ok=True, freeze_s=frozen_s, total_s=self._context.now() - began, bytes=size
+        )
         return replace(whole, losses=tuple(text for text, _ in losses), loss_codes=tuple(code for _, code in losses))
 
     def _whole(self, job: JobId, pid: int) -> HomeJob:
@@ -154,7 +156,18 @@ class Parts:
 
     def _create_part(self, whole: HomeJob, job: JobId, files: Files | None) -> tuple[HomeJob, bytes]:
         of, token = whole.meta, secrets.token_bytes(16)
-        meta = Meta(job, of.name, (), of.user, of.uid, of.cwd, time.time(), (), gid=of.gid, part_of=of.id)
+        meta = Meta(
+            id=job,
+            name=of.name,
+            command=(),
+            user=of.user,
+            uid=of.uid,
+            cwd=of.cwd,
+            started=time.time(),
+            tty=(),
+            gid=of.gid,
+            part_of=of.id,
+        )
         meta = replace(meta, ties=replace(of.ties, lazy=False), files=files or self._files_of(whole), wishes=of.wishes)
         try:
             self._jobs.homes_store.save(meta)

@@ -103,17 +103,19 @@ class Leaver:
             records.write_files(self._job, replace(records.files(self._job), apart=scratch.elsewhere))
         key = surroundings.ends[surroundings.tty_fds[0]].key if surroundings.tty_fds else surroundings.tty_key
         streams = Streams(
-            surroundings.tty_fds,
-            key,
-            tuple(image.names(surroundings)),
-            shares_input(surroundings),
-            surroundings.relayed,
-            surroundings.trapped,
-            surroundings.in_turns,
+            tty=surroundings.tty_fds,
+            key=key,
+            names=tuple(image.names(surroundings)),
+            shared=shares_input(surroundings),
+            relayed=surroundings.relayed,
+            trapped=surroundings.trapped,
+            in_turns=surroundings.in_turns,
         )
         async with self._lock:
             self.seen()
-            done = await self._line.save(criu, images, streams, scratch, self._jobs.first_number(), timeout, streamed)
+            done = await self._line.save(
+                criu, images, streams, scratch, first=self._jobs.first_number(), timeout=timeout, streamed=streamed
+            )
         log.info("part saved pid=%d parent_ms=%.1f ms=%.1f", self.pid, done["parent"] / 1e3, done["took"] / 1e3)
         faults.point("source.part.saved")
         return DumpReport(done["bytes"], done["tasks"], done["took"] / 1e6, 0.0)

@@ -165,7 +165,7 @@ class Tunnels:
 
         `view`: the socket's other end is in a pod that has its home's files.
         """
-        self.open[peer, line] = Tunnel(self, sock, peer, job, line, user, view)
+        self.open[peer, line] = Tunnel(ends=self, sock=sock, peer=peer, job=job, line=line, user=user, view=view)
 
     def of(self, job: JobId) -> list[Tunnel]:
         """Return the tunnel ends that serve this job's deputies."""

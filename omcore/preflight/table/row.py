@@ -55,12 +55,23 @@ def carried(keys: Keys, about: str, test: str) -> Row:
 
 def changed(keys: Keys, about: str, effect: str, test: str, note: str = "", hint: str = "") -> Row:
     """Build a row for a resource that a move changes harmlessly; the user is told only if there is a `note`."""
-    return Row(_all(keys), Fate.CHANGED, about, test, note, hint, _all(keys)[0] if note else "", effect)
+    return Row(
+        keys=_all(keys),
+        fate=Fate.CHANGED,
+        about=about,
+        test=test,
+        text=note,
+        hint=hint,
+        code=_all(keys)[0] if note else "",
+        effect=effect,
+    )
 
 
 def lost(keys: Keys, about: str, text: str, hint: str, test: str, code: str = "") -> Row:
     """Build a row for a resource that is lost in a move."""
-    return Row(_all(keys), Fate.LOST, about, test, text, hint, code or _all(keys)[0])
+    return Row(
+        keys=_all(keys), fate=Fate.LOST, about=about, test=test, text=text, hint=hint, code=code or _all(keys)[0]
+    )
 
 
 def refused(
@@ -76,7 +87,17 @@ def refused(
 ) -> Row:
     """Build a row for a resource that prevents a move."""
     return Row(
-        _all(keys), Fate.REFUSED, about, test, text, hint, code or _all(keys)[0], "", never, hints or {}, transient
+        keys=_all(keys),
+        fate=Fate.REFUSED,
+        about=about,
+        test=test,
+        text=text,
+        hint=hint,
+        code=code or _all(keys)[0],
+        effect="",
+        never=never,
+        hints=hints or {},
+        transient=transient,
     )
 
 
@@ -85,7 +106,7 @@ def unknown(keys: Keys, about: str) -> Row:
     name = about.replace("{", "{{").replace("}", "}}")
     text = f"{{owner}} has {name}, and omview does not know whether that survives a move"
     hint = f"{WITHOUT} To try one move at your own risk: omview migrate --allow-unknown"
-    return Row(_all(keys), Fate.UNKNOWN, about, "", text, hint, UNKNOWN)
+    return Row(keys=_all(keys), fate=Fate.UNKNOWN, about=about, test="", text=text, hint=hint, code=UNKNOWN)
 
 
 def unseen(about: str, effect: str) -> Row:

@@ -317,10 +317,10 @@ class Draining:
             self._jobs,
             self._takeovers,
             self._going,
-            self._plan.find_places,
-            turn,
-            lambda: self._join(self._plan.leaving("shutdown")),
-            left_s,
+            plan=self._plan.find_places,
+            move=turn,
+            join=lambda: self._join(self._plan.leaving("shutdown")),
+            left_s=left_s,
         ).leave()
 
     def _write_stayed(self) -> None:

@@ -47,7 +47,14 @@ class Placement:
         name = self._context.cluster.name
         return tuple(
             Place(
-                seen.number, name(seen.number), seen.load, seen.age_s, seen.cores, seen.speed, seen.mem_free_bytes, pace
+                node=seen.number,
+                name=name(seen.number),
+                load=seen.load,
+                age_s=seen.age_s,
+                cores=seen.cores,
+                speed=seen.speed,
+                mem_free_bytes=seen.mem_free_bytes,
+                pace=pace,
             )
             for seen, pace in self._ranked(mem_bytes)[:count]
         )

@@ -118,5 +118,12 @@ def _whole(node: NodeView) -> PlannedNode:
 
 def _proposed(step: RebalanceMove, name: str) -> ProposedMove:
     return ProposedMove(
-        step.job, name, step.source, step.dest, step.rule, step.gain_s, step.source_loads, step.dest_loads
+        step.job,
+        name,
+        step.source,
+        step.dest,
+        rule=step.rule,
+        gain_s=step.gain_s,
+        source_loads=step.source_loads,
+        dest_loads=step.dest_loads,
     )

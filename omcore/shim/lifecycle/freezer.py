@@ -283,7 +283,16 @@ class Freezer:
         ]
         ignored_traps.ignore_again([] if was.frozen else was.trapless)
         tracer = job.tracer.take_over if job.tracer.wanted else None
-        waking.go_on(stopped, was.asleep, was.owed, was.waits, was.reports, self._half, was.frozen, tracer)
+        waking.go_on(
+            stopped,
+            was.asleep,
+            was.owed,
+            was.waits,
+            reports=was.reports,
+            half=self._half,
+            frozen=was.frozen,
+            tracer=tracer,
+        )
         if tracer:
             job.tracer.take_rest()
         self._stopped = "no"

@@ -99,7 +99,14 @@ class Parts:
             raise
         try:
             sender = part.send_off(
-                call["root"], line, self._host, self._hardening, self._freezer.usual, watch, history, shared
+                call["root"],
+                line=line,
+                host=self._host,
+                hardening=self._hardening,
+                usual=self._freezer.usual,
+                watch=watch,
+                history=history,
+                shared=shared,
             )
         except BaseException:
             self._trace_again()

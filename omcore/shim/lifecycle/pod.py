@@ -66,11 +66,17 @@ class Pod:
         self.criu = criu = Criu(host, hardening, kdat)
         self.files = files = UsedFiles(engine, host, hardening)
         self.freezer = freezer = Freezer(job, hardening.userns, lock)
-        self.parts = Parts(job, engine, criu, freezer, files, host, hardening)
+        self.parts = Parts(job, engine, criu, freezer, files=files, host=host, hardening=hardening)
         self.recording = recording = Recording(job, engine, freezer, hardening.apart)
-        self.dumper = Dumper(job, engine, criu, freezer, files, self.parts, recording, hardening)
-        self.restorer = Restorer(job, engine, criu, freezer, files, recording, hardening, kind)
-        self.reaper: Reaper = Reaper(job, engine, criu, freezer, self.parts, self.dumper, self.restorer)
+        self.dumper = Dumper(
+            job, engine, criu, freezer, files=files, parts=self.parts, recording=recording, hardening=hardening
+        )
+        self.restorer = Restorer(
+            job, engine, criu, freezer, files=files, recording=recording, hardening=hardening, kind=kind
+        )
+        self.reaper: Reaper = Reaper(
+            job, engine, criu, freezer, parts=self.parts, dumper=self.dumper, restorer=self.restorer
+        )
         worker = WorkerCalls(job, engine, freezer, hardening.userns)
         # For each call: the phase in which it is allowed (None: in any), and its handler.
         self._calls: dict[str, tuple[Phase | None, Callable[[Any], None]]] = {

@@ -74,7 +74,7 @@ class Changes:
         store = self._journal.store_of(path)
         if info is None:
             return Record(kind, path, other, store)
-        return Record(kind, path, other, store, info.st_size, info.st_mtime_ns, info.st_mode)
+        return Record(kind, path, other, store, size=info.st_size, mtime=info.st_mtime_ns, mode=info.st_mode)
 
     def _write(self, call: FileCall, info: os.stat_result) -> list[Record]:
         if self._kept.get(_inode(info)) in (records.WRITTEN, records.UNPROTECTED):

@@ -37,7 +37,9 @@ def cluster_chart(sheet: Sheet, y: int, height: int, nodes: Sequence[NodeView], 
     chart, top = _drawn(width, height - 2, lines, marks, f"{fmt.age(look.axis_s)} ago", look.when)
     sheet.paste(chart, 2, y + 1)
     latest = [None if node.age_s is None or node.state is NodeState.LOST else node.sample.load for node in nodes]
-    draw_names(sheet, 2 + _LEFT + cells + 1, y + 1, height - 2, lines, chosen, top, latest)
+    draw_names(
+        sheet, x=2 + _LEFT + cells + 1, y=y + 1, height=height - 2, lines=lines, chosen=chosen, top=top, latest=latest
+    )
 
 
 @lru_cache(maxsize=1)  # keys and moves redraw the screen far more often than the chart changes

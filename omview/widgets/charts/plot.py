@@ -71,7 +71,7 @@ def draw(
     _copy(sheet, area.x, area.y, str(figure.build()), ordered, paint)
     left = max(map(len, labels)) + 1
     draw_marks(sheet, area.x + left, area.y, width - left, area.height - 2, marks)
-    draw_names(sheet, area.x + width + 1, area.y, area.height - 2, lines, chosen, top)
+    draw_names(sheet, x=area.x + width + 1, y=area.y, height=area.height - 2, lines=lines, chosen=chosen, top=top)
 
 
 @lru_cache(maxsize=32)  # keys and new figures redraw a screen far more often than its charts change

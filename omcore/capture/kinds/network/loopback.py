@@ -246,7 +246,7 @@ def _finish(borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares:
     """Give a socket a finished connection with `data` unread.  The socket keeps its address if that is free."""
     here = host if is_loopback(host) else "::1" if ":" in host else "127.0.0.1"
     try:
-        sock = _bound(borrowed, pid, fd, here, port, shares, reuses)
+        sock = _bound(borrowed, pid, fd, host=here, port=port, shares=shares, reuses=reuses)
     except ValueError:
         sock = borrowed.take(pid, fd)
     peer = _socket.socket(_socket.AF_INET6 if ":" in here else _socket.AF_INET)

@@ -32,7 +32,15 @@ def stamp_of(path: str, info: os.stat_result, local: bool) -> Stamp:
     if not local:
         return Stamp(info.st_mode, info.st_mtime_ns)
     born = born_ns(path) if stat.S_ISDIR(info.st_mode) or info.st_nlink == 1 else 0
-    return Stamp(info.st_mode, info.st_mtime_ns, info.st_ctime_ns, info.st_ino, born, info.st_uid, info.st_gid)
+    return Stamp(
+        mode=info.st_mode,
+        mtime_ns=info.st_mtime_ns,
+        ctime_ns=info.st_ctime_ns,
+        inode=info.st_ino,
+        born_ns=born,
+        uid=info.st_uid,
+        gid=info.st_gid,
+    )
 
 
 def is_same_inode(file: Saved, path: str) -> bool:
