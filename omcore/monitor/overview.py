@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from omcore.common import build, stored
 from omcore.common.file_server import Stalled, bounded
@@ -14,7 +14,6 @@ from omcore.errors import OmError
 from omcore.jobs.home.doubts import homeless_view
 from omcore.jobs.registry import Jobs
 from omcore.keys.passes import Role
-from omcore.monitor.homeless_lists import list_of, without_home
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.preflight import Preflight
 from omcore.moves.driver.takeover import Takeovers
@@ -28,11 +27,14 @@ from omcore.types import (
     JobId,
     JobState,
     JobView,
+    Movable,
     MoveView,
     NodeId,
     NodeView,
+    QueueView,
     replace,
 )
+from omcore.types.queue import STALLED
 from omcore.users.visibility import FIGURES, Sight, withheld
 
 log = logging.getLogger(__name__)
@@ -283,3 +285,32 @@ def merge_figures(job: JobView, figures: messages.Figures | None) -> JobView:
         file_use=figures.file_use,
         note="it is frozen, because its node is not lent now" if figures.frozen else job.note,
     )
+
+
+def list_of(tasks: Sequence[JobView]) -> JobView:
+    """Return as much of a list as some of its tasks tell."""
+    task = tasks[0]
+    return JobView(
+        id=task.task_of,
+        name=task.name.rpartition(".")[0] or task.name,
+        command=(),
+        user=task.user,
+        home=task.home,
+        node=task.home,
+        pid=0,
+        state=JobState.STARTING,
+        age_s=max(one.age_s for one in tasks),
+        movable=Movable.NO,
+        queue=QueueView(is_list=True, running=len(tasks), partial=True),
+    )
+
+
+def without_home(entry: JobView, home: str) -> JobView:
+    """Mark a list or a queued job as stalled, because its home is silent."""
+    assert entry.queue is not None
+    queue = replace(entry.queue, left_s=None, stalled=entry.queue.running - entry.queue.suspended, silent=())
+    note = f"its home {home} is not responding; it continues when the engine there runs again"
+    if not entry.home:
+        ways = f"To end its tasks: omview kill {entry.name}. To keep them: omview resolve {entry.name} takeover"
+        note = f"its home is not in the cluster any more. {ways}"
+    return replace(entry, stalled=True, note=note, note_about=STALLED, queue=queue)

@@ -13,7 +13,6 @@ import threading
 import time
 
 from omcore.host.linux.file_maps import HUGE, FileMap
-from omcore.transfer import free_pages
 
 TAKE_S = 4.0
 """How long a move waits for memory to be preallocated while the job still runs."""
@@ -22,11 +21,13 @@ SMALL = 32 << 20
 _STEP = 2 << 20  # the file is locked for one step: short, or the writer would wait
 _BLOCK = 8 << 20  # no other thread runs meanwhile
 _POPULATE_WRITE = 23  # MADV_POPULATE_WRITE, Linux 5.14
+BUDDIES = "/proc/buddyinfo"
+_HUGE_ORDER = 9  # 2 MiB
 
 
-def readily_free_bytes(buddies: str = free_pages.BUDDIES) -> int:
+def readily_free_bytes(buddies: str = BUDDIES) -> int:
     """Return the bytes of free memory in small blocks; a virtual machine may have given larger ones to its host."""
-    return free_pages.small_and_huge(buddies)[0]
+    return small_and_huge(buddies)[0]
 
 
 class Ballast:
@@ -95,7 +96,7 @@ class Room:
 
     def _take_huge_pages(self) -> int:
         """Allocate huge pages, which are faster to use and free; return their total size.  Raises OSError."""
-        if free_pages.for_huge_pages() < 3 * self._size:
+        if for_huge_pages() < 3 * self._size:
             return 0  # the kernel would compact memory first
         start = 0
         with contextlib.closing(FileMap(self._fd, self._size)) as mapped:
@@ -133,3 +134,25 @@ class Room:
             self._taking.join()
             fd, self._fd = self._fd, -1  # first: a signal may end this call, which is then made again
             os.close(fd)
+
+
+def small_and_huge(buddies: str = BUDDIES) -> tuple[int, int]:
+    """Return the free bytes in blocks below 2 MiB and in larger blocks; zeros if unknown."""
+    found = [0, 0]
+    try:
+        with open(buddies, encoding="utf-8") as file:
+            for line in file:
+                for order, count in enumerate(line.split()[4:]):
+                    found[order >= _HUGE_ORDER] += int(count) * os.sysconf("SC_PAGE_SIZE") << order
+    except OSError:
+        return 0, 0
+    return found[0], found[1]
+
+
+def for_huge_pages() -> int:
+    """Return the free bytes available for transparent huge pages right now; 0 if those are disabled."""
+    try:
+        with open("/sys/kernel/mm/transparent_hugepage/enabled", encoding="utf-8") as file:
+            return 0 if "[never]" in file.read() else small_and_huge()[1]
+    except OSError:
+        return 0

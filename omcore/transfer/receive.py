@@ -10,8 +10,10 @@ import struct
 import time
 from typing import Any
 
+from omcore.common import faults
+from omcore.shim.ahead.protocol import STORE
 from omcore.transfer import compression
-from omcore.transfer.ahead_store import receive_store
+from omcore.transfer.compression import Unpacker
 from omcore.transfer.connect import Lines, listen, listen_for_pod, wait_for_caller
 from omcore.transfer.frames import (
     DATA,
@@ -22,7 +24,9 @@ from omcore.transfer.frames import (
     MANIFEST,
     PACKED,
     PATCH,
+    PLACE,
     READY,
+    STORED,
     TO_SOURCE,
     Frames,
     TransferConnection,
@@ -116,3 +120,34 @@ def _receive_files(
         raise TransferError("the stream ended before all images were here")
     writer.close()
     return total, bytes(plain[40:]), digest
+
+
+def receive_store(link: TransferConnection, writer: Writer, first: bytes, max_bytes: int) -> None:
+    """Receive the memory that is copied ahead into one file, in which later rounds overwrite earlier ones.
+
+    `first` is the PATCH frame that has already arrived.  Raises TransferError.
+    """
+    store, unpack = writer.open_scattered(STORE), Unpacker()
+    faults.point("dest.ahead.first")
+    kind, said = PATCH, first
+    while kind == PATCH:
+        data = memoryview(b"")
+        while not data:  # empty frames are keepalives
+            kind, plain = link.receive(DATA, PACKED)
+            data = unpack(plain) if kind == PACKED else plain
+        _patch(store, said, data, max_bytes)
+        kind, plain = link.receive(PATCH, STORED)
+        said = bytes(plain)
+    if (size := int.from_bytes(said, "big")) > max_bytes:
+        raise TransferError(f"{size} bytes are announced, {max_bytes} were agreed")
+    writer.close_scattered(size)
+
+
+def _patch(store: int, packed: bytes, data: memoryview, max_bytes: int) -> None:
+    places = [] if len(packed) % PLACE.size else list(PLACE.iter_unpack(packed))
+    if sum(length for _, length in places) != len(data) or any(sum(place) > max_bytes for place in places):
+        raise TransferError("received memory with an invalid offset or length")
+    for offset, length in places:
+        if os.pwrite(store, data[:length], offset) != length:
+            raise TransferError("no space is left for the images")
+        data = data[length:]

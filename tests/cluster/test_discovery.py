@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from omcore.client import connect
-from omcore.cluster.discovery import host_names
+from omcore.cluster.discovery import finder
 from omcore.cluster.discovery.address_book import AddressBook
 from omcore.cluster.discovery.lan import AGAIN_S, Lan, Situation
 from omcore.common.paths import SHARED_MEMORY, Paths
@@ -277,7 +277,7 @@ async def test_a_map_and_a_name_are_enough_without_the_lan(room: Room, monkeypat
         assert name == f"ash.example:{port}"
         return (f"127.3.2.1:{port}",)
 
-    monkeypatch.setattr(host_names, "look_up", found)
+    monkeypatch.setattr(finder, "look_up", found)
     birch = await room.engine("birch", listen=("127.3.2.2",), discover=False, peers=(f"ash.example:{port}",))
     # The map gives hosts only, its port is this node's own: so this one listens where the first one does.
     (room.root / "cedar" / "room.map").write_text("1 127.3.2.1 1\n")
@@ -345,7 +345,7 @@ async def test_names_are_looked_up_off_the_loop_and_a_missing_one_harms_none(mon
 
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", getaddrinfo)
     changed = asyncio.Event()
-    task = asyncio.create_task(host_names.keep_resolved(book, changed.set, random.Random(1)))
+    task = asyncio.create_task(finder.keep_resolved(book, changed.set, random.Random(1)))
     async with asyncio.timeout(5):
         await changed.wait()
     assert book.names == ("nowhere.invalid:1", "localhost:4632")
@@ -355,4 +355,4 @@ async def test_names_are_looked_up_off_the_loop_and_a_missing_one_harms_none(mon
 
 async def test_without_names_nothing_runs() -> None:
     async with asyncio.timeout(60):
-        await host_names.keep_resolved(AddressBook(["10.0.0.1:1"]), print, None)  # type: ignore[arg-type]
+        await finder.keep_resolved(AddressBook(["10.0.0.1:1"]), print, None)  # type: ignore[arg-type]

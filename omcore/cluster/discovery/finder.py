@@ -3,22 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
+import socket
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
 from omcore.cluster.discovery.address_book import AddressBook
-from omcore.cluster.discovery.host_names import keep_resolved
 from omcore.cluster.discovery.lan import Lan, Situation
 from omcore.cluster.discovery.map_file import find_map
 from omcore.cluster.discovery.openmosix import parse_lines, parse_map
 from omcore.config import DEFAULT_PORT, Config
+from omcore.keys.tokens import join_address, split_address
 from omcore.protocol import requests
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import NodeId
 
 SEEK_S = 4.0
+log = logging.getLogger(__name__)
+AGAIN_S = 300.0
+FAILED_AGAIN_S = 30.0
+MAX_FOUND = 4  # addresses of one name
 
 
 class Finder:
@@ -76,3 +82,29 @@ class Finder:
         if self.book.hint(node, addresses):
             self._changed()
         self._met(node)
+
+
+async def look_up(name: str) -> tuple[str, ...]:
+    """Return each "address:port" behind "name:port"; raises OSError.  A thread waits for the answer, not the loop."""
+    host, port = split_address(name)
+    found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    return tuple(dict.fromkeys(join_address(str(entry[4][0]), port) for entry in found))[:MAX_FOUND]
+
+
+async def keep_resolved(book: AddressBook, changed: Callable[[], None], rng: random.Random) -> None:
+    """Resolve the address book's host names for ever, since addresses change; call `changed` when one differs."""
+    silent: set[str] = set()
+    while book.names:
+        news, failed = False, False
+        for name in book.names:
+            try:
+                news = book.resolved(name, await look_up(name)) or news
+                silent.discard(name)
+            except (OSError, UnicodeError) as error:  # an address found earlier stays
+                failed = True
+                if name not in silent:  # log once until the name resolves again
+                    log.warning("name not found name=%s error=%s", name, error)
+                    silent.add(name)
+        if news:
+            changed()
+        await asyncio.sleep((FAILED_AGAIN_S if failed else AGAIN_S) * rng.uniform(0.8, 1.2))

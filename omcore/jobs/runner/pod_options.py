@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import hashlib
 import os
 from collections.abc import Coroutine
@@ -17,13 +18,14 @@ from omcore.files.service.control import NodeView
 from omcore.handoff.records import Epoch
 from omcore.jobs.context import JobContext
 from omcore.jobs.runner.home_view import view_for
-from omcore.jobs.runner.spool_place import spool_place
 from omcore.pods.control import guest_limits
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import PodSpec, TapSpec
 from omcore.types import Account, HomeDoor, JobId, NodeId
 
 _VIEWS = JobId("views")  # they count like one more pod of their user
+_SPOOL_PLACES = ("/var/tmp", "/tmp")
+_LOCAL = ("ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "bcachefs", "overlay", "tmpfs")
 
 
 class PodOptions:
@@ -154,3 +156,15 @@ class PodOptions:
         with contextlib.suppress(FileExistsError):
             await asyncio.to_thread(self._jobs.permissions.directory, account, str(path))
         return path
+
+
+@functools.cache
+def spool_place() -> str:
+    """Return a directory for spooled output (`omcore/shim/spool.py`) that no file server can stall, or ""."""
+    mounts = (line.split() for line in Path("/proc/self/mounts").read_text(errors="replace").splitlines())
+    kinds = {Path(words[1]): words[2] for words in mounts}
+    for place in map(Path, _SPOOL_PLACES):
+        kind = next((kinds[one] for one in (place, *place.parents) if one in kinds), "")
+        if kind in _LOCAL and not place.is_symlink() and place.is_dir():
+            return str(place)
+    return ""

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
+import functools
 import logging
 import math
+import socket
+import time
 from collections import defaultdict
 from collections.abc import Callable
 
 from omcore.errors import Refused, RemoteProtocolError
-from omcore.host.linux.net.tap import HOME4, LOOPBACK4
+from omcore.host.linux.net.tap import HOME4, LOOPBACK4, NAMES4, NAMES6
 from omcore.pods.home_network import packets
 from omcore.pods.home_network.allowed_traffic import Rules
 from omcore.pods.home_network.callers import REPEATED_S, Callers
@@ -18,7 +22,6 @@ from omcore.pods.home_network.connection import CALM, DONE, FRAMES, HOLD, JOIN, 
 from omcore.pods.home_network.orders import Open
 from omcore.pods.home_network.packets import TCP, UDP, Flow
 from omcore.pods.home_network.passt import Passt, check_free
-from omcore.pods.home_network.routes import has_route
 from omcore.protocol.codec import unpack
 from omcore.types import HomeDoor, NodeId, replace
 
@@ -27,6 +30,7 @@ log = logging.getLogger(__name__)
 _MOST_LINES = 64
 _RESTART_S = 1.0
 _UNUSED_S = 120.0  # a gateway that nobody can reach closes; the engine opens it again if it is needed
+_NO_ROUTE = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 
 
 class Gateway:
@@ -260,3 +264,22 @@ class Gateway:
         self._failed = False
         if self._passt is None and self.order.ports and not self.ended:
             self._start_quietly()
+
+
+def has_route(target: bytes, port: int) -> bool:
+    """Return False if a datagram could not leave this machine, as of a second ago at most.
+
+    Without a route passt drops it silently, and a name lookup would wait for seconds.
+    """
+    return target in (HOME4, NAMES4, NAMES6) or _ask_kernel(target, port, int(time.monotonic()))
+
+
+@functools.lru_cache(256)
+def _ask_kernel(target: bytes, port: int, _second: int) -> bool:
+    family = socket.AF_INET if len(target) == 4 else socket.AF_INET6
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as sock:
+            sock.connect((socket.inet_ntop(family, target), port))  # this sends nothing
+    except OSError as error:
+        return error.errno not in _NO_ROUTE
+    return True

@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 
 from omcore.errors import UsageError
-from omview.cli.slurm import batch_jobs, engine, show_job, values
-from omview.cli.slurm.layout import show
+from omview.cli.slurm import batch_jobs, engine, values
+from omview.cli.slurm.batch_jobs import BatchJob
+from omview.cli.slurm.layout import duration, moment, show, size
 from omview.cli.slurm.options import Options, listed, unsupported
 from omview.own_slurm import CLUSTER
 
@@ -50,7 +51,7 @@ def _show_jobs(ids: dict[int, set[int] | None], on_one_line: bool) -> None:
     if ids and not found:
         raise UsageError(batch_jobs.UNKNOWN)
     between, end = (" ", "") if on_one_line else ("\n   ", "\n")
-    show([between.join(show_job.lines_of(job)) + end for job in found] or ["No jobs in the system"])
+    show([between.join(lines_of(job)) + end for job in found] or ["No jobs in the system"])
 
 
 def _show_hosts(text: str) -> None:
@@ -59,3 +60,44 @@ def _show_hosts(text: str) -> None:
     if not text:
         raise UsageError("host list is empty", "scontrol show hostnames 'node[1-3]'")
     print(*expand(text), sep="\n")
+
+
+def lines_of(job: BatchJob) -> list[str]:
+    """Return the lines of `scontrol show job` for one job or task, which must have its details."""
+    told = job.told
+    in_array = "" if job.index is None else f" ArrayJobId={job.number} ArrayTaskId={job.task}"
+    limit = duration(job.limit_s, padded=True) if job.limit_s else "UNLIMITED"
+    per_core = job.details.get("mem-per-cpu")
+    return [
+        f"JobId={job.own_number}{in_array} JobName={job.name}",
+        f"UserId={batch_jobs.user()}({os.getuid()}) GroupId={_group()}({os.getgid()})",
+        f"Nice={told('nice', '0')} Account={told('account')} QOS={told('qos')}",
+        f"JobState={job.state} Reason={job.reason} Dependency={job.dependency}",
+        f"Requeue={told('requeue', '1')} Restarts={job.restarts} BatchFlag=1 ExitCode={job.exit_code}",
+        f"RunTime={duration(job.ran_s, padded=True)} TimeLimit={limit}",
+        f"SubmitTime={moment(job.submitted, 'Unknown')}",
+        f"StartTime={moment(job.started, 'Unknown')} EndTime={moment(job.latest_end, 'Unknown')}",
+        f"Partition={CLUSTER}",
+        f"ReqNodeList={told('nodelist')} ExcNodeList={told('exclude')}",
+        f"NodeList={job.node or '(null)'}",
+        *([f"BatchHost={job.node}"] if job.node else []),
+        f"NumNodes=1 NumCPUs={job.cores} NumTasks={told('ntasks', '1')} CPUs/Task={told('cpus-per-task', '1')}",
+        f"TRES={job.resources}",
+        f"MinMemoryCPU={size(int(per_core))}" if per_core else f"MinMemoryNode={size(job.mem_bytes)}",
+        f"Command={told('command')}",
+        f"WorkDir={told('cwd')}",
+        *([f"Comment={told('comment')}"] if "comment" in job.details else []),
+        f"StdErr={job.file('err')}",
+        "StdIn=/dev/null",
+        f"StdOut={job.file('out')}",
+        *([f"TresPerNode={told('gres')}"] if "gres" in job.details else []),
+    ]
+
+
+def _group() -> str:
+    import grp
+
+    try:
+        return grp.getgrgid(os.getgid()).gr_name
+    except KeyError:
+        return str(os.getgid())

@@ -10,8 +10,8 @@ from omcore.capture.kinds.memory import spans
 from omcore.decisions.config import BalanceConfig
 from omcore.shim.ahead import protocol
 from omcore.transfer import rounds
-from omcore.transfer.ahead_store import _patch
 from omcore.transfer.frames import PLACE, TransferError
+from omcore.transfer.receive import _patch
 
 MIB = 1 << 20
 SETS = st.sets(st.integers(0, 40))
