@@ -7,6 +7,7 @@ reboot is found like any other.  An end is noted after its command has run, so o
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Iterator
 from itertools import takewhile
@@ -50,7 +51,8 @@ class Ends:
     async def start(self) -> None:
         """Read what was told.  If the setting is new, the ends from before it are not told."""
         if not self._context.config.on_end.strip():
-            await asyncio.to_thread(self._path.unlink, missing_ok=True)
+            with contextlib.suppress(OSError):  # an engine also starts on a read-only disk
+                await asyncio.to_thread(self._path.unlink, missing_ok=True)
             return
         if told := await asyncio.to_thread(stored.read, self._path, Told):
             self._told = told.ended_at
