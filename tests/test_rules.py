@@ -121,6 +121,20 @@ def test_values_are_structs_and_dataclasses_are_left_to_textuals_messages() -> N
     assert users == ["omcore/types/changed_copy.py", "omview/feed.py"]
 
 
+def test_a_long_call_names_its_arguments() -> None:
+    """Except where they have no names: in a binary layout, a system call, a command line or a list of equals."""
+    nameless = r".*pack|(agent\.|holding\.have_it_|_)?call|_fails|_map_at|self\._systemctl|asked"
+    lists = r"tick_each|x86_64_calls|_any|self\.answers\.add"
+    long_calls = [
+        f"{path}:{node.lineno}"
+        for path, tree in TREES.items()
+        for node in ast.walk(tree)
+        if isinstance(node, ast.Call) and len(node.args) >= 7
+        if not re.fullmatch(f"{nameless}|{lists}", ast.unparse(node.func))
+    ]
+    assert long_calls == []
+
+
 def test_nothing_turns_foreign_bytes_into_code() -> None:
     assert {path: banned(tree) for path, tree in TREES.items() if banned(tree)} == {}
 

@@ -80,7 +80,7 @@ class Jobs(JobContext):
         criu: Criu | None,
         events: JobEvents,
     ) -> None:
-        super().__init__(context, permissions, host, images, criu, events, self.busy)
+        super().__init__(context, permissions, host, images=images, criu=criu, events=events, busy=self.busy)
         self.homes: dict[JobId, HomeJob] = {}
         self.copies: dict[JobId, LocalCopy] = {}
         self.series: Container[JobId] = ()  # jobs that may yet take another task of their list

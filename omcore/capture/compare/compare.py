@@ -52,7 +52,7 @@ def _of_facts(pid: int, kind: str, name: str, old: Facts, new: Facts, process: F
         else:
             pairs.append((fact, before, after))
     for pair in pairs:
-        yield Difference(pid, kind, name, *pair, old, new, process)
+        yield Difference(pid, kind, name, *pair, old=old, new=new, process=process)
 
 
 def _members(fact: str, before: set[str], after: set[str]) -> list[tuple[str, str, str]]:
@@ -102,7 +102,7 @@ class _Pairs:
         for fd, old in before.descriptors.items():
             if old["identity"] and (new := after.descriptors.get(fd)):
                 for change in self._pair(old["identity"], new["identity"], f"descriptor {fd} of process {pid}"):
-                    yield Difference(pid, DESCRIPTOR, fd, "identity", *change, old, new, before.facts)
+                    yield Difference(pid, DESCRIPTOR, fd, "identity", *change, old=old, new=new, process=before.facts)
         if not before.files:
             return
         was, now = _Layout(before.mappings), _Layout(after.mappings)

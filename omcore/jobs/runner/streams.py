@@ -179,8 +179,21 @@ class RunnerStreams:
         began = counters.began
         cut = (began.get("out", 0), began.get("err", 0), began.get("tty", 0))
         closed = self._closed.get("in", -1), self._closed.get("out", -1), self._closed.get("err", -1)
-        last = counters.wanted, ending.note, ending.notice, closed
-        said = Owner(self._copy.id, generation, number, taken, signals, self.stopped, hello, self.acked, cut, *last)
+        said = Owner(
+            job=self._copy.id,
+            generation=generation,
+            epoch=number,
+            taken=taken,
+            sig_taken=signals,
+            stopped=self.stopped,
+            hello=hello,
+            acked=self.acked,
+            began=cut,
+            wanted=counters.wanted,
+            note=ending.note,
+            notice=ending.notice,
+            closed=closed,
+        )
         if counters.family != self._family:  # repeated until home answers
             self._family, self._welcome = counters.family, False
         if pod and pod.unprotected != self._unprotected:

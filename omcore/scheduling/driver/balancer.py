@@ -323,14 +323,16 @@ class Balancing:
         answer = OfferReply(offer.job, offer.dest, 0.0, Refusal.SILENT)
         if key is not None:
             process = self._processes.get(offer.job)
+            home, user = self._home_and_owner(offer.job)
             question = messages.AskRoom(
-                offer.job,
-                busy_load(offer.load) if process and process.child.worker else offer.load,
-                offer.rss_bytes,
-                offer.left_load,
-                offer.usher,
-                offer.expected_s,
-                *self._home_and_owner(offer.job),
+                job=offer.job,
+                load=busy_load(offer.load) if process and process.child.worker else offer.load,
+                rss_bytes=offer.rss_bytes,
+                left_load=offer.left_load,
+                usher=offer.usher,
+                expected_s=offer.expected_s,
+                home=home,
+                user=user,
             )
             try:
                 room = await self._context.ask(key, question, messages.Room, self._balancer.config.answer_s)
