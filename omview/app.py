@@ -11,14 +11,14 @@ import asyncio
 import os
 import time
 import weakref
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from rich.console import RenderableType
 from textual import events
 from textual.app import App
-from textual.filter import NoColor
+from textual.filter import LineFilter, NoColor
 from textual.screen import Screen
 
 from omcore.errors import OmError
@@ -34,9 +34,7 @@ from omview.background import start_worker
 from omview.commands import key_for
 from omview.context import ProcessesToShow, Undo
 from omview.dialogs import job_actions
-from omview.driver import taking_over
 from omview.feed import Connect, EngineGone, Feed, HistoryArrived, ListFailed, SnapshotArrived
-from omview.first_frame import FirstFrame
 from omview.keymap import Keys, changes, in_force
 from omview.model.cluster import (
     MetricHistory,
@@ -66,6 +64,7 @@ if TYPE_CHECKING:
 TOAST_S = 8.0
 SLOW_S, SLOW_CHART_S = 5, 60.0  # intervals of redraws and of chart steps over a slow connection
 LIST_RETRY_S = 2.0
+_WITHOUT_COLOURS = (NoColor(),)
 
 
 def _later(module: str, name: str) -> Callable[[], Screen[Any]]:
@@ -109,18 +108,16 @@ class OmView(App[int]):
         keys: Keys | None = None,
         mosmon: bool = False,
         memory: SavedLayouts | None = None,
-        first: FirstFrame | None = None,
     ) -> None:
         chosen = theme or pick_theme(os.environ, memory.theme if memory else "")
         signs = ascii or needs_ascii(os.environ)
-        super().__init__(driver_class=taking_over(first) if first else None)
-        self._first = first  # the frame drawn at startup, until the app has drawn its own
+        super().__init__()
+        self.has_screen = asyncio.Event()  # set once the first screen is mounted
         self.stylesheet = Styles(variables=self.get_css_variables())
         self._depth = colour_depth(os.environ)
         for each in themes(self._depth):
             self.register_theme(each)
         if self.no_color:
-            self._filters[:] = [NoColor()]  # Textual's own choice would be grey
             chosen = SIXTEEN_THEME
         self.animation_level = "none"
         self.clock = clock
@@ -166,9 +163,6 @@ class OmView(App[int]):
         """Start the feed, so that the first snapshot arrives while the first screen is built."""
         # From Python 3.12 on Textual starts tasks eagerly, so widgets would start before the app has a screen.
         asyncio.get_running_loop().set_task_factory(None)
-        if self._first is not None:
-            self.book = self._first.look.book
-            self.feed.pass_on(self._first.look.view)
         start_worker(self, self.feed.follow, group="feed", exclusive=True)
 
     def on_mount(self) -> None:
@@ -178,6 +172,14 @@ class OmView(App[int]):
         self.theme_changed_signal.subscribe(self, lambda _: self._repaint())
         self.app_resume_signal.subscribe(self, lambda _: self.screen.refresh(layout=True))  # `fg` finds it blank
         self._arm()
+
+    def on_ready(self) -> None:
+        """Note that the app can be ended safely."""
+        self.has_screen.set()
+
+    def get_line_filters(self) -> Sequence[LineFilter]:
+        """Return Textual's filters for output.  Under NO_COLOR its own choice would turn colours into greys."""
+        return _WITHOUT_COLOURS if self.no_color else super().get_line_filters()
 
     def _arm(self) -> None:
         self.set_timer(1.005 - self.clock() % 1.0, self._tick)  # just after each full second
@@ -210,11 +212,8 @@ class OmView(App[int]):
         self.redraw()
 
     def _display(self, screen: Screen[Any], renderable: RenderableType | None) -> None:
-        """Textual's hook for output: write only the cells that changed."""
-        if self._first is not None and any(canvas.sheet.width for canvas in screen.query(Canvas)):
-            self._first.replaced.set()
-            self._first = None
-        if not self.lent and self._first is None:
+        """Write only the cells that changed.  Textual has no public hook for this: see `widgets/canvas.py`."""
+        if not self.lent:
             super()._display(screen, tightened(renderable))
 
     def on_key(self, event: events.Key) -> None:

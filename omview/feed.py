@@ -66,10 +66,6 @@ class Feed:
         """Try to connect now instead of waiting for the next attempt."""
         self._now.set()
 
-    def pass_on(self, view: ClusterView) -> None:
-        """Hand a snapshot of the cluster to the app."""
-        self._post(SnapshotArrived(view))
-
     async def follow(self) -> None:
         """Post the engine's snapshots to the app until it exits, reconnecting as needed."""
         failures = 0
@@ -80,7 +76,7 @@ class Feed:
                 async with aclosing(cast(Any, self.client.snapshots())) as views:
                     async for view in views:
                         failures = 0
-                        self.pass_on(view)
+                        self._post(SnapshotArrived(view))
             except OmError as error:
                 reason = error.text
             if self._connect is None:

@@ -2,7 +2,7 @@
 
 Drawing code names a colour by a *spec*: a token and flags, such as `"busy"`, `"text b"` or `"calm:2/3"` (two thirds of
 the way along the band that leads up to that colour).  The background is a token of its own.  The colours are in
-`palettes.py`.  Nothing here loads Textual, so the first frame can use it.
+`palettes.py`.
 """
 
 from __future__ import annotations

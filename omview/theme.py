@@ -75,9 +75,14 @@ def _ansi_theme(name: str, dark: bool) -> Theme:
 class Styles(Stylesheet):
     """Style sheets that are parsed again only if colours have changed; Textual would parse them for each new screen."""
 
+    def __init__(self, *, variables: dict[str, str]) -> None:
+        super().__init__(variables=variables)
+        self._colours = variables
+
     def set_variables(self, variables: dict[str, str]) -> None:
         """Set the colours of the theme, by name."""
-        if variables != self._variables:
+        if variables != self._colours:
+            self._colours = variables
             super().set_variables(variables)
 
     def reparse(self) -> None:

@@ -15,7 +15,6 @@ from omcore.errors import UsageError
 
 if TYPE_CHECKING:
     from omview.app import OmView
-    from omview.first_frame import FirstFrame
     from omview.saved_layouts import View
 
 MOUNTED_S = 10.0
@@ -35,10 +34,10 @@ def open_app(
         raise UsageError("The app needs a terminal.", "for scripts: omview nodes --json; all commands: omview --help")
     try:
         code = asyncio.run(_open(slow, mosmon, plain, first, begin))
-        if in_browser or sys.stdin.isatty():
+        if _has_terminal():
             return code
     except (OSError, termios.error):
-        if in_browser or sys.stdin.isatty():
+        if _has_terminal():
             raise
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # the terminal is gone, and Python would fail to flush into it
     return 128 + signal.SIGHUP
@@ -49,9 +48,7 @@ async def _open(slow: bool, mosmon: bool, plain: bool, first: int, begin: View |
     from omcore.common.paths import find_paths
     from omcore.config import load_config
     from omcore.engine.launch import engine
-    from omview import commands
-    from omview.first_frame import show_first
-    from omview.keymap import in_force
+    from omview.app import OmView
     from omview.saved_layouts import SavedLayouts
 
     elsewhere = Elsewhere.host or Elsewhere.door
@@ -64,14 +61,8 @@ async def _open(slow: bool, mosmon: bool, plain: bool, first: int, begin: View |
         memory = SavedLayouts.read(places.state / "face.json")
         if begin is not None:
             memory.begin_with(begin)
-        keys, signals, early = load_config(places.config).keys, _exit_signals(), None
-        if not (elsewhere or slow or begin or "TEXTUAL_DRIVER" in os.environ):
-            commands.use(in_force(keys, mosmon)[0])
-            if early := await show_first(client, memory, first, plain):
-                undo.callback(early.close)
-        from omview.app import OmView
-
-        if early and not sys.stdin.isatty():  # the terminal went away while Textual was loaded
+        keys, signals = load_config(places.config).keys, _exit_signals()
+        if not _has_terminal():  # it went away while Textual was loaded or the engine started
             return 128 + signal.SIGHUP
         app = OmView(
             client,
@@ -82,15 +73,19 @@ async def _open(slow: bool, mosmon: bool, plain: bool, first: int, begin: View |
             mosmon=mosmon,
             keys=keys,
             memory=memory,
-            first=early,
         )
         app.node = first
         if begin is not None:
             app.call_later(app.go, begin.screen)
         startup.loaded()
-        undo.callback(asyncio.create_task(_exit_on_signal(app, signals, early)).cancel)
+        undo.callback(asyncio.create_task(_exit_on_signal(app, signals)).cancel)
         code = await app.run_async()
         return code if code is not None else app.return_code or 0
+
+
+def _has_terminal() -> bool:
+    """Return whether the app has a terminal, or a browser in its place."""
+    return "TEXTUAL_DRIVER" in os.environ or sys.stdin.isatty()
 
 
 def _exit_signals() -> asyncio.Queue[int]:
@@ -101,17 +96,18 @@ def _exit_signals() -> asyncio.Queue[int]:
     return signals
 
 
-async def _exit_on_signal(app: OmView, signals: asyncio.Queue[int], early: FirstFrame | None) -> None:
+async def _exit_on_signal(app: OmView, signals: asyncio.Queue[int]) -> None:
     """Shut the app down cleanly when it is signalled or loses its terminal.
 
     A vanished terminal is reported by SIGHUP, but not to processes started by nohup or in a host of a lab.
     """
     number: int = signal.SIGHUP
-    while "TEXTUAL_DRIVER" in os.environ or sys.stdin.isatty():
+    while _has_terminal():
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LOOK_S):
                 number = await signals.get()
             break
-    if early is not None:  # Textual fails if it is ended while it mounts its first screen
-        await asyncio.to_thread(early.replaced.wait, MOUNTED_S)
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(MOUNTED_S):
+            await app.has_screen.wait()  # Textual fails if it is ended while it mounts its first screen
     app.exit(return_code=128 + number)

@@ -4,6 +4,14 @@ Textual 8.2 sends a changed span from the left edge of its widget, and each run 
 reset.  `TightUpdate` cuts the span on the left as well, and sends only the differences between styles.  So one canvas
 can hold a whole screen and costs no more bytes than many small widgets.  While nothing lies over it, its changes go
 past Textual's compositor, which would render whole rows and wait for its next frame.
+
+Textual has no public way to do either, so this file uses four of its private parts, and `pyproject.toml` allows only
+one minor version:
+
+    textual._compositor     the classes of screen updates, which are replaced by tighter ones
+    App._display            where an update is written; `omview/app.py` overrides it
+    App._batch_count        says that Textual would drop an update now
+    Widget._styles_cache    would otherwise repaint rows as they were before a direct update
 """
 
 from __future__ import annotations

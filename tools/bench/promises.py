@@ -79,10 +79,10 @@ def start() -> list[Number]:
         said = made.on("node1", PYTHON, "-m", "tools.bench.how_long", "--times", str(STARTS), *words)
         return statistics.median(map(float, said.split()))
 
-    def beside(what: str, ours: Sequence[str], name: str, theirs: Sequence[str], ahead: bool = False) -> Number:
+    def beside(what: str, ours: Sequence[str], name: str, theirs: Sequence[str]) -> Number:
         took, reference = median(*ours), median(*theirs)
         why = f"{name} {reference:.3f} s; it is {took / reference:.2f} x"
-        return Number(f"{what}, median", took, None, "s", why, rival=(name, reference) if ahead else None)
+        return Number(f"{what}, median", took, None, "s", why)
 
     empty = ("--", PYTHON, str(PROGRAMS / "empty_app.py"))
     frame = ("--until", "node4", "--", OMVIEW), "an empty Textual app", ("--until", "READY", *empty)
@@ -94,7 +94,7 @@ def start() -> list[Number]:
     imports = "Python with asyncio and click", ("--", PYTHON, "-c", "import asyncio, click")
     with crowd() as made:
         found = [beside(f"omview {command}", ("--", OMVIEW, command), *imports) for command in ("nodes", "ps")]
-        found += beside("app, first frame", *frame, ahead=True), beside("app, first key", *key)
+        found += beside("app, first frame", *frame), beside("app, first key", *key)
         end_engine(made)
         found += beside("engine inside, frame", *frame), beside("engine inside, key", *key)
     return found

@@ -5,11 +5,11 @@ import re
 import pytest
 
 from omcore.types import Series, Step, replace
-from omview.first_frame import first_sheet
 from omview.model.cluster import MetricHistory, Moments
+from omview.screens.cluster_picture import ClusterPicture
 from omview.widgets import dots
 from omview.widgets.draw_context import DrawContext
-from omview.widgets.sheet import to_ascii
+from omview.widgets.sheet import Sheet, to_ascii
 from tests.support import demo
 from tests.support.appkit import running, until
 
@@ -19,7 +19,9 @@ def screen(loads, size=(120, 36), seconds=60, moves=()):
     book = MetricHistory()
     book.seed([Series(n, 1.0, (load,) * seconds) for n, load in enumerate(loads, 1)], demo.NOW)
     view = demo.view(nodes=nodes, moves=moves, events=())
-    return first_sheet(DrawContext(view, book, Moments(), demo.NOW, node=1), {}, *size)
+    sheet = Sheet(*size)
+    ClusterPicture().draw(sheet, DrawContext(view, book, Moments(), demo.NOW, node=1))
+    return sheet
 
 
 def card(sheet, number):
