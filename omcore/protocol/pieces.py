@@ -39,7 +39,14 @@ needs the file's bytes from this position on, with END if all of the file had co
 STEPS = {1: 0xFFFFFFF2, 2: 0xFFFFFFF3}
 """In place of descriptor 1 and 2 (`shim/inherited/file_output.py`): the steps from this number on.  The answer has the
 number of the next."""
-OF_REDIRECTIONS = (INPUT_AT, INPUT_FROM, *STEPS.values())
+HAS_INPUT, POSITIONS = 0xFFFFFFF4, 0xFFFFFFF5
+"""In place of a descriptor (`shim/inherited/named_files.py`): the offset is 1 if the job has its input file itself, and
+0 if that must be sent; the data is a `POSITION` for each file that it has."""
+POSITION = struct.Struct("<QQ")
+"""A descriptor of the caller, and where the job has left its file."""
+REPORTS = (INPUT_AT, POSITIONS)
+"""The job's home confirms these itself, because the job's end must not wait for a caller who may be gone."""
+OF_REDIRECTIONS = (*REPORTS, INPUT_FROM, HAS_INPUT, *STEPS.values())
 SEEKS, TRUNCATES, SYNCS = range(3)
 STEP = struct.Struct("<BQQQ")
 """What is done to an output file, at which offset of its stream, and its position and size afterwards."""

@@ -57,7 +57,7 @@ def start_job(
     """
     descriptors = run["descriptors"]
     for one in descriptors:
-        if one["kind"] in ("in", "out"):
+        if one["kind"] in ("in", "out") and one["number"] not in relay.redirections.named.fds:
             relay.channels.add(one["number"], one["kind"])
     ours, theirs = os.pipe2(os.O_CLOEXEC)
     pid = os.fork()
@@ -120,7 +120,8 @@ def _become_job(run: dict[str, Any], relay: Relay, hardening: Hardening, step: l
         syscalls.give_up_privileges()
     own_input = (run.get("redirections") or {}).get("own_input")
     if run["descriptors"] or own_input:
-        first_process.take_descriptors(run["descriptors"], relay.channels, report)
+        ends = {number: channel.job_end for number, channel in relay.channels.open.items()}
+        first_process.take_descriptors(run["descriptors"], ends | relay.redirections.named.fds, report)
         first_process.take_files(run["descriptors"], step)
     if own_input:
         first_process.take_input(own_input, step)

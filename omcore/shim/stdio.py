@@ -93,6 +93,7 @@ class Relay:
         """Close all pipes and the pty."""
         self.close_job_ends()
         self.channels.close()
+        self.redirections.named.close()
         for stream in self.streams.values():
             stream.close()
             if stream.spool is not None:

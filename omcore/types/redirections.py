@@ -11,6 +11,9 @@ from omcore.types.input_mark import ByteCount
 LONGEST_INPUT = 128 << 10
 """What a request can carry of a job's input."""
 
+_Path = Annotated[str, msgspec.Meta(max_length=4096, pattern=r"\A[^\x00]*\Z")]
+_Small = Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)]
+
 
 class RedirectedFile(msgspec.Struct, frozen=True):
     """A regular file behind descriptor 0, 1 or 2, as the job finds it."""
@@ -21,10 +24,21 @@ class RedirectedFile(msgspec.Struct, frozen=True):
     appends: bool = False
 
 
+class NamedFile(msgspec.Struct, frozen=True):
+    """A regular file of the caller that the job's node opens itself, if `path` has this inode and change time there."""
+
+    number: _Small
+    path: _Path
+    flags: _Small  # of open(2)
+    position: ByteCount
+    inode: int
+    changed_ns: int
+
+
 class OwnInput(msgspec.Struct, frozen=True):
     """A standard input that the job's node opens in place of a pipe: `path` at `offset`, or else a file with `data`."""
 
-    path: Annotated[str, msgspec.Meta(max_length=4096, pattern=r"\A[^\x00]*\Z")] = ""
+    path: _Path = ""
     offset: ByteCount = 0
     data: Annotated[bytes, msgspec.Meta(max_length=LONGEST_INPUT)] = b""
 
@@ -36,3 +50,4 @@ class Redirections(msgspec.Struct, frozen=True):
     shares_input: bool = False  # what the job does not read stays for the caller
     files: tuple[RedirectedFile, ...] = ()  # the job can seek in them
     own_input: OwnInput | None = None
+    named: Annotated[tuple[NamedFile, ...], msgspec.Meta(max_length=64)] = ()  # in place of their pipes

@@ -17,6 +17,7 @@ from omcore.types.input_mark import InputMark
 from omcore.types.redirections import OwnInput, RedirectedFile, Redirections
 from omview.terminal.detached_input import detached_input
 from omview.terminal.input_feed import InputFeed
+from omview.terminal.named_files import Positions
 from omview.terminal.shared_input import SharedFile, SharedPipe
 from omview.terminal.writer import Writer
 
@@ -84,6 +85,9 @@ class Redirected:
         self.outputs: dict[str, RedirectedFile] = {}
         self._input: SharedFile | SharedPipe | None = None
         self._is_own = self._job_asks = False
+        self._positions = Positions(())
+        self._is_undecided = False  # whether the job has its input file itself
+        self._size = 0  # of the rest of that file
         self._changed = asyncio.Event()
         self._reading: asyncio.Task[None] | None = None
 
@@ -91,8 +95,11 @@ class Redirected:
         """Serve the job that this command starts."""
         self._is_own, files = True, {file.number: file for file in wanted.files}
         self.outputs = {name: files[fd] for fd, name in _STREAMS.items() if fd in files}
+        self._positions = Positions(wanted.named)
         if file := files.get(0):
-            self._input, self._feed.size = SharedFile(file.position), max(0, file.size - file.position)
+            self._input, self._size = SharedFile(file.position), max(0, file.size - file.position)
+            self._is_undecided = any(one.number == 0 for one in wanted.named)
+            self._feed.size = 0 if self._is_undecided else self._size
         elif wanted.shares_input:
             self._input = SharedPipe(self._changed.set)
 
@@ -113,7 +120,8 @@ class Redirected:
         while not feed.eof:
             self._changed.clear()
             try:
-                data = None if feed.window.full or self._job_asks else source.peek(feed.window.end)
+                waits = feed.window.full or self._job_asks or self._is_undecided
+                data = None if waits else source.peek(feed.window.end)
             except OSError as error:
                 self._fail(f"its input cannot be read: {error.strerror}")
                 data = b""
@@ -131,12 +139,29 @@ class Redirected:
             self._take_until(offset)
         elif subject == pieces.INPUT_FROM:
             self._send(self._part_of_input(offset, int.from_bytes(data, "little")))
+        elif subject == pieces.HAS_INPUT:
+            self._decide(job_has_it=bool(offset))
+            self._send(piece)
+        elif subject == pieces.POSITIONS:
+            self._positions.take(data)
         for number, name in _STREAMS.items():
             if subject == pieces.STEPS[number] and name in self.outputs and not len(data) % pieces.STEP.size:
                 self._writer(name).plan(offset, data)
                 self._send(pieces.pack(subject, offset + len(data) // pieces.STEP.size))
             elif subject == pieces.STEPS[number]:
                 self._send(pieces.pack(subject, offset, pieces.END))
+
+    def _decide(self, job_has_it: bool) -> None:
+        if not self._is_undecided:
+            return
+        self._is_undecided = False
+        if job_has_it:
+            self.close()
+            self._feed.eof = True
+            self._feed.push()
+        else:
+            self._feed.size = self._size
+            self._changed.set()
 
     def _take_until(self, position: int) -> None:
         if self._input is not None:

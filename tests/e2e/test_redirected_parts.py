@@ -50,7 +50,7 @@ def place(shared, request):
 
 @pytest.mark.parametrize("source", ["in", pytest.param("/dev/null", marks=pytest.mark.long)], ids=["both", "output"])
 def test_it_seeks_as_on_one_machine(cluster, place, source):
-    words = cluster.words("node1", "bash", "-c", script(place, f"--name {place.name[-20:]}", source))
+    words = cluster.words("node1", "bash", "-c", script(place, f"--name {place.name[-20:]} --files check", source))
     with subprocess.Popen(words, stdin=subprocess.DEVNULL) as job:
         try:
             wait_for(lambda: (place / "pid").exists() and (place / "pid").read_text(), 60)

@@ -2,7 +2,9 @@
 
 import os
 import shlex
+import shutil
 import subprocess
+from functools import partial
 
 import pytest
 
@@ -14,6 +16,8 @@ from tools.bench.lab import wait_for
 pytestmark = [pytest.mark.lab, pytest.mark.slow]
 seeks = pytest.mark.skipif(os.uname().machine != "x86_64", reason="seeks are trapped on x86-64 only")
 LONG = pytest.mark.long
+FORWARDED = "--files check"  # its input is not opened by name
+either_input = pytest.mark.parametrize("way", ["", FORWARDED], ids=["own input", "forwarded input"])
 
 TWICE = "import sys; one = sys.stdin.read(); sys.stdin.seek(0); print(len(one), one == sys.stdin.read())"
 HEADER = "import sys; at = sys.stdout.tell(); print('rows: ?'); print('row'); sys.stdout.seek(at); print('rows: 1')"
@@ -41,6 +45,40 @@ SCRIPTS = {
     "at once": "for i in 1 2 3; do $run seq 99 & done >out; wait; cat out",
     "background": "{ $run sh -c 'sleep 3 >&- 2>&- & exec python3 back.py'; echo c; cat; } <cases >out; cat out",
     "end of a file": "$run python3 -c 'import os; os.lseek(0, -7, 2); print(os.read(0, 99), os.read(0, 9))' <large",
+}
+MAPS = "import mmap, os; print(mmap.mmap(0, 0, prot=1)[-7:], os.pread(0, 4, 2), os.lseek(os.dup(0), 4, 0))"
+TWICE_IN_C = r"""
+#include <stdio.h>
+#include <unistd.h>
+int main(void) {
+    FILE *copy = fdopen(dup(0), "r");
+    long count = 0, sum = 0, one;
+    while (fscanf(copy, "%ld", &one) == 1) count++;
+    rewind(copy);
+    while (fscanf(copy, "%ld", &one) == 1) sum += one;
+    printf("%ld %ld\n", count, sum);
+}
+"""
+TWICE_IN_FORTRAN = """
+integer :: a, b, size
+read (5, *) a
+rewind (5)
+read (5, *) b
+inquire (5, size=size)
+print *, a, b, size
+end
+"""
+OWN_INPUTS = {
+    "second open": "$run sh -c 'wc -l /dev/stdin; cat /dev/fd/0 /proc/self/fd/0; stat -L -c %F /dev/stdin' <cases",
+    "mapped": f'{{ $run python3 -c "{MAPS}"; head -n 1; }} <large',
+    "tools": "zip -q z cases; $run unzip -p /dev/stdin <z.zip; rm z.zip\n"
+    "for tool in tac 'tail -n 2' 'sort -r' 'wc -c'; do { read x; $run $tool; cat; } <large | cksum; done",
+    "C": "cc -o twice twice.c; $run ./twice <large",
+    "Fortran": "gfortran -o twice twice.f90; $run ./twice <cases",
+    "lock": ': >empty; for f in cases empty; do $run sh -c "flock 0; flock -n $f true; echo \\$?" <$f; done',
+    "lock of the caller": "{ flock 0; $run sh -c 'flock 0; cat'; } <cases",
+    "above 2": "{ $run sh -c 'read a <&3; tac /dev/fd/3; flock 3; flock -n cases true; echo $?'; cat <&3; } 3<cases",
+    "both ways": "cp cases both; { $run sh -c 'read a <&3; echo x >&3'; echo y >&3; } 3<>both; cat both",
 }
 MOVER = """
 import os, sys, time
@@ -78,6 +116,8 @@ def place(shared, request):
     (made / "large").write_text("".join(f"{n}\n" for n in range(400_000)))
     (made / "back.py").write_text(f"import os; os.read(0, 2); {HEADER}; sys.stdout.seek(0, 2)")
     (made / "mover.py").write_text(MOVER)
+    (made / "twice.c").write_text(TWICE_IN_C)
+    (made / "twice.f90").write_text(TWICE_IN_FORTRAN)
     return made
 
 
@@ -92,11 +132,56 @@ def _case(name):
     return pytest.param(name, marks=marks + [LONG] * (name not in ("loops", "order", "rewind", "header")))
 
 
+def compare(cluster, place, options, script, before=""):
+    line = f"cd {place}; {before}\nrun='omview run {options} --'; {{ {script}; }} </dev/null"
+    done = cluster.on("node1", "bash", "-c", line)
+    assert (done.returncode, done.stderr, done.stdout) == (0, "", plain(place, script))
+
+
 @pytest.mark.parametrize("name", map(_case, SCRIPTS))
 def test_a_script_gives_what_it_gives_without_omview(cluster, place, name):
-    script = f"cd {place}; run='omview run --on node2 --'; {{ {SCRIPTS[name]}; }} </dev/null"
-    done = cluster.on("node1", "bash", "-c", script)
-    assert (done.returncode, done.stderr, done.stdout) == (0, "", plain(place, SCRIPTS[name]))
+    compare(cluster, place, "--on node2", SCRIPTS[name])
+
+
+@seeks
+@pytest.mark.parametrize("name", map(_case, ["size", "rewind", "rest of a file", "background", "end of a file"]))
+def test_so_it_does_if_its_input_file_is_forwarded(cluster, place, name):
+    compare(cluster, place, f"--on node2 {FORWARDED}", SCRIPTS[name])
+
+
+@pytest.mark.parametrize("where", ["shared disk", *(pytest.param(one, marks=LONG) for one in ("home", "home's disk"))])
+@pytest.mark.parametrize("name", [pytest.param(one, marks=[LONG] * (one != "second open")) for one in OWN_INPUTS])
+def test_an_input_is_the_file_itself(cluster, place, name, where):
+    if name == "Fortran" and not shutil.which("gfortran") or name == "tools" and not shutil.which("zip"):
+        pytest.skip("a program is missing")
+    before = "cp -r . /tmp/$$; cd /tmp/$$" if where == "home's disk" else ""
+    compare(cluster, place, "" if where == "home" else "--on node2", OWN_INPUTS[name], before)
+
+
+@LONG
+@pytest.mark.criu
+@pytest.mark.parametrize("directory", [".", "/tmp"])
+def test_an_input_stays_the_file_itself_across_moves(cluster, place, directory):
+    gates = "gate() { touch at-$1; until [ -e $1 ]; do sleep 0.05; done; }"
+    job = f"{gates}; exec 5<&0 <&-; gate one; read a <&5; gate two; tac /dev/fd/5; read a <&3; gate three; read a <&5"
+    run = f"$run sh -c '{job}'; cat; cat <&3"
+    around = f"cp cases {directory}/in; {{ {run}; }} <{directory}/in 3<cases >out; rm {directory}/in"
+    moves = (lambda node=node: cluster.migrate("mover", node) for node in ("node2", "node3", "node2"))
+    with_gates(cluster, place, "", *moves, around=around)
+
+
+@LONG
+@pytest.mark.criu
+def test_a_lock_on_an_input_excludes_others_across_moves(cluster, place):
+    def move_and_try(node):
+        order(cluster, "migrate", "mover", node)
+        assert cluster.on("node1", "flock", "-n", str(place / "cases"), "true").returncode == 1
+
+    job = "flock 0; for gate in one two three; do touch at-$gate; until [ -e $gate ]; do sleep 0.05; done; done; cat"
+    around = f"$run sh -c '{job}' <cases >out; flock -n cases true"
+    with_gates(
+        cluster, place, "", *(partial(move_and_try, node) for node in ("node2", "node3", "node1")), around=around
+    )
 
 
 DETACHED = {
@@ -161,9 +246,9 @@ def test_a_pipe_that_is_too_long_for_a_detached_job_is_refused(cluster):
     assert "at most 128 KiB from a pipe" in done.stderr
 
 
-def with_gates(cluster, place, options, *steps):
+def with_gates(cluster, place, options, *steps, around=AROUND_MOVER):
     """Run the mover, take a step at each of its gates, and compare its file with that of a plain run."""
-    script = f"cd {place}; run='omview run --name mover {options} --'; {AROUND_MOVER}"
+    script = f"cd {place}; run='omview run --name mover {options} --'; {around}"
     job = subprocess.Popen(cluster.words("node1", "bash", "-c", script), stdin=subprocess.DEVNULL)
     try:
         for gate, step in zip(("one", "two", "three"), steps, strict=True):
@@ -174,7 +259,7 @@ def with_gates(cluster, place, options, *steps):
     finally:
         job.kill()
     got = (place / "out").read_text()
-    plain(place, AROUND_MOVER)
+    plain(place, around)
     assert got == (place / "out").read_text()
 
 
@@ -185,36 +270,40 @@ def order(cluster, *words):
 
 @seeks
 @pytest.mark.criu
-def test_seeks_and_positions_hold_across_moves(cluster, place):
+@either_input
+def test_seeks_and_positions_hold_across_moves(cluster, place, way):
     moves = (lambda node=node: cluster.migrate("mover", node) for node in ("node2", "node3", "node1"))
-    with_gates(cluster, place, "", *moves)
+    with_gates(cluster, place, way, *moves)
 
 
 @seeks
 @LONG
 @pytest.mark.criu
 @pytest.mark.usefixtures("big_pipes")
-def test_seeks_hold_across_lazy_moves(cluster, place):
+@either_input
+def test_seeks_hold_across_lazy_moves(cluster, place, way):
     moves = (lambda node=node: order(cluster, "migrate", "mover", node, "--lazy") for node in ("node2", "node3"))
-    with_gates(cluster, place, "", *moves, lambda: None)
+    with_gates(cluster, place, way, *moves, lambda: None)
 
 
 @seeks
 @LONG
 @pytest.mark.criu
-def test_seeks_hold_across_a_suspension_and_a_new_engine(cluster, place):
+@either_input
+def test_seeks_hold_across_a_suspension_and_a_new_engine(cluster, place, way):
     def suspend():
         order(cluster, "suspend", "mover")
         order(cluster, "resume", "mover")
 
-    with_gates(cluster, place, "", suspend, suspend, lambda: cluster.restart("node1"))
+    with_gates(cluster, place, way, suspend, suspend, lambda: cluster.restart("node1"))
 
 
 @seeks
 @LONG
 @pytest.mark.criu
 @pytest.mark.parametrize("gate", ["one", "two"])
-def test_seeks_are_repeated_after_a_restart_from_a_checkpoint(expendable, place, gate):
+@either_input
+def test_seeks_are_repeated_after_a_restart_from_a_checkpoint(expendable, place, gate, way):
     cluster = expendable
 
     def checkpoint():
@@ -228,7 +317,7 @@ def test_seeks_are_repeated_after_a_restart_from_a_checkpoint(expendable, place,
         wait_for((place / "at-three").exists, 60)
 
     steps = (checkpoint, lambda: None) if gate == "one" else (lambda: None, checkpoint)
-    with_gates(cluster, place, "--on node2 --checkpoint 1h --restart ask", *steps, restart)
+    with_gates(cluster, place, f"--on node2 --checkpoint 1h --restart ask {way}", *steps, restart)
 
 
 @seeks
@@ -254,6 +343,7 @@ def test_a_process_can_leave_a_job_whose_output_is_a_file(cluster, place):
 def test_an_ordinary_user_s_job_seeks_after_a_move(owner):
     waits = "import os, signal; signal.pthread_sigmask(0, [10]); os.write(2, b'ready'); signal.sigwait([10])"
     program = f"{waits}; {TWICE}; sys.stdout.seek(0); print(end='R')"
+    program += "; assert open('/dev/stdin').read() == one"
     script = f"""cd $(mktemp -d); seq 99999 >in
         omview run --name mover -- /usr/bin/python3 -c {shlex.quote(program)} <in >out 2>&1 &
         until grep -qs ready out; do sleep 0.05; done

@@ -38,7 +38,7 @@ from omcore.types.balance import FileUse
 from omcore.types.input_mark import InputMark
 from omcore.types.leases import Lease
 from omcore.types.queue import NewRequest, TimeLimit
-from omcore.types.redirections import OwnInput, RedirectedFile
+from omcore.types.redirections import NamedFile, OwnInput, RedirectedFile
 
 CODECS = {"peer": PEER, "control": CONTROL}
 KINDS = [(name, kind) for name, codec in CODECS.items() for kind in codec.kinds.values()]
@@ -84,6 +84,7 @@ def no_nan() -> None:
         CopiedAhead,
         InputMark,
         Lease,
+        NamedFile,
         OwnInput,
         RedirectedFile,
         TimeLimit,

@@ -9,6 +9,7 @@ import pytest
 from omcore.jobs.home.descriptors import ABSENT_S
 from omcore.jobs.home.redirections import RedirectionRelay
 from omcore.protocol import pieces
+from omcore.shim.inherited.named_files import NamedFiles
 from omcore.shim.stdio import Relay
 from omcore.types.redirections import RedirectedFile
 from omview.terminal.delivery import Deliveries
@@ -17,7 +18,7 @@ from omview.terminal.steps import Steps
 
 def relay_with(number, position, size):
     relay, file = Relay([]), {"number": number, "position": position, "size": size, "appends": False}
-    relay.redirections.begin({"joined": False, "shares_input": number == 0, "files": [file]})
+    relay.redirections.begin({"joined": False, "shares_input": number == 0, "files": [file], "named": []})
     return relay
 
 
@@ -176,3 +177,39 @@ def test_an_input_file_reads_as_if_the_job_had_it_itself(seed, size):
             position = dice.choice((max(0, position - 50), position + 50, dice.randrange(size + 9)))
             relay.input.seek(position)
     relay.close()
+
+
+def offered(path, **changes):
+    found = os.stat(path)
+    file = {"number": 0, "path": str(path), "flags": os.O_RDONLY, "position": 2}
+    (named := NamedFiles()).open([file | {"inode": found.st_ino, "changed_ns": found.st_ctime_ns} | changes])
+    return named
+
+
+def announced(named):
+    sent = []
+    named.look(0.0, False, sent.append)
+    return [pieces.unpack(piece)[:2] for piece in sent]
+
+
+def test_a_job_gets_its_input_file_at_the_callers_position_and_reports_its_own(tmp_path):
+    (tmp_path / "in").write_text("1\n2\n3\n")
+    named, sent = offered(tmp_path / "in"), []
+    assert announced(named) == [(pieces.HAS_INPUT, 1)]
+    assert os.read(named.fds[0], 2) == b"2\n"
+    named.look(0.0, True, sent.append)
+    assert (sent, named.fds) == ([pieces.pack(pieces.POSITIONS, 0, data=pieces.POSITION.pack(0, 4))], {})
+    assert named.owes()
+    named.answered(*pieces.unpack(sent[0]))
+    assert not named.owes()
+
+
+@pytest.mark.parametrize("changes", [{"inode": 1}, {"changed_ns": 1}, {"path": "/nowhere"}])
+def test_an_input_is_forwarded_unless_its_name_leads_to_the_very_same_file(tmp_path, changes):
+    (tmp_path / "in").touch()
+    assert announced(offered(tmp_path / "in", **changes)) == [(pieces.HAS_INPUT, 0)]
+
+
+def test_a_name_cannot_lead_through_a_descriptor_of_the_shim(tmp_path):
+    with open(tmp_path / "in", "w") as file:
+        assert not offered(f"/proc/self/fd/{file.fileno()}").fds

@@ -18,7 +18,7 @@ class RedirectionRelay:
         """A question without a server for `absent_s` is refused, unless the job may wait for `omview attach`."""
         self._to_runner, self._absent_s = to_runner, absent_s
         self._servers: list[Viewer] = []  # they have the job's files; the first is asked
-        self._input_at: bytes | None = None
+        self._reports: dict[int, bytes] = {}  # the latest of each subject
         self._missed_since: float | None = None
 
     def from_runner(self, piece: bytes, now: float) -> bool:
@@ -28,8 +28,8 @@ class RedirectionRelay:
             return False
         if self._servers:
             self._servers[0].write(requests.Piece(piece))
-        if subject == pieces.INPUT_AT:  # the job's end must not wait for a caller who may be gone
-            self._input_at = piece
+        if subject in pieces.REPORTS:
+            self._reports[subject] = piece
             self._to_runner(piece)
         elif not self._servers and not (subject == pieces.INPUT_FROM and flag == pieces.MORE):
             self._missed_since = now if self._missed_since is None else self._missed_since
@@ -43,8 +43,8 @@ class RedirectionRelay:
         if subject == pieces.ALL and viewer not in self._servers:
             self._servers.append(viewer)
             self._missed_since = None
-            if self._input_at:
-                viewer.write(requests.Piece(self._input_at))
+            for report in self._reports.values():
+                viewer.write(requests.Piece(report))
         elif subject in pieces.OF_REDIRECTIONS and viewer in self._servers:
             self._to_runner(piece)
 

@@ -18,8 +18,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from omcore.shim.inherited.channels import Channels
-
 _BY_SYSTEM_CALL = (CPUS, IO, SCHEDULER)
 _BY_PROC = (OOM, SLACK, DUMP)
 _OPEN_FLAGS = os.O_ACCMODE | os.O_APPEND | os.O_SYNC | os.O_PATH
@@ -52,12 +50,13 @@ def apart(fd: int, descriptors: list[dict[str, Any]]) -> int:
     return in_child.clear_of(fd, {one["number"] for one in descriptors})
 
 
-def take_descriptors(descriptors: list[dict[str, Any]], channels: Channels, keep: int) -> None:
+def take_descriptors(descriptors: list[dict[str, Any]], given: dict[int, int], keep: int) -> None:
     """Open the descriptors above 2; one that cannot be had stays closed, and standard error says so.
 
+    `given` has our descriptors for those that are open already, by the job's numbers.
     Everything else but `keep` is closed first, so that no path can lead through a descriptor of the shim.
     """
-    ends = {number: apart(channel.job_end, descriptors) for number, channel in channels.open.items()}
+    ends = {number: apart(fd, descriptors) for number, fd in given.items() if number > 2}
     kept = sorted({2, keep, *ends.values(), _ABOVE_ALL})
     for low, high in zip(kept, kept[1:], strict=False):  # noqa: RUF007
         syscalls.close_range(low + 1, high)
@@ -65,10 +64,10 @@ def take_descriptors(descriptors: list[dict[str, Any]], channels: Channels, keep
     for one in (one for one in descriptors if one["number"] > 2):
         number = one["number"]
         try:
-            if one["kind"] == "path":
-                _open(one)
-            elif one["kind"] != "same":
+            if number in ends:
                 os.dup2(ends[number], number)
+            elif one["kind"] == "path":
+                _open(one)
             elif one["same_as"] in placed:
                 os.dup2(one["same_as"], number)
             else:

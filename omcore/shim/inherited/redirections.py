@@ -1,7 +1,7 @@
 """What the caller of `omview run` has redirected the job's standard streams to.
 
-The job has pipes wherever it runs, and only `omview run` touches the caller's files.  So their positions stay shared
-with the caller, and no node needs to open them.  `trapped/seeks.py` answers the calls that a pipe would refuse.
+The job has an input file itself if its node can open that (`named_files.py`).  All else is forwarded: the job has a
+pipe, and only `omview run` touches the caller's file.  `trapped/seeks.py` answers the calls that a pipe would refuse.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import time
 
 from omcore.protocol import pieces
 from omcore.shim.inherited.file_output import FileOutput
+from omcore.shim.inherited.named_files import NamedFiles
 from omcore.shim.inherited.repetition import NEVER
 from omcore.shim.inherited.shared_input import CountedInput, FileInput
 
@@ -43,6 +44,7 @@ class Redirections:
     def __init__(self, relay: Relay) -> None:
         self._relay = relay
         self.joined = False
+        self.named = NamedFiles()
         self._input: CountedInput | None = None
         self._outputs: list[FileOutput] = []
         self._told: set[int] = set()
@@ -54,7 +56,10 @@ class Redirections:
         if wanted["joined"] and {1, 2} <= relay.job_fds.keys():
             self.joined = True
             os.dup2(relay.job_fds[1], relay.job_fds[2], inheritable=False)
-        if wanted["shares_input"] and not relay.input.is_pty:
+        self.named.open(wanted["named"])
+        if 0 in self.named.fds and 0 in relay.job_fds:
+            os.dup2(self.named.fds[0], relay.job_fds[0], inheritable=False)
+        elif wanted["shares_input"] and not relay.input.is_pty:
             file, fd = files.get(0), relay.input.fd
             self._replace_input(FileInput(fd, file["position"], file["size"]) if file else CountedInput(fd))
         for number, name in _STREAMS.items():
@@ -72,8 +77,8 @@ class Redirections:
         return found | {0: self._input} if isinstance(self._input, FileInput) else found
 
     @property
-    def _ends(self) -> list[CountedInput | FileOutput]:
-        return [*self._outputs, self._input] if self._input else [*self._outputs]
+    def _ends(self) -> list[CountedInput | FileOutput | NamedFiles]:
+        return [*self._outputs, self.named, *([self._input] if self._input else ())]
 
     @property
     def failed(self) -> bool:
@@ -92,7 +97,8 @@ class Redirections:
         return None if first == NEVER else int((first - now) * 1000) + 1
 
     def root_has_ended(self) -> None:
-        """Report the input's position at once, because `omview run` may return before the job's end."""
+        """Report the positions at once, because `omview run` may return before the job's end."""
+        self.named.report_now()
         if self._input:
             self._input.report_now()
 
@@ -114,11 +120,12 @@ class Redirections:
     def save(self) -> list[Any]:
         """Return the state for relay.img."""
         entry = self._input.save() if self._input else []
-        return [self.joined, entry, [one.save() for one in self._outputs], sorted(self._told)]
+        return [self.joined, entry, [one.save() for one in self._outputs], sorted(self._told), self.named.save()]
 
     def load(self, saved: list[Any]) -> None:
         """Continue a saved state with a new relay; raises ValueError, LookupError or TypeError if it is damaged."""
-        joined, entry, outputs, told = saved
+        joined, entry, outputs, told, named = saved
+        self.named.load(named)
         self.joined, self._told = bool(joined), set(map(int, told))
         if entry:
             fd = self._relay.input.fd

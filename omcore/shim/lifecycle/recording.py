@@ -125,6 +125,8 @@ class Recording:
     def load(self, restore: Transaction, saved: dict[str, Any]) -> None:
         """Trap the file calls of a restored copy if its original had the trap."""
         restore.on_rollback("its trapped calls", self._forget)
+        if self._job.relay:
+            self._job.relay.redirections.named.share_again()
         self.trap_seeks()
         if (files := saved.get(deputy_files.ENTRY)) and self._job.relay:
             self._job.tracer.deputy_files = deputy_files.DeputyFiles(self._job.relay, files)

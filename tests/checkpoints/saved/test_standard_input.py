@@ -16,6 +16,7 @@ from tests.support.savedkit import save, start
 pytestmark = [pytest.mark.slow, pytest.mark.criu]
 
 DATA = random.Random(1).randbytes(2_000_000)
+FORWARDED = "--files check <../in"  # by default the job has that file itself
 COPIER = """
 import os, sys, time
 first = sys.stdin.buffer.read(70_000)
@@ -66,7 +67,7 @@ class User:
         assert bool(shell.returncode) == fails, said
         return said
 
-    async def start(self, options="<../in", piped=b""):
+    async def start(self, options=FORWARDED, piped=b""):
         line = f'cd job; omview run --name sim {options} -- "$0" -S -c "$1"'
         self.run = await self.begin(line, asyncio.subprocess.PIPE)
         self.run.stdin.write(piped)
@@ -121,6 +122,13 @@ async def test_a_file_resumes_only_with_the_same_input(user, work):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("again", ["", "<in"])
+async def test_a_job_that_has_its_input_file_itself_needs_no_input_to_resume(user, work, again):
+    await save(await user.start("<../in"), work / "file")
+    await user.finish(f"omview resume file {again}")
+
+
+@pytest.mark.long
 async def test_a_detached_job_waits_for_the_rest_that_it_was_offered(ash, user, work):
     saved = await save(await user.start(), work / "file")
     (work / "rest").write_bytes(DATA[saved.skip_input_bytes :])
@@ -153,7 +161,7 @@ async def test_a_terminal_that_stayed_is_the_only_source(ash, user):
 @pytest.mark.long
 @pytest.mark.parametrize("restart", ["auto", "ask"])
 async def test_after_a_reboot_of_its_home_it_asks_for_its_input(ash, user, work, restart):
-    job = await user.start(f"--checkpoint 1h --restart {restart} <../in")
+    job = await user.start(f"--checkpoint 1h --restart {restart} {FORWARDED}")
     await job.checkpoint()
     await user.leave(job)
     await ash.reboot()
@@ -170,7 +178,7 @@ async def test_after_a_reboot_of_its_home_it_asks_for_its_input(ash, user, work,
 @pytest.mark.long
 async def test_an_input_that_had_ended_is_not_asked_for(ash, user, work):
     (work / "in").write_bytes(DATA[:80_000])
-    job = await user.start("--checkpoint 1h <../in")
+    job = await user.start(f"--checkpoint 1h {FORWARDED}")
     await until(lambda: job.home.meta.input.ended)
     await user.leave(job)
     await ash.revive()

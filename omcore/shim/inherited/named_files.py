@@ -1,0 +1,145 @@
+"""The caller's files that a job has itself, because its node could open the very same ones by name.
+
+To the job and to a move they are ordinary open files.  The shim shares each with the job, as the caller's shell would,
+and tells `omview run` where the job has left it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+
+import msgspec
+
+from omcore.capture import processes
+from omcore.host.linux import kcmp, procfs
+from omcore.protocol import pieces
+from omcore.shim.inherited.repetition import NEVER, Repetition
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+_KEPT_FLAGS = os.O_ACCMODE | os.O_APPEND | os.O_SYNC | os.O_NONBLOCK
+
+
+class _Saved(msgspec.Struct, frozen=True):
+    """The state in relay.img."""
+
+    positions: list[tuple[int, int]] = []  # by the caller's descriptors
+    holders: list[tuple[int, int, int]] = []  # the caller's descriptor, and a process and descriptor of the job
+    is_announced: bool = True
+
+
+class NamedFiles:
+    """Those of one job, usually none.  `fds` are our copies, by the numbers that they have in the caller."""
+
+    def __init__(self) -> None:
+        self.fds: dict[int, int] = {}
+        self._positions: dict[int, int] = {}  # at the last look
+        self._holders: list[tuple[int, int, int]] = []  # until a restore has made them
+        self._is_announced, self._announcement = True, Repetition()
+        self._reported = self._confirmed = b""
+        self._report = Repetition()
+
+    def open(self, wanted: list[dict[str, Any]]) -> None:
+        """Open each `types.NamedFile` that this node has."""
+        for one in wanted:
+            with contextlib.suppress(OSError):  # the job gets that one forwarded
+                self.fds[one["number"]] = _open_same(one)
+        self._is_announced = not any(one["number"] == 0 for one in wanted)
+        self._reported = self._confirmed = self._packed_positions()
+
+    def _packed_positions(self) -> bytes:
+        for number, fd in self.fds.items():
+            # lseek() would wait while the job reads from a disk that hangs.
+            self._positions[number] = int(procfs.fdinfo("self", fd)["pos"])
+        return b"".join(pieces.POSITION.pack(*one) for one in sorted(self._positions.items()))
+
+    def report_now(self) -> None:
+        """Have the next `look` send the positions, if they have changed."""
+        if (positions := self._packed_positions()) != self._reported:
+            self._reported = positions
+            self._report.hurry()
+
+    def look(self, now: float, ended: bool, send: Callable[[bytes], None]) -> float:
+        """Send what is due, and return when to look again."""
+        due = NEVER
+        if ended:
+            self.report_now()
+            self.close()  # the end of a job means that its files are closed, and its locks free
+        elif not self._is_announced:
+            announcement = pieces.pack(pieces.HAS_INPUT, int(0 in self._positions))
+            due = self._announcement.send_if_due(now, lambda: send(announcement))
+        if self._reported != self._confirmed:
+            report = pieces.pack(pieces.POSITIONS, 0, data=self._reported)
+            due = min(due, self._report.send_if_due(now, lambda: send(report)))
+        return due
+
+    def answered(self, subject: int, offset: int, flag: int, data: bytes) -> None:
+        """Handle a piece from the job's home."""
+        if subject == pieces.HAS_INPUT:
+            self._is_announced = True
+        elif subject == pieces.POSITIONS:
+            self._confirmed = data
+
+    def owes(self) -> bool:
+        """Return whether the job's home has yet to learn a position."""
+        return self._packed_positions() != self._confirmed
+
+    def save(self) -> dict[str, Any]:
+        """Return the state for relay.img; the job is frozen."""
+        self._packed_positions()
+        opened = list(procfs.descriptors(set(processes.pids()) - {os.getpid()})) if self.fds else []
+        holders = []
+        for number, ours in self.fds.items():
+            same = ((number, pid, fd) for pid, fd, _ in opened if kcmp.same_file(os.getpid(), ours, pid, fd))
+            if holder := next(same, None):
+                holders.append(holder)
+        return msgspec.structs.asdict(_Saved(list(self._positions.items()), holders, self._is_announced))
+
+    def load(self, state: dict[str, Any]) -> None:
+        """Continue a saved state; raises ValueError if it is damaged."""
+        saved = msgspec.convert(state, _Saved)
+        self._positions, self._holders, self._is_announced = dict(saved.positions), saved.holders, saved.is_announced
+        numbers = [*(one for row in (*saved.positions, *saved.holders) for one in row), 0]
+        if min(numbers) < 0 or max(numbers) >= 1 << 63 or len(saved.holders) > pieces.MOST_DESCRIPTORS + 1:
+            raise ValueError("the positions of its files are out of range")
+
+    def share_again(self) -> None:
+        """Take copies from the restored job; raises ValueError.  A file that it has closed keeps its last position."""
+        while self._holders:
+            number, pid, fd = self._holders.pop()
+            if (ours := processes.borrow(pid, fd)) < 0:
+                raise ValueError(f"its descriptor {number} cannot be shared with its caller")
+            self.fds[number] = ours
+
+    def close(self) -> None:
+        """Close our copies."""
+        while self.fds:
+            os.close(self.fds.popitem()[1])
+
+
+def _open_same(wanted: dict[str, Any]) -> int:
+    """Open the file of a `types.NamedFile`; raises OSError, also if that name leads to another."""
+    name = os.open(wanted["path"], os.O_PATH | os.O_CLOEXEC)
+    try:
+        # A link in /proc could lead through one of our descriptors, and so out of the pod.
+        is_direct = os.readlink(link := f"/proc/self/fd/{name}") == wanted["path"]
+        if not (is_direct and stat.S_ISREG(os.fstat(name).st_mode)):
+            raise FileNotFoundError
+        fd = os.open(link, wanted["flags"] & _KEPT_FLAGS | os.O_NONBLOCK | os.O_CLOEXEC)  # a lease must not stop us
+    finally:
+        os.close(name)
+    try:
+        found = os.fstat(fd)  # only to open it makes NFS ask its server
+        if (found.st_ino, found.st_ctime_ns) != (wanted["inode"], wanted["changed_ns"]):
+            raise FileNotFoundError
+        os.set_blocking(fd, not wanted["flags"] & os.O_NONBLOCK)
+        os.lseek(fd, wanted["position"], os.SEEK_SET)
+    except OSError:
+        os.close(fd)
+        raise
+    return fd
