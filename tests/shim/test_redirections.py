@@ -179,7 +179,7 @@ def test_an_input_file_reads_as_if_the_job_had_it_itself(seed, size):
     relay.close()
 
 
-def offered(path, **changes):
+def offered(path, /, **changes):
     found = os.stat(path)
     file = {"number": 0, "path": str(path), "flags": os.O_RDONLY, "position": 2}
     (named := NamedFiles()).open([file | {"inode": found.st_ino, "changed_ns": found.st_ctime_ns} | changes])

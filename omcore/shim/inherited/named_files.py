@@ -12,7 +12,7 @@ import stat
 
 import msgspec
 
-from omcore.capture import processes
+from omcore.capture import pod_processes
 from omcore.host.linux import kcmp, procfs
 from omcore.protocol import pieces
 from omcore.shim.inherited.repetition import NEVER, Repetition
@@ -92,7 +92,7 @@ class NamedFiles:
     def save(self) -> dict[str, Any]:
         """Return the state for relay.img; the job is frozen."""
         self._packed_positions()
-        opened = list(procfs.descriptors(set(processes.pids()) - {os.getpid()})) if self.fds else []
+        opened = list(procfs.descriptors(pod_processes.pids())) if self.fds else []
         holders = []
         for number, ours in self.fds.items():
             same = ((number, pid, fd) for pid, fd, _ in opened if kcmp.same_file(os.getpid(), ours, pid, fd))
@@ -112,7 +112,7 @@ class NamedFiles:
         """Take copies from the restored job; raises ValueError.  A file that it has closed keeps its last position."""
         while self._holders:
             number, pid, fd = self._holders.pop()
-            if (ours := processes.borrow(pid, fd)) < 0:
+            if (ours := pod_processes.borrow(pid, fd)) < 0:
                 raise ValueError(f"its descriptor {number} cannot be shared with its caller")
             self.fds[number] = ours
 
