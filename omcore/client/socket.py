@@ -10,8 +10,10 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from omcore import errors
 from omcore.client.api import Client
+from omcore.common import bulk
 from omcore.errors import EngineUnreachable, OmError, ProtocolError, Refused, UsageError
 from omcore.protocol import requests
+from omcore.protocol.frames import BULK
 from omcore.runtime.control_socket import frame, peer_pid, read_frame
 from omcore.types import ClusterView, JobId, RunSpec, replace
 from omcore.types.queue import LONGEST_COMMAND
@@ -87,6 +89,8 @@ class SocketClient(Client):
     ) -> None:
         self._reader = reader
         self._writer = writer
+        if sock := writer.get_extra_info("socket"):
+            bulk.make_room(sock.fileno(), BULK)
         self._session = session
         self._looking = looking  # allow read-only requests only
         self._streams: dict[int, Stream] = {}

@@ -7,6 +7,7 @@ import signal
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
+from omcore.common import bulk
 from omcore.errors import RemoteProtocolError, UsageError
 from omcore.host.linux import systemd
 from omcore.jobs.checkpoint_options import start_notice
@@ -15,8 +16,7 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
 from omcore.protocol import messages, requests
-from omcore.protocol.codec import CHUNK
-from omcore.protocol.frames import ALONE
+from omcore.protocol.frames import ALONE, BULK
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import Actor, JobId, RunSpec
 from omcore.types.leases import SILENCE
@@ -144,7 +144,7 @@ class Attach:
             if had > log.end:  # the job was restored to an earlier point meanwhile
                 await caller.channel.send(requests.Rewound(name, offset))
             while offset < log.end:
-                data = log.read(offset, CHUNK)
+                data = log.read(offset, BULK)
                 await caller.channel.send(requests.Output(name, offset, data))
                 # While the reader took its time the log may have been trimmed: what is gone reads as zeros.
                 offset = log.kept_from(offset + len(data))
@@ -186,6 +186,7 @@ class Attach:
         first_end: bool = False,
     ) -> None:
         """Keep a deputy attached until the job has ended and all its output has been sent."""
+        bulk.keep_heap()
         seat = Seat(line)
         job.terminal.attach(seat, offsets, replay)
         if feeds:
@@ -193,7 +194,7 @@ class Attach:
         pid = line.pid
         self._sessions.seat(pid, job.id)
         seat.write(job.terminal.input_state())
-        ended = asyncio.create_task(job.ended.wait())
+        ended, listening = asyncio.create_task(job.ended.wait()), asyncio.create_task(self._listen(job, seat, line))
 
         def tell_first_end() -> None:
             if first_end and (end := job.streams.family.root_end) and not job.ended.is_set():
@@ -206,34 +207,40 @@ class Attach:
                 seat.write(requests.Notice(job.notice))
             if job.streams.stopped:
                 seat.write(requests.Stopped(job.streams.stopped))
-            while not (job.ended.is_set() and job.terminal.drained(seat)):
-                heard = asyncio.create_task(line.receive())
-                try:
-                    waits = {heard} if ended.done() else {heard, ended}
-                    await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-                    if heard.done():
-                        if why := await _ends_only_terminal(job, heard.result()):
-                            text = f"{self._context.info.name} {why}; {job.meta.name} keeps running"
-                            await line.send(requests.JobEnded(-heard.result().signum, text))
-                            return
-                        if job.suspended and (signum := _interrupt(job, heard.result())):
-                            await line.send(requests.JobEnded(-signum, f"{job.meta.name} stays suspended"))
-                            return
-                        _heard(job, seat, heard.result())
-                finally:
-                    heard.cancel()
+            if not _is_over(job, seat):
+                await asyncio.wait({ended, listening}, return_when=asyncio.FIRST_COMPLETED)
+            if (listening.done() or not _is_over(job, seat)) and (early := await listening):
+                await line.send(early)
+                return
             cause, text = job.end.cause if job.end else "", job.with_remark(job.farewell)
             silenced = cause == SILENCE and not (job.checkpoints and job.checkpoints.needed)
             task = job.end.task if job.end else 0
             await line.send(requests.JobEnded(job.status, text, saved=cause == "saved", silenced=silenced, task=task))
         finally:
             ended.cancel()
+            listening.cancel()
             job.streams.on_family.discard(tell_first_end)
             self._sessions.unseat(pid)
             job.terminal.detach(seat)
             job.streams.descriptors.redirections.detach(seat)
             if seat.late_eof and job.suspended:  # the logout or ^C may also have killed the writer of its pipe
                 job.terminal.withdraw_eof()
+
+    async def _listen(self, job: HomeJob, seat: Seat, line: TerminalConnection) -> requests.JobEnded | None:
+        """Handle a deputy's messages until it has all of an ended job.  Return its end if it must leave sooner."""
+        while not _is_over(job, seat):
+            message = await line.receive()
+            if why := await _ends_only_terminal(job, message):
+                text = f"{self._context.info.name} {why}; {job.meta.name} keeps running"
+                return requests.JobEnded(-message.signum, text)
+            if job.suspended and (signum := _interrupt(job, message)):
+                return requests.JobEnded(-signum, f"{job.meta.name} stays suspended")
+            _heard(job, seat, message)
+        return None
+
+
+def _is_over(job: HomeJob, seat: Seat) -> bool:
+    return job.ended.is_set() and job.terminal.drained(seat)
 
 
 def _heard(job: HomeJob, seat: Seat, message: Any) -> None:

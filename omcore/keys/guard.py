@@ -97,6 +97,12 @@ class Guard:
         key.left[rate] = (tokens - taken, max(at, now))
         return taken
 
+    def give_back(self, sender: NodeId, kind: type) -> None:
+        """Do not count an accepted message against its rate, because it belongs to work that was admitted."""
+        left, rate = self._keys[sender].left, ROWS[kind].rate
+        tokens, at = left[rate]
+        left[rate] = tokens + 1.0, at
+
     def drop(self, sender: NodeId, why: MessageVerdict, now: float, honest: bool = False) -> None:
         """Count a dropped message.  Twenty unknown, malformed or forbidden ones in a minute ban the sender.
 

@@ -27,7 +27,7 @@ would take such a node for lost.
 MAX_PEER_BYTES = 256 * 1024
 MAX_CONTROL_BYTES = 4 * 1024 * 1024
 CHUNK = 64 * 1024
-"""Most bytes of a stream (terminal, pipe) in one message."""
+"""The piece in which kept output is stored and asked for.  A running job's streams travel in `frames.BULK`."""
 
 T = TypeVar("T")
 
@@ -56,7 +56,8 @@ def _finite(value: object) -> None:
 
 def _checked(value: T, data: bytes | memoryview) -> T:
     """Return a decoded value, checking it for NaN and infinity only if `data` may contain them."""
-    if _MAYBE_NOT_FINITE.search(data):
+    carries_bytes = isinstance(getattr(value, "data", None), bytes)  # searching them costs far more than the check
+    if carries_bytes or _MAYBE_NOT_FINITE.search(data):
         _finite(value)
     return value
 

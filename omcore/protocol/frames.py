@@ -1,7 +1,7 @@
 """The protocol between an engine and a pod's shim: frames on a Unix stream socket.
 
 A frame is `length u32 | kind u8 | payload`, little endian; `length` counts the payload.  Data frames carry raw
-bytes after a fixed head, at most `MAX_DATA`; the rare control frames carry a packed value (see `pack`).
+bytes after a fixed head, at most `BULK`; the rare control frames carry a packed value (see `pack`).
 """
 
 from __future__ import annotations
@@ -14,11 +14,20 @@ if TYPE_CHECKING:
     from typing import Any
 
 MAX_DATA = 65536
-"""Maximum bytes of stream data in one frame."""
+"""The usual size of a read or write: what a pipe holds."""
+BULK = 240 * 1024
+"""Maximum bytes of a job's standard stream in one frame or message.  Each costs the same work in Python, whatever its
+size, so this is as much as fits into a message between nodes."""
 MAX_PAYLOAD = 8 << 20
 """Maximum payload of any frame; the kernel's own limit for arguments and environment is 6 MiB."""
 WINDOW = 256 * 1024
-"""Bytes of one stream that may be unacknowledged."""
+"""Bytes of a terminal's output that may be unacknowledged.  All of them are still shown after a ^C."""
+PIPE_WINDOW = 4 * BULK
+"""Bytes of a pipe that may be unacknowledged, in either direction."""
+GATHER_S = 0.001
+"""How long the reader of a busy pipe waits for more, to fill a piece."""
+BUSY_BYTES = 4096
+"""A pipe is busy if one read gives this much."""
 STREAMS = ("out", "err", "tty")
 """Output streams; their index is their number in frames."""
 ALONE = 0x80

@@ -1,12 +1,11 @@
-"""The sender's side of a job's standard input, for terminals and deputies.  No I/O, and no imports.
+"""The sender's side of a job's standard input, for terminals and deputies.  No I/O.
 
 Offsets count from the start of the job's input.  The engine reports two: `typed`, the next byte that it expects
 (-1 while unknown), and `taken`, up to which the job has its input for certain.  Bytes beyond `taken` are kept, so
 that they can be sent again after a lost connection or a restart of the engine.
 """
 
-CHUNK = 64 * 1024
-WINDOW = 256 * 1024
+from omcore.protocol.frames import BULK, PIPE_WINDOW
 
 
 class InputWindow:
@@ -26,7 +25,7 @@ class InputWindow:
     @property
     def full(self) -> bool:
         """Whether the caller must stop reading input until some is acknowledged."""
-        return len(self._kept) >= WINDOW
+        return len(self._kept) + BULK > PIPE_WINDOW
 
     def reaches(self, offset: int) -> bool:
         """Return whether the input can continue at `offset` without a gap or a repetition."""
@@ -63,6 +62,7 @@ class InputWindow:
 
     def take_unsent(self) -> list[tuple[int, bytes]]:
         """Return the offset and bytes of each chunk to send, and count them as sent.  Call only once `numbered`."""
-        places = range(max(0, self._sent_to - self._start), len(self._kept), CHUNK)
+        places = range(max(0, self._sent_to - self._start), len(self._kept), BULK)
         self._sent_to = self.end
-        return [(self._start + at, bytes(self._kept[at : at + CHUNK])) for at in places]
+        with memoryview(self._kept) as kept:
+            return [(self._start + at, bytes(kept[at : at + BULK])) for at in places]

@@ -17,9 +17,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from omcore import FULL_VERSION
+from omcore.common import bulk
 from omcore.errors import BUG, REPORT_BUG, ConfigError, OmError, Refused, RemoteProtocolError
 from omcore.protocol import requests
 from omcore.protocol.codec import CHUNK, MAX_CONTROL_BYTES
+from omcore.protocol.frames import BULK
 from omcore.protocol.requests import CONTROL, Cancel, Done, Failed, Hello
 from omcore.runtime.cpu_shares import CpuShares
 from omcore.runtime.tasks import origin
@@ -232,7 +234,7 @@ class ControlServer:
                 "Use it: `omview` connects automatically. Or end it first: omview serve --stop",
             )
         sock = bind_socket(self._path, self._everybody)
-        self._server = await asyncio.start_unix_server(self.serve, sock=sock, limit=CHUNK)
+        self._server = await asyncio.start_unix_server(self.serve, sock=sock, limit=BULK)
 
     async def _answered(self) -> bool:
         try:
@@ -260,6 +262,8 @@ class ControlServer:
             self._hung_up(uid, "no further connection is allowed")
             writer.close()
             return
+        if sock := writer.get_extra_info("socket"):
+            bulk.make_room(sock.fileno(), BULK)
         self._writers.add(writer)
         share.writers.add(writer)
         try:

@@ -81,6 +81,11 @@ class Calls:
         finally:
             self._waiting.pop((node, number), None)
 
+    def awaits(self, sender: NodeId, answer: Answer) -> bool:
+        """Return whether this is the first answer to a question of ours."""
+        future = self._waiting.get((sender, answer.number))
+        return future is not None and not future.done()
+
     def received(self, sender: NodeId, message: Call | Answer) -> None:
         """Handle a question or an answer from the network."""
         if isinstance(message, Answer):

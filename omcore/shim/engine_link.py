@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from omcore.common import bulk
 from omcore.protocol import frames
 from omcore.shim.stdio import Relay
 
@@ -37,6 +38,7 @@ class EngineConnection:
 
     def __init__(self, fd: int) -> None:
         self.fd = fd
+        bulk.make_room(fd, frames.BULK)
         self.splitter = frames.Splitter()
         self.ready = False  # the state was sent
         self._waiting = bytearray()
@@ -177,7 +179,7 @@ class EngineConnection:
         for stream in relay.streams.values():
             start = stream.sent - stream.base
             end = stream.buffered if stream.held_from is None else min(stream.held_from, stream.buffered)
-            size = min(end - stream.sent, frames.MAX_DATA)
+            size = min(end - stream.sent, frames.BULK)
             if size > 0 and not self._waiting:
                 self._send_piece(stream.number, stream.sent, stream.kept, start, size)
                 stream.sent += size

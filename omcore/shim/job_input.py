@@ -7,9 +7,9 @@ import select
 
 from omcore.capture.pod_terminal import Pty
 from omcore.host.linux.polling import events
-from omcore.protocol.frames import MAX_DATA, WINDOW
+from omcore.protocol.frames import MAX_DATA, PIPE_WINDOW
 
-MOST_QUEUED = 4 * WINDOW
+MOST_QUEUED = 4 * PIPE_WINDOW
 """The limit on queued input: two windows in flight from home, plus as much from a saved job's image.  Dropped input is
 resent only a second later."""
 

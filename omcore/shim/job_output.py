@@ -6,7 +6,7 @@ import fcntl
 import os
 import termios
 
-from omcore.protocol.frames import MAX_DATA, STREAMS, WINDOW
+from omcore.protocol.frames import BULK, MAX_DATA, PIPE_WINDOW, STREAMS, WINDOW
 from omcore.shim.spool import Spool
 
 
@@ -20,6 +20,7 @@ class Stream:
         self.name = name
         self.number = STREAMS.index(name)
         self.fd = fd  # our reading end; -1: at its end
+        self.window = WINDOW if name == "tty" else PIPE_WINDOW
         self.base = 0
         self.kept = bytearray()
         self.sent = 0
@@ -43,7 +44,7 @@ class Stream:
     @property
     def full(self) -> bool:
         """Whether the buffer of unacknowledged output is full, so that the job's writes must wait."""
-        return not self.spills and (len(self.kept) >= WINDOW or bool(self.spool))
+        return not self.spills and (len(self.kept) >= self.window or bool(self.spool))
 
     def append(self, data: bytes) -> None:
         """Add to the end of the output."""
@@ -54,15 +55,16 @@ class Stream:
 
     def refill(self) -> None:
         """Move spooled output into the buffer, as far as that has room.  Raises OSError."""
-        if self.spool and len(self.kept) < WINDOW:
-            self.kept += self.spool.take(WINDOW - len(self.kept))
+        if self.spool and len(self.kept) < self.window:
+            self.kept += self.spool.take(self.window - len(self.kept))
 
     def unread(self) -> int:
         """Return how much the job has written that was not read yet."""
         return int.from_bytes(fcntl.ioctl(self.fd, termios.FIONREAD, bytes(4)), "little") if self.fd >= 0 else 0
 
-    def read(self, limit: int = WINDOW) -> bool:
-        """Read the job's output once, buffering at most `limit` bytes; False if there is none now.  Closes at EOF."""
+    def read(self, limit: int = 0) -> bool:
+        """Read the job's output once, up to `limit` or the window; False if there is none now.  Closes at EOF."""
+        limit = limit or self.window
         try:
             data = os.read(self.fd, MAX_DATA if self.spills else min(MAX_DATA, limit - len(self.kept)))
         except BlockingIOError:
@@ -77,9 +79,13 @@ class Stream:
         self.close()
         return False
 
+    def read_for_piece(self) -> None:
+        """As `read`, but only to the end of the piece that is sent next, so that no small one follows it."""
+        self.read(min(self.window, len(self.kept) + BULK - (self.buffered - self.sent) % BULK))
+
     def omit(self, echo: bytes) -> None:
         """Leave out the next `echo` that comes after all output so far."""
-        while self.fd >= 0 and len(self.kept) < 2 * WINDOW and self.read(2 * WINDOW):
+        while self.fd >= 0 and len(self.kept) < 2 * self.window and self.read(2 * self.window):
             pass
         self._omitted.append(echo)
 

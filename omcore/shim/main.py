@@ -17,6 +17,7 @@ import msgspec  # noqa: F401  # before any fork: a pod may not see omview's file
 
 from omcore.capture import failures
 from omcore.capture.failures import Refused
+from omcore.common import bulk
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.processor.kind import kind_of
@@ -56,6 +57,7 @@ class Loop:
         self._watched: dict[int, int] = {}
         self._demand, self._keys_demand = Demand(), KeysDemand()
         self._blocked = False
+        self._busy_pipes: set[int] = set()  # they have just moved much, and can move more
         self._told_rest = 0, ""  # the heir and the daemons, as the engine knows them
         self._shutting_down = self._over = False
         self._failed = self._hurry = False  # something has raised in this turn; in the one before
@@ -125,8 +127,10 @@ class Loop:
         self._over = alone and not ready
         if stands and not ready:
             pod.freezer.hold()
+        self._busy_pipes.clear()
         for fd, _ in ready:
             self._attempt(*self._activity_for(fd))
+        self._attempt(self._gather)
         pod.criu.kill_if_late()
 
     def _tend_running_job(self) -> list[int | None]:
@@ -236,11 +240,31 @@ class Loop:
             return
         if channels := self._serving():
             channels.serve(fd)
+        self._busy_pipes.discard(fd)
         for stream in relay.streams.values():
             if stream.fd == fd and not stream.full:
-                stream.read()
+                before = stream.buffered
+                stream.read_for_piece()
+                fits = not stream.full and stream.buffered - stream.sent < frames.BULK
+                if fits and stream.buffered - before >= frames.BUSY_BYTES and stream.name != "tty":
+                    self._busy_pipes.add(fd)
         if fd == relay.input.fd and self._job.phase == "running":
             relay.input.serve()
+            if relay.input.awaited & select.POLLOUT and not relay.input.is_pty:
+                self._busy_pipes.add(fd)
+
+    def _gather(self) -> None:
+        """Stay with busy pipes for a moment, while nothing else is ready.  A whole turn costs more than a read."""
+        until, rounds = time.monotonic() + frames.GATHER_S, 0
+        while self._busy_pipes and self._job.phase == "running":
+            if (rounds := rounds + 1) > frames.BULK // frames.MAX_DATA and time.monotonic() > until:
+                return
+            ready = {fd for fd, _ in self._poll.poll(frames.GATHER_S * 1000)}
+            if not ready or not ready <= self._busy_pipes:
+                return
+            bulk.keep_heap()
+            for fd in ready:
+                self._serve_streams(fd)
 
     def _watch(self) -> None:
         """Poll only the descriptors that can be served now, or poll() would spin on hang-ups."""

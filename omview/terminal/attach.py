@@ -18,13 +18,12 @@ from omcore.client import SocketClient, Stream
 from omcore.errors import EngineUnreachable, OmError
 from omcore.host.linux.raw_terminal import RawTerminal, foreground
 from omcore.protocol import requests
-from omcore.protocol.input_window import CHUNK
 from omcore.types import JobId, RunSpec, replace
 from omcore.types.input_mark import InputMark
 from omview.terminal.caller import Caller, window_size
 from omview.terminal.courier import Connect, Courier, DescriptorSession
 from omview.terminal.delivery import DIFFERS, Deliveries
-from omview.terminal.input_feed import InputFeed
+from omview.terminal.input_feed import InputFeed, read_piece
 from omview.terminal.redirections import Redirected
 from omview.terminal.rest import Rest, release
 from omview.terminal.steps import Steps
@@ -432,7 +431,7 @@ class Attachment:
                 self._room.clear()
                 await self._room.wait()
             try:
-                self._take(os.read(0, CHUNK))
+                self._take(read_piece(0))
             except OSError:  # a directory, or open for writing only
                 self._typed_eof()
             if self._stream is not None:
@@ -440,7 +439,7 @@ class Attachment:
 
     def _readable(self) -> None:
         try:
-            data = os.read(0, CHUNK)
+            data = read_piece(0)
         except BlockingIOError:
             return
         except OSError:

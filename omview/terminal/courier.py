@@ -106,11 +106,11 @@ async def readable(pipe: int) -> None:
         os.close(fd)
 
 
-def widen(pipe: int) -> None:
-    """Enlarge a pipe to `pieces.MOST_DATA` bytes, because each read of it costs a round trip to the job's node."""
+def widen(pipe: int, size: int = pieces.MOST_DATA) -> None:
+    """Enlarge a pipe to `size` bytes, because each read of it costs a round trip to the job's node."""
     with contextlib.suppress(OSError):
-        if fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ) < pieces.MOST_DATA:
-            fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, pieces.MOST_DATA)
+        if fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ) < size:
+            fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, size)
 
 
 def splice(source: int, target: int, most: int) -> int:

@@ -6,14 +6,31 @@ See `omcore.jobs.home.input_marks` for the engine's side.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
+import select
+import time
 from collections.abc import Callable
 
 from omcore.errors import OmError
 from omcore.protocol import requests
+from omcore.protocol.frames import BULK, BUSY_BYTES, GATHER_S, MAX_DATA
 from omcore.protocol.input_window import InputWindow
 from omcore.types.input_mark import InputMark
 from omview.terminal.resumed import input_missing, input_short, left_in_file, same_input_hint, skip_input
+
+
+def read_piece(fd: int) -> bytes:
+    """Read once, and from a busy pipe what follows within a moment.  Raises OSError."""
+    pieces = [os.read(fd, BULK)]
+    room, until = BULK - len(pieces[0]), time.monotonic() + GATHER_S
+    with contextlib.suppress(OSError):  # the next call meets it again
+        while len(pieces[-1]) >= BUSY_BYTES and room >= MAX_DATA and not os.isatty(fd):
+            if not select.select([fd], [], [], max(0.0, until - time.monotonic()))[0]:
+                break
+            pieces.append(os.read(fd, room))
+            room -= len(pieces[-1])
+    return b"".join(pieces)
 
 
 class InputFeed:

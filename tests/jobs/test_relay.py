@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from omcore.jobs.runner.output_relay import AGAIN_MOST_S, AGAIN_S, OutRelay
-from omcore.protocol.codec import CHUNK
+from omcore.protocol.frames import BULK
 
 
 def relay(out: int = 0, err: int = 0) -> OutRelay:
@@ -29,10 +29,10 @@ def test_small_writes_are_joined_and_sent_once() -> None:
 
 def test_large_output_goes_in_pieces() -> None:
     one = relay()
-    data = random.Random(3).randbytes(2 * CHUNK + 7)
+    data = random.Random(3).randbytes(2 * BULK + 7)
     one.add("out", 0, data, 0.0)
     pieces = list(one.outgoing())
-    assert [len(data) for _, _, data in pieces] == [CHUNK, CHUNK, 7]
+    assert [len(data) for _, _, data in pieces] == [BULK, BULK, 7]
     assert b"".join(data for _, _, data in pieces) == data
 
 

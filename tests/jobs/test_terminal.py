@@ -13,10 +13,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from omcore.jobs.home.home_streams import WINDOW, Terminal
+from omcore.jobs.home.home_streams import Terminal
 from omcore.jobs.home.stream_files import MOST_SIGNALS, LogFile
 from omcore.jobs.runner.output_relay import OutRelay
-from omcore.protocol.frames import STREAMS
+from omcore.protocol.frames import BULK, PIPE_WINDOW, STREAMS, WINDOW
 from omcore.protocol.requests import InputState, Output, Rewound
 from omcore.shim.stdio import Relay
 
@@ -99,11 +99,11 @@ def test_the_slowest_viewer_holds_the_job_within_the_window(terminal: Seen) -> N
     slow, quick = Viewer(), Viewer()
     for viewer in (slow, quick):
         terminal.attach(viewer, (0, 0, 0))
-    data = random.Random(1).randbytes(3 * WINDOW)
+    data = random.Random(1).randbytes(4 * WINDOW)
     terminal.deliver("out", 0, data)
     terminal.consumed(quick, "out", len(quick.text()))
     assert terminal.acks[-1] == ("out", WINDOW)
-    assert len(slow.text()) == WINDOW
+    assert WINDOW <= len(slow.text()) < WINDOW + BULK
     assert not terminal.drained(quick)
     while len(quick.text()) < len(data):
         terminal.consumed(quick, "out", len(quick.text()))
@@ -206,22 +206,22 @@ def test_typed_bytes_are_taken_in_order_once(terminal: Seen) -> None:
 
 
 def test_the_input_window_is_bounded(terminal: Seen) -> None:
-    for at in range(0, 4 * WINDOW, 1 << 16):
+    for at in range(0, 4 * PIPE_WINDOW, 1 << 16):
         terminal.type(at, bytes(1 << 16), False)
-    assert terminal.typed == 2 * WINDOW
-    terminal.took_input(WINDOW)
-    terminal.type(2 * WINDOW, b"on", False)
-    assert terminal.typed == 2 * WINDOW + 2
+    assert terminal.typed == 2 * PIPE_WINDOW
+    terminal.took_input(PIPE_WINDOW)
+    terminal.type(2 * PIPE_WINDOW, b"on", False)
+    assert terminal.typed == 2 * PIPE_WINDOW + 2
 
 
 def test_input_that_did_not_fit_is_asked_for_again(terminal: Seen) -> None:
     terminal.adopt_input(0, 0)
-    terminal.type(0, bytes(WINDOW + 1), False)  # of a terminal that has gone
+    terminal.type(0, bytes(PIPE_WINDOW + 1), False)  # of a terminal that has gone
     terminal.attach(viewer := Viewer(), (0, 0, 0))
-    terminal.type(WINDOW + 1, bytes(WINDOW), False)
+    terminal.type(PIPE_WINDOW + 1, bytes(PIPE_WINDOW), False)
     terminal.took_input(1)
     terminal.took_input(2)
-    assert [(one.typed, one.again) for one in viewer.states()] == [(WINDOW + 1, True), (WINDOW + 1, False)]
+    assert [(one.typed, one.again) for one in viewer.states()] == [(PIPE_WINDOW + 1, True), (PIPE_WINDOW + 1, False)]
 
 
 def test_nothing_comes_after_the_end_of_input(terminal: Seen) -> None:

@@ -13,7 +13,7 @@ import pytest
 from omcore.errors import CheckpointFailed, CommandNotExecutable, CommandNotFound, PodError
 from omcore.pods.control.pod import Pod, read_stdio
 from omcore.pods.control.spawn import SOCKET, short_name
-from omcore.protocol.frames import WINDOW
+from omcore.protocol.frames import PIPE_WINDOW, WINDOW
 from omcore.types import RunSpec
 from tests.support.pods.kit import PYTHON, WAIT_FOR_SIGNALS, Home, Job, Sink, count_output, home
 
@@ -78,8 +78,8 @@ async def test_output_is_exact_and_bounded_by_the_window() -> None:
         job = await here.start(["sh", "-c", "seq 700000; echo done >&2"])
         job.sink.ack = False
         early = job.pod.counters.acked.get("out", 0)
-        await job.sink.until(lambda: len(job.sink.out()) >= WINDOW + early)
-        assert len(job.sink.out()) == WINDOW + early
+        await job.sink.until(lambda: len(job.sink.out()) >= PIPE_WINDOW + early)
+        assert len(job.sink.out()) == PIPE_WINDOW + early
         assert job.sink.ended is None
         while job.sink.ended is None:
             acked = job.pod.counters.acked.get("out", 0)

@@ -4,7 +4,8 @@ import random
 
 import pytest
 
-from omcore.protocol.input_window import CHUNK, WINDOW, InputWindow
+from omcore.protocol.frames import BULK, PIPE_WINDOW
+from omcore.protocol.input_window import InputWindow
 
 
 def window_with(data, offset):
@@ -22,7 +23,7 @@ def test_input_survives_losses_and_restarts(seed):
 
     def send(loss):
         for offset, data in window.take_unsent():
-            assert 0 < len(data) <= CHUNK
+            assert 0 < len(data) <= BULK
             assert offset >= first + len(received)
             assert data == read[offset - first : offset - first + len(data)]
             if offset == first + len(received) and rng.random() >= loss:
@@ -31,7 +32,7 @@ def test_input_survives_losses_and_restarts(seed):
     for _ in range(200):
         step, typed = rng.choice(["read", "read", "send", "report", "reconnect", "restart"]), first + len(received)
         if step == "read" and not window.full:
-            window.add(data := rng.randbytes(rng.choice([1, 100, CHUNK])))
+            window.add(data := rng.randbytes(rng.choice([1, 100, BULK])))
             read += data
         elif step == "send":
             send(loss=0.3)
@@ -44,7 +45,7 @@ def test_input_survives_losses_and_restarts(seed):
             del received[taken - first :]
             window.connected(rng.choice([-1, taken]))
         assert window.end == first + len(read)
-        assert window.full == (window.end - taken >= WINDOW)
+        assert window.full == (window.end - taken > PIPE_WINDOW - BULK)
     window.connected(first + len(received))
     send(loss=0)
     assert received == read

@@ -74,7 +74,7 @@ def test_the_screen_is_sent_before_the_stop(line, tty_relay):
 
 
 def test_a_slow_engine_does_not_block_the_shim_and_gets_every_byte(line, relay):
-    text, splitter, got = bytes(range(256)) * 1000, frames.Splitter(), []
+    text, splitter, got = bytes(range(256)) * 3000, frames.Splitter(), []
     relay.streams["out"].append(text)
     assert line.send(relay)
     more = True

@@ -55,20 +55,20 @@ def test_output_that_is_taken_is_not_spooled(relay, pod_host):
 def test_output_that_nobody_takes_is_spooled_after_a_while_and_comes_back_in_order(relay, pod_host, tmp_path, clock):
     clock.give_to(stdio)
     out = relay.streams["out"]
-    out.append(bytes(frames.WINDOW))
+    out.append(bytes(frames.PIPE_WINDOW))
     clock.sleep(relay.tend_spools(pod_host, str(tmp_path), ended=False) / 1000)
     assert out.full
     assert relay.tend_spools(pod_host, str(tmp_path), ended=False) is None
     assert not out.full
     out.append(b"later")
-    out.sent = frames.WINDOW
-    out.acknowledge(frames.WINDOW)
+    out.sent = frames.PIPE_WINDOW
+    out.acknowledge(frames.PIPE_WINDOW)
     assert out.kept == b"later"
 
 
 def test_without_a_spool_the_job_is_known_to_wait(relay, pod_host, clock):
     clock.give_to(stdio)
-    relay.streams["out"].append(bytes(frames.WINDOW))
+    relay.streams["out"].append(bytes(frames.PIPE_WINDOW))
     relay.tend_spools(pod_host, "", ended=False)
     assert not relay.output_waits
     clock.sleep(spool.AFTER_S)

@@ -20,6 +20,7 @@ from tools.bench.cpu_clock import CpuClock
 from tools.bench.judge import Number
 from tools.bench.lab import OMVIEW, PYTHON, Hosts, Part, chosen, hosts, wait_for
 from tools.bench.slurm import single
+from tools.bench.streams import streams
 
 LAB, MIB = "bench-queue", 1 << 20
 TASKS, MANY, WAITING = 2000, 20_000, 100_000
@@ -131,6 +132,7 @@ def owner() -> list[Number]:
 
 PARTS: dict[str, Part] = {
     "single": single,
+    "streams": streams,
     "waiting": waiting,
     "mixed": mixed,
     "owner": owner,

@@ -412,7 +412,13 @@ class Node:
         crowd_group.remove()
         self._crowding = Crowding(self.jobs.jobs)
         self.packets = Packets(
-            self.context, self.transport, self.guard, self.gossip_loop, self.joining.joins, self._dispatch
+            self.context,
+            self.transport,
+            self.guard,
+            gossip=self.gossip_loop,
+            jobs=self.jobs.jobs,
+            joins=self.joining.joins,
+            dispatch=self._dispatch,
         )
         self.cluster.on_address = self.membership.addressed
         self.journal.start()

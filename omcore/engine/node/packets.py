@@ -10,6 +10,7 @@ from omcore.cluster.transport.base import Packet, Transport
 from omcore.common.text import clean
 from omcore.engine.node.gossip_loop import GossipLoop
 from omcore.errors import NotTrusted, OmError, PeerUnreachable, ProtocolError
+from omcore.jobs.registry import Jobs
 from omcore.keys.guard import Guard, MessageVerdict
 from omcore.protocol import messages
 from omcore.protocol.messages import GOSSIP_KIND, PEER, ROWS
@@ -31,6 +32,9 @@ NO_HINT = {
     MessageVerdict.UNSURE: "Try again when a keyholder is up: omview key show",
 }
 
+_FROM_RUNNER = (messages.StreamOut, messages.PieceOut, messages.Owner)
+_FROM_HOME = (messages.StreamAck, messages.StreamIn, messages.PieceIn)
+
 
 class Packets:
     """Receives other nodes' packets, checks the sender's rights and rate, then decodes and dispatches them."""
@@ -40,7 +44,9 @@ class Packets:
         context: Context,
         transport: Transport,
         guard: Guard,
+        *,
         gossip: GossipLoop,
+        jobs: Jobs,
         joins: Callable[[Packet], None],
         dispatch: Callable[[NodeId, Any], None],
     ) -> None:
@@ -49,6 +55,7 @@ class Packets:
         self._transport = transport
         self._guard = guard
         self._gossip = gossip
+        self._jobs = jobs
         self._joins = joins
         self._dispatch = dispatch
 
@@ -79,10 +86,20 @@ class Packets:
             elif kind is messages.Gossip:
                 self._gossip.came(sender, data[1:])
             else:
-                self._dispatch(sender, PEER.decode(data))
+                if self._is_admitted(sender, message := PEER.decode(data)):
+                    self._guard.give_back(sender, type(message))
+                self._dispatch(sender, message)
         except ProtocolError as error:
             self._guard.drop(sender, MessageVerdict.MALFORMED, self._context.now())
             log.warning("bad packet from=%s error=%s", self._context.cluster.name(sender), error)
+
+    def _is_admitted(self, sender: NodeId, message: object) -> bool:
+        """Return whether we have asked for this: an answer, or a stream of a job that we share with the sender."""
+        if isinstance(message, _FROM_RUNNER):
+            return (home := self._jobs.homes.get(message.job)) is not None and home.runner == sender
+        if isinstance(message, _FROM_HOME):
+            return (copy := self._jobs.copies.get(message.job)) is not None and copy.home() == sender
+        return isinstance(message, messages.Answer) and self._context.calls.awaits(sender, message)
 
     def _may_be_newer(self, sender: NodeId) -> bool:
         """Return whether a message of unknown kind may be a valid one from a later version."""

@@ -28,13 +28,10 @@ from omcore.common.file_server import Stalled
 from omcore.jobs.home.stream_files import LEAST_KEPT, MOST_SIGNALS, LogFile, SignalFile
 from omcore.protocol import requests
 from omcore.protocol.codec import CHUNK
-from omcore.protocol.frames import STREAMS
+from omcore.protocol.frames import BULK, PIPE_WINDOW, STREAMS, WINDOW
 from omcore.types.input_mark import InputMark
 
-WINDOW = 256 * 1024
-"""Bytes of a stream that may be in flight between two parties."""
-
-_BEHIND = 4 * WINDOW  # after a restart, `_seen` can be this far ahead of the deputy
+_BEHIND = 2 * (WINDOW + PIPE_WINDOW)  # after a restart, `_seen` can be this far ahead of the deputy
 
 COPY_BYTES = 256 << 20
 """How much is kept of the output that a terminal, pipe or file has received."""
@@ -198,7 +195,7 @@ class Terminal:
         log = self.logs[stream]
         while seat.sent[stream] < log.end and seat.sent[stream] - seat.consumed[stream] < WINDOW:
             try:
-                data = log.read(seat.sent[stream], CHUNK)
+                data = log.read(seat.sent[stream], CHUNK if stream == "tty" else BULK)
             except Stalled:
                 return  # until `feed_all`
             seat.viewer.write(requests.Output(stream, seat.sent[stream], data))
@@ -331,7 +328,7 @@ class Terminal:
         if self.eof_at is not None or offset > self.typed:
             return
         data = data[self.typed - offset :] if offset < self.typed else data
-        if self.typed - self.taken + len(data) > 2 * WINDOW:
+        if self.typed - self.taken + len(data) > 2 * PIPE_WINDOW:
             self._dropped = True  # a new deputy's window comes on top of what earlier ones have left
             return
         start = self.typed

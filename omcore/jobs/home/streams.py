@@ -16,7 +16,7 @@ from omcore.jobs.home.home_streams import Terminal
 from omcore.jobs.home.interfaces import JobAtHome
 from omcore.jobs.store import Meta
 from omcore.protocol import requests
-from omcore.protocol.frames import ALONE, ONLY_OTHERS, OTHERS, STEPS, STREAMS
+from omcore.protocol.frames import ALONE, ONLY_OTHERS, OTHERS, STEPS, STREAMS, WINDOW
 from omcore.protocol.messages import (
     AskOwner,
     Owner,
@@ -72,6 +72,7 @@ class HomeStreams:
         self.waits = ""  # why the disk takes no output
         self.taken = 0  # of the input, by the runner's last report; less than the terminal's during a replay
         self._asked = 0.0
+        self._resent_from, self._resend_at = -1, 0.0  # the input's offset at the last resend; when the next is due
         self._urgent = False  # query the runner at the next tick
         self._await: End | None = None
         self.closed: set[str] = set()  # pipes that nobody reads any more
@@ -264,7 +265,7 @@ class HomeStreams:
     def tick(self, now: float) -> None:
         """Once a second while the job runs, resend unacknowledged input and query a silent runner."""
         if self.terminal.waiting:
-            self.terminal.resend_input(self.terminal.taken, 0)
+            self._resend(now)
         soon = self._urgent or not self.heard
         if not soon and now - self.heard <= ASK_RUNNER_S:
             return
@@ -272,3 +273,10 @@ class HomeStreams:
         if now - self._asked > (1.0 if soon else max(ASK_RUNNER_S, own_s)):
             self._asked = now
             self.tell_runner(AskOwner(self._home.id))
+
+    def _resend(self, now: float) -> None:
+        """Resend input and signals.  A job that does not read its input costs a `WINDOW` a second at most."""
+        terminal = self.terminal
+        if terminal.signalled or terminal.taken != self._resent_from or now >= self._resend_at:
+            self._resent_from, self._resend_at = terminal.taken, now + (terminal.typed - terminal.taken) // WINDOW
+            terminal.resend_input(terminal.taken, 0)

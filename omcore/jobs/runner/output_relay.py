@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from omcore.protocol.codec import CHUNK
+from omcore.protocol.frames import BULK, WINDOW
 
 AGAIN_S = 0.5
 AGAIN_MOST_S = 4.0
@@ -45,6 +45,11 @@ class OutRelay:
         """Each stream's output from the acknowledged offset on."""
         return {name: bytes(stream.kept) for name, stream in self._streams.items()}
 
+    @property
+    def is_pressing(self) -> bool:
+        """Whether so much is unsent that the job would soon have to wait, even with the smallest window."""
+        return any(stream.end - stream.sent >= WINDOW // 2 for stream in self._streams.values())
+
     def add(self, name: str, offset: int, data: bytes, now: float) -> bool:
         """Buffer the job's output.  Return False for a duplicate, which the shim sends after reconnecting."""
         stream = self._streams[name]
@@ -56,11 +61,12 @@ class OutRelay:
         return True
 
     def outgoing(self) -> Iterator[tuple[str, int, bytes]]:
-        """Yield the unsent output in pieces of at most `CHUNK` bytes, and mark it as sent."""
+        """Yield the unsent output in pieces of at most `BULK` bytes, and mark it as sent."""
         for name, stream in self._streams.items():
             while stream.sent < stream.end:
                 at = stream.sent - stream.start
-                data = bytes(stream.kept[at : at + CHUNK])
+                with memoryview(stream.kept) as kept:
+                    data = bytes(kept[at : at + BULK])
                 offset, stream.sent = stream.sent, stream.sent + len(data)
                 yield name, offset, data
 

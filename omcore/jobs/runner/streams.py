@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from omcore.common import bulk
 from omcore.handoff.records import CopyState
 from omcore.host.linux import procfs
 from omcore.jobs.context import JobContext
@@ -39,7 +40,7 @@ from omcore.protocol.messages.terminal import Family
 from omcore.types import replace
 
 FLUSH_S = 0.005
-"""Minimum interval between messages of a stream, so that line-by-line output is batched."""
+"""How long small writes are collected, so that line-by-line output does not cost a message for each line."""
 CLOSED_S = 0.05
 """Many programs close their output just before they end.  A part's files must be home before its reader sees that."""
 _ENDING = (signal.SIGINT, signal.SIGQUIT, signal.SIGKILL, signal.SIGTERM)
@@ -105,7 +106,12 @@ class RunnerStreams:
 
     def output(self, event: Output) -> None:
         """Buffer the job's output and schedule it for sending."""
-        if self._relay.add(event.stream, event.offset, event.data, self._context.now()):
+        if not self._relay.add(event.stream, event.offset, event.data, self._context.now()):
+            return
+        if self._relay.is_pressing:
+            bulk.keep_heap()
+            self._flush()
+        else:
             self._flush_soon()
 
     def piece(self, data: bytes) -> None:
@@ -141,7 +147,6 @@ class RunnerStreams:
     def report_stop(self, signum: int) -> None:
         """Tell home which signal has stopped the job; 0 means that it has resumed."""
         if self._flushing is not None:  # its terminal shows nothing after the stop
-            self._flushing.cancel()
             self._flush()
         self.stopped = signum
         self._out.put(self._home_view(), self.say_runner)
@@ -154,6 +159,8 @@ class RunnerStreams:
             self._flushing = loop.call_at(at, self._flush)
 
     def _flush(self) -> None:
+        if self._flushing is not None:
+            self._flushing.cancel()
         self._flushing, self._flushed = None, self._context.now()
         record, pod = self._copy.record, self._copy.pod
         if record is None:

@@ -368,8 +368,8 @@ class Pod:
 
     def feed(self, offset: int, data: bytes) -> None:
         """Send input from `offset` on.  The shim drops overlap, data after a gap, and what overflows its queue."""
-        for start in range(0, len(data), frames.MAX_DATA):
-            piece = data[start : start + frames.MAX_DATA]
+        for start in range(0, len(data), frames.BULK):
+            piece = data[start : start + frames.BULK]
             self.link.write(frames.frame(frames.K_IN, frames.IN.pack(offset + start), piece))
 
     def feed_eof(self, offset: int) -> None:

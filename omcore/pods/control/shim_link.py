@@ -14,6 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from omcore.common import bulk
 from omcore.errors import PodError
 from omcore.pods.control.spawn import LOCK, SOCKET, short_name, with_last_words
 from omcore.protocol import frames
@@ -104,6 +105,7 @@ class ShimLink:
             sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
             try:
                 sock.setblocking(False)
+                bulk.make_room(sock.fileno(), frames.BULK)
                 sock.connect(f"{place}/{SOCKET}")
                 pid = struct.unpack("iII", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
                 if self.pidfd < 0:

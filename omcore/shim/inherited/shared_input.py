@@ -12,7 +12,7 @@ import struct
 import termios
 
 from omcore.protocol import pieces
-from omcore.protocol.frames import MAX_DATA
+from omcore.protocol.frames import BULK, MAX_DATA
 from omcore.shim.inherited.repetition import NEVER, Repetition
 from omcore.shim.job_input import Input
 
@@ -57,7 +57,8 @@ class CountedInput(Input):
 
     def look(self, now: float, ended: bool, send: Callable[[bytes], None]) -> float:
         """Send what is due, and return when to look again."""
-        if ended or (self._reports_progress and self._reported == self.confirmed):
+        is_worth_it = not self.queue or self.position - self._reported >= BULK // 2
+        if ended or (self._reports_progress and self._reported == self.confirmed and is_worth_it):
             self.report_now()
         due = NEVER
         if self._reported != self.confirmed:
@@ -65,10 +66,10 @@ class CountedInput(Input):
         return due if ended else min(due, self._next_count(now, self._reported))
 
     def _next_count(self, now: float, position: int) -> float:
-        """Return when to count again.  The kernel does not tell when a pipe gets empty."""
+        """Return when to count again.  The kernel tells when a pipe has room, but not when it gets empty."""
         if (position, self.taken) != self._seen:
             self._seen, self._seen_at = (position, self.taken), now
-        if not self._reports_progress or position == self.taken or self.eof_at >= 0:
+        if not self._reports_progress or position == self.taken or self.eof_at >= 0 or self.queue:
             return NEVER
         return now + min(max(_LOOK_S, (now - self._seen_at) / 4), _LOOK_MOST_S)
 
