@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import secrets
 import shutil
 import time
@@ -18,7 +17,6 @@ from omcore.checkpoints.recovery.files import rollback
 from omcore.checkpoints.recovery.files.open_files import writers
 from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.recovery.files.saved_files import some
-from omcore.checkpoints.recovery.files.undo.steps import KEEPING
 from omcore.checkpoints.recovery.keeper import Keeper, holds_copy
 from omcore.checkpoints.recovery.owners import ON_DISK, about_of, aside_of, check_whose, new_images, owner_of
 from omcore.checkpoints.recovery.restart_checks import Prospect
@@ -252,20 +250,8 @@ async def _check_files(owner: UserRunner, files: Restart) -> None:
 
 def report(outcome: rollback.Outcome, aside: str) -> str:
     """Describe what a rollback did to the files; `aside` says where the removed data is kept."""
-    actions = {step.action for step, _ in outcome.done}
-    back = [step.file.path for step, _ in outcome.done if step.action in ("rename", "make", "create")]
-    back += [step.file.path for step, _ in outcome.done if step.closed and step.action == "replace"]
-    removed = [step.file.path for step, _ in outcome.done if step.closed and step.action in ("remove", "rmdir")]
-    undone = list(dict.fromkeys(os.fsdecode(one.path) for one in outcome.undone.done))
-    actions |= {"remove" for one in outcome.undone.done if one.action in KEEPING}
-    sentences = (
-        f"What it had written since is kept {aside}." if actions & {"cut", "replace", "remove"} else "",
-        f"Its changes are undone: {some(undone)}." if undone else "",
-        f"Put back: {some(back)}." if back else "",
-        f"Removed: {some(removed)}." if removed else "",
-        *outcome.notes,
-    )
-    return " ".join(filter(None, sentences))
+    kept = [f"What it had written since is kept {aside}."] if outcome.has_kept else []
+    return " ".join((*kept, *outcome.notes))
 
 
 async def report_changed(paths: Sequence[str]) -> str:

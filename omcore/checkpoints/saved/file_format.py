@@ -21,7 +21,6 @@ from typing import Annotated
 import msgspec
 
 from omcore.checkpoints.recovery.files.saved_files import copy, is_sparse, open_unnoticed
-from omcore.checkpoints.recovery.files.tmp.names import LENGTH_SUFFIX
 from omcore.common.text import clean
 from omcore.errors import ImageRefused, Refused, RemoteProtocolError
 from omcore.jobs.info import About, checked_about
@@ -220,7 +219,6 @@ class SavedFile:
         if not os.path.samestat(link.stat(), self._info):  # a new save has taken the name
             return False
         link.replace(images / member.name)
-        (images / member.name).with_suffix(LENGTH_SUFFIX).write_text(str(member.size), "ascii")
         return True
 
     def pieces(self, member: Member) -> Iterator[bytes]:

@@ -46,6 +46,7 @@ def with_places(restart: Restart, label: Label, path: Path) -> Restart:
         restart,
         began_ns=restart.at_ns - int(checked_about(unpack(label.about, About)).age_s * 1e9),
         private=label.apart,
+        from_save=True,
         same_places=tuple(place for place, words in scratch.places().items() if label.places.get(place) == words),
         hidden=(*restart.hidden, *_ours_beside(path)),
     )

@@ -69,8 +69,8 @@ def test_what_a_copy_replaces_is_set_aside_and_can_be_taken_back_and_repeated(wo
     restart = replace(HERE, images=str(tmp_path), aside=str(tmp_path / "aside"), put_back=True)
     for _ in range(2):
         outcome = rollback.carry_out(restart)
-        ((_, kept),) = outcome.done
-        with open(kept) as file:
+        (done,) = outcome.done
+        with open(done.kept) as file:
             assert (log.read_text(), file.read(), outcome.changed) == ("1\n", "1\n2\n", ())
         rollback.take_back(outcome)
         assert log.read_text() == "1\n2\n"

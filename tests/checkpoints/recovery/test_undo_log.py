@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from omcore.checkpoints.recovery.files.executor import Executor
 from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.recovery.files.undo import steps
 from omcore.checkpoints.recovery.files.undo.plan import UndoPlan
@@ -159,10 +160,26 @@ async def test_a_crash_after_any_record_is_made_good_by_the_next_restart(ash, wo
         plan = UndoPlan(restart, files)
         left[0] = attempt - (count - len(plan.entries))
         with pytest.raises(Crash):
-            steps.Undoer(plan, str(tmp_path / str(attempt)), skips_errors=False).carry_out()
-    steps.Undoer(UndoPlan(restart, files), str(tmp_path / "last"), skips_errors=False).carry_out()
+            steps.carry_out(plan, Executor(str(tmp_path / str(attempt))), skips_errors=False)
+    steps.carry_out(UndoPlan(restart, files), Executor(str(tmp_path / "last")), skips_errors=False)
     assert tree(work) == before
     assert UndoPlan(restart, files).entries == []
+
+
+async def test_it_asks_about_the_files_of_a_burst_whose_records_a_power_failure_has_lost(ash, work):
+    shell(work, "mkdir -p tree/a tree/b; seq -f tree/a/%g 150 | xargs touch; tar cf tree.tar tree; rm -r tree")
+    job = await Job.start(ash, work, TOOLS, restart="ask")
+    await job.checkpoint()
+    before = tree(work)
+    assert await job.do("sh('tar xf tree.tar')") == "0"
+    await until(lambda: records.CAUGHT_UP in (one.kind for one in recorded(job)))
+    found, (path,) = recorded(job), log_of(job).glob(f"{records.name_of(files_of(job).undo_log.segment)}/records")
+    await power_failure(job)
+    synced = found[: [one.kind for one in found].index(records.LAGS) + 1]
+    path.write_bytes(b"".join(one.encode() for one in synced))
+    await refused(job, f"lost amid making files, and it or another program has made {work}/tree/")
+    await job.restore(put_back=True)
+    assert tree(work) == before
 
 
 async def test_it_resumes_unasked_among_the_changes_of_neighbours_and_does_so_twice(ash, work):

@@ -54,10 +54,10 @@ async def with_directory(ash, work, top, more="pass", mode=0o700):
     return await start(ash, work, setup)
 
 
-async def run_on_after_a_save(ash, work, top, **more):
+async def run_on_after_a_save(ash, work, top, later="None", **more):
     job = await with_directory(ash, work, top, **more)
     await save(job, work / "job", keep_running=True)
-    await job.do("os.rename(d + 'a', d + 'c'), put(d + 'b', '3')")
+    await job.do("os.rename(d + 'a', d + 'c'), put(d + 'b', '3'), " + later)
     await kill(job)
 
 
@@ -76,9 +76,11 @@ async def test_a_job_that_returns_does_not_meet_what_it_left(ash, work, name):
     remove(top)
     copy(first_node / top.name, first_node / single.name, "/tmp")
     neighbours.write_text("new")
-    dry = await ash.client.resume_file(ResumeFile(str(work / "second"), dry=True))
+    with pytest.raises(Refused, match=f"^{neighbours}: not as the job saved it"):
+        await resume(ash, work / "second")
+    dry = await ash.client.resume_file(ResumeFile(str(work / "second"), dry=True, as_is=True))
     assert ("set aside" in dry.note, single.exists()) == (True, True)
-    job = await resume(ash, work / "second")
+    job = await resume(ash, work / "second", as_is=True)
     await job.do("held.write(b'5')")
     assert contents(top) == {"b": b"3", "c": b"1", "held": b"45"}
     assert (single.exists(), neighbours.read_text()) == (False, "new")
@@ -88,9 +90,8 @@ async def test_a_job_that_returns_does_not_meet_what_it_left(ash, work, name):
 
 @pytest.mark.parametrize("place", [pytest.param("/var/tmp", marks=pytest.mark.long), "/dev/shm"])
 async def test_an_older_file_does_not_meet_what_the_job_did_later(ash, work, name, place):
-    await run_on_after_a_save(ash, work, top := name(place))
-    (top / "later").mkdir()
-    (top / "later" / os.fsdecode(b"\xff")).symlink_to("nowhere")
+    later = "os.mkdir(d + 'later'), os.symlink('nowhere', d.encode() + bytes([*b'later/', 255]))"
+    await run_on_after_a_save(ash, work, top := name(place), later)
     with (top / "in-use").open("w"):
         await resume(ash, work / "job")
     assert contents(top) == {"a": b"1", "b": b"2", "in-use": b""}

@@ -9,7 +9,7 @@ import pytest
 
 from omcore.capture import task_line
 from omcore.capture.temp_files.home_search import named_by
-from omcore.checkpoints.recovery.files.file_steps import make_aside
+from omcore.checkpoints.recovery.files.executor import make_aside
 from omcore.types.queue import LONGEST_COMMAND
 from omview.cli.run_each import _write_new
 from tests.support.engines.kit import until

@@ -362,6 +362,6 @@ class Planner:
         """Refuse paths that have changed owner: after a reboot empties /tmp, anybody can take the job's names."""
         for path in (*reversed(above(step.file.path)), step.file.path):
             uid = os.lstat(self.now(path)).st_uid if os.path.lexists(self.now(path)) else 0
-            if uid not in (os.geteuid(), 0) and not step.trusts(path, uid):
+            if uid not in (os.geteuid(), 0) and not step.name.trusts(path, uid):
                 text = f"{clean(path, 200)} belongs to another user than at {self._restart.image}."
                 raise Refused(text, self._restart.after("Have it moved away"))

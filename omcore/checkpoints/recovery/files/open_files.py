@@ -87,7 +87,6 @@ class Found(msgspec.Struct, frozen=True):
     number: int = 0  # of the next copy
     room: int = 0  # bytes that further copies may take
     logs: list[Saved] = []  # these four: see `SavedFiles`
-    programs: tuple[str, ...] = ()
     searched: tuple[str, ...] = ()
     sizes: dict[str, int | None] = {}
     sockets: tuple[str, ...] = ()
@@ -150,7 +149,6 @@ def finish(found: Found, images: int) -> bytes:
         found.nodes,
         closed,
         sizes=found.sizes,
-        programs=found.programs,
         sockets=found.sockets,
         began_ns=job.since_ns + job.slack_ns,
         locks=found.locks,
@@ -237,7 +235,7 @@ class OpenFiles:
                     self._note_directory(self.found.working, path)
                     if place_of(path):
                         self.found.modes[path] = os.stat(self._root + path).st_mode
-        self.found = self._with_nearby(pids, uses.keys())
+        self.found = self._with_nearby(uses.keys())
         self.found = self._with_directories({path for path in held if not self._outside(path) and path != "/"})
 
     def note_sockets(self, names: Iterable[str]) -> None:
@@ -256,7 +254,7 @@ class OpenFiles:
                 found[path] = Numbers(info.st_dev, info.st_ino, stat.S_ISDIR(info.st_mode))
         return found
 
-    def _with_nearby(self, pids: list[int], opened: Container[str]) -> Found:
+    def _with_nearby(self, opened: Container[str]) -> Found:
         found, job = self.found, self.found.job
         beside = (os.path.dirname(one.path) for one in (*found.saved, *found.inputs) if not one.path.startswith(SYSTEM))
         searched = tuple(path for path in dict.fromkeys((*found.working, *beside)) if not self._outside(path))
@@ -266,7 +264,6 @@ class OpenFiles:
         return replace(
             found,
             logs=[one for one in nearby.record(searched) if one.path not in in_tmp],
-            programs=_programs(pids),
             searched=searched,
             sizes=nearby.sizes,
             names=nearby.names,
@@ -349,14 +346,6 @@ class OpenFiles:
     def _note_directory(self, known: dict[str, str], path: str) -> None:
         if path not in known:
             known[path] = identity(self._root + path)
-
-
-def _programs(pids: list[int]) -> tuple[str, ...]:
-    found = set()
-    for pid in pids:
-        with contextlib.suppress(OSError):  # a zombie
-            found.add(os.readlink(f"/proc/{pid}/exe"))
-    return tuple(sorted(path for path in found if not path.startswith(SYSTEM)))
 
 
 def written_bytes(roots: Iterable[int]) -> int:

@@ -6,7 +6,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from omcore.capture.temp_files.home_search import place_of
+from omcore.checkpoints.recovery.files.executor import Name
 from omcore.checkpoints.recovery.files.saved_files import Saved
 
 Action = Literal["rename", "make", "create", "cut", "replace", "remove", "rmdir", "chmod"]
@@ -22,15 +22,10 @@ class Step(NamedTuple):
     closed: bool = False  # a file that the job did not have open
     owners: dict[str, int] | None = None  # of its path and those above, at the checkpoint; -1: not known
 
-    def trusts(self, path: str, uid: int) -> bool:
-        """Return whether the user `uid` may own this component of the step's path."""
-        owner = (self.owners or {}).get(path, -1)
-        return uid == owner if owner >= 0 else place_of(path) in ("", path)
-
     @property
-    def start(self) -> int:
-        """The file offset from which this step changes data; earlier bytes stay as they are."""
-        return self.file.size if self.action == "cut" else 0
+    def name(self) -> Name:
+        """Its path, for the executor."""
+        return Name.of(self.file.path, self.owners)
 
 
 class Restart(msgspec.Struct, frozen=True):
@@ -49,7 +44,8 @@ class Restart(msgspec.Struct, frozen=True):
     rested: bool = False  # the job has not run since, so whatever has changed is the work of others
     began_ns: int = 0  # when the job began, by this node's clock
     private: tuple[str, ...] = ()  # scratch directories that its new pod does not share with this node
-    same_places: tuple[str, ...] = ()  # scratch directories in which a missing file counts as deleted on purpose
+    same_places: tuple[str, ...] = ()  # scratch directories that are the very ones of the image, without a reboot
+    from_save: bool = False  # the image has all that the user has written to /tmp and the like, not only the job
     lost_ns: int = 1 << 62  # since when the job has certainly not run
     image: str = "the checkpoint"  # what messages call it
     records: bool = True  # the job continues its undo log, if it has one

@@ -1,7 +1,7 @@
-"""Puts a job's files back to the moment of a checkpoint, by its undo log and then by `file_plan.py`.  Blocking.
+"""Puts a job's files back to the moment of its image, at a restart or a resume.  Blocking.
 
-Whatever is cut off, replaced or removed is first copied aside and synced.  Nothing here deletes those copies, except
-after it has put them back itself.
+Three plans are made in turn, each for what the one before has left: by the undo log (`undo/`), by the list of the job's
+files (`file_plan.py`), and by the image of its /tmp (`tmp/`).  One `executor.py` makes the changes of all three.
 """
 
 from __future__ import annotations
@@ -15,11 +15,12 @@ import msgspec
 
 from omcore.capture import criu_images
 from omcore.capture.temp_files.home_search import PLACES, place_of
-from omcore.checkpoints.recovery.files import file_steps, image_files
+from omcore.checkpoints.recovery.files import executor, image_files
+from omcore.checkpoints.recovery.files.executor import Done, Executor
 from omcore.checkpoints.recovery.files.file_plan import Planner
 from omcore.checkpoints.recovery.files.inodes import entries
 from omcore.checkpoints.recovery.files.plan_types import Restart, Step
-from omcore.checkpoints.recovery.files.saved_files import LIST, Node, Saved, SavedFiles, Stamp, listed
+from omcore.checkpoints.recovery.files.saved_files import LIST, Saved, SavedFiles, content_of, listed, some
 from omcore.checkpoints.recovery.files.tmp import steps as tmp_steps
 from omcore.checkpoints.recovery.files.tmp.plan import TmpPlanner
 from omcore.checkpoints.recovery.files.undo import log as undo_log
@@ -33,18 +34,14 @@ from omcore.types import replace
 
 MOST_LOOKED_AT = 5000
 
-Done = list[tuple[Step, str]]
-"""Completed rollback steps, each with the path of the copy that was set aside."""
-
 
 class Outcome(msgspec.Struct, frozen=True):
-    """The completed steps of a file rollback, and the changed files that it left alone."""
+    """The changes that a file rollback has made, and the changed files that it left alone."""
 
-    done: Done = []
+    done: list[Done] = []
     changed: tuple[str, ...] = ()  # closed files where the job works that somebody has written since the freeze
-    notes: tuple[str, ...] = ()  # see `Planner.notes`
-    tmp: tmp_steps.Changes = msgspec.field(default_factory=tmp_steps.Changes)
-    undone: undo_steps.Undone = msgspec.field(default_factory=undo_steps.Undone)
+    notes: tuple[str, ...] = ()  # sentences for the user
+    has_kept: bool = False  # something that the job had written is set aside
 
 
 class Foresight(msgspec.Struct, frozen=True):
@@ -78,7 +75,7 @@ def check(restart: Restart) -> str:
 def check_known(restart: Restart, saved: SavedFiles, undo: UndoPlan) -> str:
     """Do `check` for the files that the image or the log names."""
     hidden = (*restart.hidden, *filter(place_of, undo.touched))
-    tmp = TmpPlanner(replace(restart, hidden=hidden), _untouched(saved, undo))
+    tmp = TmpPlanner(replace(_with_log(restart, undo), hidden=hidden), _untouched(saved, undo))
     planner = Planner(_with_log(restart, undo), tmp.rest)
     planner.plan()
     return " ".join(filter(None, (undo.note, *planner.notes, tmp.plan().note)))
@@ -96,25 +93,40 @@ def _ask_without_log(restart: Restart, undo: UndoPlan) -> None:
 
 def carry_out(restart: Restart) -> Outcome:
     """Roll back all of a job's files, or none."""
-    done: Done = []
-    undo = UndoPlan(restart, whole := _list_of(restart))
-    undoer, restart = undo_steps.Undoer(undo, restart.aside, skips_errors=restart.as_is), _with_log(restart, undo)
+    undo, changes = UndoPlan(restart, whole := _list_of(restart)), Executor(restart.aside)
+    restart = _with_log(restart, undo)
     with contextlib.ExitStack() as on_error:
-        on_error.callback(take_back, Outcome(done, undone=undoer.undone))
-        undoer.carry_out()
+        on_error.callback(executor.take_back, changes.done)
+        failed = undo_steps.carry_out(undo, changes, skips_errors=restart.as_is)
+        undone = list(dict.fromkeys(done.name.path for done in changes.done if done.action != "progress"))
         tmp = TmpPlanner(restart, whole)
         planner = Planner(restart, saved := tmp.rest)
         steps = planner.plan()
         image_files.let_grow(Path(restart.images), (*saved.opened, *(restart.older if saved.inputs is None else ())))
         _continue_log(restart, whole, undo)
-        _put_back(restart, saved, steps, done)
-        changes = tmp_steps.carry_out(tmp)
+        steps = _put_back(restart, saved, steps, changes)
+        has_kept = any(done.kept for done in changes.done)
+        of_tmp = tmp_steps.carry_out(tmp, tmp.plan(), changes)
+        changes.sync()
         on_error.pop_all()
-    cut = {step.file.path for step, _ in done if step.closed}
+    cut = {step.file.path for step in steps if step.closed}
     changed = () if restart.rested or restart.recorded else _changed_since(restart, saved)
-    failed = f"Could not be put back: {listed(list(map(os.fsdecode, one)))}." if (one := undoer.undone.failed) else ""
-    notes = undo.note, failed, *planner.notes, changes.note
-    return Outcome(done, tuple(path for path in changed if path not in cut), notes, changes, undoer.undone)
+    notes = (
+        *_describe(undone, steps),
+        undo.note,
+        f"Could not be put back: {listed(failed)}." if failed else "",
+        *planner.notes,
+        of_tmp,
+    )
+    return Outcome(changes.done, tuple(one for one in changed if one not in cut), tuple(filter(None, notes)), has_kept)
+
+
+def _describe(undone: list[str], steps: list[Step]) -> list[str]:
+    back = [step.file.path for step in steps if step.action in ("rename", "make", "create")]
+    back += [step.file.path for step in steps if step.closed and step.action == "replace"]
+    removed = [step.file.path for step in steps if step.closed and step.action in ("remove", "rmdir")]
+    lists = {"Its changes are undone": undone, "Put back": back, "Removed": removed}
+    return [f"{what}: {some(paths)}." for what, paths in lists.items() if paths]
 
 
 def _with_log(restart: Restart, undo: UndoPlan) -> Restart:
@@ -155,10 +167,7 @@ def _continue_log(restart: Restart, saved: SavedFiles, undo: UndoPlan) -> None:
 
 def take_back(outcome: Outcome) -> None:
     """Undo a file rollback after the job has failed to start."""
-    tmp_steps.take_back(outcome.tmp)
-    for step, kept in reversed(outcome.done):
-        file_steps.undo(step, kept)
-    undo_steps.take_back(outcome.undone)
+    executor.take_back(outcome.done)
 
 
 def end_log(restart: Restart) -> None:
@@ -172,36 +181,46 @@ def _list_of(restart: Restart) -> SavedFiles:
     return unpack(Path(restart.images, LIST).read_bytes(), SavedFiles)
 
 
-def _put_back(restart: Restart, saved: SavedFiles, steps: list[Step], done: Done) -> None:
-    """Roll back the files, adding each step to `done` as soon as there is something to undo."""
-    aside = Path(restart.aside)
-    for step in steps:
+def _put_back(restart: Restart, saved: SavedFiles, steps: list[Step], changes: Executor) -> list[Step]:
+    """Carry out the steps of a `Planner`, and return those that had something to do."""
+    naming = [step for step in steps if step.action in ("rename", "chmod", "make")]
+    for step in naming:
         if step.action == "rename":
-            file_steps.rename(step, step.source, step.file.path)
+            changes.rename(step.source, step.name)
         elif step.action == "chmod":
-            file_steps.set_mode(step, step.modes[1])
-        elif step.action == "make" and step.file.stamp:
-            file_steps.make(step, saved.nodes.get(step.file.path, Node(step.file.stamp)))
-        else:
-            continue
-        done.append((step, ""))
+            changes.set_mode(step.name, step.modes[1])
+        elif stamp := step.file.stamp:
+            node = saved.nodes.get(step.file.path)
+            changes.make(step.name, stat.S_IFMT(stamp.mode) | 0o700, node.target if node else "")
     planner = Planner(restart, saved)  # a new planner, because the renames are done
     writing = [step for step in steps if step.action not in ("rename", "chmod", "make") and not planner.fits(step)]
-    changing = [(step, file_steps.unused(aside, step.file.path)) for step in writing]
-    for step, kept in changing:
-        if step.action not in ("create", "rmdir"):
-            file_steps.set_aside(step, kept, aside)
     for path, mode in sorted(saved.directories.items()):
         if place_of(path) in PLACES and not os.path.isdir(path):
-            missing = planner.with_owners(Step("make", Saved(path, "reads")))
-            file_steps.make(missing, Node(Stamp(stat.S_IFDIR, 0)))
-            file_steps.set_mode(missing, mode & 0o7777)
-    for step, kept in changing:
-        done.append((step, str(kept)))
-        file_steps.change(step, Path(restart.images))
-    for step in reversed(steps):  # last: a directory may be read-only
+            changes.make(planner.with_owners(Step("make", Saved(path, "reads"))).name, stat.S_IFDIR | mode & 0o7777)
+    for step in writing:
+        _write(step, Path(restart.images), changes)
+    for step in reversed(naming):  # last: a directory may be read-only
         if step.action == "make" and step.file.stamp:
-            file_steps.finish(step, step.file.stamp)
+            changes.stamp(step.name, step.file.stamp)
+    return [*naming, *writing]
+
+
+def _write(step: Step, images: Path, changes: Executor) -> None:
+    file = step.file
+    number = file.spare if file.content is None else file.content
+    content = "" if number is None else str(content_of(images, number))
+    if step.action in ("remove", "rmdir"):
+        changes.clear([step.name])
+    elif step.action == "cut":
+        changes.rewrite(step.name, file.size)
+    elif step.action == "replace":
+        changes.rewrite(step.name, 0, content, file.sparse)
+    else:
+        changes.create(step.name, content, file.sparse)
+        if file.stamp:
+            changes.stamp(step.name, file.stamp)
+        else:
+            changes.set_mode(step.name, stat.S_IFREG | file.mode & 0o777)
 
 
 def _changed_since(restart: Restart, saved: SavedFiles) -> tuple[str, ...]:

@@ -110,7 +110,6 @@ class SavedFiles(msgspec.Struct, frozen=True):
     logs: tuple[Saved, ...] = ()  # closed ones nearby that have changed since it began: see `nearby.py`
     searched: tuple[str, ...] = ()  # the directories that count as nearby
     sizes: dict[str, int | None] = {}  # of the files there; in an older file also None, unknown, and -1, missing
-    programs: tuple[str, ...] = ()  # its executables, for `tmp/names.py`
     sockets: tuple[str, ...] = ()  # paths to which the restore binds
     names: dict[str, Stamp | None] = {}  # in and below `searched`; None: there was no time to look at it
     all_names: bool = False  # no bound has cut that list short
@@ -129,7 +128,7 @@ class SavedFiles(msgspec.Struct, frozen=True):
 
 def summary(saved: SavedFiles) -> bytes:
     """Serialize a checkpoint's file list, shortened to fit a message; b"" if it cannot be made to fit."""
-    saved = replace(saved, searched=(), sizes={}, programs=(), names={}, all_names=False, siblings=())
+    saved = replace(saved, searched=(), sizes={}, names={}, all_names=False, siblings=())
     saved = replace(saved, temporary=saved.temporary and frozenset(sorted(saved.temporary)[:_MOST_TEMPORARY]))
     most = max(len(saved.files), len(saved.inputs or ()), len(saved.nodes), len(saved.closed), len(saved.logs))
     most = max(most, len(saved.sockets), len(saved.locks), len(saved.compared))

@@ -5,11 +5,10 @@ import os
 import pytest
 
 from omcore.capture import criu_images
-from omcore.checkpoints.recovery.files import file_steps, image_files, saved_files
+from omcore.checkpoints.recovery.files import image_files, saved_files
 from omcore.checkpoints.recovery.files.image_files import AS_REGULAR, BUILD_ID, NAME, SIZE
 from omcore.checkpoints.recovery.files.inodes import stamp_of
-from omcore.checkpoints.recovery.files.plan_types import Step
-from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, content_of, tail_of
+from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, tail_of
 from omcore.checkpoints.recovery.files.spares import Spares
 from omcore.protocol.codec import unpack
 
@@ -75,21 +74,6 @@ def test_a_summary_is_shortened_to_fit_a_message_or_left_out(monkeypatch):
     assert len(packed) <= 1000
     assert () != kept == many.files[: len(kept)]
     assert saved_files.summary(SavedFiles((), {"/" + "x" * 1000: 0})) == b""
-
-
-def test_a_file_that_is_put_back_is_not_written_through_a_new_hard_link(files):
-    content_of(files.images, 0).write_text("saved")
-    os.link(precious := files.write("precious", "theirs"), files.work / "db")
-    with pytest.raises(OSError, match="linked another file"):
-        file_steps.change(Step("create", Saved(str(files.work / "db"), "writes", 5, content=0)), files.images)
-    assert precious.read_text() == "theirs"
-
-
-def test_a_second_version_is_set_aside_beside_the_first(files):
-    first = file_steps.unused(files.aside, "/data/db")
-    files.write(first, "text")
-    assert file_steps.unused(files.aside, "/data/db") == files.aside / "2/data/db"
-    assert file_steps.unused(files.aside, "/data/db/inner") == files.aside / "2/data/db/inner"
 
 
 def regular(path, *more):

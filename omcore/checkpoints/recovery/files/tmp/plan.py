@@ -1,7 +1,7 @@
 """Decides which of this node's temporary files give way to those of an image.  It changes nothing.
 
-Linux does not record who wrote a file.  A file is the job's if it is in a directory that the job has made, if the job
-knows its whole path, or if it is exactly what the job left here earlier.  Where the signs are weaker, the user decides.
+Linux does not record who wrote a file.  A file is the job's if the job had it open, has written it in a /tmp of its own
+or under the trap, has made its private directory, or left it here just so.  About others that differ, the user decides.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from typing import Literal
 
 import msgspec
 
+from omcore.capture import criu_images
 from omcore.capture.temp_files import image
 from omcore.capture.temp_files.file_state import State, checksum, open_quietly, pieces
 from omcore.capture.temp_files.home_search import PLACES, TempFile, listing, place_of, used_by
@@ -26,10 +27,10 @@ from omcore.capture.temp_files.safe_files import Spot
 from omcore.checkpoints.recovery.files.inodes import born_ns
 from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.recovery.files.saved_files import SavedFiles
-from omcore.checkpoints.recovery.files.tmp.names import Names, occurring, sources_of, way_to
 from omcore.common.text import clean
 from omcore.errors import ImageRefused, Refused
 from omcore.host.linux import procfs
+from omcore.shim.lifecycle.recording import ENTRY
 from omcore.types import replace
 
 Verdict = Literal["job", "doubt", "told", "others"]
@@ -44,6 +45,7 @@ class Plan(msgspec.Struct):
     put: list[str] = []  # get their saved state
     same: list[str] = []  # have it already, or are directories that stay as they are
     left: list[str] = []  # differ and stay, although the job may meet them
+    revived: list[str] = []  # among `put`: somebody has deleted them since, and they may be another program's
 
     @property
     def note(self) -> str:
@@ -54,12 +56,20 @@ class Plan(msgspec.Struct):
     @property
     def warning(self) -> str:
         """The part of the note that is still true afterwards."""
-        return f"Changed since, and left as it is: {some_paths(self.left)}." if self.left else ""
+        lists = {"Deleted since, and put back": self.revived, "Changed since, and left as it is": self.left}
+        return " ".join(f"{what}: {some_paths(paths)}." for what, paths in lists.items() if paths)
 
 
 def some_paths(paths: Sequence[str]) -> str:
     """Format the first few of these paths for a message."""
     return ", ".join(clean(path, 120) for path in paths[:3]) + (f" and {len(paths) - 3} more" if paths[3:] else "")
+
+
+def way_to(path: str) -> list[str]:
+    """Return a scratch path and the directories above it, from the top down, without /tmp itself."""
+    place = place_of(path)
+    names = path[len(place) + 1 :].split("/") if place not in ("", path) else []
+    return ["/".join((place, *names[:count])) for count in range(1, len(names) + 1)]
 
 
 class TmpPlanner:
@@ -148,13 +158,15 @@ class TmpPlanner:
     # -- signs of whose a file is
 
     @functools.cached_property
-    def _names(self) -> Names:
-        used = [path for path, entry in self.entries.items() if entry.used]
-        return Names(self._memory, (*used, *self._saved.sockets, *self._written))
-
-    @property
-    def _memory(self) -> list[Path]:
-        return sources_of(Path(self.restart.images), self._saved.programs)
+    def _known(self) -> set[str]:
+        """The paths that the job is on record for, and the directories above them."""
+        images = os.open(self.restart.images, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            trapped = criu_images.read_relay(images).get(ENTRY, {}).get("temporary", ())
+        finally:
+            os.close(images)
+        used = (path for path, entry in self.entries.items() if entry.used)
+        return {way for path in (*used, *trapped, *self._saved.sockets, *self._written) for way in way_to(path)}
 
     @functools.cached_property
     def _busy(self) -> set[str]:
@@ -166,8 +178,9 @@ class TmpPlanner:
 
     @functools.cached_property
     def _passed(self) -> set[str]:
-        """The directories that the job knows only as the way to one below, which may hold those of many jobs."""
-        return {os.path.dirname(path) for path in self._names.paths if self._was_directory(path)}
+        """The directories that the image has only as the way to one below, which may hold those of many jobs."""
+        with_files = {os.path.dirname(path) for path in self.entries if not self._was_directory(path)}
+        return {os.path.dirname(path) for path in self.entries} - with_files
 
     @functools.cached_property
     def _versions(self) -> set[tuple[str, int, int]]:
@@ -180,23 +193,26 @@ class TmpPlanner:
         return any(map(self._has_made, way_to(path)))
 
     def _has_made(self, path: str) -> bool:
-        """Return whether this is a private directory that the job knows, and is younger than the job.
+        """Return whether this is a private directory that the job is on record for, and is younger than the job.
 
         Several jobs may `mkdir -p` one name.  Mode 700, as `mktemp -d` gives it, shows that nobody else is expected.
         """
         if path not in self._made:
             private = self._was_directory(path) and not self.entries[path].mode & 0o077 and not _is_per_user(path)
             older = private and 0 < born_ns(path) < self.restart.began_ns - _SLACK_NS
-            self._made[path] = private and not older and path in self._names.paths
+            self._made[path] = private and not older and path in self._known
         return self._made[path]
 
     def _is_near(self, path: str) -> bool:
-        """Return whether the job may meet a path through a pattern, or by listing a directory that it knows."""
-        known = [one for one in way_to(path)[:-1] if one in self._names.paths and self._was_directory(one)]
-        return self._names.may_make(path) or any(one not in self._passed for one in known)
+        """Return whether the job may meet a path by listing a directory of the image."""
+        return any(self._was_directory(one) and one not in self._passed for one in way_to(path)[:-1])
 
-    def _judge(self, path: str, here: State, info: os.stat_result, named: bool) -> Verdict:
-        """Decide about a local file that the image lacks, or has otherwise.  `named`: its top's name is in memory."""
+    def _is_recorded(self, path: str) -> bool:
+        """Return whether the job's undo log has answered for a path, so that what still differs is others' work."""
+        return self.restart.recorded and (self._ran_here(path) or not self.restart.from_save)
+
+    def _judge(self, path: str, here: State, info: os.stat_result) -> Verdict:
+        """Decide about a local file that the image lacks, or has otherwise."""
         restart, entry = self.restart, self.entries.get(path)
         if entry and entry.used:
             return "job"
@@ -209,18 +225,18 @@ class TmpPlanner:
         if not known and self._ran_here(path) and info.st_ctime_ns < restart.at_ns - _SLACK_NS:
             return "others"  # it was there at the freeze, and was left out
         own = self._in_own_directory(path)
-        if not (own or named or self._is_near(path)):
+        if not (own or entry or self._is_near(path)):
             return "others"
         by_others = restart.rested and here.mtime >= restart.at_ns - _SLACK_NS
         if by_others and (not entry or (self._ran_here(path) and _has_only_grown(entry, here))):
             return "told"
         if own or path in self._written:
             return "job"
-        if self._is_watched(path) and not restart.rested:
-            return "doubt" if entry or here.mtime < restart.at_ns - _SLACK_NS else "others"
-        if entry and entry.mtime >= restart.began_ns - _SLACK_NS and path in self._names.paths:
-            return "job"
-        return "told" if by_others else "doubt"
+        if self._is_recorded(path):
+            return "told"
+        if self._is_watched(path) and not (restart.rested or entry) and here.mtime >= restart.at_ns - _SLACK_NS:
+            return "others"
+        return "doubt"
 
     def _is_watched(self, path: str) -> bool:
         """Return whether the rules for closed files near the job's working directory apply, and judge new files."""
@@ -244,56 +260,35 @@ class TmpPlanner:
                 (plan.put if altered and self._gets_metadata(entry, found[0]) else plan.same).append(path)
             else:
                 differing[path] = found
-        named = self._named([*(path for path in differing if path in self.entries), *filter(self._deleted, missing)])
-        self._decide({path: self._judge(path, *found, path in named) for path, found in differing.items()}, plan)
+        self._decide({path: self._judge(path, *found) for path, found in differing.items()}, plan)
         there = {*plan.same, *plan.put}
         for path in missing:
-            wanted = not self._deleted(path) or path in named or self._is_near(path) or self._in_own_directory(path)
-            if wanted and ((parent := os.path.dirname(path)) in there or parent not in self.entries):
+            if (parent := os.path.dirname(path)) in there or parent not in self.entries:
                 plan.put.append(path)
                 there.add(path)
+                if place_of(path) in self.restart.same_places and path not in self._known:
+                    plan.revived.append(path)
         return plan
-
-    def _deleted(self, path: str) -> bool:
-        """Return whether a missing file must have been deleted by a program, since no reboot has emptied its place."""
-        return place_of(path) in self.restart.same_places
-
-    def _named(self, paths: list[str]) -> set[str]:
-        """Return the paths whose top name alone is in the job's memory, as after `$TMPDIR/state` or `shm_open`."""
-        tops = {path: os.path.basename(top) for path in paths if (top := way_to(path)[0]) not in self._names.paths}
-        found = occurring(sorted(set(tops.values())), self._memory) if tops else set()
-        return {path for path, name in tops.items() if name in found}
 
     def _gets_metadata(self, entry: TempFile, here: State) -> bool:
         stale = any(map(here.same, self.earlier.get(entry.path, ())))
         return entry.used or stale or self._in_own_directory(entry.path)
 
     def _unlisted(self) -> Iterator[str]:
-        """Yield the local names that the image lacks, beside and below those that it has."""
-        waiting = [*self.shared, *filter(os.path.isdir, self.entries)]
+        """Yield the local names that the image lacks, below the directories that it has."""
+        waiting = list(filter(os.path.isdir, self.entries.keys() | self.earlier))
         while waiting:
-            directory = waiting.pop()
-            for path, info in listing(directory):
-                old = directory in PLACES and self._was_left_out(path, info)
-                if path in self.entries or old or info.st_uid != os.geteuid() or not self._may_touch(path):
+            for path, info in listing(waiting.pop()):
+                if (
+                    path in self.entries
+                    or path in self.earlier
+                    or info.st_uid != os.geteuid()
+                    or not self._may_touch(path)
+                ):
                     continue
-                if path in self.earlier or self._in_own_directory(path) or self._is_near(path):
+                if self._in_own_directory(path) or self._is_near(path):
                     yield path
                     waiting += [path] if stat.S_ISDIR(info.st_mode) else []
-
-    def _was_left_out(self, path: str, info: os.stat_result) -> bool:
-        """Return whether a name at the top is too old to be the job's later work, or is among its other files."""
-        restart = self.restart
-        since = restart.at_ns if self._ran_here(path) else restart.began_ns
-        older = (born_ns(path) or info.st_ctime_ns) < since - _SLACK_NS
-        return path not in self.earlier and (older or path in self._other_tops)
-
-    @functools.cached_property
-    def _other_tops(self) -> set[str]:
-        saved = self._saved
-        files = (file.path for file in (*saved.opened, *saved.closed, *saved.logs, *saved.siblings))
-        paths = (*files, *saved.names, *saved.nodes, *saved.directories, *saved.sockets)
-        return {top for path in paths for top in way_to(path)[:1]}
 
     def _look(self, path: str) -> tuple[State, os.stat_result] | None:
         entry = self.entries.get(path)
@@ -307,14 +302,15 @@ class TmpPlanner:
             return None
 
     def _check_foreign(self, path: str, here: State, plan: Plan) -> None:
-        """Refuse if another user has a name that the job needs: after a reboot, anybody can take it."""
+        """Refuse if another user has a name that the job may need: after a reboot, anybody can take it."""
         if (entry := self.entries.get(path)) is None:
             return
         if entry.uid != os.geteuid() != 0 and here.same_content(entry.state()):
             plan.same.append(path)  # it was another user's before, whose number a pod does not see
-        elif path in self._names.paths:
+        elif path in self._known or not self.restart.as_is:
             text = f"{clean(path, 200)} belongs to another user than at {self.restart.image}."
-            raise Refused(text, self.restart.after("Have it moved away"))
+            accept = f"; or, if the job does not use it: {self.restart.with_option('--as-is')}"
+            raise Refused(text, self.restart.after("Have it moved away") + ("" if path in self._known else accept))
 
     def _decide(self, verdicts: dict[str, Verdict], plan: Plan) -> None:
         restart = self.restart

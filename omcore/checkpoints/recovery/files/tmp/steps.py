@@ -1,142 +1,51 @@
-"""Carries out a plan for the temporary files, and undoes it if the job does not start.  All raise OSError."""
+"""Turns a plan for the temporary files into changes, and leaves the private ones to the job's pod.  Raises OSError."""
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import os
-import shutil
-import stat
-from pathlib import Path
-
-import msgspec
 
 from omcore.capture.temp_files import image
-from omcore.capture.temp_files.file_state import State
 from omcore.capture.temp_files.home_search import place_of
 from omcore.capture.temp_files.merge import Merge
-from omcore.capture.temp_files.safe_files import Spot
-from omcore.checkpoints.recovery.files.file_steps import make_aside
-from omcore.checkpoints.recovery.files.saved_files import copy
-from omcore.checkpoints.recovery.files.tmp.plan import Plan, TmpPlanner, some_paths
-from omcore.common.libc import checked, libc
+from omcore.checkpoints.recovery.files.executor import Executor, Name
+from omcore.checkpoints.recovery.files.tmp.plan import Plan, TmpPlanner, some_paths, way_to
 from omcore.common.text import clean
-from omcore.protocol import frames
-from omcore.types import replace
 
 _MOST_STATES, _MOST_DELETED = 16, 50_000  # that a job remembers of each file, and of files that it no longer has
 
 
-class Changes(msgspec.Struct, frozen=True):
-    """What was done to this node's temporary files.  Paths are bytes, because a name need not be UTF-8."""
-
-    aside: str = ""
-    removed: list[bytes] = []  # each has a copy below `aside`
-    made: list[bytes] = []
-    metadata: list[tuple[bytes, bytes]] = []  # the packed former state of what was removed or adjusted
-    note: str = ""
-
-
-def carry_out(planner: TmpPlanner) -> Changes:
-    """Give the job's temporary files their saved state, all or none, and leave only the private ones to its pod."""
-    plan, done = planner.plan(), Changes(os.path.realpath(planner.restart.aside))
-    with contextlib.ExitStack() as undo:
-        undo.callback(take_back, done)
-        _set_aside(plan.aside, done)
-        told = _put(planner, plan, done) if plan.put else []
-        if planner.shared:
-            _hand_over(planner, plan)
-        undo.pop_all()
-    if gone := sorted(map(os.fsdecode, done.removed)):
-        told.insert(0, f"What this node had as {some_paths(gone)} is set aside in {done.aside}")
-    return replace(done, note=" ".join([*(f"{clean(one, 700)}." for one in told[:3]), plan.warning]).strip())
+def carry_out(planner: TmpPlanner, plan: Plan, executor: Executor) -> str:
+    """Give the job's temporary files their saved state, and return a note for the user."""
+    executor.clear([_as_found(planner, path) for path in reversed(plan.aside)])
+    gone = [path for path in plan.aside if not os.path.lexists(path)]
+    told = [f"What this node had as {some_paths(gone)} is set aside in {executor.aside}"] if gone else []
+    told += _put(planner, plan, executor) if plan.put else []
+    if planner.shared:
+        _hand_over(planner, plan)
+    return " ".join([*(f"{clean(one, 700)}." for one in told[:3]), plan.warning]).strip()
 
 
-def take_back(done: Changes) -> None:
-    """Return the temporary files to the state in which they were found."""
-    for path in sorted(map(os.fsdecode, done.made), reverse=True):
-        with contextlib.suppress(OSError), Spot(path, write=True) as spot:  # never made, or others have filled it
-            spot.remove()
-    removed = sorted(map(os.fsdecode, done.removed))
-    for path in removed:
-        with _kept(done, path) as kept, Spot(path, write=True) as spot:
-            _duplicate(kept, spot)
-    for name, state in sorted(done.metadata, reverse=True):
-        with contextlib.suppress(OSError), Spot(os.fsdecode(name)) as spot, spot.open() as handle:
-            handle.insist((was := State.unpack(frames.unpack(state))).kind)
-            handle.apply(was)
-    for path in reversed(removed):
-        with contextlib.suppress(OSError):  # a directory is not empty
-            (os.rmdir if stat.S_ISDIR(os.lstat(done.aside + path).st_mode) else os.unlink)(done.aside + path)
-            os.removedirs(os.path.dirname(done.aside + path))
-
-
-def _kept(done: Changes, path: str) -> Spot:
-    return Spot(done.aside + path, make=True, top=done.aside)
-
-
-def _set_aside(paths: list[str], done: Changes) -> None:
-    if not paths:
-        return
-    make_aside(Path(done.aside))
-    for path in paths:
-        with Spot(path) as spot, _kept(done, path) as kept:
-            _note_state(spot, done)
-            _duplicate(spot, kept)
-    fd = os.open(done.aside, os.O_DIRECTORY)
-    try:
-        checked(libc.syncfs(fd))
-    finally:
-        os.close(fd)
-    for path in reversed(paths):
+def _as_found(planner: TmpPlanner, path: str) -> Name:
+    """The plan has judged the owners."""
+    owners = {}
+    for way in way_to(path):
         try:
-            with Spot(path, write=True) as spot:
-                spot.remove()
-            done.removed.append(os.fsencode(path))
-        except OSError as error:
-            if error.errno != errno.ENOTEMPTY:  # other programs' files keep their directory
-                raise OSError(error.errno, error.strerror, path) from error
+            owners[way] = os.lstat(way).st_uid
+        except OSError:  # it is yet to be made
+            owners[way] = planner.entries[way].uid if way in planner.entries else -1
+    return Name.of(path, owners)
 
 
-def _note_state(spot: Spot, done: Changes) -> State:
-    with spot.open() as handle:
-        state = handle.state(read=False)
-    done.metadata.append((os.fsencode(spot.path), frames.pack(state.pack())))
-    return state
-
-
-def _duplicate(source: Spot, target: Spot) -> None:
-    """Copy a file of any kind to a free name; a directory is copied without its contents."""
-    with source.open() as handle:
-        info, kind = handle.info, stat.S_IFMT(handle.info.st_mode)
-        if kind == stat.S_IFDIR:
-            with contextlib.suppress(FileExistsError):
-                os.mkdir(target.name, 0o700, dir_fd=target.directory)
-        elif kind == stat.S_IFLNK:
-            os.symlink(os.readlink("", dir_fd=handle.fd), target.name, dir_fd=target.directory)
-        elif kind != stat.S_IFREG:
-            os.mknod(target.name, kind | 0o600, dir_fd=target.directory)
-        else:
-            handle.unlock(stat.S_IRUSR)
-            with open(handle.path, "rb") as old, open(target.create(), "wb") as new:
-                copy(old.fileno(), new.fileno(), 0, info.st_size)
-                shutil.copystat(handle.path, f"/proc/self/fd/{new.fileno()}")
-
-
-def _put(planner: TmpPlanner, plan: Plan, done: Changes) -> list[str]:
+def _put(planner: TmpPlanner, plan: Plan, executor: Executor) -> list[str]:
     """Place the planned files, and return notices for the user."""
     put, same = set(plan.put), set(plan.same)
     entries = [entry for path, entry in planner.entries.items() if path in put or path in same]
     # A merge applies what differs from its base.  So the base is the local state where the image is to win.
     bases: image.History = {}
     for entry in entries:
-        if entry.path in same:
-            bases[entry.path] = [entry.state()]
-        elif os.path.lexists(entry.path):
-            with Spot(entry.path) as spot:
-                bases[entry.path] = [_note_state(spot, done)]
-        else:
-            done.made.append(os.fsencode(entry.path))
+        if base := entry.state() if entry.path in same else executor.expect_change(_as_found(planner, entry.path)):
+            bases[entry.path] = [base]
     with open(planner.image, "rb") as file:
         merge = Merge(file.fileno(), entries, bases)
         try:

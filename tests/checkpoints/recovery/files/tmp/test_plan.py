@@ -9,9 +9,9 @@ import pytest
 from omcore.capture.temp_files import image
 from omcore.capture.temp_files.home_search import TempFile
 from omcore.checkpoints.recovery.files import rollback
-from omcore.checkpoints.recovery.files.tmp import names
 from omcore.errors import ImageRefused
 from tests.checkpoints.recovery.files.kit import SECOND, STRANGER, as_root, tree
+from tests.checkpoints.recovery.files.undo.test_undo import Job
 
 DOUBT = "not as the job saved it, and another program may have written there."
 
@@ -21,7 +21,7 @@ class Tmp:
 
     def __init__(self, files):
         self.files, self.top = files, files.tmp
-        self.options = {"same_node": False, "began_ns": files.began_ns - 100 * SECOND}
+        self.options = {"same_node": False, "from_save": True, "began_ns": files.began_ns - 100 * SECOND}
 
     def write(self, name, text, age_s=0):
         path = self.files.write(self.top / name, text)
@@ -31,11 +31,9 @@ class Tmp:
     def private_directory(self, name):
         (self.top / name).mkdir(0o700)
 
-    def save(self, knows=(), words=(), used=(), without=(), earlier=None, **job):
-        """`knows`: the paths in its memory, beside other `words`.  `without`: what the image leaves out."""
-        self.files.checkpoint(**job)
-        memory = "\0".join((*(f"{self.top}/{name}" for name in knows), *words, ""))
-        (self.files.images / "pages-1.img").write_text(memory)
+    def save(self, made=None, used=(), without=(), earlier=None, **job):
+        """`made`: what the trap has seen it make.  `without`: what the image leaves out."""
+        self.files.checkpoint(temporary=made and [self.top / name for name in made], **job)
         paths = (self.top / name for name in sorted(tree(self.top)) if name not in without)
         entries = [TempFile(str(path), path.lstat(), path.name in used) for path in paths]
         with open(self.files.images / image.FILE, "wb", buffering=0) as file:
@@ -67,16 +65,7 @@ class Tmp:
 
 
 @pytest.fixture
-def tmp(files, monkeypatch):
-    """The search of a job's memory is for the real /tmp, so it is given the test's in place of that."""
-    real = names._texts
-
-    def texts(sources):
-        plain = files.images / "memory"
-        plain.write_bytes(b"".join(one.read_bytes() for one in sources).replace(os.fsencode(files.tmp), b"/tmp"))
-        return {str(files.tmp) + text.removeprefix("/tmp") for text in real([plain])}
-
-    monkeypatch.setattr(names, "_texts", texts)
+def tmp(files):
     return Tmp(files)
 
 
@@ -88,19 +77,19 @@ def test_an_emptied_tmp_gets_the_files_of_the_image_and_nothing_is_set_aside(tmp
     assert not tmp.files.aside.exists()
 
 
-def test_a_file_that_was_deleted_on_purpose_comes_back_only_if_the_job_knows_it(tmp):
-    paths = [tmp.write(name, "saved") for name in ("known", "named", "foreign")]
-    tmp.save(knows=["known"], words=["named"])
+def test_a_deleted_file_comes_back_and_is_named_unless_it_is_known_as_the_jobs(tmp):
+    paths = [tmp.write(name, "saved") for name in ("known", "unknown")]
+    tmp.save(made=["known"])
     tmp.ran_here()
     for path in paths:
         path.unlink()
-    assert tmp.resumed() == {"known": "saved", "named": "saved"}
+    assert tmp.check() == "Deleted since, and put back: /tmp/unknown."
+    assert tmp.resumed() == {"known": "saved", "unknown": "saved"}
 
 
-@pytest.mark.parametrize("sign", [{"used": ["state"]}, {"knows": ["state"]}])
-def test_the_image_wins_for_a_file_of_the_job_and_that_can_be_taken_back(tmp, sign):
-    tmp.write("state", "saved", age_s=200 * ("used" in sign))
-    tmp.save(**sign)
+def test_the_image_wins_for_a_file_of_the_job_and_that_can_be_taken_back(tmp):
+    tmp.write("state", "saved", age_s=200)
+    tmp.save(used=["state"])
     tmp.write("state", "later")
     assert tmp.check() == "Not as the job saved it, and to be set aside: /tmp/state."
     outcome = tmp.roll_back()
@@ -109,11 +98,18 @@ def test_the_image_wins_for_a_file_of_the_job_and_that_can_be_taken_back(tmp, si
     assert (tree(tmp.top), tmp.files.set_aside(tmp.top)) == ({"state": "later"}, {})
 
 
-def test_a_file_of_which_the_job_knows_nothing_stays_as_it_is(tmp):
-    tmp.write("state", "saved")
+@pytest.mark.parametrize("where", ["the same /tmp", "a guest's checkpoint"])
+def test_after_a_complete_undo_log_a_file_that_still_differs_is_another_programs_and_nothing_is_asked(tmp, where):
+    tmp.write("shared/state", "saved")
+    job = Job(tmp.files)
     tmp.save()
-    tmp.write("state", "later")
-    assert (tmp.check(), tmp.resumed()) == ("", {"state": "later"})
+    tmp.files.edit(undo_log=job.log)
+    tmp.write("shared/state", "theirs")
+    tmp.write("shared/new", "theirs")
+    assert DOUBT in tmp.refusal()  # the log knows nothing of another machine's /tmp
+    tmp.ran_here() if where == "the same /tmp" else tmp.options.update(from_save=False)
+    assert tmp.check().endswith("/tmp/shared/state.")
+    assert tmp.resumed() == {"shared": None, "shared/state": "theirs", "shared/new": "theirs"}
 
 
 def test_a_file_that_the_job_left_here_earlier_gives_way_although_it_knows_it_no_more(tmp):
@@ -124,25 +120,36 @@ def test_a_file_that_the_job_left_here_earlier_gives_way_although_it_knows_it_no
 
 
 @pytest.mark.parametrize(("option", "content"), [("put_back", "saved"), ("as_is", "later")])
-def test_the_user_decides_about_a_file_whose_name_alone_is_in_the_jobs_memory(tmp, option, content):
+@pytest.mark.parametrize("rested", [False, True])
+def test_the_user_decides_about_a_closed_file_that_differs_from_the_image(tmp, option, content, rested):
     tmp.write("state", "saved")
-    tmp.save(words=["state"])
+    tmp.save()
+    tmp.options["rested"] = rested
     tmp.write("state", "later")
     assert tmp.refusal().startswith(f"/tmp/state: {DOUBT}")
     assert tmp.resumed(**{option: True}) == {"state": content}
 
 
-def test_a_new_file_that_fits_a_pattern_of_the_job_is_in_doubt(tmp):
-    tmp.save(knows=["part-$n"])
-    tmp.write("part-7", "later")
-    tmp.write("other", "later")
-    assert tmp.refusal().startswith(f"/tmp/part-7: {DOUBT}")
+def test_a_new_file_beside_one_of_the_image_is_in_doubt_but_not_one_on_the_way_there(tmp):
+    tmp.write("jobs/ours/part-1", "saved")
+    tmp.save()
+    for name in ("jobs/ours/part-2", "jobs/theirs/part-1", "other"):
+        tmp.write(name, "later")
+    assert tmp.refusal().startswith(f"/tmp/jobs/ours/part-2: {DOUBT}")
+
+
+def test_a_private_directory_that_the_job_is_not_on_record_for_is_in_doubt(tmp):
+    tmp.private_directory("job")
+    tmp.write("job/state", "saved")
+    tmp.save()
+    tmp.write("job/state", "later")
+    assert tmp.refusal().startswith(f"/tmp/job/state: {DOUBT}")
 
 
 def test_a_private_directory_of_the_job_becomes_exactly_as_it_was(tmp):
     tmp.private_directory("job")
     tmp.write("job/state", "saved")
-    tmp.save(knows=["job"], cwd=tmp.top / "job")
+    tmp.save(used=["job"], cwd=tmp.top / "job")
     tmp.write("job/state", "later")
     tmp.write("job/new/file", "later")
     assert tmp.resumed() == {"job": None, "job/state": "saved"}
@@ -150,7 +157,7 @@ def test_a_private_directory_of_the_job_becomes_exactly_as_it_was(tmp):
 
 def test_a_file_that_another_program_uses_keeps_itself_and_its_directory(tmp):
     tmp.private_directory("job")
-    tmp.save(knows=["job"])
+    tmp.save(made=["job"])
     tmp.write("job/new/ours", "later")
     tmp.files.program(reads=tmp.write("job/new/theirs", "later"))
     assert tmp.resumed() == {"job": None, "job/new": None, "job/new/theirs": "later"}
@@ -164,17 +171,21 @@ def test_another_programs_version_of_a_file_that_the_job_had_open_is_refused(tmp
 
 
 def test_a_file_that_cannot_be_removed_fails_the_restart_and_changes_nothing(tmp, monkeypatch):
-    def unlink(name, real=os.unlink, **where):
-        if name == "mounted":
-            raise OSError(errno.EBUSY, "Device or resource busy")
-        real(name, **where)
+    def unless_mounted(real):
+        def call(name, *more, **where):
+            if name == "mounted":
+                raise OSError(errno.EBUSY, "Device or resource busy")
+            real(name, *more, **where)
+
+        return call
 
     tmp.private_directory("job")
-    tmp.save(knows=["job"])
+    tmp.save(made=["job"])
     for name in ("mounted", "new"):
         tmp.write(f"job/{name}", "later")
     with monkeypatch.context() as patch:
-        patch.setattr(os, "unlink", unlink)
+        patch.setattr(os, "unlink", unless_mounted(os.unlink))
+        patch.setattr(os, "rename", unless_mounted(os.rename))
         with pytest.raises(OSError, match=r"busy.*job/mounted"):
             tmp.roll_back()
     assert tree(tmp.top) == {"job": None, "job/mounted": "later", "job/new": "later"}
@@ -183,14 +194,14 @@ def test_a_file_that_cannot_be_removed_fails_the_restart_and_changes_nothing(tmp
 def test_a_file_that_was_there_at_the_freeze_and_was_left_out_stays(tmp):
     tmp.private_directory("job")
     tmp.write("job/theirs", "text")
-    tmp.save(knows=["job"], without=["job/theirs"])
+    tmp.save(made=["job"], without=["job/theirs"])
     tmp.ran_here()
     assert tmp.resumed(at_ns=tmp.files.at_ns + SECOND) == {"job": None, "job/theirs": "text"}
 
 
 def test_a_name_at_the_top_that_is_older_than_the_job_stays(tmp):
     tmp.write("part-7", "theirs")
-    tmp.save(knows=["part-$n"], without=["part-7"])
+    tmp.save(without=["part-7"])
     assert tmp.resumed(began_ns=tmp.files.at_ns + SECOND) == {"part-7": "theirs"}
 
 
@@ -198,7 +209,7 @@ def test_what_others_added_while_the_job_was_saved_stays_and_is_named(tmp):
     tmp.private_directory("job")
     tmp.write("job/list", "one")
     tmp.write("job/state", "saved")
-    tmp.save(knows=["job"])
+    tmp.save(made=["job"])
     tmp.ran_here()
     tmp.write("job/list", "one two")
     tmp.write("job/new", "theirs")
@@ -210,7 +221,7 @@ def test_what_others_added_while_the_job_was_saved_stays_and_is_named(tmp):
 def test_a_directory_in_the_place_of_a_file_has_not_only_grown(tmp):
     tmp.private_directory("job")
     path = tmp.write("job/state", "")
-    tmp.save(knows=["job"])
+    tmp.save(made=["job"])
     tmp.ran_here()
     path.unlink()
     path.mkdir()
@@ -220,7 +231,7 @@ def test_a_directory_in_the_place_of_a_file_has_not_only_grown(tmp):
 def test_a_known_file_near_the_working_directory_is_in_doubt_as_it_would_be_elsewhere(tmp):
     tmp.write("shared/state", "saved")
     (tmp.top / "shared").chmod(0o755)
-    tmp.save(knows=["shared/state"], cwd=tmp.top / "shared")
+    tmp.save(cwd=tmp.top / "shared")
     tmp.ran_here()
     tmp.write("shared/state", "later")
     assert tmp.check(as_is=True) == "Changed since, and left as it is: /tmp/shared/state."
@@ -247,14 +258,16 @@ def test_a_private_tmp_is_left_to_the_pod(tmp):
 
 
 @as_root
-def test_a_name_that_another_user_has_taken_is_refused_only_if_the_job_needs_it(tmp):
-    paths = [tmp.write(name, "saved") for name in ("known", "unknown", "left")]
-    tmp.save(knows=["known", "left"], without=["left"], earlier=tmp.state("left"))
-    for path in paths[1:]:
-        os.chown(path, STRANGER, -1)
+def test_a_name_that_another_user_has_taken_is_refused_and_can_be_accepted_only_if_the_job_may_not_need_it(tmp):
+    known, unknown, left = (tmp.write(name, "saved") for name in ("known", "unknown", "left"))
+    tmp.save(made=["known", "left"], without=["left"], earlier=tmp.state("left"))
+    os.chown(left, STRANGER, -1)
     assert tmp.check() == ""
-    os.chown(paths[0], STRANGER, -1)
-    assert tmp.refusal().startswith("/tmp/known belongs to another user than at the checkpoint.")
+    os.chown(unknown, STRANGER, -1)
+    assert tmp.refusal().endswith("if the job does not use it: omview restore JOB --as-is")
+    assert tmp.check(as_is=True) == ""
+    os.chown(known, STRANGER, -1)
+    assert tmp.refusal(as_is=True).startswith("/tmp/known belongs to another user than at the checkpoint.")
 
 
 def test_a_damaged_list_refuses_the_image(tmp):
@@ -262,19 +275,3 @@ def test_a_damaged_list_refuses_the_image(tmp):
     (tmp.files.images / image.FILE).write_bytes(b"damaged")
     with pytest.raises(ImageRefused, match="files in /tmp is damaged"):
         tmp.check()
-
-
-@pytest.mark.parametrize(
-    ("memory", "path", "known"),
-    [
-        (b"cat /tmp/a/b.txt|sort", "/tmp/a/b.txt", True),
-        (b"/var/tmp/state\0", "/var/tmp/state", True),
-        (b"/var/tmp/state\0", "/tmp/state", False),
-        (b"/dev/shm/part-%d\0", "/dev/shm/part-7", True),
-        (b"/tmp/p$n\0", "/tmp/part-7", False),
-        (b"state\0", "/tmp/state", False),
-    ],
-)
-def test_whole_paths_and_patterns_are_found_in_a_jobs_memory(tmp_path, memory, path, known):
-    (pages := tmp_path / "pages-1.img").write_bytes(bytes((1 << 20) - 7) + memory)  # across the end of a chunk
-    assert names.Names([pages], ()).may_make(path) == known

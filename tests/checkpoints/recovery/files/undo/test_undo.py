@@ -9,7 +9,7 @@ import time
 import pytest
 
 from omcore.capture import criu_images
-from omcore.checkpoints.recovery.files import rollback
+from omcore.checkpoints.recovery.files import executor, rollback
 from omcore.checkpoints.recovery.files.undo import log
 from omcore.common import faults
 from omcore.pods.control.pod import UndoLog
@@ -138,7 +138,7 @@ def test_a_restart_that_died_halfway_is_finished_by_the_next(files, job, monkeyp
     left = iter(range(steps - 1))
     with monkeypatch.context() as patch:
         patch.setattr(faults, "point", lambda name: next(left))
-        patch.setattr(rollback, "take_back", lambda outcome: None)
+        patch.setattr(executor, "take_back", lambda changes: None)
         with pytest.raises(StopIteration):
             files.roll_back()
     files.roll_back()
@@ -173,7 +173,7 @@ def test_calls_that_the_job_did_not_live_to_make_change_nothing(files, job):
     shutil.copy(files.work / "data", job.store / "copy")
     job.note(records.WRITTEN, "data", job.store / "copy")
     job.note(records.MADE, "new")
-    assert files.roll_back().undone.done == []
+    assert {done.action for done in files.roll_back().done} == {"progress"}
 
 
 def test_another_file_under_a_removed_name_gives_way_to_the_old_one(files, job):
@@ -189,8 +189,7 @@ def test_a_file_whose_copy_is_lost_is_left_to_the_user(files, job, change):
     later = tree(files.work)
     assert "data has lost its copy, and the job has changed it since the checkpoint. Put that back" in files.refusal()
     outcome = files.roll_back(as_is=True)
-    assert (tree(files.work), outcome.undone.failed) == (later, [])
-    assert files.relative(outcome.notes[0]) == "Not put back: data."
+    assert (tree(files.work), list(map(files.relative, outcome.notes))) == (later, ["Not put back: data."])
 
 
 def test_a_file_that_another_program_changed_too_is_undone_only_on_request(files, job):
