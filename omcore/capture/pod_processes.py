@@ -367,8 +367,11 @@ def borrow_sockets(places: Iterable[tuple[int, int]]) -> Iterator[tuple[int, int
 
 def peek(pid: int, address: int, size: int) -> bytes:
     """Read from a process's memory; raises OSError."""
-    with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
-        return os.pread(memory.fileno(), size, address)
+    memory = os.open(f"/proc/{pid}/mem", os.O_RDONLY | os.O_CLOEXEC)  # a file object costs as much as the rest
+    try:
+        return os.pread(memory, size, address)
+    finally:
+        os.close(memory)
 
 
 def poke(pid: int, address: int, data: bytes) -> None:

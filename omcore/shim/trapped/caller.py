@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import struct
 
 from omcore.capture import pod_processes
 from omcore.capture.tracing.detours import CALL_BYTES
@@ -13,7 +14,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 X86 = ptrace.MACHINES["x86_64"]
-_ARGUMENTS = "first", "second", "third", "fourth", "fifth", "sixth"
+_WORDS = struct.Struct(f"<{X86.size // 8}Q")
+_ARGUMENTS = [X86.places[name] // 8 for name in ("first", "second", "third", "fourth", "fifth", "sixth")]
 _NO_CALL, _LONGEST_PATH, _MOST_LINKS = 2**64 - 1, 4096, 40
 
 RUNS, RUNS_TO_ITS_END, WAITS, IS_POSTPONED = range(4)
@@ -30,7 +32,8 @@ class Caller:
         self._registers = ptrace.registers(thread, X86)
         self.number = X86.get(self._registers, "asked")
         self.name = names.get(self.number, "")
-        self.arguments = [X86.get(self._registers, name) for name in _ARGUMENTS]
+        words = _WORDS.unpack(self._registers)
+        self.arguments: list[int] = [words[index] for index in _ARGUMENTS]
 
     @property
     def pid(self) -> int:
@@ -62,7 +65,7 @@ class Caller:
         path: str,
         directory: str = "",
         follows: bool = True,
-        stops: Callable[[str], bool] = lambda _: False,
+        stops: Callable[[str], bool] | None = None,
         visit: Callable[[str], None] | None = None,
         last_links: list[str] | None = None,
     ) -> str:
@@ -74,7 +77,9 @@ class Caller:
         root = os.readlink(f"/proc/{self.thread}/root").rstrip("/")
         start = root if path.startswith("/") else directory or os.readlink(f"/proc/{self.thread}/cwd")
         done, names, links = "", f"{start}/{path}".rstrip("/").split("/")[::-1], 0
-        while names and links < _MOST_LINKS and not stops(done):
+        if start.startswith("/") and not (stops or visit):  # /proc names it without links
+            done, names = start.rstrip("/"), path.rstrip("/").split("/")[::-1]
+        while names and links < _MOST_LINKS and not (stops and stops(done)):
             if (name := names.pop()) in ("", ".", ".."):
                 done = done.rpartition("/")[0] if name == ".." else done
                 continue

@@ -5,5 +5,7 @@ what must be recorded before the call may run.  `segment_writer.py` puts that on
 `records.py`.  `other_writers.py` and `open_logs.py` notice when another program writes to the same files.  `remains.py`
 uses the same calls to judge the second run of a task, which needs no log.
 
+`bursts.py` decides when a call may run before its record is on the disk.
+
 A restart reads the log backwards: see `omcore/checkpoints/recovery/files/undo/`.
 """

@@ -52,7 +52,8 @@ class Changes:
             if call.action == file_calls.LINKS:  # the file itself may be an old one
                 self._forget(record)
             elif record.kind == records.MADE:
-                self._new.setdefault(os.path.dirname(record.path), set()).add(os.path.basename(record.path))
+                directory, _, name = record.path.rpartition("/")
+                self._new.setdefault(directory or "/", set()).add(name)
             elif record.kind in (records.RENAMED, records.SWAPPED) or stat.S_ISDIR(record.mode):
                 self._forget(record)
             elif record.kind in (records.GROWN, records.WRITTEN, records.UNPROTECTED) and call.inode:
@@ -67,8 +68,18 @@ class Changes:
             elif record.kind == records.SWAPPED or stat.S_ISDIR(record.mode):
                 self._new = {one: names for one, names in self._new.items() if not f"{one}/".startswith(f"{path}/")}
 
+    def tree_of(self, made: list[Record]) -> str:
+        """Return the highest of the job's new directories above a name that it makes; "" for any other records."""
+        if len(made) != 1 or made[0].kind != records.MADE:
+            return ""
+        tree, above = "", made[0].path.rpartition("/")[0]
+        while self._is_new(above):
+            tree, above = above, above.rpartition("/")[0]
+        return tree
+
     def _is_new(self, path: str) -> bool:
-        return os.path.basename(path) in self._new.get(os.path.dirname(path), ())
+        directory, _, name = path.rpartition("/")
+        return name in self._new.get(directory or "/", ())
 
     def _record(self, kind: str, path: str, info: os.stat_result | None = None, other: str = "") -> Record:
         store = self._journal.store_of(path)

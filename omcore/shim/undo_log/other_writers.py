@@ -153,11 +153,12 @@ class OtherWriters:
         closed = self._open
         for _ in range(2):  # one pass misses a descriptor that changes its number or its process meanwhile
             closed = closed and closed - holders.of(closed).keys()
+        moved = {one for one in set(map(os.path.dirname, closed)) if os.path.realpath(one) != one}
         for path in list(closed):
             if (state := _state(path)) is None:
                 continue
             self._open.remove(path)
-            if os.path.realpath(directory := os.path.dirname(path)) == directory:  # else it is another file's name now
+            if os.path.dirname(path) not in moved:  # else it is another file's name now
                 self._closed[path] = state
         if ended := self._closed.keys() & self._logs.followed:  # their sizes tell from here on
             self._look_at_logs()

@@ -21,6 +21,7 @@ from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, Call
 from omcore.shim.trapped.debugged import Debugged
 from omcore.shim.trapped.file_calls import FileCall
 from omcore.shim.undo_log import holders, records
+from omcore.shim.undo_log.bursts import Bursts
 from omcore.shim.undo_log.changes import TOO_LARGE, Changes
 from omcore.shim.undo_log.other_writers import OtherWriters
 from omcore.shim.undo_log.records import Record, Segment
@@ -51,6 +52,7 @@ class _Open:
 
     def __init__(self, journal: SegmentWriter, inherited: set[str]) -> None:
         self.journal, self.changes, self.others = journal, Changes(journal), OtherWriters(journal, inherited)
+        self.bursts = Bursts(journal)
         self.gaps: set[str] = set()
         self.has_unprotected = False
 
@@ -119,6 +121,7 @@ class Recorder:
         if not (self._open and self._open.has_unprotected):
             self.unprotected = ""
         self._guarded(lambda now: now.others.pause())
+        self._guarded(lambda now: now.bursts.end())
         if self._open:
             self._open.others.close()
             self._open.journal.close()
@@ -135,7 +138,7 @@ class Recorder:
         def write(now: _Open) -> None:
             now.others.pause()
             now.journal.add(Record(kind))
-            now.journal.flush()
+            now.bursts.sync()
 
         self._guarded(write)
 
@@ -168,7 +171,10 @@ class Recorder:
                 return RUNS
             if self.remains:
                 self.remains.before(call)
-            self._running[thread] = (caller, call, *self._record(call))
+            made, indexes = self._record(call)
+            if call.action == file_calls.SETS_MODE and not made and self._open:  # as tar does with each new file
+                return RUNS
+            self._running[thread] = (caller, call, made, indexes)
         except Exception as error:
             if getattr(error, "errno", 0) not in _FAILS_TOO:
                 self._give_up(error)
@@ -183,7 +189,7 @@ class Recorder:
         caller, call, made, indexes = self._running.pop(thread)
         succeeded = not caller.result() >> 63
         if succeeded:
-            self._note_disk(os.path.dirname(call.path))
+            self._note_disk(call.path.rpartition("/")[0] or "/")
             self._note_temporary(call)
             if self.remains:
                 self.remains.after(call)
@@ -227,7 +233,8 @@ class Recorder:
 
     def tick(self) -> int | None:
         """Do what is due; return the milliseconds until the next call, or None."""
-        return self._guarded(lambda now: now.others.tick())
+        due = self._guarded(lambda now: now.others.tick()), self._guarded(lambda now: now.bursts.tick())
+        return min((one for one in due if one is not None), default=None)
 
     # -- recording
 
@@ -255,9 +262,7 @@ class Recorder:
         signs = [sign for path in _changed_by(call) for sign in now.others.before(path, appends)]
 
         def write(now: _Open) -> int:
-            first = now.journal.add(*signs, *made).start + len(signs)
-            now.journal.flush()
-            return first
+            return now.bursts.add([*signs, *made], now.changes.tree_of([*signs, *made])).start + len(signs)
 
         first = (self._guarded(write) if made or signs else 0) or 0
         return made, range(first, first + len(made))

@@ -43,6 +43,8 @@ SHARED = "shared"  # another program has written to it
 BEGINS = "begins"  # `other`: the segment before
 LEAVES = "leaves"  # the job is frozen for a move, and another segment follows unless it `STAYS`
 STAYS = "stays"
+LAGS = "lags"  # the records of new names below this directory, which the job has made, reach the disk late
+CAUGHT_UP = "caught up"  # ends all such lags
 GAP = "gap"  # `other`: why changes may be missing
 
 _LENGTH = struct.Struct("<I")

@@ -13,7 +13,7 @@ from omcore.capture.temp_files.safe_files import Spot
 from omcore.checkpoints.recovery.files.open_files import writers
 from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, above, check_not_leased, listed, tail_of
-from omcore.checkpoints.recovery.files.undo import log
+from omcore.checkpoints.recovery.files.undo import log, unrecorded
 from omcore.checkpoints.recovery.files.undo.log import Entry
 from omcore.common.text import clean
 from omcore.errors import Refused
@@ -61,10 +61,18 @@ class UndoPlan:
         waiting = [one for one in here if self.progress is None or one.position < self.progress]
         shared = self._shared(entries, here, stores)
         lost = self._lost(waiting) | {path: "is on another disk" for path in elsewhere if not place_of(path)}
-        self._ask([path for path in shared if _CACHE not in path], lost)
+        suspects = self._unrecorded(entries, stores)
+        self._ask([path for path in shared if _CACHE not in path], lost, [one.record.path for one in suspects])
         self.spared = frozenset(() if self._restart.put_back else shared)
+        waiting += suspects if self._restart.put_back else []
         left = _with_other_names(set(self.spared), waiting)
         self.entries = [one for one in reversed(waiting) if left.isdisjoint(one.record.paths)]
+
+    def _unrecorded(self, entries: list[Entry], stores: set[str]) -> list[Entry]:
+        """Return records for the names that the job may have made just before a power failure."""
+        found = [] if self._restart.running else unrecorded.after(entries)
+        here = (one for one in found if one.record.store in stores and self._may_touch(one.record))
+        return [one for one in here if self.progress is None or one.position < self.progress]
 
     def _check_progress(self) -> None:
         if self.progress and self._saved.undo_log and self.progress[0] < self._saved.undo_log.segment:
@@ -140,7 +148,7 @@ class UndoPlan:
                 found[record.path] = "has lost its copy"
         return found
 
-    def _ask(self, shared: list[str], lost: dict[str, str]) -> None:
+    def _ask(self, shared: list[str], lost: dict[str, str], suspects: list[str]) -> None:
         restart, clauses = self._restart, []
         if shared:
             clauses.append(f"the job and another program have both changed {listed(shared)}")
@@ -148,17 +156,19 @@ class UndoPlan:
             first, why = next(iter(lost.items()))
             more = f" and {len(lost) - 1} more" if len(lost) > 1 else ""
             clauses.append(f"{clean(first, 200)} {clean(why, 100)}, and the job has changed it{more}")
+        if suspects:
+            clauses.append(f"the job was lost amid making files, and it or another program has made {listed(suspects)}")
         if not clauses:
             return
         self.doubt = f"{'; '.join(clauses)} since {restart.image}"
-        if left := [*lost, *(() if restart.put_back else shared)]:
+        if left := [*lost, *(() if restart.put_back else (*shared, *suspects))]:
             self.note = f"Not put back: {listed(left)}."
         if restart.running or restart.as_is or not left:
             return
         text, keep = f"{self.doubt[0].upper()}{self.doubt[1:]}.", restart.with_option("--as-is")
         if lost:
             raise Refused(text, f"Put that back yourself, unless the job writes it again; then: {keep}")
-        back = f"To set the changes of both aside: {restart.with_option('--put-back')}"
+        back = f"To set {'the changes of both' if shared else 'these'} aside: {restart.with_option('--put-back')}"
         raise Refused(text, f"{back}; or keep them, and the job may repeat its own: {keep}")
 
 
