@@ -10,8 +10,9 @@ from omcore.capture.temp_files import image
 from omcore.capture.temp_files.home_search import TempFile
 from omcore.checkpoints.recovery.files import rollback
 from omcore.errors import ImageRefused
+from omcore.pods.control.pod import UndoLog
+from omcore.shim.undo_log import records
 from tests.checkpoints.recovery.files.kit import SECOND, STRANGER, as_root, tree
-from tests.checkpoints.recovery.files.undo.test_undo import Job
 
 DOUBT = "not as the job saved it, and another program may have written there."
 
@@ -101,9 +102,10 @@ def test_the_image_wins_for_a_file_of_the_job_and_that_can_be_taken_back(tmp):
 @pytest.mark.parametrize("where", ["the same /tmp", "a guest's checkpoint"])
 def test_after_a_complete_undo_log_a_file_that_still_differs_is_another_programs_and_nothing_is_asked(tmp, where):
     tmp.write("shared/state", "saved")
-    job = Job(tmp.files)
+    log = tmp.top.with_name(f"{records.PREFIX}-1")
+    tmp.files.write(log / "0-1-0" / records.RECORDS, "")
     tmp.save()
-    tmp.files.edit(undo_log=job.log)
+    tmp.files.edit(undo_log=UndoLog(bytes(log), (0, 1, 0), 0))
     tmp.write("shared/state", "theirs")
     tmp.write("shared/new", "theirs")
     assert DOUBT in tmp.refusal()  # the log knows nothing of another machine's /tmp
