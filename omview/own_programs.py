@@ -180,7 +180,7 @@ def _has_started_us(proc: ProcView) -> bool:
 
 def _in_our_pipeline(proc: ProcView) -> bool:
     local = stat(proc.key.pid) if proc.tty else None
-    return local is not None and (local.start, local.group) == (proc.key.start, os.getpid())
+    return local is not None and (local.start, local.pgid) == (proc.key.start, os.getpid())
 
 
 def candidates(listed: Iterable[ProcView], user: str, also: Container[int] = ()) -> dict[int, ProcView]:

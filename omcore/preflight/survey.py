@@ -13,7 +13,8 @@ from collections.abc import Mapping
 from omcore.capture.kinds.descriptors.terminal_files import ALIAS
 from omcore.capture.pod_processes import seccomp_mode
 from omcore.host.linux import cgroups, procfs
-from omcore.host.linux.proc import Stat, io_counters, read_bytes, stat, tree
+from omcore.host.linux.proc import io_counters, read_bytes, stat, tree
+from omcore.host.linux.procfs import Stat
 from omcore.preflight import process_state
 from omcore.preflight.connections import link_target, name_of, read_connections, slaves_of_masters
 from omcore.preflight.surroundings import StreamTarget, Surroundings
@@ -63,21 +64,21 @@ def look_at(pid: int, machine: Mapping[str, str] | None = None, part: bool = Fal
 def _read_identity(found: Surroundings, now: Stat) -> None:
     pid = found.pid
     found.alive = now.state not in "ZX"
-    found.name, found.start, found.state = now.comm, now.start, now.state
-    found.ppid, found.session, found.nice = now.ppid, now.session, now.nice
+    found.name, found.start, found.state = now.name, now.start, now.state
+    found.ppid, found.session, found.nice = now.ppid, now.sid, now.nice
     found.kernel = bool(now.flags & KERNEL_THREAD)
-    found.group, found.tty_group = now.group, now.front
-    found.tty = _device(now.tty_nr)
+    found.group, found.tty_group = now.pgid, now.front
+    found.tty = _device(now.tty)
     parent = stat(now.ppid) if now.ppid else None
-    found.parent = parent.comm if parent else ""
-    found.parent_session = parent.session if parent else 0
+    found.parent = parent.name if parent else ""
+    found.parent_session = parent.sid if parent else 0
     found.eldest = procfs.children(now.ppid)[:1] == [pid]
     words = (read_bytes(f"/proc/{pid}/cmdline", 65536) or b"").split(b"\0")
-    found.command = tuple(word.decode("utf-8", "replace") for word in words[:-1]) or (now.comm,)
+    found.command = tuple(word.decode("utf-8", "replace") for word in words[:-1]) or (now.name,)
     found.pids = tuple(tree(pid))
     found.has_children = len(found.pids) > 1 or any(one.field(_CHILD_FAULTS) for one in procfs.stats([pid]))
-    if parent and now.session == pid:
-        found.split_session = any(one.sid == parent.session for one in procfs.stats(found.pids))
+    if parent and now.sid == pid:
+        found.split_session = any(one.sid == parent.sid for one in procfs.stats(found.pids))
     found.users = tuple(sorted({uid for one in found.pids for uid in _uids(one)}))
     status = procfs.status_or_empty(pid)
     found.controls_jobs = process_state.controls_jobs(status)

@@ -67,7 +67,7 @@ def test_a_name_with_a_line_break_speaks_for_no_other_process() -> None:
     path, _, text = line(7, comm="a) R 1\n1 (b").partition(":")
     stats = parse.processes([f"{path}:{part}" for part in text.split("\n")], 4096)
     assert list(stats) == [7]
-    assert stats[7].comm == "a) R 1\n1 (b"
+    assert stats[7].name == "a) R 1\n1 (b"
 
 
 def test_pages_are_counted_in_those_of_this_machine() -> None:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat
+from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S
+from omcore.host.linux.procfs import Stat
 from omcore.host.sensors import busiest
 from omcore.host.sensors.busiest import BusySensor
 from omcore.types import JobId, PastProgram
@@ -16,7 +17,7 @@ ROOTS = {50: JOB}
 def process(name: str, parent: int, used_s: float, ended_s: float = 0.0, start: int = 1) -> Stat:
     """One that used so many seconds itself, and so many by children that it has waited for."""
     ticks, ended = round(used_s * TICKS_PER_S), round(ended_s * TICKS_PER_S)
-    return Stat(name, "S", parent, 0, 0, 0, -1, 0, ticks, 0, ended, 0, 0, 1, start, 10)
+    return Stat(0, name, "S", parent, 0, 0, 0, -1, 0, ticks, 0, ended, 0, 0, 1, start, 10)
 
 
 class Machine:

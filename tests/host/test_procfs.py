@@ -66,7 +66,7 @@ def test_only_a_small_table_is_kept(parse, name):
 def test_what_is_no_stat_line_is_refused():
     for data in (b"", b"1 (a) R 0", b"1 a R" + b" 0" * 50):
         with pytest.raises(ValueError, match="not a stat line"):
-            procfs.Stat(data)
+            procfs.parse_stat(data)
 
 
 def test_lists_of_more_than_a_page_are_read_to_their_end(tmp_path):

@@ -15,7 +15,8 @@ from pathlib import Path
 import pytest
 
 from omcore.host.linux.cgroups import Cgroup
-from omcore.host.linux.proc import children, parse_stat, stat, tree
+from omcore.host.linux.proc import children, stat, tree
+from omcore.host.linux.procfs import parse_stat
 from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.node_limits import LAB_HOST, _cpu_limit, _memory_limit, detect
 from omcore.host.sensors.task_meter import TaskMeter
@@ -180,7 +181,7 @@ def test_a_program_that_ends_with_its_parent_is_not_counted_once_more() -> None:
 def test_a_stat_line_with_a_hostile_name() -> None:
     line = b"7 (a) R 1 (x) S 1 7 7 34816 7 4194560 1 0 0 0 12 34 5 6 20 -5 3 0 99 1000 42 0"
     reading = parse_stat(line)
-    assert (reading.comm, reading.state, reading.ppid) == ("a) R 1 (x", "S", 1)
+    assert (reading.name, reading.state, reading.ppid) == ("a) R 1 (x", "S", 1)
     assert (reading.utime, reading.cstime, reading.nice, reading.threads, reading.start) == (12, 6, -5, 3, 99)
     with pytest.raises(ValueError):
         parse_stat(b"")

@@ -203,7 +203,7 @@ def test_a_number_that_is_used_again_is_another_process(start: Start) -> None:
     old = ProcKey(1, pid, real.start - 1)
     entry.view = ProcView(old, 1, "x", "S", 0.0, 0, 0.0, 1, "old", "old")
     entry.raw, entry.used = b"7 (old) S 1", entry.used + 1  # no two have used the same, to the nanosecond
-    entry.stat = type(entry.stat)("old", "S", 1, 0, 0, 0, -1, 0, 0, 0, 0, 0, 0, 1, old.start, 0)
+    entry.stat = type(entry.stat)(pid, "old", "S", 1, 0, 0, 0, -1, 0, 0, 0, 0, 0, 0, 1, old.start, 0)
     changed, gone = sensor.scan()
     assert old in gone
     assert real in {view.key for view in changed}

@@ -97,7 +97,7 @@ async def test_a_terminal_is_named_after_its_program_and_one_inside_it_is_no_sec
             return [one for one in answer.sessions if command in [proc.command for proc in one.procs]]
 
         (one,) = holding(await seen(ash, holding))
-        assert (one.through, one.count) == (stat(os.getpid()).comm, 3)
+        assert (one.through, one.count) == (stat(os.getpid()).name, 3)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs a mount")

@@ -11,11 +11,12 @@ from omcore.host.linux import kernel
 PROGRAM = """
 import ctypes, os, select, signal, struct, threading
 from omcore.host.linux import call_trap, procfs, syscalls
+from omcore.host.linux import seccomp
 from omcore.shim.trapped import call_filter
 
 libc, main = ctypes.CDLL(None, use_errno=True), threading.get_native_id()
 signal.signal(signal.SIGUSR1, lambda *_: None)
-code = ctypes.create_string_buffer(call_filter.for_calls(call_filter.NOTIFY, {"rmdir": [[]]}))
+code = ctypes.create_string_buffer(call_filter.for_calls(seccomp.NOTIFY, {"rmdir": [[]]}))
 syscalls.forbid_new_privileges()
 listener = libc.syscall(317, 1, call_filter.LISTENING, struct.pack("HP", len(code) // 8, ctypes.addressof(code)))
 

@@ -14,7 +14,8 @@ from omcore.common.text import COMMAND_LIMIT, NODE_LIMIT, USER_LIMIT, clean
 from omcore.engine.agentless import parse
 from omcore.engine.agentless.login import Login
 from omcore.errors import OmError, PeerUnreachable
-from omcore.host.linux.proc import TICKS_PER_S, Stat
+from omcore.host.linux.proc import TICKS_PER_S
+from omcore.host.linux.procfs import Stat
 from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.node_limits import Limits
 from omcore.host.sensors.process_scan import differs, row_of
@@ -242,7 +243,7 @@ class Rows:
 
     def _same(self, pid: int, one: Stat) -> bool:
         known = self._rows.get(pid)
-        return known is not None and (known[0].start, known[0].comm) == (one.start, one.comm)
+        return known is not None and (known[0].start, known[0].name) == (one.start, one.name)
 
     def update(
         self, stats: Mapping[int, Stat], names: parse.ProcessNames, now: float
@@ -262,7 +263,7 @@ class Rows:
                 used = one.utime + one.stime - before[0].utime - before[0].stime
                 view = before[1]
                 cpu = max(0.0, 100.0 * used / TICKS_PER_S / span)
-                if one.comm != before[0].comm or differs(view, one, cpu):
+                if one.name != before[0].name or differs(view, one, cpu):
                     view = replace(row_of(view.key, one, cpu), user=view.user, command=view.command)
             if pid in names.uids:
                 view = _named(view, names)

@@ -11,7 +11,8 @@ from typing import Literal
 import msgspec
 
 from omcore.common.text import clean
-from omcore.host.linux.proc import PAGE_BYTES, Stat, parse_stat
+from omcore.host.linux.proc import PAGE_BYTES
+from omcore.host.linux.procfs import Stat, parse_stat
 from omcore.host.sensors.logins import parse_who
 from omcore.host.sensors.session_leaders import LOGINS
 from omcore.host.sensors.session_scan import parse_sockets
@@ -69,10 +70,10 @@ def processes(lines: Iterable[str], page_bytes: int) -> dict[int, Stat]:
     found: dict[int, Stat] = {}
     for path, text in texts(lines).items():
         one = parse_stat(text.encode(errors="surrogateescape"))
-        numbers = (getattr(one, name) for name in Stat.__struct_fields__ if name not in ("comm", "state"))
+        numbers = (value for value in msgspec.structs.astuple(one) if isinstance(value, int))
         if len(found) == MOST_PROCESSES or len(one.state) != 1 or any(abs(n) >= MOST_NUMBER for n in numbers):
             raise ValueError("invalid process list")
-        found[_pid(path)] = replace(one, rss_pages=one.rss_pages * page_bytes // PAGE_BYTES)
+        found[_pid(path)] = replace(one, rss_pages=one.rss_pages * page_bytes // PAGE_BYTES, tail=b"")
     return found
 
 
@@ -189,12 +190,12 @@ class ToldHost(msgspec.Struct):
 
 def of_logins(stats: Mapping[int, Stat]) -> tuple[set[int], set[int]]:
     """Return the PIDs to query to find login sessions: for their user and command line, and for their sockets."""
-    holders = {pid for pid, one in stats.items() if one.comm in LOGINS}
-    leaders = {pid for pid, one in stats.items() if one.ppid in holders or (one.tty_nr and one.session == pid)}
-    clients = {pid for pid, one in stats.items() if one.comm == "ssh"}
+    holders = {pid for pid, one in stats.items() if one.name in LOGINS}
+    leaders = {pid for pid, one in stats.items() if one.ppid in holders or (one.tty and one.sid == pid)}
+    clients = {pid for pid, one in stats.items() if one.name == "ssh"}
     above = {stats[pid].ppid for pid in holders | leaders} & stats.keys()
-    servers = {pid for pid, one in stats.items() if one.comm in MULTIPLEXERS}
-    inside = {pid for pid, one in stats.items() if one.tty_nr} | set(_below(stats, leaders)) | servers
+    servers = {pid for pid, one in stats.items() if one.name in MULTIPLEXERS}
+    inside = {pid for pid, one in stats.items() if one.tty} | set(_below(stats, leaders)) | servers
     return holders | leaders | clients | above | inside, holders | leaders | clients
 
 

@@ -10,16 +10,18 @@ import select
 import struct
 
 from omcore.common.libc import checked, libc
+from omcore.host.linux import seccomp
 from omcore.host.linux.call_numbers import NATIVE
 
 _NUMBERS: dict[str, int] = {
     name: NATIVE[name] for name in ("seccomp", "ioctl", "openat", "linkat", "capget", "ptrace") if name in NATIVE
 }
-_SET_FILTER, _LISTENER, _KEEP_SPECULATION = 1, 8, 4
-_LOAD, _IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
-_NUMBER_AT, _FIRST_AT, _SECOND_AT, _THIRD_AT = 0, 16, 24, 32
-_NOTIFY, _ALLOW = 0x7FC00000, 0x7FFF0000
 _AT_FDCWD, _PTRACE_DETACH = 2**32 - 100, 17
+_READS_BELOW_A_DESCRIPTOR = [
+    [directory, seccomp.equal(2, flags)]
+    for directory in (seccomp.within(0, 0, _AT_FDCWD - 1), seccomp.within(0, _AT_FDCWD + 1))
+    for flags in (os.O_RDONLY, os.O_PATH)
+]
 _RECEIVE, _SEND, _ADD_FD, _CONTINUE = 0xC0502100, 0xC0182101, 0x40182103, 1
 _NOTICE = struct.Struct("=QI4xI12x6Q")
 
@@ -33,26 +35,17 @@ def install(request: int, lookups: bool, capget: bool = False, detach: bool = Fa
     """
     if not _NUMBERS:
         raise OSError(errno.ENOSYS, "this processor architecture is not supported", "seccomp")
-    notify, allow = (_RETURN, 0, 0, _NOTIFY), (_RETURN, 0, 0, _ALLOW)
-    rules = {"capget": [notify]} if capget else {}
+    rows = {"capget": seccomp.ALWAYS} if capget else {}
     if request:
-        rules["ioctl"] = [(_LOAD, 0, 0, _SECOND_AT), (_IF_EQUAL, 0, 1, request), notify, allow]
+        rows["ioctl"] = [[seccomp.equal(1, request)]]
     if detach:
-        rules["ptrace"] = [(_LOAD, 0, 0, _FIRST_AT), (_IF_EQUAL, 0, 1, _PTRACE_DETACH), notify, allow]
+        rows["ptrace"] = [[seccomp.equal(0, _PTRACE_DETACH)]]
     if lookups:
-        rules["linkat"] = [notify]
-        rules["openat"] = [
-            *((_LOAD, 0, 0, _FIRST_AT), (_IF_EQUAL, 4, 0, _AT_FDCWD)),
-            *((_LOAD, 0, 0, _THIRD_AT), (_IF_EQUAL, 1, 0, os.O_RDONLY), (_IF_EQUAL, 0, 1, os.O_PATH)),
-            *(notify, allow),
-        ]
-    steps = [(_LOAD, 0, 0, _NUMBER_AT)]
-    for name, rule in rules.items():
-        steps += [(_IF_EQUAL, 0, len(rule), _NUMBERS[name]), *rule]
-    steps.append(allow)
-    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
-    program = struct.pack("HP", len(steps), ctypes.addressof(code))
-    return checked(libc.syscall(_NUMBERS["seccomp"], _SET_FILTER, _LISTENER | _KEEP_SPECULATION, program), "seccomp")
+        rows |= {"linkat": seccomp.ALWAYS, "openat": _READS_BELOW_A_DESCRIPTOR}
+    code = seccomp.for_any_machine(seccomp.NOTIFY, {_NUMBERS[name]: when for name, when in rows.items()})
+    stored = ctypes.create_string_buffer(code)
+    program, flags = seccomp.program(code, ctypes.addressof(stored)), seccomp.LISTENER | seccomp.KEEP_SPECULATION
+    return checked(libc.syscall(_NUMBERS["seccomp"], seccomp.SET_FILTER, flags, program), "seccomp")
 
 
 class TrappedCall:

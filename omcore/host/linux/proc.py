@@ -14,6 +14,8 @@ from functools import lru_cache
 import msgspec
 
 from omcore.common.text import USER_LIMIT, clean
+from omcore.host.linux.procfs import Stat as Stat
+from omcore.host.linux.procfs import parse_stat as parse_stat
 from omcore.host.linux.procfs import read_file
 from omcore.host.linux.user_name import user_name
 
@@ -23,27 +25,6 @@ CROWD_GROUP = "omview-jobs"
 
 _CPUCLOCK_SCHED = 2  # clock_getcpuclockid(3): all threads together
 _MOST_TASKS_OF_A_TREE = 4096  # a fork bomb must not stall the engine
-
-
-class Stat(msgspec.Struct, frozen=True):
-    """The fields of /proc/PID/stat that are of use here; times in clock ticks."""
-
-    comm: str
-    state: str
-    ppid: int
-    group: int
-    session: int
-    tty_nr: int
-    front: int  # the process group in the foreground of its terminal; -1 without one
-    flags: int
-    utime: int
-    stime: int
-    cutime: int
-    cstime: int
-    nice: int
-    threads: int
-    start: int
-    rss_pages: int
 
 
 class IoCounters(msgspec.Struct, frozen=True):
@@ -68,32 +49,6 @@ def read_bytes(path: str, size: int = 8192) -> bytes | None:
         return read_file(path, size)
     except OSError:
         return None
-
-
-def parse_stat(data: bytes) -> Stat:
-    """Parse /proc/PID/stat, whose name field may contain spaces and parentheses; raises ValueError if malformed."""
-    head, bracket, tail = data.rpartition(b")")
-    f = tail.split()
-    if not bracket or len(f) < 22:
-        raise ValueError("not a stat line")
-    return Stat(
-        comm=head.partition(b"(")[2].decode(errors="surrogateescape"),
-        state=f[0].decode(),
-        ppid=int(f[1]),
-        group=int(f[2]),
-        session=int(f[3]),
-        tty_nr=int(f[4]),
-        front=int(f[5]),
-        flags=int(f[6]),
-        utime=int(f[11]),
-        stime=int(f[12]),
-        cutime=int(f[13]),
-        cstime=int(f[14]),
-        nice=int(f[16]),
-        threads=int(f[17]),
-        start=int(f[19]),
-        rss_pages=int(f[21]),
-    )
 
 
 def stat(pid: int) -> Stat | None:

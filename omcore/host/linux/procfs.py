@@ -8,15 +8,14 @@ that list things leave out what has ended.  Names are decoded like file names, s
 from __future__ import annotations
 
 import os
+from collections.abc import Callable, Iterable, Iterator
+from typing import TypeVar
+
+import msgspec
 
 from omcore.host.linux import kernel
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-    from typing import TypeVar
-
-    T = TypeVar("T")
+T = TypeVar("T")
 
 DELETED = " (deleted)"
 """What the kernel appends to the path of a file that has lost that name."""
@@ -70,23 +69,37 @@ def limits(of: int | str) -> list[tuple[int, int, int]]:
 # -- stat
 
 
-class Stat:
-    """One line of /proc/PID/stat; times are in clock ticks.  Raises ValueError for anything else."""
+class Stat(msgspec.Struct, eq=False, gc=False):
+    """One line of /proc/PID/stat; times are in clock ticks."""
 
-    __slots__ = ("_fields", "name", "pgid", "pid", "ppid", "sid", "state")
+    pid: int
+    name: str
+    state: str
+    ppid: int
+    pgid: int
+    sid: int
+    tty: int  # the device number of the controlling terminal; 0 without one
+    front: int  # the process group in the foreground of that terminal; -1 without one
+    flags: int  # the kernel's PF_*
+    utime: int
+    stime: int
+    cutime: int
+    cstime: int
+    nice: int
+    threads: int
+    start: int  # on the reader's boot clock
+    rss_pages: int
+    tail: bytes = b""  # the text after the name
 
-    def __init__(self, data: bytes) -> None:
-        head, bracket, tail = data.rpartition(b")")  # the name may hold blanks, brackets and newlines
-        self._fields = fields = tail.split()
-        if not bracket or len(fields) < 22:
-            raise ValueError("not a stat line")
-        number, _, name = head.partition(b"(")
-        self.pid, self.name, self.state = int(number), os.fsdecode(name), fields[0].decode()
-        self.ppid, self.pgid, self.sid = int(fields[1]), int(fields[2]), int(fields[3])
+    # The names that `preflight/findings.py` and `moves/adopting/adopt.py` use.
+    comm = property(lambda self: self.name)
+    tty_nr = property(lambda self: self.tty)
+    session = property(lambda self: self.sid)
+    group = property(lambda self: self.pgid)
 
     def field(self, number: int) -> int:
-        """Return a field by its number in proc_pid_stat(5)."""
-        return int(self._fields[number - 3])
+        """Return a rarely used field by its number in proc_pid_stat(5)."""
+        return int(self.tail.split()[number - 3])
 
     @property
     def ended(self) -> bool:
@@ -94,41 +107,45 @@ class Stat:
         return self.state in "ZX"
 
     @property
-    def tty(self) -> int:
-        """The device number of the controlling terminal; 0 without one."""
-        return self.field(7)
-
-    @property
-    def front(self) -> int:
-        """The process group in the foreground of the controlling terminal; -1 without one."""
-        return self.field(8)
-
-    @property
-    def flags(self) -> int:
-        """The kernel's PF_* flags."""
-        return self.field(9)
-
-    @property
     def busy(self) -> int:
-        """The sum of user and system CPU time, in clock ticks."""
-        return self.field(14) + self.field(15)
+        """The sum of user and system CPU time."""
+        return self.utime + self.stime
 
-    @property
-    def threads(self) -> int:
-        """How many threads the process has."""
-        return self.field(20)
 
-    @property
-    def start(self) -> int:
-        """The process's start time in clock ticks, on the reader's boot clock."""
-        return self.field(22)
+def parse_stat(data: bytes) -> Stat:
+    """Parse /proc/PID/stat; raises ValueError for anything else."""
+    head, bracket, tail = data.rpartition(b")")  # the name may hold blanks, brackets and newlines
+    fields = tail.split(None, 22)
+    if not bracket or len(fields) < 22:
+        raise ValueError("not a stat line")
+    number, _, name = head.partition(b"(")
+    return Stat(
+        pid=int(number),
+        name=os.fsdecode(name),
+        state=fields[0].decode(),
+        ppid=int(fields[1]),
+        pgid=int(fields[2]),
+        sid=int(fields[3]),
+        tty=int(fields[4]),
+        front=int(fields[5]),
+        flags=int(fields[6]),
+        utime=int(fields[11]),
+        stime=int(fields[12]),
+        cutime=int(fields[13]),
+        cstime=int(fields[14]),
+        nice=int(fields[16]),
+        threads=int(fields[17]),
+        start=int(fields[19]),
+        rss_pages=int(fields[21]),
+        tail=tail,
+    )
 
 
 def stat(of: int | str) -> Stat:
     """Read /proc/OF/stat."""
     if not (data := read(of, "stat")):
         raise ProcessLookupError(3, f"process {of} has just ended")
-    return Stat(data)
+    return parse_stat(data)
 
 
 def stats(pids: Iterable[int]) -> list[Stat]:

@@ -9,7 +9,8 @@ import msgspec
 
 from omcore.common.text import PROGRAM_LIMIT, clean
 from omcore.host.linux import procfs
-from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, owner, stat
+from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, owner, stat
+from omcore.host.linux.procfs import Stat
 from omcore.types import JobId, PastProgram
 
 LEAST_PERCENT = 1.0  # of one core; programs that use less are left out of the history
@@ -53,7 +54,7 @@ class BusySensor:
             if ticks > 0:
                 root = _root(pid, found, roots)
                 one = found[root or pid]
-                key = roots.get(root), owner(root or pid), clean(one.comm, PROGRAM_LIMIT)
+                key = roots.get(root), owner(root or pid), clean(one.name, PROGRAM_LIMIT)
                 total = sums.setdefault(key, [0, 0])
                 total[0] += ticks
                 total[1] += found[pid].rss_pages

@@ -11,7 +11,8 @@ import time
 from pathlib import Path
 
 from omcore.host.linux import procfs
-from omcore.host.linux.proc import Stat, cpu_ns, run_wait_ns, stat, task_ids
+from omcore.host.linux.proc import cpu_ns, run_wait_ns, stat, task_ids
+from omcore.host.linux.procfs import Stat
 from omcore.host.sensors.process_scan import KERNEL_THREAD
 
 SEAT = Path("/run/systemd/seats/seat0")
@@ -79,14 +80,14 @@ class OwnerSensor:
         for _ in self._processes:  # bounded: a reused PID could form a cycle
             if (known := self._processes.get(pid)) is None:
                 break
-            if pid == os.getpid() or known[1].comm == "omview-pod" or known[1].flags & KERNEL_THREAD:
+            if pid == os.getpid() or known[1].name == "omview-pod" or known[1].flags & KERNEL_THREAD:
                 return True
             pid = known[1].ppid
         return False
 
     def _has_input(self) -> bool:
         """Detect recent input.  Containers share /dev/pts, so skip terminals known to have no process here."""
-        here = {found.tty_nr for _, found in self._processes.values()}
+        here = {found.tty for _, found in self._processes.values()}
         for path in (*glob.glob("/dev/pts/[0-9]*"), *glob.glob("/dev/tty[1-9]")):
             with contextlib.suppress(OSError):
                 info = os.stat(path)

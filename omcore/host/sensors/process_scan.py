@@ -15,7 +15,8 @@ import msgspec
 
 from omcore.common.text import COMMAND_LIMIT, PROGRAM_LIMIT, clean
 from omcore.host.linux import procfs
-from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, cpu_ns, owner, parse_stat, read_bytes, tty_name
+from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, cpu_ns, owner, read_bytes, tty_name
+from omcore.host.linux.procfs import Stat, parse_stat
 from omcore.host.sensors.containers import container_of
 from omcore.host.sensors.gpus import GpuSensor
 from omcore.host.sensors.process_io import Traffic, TrafficSensor
@@ -174,7 +175,7 @@ class ProcessSensor:
         cpu = _share(old, used, at)
         if cpu:
             self._ran.add(pid)
-        renamed = stat.comm != old.stat.comm
+        renamed = stat.name != old.stat.name
         old.raw, old.stat, old.used, old.at = raw, stat, used, at
         if renamed or differs(old.view, stat, cpu):
             new = row_of(old.view.key, stat, cpu)
@@ -200,7 +201,7 @@ class ProcessSensor:
         if not stat.flags & KERNEL_THREAD:
             data = read_bytes(f"/proc/{pid}/cmdline", COMMAND_LIMIT) or b""
             command = data.rstrip(b"\0").replace(b"\0", b" ").decode(errors="surrogateescape")
-            if is_witness(stat.comm, lambda: read_bytes(f"/proc/{stat.ppid}/cmdline", COMMAND_LIMIT) or b""):
+            if is_witness(stat.name, lambda: read_bytes(f"/proc/{stat.ppid}/cmdline", COMMAND_LIMIT) or b""):
                 command = WITNESS
             container = found if (found := container_of(pid)) != self._container else ""
         command = clean(command, COMMAND_LIMIT) or f"[{entry.view.name}]"
@@ -262,8 +263,8 @@ def row_of(key: ProcKey, stat: Stat, cpu: float) -> ProcView:
         rss_bytes=stat.rss_pages * PAGE_BYTES,
         cpu_time_s=(stat.utime + stat.stime) / TICKS_PER_S,
         threads=stat.threads,
-        name=clean(stat.comm, PROGRAM_LIMIT),
+        name=clean(stat.name, PROGRAM_LIMIT),
         command="",
-        tty=tty_name(stat.tty_nr),
+        tty=tty_name(stat.tty),
         nice=stat.nice,
     )

@@ -37,7 +37,7 @@ class Login(NamedTuple):
 def find_logins(tree: ProcessSnapshot) -> list[Login]:
     """Return all logins, the oldest first."""
     held = [
-        Login(holder, leader, _label(holder, tree) if tree.stats[holder].comm == "login" else "")
+        Login(holder, leader, _label(holder, tree) if tree.stats[holder].name == "login" else "")
         for holder in tree.stats
         if _is_holder(holder, tree)
         for leader in sorted(tree.below.get(holder, ())) or [holder]
@@ -49,7 +49,7 @@ def find_logins(tree: ProcessSnapshot) -> list[Login]:
 
 def is_below_sshd(pid: int, tree: ProcessSnapshot) -> bool:
     """Return whether a process is an sshd, or descends from one."""
-    return any(tree.stats[one].comm in SSHD for one in (pid, *tree.above(pid)))
+    return any(tree.stats[one].name in SSHD for one in (pid, *tree.above(pid)))
 
 
 def known_server(commands: Iterable[str]) -> str:
@@ -59,32 +59,32 @@ def known_server(commands: Iterable[str]) -> str:
 
 def _label(pid: int, tree: ProcessSnapshot) -> str:
     """Return the name of the program that serves the terminal of a process; "" at the console."""
-    if not any(tty_name(tree.stats[one].tty_nr).startswith("pts/") for one in (pid, *tree.below.get(pid, ()))):
+    if not any(tty_name(tree.stats[one].tty).startswith("pts/") for one in (pid, *tree.below.get(pid, ()))):
         return ""
-    servers = [one for one in tree.above(pid) if one != 1 and tree.stats[one].comm not in SHELLS | {"login"}]
-    nearest = tree.stats[servers[0]].comm if servers else "terminal"
+    servers = [one for one in tree.above(pid) if one != 1 and tree.stats[one].name not in SHELLS | {"login"}]
+    nearest = tree.stats[servers[0]].name if servers else "terminal"
     return known_server(_programs(servers[:1], tree)) or clean(nearest, _LABEL_CHARS)
 
 
 def _programs(pids: Iterable[int], tree: ProcessSnapshot) -> Iterator[str]:
     for pid in pids:
-        yield tree.stats[pid].comm
+        yield tree.stats[pid].name
         yield tree.host.words(pid).partition(b"\0")[0].decode(errors="replace")
 
 
 def _is_holder(pid: int, tree: ProcessSnapshot) -> bool:
     """Return whether a process is a login run by root, or serves a session for an sshd of root or of its own user."""
     one = tree.stats[pid]
-    if one.comm not in LOGINS:
+    if one.name not in LOGINS:
         return False
     parent = tree.stats.get(one.ppid)
     mine = tree.host.uid(pid)
     above = tree.host.uid(one.ppid) if one.ppid else 0
     if mine is None or above is None:
         return False
-    if one.comm == "login":
-        return mine == 0 and any(tree.stats[child].tty_nr for child in tree.below.get(pid, ()))
-    if parent is None or parent.comm not in SSHD or above not in (0, mine):
+    if one.name == "login":
+        return mine == 0 and any(tree.stats[child].tty for child in tree.below.get(pid, ()))
+    if parent is None or parent.name not in SSHD or above not in (0, mine):
         return False
     title = tree.host.words(pid)[:256].rstrip(b"\0").decode(errors="replace")
     return _TITLE.fullmatch(title) is not None

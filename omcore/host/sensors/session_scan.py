@@ -18,7 +18,8 @@ from typing import Literal, Protocol
 
 from omcore.common.text import USER_LIMIT, clean
 from omcore.host.linux import procfs
-from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, read_bytes, stat, tty_name
+from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, read_bytes, stat, tty_name
+from omcore.host.linux.procfs import Stat
 from omcore.host.linux.user_name import user_name
 from omcore.host.sensors.logins import remote_hosts
 from omcore.host.sensors.session_leaders import CONSOLE, SSHD, Login, find_logins, is_below_sshd, known_server
@@ -237,11 +238,11 @@ class SessionSensor:
     ) -> SessionView | None:
         holder, leader, through = login
         first = tree.stats[leader]
-        tty = tty_name(first.tty_nr) if leader != holder or leader in tree.leaders else ""
+        tty = tty_name(first.tty) if leader != holder or leader in tree.leaders else ""
         uid = self.host.uid(leader)
         if uid is None:
             return None  # it has just ended
-        by_sshd = tree.stats[holder].comm in SSHD
+        by_sshd = tree.stats[holder].name in SSHD
         line = self._connection_of(holder, sockets) if by_sshd else None
         if by_sshd or through:
             line = line or parse_connection(self.host.told(leader))
@@ -254,12 +255,12 @@ class SessionSensor:
             members, [(share or 0.0, tree.stats[one.pid].rss_pages) for one, share in zip(members, shares, strict=True)]
         )
         front = _front(first, tree, [one.pid for one in members])
-        if members and (not tty or tree.stats[front].comm in MULTIPLEXERS):
+        if members and (not tty or tree.stats[front].name in MULTIPLEXERS):
             programs = (one.pid for one in members if one.program and (one.inside or leader == holder))
             front = max(programs, key=loads.__getitem__, default=front)
         first_ones = sorted(members, key=lambda one: (one.pid not in (leader, front), not one.program, one.depth))
         shown = set(first_ones[:room])
-        clients = (one.pid for one in members if tree.stats[one.pid].comm == "ssh")
+        clients = (one.pid for one in members if tree.stats[one.pid].name == "ssh")
         return SessionView(
             key=self._key(leader, first),
             holder=self._key(holder, tree.stats[holder]),
@@ -279,8 +280,7 @@ class SessionSensor:
                     key=self._key(one.pid, tree.stats[one.pid]),
                     depth=one.depth,
                     command=self._command(one.pid, tree.stats[one.pid]),
-                    front=(bool(tty) and tree.stats[one.pid].group == first.front)
-                    or (one.pid == front and one.program),
+                    front=(bool(tty) and tree.stats[one.pid].pgid == first.front) or (one.pid == front and one.program),
                     program=one.program,
                     outlives=bool(one.inside),
                     cpu_percent=loads[one.pid][0],
@@ -299,10 +299,10 @@ class SessionSensor:
         return next((sockets[inode] for inode in self.host.sockets(pid) if inode in sockets), None)
 
     def _command(self, pid: int, one: Stat) -> str:
-        if one.comm == "tmux: server":  # its arguments are those of the client that once started it
-            return one.comm
+        if one.name == "tmux: server":  # its arguments are those of the client that once started it
+            return one.name
         data = self.host.words(pid).rstrip(b"\0").replace(b"\0", b" ")
-        return clean(data.decode(errors="surrogateescape") or f"[{one.comm}]", COMMAND_CHARS)
+        return clean(data.decode(errors="surrogateescape") or f"[{one.name}]", COMMAND_CHARS)
 
 
 def terminals() -> frozenset[str]:
@@ -339,7 +339,7 @@ def _with_children(members: list[SessionMember], own: list[tuple[float, int]]) -
 
 def _front(first: Stat, tree: ProcessSnapshot, found: list[int]) -> int:
     """Return the leader of a session's foreground group, else that group's lowest PID, else the session's first."""
-    group = [pid for pid in found if tree.stats[pid].group == first.front]
+    group = [pid for pid in found if tree.stats[pid].pgid == first.front]
     return first.front if first.front in group else min(group, default=found[0] if found else 0)
 
 

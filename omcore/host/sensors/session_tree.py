@@ -9,7 +9,8 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from omcore.host.linux.kernel.yama import ANCESTOR
-from omcore.host.linux.proc import Stat, tty_name
+from omcore.host.linux.proc import tty_name
+from omcore.host.linux.procfs import Stat
 from omcore.language.programs import MULTIPLEXERS, SHELLS, is_witness
 
 BACKGROUND = "nohup"
@@ -76,21 +77,21 @@ class ProcessSnapshot(msgspec.Struct):
         for pid, one in stats.items():
             tree.below.setdefault(one.ppid, []).append(pid)
         for pid, one in stats.items():
-            is_server = one.comm in MULTIPLEXERS and one.session == pid and not one.tty_nr
+            is_server = one.name in MULTIPLEXERS and one.sid == pid and not one.tty
             if is_server and pid in tree.below and not tree._is_in_job(pid):
                 tree.servers[pid] = host.open_terminals(pid)
-            if one.session == pid and one.tty_nr and tree._leads_a_login(pid, one):
+            if one.sid == pid and one.tty and tree._leads_a_login(pid, one):
                 tree.leaders.add(pid)
         return tree
 
     def _leads_a_login(self, pid: int, one: Stat) -> bool:
         """Return whether the leader of a terminal is a login.  sudo, script and tmux show theirs in another one."""
         parent = self.stats.get(one.ppid)
-        if parent and (parent.comm in MULTIPLEXERS or (parent.tty_nr and parent.group == parent.front)):
+        if parent and (parent.name in MULTIPLEXERS or (parent.tty and parent.pgid == parent.front)):
             return False
-        if one.state == "Z" or one.comm in _AT_A_PROMPT or self._is_in_job(pid):
+        if one.state == "Z" or one.name in _AT_A_PROMPT or self._is_in_job(pid):
             return False
-        return self.host.has_terminal(pid, tty_name(one.tty_nr))
+        return self.host.has_terminal(pid, tty_name(one.tty))
 
     def above(self, pid: int) -> Iterator[int]:
         """Yield the ancestors of a process, the nearest first."""
@@ -110,11 +111,11 @@ class ProcessSnapshot(msgspec.Struct):
             pid, depth = todo.pop()
             found.append((pid, depth))
             todo += [
-                (child, depth + (self.stats[pid].comm != ANCESTOR))
+                (child, depth + (self.stats[pid].name != ANCESTOR))
                 for child in sorted(self.below.get(pid, ()), reverse=True)
                 if child not in self.servers
                 and child not in self.leaders
-                and not is_witness(self.stats[child].comm, partial(self.host.words, pid))
+                and not is_witness(self.stats[child].name, partial(self.host.words, pid))
             ]
         return found
 
@@ -122,17 +123,13 @@ class ProcessSnapshot(msgspec.Struct):
         """Return the processes of a login, each client followed by its server; those that lost their parent last."""
         first, own = self.stats[leader], self.of(leader)
         known = {pid for parent, _ in own for pid in (parent, *self.below.get(parent, ()))}
-        terminal = first.tty_nr, first.session  # a terminal in a container or pod may have the same number
-        if first.tty_nr:
-            own += [
-                (pid, 0)
-                for pid, one in self.stats.items()
-                if (one.tty_nr, one.session) == terminal and pid not in known
-            ]
+        terminal = first.tty, first.sid  # a terminal in a container or pod may have the same number
+        if first.tty:
+            own += [(pid, 0) for pid, one in self.stats.items() if (one.tty, one.sid) == terminal and pid not in known]
         members: list[SessionMember] = []
         for pid, depth in own:
-            is_client = self.stats[pid].comm in MULTIPLEXERS
-            is_program = depth == 1 or (depth == 0 and not first.tty_nr)
+            is_client = self.stats[pid].name in MULTIPLEXERS
+            is_program = depth == 1 or (depth == 0 and not first.tty)
             members.append(SessionMember(pid, depth, is_program and not is_client))
             if is_client and (server := self._server_of(pid)) and all(one.pid != server for one in members):
                 members += self.of_server(server, depth + 1)
@@ -140,10 +137,10 @@ class ProcessSnapshot(msgspec.Struct):
 
     def of_server(self, server: int, depth: int = 0) -> list[SessionMember]:
         """Return a server and all that runs in its windows."""
-        kind, members, in_shell = MULTIPLEXERS[self.stats[server].comm], [], False
+        kind, members, in_shell = MULTIPLEXERS[self.stats[server].name], [], False
         for pid, level in self.of(server):
             if level == 1:
-                in_shell = self.stats[pid].comm in SHELLS | {ANCESTOR}
+                in_shell = self.stats[pid].name in SHELLS | {ANCESTOR}
             members.append(
                 SessionMember(pid, depth + level, level == 1 + in_shell and self.stats[pid].state != "Z", kind)
             )
@@ -152,12 +149,12 @@ class ProcessSnapshot(msgspec.Struct):
     def _server_of(self, client: int) -> int | None:
         """Return the server that has a client's terminal open; where that cannot be seen, its owner's only one."""
         one = self.stats[client]
-        alike = [pid for pid in self.servers if MULTIPLEXERS[self.stats[pid].comm] == MULTIPLEXERS[one.comm]]
+        alike = [pid for pid in self.servers if MULTIPLEXERS[self.stats[pid].name] == MULTIPLEXERS[one.name]]
         own = [pid for pid in alike if self.host.uid(pid) == self.host.uid(client)]
         if len(own) == 1 and self.servers[own[0]] is None:
             return own[0]
         serving = (
-            pid for pid in own if tty_name(one.tty_nr) in (self.servers[pid] or ()) or self.stats[pid].ppid == client
+            pid for pid in own if tty_name(one.tty) in (self.servers[pid] or ()) or self.stats[pid].ppid == client
         )
         return next(serving, None)
 
@@ -168,29 +165,29 @@ class ProcessSnapshot(msgspec.Struct):
             if pid in known:
                 continue
             if pid in self.servers:
-                yield MULTIPLEXERS[one.comm], self.of_server(pid)
+                yield MULTIPLEXERS[one.name], self.of_server(pid)
             elif self._is_left_behind(pid, one):
                 yield BACKGROUND, [SessionMember(member, depth, not depth) for member, depth in self.of(pid)]
 
     def _is_left_behind(self, pid: int, one: Stat) -> bool:
         """Return whether a process has outlived the shell that started it.  A daemon has no trace of a login."""
         parent = self.stats.get(one.ppid)
-        if one.tty_nr or parent is None or parent.session == one.session or one.state == "Z":
+        if one.tty or parent is None or parent.sid == one.sid or one.state == "Z":
             return False
-        if one.comm.startswith(_HELPERS) or one.comm in MULTIPLEXERS:
+        if one.name.startswith(_HELPERS) or one.name in MULTIPLEXERS:
             return False
         host = self.host
-        if one.session == pid:  # after `setsid`, but most services are like that too
-            is_orphan = one.ppid == 1 or parent.comm in ("systemd", ANCESTOR)
+        if one.sid == pid:  # after `setsid`, but most services are like that too
+            is_orphan = one.ppid == 1 or parent.name in ("systemd", ANCESTOR)
             left = (one.ppid == 1 and bool(host.told(pid))) or (is_orphan and host.was_typed(pid))
         else:
-            left = one.session not in self.stats and (
+            left = one.sid not in self.stats and (
                 host.ignores_hangup(pid) or bool(host.told(pid)) or host.was_typed(pid)
             )
         return left and not self._is_in_job(pid) and not _is_engine(self.host.words(pid))
 
     def _is_in_job(self, pid: int) -> bool:
-        return any(self.stats[one].comm == "omview-pod" for one in (pid, *self.above(pid)))
+        return any(self.stats[one].name == "omview-pod" for one in (pid, *self.above(pid)))
 
 
 def _is_engine(words: bytes) -> bool:

@@ -7,7 +7,8 @@ from collections.abc import Collection, Iterable, Mapping
 
 import msgspec
 
-from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, cpu_ns, run_wait_ns, stat
+from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, cpu_ns, run_wait_ns, stat
+from omcore.host.linux.procfs import Stat
 
 _IDLE_RATE = 0.01
 _MOST_SKIPS = 7  # a sleeping process can still be reparented, or lose memory

@@ -84,7 +84,7 @@ def _relayed(home: HomeJob) -> str:
 def _typed_ahead(pid: int) -> str:
     """Say if input waits in a deputy's terminal.  It stays there until the job reads it."""
     deputy = stat(pid)
-    if deputy is None or deputy.front != deputy.group or not (name := tty_name(deputy.tty_nr)).startswith("pts/"):
+    if deputy is None or deputy.front != deputy.pgid or not (name := tty_name(deputy.tty)).startswith("pts/"):
         return ""
     try:
         with open(os.open(f"/dev/{name}", os.O_RDONLY | os.O_NOCTTY | os.O_NONBLOCK), "rb", buffering=0) as terminal:
@@ -98,11 +98,11 @@ def _waiting_parent(pid: int) -> str:
     """Name the parent of a deputy, if that may have more to do when the job has ended."""
     deputy = stat(pid)
     parent = stat(deputy.ppid) if deputy and deputy.ppid > 1 else None
-    if deputy is None or parent is None or parent.comm in _TAKE_IN_ORPHANS:
+    if deputy is None or parent is None or parent.name in _TAKE_IN_ORPHANS:
         return ""
-    if deputy.tty_nr and deputy.session == pid:  # its parent is the window
+    if deputy.tty and deputy.sid == pid:  # its parent is the window
         return ""
-    is_in_background = deputy.session == parent.session and deputy.front != deputy.group
+    is_in_background = deputy.sid == parent.sid and deputy.front != deputy.pgid
     if is_in_background and controls_jobs(procfs.status_or_empty(deputy.ppid)):
         return ""
-    return f"{clean(parent.comm, 30)} {deputy.ppid} waits for it there"
+    return f"{clean(parent.name, 30)} {deputy.ppid} waits for it there"

@@ -25,7 +25,8 @@ from omcore.files.service.control import NodeView
 from omcore.host.criu import Criu
 from omcore.host.forking.client import OPTIONS, STANDALONE, ForkClient
 from omcore.host.forking.loop import KEEP_S
-from omcore.host.linux import procfs, run_links
+from omcore.host.linux import procfs
+from omcore.pods.control import run_links
 from omcore.protocol import frames
 from omcore.shim import lease
 from omcore.shim.namespaces import HELD

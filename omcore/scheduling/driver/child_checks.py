@@ -61,7 +61,7 @@ class ChildChecks:
         self._examples = {key: one for key, one in self._examples.items() if now < one.until}
         found, counters, child.soon = stat(unit.pid), io_counters(unit.pid), False
         child.hint = ""
-        example = self._examples.get((job, found.ppid, found.comm)) if found else None
+        example = self._examples.get((job, found.ppid, found.name)) if found else None
         if example is not None and counters is not None and _stands_for(example, child, counters.totals, unit.cpu_s):
             io, unrest = counters.totals, 0.0
         else:

@@ -14,6 +14,8 @@ import os
 import sys
 import time
 
+from msgspec.structs import replace
+
 from omcore.capture import pod_processes
 from omcore.capture.tracing import holding, stops
 from omcore.capture.tracing.agent import Agent
@@ -90,11 +92,13 @@ class Tracer:
         return not self.trap and bool(debuggers.why_untraceable(pid))
 
     def as_untraced(self, found: list[procfs.Stat]) -> list[procfs.Stat]:
-        """Replace the state "t" that our tracing causes in these stat records with "T" or "R", and return them."""
-        for task in found:
-            if task.state == "t" and task.pid in self.traced:
-                task.state = "T" if task.pid in self.stopped else "R"
-        return found
+        """Return these stat records with "T" or "R" in place of the state "t" that our tracing causes."""
+        return [
+            replace(task, state="T" if task.pid in self.stopped else "R")
+            if task.state == "t" and task.pid in self.traced
+            else task
+            for task in found
+        ]
 
     # -- beginning and ending
 

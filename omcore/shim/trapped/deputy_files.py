@@ -11,7 +11,7 @@ import struct
 import time
 
 from omcore.capture import pod_processes
-from omcore.host.linux import procfs, ptrace
+from omcore.host.linux import procfs, ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
 from omcore.protocol import pieces
 from omcore.shim.trapped import call_filter, file_calls, table
@@ -51,7 +51,7 @@ class DeputyFiles:
         """Return the state for relay.img."""
         return {"files": self._files, "serial": self._serial, "last": self._last}
 
-    def conditions(self) -> dict[str, table.Condition]:
+    def conditions(self) -> dict[str, seccomp.Condition]:
         """Return the calls to trap: those on the files' descriptors, and on 1 and 2, which a child may get."""
         open_as = {fd for _, fd, link in procfs.descriptors(pod_processes.pids()) if link in self._links}
         return dict.fromkeys(_NAMES.values(), call_filter.on_descriptors(sorted({1, 2, *open_as})))

@@ -10,9 +10,9 @@ import stat
 import struct
 
 from omcore.host.linux import procfs
+from omcore.host.linux.seccomp import ALL_BITS, ALWAYS, Condition, Test, bits, within
 from omcore.shim.trapped import table
 from omcore.shim.trapped.caller import Caller
-from omcore.shim.trapped.table import ALWAYS, Condition, bits, within
 
 WRITES, APPENDS, MAKES, LINKS, REMOVES = "writes", "appends", "makes", "links", "removes"
 RENAMES, SWAPS, SETS_MODE = "renames", "swaps", "sets the mode"
@@ -49,7 +49,7 @@ class NotUnderstood(Exception):
 
 
 def _any_of(argument: int, mask: int) -> Condition:
-    return [[(argument, mask, 1, table.ALL_BITS)]]
+    return [[Test(argument, mask, 1, ALL_BITS)]]
 
 
 _ROWS: dict[str, tuple[str, Condition, list[Name]]] = {
@@ -83,9 +83,9 @@ _ROWS: dict[str, tuple[str, Condition, list[Name]]] = {
     "setxattrat": (_SETS_ATTRIBUTE, ALWAYS, [(0, 1)]),
     # With these, a descriptor that was opened for appending changes the old content too.
     "ftruncate": (_RESHAPES, ALWAYS, [(0, None)]),
-    "fallocate": (_RESHAPES, _any_of(1, table.ALL_BITS & ~_KEEP_SIZE), [(0, None)]),
+    "fallocate": (_RESHAPES, _any_of(1, ALL_BITS & ~_KEEP_SIZE), [(0, None)]),
     "fcntl": (_RESHAPES, [[within(1, _F_SETFL, _F_SETFL), bits(2, 0, os.O_APPEND)]], [(0, None)]),
-    "pwritev2": (_RESHAPES, _any_of(5, table.ALL_BITS & ~_WRITE_FLAGS | _NO_APPEND), [(0, None)]),
+    "pwritev2": (_RESHAPES, _any_of(5, ALL_BITS & ~_WRITE_FLAGS | _NO_APPEND), [(0, None)]),
     # Also one that is read-only, which mprotect() can make writable.
     "mmap": (_RESHAPES, [[bits(3, _MAP_SHARED, _MAP_ANONYMOUS), bits(2, 0, _PROT_EXEC)]], [(4, None)]),
     "io_uring_setup": (ESCAPES, ALWAYS, []),
@@ -143,8 +143,8 @@ class FileCall:
 def decode(caller: Caller) -> FileCall | None:
     """Return what a call of `TRAPPED` would do to a file, if anything; raises OSError or `NotUnderstood`."""
     action, _, names = _ROWS[caller.name]
-    argument, known = _KNOWN_FLAGS.get(caller.name, (0, table.ALL_BITS))
-    if caller.arguments[argument] & table.ALL_BITS & ~known:
+    argument, known = _KNOWN_FLAGS.get(caller.name, (0, ALL_BITS))
+    if caller.arguments[argument] & ALL_BITS & ~known:
         raise NotUnderstood
     if action == _OPENS:
         return _open(caller, names[0])
@@ -207,7 +207,7 @@ def _reshape(caller: Caller, argument: int) -> FileCall | None:
 
 
 def _bind(caller: Caller) -> FileCall | None:
-    address = caller.memory(caller.arguments[1], min(caller.arguments[2] & table.ALL_BITS, 110))
+    address = caller.memory(caller.arguments[1], min(caller.arguments[2] & ALL_BITS, 110))
     name = os.fsdecode(address[2:].partition(b"\0")[0])
     if int.from_bytes(address[:2], "little") != _AF_UNIX or not name:
         return None

@@ -15,7 +15,7 @@ import time
 from omcore.capture import failures, pod_processes
 from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.temp_files.home_search import DEPUTY
-from omcore.host.linux import call_trap, ptrace
+from omcore.host.linux import call_trap, ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
 from omcore.shim.inherited.file_output import FileOutput
 from omcore.shim.trapped import call_filter, table
@@ -30,11 +30,11 @@ if TYPE_CHECKING:
 _NAMES = {X86_64[name]: name for name, (kind, _) in table.TRAPPED.items() if kind == table.ON_OUTPUT}
 _STATS = {X86_64[name]: name for name in ("fstat", "newfstatat", "statx")}
 _AT_EMPTY_PATH, _STATX_BASIC = 0x1000, 0x7FF
-_OF_INPUT = table.within(0, 0, 0)
+_OF_INPUT = seccomp.within(0, 0, 0)
 _ON_INPUT = {
     "fstat": [[_OF_INPUT]],
-    "newfstatat": [[_OF_INPUT, table.bits(3, _AT_EMPTY_PATH)]],
-    "statx": [[_OF_INPUT, table.bits(2, _AT_EMPTY_PATH)]],
+    "newfstatat": [[_OF_INPUT, seccomp.bits(3, _AT_EMPTY_PATH)]],
+    "statx": [[_OF_INPUT, seccomp.bits(2, _AT_EMPTY_PATH)]],
 }
 _MOST_WRITTEN = 16 << 20
 _BURST_S, _PAUSE_S = 0.01, 0.001
@@ -64,8 +64,8 @@ class Seeks:
         outputs = [1, 2] if True in kinds else []
         rows = dict.fromkeys(_NAMES.values() if outputs else (), call_filter.on_descriptors(outputs))
         rows["lseek"] = call_filter.on_descriptors([0, *outputs] if False in kinds else outputs)
-        rows = {name: [*when, [table.within(5, table.FOR_WORKER, table.FOR_WORKER)]] for name, when in rows.items()}
-        code = call_filter.for_only(call_filter.NOTIFY, rows | _ON_INPUT if False in kinds else rows)
+        rows = {name: [*when, [seccomp.within(5, table.FOR_WORKER, table.FOR_WORKER)]] for name, when in rows.items()}
+        code = call_filter.for_only(seccomp.NOTIFY, rows | _ON_INPUT if False in kinds else rows)
         os.makedirs(pod_processes.SEEKS_NOTE, exist_ok=True)
         for link, file in self._files.items():
             if not (isinstance(file, FileOutput) and file.appends):
@@ -121,7 +121,7 @@ class Seeks:
 
     def _file_of(self, call: call_trap.TrappedCall) -> FileInput | FileOutput | None:
         try:
-            file = self._files.get(os.readlink(f"/proc/{call.pid}/fd/{call.arguments[0] & table.ALL_BITS}"))
+            file = self._files.get(os.readlink(f"/proc/{call.pid}/fd/{call.arguments[0] & seccomp.ALL_BITS}"))
             if call.arguments[5] == table.FOR_WORKER:
                 return file
             # A deputy tells by a seek whether its write can block.
@@ -173,7 +173,7 @@ def _signed(argument: int) -> int:
 
 
 def _seek(file: FileInput | FileOutput, call: call_trap.TrappedCall) -> int:
-    offset, whence = _signed(call.arguments[1]), call.arguments[2] & table.ALL_BITS
+    offset, whence = _signed(call.arguments[1]), call.arguments[2] & seccomp.ALL_BITS
     if whence in (os.SEEK_DATA, os.SEEK_HOLE) and not 0 <= offset < file.size:
         return -errno.ENXIO
     position = {

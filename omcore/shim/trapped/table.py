@@ -10,32 +10,17 @@ from __future__ import annotations
 
 import os
 
+from omcore.host.linux.seccomp import ALL_BITS, ALWAYS, Condition, Test, bits, within
+
 BY_DEPUTY, ON_OUTPUT, RETURNS, DEBUGS = "by the deputy", "on an output", "returns", "debugs"
-ALL_BITS = 0xFFFFFFFF
 NEW_NAMESPACES = 0x7E020000
 """The flags of clone() and unshare() that make one."""
-
-Test = tuple[int, int, int, int]
-"""The index of an argument, a mask, and the lowest and the highest value of the masked argument."""
-Condition = list[list[Test]]
-"""Holds if all tests of any of its lists do."""
-
-
-def within(argument: int, lowest: int, highest: int = ALL_BITS) -> Test:
-    """Return the test that the low half of an argument lies in a range."""
-    return argument, ALL_BITS, lowest, highest
-
-
-def bits(argument: int, wanted: int, unwanted: int = 0) -> Test:
-    """Return the test that an argument has all bits of `wanted`, and none of `unwanted`."""
-    return argument, wanted | unwanted, wanted, wanted
 
 
 def _may_share(flags: int) -> Condition:
     return [[bits(flags, os.O_APPEND)], [bits(flags, os.O_RDWR)]]
 
 
-ALWAYS: Condition = [[]]
 TO_AN_END: Condition = [
     [within(2, os.SEEK_SET, os.SEEK_SET), within(1, 0, 4095)],
     [within(2, os.SEEK_END, os.SEEK_END)],
@@ -83,11 +68,11 @@ TRAPPED: dict[str, tuple[str, Condition]] = {
     "unlinkat": (RETURNS, [[within(2, 0, 0)]]),
     "inotify_add_watch": (RETURNS, ALWAYS),
     # In a container, paths and PIDs would mean other things than they do to the deputy.
-    "unshare": (RETURNS, [[(0, NEW_NAMESPACES, 1, ALL_BITS)]]),
+    "unshare": (RETURNS, [[Test(0, NEW_NAMESPACES, 1, ALL_BITS)]]),
     "setns": (RETURNS, ALWAYS),
     "clone3": (RETURNS, ALWAYS),
     "ptrace": (DEBUGS, ALWAYS),
-    "clone": (DEBUGS, [[(0, _CLONE_UNTRACED | NEW_NAMESPACES, 1, ALL_BITS)]]),  # for the latter it returns
+    "clone": (DEBUGS, [[Test(0, _CLONE_UNTRACED | NEW_NAMESPACES, 1, ALL_BITS)]]),  # for the latter it returns
 }
 
 LOOKS, OPENS, CHANGES = "looks", "opens", "changes"

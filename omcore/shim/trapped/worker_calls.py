@@ -13,7 +13,7 @@ from omcore.capture.temp_files.home_search import SERVED
 from omcore.forwarding import errands, fuse_files, restarts
 from omcore.forwarding.holdings import is_in_view
 from omcore.forwarding.recall import Recall
-from omcore.host.linux import ptrace
+from omcore.host.linux import ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
 from omcore.shim.trapped import call_filter, table
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, WAITS, Caller, DeputyCall
@@ -50,7 +50,7 @@ class TrappedCalls:
         self._relatives = Relatives(root, int(saved["group"]))
         self._outputs = Outputs(relay, list(map(int, saved["outputs"])))
         self._descriptors = self._outputs.descriptors(pod_processes.pids())
-        self._debugged = Debugged(self._filter(call_filter.NOTIFY), self.ready)
+        self._debugged = Debugged(self._filter(seccomp.NOTIFY), self.ready)
         self._distant = Distant()
         flags = forwarder.flags
         self.network = None if flags is None else NetworkPaths(self._distant, relay, forwarder, flags, changed)
@@ -73,7 +73,7 @@ class TrappedCalls:
         """Give the restored, stopped processes the filter; raises SeizeError or OSError."""
         if not all(map(call_filter.fits, pids)):
             raise ptrace.SeizeError("one of its processes cannot be given a seccomp filter")
-        code = self._filter(call_filter.TRACE)
+        code = self._filter(seccomp.TRACE)
         os.mkdir(pod_processes.TRAP_NOTE)
         for pid in pids:
             with Inside(pid) as agent:

@@ -14,7 +14,7 @@ from omcore.capture import failures, pod_processes
 from omcore.capture.kinds.descriptors import rings
 from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.temp_files.home_search import RUN, place_of
-from omcore.host.linux import ptrace
+from omcore.host.linux import ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
 from omcore.shim.trapped import call_filter, file_calls, table
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, Caller
@@ -64,7 +64,7 @@ class Recorder:
         self,
         apart: list[str],
         temporary: list[str],
-        further: dict[str, table.Condition],
+        further: dict[str, seccomp.Condition],
         must_wait: Callable[[], bool] = lambda: False,
     ) -> None:
         """`further` calls are trapped for somebody else, because a job can have only one filter of ours.
@@ -78,7 +78,7 @@ class Recorder:
         self.temporary = dict.fromkeys(temporary)  # what the job has made or written in /tmp and the like
         self.unprotected = ""  # says which file a restart could not put back
         self.disks: dict[int, str] = {}  # a directory on each file system that the job has written to
-        self._debugged = Debugged(self._filter(call_filter.NOTIFY), self.ready)
+        self._debugged = Debugged(self._filter(seccomp.NOTIFY), self.ready)
         self._apart = apart
         self._mounts = os.readlink("/proc/self/ns/mnt")
         self._given_up: set[int] = set()  # to a debugger
@@ -91,7 +91,7 @@ class Recorder:
 
     def install(self, pids: list[int]) -> None:
         """Give the stopped processes the filter.  They must be traced from then on, even if this has failed."""
-        code = self._filter(call_filter.TRACE)
+        code = self._filter(seccomp.TRACE)
         os.makedirs(pod_processes.TRAP_NOTE, exist_ok=True)
         try:
             for pid in pids:

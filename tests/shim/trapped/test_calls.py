@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from omcore.forwarding import errands, fuse_files, network_files
-from omcore.host.linux import ptrace
+from omcore.host.linux import ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
 from omcore.protocol import frames
 from omcore.shim.trapped import call_filter, network_paths, worker_calls
@@ -156,7 +156,7 @@ def test_the_calls_of_a_debugged_process_run_without_a_tracer(space, tmp_path):
     no_new_privileges = "import ctypes; ctypes.CDLL(None).prctl(38, 1, 0, 0, 0)"
     process = space.python(no_new_privileges, then="os.read(0, 1); os.rmdir('empty')", cwd=tmp_path)
     with select.epoll() as ready:
-        debugged = Debugged(call_filter.for_calls(call_filter.NOTIFY, {"rmdir": [[]]}), ready)
+        debugged = Debugged(call_filter.for_calls(seccomp.NOTIFY, {"rmdir": [[]]}), ready)
         assert debugged.prepare(hold(process.pid))
         ptrace.release(process.pid)
         process.stdin.write(b"!")

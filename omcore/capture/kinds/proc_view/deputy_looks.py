@@ -123,7 +123,7 @@ class _Looks:
             return stat_files.with_fields(real, {stat_files.START: self._start}) if name == "stat" else real
         if name == "stat":
             if runs == _ENDS:
-                ancestors.credit(procfs.Stat(real), times, resident * _PAGE >> 10)
+                ancestors.credit(procfs.parse_stat(real), times, resident * _PAGE >> 10)
             fields = dict(zip(_TIMES, times, strict=False))
             fields |= {stat_files.START: self._start, _SIZE: size, _RESIDENT: resident}
             line = stat_files.with_fields(real, fields).replace(b") S ", b") R " if runs else b") S ")

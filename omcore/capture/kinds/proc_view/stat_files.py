@@ -100,7 +100,7 @@ def add_times(pid: int, earlier_ticks: Callable[[], list[int]]) -> None:
 
 def unedited(pid: int) -> procfs.Stat:
     """Return what the kernel has in /proc/PID/stat; raises OSError."""
-    return procfs.Stat(procfs.read_file(f"{_REAL}/{pid}/stat")) if pid in _starts else procfs.stat(pid)
+    return procfs.parse_stat(procfs.read_file(f"{_REAL}/{pid}/stat")) if pid in _starts else procfs.stat(pid)
 
 
 def edit(pid: int, editor: Callable[[str, bytes], bytes]) -> None:
@@ -275,7 +275,7 @@ def _fill(file: int, which: File) -> None:
         if pid in _editors:
             text = _editors[pid](name, text)
         elif name == "stat" and pid in _starts:
-            earlier, now = _earlier_ticks[pid]() if pid in _earlier_ticks else [], procfs.Stat(text)
+            earlier, now = _earlier_ticks[pid]() if pid in _earlier_ticks else [], procfs.parse_stat(text)
             times = {field: now.field(field) + ticks for field, ticks in zip(TIMES, earlier, strict=False)}
             text = with_fields(text, times | {START: _starts[pid]})
         if os.pread(file, len(text) + 1, 0) != text:

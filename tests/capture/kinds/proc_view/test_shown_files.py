@@ -65,7 +65,7 @@ def test_a_deputy_has_the_name_and_the_command_of_its_part(shown):
 
 
 def test_a_deputy_has_the_times_and_the_memory_of_its_part(shown):
-    line, status = procfs.Stat(shown("stat")), procfs.parse_table(shown("status"))
+    line, status = procfs.parse_stat(shown("stat")), procfs.parse_table(shown("status"))
     assert (line.name, line.state, line.busy, line.start) == ("sort", "R", 100, 55)
     assert (status["Name"], procfs.bytes_in(status, "VmRSS")) == ("sort", 2 * PAGE)
     assert shown("statm").split()[:2] == [b"8", b"2"]

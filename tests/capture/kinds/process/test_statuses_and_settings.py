@@ -53,7 +53,7 @@ def test_the_pods_label_goes_and_a_programs_own_stays(images):
 
 def test_the_priority_of_a_main_thread_is_held_back(images):
     images.put("core-2.img", {1: 1, 3: {3: 9}, 5: {1: 7, 3: 19, 4: 0, 5: 0}})
-    task = procfs.Stat(b"2 (job) S" + b" 2" * 50)
+    task = procfs.parse_stat(b"2 (job) S" + b" 2" * 50)
     settings.hold_back_priorities(images.fd, {2: {settings.SCHEDULER: "0 0 19"}}, [task])
     assert images.get("core-2.img") == encoded({1: 1, 3: {3: 9}, 5: {1: 7}})
 
