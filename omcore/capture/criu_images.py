@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 RELAY = "relay.img"
-RELAY_VERSION = 8
+RELAY_VERSION = 9
 _TTY = "tty-info.img"
 MAX_RELAY = 32 << 20
 _HEADER = 8  # two magic numbers
