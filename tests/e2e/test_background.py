@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import subprocess
+import sys
 
 import pytest
 
@@ -14,6 +15,13 @@ from tests.support.lab.netkit import eventually
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
 GATE = "until [ -e go ]; do sleep .05; done"
+AGENT = """
+import os, socket, time
+listener = socket.create_server(("127.0.0.1", 0))
+while not os.path.exists("go"):
+    time.sleep(0.05)
+open("lived", "w")
+"""
 
 
 @pytest.fixture
@@ -81,7 +89,8 @@ def test_the_shell_gets_its_terminal_back_and_shows_the_late_output(cluster, pla
 
 @pytest.mark.parametrize("node", ["node1", "node2"])
 def test_a_daemon_lives_on_delays_nothing_and_is_named_by_a_drain(cluster, place, node):
-    script = f"setsid sh -c '{GATE}; echo unheard; touch lived' & echo started"
+    (place / "agent.py").write_text(AGENT)
+    script = f"setsid {sys.executable} agent.py >/dev/null 2>&1 & echo started"
     job = run(cluster, place, f"agent-{node}", script, "--on", node, "-q", "--cores", "1")
     assert (job.communicate(timeout=60), job.returncode) == ((b"started\n", b""), 0)
     assert cluster.omview("node1", "wait", f"agent-{node}").returncode == 0
@@ -95,6 +104,30 @@ def test_a_daemon_lives_on_delays_nothing_and_is_named_by_a_drain(cluster, place
     eventually((place / "lived").exists)
     eventually(lambda: not daemons())
     eventually(lambda: not cluster.leftovers())
+
+
+def test_a_worker_with_a_session_of_its_own_keeps_its_output_and_moves(cluster, place):
+    job = run(cluster, place, "detached", f"setsid sh -c '{GATE}; echo late' &")
+    assert job.wait(60) == 0
+    cluster.migrate("detached", "node2")
+    (place / "go").touch()
+    assert job.stdout.read() == b"late\n"
+
+
+def test_a_guest_s_silent_worker_brings_its_temporary_files_home(cluster, place):
+    script = f"setsid sh -c '{GATE}; echo late >/dev/shm/late' >/dev/null 2>&1 &"
+    job = run(cluster, place, "silent", script, "--on", "node2")
+    assert (job.communicate(timeout=60)[0], job.returncode) == (b"", 0)
+    (place / "go").touch()
+    assert cluster.omview("node1", "wait", "silent").returncode == 0
+    assert cluster.on("node1", "sh", "-c", "cat /dev/shm/late; rm /dev/shm/late").stdout == "late\n"
+
+
+def test_a_stopped_child_is_hung_up_unless_it_ignores_that(cluster, place):
+    stops = "kill -STOP $!; until grep -q stopped /proc/$!/status; do :; done"
+    script = f"trap '' HUP; ({GATE}; echo late) & {stops}; trap - HUP; tail -f /dev/null & {stops}; touch go"
+    assert run(cluster, place, "stops", script).communicate(timeout=60)[0] == b"late\n"
+    assert cluster.omview("node1", "wait", "stops").returncode == 0
 
 
 @pytest.mark.long

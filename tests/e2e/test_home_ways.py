@@ -72,13 +72,15 @@ def home(separate):
 @pytest.mark.smoke
 def test_a_job_that_starts_elsewhere_works_at_home_and_has_closed_its_files_at_its_end(home):
     home.write("in", "7")
-    work = "exec 3>out; flock 3; echo $(cat in) $(uname -n) >&3; setsid sleep 60 <&- >&- 2>&- 3>&- &"
-    assert home(f"{RUN} --on node2 -- sh -c '{work}' && flock -n out cat out") == "7 node2\n"
+    home.write("serve.py", "import socket, time; listener = socket.create_server(('127.0.0.1', 0)); time.sleep(60)")
+    work = "exec 3>out; flock 3; echo $(cat in) $(uname -n) >&3; setsid python3 serve.py <&- >&- 2>&- 3>&- &"
+    home(f"{RUN} --name serves --on node2 -- sh -c '{work}'")
+    assert home("omview wait serves >/dev/null && flock -n out cat out") == "7 node2\n"
     assert home(f"{RUN} --on best --not node1,node2 -- sh -c 'uname -n >>out' && cat out") == "7 node2\nnode3\n"
 
 
-def test_a_guest_lasts_while_its_daemon_writes_a_file_at_home(home):
-    work = 'setsid sh -c "until [ -e go ]; do sleep .05; done; echo late" >late 2>/dev/null &'
+def test_a_guest_lasts_until_its_detached_worker_has_written_at_home(home):
+    work = 'setsid sh -c "until [ -e go ]; do sleep .05; done; echo late >late" >/dev/null 2>&1 &'
     home(f"{RUN} --name lasts --on node2 -- sh -c '{work}' >/dev/null 2>&1")
     assert home("touch go && omview wait lasts && cat late") == "late\n"
 

@@ -25,7 +25,7 @@ _SETTLES_MS = 100  # close() does not wait for the deputy, which must make that 
 
 def saved_state(saved: dict[str, Any]) -> list[Any] | None:
     """Return the family's state in relay.img; None unless that is a part's."""
-    just_left = saved.get("outsider") and "shared" in saved["relay"]  # an adopted program has no such key
+    just_left = saved.get("outsider") and "shared" in saved["relay"]  # only a process with a deputy has that key
     state: list[Any] | None = saved.get("family", [False, 0, b""] if just_left else None)
     return state
 

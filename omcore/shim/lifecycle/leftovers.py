@@ -1,11 +1,11 @@
 """Decides when a job is over whose root has exited while other processes still run.
 
 A job lasts as long as its programs in the background.  If they form one tree, its top becomes the root, the *heir*, so
-that the job can still move.  Daemons with a session of their own are not awaited, and live on (`daemons.py`).  A root
-that a signal has killed leaves its helpers behind too, so then only what a shell or nohup has detached is awaited.
+that the job can still move.  Daemons are not awaited, and live on (`daemons.py`).  A root that a signal has killed
+leaves its helpers behind too, so then only what a shell, nohup or setsid has detached is awaited.
 
 A part lasts in the same way.  If its calls are trapped, its parent sees its root end, and a fork of its deputy stands
-for the rest.  Its daemons need that one, so they end with the job, which waits only while they write to a file.
+for the rest.  Its daemons need that one, so they end with the job.
 
 What an adopted program leaves runs to its end, as it would have without omview.  So does all of a job that was told to
 end, since a script dies long before its program has saved its work; whoever has set a time for that sends SIGKILL.
@@ -24,7 +24,7 @@ from omcore.host.linux import procfs
 from omcore.protocol import frames
 from omcore.shim.inherited.channels import Output
 from omcore.shim.lifecycle import family
-from omcore.shim.lifecycle.daemons import writes_a_file, writes_at_home
+from omcore.shim.lifecycle.daemons import Detached
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ _GRACE_S = 2.0  # for a `tee` or a signal handler to finish before it is killed
 _MOST_NAMES = 5
 _ENDING = (1, 2, 3, 9, 15)
 _SIGHUP, _SIGINT, _SIGKILL, _SIGPIPE, _SIGTERM = 1, 2, 9, 13, 15
-_IGNORED = 33  # the field of /proc/PID/stat
+_IGNORED, _CAUGHT = 33, 34  # fields of /proc/PID/stat
 
 
 class Leftovers:
@@ -51,13 +51,16 @@ class Leftovers:
         self.of_adopted = False
         self.spares_daemons = spares_daemons
         self.root_status: int | None = None  # the job's wait status while it has no root, but leftovers
-        self.has_heir = False
+        self.has_heir = self._has_had_heir = False
         self.awaited = ""  # the names of those for which a job without a root has waited more than a moment
         self.killed = ""
         self.daemons = ""  # the names of those that live on after the job's end
         self.outlive: Callable[[int, str], None] | None = None  # see `TrappedCalls.outlive`
         self._outlived = self._is_worker = False
         self._deputies: dict[int, str] = {}  # those that are left, as `deputy_looks.among` returns them
+        self._detached = Detached()
+        self._at_work: set[int] = set()  # those with a session of their own that are no daemons
+        self._hung_up: dict[int, pod_processes.Task] = {}
         self._first, self._first_at = 0, 0.0  # the wait status of the first process, and when it ended; 0: it runs
         self._root_end: list[Any] | None = None
         self._reads_input, self._input_due = True, 0.0
@@ -76,24 +79,26 @@ class Leftovers:
         """Return whether the job can last for more than a moment after its root has exited."""
         return self.awaits or self.of_adopted or bool(self.told or self.outlive)
 
-    def final_status(self, status: int, found: list[pod_processes.Task]) -> int | None:
+    def final_status(self, status: int, found: list[pod_processes.Task], relay: Relay | None = None) -> int | None:
         """Return the wait status of the job whose root has exited with `status`, or None if it must not end yet."""
         now = time.monotonic()
         if self.has_heir:
             self.ended(status)
-            self.has_heir, status = False, self._first
+            self.has_heir, self._has_had_heir, status = False, True, self._first
         elif not self._first_at:
             self._first, self._first_at = status, now
         self._until = self._until or now + _GRACE_S
         # Zombies count: their status is still to come, or only their first thread has ended.
         left = [one for one in found if not pod_processes.is_fork_of_shim(one.pid)]
-        self._deputies = deputy_looks.among([one.pid for one in left])
+        self._look_at(left, relay)
+        if self.awaits and not (self.awaited or self.told or self._has_had_heir):
+            self._hang_up_stopped(left)
         awaited = self._awaited(status, left)
         if awaited and now >= (self._first_at + _MOMENT_S if self.awaits and not self.told else self._until):
             self.awaited = _names(awaited)
         if left and self.outlive and (self._outlived or now >= self._until):
             self._outlived = True
-            at_work = any(one.sid == os.getsid(0) or writes_a_file(one.pid) for one in left)
+            at_work = any(one.sid == os.getsid(0) or one.pid in self._at_work for one in left)
             self.outlive(status, "" if at_work else _names(left))
         daemons = [one for one in left if self._is_daemon(one)]
         doomed = [one for one in left if one not in daemons]
@@ -103,8 +108,23 @@ class Leftovers:
         for one in doomed if daemons else ():  # otherwise the job's end kills all
             with contextlib.suppress(ProcessLookupError):
                 os.kill(one.pid, _SIGKILL)
-        self.root_status, self.killed, self.daemons = None, _names(doomed, self._deputies), _names(daemons)
+        killed = _names([*doomed, *self._hung_up.values()], self._deputies)
+        self.root_status, self.killed, self.daemons = None, killed, _names(daemons)
         return 0 if self._outlived else status or self._failure  # the job has had the status of a worker's root
+
+    def _look_at(self, left: list[pod_processes.Task], relay: Relay | None) -> None:
+        self._deputies = deputy_looks.among([one.pid for one in left])
+        self._at_work = self._detached.at_work(left, relay, self._is_worker)
+
+    def _hang_up_stopped(self, left: list[pod_processes.Task]) -> None:
+        """Do what Linux does to the stopped processes that a command leaves, since nobody would continue them."""
+        for one in left:
+            if one.state == "T" and one.sid == os.getsid(0):
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(one.pid, _SIGHUP)
+                    os.kill(one.pid, pod_processes.SIGCONT)
+                if not (_ignores(one, _SIGHUP) or one.field(_CAUGHT) >> _SIGHUP - 1 & 1):
+                    self._hung_up[one.pid] = one
 
     def _awaited(self, status: int, left: list[pod_processes.Task]) -> list[pod_processes.Task]:
         if self.of_adopted or self.told == _SIGTERM:
@@ -113,12 +133,14 @@ class Leftovers:
             return [one for one in left if not _ignores(one, told)]
         living = [one for one in left if self.awaits and (one.ppid == 1 or not one.ended)]
         ours = [one for one in living if self._is_at_work(one.pid, one.sid)]
-        return [one for one in ours if os.WIFEXITED(status) or _ignores(one, _SIGINT) or _ignores(one, _SIGHUP)]
+        if os.WIFEXITED(status):
+            return ours
+        return [one for one in ours if one.pid in self._at_work or _ignores(one, _SIGINT) or _ignores(one, _SIGHUP)]
 
     def _is_at_work(self, pid: int, session: int) -> bool:
         if pid in self._deputies:  # its part would end with the job, in whichever session it is
             return not self._deputies[pid]
-        return session == os.getsid(0) or writes_at_home(pid) or (self._is_worker and writes_a_file(pid))
+        return session == os.getsid(0) or pid in self._at_work
 
     def _is_daemon(self, task: pod_processes.Task) -> bool:
         can_stay = self.spares_daemons and not (self._is_worker or task.pid in self._deputies)
@@ -133,14 +155,15 @@ class Leftovers:
         self.has_heir, self.root_status, self.awaited, self._until = True, None, "", 0.0
         return tops[0].pid
 
-    def watch_heir(self, root: int) -> None:
+    def watch_heir(self, root: int, relay: Relay | None) -> None:
         """Leave the job without a root again if its heir has become a daemon."""
         if not self.has_heir:
             return
-        self._deputies = deputy_looks.among([root])
-        with contextlib.suppress(ProcessLookupError):
-            if not self._is_at_work(root, os.getsid(root)):
-                self.has_heir, self.root_status = False, self._first
+        for heir in procfs.stats([root]):
+            family_left = [heir] if heir.sid == os.getsid(0) else procfs.stats(procfs.family(root))
+            self._look_at(family_left, relay)
+            if not (heir.ended or any(self._is_at_work(one.pid, one.sid) for one in family_left)):
+                self.has_heir, self._has_had_heir, self.root_status = False, True, self._first
 
     def root_end(self, relay: Relay | None) -> list[Any] | None:
         """Return the fields of the message `RootEnd` once whoever stands for the first process may end before its job.

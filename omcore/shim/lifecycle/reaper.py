@@ -106,7 +106,7 @@ class Reaper:
     def tend_family(self) -> int | None:
         """Watch a part's processes, and a job's leftovers; return the milliseconds until the next call, or None."""
         job = self._job
-        job.leftovers.watch_heir(job.root)
+        job.leftovers.watch_heir(job.root, job.relay)
         if job.leftovers.root_status is not None:
             self.reap()
         job.family.look()
@@ -174,7 +174,8 @@ class Reaper:
             job.stopped = 0
             if job.leftovers.of_adopted and job.leftovers.root_status is None:
                 hang_up_orphans(job.tasks(), job.root, job.relay.pty if job.relay else None)
-            if (final := job.leftovers.final_status(status, found := job.tasks())) is not None:
+            found = job.tracer.as_untraced(job.tasks())
+            if (final := job.leftovers.final_status(status, found, job.relay)) is not None:
                 self._finish(final)
             elif heir := job.leftovers.take_heir(found):
                 job.root = heir

@@ -163,19 +163,28 @@ async def after_its_part(root, ash, birch, tmp, last_words):
 
 @pytest.mark.long
 @pytest.mark.parametrize("tmp", ["copy", LIVE])
-@pytest.mark.parametrize("rest", ["(sleep 6; echo whole >result)", 'setsid sh -c "sleep 6; echo whole" >result'])
+@pytest.mark.parametrize("rest", ["(sleep 6; echo whole >result)", 'setsid sh -c "sleep 6; echo whole >result" >&-'])
 async def test_what_a_part_leaves_in_the_background_is_not_killed(root, ash, birch, tmp, rest):
     assert await after_its_part(root, ash, birch, tmp, rest) == (b"status 7\n", "")
-    if tmp == "copy" and "setsid" in rest:  # such a daemon outlives the job
-        await until(lambda: (root / "result").read_text())
+    if tmp == "copy" and "setsid" in rest:  # these nodes have the same files, so such a daemon outlives the job
+        await until(lambda: (root / "result").exists() and (root / "result").read_text())
     assert (root / "result").read_text() == "whole\n"
+
+
+SERVER = """
+import select, socket
+listener = socket.create_server(("127.0.0.1", 0))
+open("listens", "w").close()
+select.select([listener], [], [], 60)
+"""
 
 
 @pytest.mark.long
 @kit.needs_forwarding
 async def test_a_daemon_of_a_worker_does_not_keep_its_job(root, ash, birch):
-    said = await after_its_part(root, ash, birch, "live", "setsid sleep 999 >/dev/null")
-    assert said == (b"status 7\n", "what it left running was killed: sleep")
+    (root / "serve.py").write_text(SERVER)
+    said = await after_its_part(root, ash, birch, "live", f"setsid {sys.executable} serve.py >/dev/null")
+    assert (said[0], (root / "listens").exists()) == (b"status 7\n", True)
 
 
 POOL = """

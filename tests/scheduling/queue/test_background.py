@@ -59,7 +59,7 @@ async def test_a_job_whose_rest_has_no_common_parent_says_why_it_cannot_move(ash
 
 
 async def test_a_tasks_daemon_delays_no_other_task_and_outlives_its_engine(ash, work):
-    daemon = f"setsid sh -c '{GATE}; echo daemon >>log' &"
+    daemon = f"setsid sh -c '{GATE}; echo daemon >>log' >/dev/null 2>&1 &"
     job = await submit(ash, work, ["true", daemon, "echo next >>log &"], at_once=1)
     assert ((await wait(ash, job)).status, lines(work / "log")) == (0, ["next"])
     await ash.revive()
