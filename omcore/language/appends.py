@@ -1,4 +1,4 @@
-"""Finds a file to which two lines of a list append.  Pure.
+"""Finds the files to which a command line appends, and one to which two lines of a list do.  Pure.
 
 A name that cannot be expanded here stays as it is written, so equal words count as the same file.
 """
@@ -48,6 +48,13 @@ class CommonAppends:
                 if hash(path) in self._seen and (not self.found or is_within(path, IN_MEMORY)):
                     self.found = path
                 self._seen.add(hash(path))
+
+
+def appended_by(line: str, directory: str, environment: Iterable[str] = ()) -> Iterator[str]:
+    """Yield the files to which a line of a shell appends."""
+    if _may_append(line):
+        variables = dict(item.partition("=")[::2] for item in environment)
+        yield from _appended(line, ChainMap({"PWD": directory}, variables), _DEEPEST)
 
 
 def _may_append(text: str) -> bool:

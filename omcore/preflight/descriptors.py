@@ -67,6 +67,7 @@ class Descriptors:
         self.deleted: dict[tuple[int, int], bool] = {}  # by device and inode: whether one is open for writing
         self.pipes: set[tuple[tuple[int, int], str]] = set()  # named ones: device and inode, and link
         self.scratch: set[tuple[tuple[int, int], str]] = set()  # the same for files in /tmp, /dev/shm and so on
+        self.logs: set[tuple[tuple[int, int], str]] = set()  # and for other files that are open for appending
         self.locked: dict[str, str] = {}  # paths, by what /proc/locks calls them
         self._epolls: set[bytes] = set()  # inherited ones count where they were first seen, as CRIU has it
         self.session = 0  # of the job's root
@@ -165,6 +166,8 @@ class Descriptors:
             found.hold("fd path", who)
         elif key == "fd file" and place_of(path):
             self.scratch.add(((s.st_dev, s.st_ino), path))
+        elif key == "fd file" and flags & os.O_APPEND and flags & os.O_ACCMODE:
+            self.logs.add(((s.st_dev, s.st_ino), path))
         elif key == "fd fifo":
             self.pipes.add(((s.st_dev, s.st_ino), path))
         if strange := flags & ~(_OPEN_FLAGS | _KERNELS_FLAGS):

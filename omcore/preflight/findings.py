@@ -152,6 +152,7 @@ class _Examination:
         for key, sharers in (
             ("deleted_shared", outsiders.of_deleted(held.deleted, root)),
             ("scratch_shared", outsiders.of_scratch(held.scratch, root)),
+            ("log_shared", outsiders.of_logs(held.logs, root)),
             ("lock_awaited", outsiders.of_locks(held.locked, root)),
         ):
             for pid, path in sharers:

@@ -1,4 +1,4 @@
-"""Finds outside processes that share a job's deleted files, /tmp files, named pipes or locks, which a move breaks.
+"""Finds outside processes that share a job's deleted files, /tmp files, logs, named pipes or locks.
 
 The processes of the job's own pod are left to the rules for parts.  A list of PIDs cannot tell who is outside, because
 a job forks while it is examined: `Members` can.
@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from omcore.capture import pipe_ends
+from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.capture.open_files import borrow_each
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import lock_rows, stat, tree
@@ -65,6 +66,12 @@ def of_scratch(files: set[tuple[File, str]], root: int) -> Iterator[tuple[int, s
     for one in _holders(lambda link: link in links, root) if files else ():
         if not one.in_pod and (one.file, one.name) in files and one.flags & os.O_ACCMODE:
             yield one.pid, one.name
+
+
+def of_logs(files: set[tuple[File, str]], root: int) -> Iterator[tuple[int, str]]:
+    """Yield PID and path for each process outside the job that can write to one of these files on a network disk."""
+    network = NetworkMounts(procfs.mounts(root)) if files else None
+    yield from of_scratch({(file, link) for file, link in files if network and network.kind_at(link)}, root)
 
 
 def of_locks(locked: Mapping[str, str], root: int) -> Iterator[tuple[int, str]]:

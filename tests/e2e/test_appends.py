@@ -1,4 +1,4 @@
-"""Tasks that append to one file lose no line, on hosts that cache a network disk and have a /tmp each."""
+"""Tasks and jobs that append to one file lose no line, on hosts that cache a network disk and have a /tmp each."""
 
 import os
 
@@ -52,3 +52,19 @@ def test_a_conflict_in_tmp_fails_the_task_and_wait_names_it(typed, returns, shar
     assert done.returncode == 1
     assert f"task 1: /tmp/{name} was changed here" in " ".join(done.stderr.split())
     assert typed(f"cat /tmp/{name} /tmp/{name}.home").stdout == "task\nhome\n"
+
+
+def test_separate_jobs_on_two_nodes_append_through_home(typed):
+    adds = "exec 3>>rows; touch $0; until test -e node2 -a -e node3; do ls >/dev/null; sleep 0.1; done; seq 20 >&3"
+    both = f"for node in node2 node3; do omview run --on $node -- sh -c '{adds}' $node & done; wait"
+    assert sorted(map(int, typed(f"{both}; cat rows").stdout.split())) == sorted([*range(1, 21)] * 2)
+
+
+def test_a_job_does_not_leave_a_log_that_another_has_open_unasked(typed):
+    typed("echo 'exec 3>>common; echo up; exec sleep 600' >writes")
+    for name in ("first", "second"):
+        typed(f"omview run -d --name {name} -- sh writes")
+        eventually(lambda name=name: "up" in typed(f"omview logs {name}").stdout)
+    assert "overwrite each other's lines" in " ".join(typed("omview migrate first node2").stderr.split())
+    assert typed("omview kill second; omview wait second; omview migrate first node2").returncode == 0
+    typed("omview kill first")

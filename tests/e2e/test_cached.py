@@ -125,7 +125,8 @@ def test_a_job_sees_at_home_what_it_did_elsewhere(cached, place):
     script = f"""mkdir out; exec 3>>out/log; test -e out/new; test -e out/new; echo ready; {AWAY}
     mv out/log out/log.1; exec 3>>out/log; echo found >out/new; echo changed
     {AWAY.replace("node1", "node2")}; echo last >&3; cat out/new"""
-    job = start(cached, place, "sh", "-c", script)
+    (place / "script").write_text(script)  # a command line that appends would get its files through home
+    job = start(cached, place, "sh", "script")
     for node in ("node2", "node1"):
         job.stdout.readline()
         cached.migrate("job", node)
@@ -155,7 +156,7 @@ def test_a_part_loses_no_line_of_a_common_log(cached, place, how):
 
 def test_make_links_what_other_nodes_have_made(cached, place):
     (place / "lib").mkdir()
-    rule = "lib/%.o: source\n\tomview run --on node$* -- sh -c 'cat source >$@; uname -n >>$@'\n"
+    rule = "lib/%.o: source\n\tomview run --on node$* -- sh -c '(cat source; uname -n) >$@'\n"
     (place / "Makefile").write_text(f"all: lib/2.o lib/3.o\n\tcat $^ >$@\n{rule}")
     for word in ("old", "newer"):
         shell(cached, place, "node1", f"echo {word} >source; make -sj2 </dev/null")

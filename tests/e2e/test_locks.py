@@ -1,5 +1,6 @@
 """What a move must not do unasked to a job that works in /tmp: leave its lock behind, or confuse tar."""
 
+import os
 import subprocess
 
 import pytest
@@ -17,12 +18,38 @@ def started(cluster, name, script):
 
 def test_a_lock_in_tmp_is_not_left_behind_unasked(cluster):
     job = started(cluster, "holder", "exec 9>/tmp/holder.lock; flock 9; echo up; read line")
-    answer = cluster.omview("node1", "migrate", "holder", "node2")
+    answer = cluster.omview("node1", "migrate", "holder", "node2", "--files", "check")
     assert answer.returncode
     assert "holds a lock on /tmp/holder.lock, which in a copy" in " ".join((answer.stdout + answer.stderr).split())
     assert cluster.on("node1", "flock", "-n", "/tmp/holder.lock", "true").returncode == 1
     job.stdin.write(b"\n")
     assert finish(job)[0] == 0
+    cluster.on("node1", "rm", "/tmp/holder.lock")
+
+
+@pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="home's files need /dev/fuse")
+def test_a_lock_that_a_job_takes_in_tmp_after_a_move_excludes_programs_at_home(cluster):
+    script = "flock /tmp/my.lock echo up; read line; flock /tmp/my.lock sh -c 'echo held; read line'"
+    job = started(cluster, "later", script)
+    cluster.migrate("later", "node2")
+    job.stdin.write(b"\n")
+    job.stdin.flush()
+    assert job.stdout.readline() == b"held\n"
+    assert cluster.on("node1", "flock", "-n", "/tmp/my.lock", "true").returncode == 1
+    job.stdin.write(b"\n")
+    assert finish(job)[0] == 0
+    cluster.on("node1", "rm", "/tmp/my.lock")
+
+
+def test_a_job_fails_whose_lock_file_home_has_made_too(cluster):
+    job = started(cluster, "twice", "echo up; read line; flock /tmp/new.lock true")
+    cluster.migrate("twice", "node2")
+    cluster.on("node1", "flock", "/tmp/new.lock", "true")
+    job.stdin.write(b"\n")
+    finish(job)
+    answer = cluster.omview("node1", "wait", "twice")
+    cluster.on("node1", "rm", "/tmp/new.lock")
+    assert (answer.returncode, "that lock kept nobody out" in " ".join(answer.stderr.split())) == (1, True)
 
 
 @pytest.mark.long

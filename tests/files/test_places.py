@@ -6,7 +6,8 @@ import tempfile
 
 import pytest
 
-from omcore.files.places import passages, proof, survey
+from omcore.capture.temp_files.lock_names import is_lock_name
+from omcore.files.places import in_use, passages, proof, survey
 from omcore.files.places.table import Work, is_proven, table_for
 from omcore.protocol.messages.disks import DIRECTORY, UNUSED, AskMarks, Disk, Disks, Mark
 from omcore.types import PlaceTable, replace
@@ -162,6 +163,46 @@ def test_with_a_shared_home_a_disk_below_var_or_opt_is_still_home_s(point, on_no
     found = begun(machine("a", NFS, disk), machine("b", NFS, *[disk] * on_node))
     assert at_home(found, Work(ANN), f"{point}/x", "/opt/other", "/var/other", "/var/tmp/x", "/usr") == served
     assert table_for(found, Work(ANN)).independent
+
+
+def test_a_lock_file_keeps_home_s_tmp_for_a_job_that_moves():
+    assert at_home(cluster(), Work(ANN, locking=("/tmp",)), "/tmp/x", "/var/tmp/x") == ["/tmp/x"]
+    assert not at_home(cluster(own_paths=("/tmp",)), Work(ANN, locking=("/tmp",)), "/tmp/x")
+
+
+def test_a_lock_file_is_known_by_a_word_of_its_name():
+    locks = ["/tmp/my.lock", "/tmp/mylockfile", "/tmp/gpu0.lck", "/tmp/LOCK", "/tmp/lock_3"]
+    assert list(filter(is_lock_name, [*locks, "/tmp/block", "/tmp/clock.txt", "/tmp/x.lock/log"])) == locks
+
+
+def test_a_command_line_appends_through_home_unless_one_kernel_has_the_disk():
+    appended = in_use.appended_directories(("sh", "-c", "sim >out 2>>$LOGS/errors"), "/", ("LOGS=/proc/../nowhere",))
+    assert appended == ("/nowhere",)
+    work, keys = Work(ANN, appended=(ANN,)), (f"{ANN}/.ssh",)
+    assert at_home(cluster(), work, ANN, "/usr", *keys, keys=keys) == [ANN]
+    assert not at_home(begun(machine("a", NFS), machine("a", NFS)), work, ANN)
+
+
+@pytest.mark.parametrize(
+    ("work", "served"),
+    [
+        (Work(ANN, data=("/opt/data",)), ["/opt/data/x", "/opt/cuda"]),
+        (Work(ANN, data=("/opt/data",), gpus=True), ["/opt/data/x"]),
+        (Work(ANN, data=("/var/lib/db",)), ["/var/lib/db/x"]),
+    ],
+)
+def test_with_a_shared_home_a_directory_of_the_user_below_var_or_opt_is_still_home_s(work, served):
+    assert at_home(cluster(), work, "/opt/data/x", "/opt/cuda", "/var/lib/db/x", "/var/log", "/usr") == served
+    assert table_for(cluster(), work).independent
+
+
+def test_a_directory_holds_data_if_the_user_can_write_to_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(in_use, "_NO_DATA", ())
+    for name, mode in (("tool", 0o555), ("all", 0o777), ("all/below", 0o777), ("app", 0o755), ("app/data", 0o777)):
+        (tmp_path / name).mkdir()
+        (tmp_path / name).chmod(mode)
+    found = in_use.data_directories(os.geteuid() + 1, [str(tmp_path)])
+    assert sorted(found) == [f"{tmp_path}/all", f"{tmp_path}/app/data"]
 
 
 def test_a_temporary_directory_is_filled_by_a_file_but_not_by_the_login(tmp_path, monkeypatch):

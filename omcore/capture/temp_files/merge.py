@@ -15,6 +15,7 @@ import stat
 from omcore.capture.temp_files.file_state import ACLS, UNKNOWN, State
 from omcore.capture.temp_files.home_search import TempFile
 from omcore.capture.temp_files.image import History
+from omcore.capture.temp_files.lock_names import is_lock_name
 from omcore.capture.temp_files.safe_files import Maker, Misplaced, Spot, attempt, difference
 
 _SET_ID = stat.S_ISUID | stat.S_ISGID
@@ -150,6 +151,9 @@ class Merge:
 
     def _settle(self, name: Name) -> None:
         here, job = name.here, name.job
+        if here is not None and name.base is None and job.kind == stat.S_IFREG and is_lock_name(name.path):
+            self.told.append(f"the job had a {name.path} of its own while it was away, so that lock kept nobody out")
+            self.conflict = self.conflict or self.told[-1]
         if here is None:
             if name.wanted:
                 with Spot(name.path, write=True, make=name.parent is None, trusts=self._trusts) as spot:

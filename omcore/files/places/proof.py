@@ -14,7 +14,7 @@ import msgspec
 from omcore.protocol.messages.disks import Disk, Disks, Mark
 from omcore.types.places import is_within
 
-_ONE_MACHINE = frozenset("ext2 ext3 ext4 xfs btrfs zfs f2fs bcachefs tmpfs ramfs vfat exfat ntfs3 overlay".split())
+ONE_MACHINE = frozenset("ext2 ext3 ext4 xfs btrfs zfs f2fs bcachefs tmpfs ramfs vfat exfat ntfs3 overlay".split())
 _AUTOMATIC = "autofs"
 _LATE = Mark()
 
@@ -27,6 +27,7 @@ class Proof(msgspec.Struct, frozen=True):
     regions: dict[str, bool]  # whether each is proven
     open: frozenset[str] = frozenset()  # the regions that a witness could still prove or refute
     late: bool = False  # a file system has not answered
+    one_kernel: frozenset[str] = frozenset()  # the proven regions of which both have the same cache
 
     def region_of(self, path: str) -> str:
         """Return the top of the region that holds a path without symbolic links."""
@@ -44,7 +45,7 @@ def tops_of(home: Disks, node: Disks) -> tuple[str, ...]:
 
 def begin(home: Disks, node: Disks, at_home: Mapping[str, Mark], on_node: Mapping[str, Mark]) -> Proof:
     """Decide what the marks of the regions' tops can decide."""
-    regions, undecided = {}, set()
+    regions, undecided, one_kernel = {}, set(), set()
     for top in tops_of(home, node):
         ours, theirs = at_home.get(top), on_node.get(top)
         if ours is None or not ours.directory:
@@ -57,12 +58,14 @@ def begin(home: Disks, node: Disks, at_home: Mapping[str, Mark], on_node: Mappin
             regions[top] = one_export
         elif home.boot == node.boot and (ours.device, ours.inode) == (theirs.device, theirs.inode):
             regions[top] = True
-        elif ours.inode != theirs.inode or {here.kind, there.kind} <= _ONE_MACHINE:
+            one_kernel.add(top)
+        elif ours.inode != theirs.inode or {here.kind, there.kind} <= ONE_MACHINE:
             regions[top] = False
         else:
             regions[top] = one_export and ours.changed_ns == theirs.changed_ns
             undecided.add(top)
-    return Proof(home, node, regions, frozenset(undecided), _LATE in (*at_home.values(), *on_node.values()))
+    late = _LATE in (*at_home.values(), *on_node.values())
+    return Proof(home, node, regions, open=frozenset(undecided), late=late, one_kernel=frozenset(one_kernel))
 
 
 def witness_places(proof: Proof, directories: Iterable[str]) -> dict[str, tuple[str, ...]]:
@@ -83,7 +86,7 @@ def witnessed(
         ours, theirs = at_home.get(path, _LATE), on_node.get(path)
         regions[top] = theirs is not None and ours != _LATE and ours.inode == theirs.inode
         late |= _LATE in (ours, theirs)
-    return Proof(proof.home, proof.node, regions, proof.open - witnesses.keys(), late)
+    return msgspec.structs.replace(proof, regions=regions, open=proof.open - witnesses.keys(), late=late)
 
 
 def with_automounts(proof: Proof, directory: str) -> Proof:
@@ -99,7 +102,7 @@ def with_automounts(proof: Proof, directory: str) -> Proof:
 def is_local(disks: Disks, path: str) -> bool:
     """Return whether a path is on the machine's root disk or another of its own, where no look waits for a server."""
     disk = _disk_at(disks, path)
-    return disk.point == "/" or disk.kind in _ONE_MACHINE
+    return disk.point == "/" or disk.kind in ONE_MACHINE
 
 
 def _disk_at(disks: Disks, path: str) -> Disk:

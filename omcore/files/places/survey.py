@@ -19,6 +19,8 @@ from pathlib import Path
 import msgspec
 
 from omcore.capture.temp_files.home_search import PLACES, is_login_file, paths_in, place_of
+from omcore.capture.temp_files.lock_names import is_lock_name
+from omcore.files.places import in_use
 from omcore.files.places.table import IN_MEMORY, KERNEL, LOCAL, TEMPORARY, Work
 from omcore.host.linux import procfs, syscalls
 from omcore.protocol.messages.disks import (
@@ -221,6 +223,8 @@ def work_of(command: Command) -> Work:
         programs=tuple(file for file in programs if is_within(file, *LOCAL))[:_MOST_NAMED],
         home_lacks_program=not all(found),
         filled=tuple(filter(_is_filled, TEMPORARY)),
+        appended=in_use.appended_directories(command.words, directory, command.variables),
+        data=in_use.data_directories(os.geteuid()),
     )
 
 
@@ -248,7 +252,7 @@ def _can_use(path: str) -> bool:
 
 
 def needed_in_memory(directory: str, words: Iterable[str]) -> str:
-    """Return a path in /dev/shm that a command works in, or names and that exists; else "".  It hardly blocks."""
+    """Return a path in /dev/shm that a command works in or names, and that exists or is a lock; else ""."""
     paths = map(os.path.normpath, (directory, *(path for word in words for path in paths_in(word))))
     return next((path for path in paths if _is_needed(path, (IN_MEMORY,))), "")
 
@@ -285,10 +289,10 @@ def needed_places(line: str) -> set[str]:
 
 
 def _is_needed(path: str, places: tuple[str, ...] = TEMPORARY) -> bool:
-    """Return whether a job that names this path needs something that lies in a temporary directory here."""
+    """Return whether a job that names this path needs a lock or a file in a temporary directory here."""
     if (place := place_of(path)) not in places or path == place or "\0" in path:
         return False
-    return os.path.lexists(os.path.join(place, path[len(place) + 1 :].partition("/")[0]))
+    return is_lock_name(path) or os.path.lexists(os.path.join(place, path[len(place) + 1 :].partition("/")[0]))
 
 
 def lacks(programs: tuple[str, ...]) -> bool:

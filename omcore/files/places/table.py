@@ -15,8 +15,8 @@ SYSTEM = ("/usr", "/etc", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32"
 """What packages install, apart from /usr/local."""
 LOCAL = (*SYSTEM, "/var", "/opt", "/boot", "/snap")
 """What a node of a cluster with a shared home keeps for itself."""
-_WITH_DATA = ("/var", "/opt")
-_OF_SERVICES = ("/var/lib", "/var/log", "/var/cache", "/var/spool", "/var/snap", "/var/crash", "/var/run", "/var/lock")
+WITH_DATA = ("/var", "/opt")
+OF_SERVICES = ("/var/lib", "/var/log", "/var/cache", "/var/spool", "/var/snap", "/var/crash", "/var/run", "/var/lock")
 _NO_DISKS = ("rpc_pipefs", "fuse.lxcfs", "proc", "sysfs")
 _BY_HAND = "/usr/local"
 _ACCOUNTS = ("/var/lib/sss", "/var/lib/samba/winbindd_privileged")  # where the node's services answer for users
@@ -34,6 +34,9 @@ class Work(msgspec.Struct, frozen=True):
     home_system: bool | None = None  # None: as the machines suggest
     before: PlaceTable | None = None  # on the node that it leaves
     filled: tuple[str, ...] = ()  # home's temporary directories that hold something which it could open
+    locking: tuple[str, ...] = ()  # those with a lock file; it gets them also by a move
+    appended: tuple[str, ...] = ()  # the directories of the files to which its command line appends
+    data: tuple[str, ...] = ()  # the directories below /var and /opt to which its owner can write
 
 
 def is_proven(proof: Proof, directory: str) -> bool:
@@ -49,12 +52,14 @@ def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTabl
     own, home_system = (*home.own_paths, *node.own_paths), _has_home_system(proof, work, proven)
     needed = [path for path in (work.directory, *work.named, *work.filled) if not is_proven(proof, path)]
     data = _data_places(proof, work)
+    # Two kernels that append to one file overwrite each other's lines, so all jobs do that through home's.
+    appended = {proof.region_of(path) for path in work.appended} - proof.one_kernel - {"/"}
 
     def is_temporary_at_home(path: str, place: str) -> bool:
         if (region := proof.region_of(path)) != place and is_within(region, place):  # a disk that is mounted there
             in_use = any(is_within(one, region) for one in needed) or any(one.point == region for one in node.mounts)
             return not proof.is_shared(path) and (in_use or is_temporary_at_home(place, place))
-        if work.before is not None and work.before.is_at_home(place):
+        if place in work.locking or (work.before is not None and work.before.is_at_home(place)):
             return not is_proven(proof, place)
         return work.starts and any(is_within(one, place) and is_within(place, proof.region_of(one)) for one in needed)
 
@@ -62,6 +67,8 @@ def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTabl
         top = "/".join(path.split("/")[:2])
         if is_within(path, *KERNEL, *own):
             return False
+        if proof.is_shared(path) and proof.region_of(path) in appended:
+            return not is_within(path, *keys)
         if place := _temporary(path):
             return is_temporary_at_home(path, place)
         if proof.is_shared(path) or is_within(path, *keys, *_ACCOUNTS):
@@ -80,6 +87,7 @@ def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTabl
 
     links = {top for top, kind in home.tops.items() if kind.startswith("->") and node.tops.get(top) == kind}
     paths = {"/", *home.tops, *node.tops, *proof.regions, *own, *keys, *KERNEL, *TEMPORARY, *_ACCOUNTS, _BY_HAND}
+    paths |= data
     chosen: dict[str, bool] = {}
     for path in sorted((path for path in paths if not is_within(path, *links)), key=lambda path: (len(path), path)):
         above = max((one for one in chosen if is_within(path, one)), key=len, default=None)
@@ -96,18 +104,20 @@ def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTabl
 
 
 def _data_places(proof: Proof, work: Work) -> set[str]:
-    """Return the places that give a job those disks below /var and /opt that are not shared.
+    """Return the places that give a job those disks and directories below /var and /opt that are not shared.
 
     A mount needs a mount point.  So if the node has nothing mounted there, all of /var or /opt is home's.
     """
     found, on_node = set(), {one.point for one in proof.node.mounts}
-    for disk in proof.home.mounts:
-        point, own = disk.point, (*proof.home.own_paths, *proof.node.own_paths)
-        if not is_within(point, *_WITH_DATA) or point in (*_WITH_DATA, *_OF_SERVICES) or disk.kind in _NO_DISKS:
+    own = (*proof.home.own_paths, *proof.node.own_paths)
+    disks = (one.point for one in proof.home.mounts if one.kind not in _NO_DISKS and one.point in proof.regions)
+    keeps_system = work.home_lacks_program or work.gpus or proof.home.architecture != proof.node.architecture
+    for point in (*disks, *work.data):
+        if not is_within(point, *WITH_DATA) or point in (*WITH_DATA, *OF_SERVICES):
             continue
-        if proof.regions.get(point, True) or is_within(point, *TEMPORARY, *own):
+        if proof.is_shared(point) or is_within(point, *TEMPORARY, *own):
             continue
-        alone = point in on_node or is_within(point, *_OF_SERVICES) or work.home_lacks_program
+        alone = point in on_node or is_within(point, *OF_SERVICES) or keeps_system
         found.add(point if alone else "/".join(point.split("/")[:2]))
     return found
 

@@ -28,7 +28,7 @@ from omcore.adoption.inspection import Inspection, stand
 from omcore.adoption.yama import permission
 from omcore.common import build, faults
 from omcore.common.text import clean
-from omcore.errors import NEEDS_CRIU, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
+from omcore.errors import LOSS, NEEDS_CRIU, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.files import scratch
 from omcore.handoff.records import FIRST, first_record
 from omcore.host.linux import procfs, syscalls
@@ -43,7 +43,7 @@ from omcore.jobs.start import shown_command
 from omcore.jobs.store import Meta, new_job_id
 from omcore.moves.adopting import ancestors
 from omcore.moves.adopting.hold import TRIES, Hold, Look
-from omcore.moves.driver.destination_places import Mover, ask_with_places
+from omcore.moves.driver.destination_places import Mover, ask_with_places, stays_up
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.node_checks import no_way_back
 from omcore.moves.driver.preflight import Preflight
@@ -55,7 +55,7 @@ from omcore.protocol.codec import pack as pack_wire
 from omcore.protocol.messages import CheckNeeds, Examined, NeedsChecked
 from omcore.protocol.requests import Migrate
 from omcore.types import Account, Actor, Check, Files, JobId, JobWishes, MovePlan, MoveResult, NodeId, replace
-from omcore.types.losses import Accepted
+from omcore.types.losses import ANY_LOSS, Accepted
 from omcore.users.accounts import account_of_process
 from omcore.users.run_as import DUMP_S
 
@@ -183,7 +183,8 @@ class Adoptions:
         places = await asyncio.to_thread(scratch.places)
         question = CheckNeeds(pack_wire(look.looked.needs), "", files, source=self._context.me, places=places)
         uid, ask = look.standing.uids[0], self._context.ask_for_user
-        mover = Mover(look.looked.needs, Actor(uid, user_name(uid)), look.account, look.standing.cwd)
+        owner, cwd = Actor(uid, user_name(uid)), look.standing.cwd
+        mover = Mover(look.looked.needs, owner, look.account, began_in=cwd, may_keep_tmp=stays_up(self._jobs))
         answer, _ = await ask_with_places(
             self._migrator.home_files.disks, dest, mover, question, lambda asked: ask(dest, asked, NeedsChecked, ASK_S)
         )
@@ -240,6 +241,8 @@ class Adoptions:
                     raise UsageError(f"Process {pid} has ended.")
                 if (fatal := first_obstacle(look.checks, allow_unknown, terms.unasked, terms.accept)) is None:
                     return await adopt_checked(look, ancestor)
+                if fatal.code == LOSS and dest != self._context.me:  # a refusal says more
+                    await self._check_destination(look, dest, files or "auto", replace(terms, accept=ANY_LOSS))
             # Only now: under Yama, one permission is given at a time.
             if not unasked and fatal.fatal and (offer := await self._offer(look, container, asker)):
                 goal = to if to == "home" else self._context.cluster.name(dest)

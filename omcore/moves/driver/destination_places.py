@@ -9,8 +9,10 @@ from typing import NamedTuple
 
 from omcore.common.text import clean
 from omcore.errors import Refused
+from omcore.files.places import in_use
 from omcore.files.places.survey import home_directory
 from omcore.files.places.table import TEMPORARY, Work
+from omcore.jobs.registry import Jobs
 from omcore.moves.driver.shared_disks import ASK_S, SharedDisks
 from omcore.preflight.needs import Needs
 from omcore.protocol.messages import CheckNeeds, NeedsChecked
@@ -30,6 +32,8 @@ class Mover(NamedTuple):
     began_in: str = ""  # its first working directory
     away: bool = False  # it runs on another node than its home
     table: PlaceTable | None = None  # of its pod there
+    command: tuple[str, ...] = ()  # if its appends are to go through home
+    may_keep_tmp: bool = False  # it has home's, and could go on with that instead of a copy
 
 
 async def ask_with_places(
@@ -73,6 +77,11 @@ async def ask_with_places(
     return answer, first.table
 
 
+def stays_up(jobs: Jobs) -> bool:
+    """Return whether this home is neither drained nor shutting down.  A reboot would erase its jobs' files in /tmp."""
+    return not (jobs.going_down or jobs.context.settings.drain)
+
+
 def dependence(table: PlaceTable | None, home: str) -> Check:
     """Say whether a job with this table would need its home for files."""
     if table is None:
@@ -96,4 +105,12 @@ def work_of(mover: Mover) -> Work:
     named = tuple({*needs.directories, *(os.path.dirname(file.path) for file in needs.files)})
     # It keeps the system from which it has loaded its libraries, for as long as those fit.
     home_system = bool(before and before.is_at_home("/usr")) if mover.away else None
-    return Work(first, named=named, home_system=home_system, before=before)
+    return Work(
+        first,
+        named=named,
+        home_system=home_system,
+        before=before,
+        locking=in_use.with_lock_files(mover.owner.uid) if mover.may_keep_tmp else (),
+        appended=in_use.appended_directories(mover.command, mover.began_in),
+        data=in_use.data_directories(mover.owner.uid),
+    )

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from omcore.capture.temp_files.home_search import PLACES
 from omcore.common.text import mib
-from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError
+from omcore.errors import LOSS, NotMovable, OmError, Refused, RemoteProtocolError
 from omcore.files import scratch
 from omcore.handoff.records import MOST_RSS_BYTES
 from omcore.jobs.home.home_job import HomeJob
@@ -18,7 +18,7 @@ from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.network_options import NetworkOptions
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner import lock_gap
-from omcore.moves.driver.destination_places import Mover, ask_with_places
+from omcore.moves.driver.destination_places import Mover, ask_with_places, stays_up
 from omcore.moves.driver.files.offers import await_fetch, served_bytes
 from omcore.moves.driver.files.saved_copies import send_along
 from omcore.moves.driver.home_files import HomeFiles
@@ -99,9 +99,9 @@ class NodeChecks:
         while True:
             examined = await self.examine(home, terms.tcp, terms.lazy, may_stream=not terms.park)
             examined, before = without_transient_files(examined, before)
-            fatal = first_obstacle(examined.checks, request.allow_unknown, unasked, terms.accept)
-            if fatal is not None:
-                raise NotMovable(f"{home.meta.name} cannot move: {fatal.text}.", fatal.hint, code=fatal.error_code)
+            own = first_obstacle(examined.checks, request.allow_unknown, unasked, terms.accept)
+            if own is not None and (own.code != LOSS or own.transient):  # else a refusal of `dest` says more
+                raise _not_movable(home, own)
             places = await asyncio.to_thread(scratch.places)
             if home.meta.part_of:  # its files stay its own until they return to its job, wherever that is by then
                 places |= dict.fromkeys(examined.apart, "")
@@ -112,6 +112,8 @@ class NodeChecks:
                 await asyncio.sleep(_WALK_LOOK_S)
             elif fatal is None or fatal.code not in PASSING or (looks := looks + 1) == LOOKS:
                 break  # else the file may have been renamed or deleted between the checks
+        if own is not None and (fatal is None or fatal.code == LOSS):
+            raise _not_movable(home, own)
         if fatal is not None:
             raise Refused(f"{home.meta.name} cannot move to {name}: {fatal.text}.", fatal.hint, code=fatal.error_code)
         taken = await self._taken(home, terms, examined, answer, name)
@@ -185,8 +187,20 @@ class NodeChecks:
         needs, away = unpack(examined.needs, Needs), route.source not in (None, self._context.me)
         if route.job is None:
             owner = Actor(needs.uid, needs.user)
-            return Mover(needs, owner, self._jobs.permissions.account(owner, needs.gid))
-        return Mover(needs, *self._home_files.owner(route.job), route.job.meta.cwd, away, examined.table)
+            account = self._jobs.permissions.account(owner, needs.gid)
+            return Mover(needs, owner, account, may_keep_tmp=stays_up(self._jobs))
+        meta, (owner, account) = route.job.meta, self._home_files.owner(route.job)
+        is_whole = not (meta.part_of or needs.worker)
+        return Mover(
+            needs,
+            owner,
+            account,
+            began_in=meta.cwd,
+            away=away,
+            table=examined.table,
+            command=meta.command if is_whole and not meta.batch else (),
+            may_keep_tmp=is_whole and stays_up(self._jobs) and not (away or examined.apart),
+        )
 
     async def _check_home_reachable(
         self, dest: NodeId, served: bool, network: NetworkOptions, parks: NodeId | None
@@ -210,6 +224,10 @@ class NodeChecks:
             text = f"{mib(size)} of its files in {' or '.join(PLACES)} would go along"
             raise Refused(f"{home.meta.name} cannot move to {name}: {text}, and there is no room.", _TMPDIR)
         return Taken(how, size, found.scratch_files)
+
+
+def _not_movable(home: HomeJob, check: Check) -> NotMovable:
+    return NotMovable(f"{home.meta.name} cannot move: {check.text}.", check.hint, code=check.error_code)
 
 
 def _left_behind(examined: Examined, answer: NeedsChecked) -> Iterator[Check]:

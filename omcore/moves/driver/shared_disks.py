@@ -63,6 +63,8 @@ class SharedDisks:
         programs = (spec.command[0], *spec.programs, *called)
         command = survey.Command(spec.cwd, programs, spec.command, next(paths, os.defpath), spec.env)
         work = await self._jobs.permissions.as_user(account).do(survey.work_of, command)
+        if spec.batch:  # a list is judged by all its lines: `scheduling/queue/lists/common_file.py`
+            work = replace(work, appended=())
         return replace(work, gpus=bool(spec.queue and spec.queue.gpus), filled=() if spec.own_tmp else work.filled)
 
     async def place(

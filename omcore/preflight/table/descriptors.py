@@ -350,6 +350,13 @@ ROWS = (
         io("outsiders", "a_writer_of_a_file_in_tmp_is_named"),
     ),
     lost(
+        "log_shared",
+        "lines of a file on NFS to which the job appends, and which another program of the user has open for writing",
+        "{owner} also writes to {thing}, and on a network disk two nodes overwrite each other's lines",
+        "Give each a file of its own, or let the job write through its home: omview migrate --yes --files home",
+        io("appends", "a_job_does_not_leave_a_log_that_another_has_open_unasked", "e2e"),
+    ),
+    lost(
         "dnotify",
         "a directory watched by dnotify (`F_NOTIFY`)",
         "{owner} gets a signal when {thing} changes (dnotify), but no longer after the move",
@@ -375,7 +382,7 @@ ROWS = (
         "The pipe does not connect two nodes, so both sides wait. `omview run -- COMMAND <PIPE` works everywhere.",
     ),
     unseen(
-        "a lock that the job takes in its private `/tmp` after a move",
+        "a lock that the job takes later in a [copy of `/tmp`](behaviour/file-rules.md#lock-files), or in `/dev/shm`",
         "It is on the job's copy of the file, and holds nobody back at home.",
     ),
     unseen(

@@ -1,0 +1,69 @@
+"""Finds the places that would be a node's by the usual rules, but in which a job must meet home's files.  Blocks."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import pwd
+import shlex
+import stat
+from collections.abc import Iterable, Iterator
+
+from omcore.capture.temp_files.home_search import is_login_file
+from omcore.capture.temp_files.lock_names import is_lock_name
+from omcore.files.places.proof import ONE_MACHINE
+from omcore.files.places.table import OF_SERVICES, TEMPORARY, WITH_DATA
+from omcore.host.linux import procfs
+from omcore.language.appends import appended_by
+from omcore.types.places import is_within
+
+_MOST_ENTRIES, _MOST_FOUND = 2000, 64
+_NO_DATA = (*(path for path in OF_SERVICES if path != "/var/lib"), *TEMPORARY, "/var/mail", "/var/metrics")
+
+
+def with_lock_files(uid: int) -> tuple[str, ...]:
+    """Return the temporary directories that have a lock file at their top which this user could take."""
+    return tuple(place for place in TEMPORARY if any(_lock_files(place, uid)))
+
+
+def _lock_files(place: str, uid: int) -> Iterator[str]:
+    with contextlib.suppress(OSError), os.scandir(place) as entries:
+        for entry in (one for one in entries if is_lock_name(one.name) and not is_login_file(one.path)):
+            with contextlib.suppress(OSError):
+                info = entry.stat(follow_symlinks=False)
+                if info.st_uid == uid or info.st_mode & stat.S_IROTH:
+                    yield entry.path
+
+
+def appended_directories(command: Iterable[str], directory: str, variables: Iterable[str] = ()) -> tuple[str, ...]:
+    """Return the directories, without symbolic links, of the files to which a command line appends."""
+    files = (path for path in appended_by(shlex.join(command), directory, variables) if "\0" not in path)
+    return tuple({os.path.dirname(os.path.realpath(path)) for path in itertools.islice(files, _MOST_FOUND)})
+
+
+def data_directories(uid: int, tops: Iterable[str] = WITH_DATA) -> tuple[str, ...]:
+    """Return the directories in the first two levels of /opt and /var that a user can write to.
+
+    Packages install none of these, so they hold the user's data.  Root can write everywhere, and counts as anybody.
+    """
+    groups: set[int] = set()
+    with contextlib.suppress(KeyError, OSError):
+        user = pwd.getpwuid(uid)
+        groups = set(os.getgrouplist(user.pw_name, user.pw_gid)) - {0}
+    mounts = {one.point: one.kind for one in procfs.mounts()}
+
+    def below(directory: str, depth: int) -> Iterator[str]:
+        with contextlib.suppress(OSError), os.scandir(directory) as entries:
+            for entry in itertools.islice(entries, _MOST_ENTRIES):
+                if entry.path in mounts or is_within(entry.path, *_NO_DATA) or not entry.is_dir(follow_symlinks=False):
+                    continue  # a mount is a place of its own, and may hang
+                info = entry.stat(follow_symlinks=False)
+                rights = stat.S_IWOTH | stat.S_IWGRP * (info.st_gid in groups) | stat.S_IWUSR * (info.st_uid == uid > 0)
+                if info.st_mode & rights and entry.path.isprintable():
+                    yield entry.path
+                elif depth:
+                    yield from below(entry.path, depth - 1)
+
+    local = (top for top in tops if top not in mounts or mounts[top] in ONE_MACHINE)
+    return tuple(itertools.islice((path for top in local for path in below(top, 1)), _MOST_FOUND))
