@@ -223,13 +223,20 @@ class Client:
 
         Its cost does not grow with the number of other jobs.  It has no moves and no events.
         """
-        pages = [words[at : at + MOST_ASKED] for at in range(0, len(words) or 1, MOST_ASKED)]
-        views = [await self._one(requests.AskAbout(page), ClusterView) for page in pages]
+        return await self._about(words, 0.0)
+
+    async def _about(self, words: tuple[str, ...], hold_s: float) -> ClusterView:
+        starts = range(0, len(words) or 1, MOST_ASKED)
+        pages = [requests.AskAbout(words[at : at + MOST_ASKED], 0.0 if at else hold_s) for at in starts]
+        views = [await self._one(page, ClusterView) for page in pages]
         return replace(views[-1], jobs=tuple({job.id: job for view in views for job in view.jobs}.values()))
 
-    async def view_with(self, jobs: Set[JobId]) -> ClusterView:
-        """Return a view that has these jobs, if anybody knows them.  It may lack all others."""
-        ours = await self.about(*jobs)
+    async def view_with(self, jobs: Set[JobId], hold_s: float = 0.0) -> ClusterView:
+        """Return a view that has these jobs, if anybody knows them.  It may lack all others.
+
+        With `hold_s`, of 2 at most, the engine first waits that long for all of them to end.
+        """
+        ours = await self._about(tuple(jobs), hold_s)
         if not jobs - {job.id for job in ours.jobs}:
             return ours
         view = await self.snapshot()

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
 from collections import defaultdict, deque
-from collections.abc import Container, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from collections.abc import Container, Iterable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from itertools import chain, count
 from pathlib import Path
 from random import Random
@@ -211,6 +212,16 @@ class Jobs(JobContext):
 
     def _is_listed(self, job: HomeJob) -> bool:
         return job.listed and not (job.meta.task_of and (job.ended.is_set() or job.id in self.series))
+
+    async def until_ended(self, awaited: Iterable[JobId], seconds: float) -> None:
+        """Return when all these jobs and lists have ended or are not known here, but after `seconds` at the latest."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                for job in awaited:
+                    while job not in self.homes and (entry := self.queued.get(job)) is not None and not entry.ended:
+                        await self.context.news.wait()
+                    if home := self.homes.get(job):
+                        await home.ended.wait()
 
     def views_of(self, *words: str) -> list[JobView]:
         """Return the jobs and lists of this home that have one of these ids or names."""

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sequence, Set
 
 from omcore.common import build, stored
 from omcore.common.file_server import Stalled, bounded
@@ -69,10 +69,13 @@ class Overview:
     def handlers(self) -> Handlers:
         return Handlers(nodes={messages.AskJobs: self._answer})
 
+    def sight_of(self, asker: NodeId) -> Sight:
+        """Return what another node may see of this home's jobs."""
+        works = self._context.role(asker) is Role.WORK and self._context.config.share == "work"
+        return self._jobs.permissions.sight(None) if works else FIGURES
+
     def _answer(self, asker: NodeId, _: messages.AskJobs) -> messages.Jobs:
-        context = self._context
-        works = context.role(asker) is Role.WORK and context.config.share == "work"
-        sight = self._jobs.permissions.sight(None) if works else FIGURES
+        context, sight = self._context, self.sight_of(asker)
         return messages.Jobs(
             sight.jobs(self._jobs.views_for_peers()),
             tuple(self._figures_for(asker, sight, one) for one in self._preflight.figures()),
@@ -134,6 +137,13 @@ class Overview:
                 if move.total_s is not None or age < MOVES_SILENT_S
             )
         return tuple(sorted(moves, key=lambda move: move.started_age_s))
+
+    def homes_of(self, jobs: Set[JobId]) -> set[NodeId]:
+        """Return the nodes that may be home to these jobs: those that have listed them, or else all."""
+        listed = {node: jobs & {view.id for view in answer.homes} for node, answer in self._remote_jobs.items()}
+        if jobs - set().union(*listed.values()):
+            return set(self._context.others())
+        return {node for node, found in listed.items() if found}
 
     def job_names(self) -> dict[JobId, str]:
         """Return the names of all homes' jobs.  Unlike `jobs`, this does not have the local jobs inspected."""

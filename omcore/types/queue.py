@@ -14,6 +14,8 @@ MOST_RETRIES = 100
 MOST_AT_ONCE = 200  # tasks of a list in the foreground
 MOST_RESULT_WORDS = 32  # in one question, so that the answer fits in a message
 MOST_ASKED = 200  # jobs in one `AskAbout`
+Hold = Annotated[float, msgspec.Meta(ge=0, le=2)]
+"""For how many seconds an engine keeps its answer back, unless all jobs in question have ended."""
 MOST_CORES = 1 << 16
 LONGEST_COMMAND = (128 << 10) - 1
 """In bytes: the kernel's limit for one argument."""

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import signal
 import sys
+import time
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Callable
 from typing import BinaryIO
@@ -243,7 +244,7 @@ async def _polled(
     client: Client, job: JobId, follow: bool, last_bytes: int, files: log_files.Files | None = None
 ) -> AsyncIterator[requests.Output]:
     """Yield the output of a job of any home."""
-    offsets = [0, 0, 0]
+    offsets, has_ended = [0, 0, 0], False
     while True:
         piece = await client.output(job, (offsets[0], offsets[1], offsets[2]), last_bytes or ALL_BYTES)
         last_bytes = 0  # a running job's end moves on
@@ -256,7 +257,11 @@ async def _polled(
                 if files:
                     files.note(piece)
                 return
-            await asyncio.sleep(POLL_S)
+            until, had_ended = time.monotonic() + POLL_S, has_ended
+            view = await client.view_with({job}, POLL_S)
+            has_ended = any(one.id == job and one.state is JobState.ENDED for one in view.jobs)
+            if had_ended or not has_ended:
+                await asyncio.sleep(until - time.monotonic())
 
 
 def _why_empty(job: JobView) -> str:

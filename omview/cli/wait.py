@@ -6,13 +6,13 @@ import asyncio
 import contextlib
 import os
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable
+from collections.abc import AsyncIterator, Container, Iterable
 
 import click
 
 from omcore import client as engine
 from omcore.client import Client, Elsewhere
-from omcore.client.waiting import has_ended, watch
+from omcore.client.waiting import Look, has_ended, watch
 from omcore.common.engine_socket import inside_job
 from omcore.common.text import clean
 from omcore.errors import EngineUnreachable, UsageError
@@ -96,13 +96,8 @@ def _follow(found: dict[JobId, JobView], with_workflows: bool = False) -> None:
     async def show() -> None:
         nonlocal heard
         async with _looking() as look:
-
-            async def with_rows(jobs: set[JobId]) -> ClusterView:
-                view = await look(jobs)
-                return replace(view, jobs=(*view.jobs, *(one.row for one in workflows(view.jobs).values())))
-
             unended = [job for job, view in found.items() if not has_ended(view)]
-            async for now in watch(with_rows if with_workflows else look, unended):
+            async for now in watch(_with_rows(look) if with_workflows else look, unended):
                 heard = time.monotonic()
                 found.update(now)
                 _tell_obstacles(now.values(), told)
@@ -115,11 +110,27 @@ def _follow(found: dict[JobId, JobView], with_workflows: bool = False) -> None:
     return asyncio.run(show())
 
 
+def _with_rows(look: Look) -> Look:
+    """Add the rows of workflows to each view.  No engine knows such a row, so it waits for the jobs behind it."""
+    members: dict[JobId, set[JobId]] = {}
+
+    async def with_rows(jobs: set[JobId], hold_s: float) -> ClusterView:
+        if hold_s and (awaited := {one for job in jobs for one in members.get(job, {job})}):
+            await look(awaited, hold_s)
+        view = await look(jobs, 0.0)
+        flows = workflows(view.jobs)
+        members.update((row, {one.id for one in flow.members if not has_ended(one)}) for row, flow in flows.items())
+        return replace(view, jobs=(*view.jobs, *(flow.row for flow in flows.values())))
+
+    return with_rows
+
+
 @contextlib.asynccontextmanager
-async def _looking() -> AsyncIterator[Callable[[set[JobId]], Awaitable[ClusterView]]]:
+async def _looking() -> AsyncIterator[Look]:
     """Yield what looks at jobs.  Inside a job it connects for each look, since an open connection prevents a move."""
 
-    async def briefly(jobs: set[JobId]) -> ClusterView:
+    async def briefly(jobs: set[JobId], hold_s: float) -> ClusterView:
+        await asyncio.sleep(hold_s)
         async with await engine.connect() as client:
             return await client.view_with(jobs)
 

@@ -5,13 +5,18 @@ import os
 
 import pytest
 
+from omcore.jobs.registry import Jobs
 from omcore.jobs.runner import streams
 from omcore.keys.guard import MessageVerdict
+from omcore.monitor import named_jobs
 from omcore.protocol import frames, messages, requests
 from omcore.protocol.input_window import InputWindow
 from omcore.protocol.messages import Rate
+from omcore.scheduling.queue.dependencies import Dependencies
+from omcore.types import replace
 from omview.terminal.input_feed import read_piece
-from tests.support.engines.kit import WAIT_S, attached, heard, pair, spec
+from tests.support.engines.kit import WAIT_S, attached, heard, pair, spec, until
+from tests.support.queuekit import GATE, batch, batch_rows, submit, wait
 
 pytestmark = pytest.mark.io
 NEVER_S = 3600.0
@@ -81,3 +86,54 @@ def test_a_busy_pipe_is_read_in_large_pieces(monkeypatch):
     os.close(reader)
     os.close(writer)
     assert 2 * frames.MAX_DATA < size <= frames.BULK
+
+
+@pytest.fixture
+def holds(monkeypatch):
+    """The jobs for which questions are held.  None of those is answered before their end."""
+    found, until_ended = [], Jobs.until_ended
+
+    async def for_ever(jobs, awaited, seconds):
+        if held := [job for job in awaited if job in jobs.homes or job in jobs.queued]:
+            found.append(held)
+        await until_ended(jobs, held, NEVER_S)
+
+    monkeypatch.setattr(Jobs, "until_ended", for_ever)
+    monkeypatch.setattr(named_jobs, "ANSWER_S", NEVER_S)
+    return found
+
+
+@pytest.mark.parametrize("is_list", [False, True])
+@pytest.mark.parametrize("at_home", [False, True])
+async def test_one_held_question_tells_of_an_end(ash, birch, work, holds, is_list, at_home):
+    await pair(ash, birch)
+    if is_list:
+        job = await submit(ash, work, [GATE, GATE])
+    else:
+        job = (await ash.client.start(replace(spec("sh", "-c", GATE, detach=True), cwd=str(work)))).job
+
+    async def looks():
+        return [found[job].status async for found in (ash if at_home else birch).client.watch(job)]
+
+    async with asyncio.timeout(WAIT_S):
+        waiting = asyncio.create_task(looks())
+        await until(lambda: holds)
+        (work / "go").touch()
+        assert (await waiting, holds) == ([None, 0], [[job]])
+
+
+async def test_a_question_about_an_array_is_held_until_its_end(ash, work, holds):
+    number = (await batch(ash, work, GATE, indexes=(1, 2))).number
+    async with asyncio.timeout(WAIT_S):
+        asking = asyncio.create_task(batch_rows(ash, numbers=(number,), hold_s=1.0))
+        await until(lambda: holds)
+        (work / "go").touch()
+        assert [row.state for row in await asking] == ["done", "done"]
+
+
+async def test_what_comes_after_a_job_waits_for_no_tick(ash, work, monkeypatch):
+    monkeypatch.setattr(Dependencies, "tick", lambda _: None)
+    first = (await ash.client.start(replace(spec("sh", "-c", GATE, detach=True), cwd=str(work)))).job
+    second = await submit(ash, work, ["true"], after=(first,))
+    (work / "go").touch()
+    assert (await wait(ash, second)).status == 0

@@ -117,6 +117,8 @@ def no_nan() -> None:
         requests.TaskOutput,
         requests.TaskRead,
         requests.TaskRuns,
+        requests.AskAbout,
+        messages.AwaitEnds,
     ):
         fields, numbers = inspect.type_info(kind).fields, (inspect.IntType, inspect.FloatType, inspect.TupleType)
         counts = {field.name: bounded(field.type) for field in fields if isinstance(field.type, numbers)}

@@ -466,6 +466,7 @@ class JobManager:
 
     def ended(self, job: JobId) -> None:
         self.home_files.ended(job)
+        self.queue.job_ended(job)
         if job in self.homes:
             self.networks.ended(self.homes[job])
             if self.homes[job].meta.part_of:

@@ -58,6 +58,7 @@ class Rate(Enum):
     TALK = (200.0, 50.0)
     ORDER = (20.0, 10.0)
     LIST = (4.0, 2.0)
+    READ = (1000.0, 1000.0)  # cheap questions that one command repeats: pages, pieces of output, waits
     JOB = (4000.0, 2000.0)  # between the two ends of a job, whose windows bound it more closely
 
 
@@ -83,7 +84,7 @@ class Gossip:
 
 GOSSIP_KIND = 0
 ALL, WORK = Who.ALL, Who.WORK
-TALK, ORDER, LIST, JOB = Rate.TALK, Rate.ORDER, Rate.LIST, Rate.JOB
+TALK, ORDER, LIST, READ, JOB = Rate.TALK, Rate.ORDER, Rate.LIST, Rate.READ, Rate.JOB
 
 TABLE = (
     MessageRow(GOSSIP_KIND, Gossip, ALL, TALK),
@@ -141,6 +142,7 @@ TABLE = (
     MessageRow(128, MoveResult, WORK, TALK),
     # jobs
     MessageRow(5, jobs.AskJobs, ALL, TALK),
+    MessageRow(241, jobs.AwaitEnds, ALL, READ),
     MessageRow(158, jobs.Stays, WORK, JOB),  # accepted from the job's runner only
     MessageRow(6, jobs.Jobs, ALL, TALK),
     MessageRow(13, jobs.Forward, WORK, ORDER, begins=True),

@@ -10,10 +10,18 @@ from omcore.protocol.messages.terminal import Causes
 from omcore.types import Actor, HomeDoor, JobId, JobView, Movable, MoveView, RunSpec
 from omcore.types.balance import FileUse
 from omcore.types.jobs import Staying
+from omcore.types.queue import MOST_ASKED, Hold
 
 
 class AskJobs(msgspec.Struct, frozen=True):
     """Asks a node for the jobs whose home it is, their moves, and the jobs that run on it."""
+
+
+class AwaitEnds(msgspec.Struct, frozen=True):
+    """Asks a home for those of these jobs and lists that it has, as soon as all have ended.  Answered by `Jobs`."""
+
+    jobs: Annotated[tuple[JobId, ...], msgspec.Meta(max_length=MOST_ASKED)]
+    hold_s: Hold
 
 
 class Figures(msgspec.Struct, frozen=True):

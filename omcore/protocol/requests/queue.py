@@ -16,6 +16,7 @@ from omcore.types.queue import (
     MOST_RETRIES,
     Count,
     GpuType,
+    Hold,
     NewRequest,
     SignalNumber,
     Whom,
@@ -200,6 +201,7 @@ class AskBatches(msgspec.Struct, frozen=True):
     since: float = 0.0  # leaves out the jobs that had ended by then, in seconds since 1970
     indexes: Annotated[tuple[Index, ...], msgspec.Meta(max_length=10_000)] = ()  # only these tasks of arrays; (): all
     details: bool = False
+    hold_s: Hold = 0.0  # for the jobs with these `numbers`
 
 
 class Batches(msgspec.Struct, frozen=True):
@@ -223,9 +225,13 @@ class SteerBatch(msgspec.Struct, frozen=True):
 
 
 class AskAbout(msgspec.Struct, frozen=True):
-    """Send one `ClusterView` that has, of all jobs, only those of this home with these names or whole ids."""
+    """Send one `ClusterView` that has, of all jobs, only those of this home with these names or whole ids.
+
+    With `hold_s`, the words are ids, and their jobs may have any home.
+    """
 
     words: Annotated[tuple[str, ...], msgspec.Meta(max_length=MOST_ASKED)]
+    hold_s: Hold = 0.0
 
 
 class AskWaiting(msgspec.Struct, frozen=True):

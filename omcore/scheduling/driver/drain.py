@@ -140,9 +140,10 @@ class Draining:
         view = await self._ask(key, message.what, message.deadline_s, message.accept)
         yield view
         while view.running and message.what != "plan":
-            await asyncio.sleep(LOOK_S)
-            view = await self._ask(key, "look", 0.0)
-            yield view
+            until = context.now() + LOOK_S
+            yield (view := await self._ask(key, "look", LOOK_S))
+            if view.running:
+                await asyncio.sleep(until - context.now())
 
     async def _ask(self, key: NodeId, what: str, deadline_s: float, accept: Accepted = ()) -> DrainView:
         context = self._context
@@ -159,10 +160,15 @@ class Draining:
         return messages.Drained(replace(view, rows=view.rows[:MOST_ROWS]))
 
     async def do(self, what: str, deadline_s: float, accept: Accepted = ()) -> DrainView:
-        """Start `what`, one of `OPERATIONS`, and return its status.  "plan" previews a drain; "look" only reports."""
+        """Start `what`, one of `OPERATIONS`, and return its status.  "plan" previews a drain.
+
+        "look" only reports, after waiting up to `deadline_s` for the operation to end.
+        """
         if not 0 <= deadline_s <= LONGEST_S:
             raise UsageError("A deadline is at most seven days away.")
         if what == "look":
+            if deadline_s and self._task is not None:
+                await asyncio.wait({self._task}, timeout=min(deadline_s, LOOK_S))
             return self.view()
         if what == "plan":
             going = self._plan.leaving("drain", accept)

@@ -50,6 +50,9 @@ class Batches:
         if not self._store.exists:
             return
         uid = self._shared.starter.owner(caller.actor).uid
+        if asked.hold_s:
+            awaited = await batch_store.entries_of(self._store, uid, asked.numbers)
+            await self._jobs.until_ended(awaited.values(), asked.hold_s)
         singled_out: defaultdict[int, list[int]] = defaultdict(list)
         for array, index in (await batch_store.indexes_of(self._store, uid, asked.numbers)).values():
             singled_out[array].append(index)

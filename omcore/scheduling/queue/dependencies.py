@@ -67,8 +67,12 @@ class Dependencies:
                 self._awaiting[job].add(entry)
             self._look_at(entry.settings.awaited)
 
+    def ended(self, job: JobId) -> None:
+        """Take note that a job of this home has ended."""
+        self._look_at([job])
+
     def tick(self) -> None:
-        """Look for awaited jobs that have ended; called once a second."""
+        """Look for awaited jobs whose checkpoints have delayed their end; called once a second."""
         if self._awaiting:
             self._look_at([job for job, home in self._jobs.homes.items() if home.ended.is_set()])
 

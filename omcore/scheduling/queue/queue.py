@@ -400,6 +400,10 @@ class Queue:
                     "Your lists have used up their quota in this engine.", "Try again when one of them has ended."
                 )
 
+    def job_ended(self, job: JobId) -> None:
+        """Release what waits for a job of this home."""
+        self._dependencies.ended(job)
+
     def tick(self, now: float) -> None:
         """Requeue displaced jobs and delete old finished entries; called once a second."""
         self.displaced.tick()

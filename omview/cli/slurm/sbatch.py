@@ -7,6 +7,7 @@ import resource
 import sys
 import time
 
+from omcore.common.engine_socket import inside_job
 from omcore.errors import UsageError
 from omview.cli.slurm import (
     batch_jobs,
@@ -108,10 +109,19 @@ def _submit(request: dict[str, object]) -> int:
 def _wait(number: int) -> int:
     """Return the highest exit code of the job's tasks, and at least 1 unless all have succeeded."""
     pause_s = _POLL_S / 8
-    while batch_jobs.find({number: None}, [], unended=True):
-        time.sleep(pause_s)
+    while _is_unended(number, pause_s):
         pause_s = min(2 * pause_s, _POLL_S)
     ended = batch_jobs.find({number: None}, [])
     if job := next((job for job in ended if job.reason == batch_jobs.NOT_STARTED), None):
         print(f"sbatch: job {job.id} could not start. The reason: omview tasks {job.own_id}", file=sys.stderr)
     return max((max(job.status, int(job.state != "COMPLETED")) for job in ended), default=1)
+
+
+def _is_unended(number: int, pause_s: float) -> bool:
+    """Return False as soon as the job has ended, or True after the pause."""
+    until = time.monotonic() + pause_s
+    hold_s = 0.0 if inside_job() else pause_s  # an open connection would keep the calling job from moving
+    asked = {"numbers": [number], "unended": True, "hold_s": hold_s}
+    if is_unended := any(page["rows"] for page in engine.ask("AskBatches", asked)):
+        time.sleep(max(0.0, until - time.monotonic()))
+    return is_unended

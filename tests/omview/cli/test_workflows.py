@@ -35,7 +35,7 @@ def test_kill_signals_the_unfinished_steps_and_says_that_the_program_runs_on(flo
 
 
 def test_wait_follows_a_workflow_to_its_end(flow, omview):
-    async def later(_):
+    async def later(*_):
         return replace(flow.view, jobs=ENDED)
 
     flow.view_with = later
