@@ -1,4 +1,4 @@
-"""The deputy that replaces an adopted program: its code, and its settings for `omcore/moves/parts/adopted.c`.
+"""The deputy that replaces an adopted program: its code, and its settings for `omcore/host/injected/adopted.c`.
 
 It runs from a file in memory, so its owner needs no access to omview's files.  That file is named after the job.
 """
@@ -9,6 +9,7 @@ import os
 from pathlib import Path
 
 from omcore.adoption import pod_image
+from omcore.host import injected
 from omcore.host.linux import procfs
 from omcore.preflight.inventory import DEPUTY
 from omcore.preflight.surroundings import Surroundings
@@ -16,11 +17,6 @@ from omcore.shim.protocol import DeputyProgram
 
 _MOST_COMMAND_BYTES = 16 << 10
 _FILE = f"/memfd:{DEPUTY} "
-
-
-def code() -> bytes:
-    """Return the deputy's executable for this machine; raises OSError."""
-    return (Path(__file__).parents[1] / "moves" / "parts" / f"deputy-{os.uname().machine}").read_bytes()
 
 
 def program(surroundings: Surroundings, job: str, engine: Path) -> DeputyProgram:
@@ -40,7 +36,7 @@ def program(surroundings: Surroundings, job: str, engine: Path) -> DeputyProgram
     command = procfs.read(surroundings.pid, "cmdline")[:_MOST_COMMAND_BYTES]
     return DeputyProgram(
         name=f"{DEPUTY} {job}".encode(),
-        code=code(),
+        code=injected.deputy(),
         words=command.removesuffix(b"\0").split(b"\0"),
         environment=[os.fsencode(f"{name}={value}") for name, value in settings.items()],
         keeps=[[pipe.fd, *pipe.holder] for pipe in pipes],

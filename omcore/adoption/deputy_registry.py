@@ -198,7 +198,7 @@ class DeputyRegistry:
 
 
 def _witness_runs(deputy: int) -> bool:
-    """Return whether a stopped deputy's process group goes on: see `moves/parts/witness.c`."""
+    """Return whether a stopped deputy's process group goes on: see `host/injected/witness.c`."""
     return any((child := stat(pid)) is not None and child.state in "RS" for pid in procfs.children(deputy))
 
 

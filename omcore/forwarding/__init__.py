@@ -1,6 +1,6 @@
 """Forwards a worker's calls on resources shared with its job to its deputy, which executes them.  Nothing is copied.
 
-    worker -> FUSE -> its `server.py` -> both engines (`moves/parts/call_lines.py`) -> deputy (`moves/parts/calls.c`)
+    worker -> FUSE -> its `server.py` -> both engines (`moves/parts/call_lines.py`) -> deputy (`host/injected/calls.c`)
 
 Pipes become files of the server (`pipes.py`), calls on POSIX semaphores are sent to it (`semaphores.py`), and /tmp,
 /var/tmp and /dev/shm are mounts that show the job's (`fuse_names.py`, `fuse_files.py`).  A call returns when it has

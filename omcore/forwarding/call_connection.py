@@ -1,7 +1,7 @@
 """The server's connection to the deputy.  Each call is executed once, however often the connection breaks.
 
 A call has a numbered *slot* until it is answered.  On a new connection all open calls are sent again, and the deputy
-(`moves/parts/calls.c`) repeats the answers that it has kept.
+(`host/injected/calls.c`) repeats the answers that it has kept.
 
 A deputy has few slots, and any number of threads may wait, perhaps for one whose call has no slot yet.  So calls that
 block get only some slots, and take turns if those are too few: the deputy interrupts the one that has waited longest,
@@ -41,7 +41,7 @@ _OWN_CALLS = {
     "usage": 1005,
     "outlive": 1006,
 }
-"""Calls that the deputy answers without the kernel; as in `moves/parts/calls.c`."""
+"""Calls that the deputy answers without the kernel; as in `host/injected/calls.c`."""
 _KERNEL_NAMES = {
     "pread": "pread64",
     "pwrite": "pwrite64",

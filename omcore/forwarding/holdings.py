@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Iterator
 
 FIRST_KEPT, MOST_KEPT = 16, 256
-"""The first number and maximum count of a deputy's initial descriptors; must match `moves/parts/calls.c`."""
+"""The first number and maximum count of a deputy's initial descriptors; must match `host/injected/calls.c`."""
 SERVER, MACHINE = "omview-server", "x86_64"
 _PAGE = 4096
 _IN_LIVE = tuple(f"{place}/" for place in LIVE)

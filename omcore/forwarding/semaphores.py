@@ -1,4 +1,4 @@
-"""Redirects a worker's POSIX semaphore calls to its server, through the wrappers in `moves/parts/wrappers.c`.
+"""Redirects a worker's POSIX semaphore calls to its server, through the wrappers in `host/injected/wrappers.c`.
 
 Only pointers change: those that the loader has bound, and the values in libc's table of symbols for later lookups.
 """

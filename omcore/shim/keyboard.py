@@ -1,4 +1,4 @@
-"""Joins an adopted job's terminal with the one that its deputy has; `omcore/moves/parts/keyboard.c` is the other side.
+"""Joins an adopted job's terminal with the one that its deputy has; `host/injected/keyboard.c` is the other side.
 
 That terminal edits lines, echoes and sends signals.  So the deputy is told the mode of the job's terminal, and whether
 the job waits for input.  It answers with what was typed, which must not be edited or echoed a second time.

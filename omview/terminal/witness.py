@@ -1,4 +1,4 @@
-"""Tells a signal for `omview run` alone from one for its process group, as `omcore/moves/parts/witness.c` does.
+"""Tells a signal for `omview run` alone from one for its process group, as `omcore/host/injected/witness.c` does.
 
 Linux does not say which it was.  So a child in the same group waits with all signals blocked, and a signal that is
 pending there too was for the group.  A new child then takes its place.

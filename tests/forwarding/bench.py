@@ -21,7 +21,7 @@ from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.call_numbers import X86_64
 
 PATIENCE_S = 20.0
-_ASK, _ANSWER = struct.Struct("<QQ6qIIIiBB6x"), struct.Struct("<QqII")  # as in moves/parts/calls.c
+_ASK, _ANSWER = struct.Struct("<QQ6qIIIiBB6x"), struct.Struct("<QqII")  # as in host/injected/calls.c
 _CANCEL = 2
 
 

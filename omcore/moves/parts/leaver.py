@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
 import shutil
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -28,6 +27,7 @@ from omcore.common.stored import replace_file
 from omcore.errors import IN_A_MOMENT, NEEDS_CRIU, TRANSIENT, CheckpointFailed, NotMovable, PodError
 from omcore.handoff.records import FIRST, CopyState, Record
 from omcore.handoff.source_restart import part_record
+from omcore.host import injected
 from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.frozen_check import Frozen, lasting, losses_of
@@ -140,7 +140,7 @@ class Leaver:
         digits = "".join(map(str, surroundings.tty_fds)), "".join(map(str, surroundings.pipe_fds))
         witness = "+witness" if surroundings.has_children else ""
         words = [self._job, *digits, ("shared" if shares_input(surroundings) else "own") + witness]
-        return Path(__file__).with_name(f"deputy-{os.uname().machine}").read_bytes(), words
+        return injected.deputy(), words
 
     async def keep(self) -> None:
         """Have the process held until its verdict, even if this engine dies; raises OmError."""

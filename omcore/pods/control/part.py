@@ -11,6 +11,7 @@ import msgspec
 
 from omcore.common import build
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, PodError
+from omcore.host import injected
 from omcore.host.criu import TO_PAGE_SERVER, Criu, dump_argv, explain, last_errors
 from omcore.host.linux import procfs
 from omcore.pods.control.pod import Pod, Scratch
@@ -22,7 +23,6 @@ from omcore.shim.safeguards import unconfirmed
 
 _REPLACE_S = 30.0
 _MOST_BUGS = 5
-_WRAPPERS = Path(__file__).parents[2] / "moves" / "parts" / "wrappers-x86_64"
 
 
 class Streams(msgspec.Struct, frozen=True):
@@ -151,7 +151,7 @@ class Departure:
             timeout=max(1, round(timeout)),
             first=first,
             scratch=(scratch or Scratch()).selection(),
-            wrappers=_WRAPPERS.read_bytes(),
+            wrappers=injected.wrappers(),
             patience=self._patience,
             tty=list(streams.tty),
             key=streams.key,

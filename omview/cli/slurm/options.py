@@ -1,6 +1,6 @@
 """Parses options as Slurm's commands do, and refuses by name those that omview lacks.  Pure.
 
-`getopt` and `argparse` would load `re` and `gettext`, which take half as long as Python's whole start.
+`getopt` and `argparse` would load `gettext` for each call, and tools call these commands often.
 """
 
 from __future__ import annotations

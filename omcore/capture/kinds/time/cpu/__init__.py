@@ -6,11 +6,10 @@ and end at an exec.
 
     cpu_clocks.py   the kind of state: what the source saves, and what the destination writes into the table
     counted.py      what the kernel of one node has counted
-    earlier_times.py        the table, and how the times of two nodes add up
+    earlier_times.py  the table, and how the times of two nodes add up
     in_process.py   reads and writes the table in a process
     ancestors.py    gives the processes above a deputy the time of its part
     sites.py        recognises the instructions of glibc that may be patched
-    patch.py        puts the code into a process; `compare/clock_patch.py` checks that
-    clocks.c        the code
+    patch.py        puts the code, `host/injected/clocks.c`, into a process; `compare/clock_patch.py` checks that
     readers.py      tells preflight which programs would lose their clocks
 """

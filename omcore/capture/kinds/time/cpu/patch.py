@@ -1,4 +1,4 @@
-"""Puts `clocks.c` into a stopped process, and leads its C library there.
+"""Puts `host/injected/clocks.c` into a stopped process, and leads its C library there.
 
 clock_gettime() is redirected by the loader's pointer to the vDSO, and the other calls by jumps (`sites.py`).  Each of
 these writes is valid alone, so a failure between two leaves a working process.
@@ -18,6 +18,7 @@ from omcore.capture.kinds.time.cpu import earlier_times, sites
 from omcore.capture.tracing import holding, stops
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS
 from omcore.capture.vdso import Vdso
+from omcore.host import injected
 from omcore.host.linux import procfs, ptrace, syscalls
 
 PAGE = 4096
@@ -27,8 +28,7 @@ _READ_WRITE, _READ_EXECUTE, _NO_REPLACE = 3, 5, 0x100000
 _MOST_DATA, _MOST_STEPS, _AT_BASE = 16 << 20, 100, 7
 _X86 = ptrace.MACHINES["x86_64"]
 _GENERAL_REGISTERS = 15
-with open(os.path.join(os.path.dirname(__file__), "clocks-x86_64"), "rb") as _file:
-    _CODE = _file.read()
+_CODE = injected.clocks()  # at import, since a pod may not see omview's files
 
 Symbols = dict[tuple[str, int], list[tuple[str, int]]]
 """The offsets of `sites.FUNCTIONS` in the C libraries that have been read, by device and inode."""

@@ -29,7 +29,7 @@ part waits for.  The deputy of a worker has a sixth word, the descriptors on whi
 #include <linux/wait.h>
 #include <stdint.h>
 
-#include "../../host/linux/bare.h"
+#include "bare.h"
 
 enum { AF_UNIX = 1, SOCK_STREAM = 1 }; /* the kernel's headers do not export these */
 
