@@ -101,9 +101,10 @@ bench-spread: venv apt criu
 bench-checkpoint: venv apt criu
 	@$(BIN)/python -m tools.bench checkpoint $(PARTS)
 
-# What the queue costs, beside GNU parallel, task-spooler and Slurm: PARTS="single waiting mixed owner trivial long"
+# What the queue costs, beside GNU parallel, HyperQueue and Slurm: PARTS="single waiting mixed owner trivial long wide"
 bench-queue: venv apt criu
-	@bash tools/setup/apt.sh parallel tsp=task-spooler $(SLURM)
+	@bash tools/setup/apt.sh parallel $(SLURM)
+	@[ -d build/hyperqueue ] || $(BIN)/uv pip install -q --python $(BIN)/python --target build/hyperqueue hyperqueue
 	@$(BIN)/python -m tools.bench queue $(PARTS)
 
 # What one user can do to another, and what jobs leave in an engine (root): PARTS="abuse short sleeping"

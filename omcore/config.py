@@ -114,8 +114,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Maximum processes and threads per guest. With a limit, an engine that cannot create cgroups takes no guests."""
     guest_memory: Limit = 0
     """Maximum memory per guest; a guest that exceeds it is killed. This also needs cgroups."""
-    max_guests: Count = 64
-    """Maximum number of guests at a time."""
+    max_guests: Count | Literal["auto"] = "auto"
+    """Maximum number of guests at a time. `auto` is two for each core, and at least 64."""
     guests: Users = ()
     """The users whose jobs are accepted from other nodes."""
     shutdown_s: Leave | Literal["auto"] = "auto"
@@ -203,7 +203,7 @@ ALLOWED = {
     "keys": 'a table of ids and keys, e.g. job.lock = "L"; F12 in the app lists the ids',
     "guest_tasks": "a whole number from 0 up; 0: no limit",
     "guest_memory": "a whole number of bytes from 0 up; 0: no limit",
-    "max_guests": "a whole number from 0 to 4096",
+    "max_guests": '"auto", or a whole number from 0 to 4096',
     "guests": 'a list of user names, e.g. ["ana", "ben"]; none named: jobs of all are taken',
     "shutdown_s": '"auto", or seconds from 0 (jobs end with the machine) to 3600',
     "net": '"host", "home" or "none"',

@@ -19,14 +19,18 @@ MOVES_IN = 6
 The last of ten jobs arrives no sooner with 10 than with 6.  `freeze_slots.py` limits how many are frozen.
 """
 MOVES_IN_ALL = 4 * MOVES_IN
+LEAST_GUESTS, GUESTS_PER_CORE = 64, 2
+"""The default limit.  One user of a system engine gets only a share of it, and must still be able to fill all cores."""
 MOST_RECORDS = 10_000
 JOB_DESCRIPTORS = 8  # that the engine holds for a job: journal, logs, pod, terminal
 
 
 def guests_most(context: Context) -> int:
     """Return the maximum number of guests: the node setting if present, otherwise the configured value."""
-    most = context.settings.guests_most
-    return most if most >= 0 else context.config.max_guests
+    if context.settings.guests_most >= 0:
+        return context.settings.guests_most
+    most = context.config.max_guests
+    return max(LEAST_GUESTS, int(GUESTS_PER_CORE * context.sample.cores)) if most == "auto" else most
 
 
 def refuse_guest(jobs: Jobs, job: JobId, user: str) -> None:

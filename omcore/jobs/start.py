@@ -80,7 +80,7 @@ LIFE_COST = 10.0
 COMMAND_CHARS = 2048
 """Length limit of the displayed command line, which is sent with every job listing."""
 MAX_LAUNCH_BYTES = MAX_PEER_BYTES - 4096
-_LONGEST_PATH = 4096
+LONGEST_PATH = 4096
 
 
 class Granted(NamedTuple):
@@ -90,7 +90,7 @@ class Granted(NamedTuple):
     node: NodeId
     wishes: JobWishes
     entry: JobId = JobId("")  # the queued list or job that starts it
-    values: tuple[tuple[str, int], ...] = ()  # of placeholders, where the queue knows better
+    values: tuple[tuple[str, object], ...] = ()  # of placeholders, where the queue knows better
     boot: bytes = b""  # of the node, if it has reserved nothing: see `Launch`
 
 
@@ -263,8 +263,8 @@ class JobStarter:
             trapped=bool(spec.remains_since_ns),
             limits=spec.limits if account else (),
             clock=RunTime(spec.time, since=time.time()) if spec.time else None,
-            output=spec.output.out[:_LONGEST_PATH] if spec.output else "",
-            errors=spec.output.err[:_LONGEST_PATH] if spec.output else "",
+            output=spec.output.out[:LONGEST_PATH] if spec.output else "",
+            errors=spec.output.err[:LONGEST_PATH] if spec.output else "",
             input=InputMark(closed=spec.detach and not spec.tty) if spec.checkpoints and 0 not in spec.tty else None,
         )
         meta = self._jobs.components.leases.with_lease(meta, runner)

@@ -75,7 +75,7 @@ K_WANTED = 25  # WANTED: a part waits for input that it shares with its job
 K_HISTORY = 26  # the text of `omcore.host.processor.past_processors`, when a wait for an instruction begins or ends
 K_IN_CLOSED = 27  # no payload: nobody reads the input any more
 K_FAMILY = 28  # packed list: the fields of the message `Family`
-K_TASK_DONE = 40  # packed {"task", "out", "err"}: see `omcore/shim/lifecycle/series.py`
+K_TASK_DONE = 40  # packed {"task", "status", "out", "err", "use"}: see `omcore/shim/lifecycle/series.py`
 K_BUG = 41  # the text of a traceback
 K_AWAITED = 42  # text: the programs in the background for which a task waits after its shell has ended
 K_UNPROTECTED = 45  # text: which of the job's changes to files a restart could not undo
@@ -83,8 +83,10 @@ K_OUTPUT_WAITS = 43  # one byte: whether the job, or its end, waits until the ho
 
 SERIES_S = 3.0
 """For so long after its start, a pod may take further tasks of its list."""
-MAX_TASK_OUTPUT = 32 << 10
+MAX_TASK_OUTPUT = 128 << 10
 """The most output that is sent with a task's result."""
+MOST_TASK_STATUS = 127
+"""A higher exit status may stand for a signal, whose cause only the end of a job can tell."""
 
 IMAGES_FD = 20
 """Descriptor of the images directory in criu."""

@@ -12,6 +12,8 @@ from omcore.host.linux.kernel import rseq
 from omcore.protocol.frames import IMAGES_FD, JOB_FDS, TTY_FD
 from omcore.shim.inherited import first_process
 from omcore.shim.namespaces import Hardening
+from omcore.shim.starting import vfork
+from omcore.shim.starting.steps import OPTIONAL, Step, Steps, likely_path, paths_of
 from omcore.shim.stdio import Relay
 
 TYPE_CHECKING = False
@@ -28,11 +30,11 @@ CRIU_ENVIRONMENT = {
 }
 _SIGPIPE, _SIGSTOP, _SIGXFSZ = 13, 19, 25
 _TRACE_EXEC = 0x10
-_ENOENT, _ENOEXEC, _EACCES, _EINVAL = 2, 8, 13, 22
+_ENOEXEC, _EINVAL = 8, 22
 
 
 def prepared(run: dict[str, Any]) -> dict[str, Any]:
-    """Return an engine's description of a job as `start_job` takes it.  After the fork, this work would cost more."""
+    """Return an engine's description of a job as `Starter` takes it.  After the fork, this work would cost more."""
     environment = dict(os.fsencode(item).partition(b"=")[::2] for item in run["env"])
     environment.pop(b"", None)  # os.execve() refuses a variable without a name
     if not rseq.can_be_saved():
@@ -48,32 +50,40 @@ def without_line(run: dict[str, Any]) -> dict[str, Any]:
     return run | {"command": command, "env": environment}
 
 
-def start_job(
-    run: dict[str, Any], relay: Relay, hardening: Hardening, stopped: bool = False
-) -> tuple[int, int, str, str]:
-    """Fork and exec the root; returns (pid, 0, "", "") or (0, errno, step, subject) with nothing left behind.
+class Starter:
+    """Starts the job of a pod, or its tasks one after the other.  `run` describes the first."""
 
-    With `stopped`, the program is stopped by SIGSTOP before its first instruction.
-    """
-    descriptors = run["descriptors"]
-    for one in descriptors:
-        if one["kind"] in ("in", "out") and one["number"] not in relay.redirections.named.fds:
-            relay.channels.add(one["number"], one["kind"])
+    def __init__(self, run: dict[str, Any], hardening: Hardening) -> None:
+        self._steps = Steps(run, hardening)
+        # A child of a vfork has the shim's peak of memory as its own.  Only tasks gain enough to accept that.
+        self._vfork = vfork.Vfork() if vfork.IS_POSSIBLE and (run["batch"] or run["task"]) else None
+
+    def start(self, run: dict[str, Any], relay: Relay, stopped: bool = False) -> tuple[int, int, str, str]:
+        """Start the root; returns (pid, 0, "", "") or (0, errno, step, subject) with no process left behind.
+
+        With `stopped`, the program is stopped by SIGSTOP before its first instruction.
+        """
+        for one in run["descriptors"]:
+            if one["kind"] in ("in", "out") and one["number"] not in relay.redirections.named.fds:
+                relay.channels.add(one["number"], one["kind"])
+        try:
+            first_process.write_script(run["descriptors"])
+        except OSError as error:
+            return 0, error.errno or 0, "script", str(error.filename or "")
+        steps = self._steps.of(run, relay)
+        if self._vfork and not stopped:
+            words, variables = [*map(os.fsencode, run["command"])], [*map(b"=".join, run["env"].items())]
+            if pid := self._vfork.start(steps, likely_path(run["command"][0], run), words, variables, run["blocked"]):
+                return pid, 0, "", ""
+        return _fork(run, steps, stopped)
+
+
+def _fork(run: dict[str, Any], steps: list[Step], stopped: bool) -> tuple[int, int, str, str]:
     ours, theirs = os.pipe2(os.O_CLOEXEC)
     pid = os.fork()
     if pid == 0:
         os.close(ours)
-        step = ["setup", ""]
-        try:
-            if stopped:
-                ptrace.trace_me()
-                os.kill(os.getpid(), _SIGSTOP)
-            theirs = first_process.apart(theirs, descriptors)
-            _become_job(run, relay, hardening, step, theirs)
-        except OSError as error:
-            os.write(theirs, f"{error.errno}\0{step[0]}\0{step[1]}".encode("utf-8", "surrogateescape"))
-        finally:
-            os._exit(127)
+        _become_job(run, steps, stopped, theirs)
     os.close(theirs)
     if stopped:
         _stop_after_exec(pid)
@@ -82,7 +92,7 @@ def start_job(
     if not problem:
         return pid, 0, "", ""
     os.waitpid(pid, 0)
-    number, step_name, subject = problem.decode("utf-8", "surrogateescape").split("\0")
+    number, step_name, subject = problem.decode("utf-8", "surrogateescape").split("\0", 2)
     return 0, int(number), step_name, subject
 
 
@@ -100,72 +110,32 @@ def _stop_after_exec(pid: int) -> None:
     ptrace.let_go(pid)
 
 
-def _become_job(run: dict[str, Any], relay: Relay, hardening: Hardening, step: list[str], report: int) -> None:
-    """Give this fork all that the job inherits, and execute it."""
-    os.setpgid(0, 0)
-    if relay.pty:
-        os.tcsetpgrp(relay.pty.slave, os.getpid())
-    for fd in (0, 1, 2):
-        os.dup2(relay.pty.slave if relay.pty and fd in relay.tty else relay.job_fds[fd], fd)
-    resource.setrlimit(resource.RLIMIT_CORE, hardening.core)
-    files = [limit for limit in run["limits"] if limit[0] == resource.RLIMIT_NOFILE]
-    _limits([limit for limit in run["limits"] if limit not in files], step)
-    first_process.take_settings(dict(run["settings"]))
-    step[:] = ["cwd", run["cwd"]]
-    os.chdir(run["cwd"])
-    os.umask(run["umask"])
-    syscalls.become_subreaper()
-    step[:] = ["setup", ""]
-    if hardening.userns:
-        syscalls.give_up_privileges()
-    own_input = (run.get("redirections") or {}).get("own_input")
-    if run["descriptors"] or own_input:
-        ends = {number: channel.job_end for number, channel in relay.channels.open.items()}
-        first_process.take_descriptors(run["descriptors"], ends | relay.redirections.named.fds, report)
-        first_process.take_files(run["descriptors"], step)
-    if own_input:
-        first_process.take_input(own_input, step)
-    _limits(files, step)  # only now: a descriptor may be above it
-    syscalls.reset_signals(run["ignored"], run["blocked"])
-    for name in run["programs"]:
-        step[:] = ["exec", name]
-        _require(name, run["env"])
-    step[:] = ["exec", run["command"][0]]
-    _exec(run["command"], run["env"])
-
-
-def _limits(limits: list[list[int]], step: list[str]) -> None:
-    for number, soft, hard in limits:
-        step[:] = ["limit", str(number)]
-        _limit(number, soft, hard)
-
-
-def _limit(number: int, soft: int, hard: int) -> None:
-    """Set a resource limit, capped at our own hard limit if that cannot be raised."""
+def _become_job(run: dict[str, Any], steps: list[Step], stopped: bool, report: int) -> None:
+    """Take the steps in this fork and execute the job, or write to `report` which step has failed."""
+    step = Step("setup", "")
     try:
-        resource.setrlimit(number, (soft, hard))
-    except (ValueError, OSError):
-        ceiling = resource.getrlimit(number)[1]
-        hard = hard if ceiling == resource.RLIM_INFINITY else ceiling
-        resource.setrlimit(number, (soft if 0 <= soft < hard else hard, hard))
-
-
-def _paths(name: str, environment: dict[bytes, bytes]) -> list[str]:
-    places = os.fsdecode(environment.get(b"PATH", os.defpath)).split(":")
-    return [name] if "/" in name else [os.path.join(place or ".", name) for place in places]
-
-
-def _require(name: str, environment: dict[bytes, bytes]) -> None:
-    """Raise OSError unless a shell would find this program, or has inherited a function of that name."""
-    paths = _paths(name, environment)
-    if b"BASH_FUNC_%s%%%%" % os.fsencode(name) not in environment and not any(os.access(one, os.X_OK) for one in paths):
-        raise OSError(_EACCES if any(map(os.path.exists, paths)) else _ENOENT, name)
+        if stopped:
+            ptrace.trace_me()
+            os.kill(os.getpid(), _SIGSTOP)
+        report = first_process.apart(report, run["descriptors"])
+        for step in steps:
+            if step.in_python:
+                step.in_python(report)
+            else:
+                syscalls.make_calls(step.calls, optional=step.name == OPTIONAL)
+        step = Step("exec", run["command"][0])
+        syscalls.block_signals(run["blocked"])
+        _exec(run["command"], run["env"])
+    except OSError as error:
+        os.write(report, f"{error.errno}\0{step.name}\0{step.subject}".encode("utf-8", "surrogateescape"))
+    finally:
+        os._exit(127)
 
 
 def _exec(command: list[str], environment: dict[bytes, bytes]) -> None:
     """Execute a command, searching the job's own PATH as a shell would; a script without #! is run by sh."""
     problem = FileNotFoundError(2, "not found")
-    for path in _paths(command[0], environment):
+    for path in paths_of(command[0], environment):
         try:
             os.execve(path, command, environment)
         except OSError as error:

@@ -30,8 +30,10 @@ class NextCall(Call):
 
     after: int
     task: int
-    command: Sequence[str]
+    command: Sequence[str]  # empty: that of the first task
     programs: Sequence[str]
+    variables: Sequence[str]  # "KEY=value", where they differ from the first task's
+    outputs: list[dict[str, Any]]  # these take the place of its descriptors of the kind "output"
 
 
 class AddressCall(Call):

@@ -73,7 +73,7 @@ async def test_short_lines_print_once_and_leave_no_list(ash: Engine, capfd: pyte
 async def test_a_short_line_is_not_printed_again_when_the_next_is_lost_on_its_way(
     ash: Engine, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    order_for, lost = series.order_for, []
+    order_for, lost = series.Series.order_for, []
 
     def lose_every_third(*arguments):
         if (order := order_for(*arguments)).task % 3:
@@ -81,7 +81,7 @@ async def test_a_short_line_is_not_printed_again_when_the_next_is_lost_on_its_wa
         lost.append(order)
         return NextTask(order.job, order.after)
 
-    monkeypatch.setattr(series, "order_for", lose_every_third)
+    monkeypatch.setattr(series.Series, "order_for", lose_every_third)
     await run(ash, each([f"echo {n}" for n in range(10)], at_once=1))
     assert lost
     assert capfd.readouterr().out.split() == [str(n) for n in range(10)]

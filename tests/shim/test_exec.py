@@ -12,8 +12,13 @@ from tests.shim.pod_kit import hardening, run_spec
 pytestmark = pytest.mark.usefixtures("space")
 
 
+def start(run, relay):
+    run = exec.prepared(run)
+    return exec.Starter(run, hardening()).start(run, relay)
+
+
 def test_a_job_gets_its_directory_and_streams(relay, tmp_path):
-    pid, *problem = exec.start_job(exec.prepared(run_spec("pwd", cwd=str(tmp_path))), relay, hardening())
+    pid, *problem = start(run_spec("pwd", cwd=str(tmp_path)), relay)
     assert problem == [0, "", ""]
     assert exit_code(pid) == 0
     assert os.read(relay.streams["out"].fd, 4096).decode() == f"{tmp_path.resolve()}\n"
@@ -28,7 +33,7 @@ def test_a_job_gets_its_directory_and_streams(relay, tmp_path):
     ],
 )
 def test_a_failed_start_names_its_step_and_leaves_no_process(space, relay, more, problem):
-    assert exec.start_job(exec.prepared(run_spec("true", **more)), relay, hardening()) == (0, *problem)
+    assert start(run_spec("true", **more), relay) == (0, *problem)
     assert space.pids() == []
 
 

@@ -1,29 +1,23 @@
-"""What the queue costs and gains, beside its rivals.  `python -m tools.bench queue [PART...]`.
-
-A task's CPU time is that of all processes that take part.  omview and GNU parallel both run it with bash.
-"""
+"""What the queue costs and gains, beside its rivals.  `python -m tools.bench queue [PART...]`."""
 
 from __future__ import annotations
 
 import json
 import math
-import os
-import shutil
 import subprocess
 import sys
 import time
-from functools import partial
 
 import psutil
 
-from tools.bench.cpu_clock import CpuClock
 from tools.bench.judge import Number
 from tools.bench.lab import OMVIEW, PYTHON, Hosts, Part, chosen, hosts, wait_for
+from tools.bench.lists import long, trivial, wide
 from tools.bench.slurm import single
 from tools.bench.streams import streams
 
 LAB, MIB = "bench-queue", 1 << 20
-TASKS, MANY, WAITING = 2000, 20_000, 100_000
+WAITING = 100_000
 MIXED, MIXED_S = (20, 100, 250), 15
 SPIN = "while :; do :; done"
 SHELLS = ("sh", "bash", "zsh")
@@ -34,36 +28,6 @@ def _submit(made: Hosts, name: str, line: str, count: int, *options: str) -> Non
     words = made.words("node1", *FROM_BASH, OMVIEW, "run", "-d", "--name", name, "--each", "-", *options)
     lines = "".join(f"{line} {number}\n" for number in range(count))
     subprocess.run(words, input=lines, text=True, stdout=subprocess.DEVNULL, check=True)
-
-
-def _ours(clock: CpuClock, count: int) -> float:
-    def work() -> None:
-        _submit(made, "list", "/bin/true", count)
-        made.on("node1", OMVIEW, "wait", "list")
-
-    with hosts(LAB, 3) as made:
-        return clock.during(work) / count * 1e3
-
-
-def _theirs(clock: CpuClock, script: str) -> float:
-    environment = {**os.environ, "TS_SOCKET": f"/tmp/{LAB}-{os.getpid()}", "TS_SLOTS": "6"}
-    environment["PARALLEL_SHELL"] = shutil.which("bash") or "bash"
-    work = partial(subprocess.run, ["sh", "-c", script], env=environment, capture_output=True, check=True)
-    return clock.during(work) / TASKS * 1e3
-
-
-def trivial(long: bool = False) -> list[Number]:
-    """CPU time for each task that does nothing, on three hosts."""
-    clock = CpuClock()
-    parallel = _theirs(clock, f"seq {TASKS} | parallel -j6 /bin/true")
-    spooler = _theirs(clock, f"for n in $(seq {TASKS}); do tsp -n /bin/true $n; done; tsp -w; tsp -K")
-    ours = _ours(clock, TASKS)
-    why = f"{ours:.1f} ms; GNU parallel {parallel:.1f} ms, task-spooler {spooler:.1f} ms"
-    found = [Number(f"CPU for each of {TASKS:,} tasks", ours / parallel, 0.9, "x parallel", why)]
-    if long:
-        many = _ours(clock, MANY)
-        found.append(Number(f"  for each of {MANY:,}", many / ours, 1.1, "x that", f"{many:.1f} ms"))
-    return found
 
 
 def waiting() -> list[Number]:
@@ -137,10 +101,11 @@ PARTS: dict[str, Part] = {
     "mixed": mixed,
     "owner": owner,
     "trivial": trivial,
-    "long": lambda: trivial(long=True),
+    "long": long,
+    "wide": wide,
 }
 
 
 def parts() -> dict[str, Part]:
-    """Return the parts that the command line asks for.  "long" includes "trivial"."""
-    return chosen(PARTS, sys.argv[1:] or [name for name in PARTS if name != "trivial"])
+    """Return the parts that the command line asks for."""
+    return chosen(PARTS, sys.argv[1:])

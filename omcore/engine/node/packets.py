@@ -94,7 +94,9 @@ class Packets:
             log.warning("bad packet from=%s error=%s", self._context.cluster.name(sender), error)
 
     def _is_admitted(self, sender: NodeId, message: object) -> bool:
-        """Return whether we have asked for this: an answer, or a stream of a job that we share with the sender."""
+        """Return whether we have asked for this: an answer, a start that we have reserved for, or a job's stream."""
+        if isinstance(message, messages.Launch):
+            return (grant := self._jobs.admission.grants.get(message.job)) is not None and grant.home == sender
         if isinstance(message, _FROM_RUNNER):
             return (home := self._jobs.homes.get(message.job)) is not None and home.runner == sender
         if isinstance(message, _FROM_HOME):
@@ -121,6 +123,8 @@ class Packets:
             self._refuse(sender, call, NotTrusted(NO[verdict].format(name=context.info.name), NO_HINT[verdict]))
         if verdict is not MessageVerdict.OK or kind is None:
             return False
+        if kind is messages.Launch and self._is_admitted(sender, PEER.decode(call.body)):
+            self._guard.give_back(sender, kind)
         refusal: OmError | None = context.other_release(sender) if ROWS[kind].new_work else None
         if refusal and kind is messages.Launch:
             # The engine before this one may have started the job.  A home allows for that only after this error.

@@ -8,6 +8,7 @@ from __future__ import annotations
 import ctypes
 import os
 import struct
+from collections.abc import Container, Iterable
 
 from omcore.common.libc import checked, libc
 from omcore.host.linux.call_numbers import NATIVE, NO_SUCH_CALL
@@ -23,10 +24,11 @@ CLONE_NEWNET = 0x40000000
 MS_RDONLY, MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_REMOUNT = 1, 2, 4, 8, 32
 MS_BIND, MS_REC, MS_SLAVE = 0x1000, 0x4000, 0x80000
 
-_PR_SET_DUMPABLE = 4
+PR_SET_DUMPABLE = 4
 _PR_SET_KEEPCAPS = 8
 _PR_SET_NAME = 15
 _PR_CAPBSET_DROP = 24
+PR_SET_TIMERSLACK = 29
 _PR_SET_CHILD_SUBREAPER = 36
 _PR_SET_NO_NEW_PRIVS = 38
 _PR_CAP_AMBIENT = 47
@@ -56,6 +58,23 @@ SIGNALS_OF_LIBC = (32, 33)
 """The C library refuses to read or set these, but its posix_spawn() leaves them ignored."""
 _HERE, _COPY_ALL, _FROM_DESCRIPTOR = -100, 0x8001, 4
 _PUNCH_HOLE = 3
+
+LibraryCall = tuple[object, ...]
+"""The name of a function of the C library, and its arguments: numbers, bytes or `OPENED`."""
+OPENED = object()
+"""Stands for the descriptor that the latest call of "open" has returned."""
+BECOME_SUBREAPER: LibraryCall = ("prctl", _PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+
+
+def make_calls(calls: Iterable[LibraryCall], optional: bool = False) -> None:
+    """Make calls in their order.  The first that fails raises OSError, unless they are `optional`."""
+    opened = -1
+    for name, *given in calls:
+        words = (opened if one is OPENED else one for one in given)
+        result = getattr(libc, str(name))(*(ctypes.c_long(one) if isinstance(one, int) else one for one in words))
+        opened = result if name == "open" else opened
+        if not optional:
+            checked(result)
 
 
 def signal_thread(pid: int, thread: int, number: int) -> None:
@@ -185,12 +204,12 @@ def set_name(name: bytes) -> None:
 
 def set_undumpable() -> None:
     """Prevent this process from being traced, having its memory read, or dumping core."""
-    checked(_prctl(_PR_SET_DUMPABLE, 0))
+    checked(_prctl(PR_SET_DUMPABLE, 0))
 
 
 def set_dumpable() -> None:
     """Make this process dumpable again, so that its files in /proc belong to its user."""
-    checked(_prctl(_PR_SET_DUMPABLE, 1))
+    checked(_prctl(PR_SET_DUMPABLE, 1))
 
 
 def keep_capabilities() -> None:
@@ -217,7 +236,7 @@ def pass_on(*capabilities: int) -> None:
 
 def become_subreaper() -> None:
     """Make orphaned descendants become children of this process instead of PID 1."""
-    checked(_prctl(_PR_SET_CHILD_SUBREAPER, 1))
+    make_calls([BECOME_SUBREAPER])
 
 
 def _last_capability() -> int:
@@ -225,30 +244,36 @@ def _last_capability() -> int:
         return int(file.read())
 
 
-def _set_inheritable(all_permitted: bool) -> None:
+def _setting_inheritable(all_permitted: bool) -> LibraryCall:
     header = struct.pack("Ii", _CAPABILITY_VERSION_3, 0)
     sets = ctypes.create_string_buffer(24)
     checked(libc.capget(header, sets), "capget")
     words = list(struct.unpack("6I", sets.raw))
     words[2], words[5] = (words[1], words[4]) if all_permitted else (0, 0)
-    checked(libc.capset(header, struct.pack("6I", *words)), "capset")
+    return "capset", header, struct.pack("6I", *words)
 
 
 def raise_ambient() -> None:
     """Let programs started by this process keep its capabilities, all but changing uid and gid (for criu)."""
-    _set_inheritable(True)
+    make_calls([_setting_inheritable(True)])
     for cap in range(_last_capability() + 1):
         if cap not in (_CAP_SETGID, _CAP_SETUID):
             _prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE, cap)  # EPERM: we do not have it either
 
 
+def calls_without_privileges() -> list[LibraryCall]:
+    """Return the calls after which a program gets no capabilities from this process, and none by set-uid."""
+    return [
+        ("prctl", _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0),
+        *(("prctl", _PR_CAPBSET_DROP, cap, 0, 0, 0) for cap in range(_last_capability() + 1)),
+        _setting_inheritable(False),
+        ("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0),
+    ]
+
+
 def give_up_privileges() -> None:
-    """Permanently drop all capabilities and disable set-uid, before executing a job in a user namespace."""
-    checked(_prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL))
-    for cap in range(_last_capability() + 1):
-        checked(_prctl(_PR_CAPBSET_DROP, cap))
-    _set_inheritable(False)
-    forbid_new_privileges()
+    """Permanently drop all capabilities and disable set-uid, before executing a program in a user namespace."""
+    make_calls(calls_without_privileges())
 
 
 def forbid_new_privileges() -> None:
@@ -295,19 +320,27 @@ def heard(fd: int) -> bool:
     return (_SIGURG, 0) in read_signals(fd)
 
 
-def reset_signals(ignored: tuple[int, ...] = (), blocked: tuple[int, ...] = ()) -> None:
-    """Ignore and block exactly these signals, whatever this process has inherited; for a child about to exec."""
-    mask = ctypes.create_string_buffer(128)
-    libc.sigemptyset(mask)
-    handlers = None, ctypes.c_void_p(1)  # SIG_DFL and SIG_IGN
-    for number in range(1, 65):
-        libc.signal(number, handlers[number in ignored])
-        if number in blocked:
-            libc.sigaddset(mask, number)
-    for number in SIGNALS_OF_LIBC:
-        action = struct.pack("4Q", number in ignored, 0, 0, 0)
-        libc.syscall(NATIVE.get("rt_sigaction", NO_SUCH_CALL), number, action, None, ctypes.c_size_t(8))
-    checked(libc.sigprocmask(_SIG_SETMASK, mask, None))
+def calls_for_signals(ignored: Container[int]) -> list[LibraryCall]:
+    """Return the calls that ignore exactly these signals.  Those for SIGKILL and SIGSTOP fail."""
+    action = NATIVE.get("rt_sigaction", NO_SUCH_CALL)  # signal() refuses `SIGNALS_OF_LIBC`
+    return [("syscall", action, one, struct.pack("4Q", one in ignored, 0, 0, 0), 0, 8) for one in range(1, 65)]
+
+
+def signal_mask(numbers: Iterable[int]) -> bytes:
+    """Return these signals as the kernel's mask, without those that the C library keeps unblocked."""
+    blocked = {number for number in numbers if 0 < number <= 64 and number not in SIGNALS_OF_LIBC}
+    return struct.pack("Q", sum(1 << number - 1 for number in blocked))
+
+
+def block_signals(numbers: Iterable[int]) -> None:
+    """Block exactly these signals."""
+    checked(libc.sigprocmask(_SIG_SETMASK, signal_mask(numbers).ljust(128, b"\0"), None))
+
+
+def reset_signals() -> None:
+    """Ignore and block no signal, whatever this process has inherited; for a child about to exec."""
+    make_calls(calls_for_signals(()), optional=True)
+    block_signals(())
 
 
 def listen(fd: int) -> None:

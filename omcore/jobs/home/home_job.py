@@ -700,7 +700,8 @@ class HomeJob:
         elif not (self.meta.part_of or (self.meta.task_of and outcome.kind == "done")):  # its list has one event
             self.note = end.text
             failed = outcome.kind in ("failed", "out of time", "interrupted")
-            self.context.cluster.event("failed" if failed else "ended", self.meta.name, outcome.words)
+            if not (end.task and outcome.kind == "failed"):  # only its list knows whether that result is news
+                self.context.cluster.event("failed" if failed else "ended", self.meta.name, outcome.words)
         self.context.changed()
 
     def state(self) -> JobState:

@@ -49,7 +49,7 @@ from omcore.pods.control.events import (
     SignalTaken,
     Stopped,
     Taken,
-    TaskSucceeded,
+    TaskExited,
     Whole,
 )
 from omcore.pods.control.pod import Pod
@@ -552,10 +552,11 @@ class LocalCopy:
                 self.streams.output(event)
             case Piece():
                 self.streams.piece(event.data)
-            case TaskSucceeded() if self.cause or self._jobs.signalled:
+            case TaskExited() if self.cause or self._jobs.signalled:
                 pass  # it may have been cut short; its series closes, and the job's end tells
-            case TaskSucceeded():
-                result = TaskDone(self.id, event.task, event.out, event.err, self.streams.readings.last(event.use))
+            case TaskExited():
+                use = self.streams.readings.last(event.use)
+                result = TaskDone(self.id, event.task, event.out, event.err, use=use, status=event.status)
                 self._context.spawn(report_task(self._jobs, record.authority, result))
             case Taken() | SignalTaken():
                 self.streams.say_runner()

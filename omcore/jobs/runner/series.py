@@ -16,7 +16,7 @@ from omcore.types import NodeId, replace
 
 
 async def report_task(jobs: JobContext, home: NodeId, result: TaskDone) -> None:
-    """Report a task's success once its files are at home.  Otherwise the series closes, and the job's end says why."""
+    """Report a task's result once its files are at home.  Otherwise the series closes, and the job's end says why."""
     if (view := HomeView.of(jobs, result.job)) is None or await view.is_right(outward=True):
         jobs.context.post(home, result)
 
@@ -29,8 +29,7 @@ async def start_next(jobs: JobContext, pod: Pod, home: NodeId, order: NextTask) 
     if order.task and (view := HomeView.of(jobs, order.job)):  # the task must see what others have written by now
         closed = closed or not await view.is_right()
     with contextlib.suppress(PodError, OSError):
-        if await pod.next_task(order.after, 0 if closed else order.task, order.command, order.programs) and guest:
-            about = checked_about(
-                replace(jobs.records.about(order.job), name=order.name, command=as_typed(order.command))
-            )
-            jobs.records.write_about(order.job, replace(about, noted=time.time()))
+        if await pod.next_task(replace(order, task=0) if closed else order) and guest:
+            about = jobs.records.about(order.job)
+            about = replace(about, name=order.name, command=as_typed(order.command) or about.command)
+            jobs.records.write_about(order.job, replace(checked_about(about), noted=time.time()))

@@ -62,10 +62,11 @@ class Ended(msgspec.Struct, frozen=True):
     use: Reading | None = None
 
 
-class TaskSucceeded(msgspec.Struct, frozen=True):
-    """A task of a series has succeeded with this output, and the pod waits a moment for another."""
+class TaskExited(msgspec.Struct, frozen=True):
+    """A task of a series has exited with this status and output, and the pod waits a moment for another."""
 
     task: int
+    status: int
     out: bytes
     err: bytes
     use: Reading | None = None
@@ -92,7 +93,7 @@ PodEvent = (
     | Stopped
     | Continued
     | Ended
-    | TaskSucceeded
+    | TaskExited
     | Whole
     | MissesInstruction
     | Gone

@@ -61,7 +61,7 @@ from omcore.pods.control.events import (
     SignalTaken,
     Stopped,
     Taken,
-    TaskSucceeded,
+    TaskExited,
     Whole,
 )
 from omcore.pods.control.lock_wait import between_locks
@@ -80,6 +80,7 @@ from omcore.pods.control.spawn import (
     spawn,
 )
 from omcore.protocol import frames, pieces
+from omcore.protocol.messages import NextTask
 from omcore.protocol.messages.terminal import Family, PartStop, RootEnd
 from omcore.shim.protocol import (
     AddressCall,
@@ -101,7 +102,7 @@ from omcore.shim.protocol import (
     WaiveCall,
 )
 from omcore.shim.safeguards import unconfirmed
-from omcore.types import RunSpec
+from omcore.types import OutputFiles, RunSpec
 from omcore.types.batches import SCRIPT
 
 _PROBE_S = 60.0
@@ -324,7 +325,8 @@ class Pod:
             self._on_event(msgspec.structs.replace(event, remains=clean(str(ended.get("remains", "")), 300)))
         elif kind == frames.K_TASK_DONE:
             done = frames.unpack(payload)
-            self._on_event(TaskSucceeded(done["task"], done["out"], done["err"], reading_of(done.get("use"))))
+            use = reading_of(done.get("use"))
+            self._on_event(TaskExited(done["task"], done.get("status", 0), done["out"], done["err"], use))
         elif kind == frames.K_BUG and self._bugs < _MOST_BUGS:
             self._bugs += 1
             log_bug(self.directory, payload.decode(errors="replace"))
@@ -453,9 +455,17 @@ class Pod:
             raise start_error(answer)
         return self.root_pid
 
-    async def next_task(self, after: int, task: int, command: tuple[str, ...], programs: tuple[str, ...]) -> bool:
-        """Answer `TaskSucceeded` with another task, or with 0.  Return whether one has started; raises PodError."""
-        call = NextCall(op="next", after=after, task=task, command=command, programs=programs)
+    async def next_task(self, order: NextTask) -> bool:
+        """Answer `TaskExited` with another task, or with 0.  Return whether one has started; raises PodError."""
+        call = NextCall(
+            op="next",
+            after=order.after,
+            task=order.task,
+            command=order.command,
+            programs=order.programs,
+            variables=order.variables,
+            outputs=[*_outputs_of(order.output)],
+        )
         return bool((await self._call(call))["ok"])
 
     async def configure(self, address: str, gateway: str) -> None:
@@ -809,6 +819,10 @@ def _files_of(run: RunSpec) -> Iterator[dict[str, Any]]:
         yield {"kind": "script", "number": 0, "path": SCRIPT, "data": run.script}
         if run.detach and not run.tty:
             yield {"kind": "no input", "number": 0}
-    if files := run.output:
+    yield from _outputs_of(run.output)
+
+
+def _outputs_of(files: OutputFiles | None) -> Iterator[dict[str, Any]]:
+    if files:
         yield {"kind": "output", "number": 1, "path": files.out, "append": files.append}
         yield {"kind": "output", "number": 2, "path": files.err or files.out, "append": files.append}

@@ -6,8 +6,8 @@ from typing import Annotated
 
 import msgspec
 
-from omcore.protocol.frames import MAX_TASK_OUTPUT
-from omcore.types import Actor, JobId, Resources
+from omcore.protocol.frames import MAX_TASK_OUTPUT, MOST_TASK_STATUS
+from omcore.types import Actor, JobId, OutputFiles, Resources
 from omcore.types.queue import MOST_RESULT_WORDS, MOST_TASKS, GpuType
 from omcore.types.use import Reading
 
@@ -62,13 +62,14 @@ class MakeWay(msgspec.Struct, frozen=True):
 
 
 class TaskDone(msgspec.Struct, frozen=True):
-    """From a job's runner to its home: a task has succeeded, and its pod could run another.  Not repeated."""
+    """From a job's runner to its home: a task has exited, and its pod could run another.  Not repeated."""
 
     job: JobId
     task: TaskNumber
     out: Annotated[bytes, msgspec.Meta(max_length=MAX_TASK_OUTPUT)]
     err: Annotated[bytes, msgspec.Meta(max_length=MAX_TASK_OUTPUT)]
     use: Reading | None = None
+    status: Annotated[int, msgspec.Meta(ge=0, le=MOST_TASK_STATUS)] = 0
 
 
 class NextTask(msgspec.Struct, frozen=True):
@@ -78,8 +79,10 @@ class NextTask(msgspec.Struct, frozen=True):
     after: TaskNumber
     task: TaskNumber = 0
     name: str = ""
-    command: tuple[str, ...] = ()
+    command: tuple[str, ...] = ()  # empty: that of the first task
     programs: tuple[str, ...] = ()  # as in `RunSpec`
+    variables: tuple[str, ...] = ()  # "KEY=value", where they differ from the first task's
+    output: OutputFiles | None = None
 
 
 class FindResults(msgspec.Struct, frozen=True):

@@ -27,15 +27,12 @@ from omcore.language.gpu_types import is_of_type
 from omcore.language.job_settings import numbers
 from omcore.protocol.messages import MOST_LASTS_S, Reserve, Reserved, Unreserve
 from omcore.runtime.node_views import node_views
-from omcore.runtime.user_shares import Bucket
 from omcore.types import Actor, JobId, JobWishes, NodeId, NodeState, NodeView, Resources, replace
 
 ASK_S, LOOK_S, AGAIN_S, QUESTIONS_PER_S = 3.0, 3.0, 10.0, 10.0
 HOLD_S, HOLD_MORE_S = 1.0, 120.0
 """Waiting time until the first node holds freed resources for a request, and until each further node does."""
 AVOID_S, AVOID_MOST_S, PASS_BY_S = 2.0, 300.0, 60.0
-STARTS = (12.0, 8.0)
-"""Burst and rate per second of job starts on another node, within that node's limit (`Rate.ORDER`)."""
 MOST_LINES = 16  # lines of one user that may request resources at once
 MOST_TRIED = 8  # nodes that `Dispatcher.reserve` asks before it gives up
 
@@ -122,7 +119,6 @@ class Dispatcher:
         self._lines: dict[Demand, WaitingLine] = {}
         self._life = 1 + secrets.randbits(40)
         self._tickets = itertools.count(self._life)
-        self._paces: dict[NodeId, Bucket] = defaultdict(lambda: Bucket(*STARTS))
         self._started: dict[NodeId, float] = defaultdict(float)  # granted cores that the load does not show yet
         self._open: dict[NodeId, NodeView] = {}
         self._closed: list[NodeView] = []
@@ -316,8 +312,6 @@ class Dispatcher:
     async def _start(self, waiter: Waiter, job: JobId, node: NodeId, starting: Coroutine[Any, Any, None]) -> None:
         """Start a queued job.  Back off from a node that fails (e.g. no such directory), or all tasks would fail."""
         try:
-            if node != self._context.me:
-                await asyncio.sleep(self._paces[node].take(self._context.now()))
             await starting
             waiter.failures.pop(node, None)
             waiter.disk_error = ""

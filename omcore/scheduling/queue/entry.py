@@ -22,9 +22,9 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.start import Granted
 from omcore.jobs.waiting import until
 from omcore.language import task_lines
+from omcore.language.ends import status_words
 from omcore.language.failures import TAIL_BYTES
 from omcore.language.job_variables import TASK, with_values
-from omcore.language.placeholders import variables
 from omcore.protocol.messages import NextTask, TaskDone
 from omcore.runtime.tasks import origin
 from omcore.scheduling.queue import batch_store, checkpointed, large_output, second_runs, series, time_limits
@@ -33,6 +33,7 @@ from omcore.scheduling.queue.queued import QueueServices
 from omcore.scheduling.queue.store import Chunk, Settings, Start, Summary
 from omcore.scheduling.queue.task_choice import LOOKED_AT
 from omcore.scheduling.queue.task_states import TaskStates
+from omcore.scheduling.queue.task_values import batch_variables, output_of, placeholders_of
 from omcore.types import (
     JobId,
     JobWishes,
@@ -64,7 +65,6 @@ class StoredQueueEntry(TaskStates):
     def __init__(self, shared: QueueServices, settings: Settings, summary: Summary) -> None:
         super().__init__(shared, settings, summary)
         self._unable: set[str] = set()  # the nodes on which the latest start has failed for another reason
-        self._has_failed = bool(self.counts["failed"])
         for task in summary.running:
             self._context.spawn(self._follow(task))
 
@@ -167,21 +167,19 @@ class StoredQueueEntry(TaskStates):
         spec = replace(spec, remains_since_ns=second_runs.remains_since_ns(settings, task))
         if settings.is_list and not (spec.checkpoints and spec.checkpoints.restart == "ask"):
             spec = replace(spec, restart=spec.restart or ALWAYS)
-        values = {"r": task.runs - 1}
         if settings.whole_node:
             spec = replace(spec, queue=shared.dispatcher.request_on(self.demand, node))
+        cores = (spec.queue or settings.request).cores
         if settings.number:
-            values |= {"j": settings.number, "a": int(task.command) if settings.is_array else 0}
-            values["J"], cores = settings.number_of(task.number), (spec.queue or settings.request).cores
-            of_run = {"N": name, "R": task.runs - 1 or "", "C": cores, "T": max(1, cores // how.cores_per_task)}
-            given = variables(how.variables, {**values, **of_run})
+            given = batch_variables(how.variables, settings, how, task, cores)
             env = with_values(spec.env, {**given, TASK: task.number})
             spec = replace(spec, name=series.name_of(self.name, task), env=env)
         elif settings.is_list:
             spec = task_lines.spec_of(spec, settings.shell_command, task.number, task.command)
             spec = replace(spec, name=series.name_of(self.name, task), programs=self._programs(task))
-            if self._short and task.runs == 1 and self.counts["waiting"] and series.is_possible(shared.jobs, spec):
-                spec, shared.series[job] = replace(spec, task=task.number), series.Series(node)
+        if self._short and task.runs == 1 and self.counts["waiting"] and series.is_possible(shared.jobs, spec):
+            spec, shared.series[job] = replace(spec, task=task.number), series.Series(node, settings, how, cores)
+        values = placeholders_of(settings, task)
         self._unable.discard(name)
         granted = Granted(job, node, _running_wishes(settings, how.spec), settings.id, tuple(values.items()))
         try:
@@ -210,7 +208,7 @@ class StoredQueueEntry(TaskStates):
 
     async def _choose(self, node: str) -> int:
         """Return the number of the next task for this node, or 0 for the first.  Raises `Refused` if none suits it."""
-        if not (self._has_failed or self._choice.failing):
+        if not (self._repeats_failures or self._choice.failing):
             return 0
         waiting = await self._shared.store.tasks(self.settings.id, 0, "waiting", LOOKED_AT)
         busy = {self._context.cluster.name(home.runner) for home in self.running.values()}
@@ -247,7 +245,9 @@ class StoredQueueEntry(TaskStates):
                 await self._end(home, signum)
         if self.settings.is_list:
             home.terminal.type(0, b"", eof=True)  # the previous engine may have died before sending EOF
-            series.rename(home, self.settings, task)
+            if not series.is_named_for(home, self.settings, task):
+                how = await self._retry(lambda: self._shared.store.start_of(self.id))
+                series.rename(home, self.settings, task, output_of(self.settings, how, task))
             if home.id in self._shared.series:
                 task = await self._run_series(task, home)
             await self.see_through(task, home)
@@ -261,39 +261,44 @@ class StoredQueueEntry(TaskStates):
 
     async def _run_series(self, task: TaskView, home: HomeJob) -> TaskView:
         """Give a job one task after the other for as long as it takes them, and return its last."""
-        may_follow = series.followers_of(home, task)
-        async for done in self._shared.series[home.id].results(home):
+        ours, may_follow = self._shared.series[home.id], series.followers_of(home, task)
+        async for done in ours.results(home):
             try:
-                following = await self._pass_on(task, home, done) if done.task == task.number else None
+                is_wanted = done.task == task.number and ours.suits(self.settings)
+                following = await self._pass_on(task, home, done) if is_wanted else None
             except Refused:  # no task suits the node, or the disk is full; the job's end brings the result again
                 following = None
             if following is None:
                 self._context.post(home.runner, NextTask(home.id, done.task))
                 break
             self.running[following.number] = self.running.pop(task.number)
-            series.rename(home, self.settings, task := following)
-            if not may_follow(task):  # the job's end queues it again
+            order = ours.order_for(home, done.task, task := following, self._programs(following))
+            series.rename(home, self.settings, task, order.output)
+            is_suspect = done.status and self._choice.failing
+            if is_suspect or not (may_follow(task) and series.is_untouched(home)):  # the job's end queues it again
                 self._context.post(home.runner, NextTask(home.id, done.task))
                 break
-            self._context.post(home.runner, series.order_for(home, self.settings, done, task, self._programs(task)))
+            self._context.post(home.runner, order)
         del self._shared.series[home.id]
         return task
 
     async def _pass_on(self, task: TaskView, home: HomeJob, done: TaskDone) -> TaskView | None:
         """Store a task's result and return the next task for its job.  If there is none, nothing is stored."""
         now = time.time()
-        task = replace(task, state="done", status=0, took_s=max(0.0, now - task.started))
+        task = replace(task, state="failed" if done.status else "done", status=done.status)
+        task = replace(task, took_s=max(0.0, now - task.started))
         if done.use:
             task = replace(task, cpu_s=done.use.cpu_s, peak_bytes=done.use.peak_bytes or None)
-        output = [(stream, 0, data) for stream, data in enumerate((done.out, done.err)) if data and self.keeps_output]
+        output = series.chunks_of(done) if self.keeps_output else []
+        size = sum(len(data) for _, _, data in output)
+        task, output = await self._with_files(task, home, output)
         if not await self.hand_over(task, done):
             return None
         async with self._lock:
             if self.counts["waiting"] <= self._starting or not series.is_untouched(home):
                 return None
-            if not self._may_start(self.counts["running"] - 1):
+            if not self._may_start(self.counts["running"] - 1) or (done.status and self._failure_matters()):
                 return None
-            self._choice.failing.ended(task.node, 0, task.took_s, self._context.now())
             faults.point("task.next.before_write")
             following = await self._shared.store.follow(
                 self.settings.id, task, output, await self._choose(task.node), now
@@ -301,14 +306,23 @@ class StoredQueueEntry(TaskStates):
             if following is None:
                 return None
             faults.point("task.next.after_write")
-            self._count("waiting", "done")
+            self._count("waiting", task.state)
             self._note_needs(task)
             self.recorded(task)
-        self.size_bytes += sum(len(data) for _, _, data in output)
+        self.size_bytes += size
+        self._judge_node(task)
         self._note_time(task)
+        if done.status:
+            self._context.cluster.event("failed", home.meta.name, status_words(done.status))
         if not self.counts["waiting"]:
             self._shared.changed(self)
         return following
+
+    def _failure_matters(self) -> bool:
+        """Return whether one more failure would change what starts next, or where."""
+        settings = self.settings
+        is_last = 0 < settings.max_fails <= self.counts["failed"] + 1 - settings.earlier_fails
+        return bool(settings.retries or is_last or self._choice.failing)
 
     async def _record_end(self, task: TaskView, home: HomeJob) -> None:
         outcome = home.outcome
@@ -317,6 +331,8 @@ class StoredQueueEntry(TaskStates):
         if home.end.task not in (0, task.number):
             await self._put_back(task)
             return
+        if home.end.task and outcome.kind == "failed":
+            self._context.cluster.event("failed", home.meta.name, outcome.words)
         took_s = max(0.0, home.meta.ended - task.started)
         has_met = outcome.kind == "failed" and (home.end.cause == "remains" or bool(home.meta.spoiled))
         step = second_runs.next_step(self.name, task.number) * has_met
@@ -384,8 +400,7 @@ class StoredQueueEntry(TaskStates):
         )
 
     def _judge_node(self, task: TaskView) -> None:
-        self._has_failed |= bool(task.status)
-        called = () if self.settings.number else task_lines.programs_of(task.command)
-        is_nowhere = task.status and set(called).difference(self._programs(task))
+        called = () if self.settings.number or not task.status else task_lines.programs_of(task.command)
+        is_nowhere = called and set(called).difference(self._programs(task))
         if not is_nowhere:  # a mistyped name is no fault of the node
             self._choice.failing.ended(task.node, task.status or 0, task.took_s, self._context.now())

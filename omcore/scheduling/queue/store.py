@@ -241,7 +241,7 @@ class QueueStore:
     @transaction
     def ask_for(self, db: sqlite3.Connection, settings: Settings, limit_s: float) -> None:
         """Write an entry's settings, and let its jobs start with their request, and with this time limit unless 0."""
-        start = unpack(db.execute("select start from entries where id = ?", (settings.id,)).fetchone()[0], Start)
+        start = _start_of(db, settings.id)
         spec, request = start.spec, settings.request
         spec = replace(spec, queue=request, env=with_threads(spec.env, request.cores))
         spec = replace(spec, mem_bytes=request.mem_bytes if spec.mem_bytes else 0)
@@ -292,8 +292,12 @@ class QueueStore:
         self, db: sqlite3.Connection, entry: JobId, number: int, job: JobId, node: str, now: float
     ) -> tuple[Start, TaskView]:
         """Mark a task (0: the first that waits) as running as `job`, and return its start parameters and the task."""
-        task = _begin(db, entry, number, job, node, now)
-        return unpack(db.execute("select start from entries where id = ?", (entry,)).fetchone()[0], Start), task
+        return _start_of(db, entry), _begin(db, entry, number, job, node, now)
+
+    @transaction
+    def start_of(self, db: sqlite3.Connection, entry: JobId) -> Start:
+        """Return the parameters with which an entry's jobs start."""
+        return _start_of(db, entry)
 
     @transaction
     def failures(self, db: sqlite3.Connection, entry: JobId, number: int) -> int:
@@ -332,7 +336,7 @@ class QueueStore:
         number, runs = db.execute(f"{query} order by number limit 1", (entry, number)).fetchone()
         if runs:
             return None
-        _finish(db, entry, replace(done, job=JobId("")), False, output)
+        _finish(db, entry, replace(done, job=JobId("")), bool(done.status), output)
         return _begin(db, entry, number, done.job, done.node, now)
 
     @transaction
@@ -406,6 +410,10 @@ def _unshelve(db: sqlite3.Connection, entry: JobId) -> None:
 def _afresh(settings: Settings) -> str:
     """Return the assignments that give a task all its tries back.  A batch job still counts its runs, as in Slurm."""
     return "failures = runs" if settings.number else "runs = 0, failures = 0, cpu_s = null, peak_bytes = null"
+
+
+def _start_of(db: sqlite3.Connection, entry: JobId) -> Start:
+    return unpack(db.execute("select start from entries where id = ?", (entry,)).fetchone()[0], Start)
 
 
 def _written(db: sqlite3.Connection, entry: JobId, number: int) -> Written | None:

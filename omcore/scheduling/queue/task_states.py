@@ -47,7 +47,8 @@ class TaskStates(Queued):
         self._needs = summary.needs
         self._lock = asyncio.Lock()
         self._trouble = ""
-        self._short = False  # the latest task has succeeded quickly
+        self._short = False  # the latest task has exited quickly
+        self._repeats_failures = bool(self.counts["failed"])  # a waiting task may have failed before
         self._took_s, self._timed = 0.0, 0  # total duration and number of the runs that succeeded under this engine
         self._places = 0.0  # moving average of the number of running tasks
         self._choice = TaskChoice()
@@ -109,7 +110,7 @@ class TaskStates(Queued):
         if task.status == 0:  # how soon a task has failed says nothing about the others
             self._took_s, self._timed = self._took_s + task.took_s, self._timed + 1
             self._places += (self.counts["running"] - self._places) / min(self._timed, 20)
-        self._short = task.status == 0 and task.took_s < series.SHORT_S
+        self._short = series.is_short(task)
 
     def _note_needs(self, task: TaskView) -> None:
         if task.cpu_s is not None and task.state != "waiting":
@@ -149,6 +150,7 @@ class TaskStates(Queued):
             return replace(old, cancelled=0, ended=0.0, earlier_fails=others, failing="", failed_before="", spoiled="")
 
         self.failures.clear()
+        self._repeats_failures = True
         self._choice.failing.try_again(self._context.now())
         if number:
             state = await self._turn(reopened, number, states, "waiting")
@@ -200,6 +202,7 @@ class TaskStates(Queued):
                 faults.point("task.result.after_write")
                 self._cancelled.pop(task.number, None)
                 self.last, was_ready = last, self.ready
+                self._repeats_failures |= failed and last.state == "waiting"
                 self._count("running", last.state)
                 self._note_needs(last)
                 self.recorded(last)
@@ -209,14 +212,16 @@ class TaskStates(Queued):
         if (home := self.running.get(task.number)) and home.meta.spoiled and not self.settings.spoiled:
             spoiled = f"task {task.number}: {home.meta.spoiled}"
             await self._retry(lambda: self.change(lambda old: replace(old, spoiled=spoiled)))
-        if (
-            home
-            and home.end
-            and (written := await written_by(self._shared.jobs, home, has_failed=task.state == "failed"))
-        ):
-            task, output = replace(task, error=written.error), [*(output or ()), (WRITTEN, 0, pack(written))]
+        if home and home.end:
+            task, output = await self._with_files(task, home, output or [])
         await self._retry(write)
         await self.conclude()
+
+    async def _with_files(self, task: TaskView, home: HomeJob, output: list[Chunk]) -> tuple[TaskView, list[Chunk]]:
+        """Add to a run's result the files that it has written its output to."""
+        if written := await written_by(self._shared.jobs, home, has_failed=task.state == "failed"):
+            return replace(task, error=written.error), [*output, (WRITTEN, 0, pack(written))]
+        return task, output
 
     def recorded(self, task: TaskView) -> None:
         """Note that a run's result is stored and counted."""

@@ -1,48 +1,25 @@
-"""Gives a job's first process what it would have inherited from its caller: signals, priorities and descriptors.
+"""Gives a job's first process the files that need Python: further descriptors, its own input and its script.
 
-All of it runs in the fork that becomes the job.
+All but the script's functions run in the fork that becomes the job; see `omcore/shim/starting/steps.py`.
 """
 
 from __future__ import annotations
 
 import binascii
+import contextlib
 import os
 
-from omcore.capture.kinds.process import settings
 from omcore.capture.tracing import in_child
 from omcore.common import batch_steps
 from omcore.host.linux import syscalls
-from omcore.host.linux.thread_settings import CPUS, DUMP, IO, OOM, PERSONALITY, SCHEDULER, SLACK, Settings, look
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-_BY_SYSTEM_CALL = (CPUS, IO, SCHEDULER)
-_BY_PROC = (OOM, SLACK, DUMP)
 _OPEN_FLAGS = os.O_ACCMODE | os.O_APPEND | os.O_SYNC | os.O_PATH
 _ABOVE_ALL = (1 << 31) - 1
 _COPIED_INPUT = "/run/standard-input"  # /run is private, and moves with the job
-
-
-def take_settings(wanted: Settings) -> None:
-    """Take the caller's priorities, processors and personality, as far as this node allows them."""
-    settings.give(0, {name: wanted[name] for name in _BY_SYSTEM_CALL if name in wanted})
-    _write_to_proc(wanted)
-    try:
-        syscalls.personality(int(wanted[PERSONALITY], 16))
-    except (KeyError, ValueError, OSError):
-        return  # none was sent, or this node does not allow it
-
-
-def _write_to_proc(wanted: Settings) -> None:
-    own = look(0, _BY_PROC)
-    if given := {name: wanted[name] for name in _BY_PROC if name in wanted and wanted[name] != own.get(name)}:
-        syscalls.set_dumpable()  # or our own files in /proc are root's; nothing of the job is in this pod yet
-        try:
-            settings.give(os.getpid(), given)
-        finally:
-            syscalls.set_undumpable()
 
 
 def apart(fd: int, descriptors: list[dict[str, Any]]) -> int:
@@ -78,21 +55,14 @@ def take_descriptors(descriptors: list[dict[str, Any]], given: dict[int, int], k
             os.write(2, os.fsencode(f"omview: descriptor {number} is not passed: {subject}{error.strerror}\n"))
 
 
-def take_files(descriptors: list[dict[str, Any]], step: list[str]) -> None:
-    """Write the job's script, and open its output files.  Raises OSError, for which `step` names the file."""
-    for one in descriptors:
-        if one["kind"] in ("script", "output"):
-            step[:] = [one["kind"], one["path"]]
-            (_write_script if one["kind"] == "script" else _open_output)(one)
-        elif one["kind"] == "no input":  # some programs would take an empty pipe for their input
-            os.dup2(null := os.open(os.devnull, os.O_RDONLY), 0)
-            os.close(null)
+def path_of_input(wanted: dict[str, Any]) -> str:
+    """Return the file that `take_input` opens."""
+    return str(wanted["path"] or _COPIED_INPUT)
 
 
-def take_input(wanted: dict[str, Any], step: list[str]) -> None:
-    """Open a `types.OwnInput` as standard input.  Raises OSError, for which `step` names the file."""
-    path = wanted["path"] or _COPIED_INPUT
-    step[:] = ["input", path]
+def take_input(wanted: dict[str, Any]) -> None:
+    """Open a `types.OwnInput` as standard input.  Raises OSError."""
+    path = path_of_input(wanted)
     if not wanted["path"]:
         with open(path, "xb") as file:
             os.fchmod(file.fileno(), 0o600)
@@ -100,26 +70,21 @@ def take_input(wanted: dict[str, Any], step: list[str]) -> None:
     _open({"number": 0, "path": path, "flags": os.O_RDONLY, "offset": wanted["offset"]})
 
 
-def _write_script(one: dict[str, Any]) -> None:
-    with open(one["path"], "xb") as file:
-        os.fchmod(file.fileno(), 0o700)
-        file.write(one["data"])
-    os.mknod(batch_steps.TABLE)
+def write_script(descriptors: list[dict[str, Any]]) -> None:
+    """Write the job's script and its empty table of steps, if it has a script.  Raises OSError."""
+    for one in (one for one in descriptors if one["kind"] == "script"):
+        with open(one["path"], "xb") as file:
+            os.fchmod(file.fileno(), 0o700)
+            file.write(one["data"])
+        os.mknod(batch_steps.TABLE)
 
 
-def _open_output(one: dict[str, Any]) -> None:
-    """Open a file as a shell's redirection does.  Both streams append, so they may share it under any names."""
-    path = one["path"]
-    if directory := os.path.dirname(path):
-        os.makedirs(directory, exist_ok=True)
-    flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOCTTY | (0 if one["append"] else os.O_TRUNC)
-    fd = os.open(path, flags | os.O_NONBLOCK, 0o666)  # the shim must not wait for the reader of a named pipe
-    os.set_blocking(fd, True)
-    if one["number"] == 2 and os.path.sameopenfile(fd, 1):
-        os.dup2(1, 2)
-    else:
-        os.dup2(fd, one["number"])
-    os.close(fd)
+def remove_script(descriptors: list[dict[str, Any]]) -> None:
+    """Remove what `write_script` has made, as far as that is possible."""
+    for one in (one for one in descriptors if one["kind"] == "script"):
+        for path in (one["path"], batch_steps.TABLE):
+            with contextlib.suppress(OSError):
+                os.unlink(path)
 
 
 def _open(one: dict[str, Any]) -> None:

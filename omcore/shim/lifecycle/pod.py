@@ -58,6 +58,7 @@ class Pod:
     ) -> None:
         self.host, self._hardening = host, hardening
         self._kind = kind  # of this node's processor
+        self._starter: exec.Starter | None = None
         self.pause = Pause()
         self.engine = engine = Engine(self.state)
         self.job = job = Job(Tracer(lambda: self.reaper.reap()), Pages(pages))
@@ -138,6 +139,7 @@ class Pod:
 
     def _start(self, call: StartCall) -> None:
         run = exec.prepared(call["run"])
+        self._starter = exec.Starter(run, self._hardening)
         if run["task"]:
             self.series.open(run)
         self._run(call, run)
@@ -146,11 +148,10 @@ class Pod:
     def _next(self, call: NextCall) -> None:
         awaited = self.series.awaits_task_after(call["after"])
         self.series.close()
-        if not (awaited and call["task"] and call["command"]):
+        if not (awaited and call["task"]):
             raise Refused("it takes no further task")
-        run = self.series.run | {"command": call["command"], "task": call["task"], "first": 0}
-        run["env"] = self.series.run["env"] | {b"OMVIEW_TASK": b"%d" % call["task"]}
-        self._run(call, run | {"programs": call["programs"]})
+        confirm(call, "variables", "outputs")
+        self._run(call, self.series.run_of(call))
 
     def _run(self, call: Call, run: dict[str, Any]) -> None:
         self.freezer.lease.wait()
@@ -173,7 +174,8 @@ class Pod:
             confirm(call, "run.processor")
         since_ns = run.get("remains_since_ns", 0)
         stopped = self.job.tracer.wanted or run["checkpoints"] or bool(since_ns or relay.redirections.files)
-        pid, number, step, subject = exec.start_job(run, relay, self._hardening, stopped)
+        assert self._starter is not None
+        pid, number, step, subject = self._starter.start(run, relay, stopped)
         relay.close_job_ends()
         if not pid:
             relay.close()

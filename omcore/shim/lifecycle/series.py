@@ -1,6 +1,6 @@
 """Lets a pod run several short tasks of a list, one after the other; see `omcore/scheduling/queue/series.py`.
 
-While a series is open, the shim holds back the job's output and its end.  A task that succeeds and leaves nothing
+While a series is open, the shim holds back the job's output and its end.  A task that exits and leaves nothing
 behind is reported whole, and the engine may then start the next one.  Anything else closes the series for good, and
 the pod is that of an ordinary job, which has run only the latest task.
 """
@@ -13,13 +13,16 @@ import time
 from omcore.capture import pod_processes
 from omcore.capture.temp_files.home_search import RUN
 from omcore.common.engine_socket import IN_JOB
-from omcore.protocol.frames import MAX_TASK_OUTPUT, SERIES_S
+from omcore.protocol.frames import MAX_TASK_OUTPUT, MOST_TASK_STATUS, SERIES_S
+from omcore.shim.inherited import first_process
 from omcore.shim.lifecycle.job import Job
 from omcore.shim.lifecycle.use import Use
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
+
+    from omcore.shim.protocol import NextCall
 
 HARMLESS_CALLS = ("start", "next", "system_v", "memory")
 """The engine's calls that leave a series open."""
@@ -42,6 +45,19 @@ class Series:
         os.close(os.open(IN_JOB, os.O_CREAT, 0o600))  # the engine's socket replaces it, and is no leftover of a task
         self.run, self._found = run, self._contents()
         self._ends_at = time.monotonic() + SERIES_S
+
+    def run_of(self, call: NextCall) -> dict[str, Any]:
+        """Return how the task of this call is started."""
+        run = self.run
+        variables = dict(os.fsencode(item).partition(b"=")[::2] for item in call["variables"])
+        return run | {
+            "command": call["command"] or run["command"],
+            "env": run["env"] | variables | {b"OMVIEW_TASK": b"%d" % call["task"]},
+            "descriptors": [*(one for one in run["descriptors"] if one["kind"] != "output"), *call["outputs"]],
+            "programs": call["programs"],
+            "task": call["task"],
+            "first": 0,
+        }
 
     def started(self, task: int) -> None:
         """Note that this task runs now."""
@@ -71,15 +87,17 @@ class Series:
         if not self.is_open or job.relay is None:
             return None
         streams = job.relay.streams.values()
-        unusual = job.status or job.stopped or job.tracer.wanted or job.relay.pty or job.relay.channels.open
+        is_killed = not 0 <= (job.status or 0) <= MOST_TASK_STATUS
+        unusual = is_killed or job.stopped or job.tracer.wanted or job.relay.pty or job.relay.channels.open
         unusual = unusual or bool(job.leftovers.killed)
         if unusual or now >= self._until or sum(stream.made for stream in streams) > MAX_TASK_OUTPUT:
             self.close()
-        elif job.status == 0 and not self._reported and all(stream.fd < 0 for stream in streams):
+        elif job.status is not None and not self._reported and all(stream.fd < 0 for stream in streams):
+            first_process.remove_script(self.run["descriptors"])  # the next task gets one that this has not changed
             if self._found is not None and self._contents() == self._found:
                 self._reported, self._until = True, now + _ANSWER_S
                 output = {stream.name: bytes(stream.kept) for stream in streams}
-                return {"task": self.task, "use": job.use.report(), **output}
+                return {"task": self.task, "status": job.status, "use": job.use.report(), **output}
             self.close()
         return None
 

@@ -126,7 +126,7 @@ def _as_text(name: str) -> str:
 def _reason(row: dict[str, Any], state: str) -> str:
     if row["reason"] == "dependency":
         return "Dependency" if state == "PENDING" else "DependencyNeverSatisfied"
-    if state == "FAILED" and not row["job"]:
+    if state == "FAILED" and not row["job"] and row["cpu_s"] is None:  # a task that has shared a job names none
         return NOT_STARTED
     return "Suspended" if row["state"] == "suspended" else _REASONS.get(state, "None")
 

@@ -113,11 +113,11 @@ async def test_a_short_task_that_exits_with_0_at_a_shutdown_is_not_done(ash, wor
     monkeypatch.setattr("omcore.scheduling.queue.series.SHORT_S", 60.0)
     next_task, told = Pod.next_task, []
 
-    async def telling(pod, after, task, *more):
-        if task and not told:
-            told.append(task)
+    async def telling(pod, order):
+        if order.task and not told:
+            told.append(order.task)
             next(copy for copy in ash.node.jobs.copies.values() if copy.pod is pod).note_shutdown("")
-        return await next_task(pod, after, task, *more)
+        return await next_task(pod, order)
 
     monkeypatch.setattr(Pod, "next_task", telling)
     job = await submit(ash, work, ["true"] * 12, at_once=1)

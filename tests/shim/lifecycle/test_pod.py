@@ -28,7 +28,10 @@ def test_a_job_that_is_no_series_takes_no_further_task(rig):
     rig.reap_until(lambda: rig.job.phase == "ended")
     assert rig.job.status == 3
     assert rig.pod.series.advance() is None
-    assert rig.refusal("next", after=0, task=1, command=["true"], programs=[]) == "it takes no further task"
+    assert (
+        rig.refusal("next", after=0, task=1, command=["true"], programs=[], variables=[], outputs=[])
+        == "it takes no further task"
+    )
 
 
 @pytest.fixture
@@ -44,16 +47,25 @@ def first_task(rig, clock, monkeypatch):
 
 @pytest.mark.usefixtures("first_task")
 def test_a_task_that_leaves_nothing_is_reported_once_and_followed(rig):
-    assert rig.pod.series.advance() == {"task": 1, "use": rig.pod.job.use.report(), "out": b"one\n", "err": b""}
+    assert rig.pod.series.advance() == {
+        "task": 1,
+        "status": 0,
+        "use": rig.pod.job.use.report(),
+        "out": b"one\n",
+        "err": b"",
+    }
     assert rig.pod.series.advance() is None
-    assert rig.call("next", after=1, task=2, command=["true"], programs=[])["ok"]
+    assert rig.call("next", after=1, task=2, command=["true"], programs=[], variables=[], outputs=[])["ok"]
 
 
 @pytest.mark.usefixtures("first_task")
 def test_a_task_that_leaves_something_ends_the_series(rig):
     rig.space.system_v = (1, 0, 0)
     assert rig.pod.series.advance() is None
-    assert rig.refusal("next", after=1, task=2, command=["true"], programs=[]) == "it takes no further task"
+    assert (
+        rig.refusal("next", after=1, task=2, command=["true"], programs=[], variables=[], outputs=[])
+        == "it takes no further task"
+    )
 
 
 def test_a_job_is_not_paused_while_others_wait_for_it(rig):
