@@ -1,4 +1,10 @@
-"""The engine of omview: gossip, migration, jobs; knows nothing of the terminal app."""
+"""The engine of omview: gossip, migration, jobs; knows nothing of the terminal app.
+
+The packages are layers, and each imports only those below it.  Whatever decides is a pure core, which takes its inputs
+and the time and returns data, so that tests and the simulator can run it in virtual time.  The code with I/O only
+carries out what a core has returned.  What cannot be proven safe is refused, because a warning does not mend a wrong
+result.
+"""
 
 try:
     from omcore._version import BUILD as _BUILD

@@ -6,6 +6,10 @@
 
 `Client` defines the requests, `SocketClient` sends them, and `Stream` is a multi-part reply.
 See `docs/reference/api.md`.
+
+The app and the commands use this same API, and may not import the engine's inside.  So there is no private way to the
+engine, and a program can do all that they can.  The requests are defined apart from their transport, so that the same
+calls work on this machine and through ssh.
 """
 
 from omcore.client.api import Client

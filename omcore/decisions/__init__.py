@@ -9,4 +9,8 @@ The engine uses `Balancer`; the other modules are its parts.
 
 Each rule cites its source: MOSIX's load figures and margin, Harchol-Balter's and Downey's age rule,
 memory ushering after Barak and Braverman, opportunity cost after Amir and others.
+
+The rules take the time and the loads as arguments instead of reading them.  So the simulator runs the very code that
+the engine runs, and a recording of a real cluster can be replayed with other settings.  There is no central scheduler:
+each node decides about its own jobs, and the destination may refuse.
 """

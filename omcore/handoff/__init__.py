@@ -6,6 +6,11 @@ begin, freeze, commit, end and takeover.  The journal's `owner` is the job's run
 
 A destination *voids* a move by promising never to run its copy.  A *session* is the destination's random ID for one
 move.  A *generation* counts a job's takeovers and restarts.  A *tombstone* is the stored outcome of a finished move.
+
+The home decides, and commits only when the copy is restored.  A commit before the restore would save a round trip, but
+every crash of the destination during a long restore would be in doubt.  The source does not decide, because the node
+that is being drained would then hold the only verdict.  No timeout resumes a sealed copy, since the other one may be
+running.
 """
 
 from omcore.handoff.home import Home

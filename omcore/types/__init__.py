@@ -3,6 +3,9 @@
 All values are frozen and hold only tuples, so that a snapshot can be compared, kept and drawn without copying.
 Units: durations and ages in seconds (float), sizes in bytes (int), CPU in percent of one core, load in runnable
 tasks per effective core.  Nothing here does I/O.
+
+They are msgspec Structs rather than dataclasses, because defining hundreds of dataclasses takes as long as the rest of
+the engine's start.
 """
 
 from omcore.types.alerts import AlertView, PastAlert, RuleView

@@ -6,6 +6,10 @@
     permission.py   how the engine asks for that
 
 All use the standard library only.  An ancestor outlives updates, so what is said on its socket must not change.
+
+An ancestor opens only the tree that is asked for, and only for that moment.  A shell in a user namespace would be
+traceable too, but sudo fails there.  A preloaded library would leave every program open all the time, would miss the
+children of static programs, and would be needed on each node.
 """
 
 from omcore.host.linux.kernel.yama import ANCESTOR

@@ -9,4 +9,8 @@ After a failed dial the next address is tried at once.  When all have failed, th
 
 TCP ends a connection whose other machine has not answered for 30 s.  An engine that was itself stalled for 25 s drops
 all its connections.
+
+ZeroMQ's CURVE names the sender by its key before a byte of ours is parsed.  An invitation is a one-time key of the same
+kind, so there is neither a handshake of our own nor a lobby for strangers.  Packets may be dropped rather than queued,
+because the layers above repeat whatever matters.
 """

@@ -3,6 +3,9 @@
 Preflight lists what a job holds as keys.  A key is either the kernel's word with its kind before it ("fd eventfd",
 "vm lo"), or the name of a situation that takes more than a word to recognise ("stray").  `make docs` writes
 docs/reference/what-is-carried.md from the rows.
+
+A list of known obstacles would let every new feature of the kernel pass unnoticed.  So the table lists what is known to
+be carried as well, and the manual is made from it rather than written beside it.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 Each frame is `u32 length | u32 request | kind byte | MessagePack`.  A front end numbers its requests; the engine
 answers with any number of items under that number, then `Done` or `Failed`.  Frames for an attached terminal go both
 ways under the number of the `Attach` or `Run` that opened it.
+
+The table says whether a request is a question, which ends when its caller hangs up, or an order, which runs on until it
+has an answer.  That is decided here rather than in each handler, so that no handler needs a shield against its caller.
 """
 # ruff: noqa: F403
 

@@ -5,6 +5,9 @@
     lab.down("lab")
 
 Nothing is made in the machine's own network namespace, and nothing outlives the lab (see `keeper`).
+
+The hosts are namespaces rather than virtual machines, so real engines and the real CRIU run in them without root.  They
+share one kernel, so other kernels and processors are tested under QEMU instead.
 """
 
 from omcore.setup.lab.enter import enter

@@ -2,4 +2,7 @@
 
 One rule keeps that exact: CRIU skips a page only if the page is still write-protected, and was read into the store
 (`ahead.img`) after it was protected.  Every other page is CRIU's, as in a plain move.
+
+The job keeps all of its memory until the commit, so a broken link costs only the attempt.  A lazy move also has a short
+freeze, but it needs root, and a failure of the network can kill its job.
 """

@@ -9,4 +9,8 @@ A job with checkpoints gets such a filter too, for the calls of `file_calls.py`:
 
 Without a tracer a trapped call fails with ENOSYS.  So a worker is stopped whenever it is not traced, except for the
 processes of `debugged.py`.
+
+Calls are trapped rather than foreseen, because a guess from a program's text about what it will call is never complete.
+ptrace on every call would slow a compiler by up to a quarter, and syscall user dispatch ends at fork and exec.  A
+filter is inherited, and stops so rarely that the tracer can be written in Python.
 """
