@@ -11,7 +11,8 @@ import signal
 from random import Random
 
 from omcore.adoption import system_v
-from omcore.capture import clocks, criu_images, outsider, pod_processes
+from omcore.capture import clocks, image_entries, outsider, pod_processes
+from omcore.capture.criu_fields import Core
 from omcore.capture.file_locks import listed
 from omcore.capture.kinds.descriptors import fish_notifier, terminal_files
 from omcore.capture.kinds.memory import queues
@@ -24,8 +25,6 @@ from omcore.shim.protocol import AdoptedTree
 from omcore.shim.trapped import deputy_files
 
 _FIFO_DATA = "fifo-data.img"
-_HEADER = 8  # two magic numbers
-_BOUNDING, _NO_NEW_PRIVS = 12, 18  # of creds_entry in images/creds.proto
 _NO_NEW_PRIVS_COLUMN = pod_processes.PAPERS.index("NoNewPrivs")
 _TERMINAL, _FOREGROUND = 7, 8  # fields of proc_pid_stat(5)
 
@@ -41,11 +40,11 @@ def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: 
     terminal_files.correct(images, [task.pid for task in found], tree["key"])
     outsider.join_pod(images, root.pid, root.sid, root.pgid, has_terminal=bool(root.field(_TERMINAL)))
     if _FIFO_DATA in names:  # what is in them is still there for the restored program
-        os.truncate(f"/proc/self/fd/{images}/{_FIFO_DATA}", _HEADER)
+        os.truncate(f"/proc/self/fd/{images}/{_FIFO_DATA}", image_entries.HEADER_BYTES)
     credentials = pod_processes.credentials(found)
     if rootless:
-        for name in (name for name in names if name.startswith("core-")):
-            criu_images.rewrite_credentials(images, name, _without_rights)
+        for thread in image_entries.threads(images):
+            _take_rights(images, thread)
         for row in credentials.values():
             row[_NO_NEW_PRIVS_COLUMN:] = ["1"] if row else []
     last = choose_first(procfs.pids(), (LOWEST, limit()), Random())  # the next ones here are for others
@@ -80,7 +79,9 @@ def front_group(found: list[procfs.Stat]) -> int:
     return next((task.pgid for task in found if task.pgid == found[0].field(_FOREGROUND)), 0)
 
 
-def _without_rights(credentials: criu_images.Fields) -> criu_images.Fields:
-    """Return credentials with an empty bounding set and no_new_privs, as in all pods of ordinary users."""
-    kept = [(field, 0 if field == _BOUNDING else value) for field, value in credentials if field != _NO_NEW_PRIVS]
-    return [*kept, (_NO_NEW_PRIVS, 1)]
+def _take_rights(images: int, thread: int) -> None:
+    """Give a saved thread an empty bounding set and no_new_privs, as in all pods of ordinary users."""
+    with image_entries.editing(images, Core, thread) as (core,):
+        credentials = core.thread.credentials
+        credentials.bounding_set = [0] * len(credentials.bounding_set)
+        credentials.no_new_privs = 1

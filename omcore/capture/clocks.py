@@ -11,14 +11,13 @@ import os
 import time
 from collections.abc import Iterator
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import Clocks, Timespec
 from omcore.host.linux import syscalls
 from omcore.host.linux.kernel import thread_starter
 
 _OFFSETS = "/proc/{}/timens_offsets"
-_SAVED = "timens-0.img"  # CRIU writes it with every dump
-_CLOCKS = {"monotonic": (1, time.CLOCK_MONOTONIC), "boottime": (2, time.CLOCK_BOOTTIME)}  # field in timens.proto
-_SECONDS, _NANOSECONDS = 1, 2  # fields of timespec
+_CLOCKS = {"monotonic": time.CLOCK_MONOTONIC, "boottime": time.CLOCK_BOOTTIME}
 _SECOND = 1_000_000_000
 
 
@@ -48,13 +47,13 @@ def go_on(images: int) -> None:
 
     Raises OSError where the kernel cannot, ValueError for a damaged image.
     """
-    saved = dict(next(iter(criu_images.messages(images, _SAVED)), ()))
-    wanted = {name: _nanoseconds(saved[field]) for name, (field, _) in _CLOCKS.items()}
+    saved = image_entries.read_one(images, Clocks)
+    wanted = {"monotonic": _nanoseconds(saved.monotonic), "boottime": _nanoseconds(saved.boottime)}
     ours = dict(_offsets())
     thread_starter.prepare()
     syscalls.unshare(syscalls.CLONE_NEWTIME)
     lines = []
-    for name, (_, clock) in _CLOCKS.items():
+    for name, clock in _CLOCKS.items():
         seconds, rest = divmod(wanted[name] - (time.clock_gettime_ns(clock) - ours[name]), _SECOND)
         lines.append(f"{name} {seconds} {rest}\n")
     syscalls.set_dumpable()  # or our own file in /proc is root's; nothing of the job is in this pod yet
@@ -68,23 +67,15 @@ def go_on(images: int) -> None:
 
 def advance_boot_clock(images: int, moment: int) -> None:
     """Set the boot clock of a dumped job forward to this nanosecond, and never back; raises OSError, ValueError."""
-
-    def later(field: int, value: int | bytes) -> int | bytes:
-        if field != _CLOCKS["boottime"][0] or _nanoseconds(value) >= moment:
-            return value
-        return criu_images.message(zip((_SECONDS, _NANOSECONDS), divmod(moment, _SECOND), strict=True))
-
-    for name in os.listdir(images):
-        if name.startswith("timens-"):
-            criu_images.rewrite(images, name, later)
+    seconds, nanoseconds = divmod(moment, _SECOND)
+    for name in (name for name in os.listdir(images) if name.startswith("timens-")):
+        with image_entries.editing(images, Clocks, name) as (saved,):
+            if _nanoseconds(saved.boottime) < moment:
+                saved.boottime = Timespec(seconds=seconds, nanoseconds=nanoseconds)
 
 
-def _nanoseconds(timespec: int | bytes) -> int:
-    found = dict(criu_images.fields(timespec))
-    seconds, rest = found.get(_SECONDS, 0), found.get(_NANOSECONDS, 0)
-    if not isinstance(seconds, int) or not isinstance(rest, int):
-        raise ValueError(f"{_SAVED}: invalid timestamp")
-    return seconds * _SECOND + rest
+def _nanoseconds(moment: Timespec) -> int:
+    return moment.seconds * _SECOND + moment.nanoseconds
 
 
 def _offsets(pid: str = "self") -> Iterator[tuple[str, int]]:

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 
-from omcore.capture import criu_images
-
-Entry = dict[int, int]
-"""The fields of a vma_entry in CRIU's images/vma.proto, by number."""
-START, END, OFFSET, BACKING, PROTECTION, FLAGS, STATUS, DESCRIPTOR, ACCESS = 1, 2, 3, 4, 5, 6, 7, 8, 10
-PRIVATE_WITHOUT_FILE = 0x201  # a status
-_VMAS = 14  # of mm_entry
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import AddressSpace, MappingEntry
 
 
 def pids(images: int) -> list[int]:
@@ -19,25 +15,19 @@ def pids(images: int) -> list[int]:
     return [int(name[3:].removesuffix(".img")) for name in os.listdir(images) if name.startswith("mm-")]
 
 
-def read(images: int, pid: int) -> list[Entry]:
+def read(images: int, pid: int) -> tuple[MappingEntry, ...]:
     """Return the mappings of a process, in the order of their addresses; raises OSError or ValueError."""
-    (memory,) = criu_images.messages(images, f"mm-{pid}.img")
-    entries = (criu_images.fields(data) for field, data in memory if field == _VMAS)
-    return [{field: int(value) for field, value in entry} for entry in entries]
+    return image_entries.read_one(images, AddressSpace, pid).mappings
 
 
-def write(images: int, pid: int, mappings: Iterable[Entry]) -> None:
-    """Replace the mappings of a process; raises OSError or ValueError."""
-    (memory,) = criu_images.messages(images, f"mm-{pid}.img")
-    fields = [one for one in memory if one[0] != _VMAS]
-    fields += ((_VMAS, criu_images.message(one.items())) for one in mappings)
-    criu_images.write_entries(images, f"mm-{pid}.img", [criu_images.message(sorted(fields, key=lambda one: one[0]))])
-
-
-def change(images: int, pid: int, starts: Collection[int], new_fields: Callable[[Entry], Entry]) -> None:
-    """Set some fields of the mappings that start at these addresses; raises OSError or ValueError."""
-    if starts:
-        write(images, pid, (one | new_fields(one) if one[START] in starts else one for one in read(images, pid)))
+@contextlib.contextmanager
+def editing(images: int, pid: int, starts: Collection[int]) -> Iterator[list[MappingEntry]]:
+    """Give the mappings that start at these addresses, and save their changes; raises OSError or ValueError."""
+    if not starts:
+        yield []
+        return
+    with image_entries.editing(images, AddressSpace, pid) as (memory,):
+        yield [mapping for mapping in memory.mappings if mapping.start in starts]
 
 
 def common(bounds: Iterable[list[tuple[int, int]]]) -> set[tuple[int, int]]:

@@ -11,12 +11,12 @@ import struct
 import termios
 from typing import Any
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import TreeEntry
+from omcore.capture.kinds.descriptors import terminal_files
 from omcore.capture.pod_terminal import pack_terminal
 from omcore.host.linux import syscalls
 
-_TREE = "pstree.img"
-_GROUP, _SESSION = 3, 4  # fields of pstree_entry in CRIU's images/pstree.proto
 _SHIM_SESSION = 1
 
 
@@ -28,14 +28,13 @@ def join_pod(images: int, root: int, session: int, group: int, has_terminal: boo
     controlling terminal belongs to the shim's session.
     """
     joins = session != root or has_terminal
-
-    def own(field: int, value: int | bytes) -> int | bytes:
-        if field == _SESSION and value == session and joins:
-            return _SHIM_SESSION
-        return root if field == _GROUP and value == group else value
-
-    criu_images.rewrite(images, _TREE, own)
-    criu_images.free_terminal(images, ended=session if joins else 0)
+    with image_entries.editing(images, TreeEntry) as processes:
+        for process in processes:
+            if joins and process.session == session:
+                process.session = _SHIM_SESSION
+            if process.group == group:
+                process.group = root
+    terminal_files.free_terminal(images, ended=session if joins else 0)
 
 
 def streams_at_rest(tty: list[int], names: list[int | str], pty: list[object] | None) -> dict[str, object]:

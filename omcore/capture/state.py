@@ -13,10 +13,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from omcore.capture import clocks, criu_images, pod_processes
+from omcore.capture import clocks, criu_images, image_entries, pod_processes
 from omcore.capture.clocks import Clock
 from omcore.capture.compare import clock_patch
 from omcore.capture.compare.check import Original
+from omcore.capture.criu_fields import Core
 from omcore.capture.kind import Changed, Kind, Pids, Step, Tree, UndoneValueKind, ValueKind, WholeJob
 from omcore.capture.kinds.descriptors import (
     connections,
@@ -257,7 +258,7 @@ class CarriedState:
             "root": self.root,
             "outsider": True,
             "stopped": 0,
-            "orphans": pod_processes.has_orphans(found, self.root) and criu_images.is_subreaper(images, self.root),
+            "orphans": pod_processes.has_orphans(found, self.root) and _is_subreaper(images, self.root),
             "tcp": "",
             "lazy": False,
             "connections": [],
@@ -346,7 +347,7 @@ def _kinds_of_a_whole_job(job: WholeJob, terminals: Kind) -> list[Kind]:
         rings.Rings(),
         terminals,
         Step(Kind.fix_images, lambda tree: terminal_files.correct(tree.images, tree.living, job.terminal)),
-        Step(Kind.fix_images, lambda tree: criu_images.free_terminal(tree.images)),
+        Step(Kind.fix_images, lambda tree: terminal_files.free_terminal(tree.images)),
     ]
 
 
@@ -361,6 +362,11 @@ def _prepare_deleted_files(tree: Tree) -> None:
 
 def _queues_of_pod(tree: Tree) -> list[list[int]]:
     return queues.describe(queues.table()) if tree.rootless else []  # root's CRIU saves them
+
+
+def _is_subreaper(images: int, pid: int) -> bool:
+    """Return whether a saved process takes in the orphans of its descendants."""
+    return bool(image_entries.read_one(images, Core, pid).process.is_subreaper)
 
 
 def _save_identities(tree: Tree) -> None:

@@ -4,8 +4,18 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import criu_images, mapping_images
-from omcore.capture.mapping_images import ACCESS, BACKING, OFFSET, PROTECTION, START, STATUS, Entry
+from omcore.capture import criu_images, image_entries, mapping_images
+from omcore.capture.criu_fields import (
+    NO_POSITION,
+    REGULAR,
+    Descriptor,
+    Directories,
+    FileEntry,
+    MappingEntry,
+    RegularFile,
+    Remap,
+    SignalOwner,
+)
 from omcore.capture.temp_files.home_search import SEMAPHORES, SERVED
 from omcore.forwarding import holdings
 from omcore.host.linux import procfs
@@ -15,15 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Container
     from typing import Any
 
-    ImageEntry = dict[int, int | bytes]
 
-# Fields of the messages in CRIU's images/*.proto
-_TYPE, _ID, _AS_REGULAR = 1, 2, 3  # file_entry
-_FLAGS, _POSITION, _OWNER, _NAME = 2, 3, 5, 6  # reg_file_entry
-_FILE, _KIND, _NUMBER = 1, 3, 4  # fdinfo_entry
-_REGULAR, _SHARED_FILE = 1, 1 | 1 << 7  # a kind of file, and the status of a mapping
-_NO_POSITION = 2**64 - 1  # CRIU then does not seek, which a pipe would refuse
-_NOBODY = criu_images.message((field, 0) for field in range(1, 6))  # gets SIGIO
 _OF_OPENING = os.O_CREAT | os.O_EXCL | os.O_TRUNC | os.O_NOFOLLOW
 
 
@@ -41,17 +43,17 @@ def redirect(
     file; None means that it is not forwarded.  `carried`: CRIU's names of the standard streams that the deputy writes
     itself.  `streams`: the files whose position stays with the deputy.  Raises OSError, ValueError or KeyError.
     """
-    files = {entry[_ID]: entry for entry in map(dict, criu_images.messages(images, "files.img"))}
+    files = {file.id: file for file in image_entries.read(images, FileEntry)}
     directories = []
     for pid in pids:
         _descriptors(images, pid, files, of_descriptor, streams)
         _mappings(images, pid, files, of_mapping)
         if holdings.is_in_view(cwd := os.readlink(f"/proc/{pid}/cwd")):
-            number = dict(criu_images.messages(images, f"fs-{pid}.img")[0])[1]
+            number = image_entries.read_one(images, Directories, pid).cwd_id
             files[number] = _regular(number, cwd, os.O_RDONLY, 0)
             directories.append(cwd)
     _keep_deleted_files_local(images, files, carried)
-    criu_images.write_entries(images, "files.img", [criu_images.message(entry.items()) for entry in files.values()])
+    image_entries.write(images, FileEntry, files.values())
     return directories
 
 
@@ -60,70 +62,64 @@ def add_state(images: int, state: dict[str, Any]) -> None:
     criu_images.write_relay(images, criu_images.read_relay(images) | {"worker": state})
 
 
-def _regular(number: int | bytes, path: str, flags: int | bytes, position: int | bytes) -> ImageEntry:
+def _regular(number: int, path: str, flags: int, position: int) -> FileEntry:
     """Build the image entry of a regular file whose size and mode CRIU does not check."""
-    about = {1: number, _FLAGS: int(flags) & ~_OF_OPENING, _POSITION: position, _OWNER: _NOBODY}
-    return {
-        _TYPE: _REGULAR,
-        _ID: number,
-        _AS_REGULAR: criu_images.message((about | {_NAME: os.fsencode(path)}).items()),
-    }
+    nobody = SignalOwner(uid=0, euid=0, signal=0, pid_type=0, pid=0)
+    file = RegularFile(id=number, flags=flags & ~_OF_OPENING, position=position, owner=nobody, name=os.fsencode(path))
+    return FileEntry.of(file)
 
 
 def _descriptors(
     images: int,
     pid: int,
-    files: dict[int | bytes, ImageEntry],
+    files: dict[int, FileEntry],
     in_deputy: Callable[[int, int, str, int], int | None],
     streams: Container[str],
 ) -> None:
-    name = criu_images.descriptor_table(images, pid)
-    table = [dict(entry) for entry in criu_images.messages(images, name)]
-    for entry in table:
-        fd, number = int(entry[_NUMBER]), int(entry[_FILE])
-        link = os.readlink(f"/proc/{pid}/fd/{fd}")
-        if (kept := in_deputy(pid, fd, link, number)) is None:
-            continue
-        info = procfs.fdinfo(pid, fd)
-        position = _NO_POSITION if link in streams else int(info["pos"]) or _NO_POSITION
-        flags = int(info["flags"], 8) & ~os.O_CLOEXEC
-        files[number], entry[_KIND] = _regular(number, f"{SERVED}/{kept}", flags, position), _REGULAR
-    criu_images.write_entries(images, name, [criu_images.message(entry.items()) for entry in table])
+    with image_entries.editing(images, Descriptor, image_entries.descriptor_table(images, pid)) as table:
+        for entry in table:
+            link = os.readlink(f"/proc/{pid}/fd/{entry.fd}")
+            if (kept := in_deputy(pid, entry.fd, link, entry.file_id)) is None:
+                continue
+            info = procfs.fdinfo(pid, entry.fd)
+            position = NO_POSITION if link in streams else int(info["pos"]) or NO_POSITION  # a pipe would refuse a seek
+            flags = int(info["flags"], 8) & ~os.O_CLOEXEC
+            files[entry.file_id] = _regular(entry.file_id, f"{SERVED}/{kept}", flags, position)
+            entry.kind = REGULAR
 
 
 def _mappings(
-    images: int, pid: int, files: dict[int | bytes, ImageEntry], in_deputy: Callable[[int, procfs.Mapping], int]
+    images: int, pid: int, files: dict[int, FileEntry], in_deputy: Callable[[int, procfs.Mapping], int]
 ) -> None:
     """Redirect mappings to the server.  Semaphores get PROT_NONE: bypassing the wrappers must crash, not see a copy."""
-    changes: dict[int, Entry] = {}
+    served: dict[int, str] = {}  # the path for each mapping, by its start
     for one in procfs.maps(pid):
-        number = max(map(int, files)) + 1 if one.shared else 0
         if holdings.is_semaphore(one):
-            files[number] = _regular(number, SEMAPHORES, os.O_RDONLY, 0)
-            changes[one.start] = {PROTECTION: 0, OFFSET: 0, BACKING: number}
+            served[one.start] = SEMAPHORES
         elif one.shared and holdings.is_forwarded(one.path):
-            files[number] = _regular(number, f"{SERVED}/{in_deputy(pid, one)}", os.O_RDONLY, 0)
-            changes[one.start] = {BACKING: number}
+            served[one.start] = f"{SERVED}/{in_deputy(pid, one)}"
+    with mapping_images.editing(images, pid, served) as entries:
+        for entry in entries:
+            entry.backing = max(files) + 1
+            files[entry.backing] = _regular(entry.backing, served[entry.start], os.O_RDONLY, 0)
+            entry.status = MappingEntry.REGULAR | MappingEntry.SHARED_FILE
+            entry.access = os.O_RDONLY
+            if served[entry.start] == SEMAPHORES:
+                entry.protection = entry.offset = 0
 
-    shared = {STATUS: _SHARED_FILE, ACCESS: os.O_RDONLY}
-    mapping_images.change(images, pid, changes, lambda one: changes[one[START]] | shared)
 
-
-def _keep_deleted_files_local(images: int, files: dict[int | bytes, ImageEntry], carried: Container[int | str]) -> None:
+def _keep_deleted_files_local(images: int, files: dict[int, FileEntry], carried: Container[int | str]) -> None:
     """Make CRIU recreate the worker's own deleted files in /run, because their directories are now the job's.
 
     A deleted output file that the deputy writes is not recreated: the restore replaces it, by name, with a pipe.
     """
-    if "remap-fpath.img" not in os.listdir(images):
-        return
-    kept = []
-    for remap in criu_images.entries(images, "remap-fpath.img"):
-        entry = files[dict(criu_images.fields(remap))[1]]
-        about = dict(criu_images.fields(entry[_AS_REGULAR]))
-        if holdings.is_in_view(path := os.fsdecode(bytes(about[_NAME]))):
-            if path[1:] in carried:
-                continue
-            about[_NAME] = os.fsencode(f"/run/{os.path.basename(path)}")
-            entry[_AS_REGULAR] = criu_images.message(about.items())
-        kept.append(remap)
-    criu_images.write_entries(images, "remap-fpath.img", kept)
+    with image_entries.editing(images, Remap) as remaps:
+        kept = []
+        for remap in remaps:
+            file = files[remap.file_id].regular
+            if holdings.is_in_view(file.path):
+                if file.path[1:] in carried:
+                    continue
+                file.name = b"/run/" + os.path.basename(file.name)
+            kept.append(remap)
+        remaps[:] = kept

@@ -11,14 +11,13 @@ from __future__ import annotations
 import os
 import stat
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import LockEntry
 from omcore.host.linux import procfs
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable
-
-_LOCKS, _PID, _FD = "filelocks.img", 3, 4  # fields of file_lock_entry in CRIU's images/file-lock.proto
 
 
 def locked(pids: Iterable[int]) -> set[str]:
@@ -50,10 +49,5 @@ def keepable(paths: set[str], pids: Iterable[int]) -> set[str]:
 
 def drop_locks(images: int, paths: Container[str]) -> None:
     """Take the locks on these files out of the images of a stopped tree; raises OSError or ValueError."""
-
-    def stays(entry: bytes) -> bool:
-        lock = dict(criu_images.fields(entry))
-        return os.readlink(f"/proc/{int(lock[_PID])}/fd/{int(lock[_FD])}") not in paths
-
-    if _LOCKS in os.listdir(images):
-        criu_images.write_entries(images, _LOCKS, list(filter(stays, criu_images.entries(images, _LOCKS))))
+    with image_entries.editing(images, LockEntry) as locks:
+        locks[:] = [lock for lock in locks if os.readlink(f"/proc/{lock.pid}/fd/{lock.fd}") not in paths]

@@ -8,7 +8,8 @@ from __future__ import annotations
 import _socket  # `socket` would load much more into every pod
 import os
 
-from omcore.capture import criu_images, pod_processes
+from omcore.capture import criu_images, image_entries, pod_processes
+from omcore.capture.criu_fields import UNIX_SOCKET, FileEntry, UnixSocket
 from omcore.capture.kinds.network import tcp
 from omcore.host.linux import procfs, syscalls
 
@@ -22,8 +23,6 @@ UNIX_PEER, TCP_PEER = "/run/omview/relay", "127.79.77.2"
 MOST = 32
 """The maximum number of relayed sockets in a worker; each can block two of the deputy's threads."""
 CLOSING = "one of its connections with its job is half closed"
-_INODE, _STATE, _FLAGS, _PEER, _SHUTDOWN = 2, 4, 6, 8, 12  # of unix_sk_entry in images/sk-unix.proto
-_EXTERNAL = 1
 _CONNECT_S, _BUFFER = 5.0, 128 << 10
 
 
@@ -57,17 +56,19 @@ def disconnect(images: int, pids: list[int], rows: list[list[Any]]) -> list[list
         if not connections <= places.keys():  # CRIU has left all of them out
             raise ValueError("it has TCP connections both with its job and with others")
         criu_images.write_relay(images, {"loopback": []} | criu_images.read_relay(images) | {"tcp": "inner"})
-    files = [(file, criu_images.unix_socket(file)) for file in criu_images.entries(images, "files.img")]
-    kept = []
-    for file, sock in files:
-        if sock.get(_INODE) in places:
-            if sock.get(_SHUTDOWN):
-                raise ValueError(CLOSING)
-            kept.append(criu_images.with_unix_socket(file, (sock | {_STATE: tcp.CLOSED, _FLAGS: 0, _PEER: 0}).items()))
-        elif not int(sock.get(_FLAGS, 0)) & _EXTERNAL:
-            kept.append(file)
-    criu_images.write_entries(images, "files.img", kept)
+    with image_entries.editing(images, FileEntry) as files:
+        for sock in (file.unix_socket for file in files if file.kind == UNIX_SOCKET):
+            if sock.inode in places:
+                if sock.shutdown:
+                    raise ValueError(CLOSING)
+                sock.state = tcp.CLOSED
+                sock.criu_flags = sock.peer = 0
+        files[:] = [file for file in files if not _is_external(file)]
     return [[*places[inode], *rest] for inode, *rest in rows]
+
+
+def _is_external(file: FileEntry) -> bool:
+    return file.kind == UNIX_SOCKET and bool(file.unix_socket.criu_flags & UnixSocket.EXTERNAL)
 
 
 def connect(pid: int, fd: int) -> int:

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import FileEntry, RegularFile
 
 _PLACE = "/run/shipped-libraries"
 _LIBC = "libc.so.6"
-_REGULAR = 3  # field of file_entry in CRIU's images/fdinfo.proto
-_NAME, _SIZE, _BUILD_ID = 6, 8, 11  # of reg_file_entry in images/regfile.proto
 _HEAD_BYTES = 4096  # linkers put the build-id at the beginning
 
 
@@ -33,28 +32,25 @@ class OldLibraries:
     def lay_out(self, images: int) -> None:
         """Copy the libraries that the image uses, and point the image at the copies; raises OSError, ValueError."""
         if self.files:
-            criu_images.rewrite(
-                images, "files.img", lambda field, one: self._renamed(one) if field == _REGULAR else one
-            )
+            with image_entries.editing(images, FileEntry) as files:
+                for file in image_entries.regular_files(files):
+                    self._point_at_copy(file)
 
-    def _renamed(self, entry: int | bytes) -> int | bytes:
-        fields = criu_images.fields(entry)
-        about = dict(reversed(fields))
-        name = about[_NAME]
-        if not isinstance(name, bytes) or (fd := self.files.get(os.path.realpath(os.fsdecode(name)))) is None:
-            return entry
+    def _point_at_copy(self, library: RegularFile) -> None:
+        if (fd := self.files.get(os.path.realpath(library.path))) is None:
+            return
         with open(f"/proc/self/fd/{fd}", "rb") as file:
             data = file.read()
-        build = int(about.get(_BUILD_ID, 0)).to_bytes(4, "little")
-        if about.get(_SIZE) != len(data) or build not in data[:_HEAD_BYTES]:
-            return entry  # an image made on this machine: it means the machine's own
-        copy = f"{_PLACE}/{build.hex()}-{len(data)}-{os.fsdecode(os.path.basename(name))}"
+        build = (library.build_id[0] if library.build_id else 0).to_bytes(4, "little")
+        if library.size != len(data) or build not in data[:_HEAD_BYTES]:
+            return  # an image made on this machine: it means the machine's own
+        copy = f"{_PLACE}/{build.hex()}-{len(data)}-{os.path.basename(library.path)}"
         if not os.path.exists(copy):
             os.makedirs(_PLACE, exist_ok=True)
             with open(copy, "xb") as new:
                 new.write(data)
             os.chmod(copy, os.fstat(fd).st_mode & 0o777)
-        return criu_images.message((field, os.fsencode(copy) if field == _NAME else value) for field, value in fields)
+        library.name = os.fsencode(copy)
 
 
 def _release(libc: str) -> int:

@@ -4,7 +4,8 @@ import os
 
 import pytest
 
-from omcore.capture import clocks, criu_images, outsider
+from omcore.capture import clocks, criu_images, image_entries, outsider, protobuf
+from omcore.capture.criu_fields import Core, FileEntry, LockEntry, RegularFile
 from omcore.protocol.frames import pack
 from tests.support.capturekit import encoded
 
@@ -12,13 +13,38 @@ from tests.support.capturekit import encoded
 @pytest.mark.parametrize("value", [0, 127, 128, 300, 2**64 - 1, b"", b"x" * 200])
 def test_a_field_is_read_as_it_was_written(value):
     found = [(1, value), (40, value)]
-    assert criu_images.fields(criu_images.message(found)) == found
+    assert protobuf.fields(protobuf.message(found)) == found
 
 
-@pytest.mark.parametrize(("data", "why"), [(7, "a number where"), (b"\x0d\0\0\0\0", "unexpected field")])
+@pytest.mark.parametrize(("data", "why"), [(b"\x18\x07", "another type"), (b"\x0d\0\0\0\0", "unexpected field")])
 def test_what_is_no_message_is_refused(data, why):
     with pytest.raises(ValueError, match=why):
-        criu_images.fields(data)
+        _ = FileEntry(data).regular
+
+
+def test_a_field_that_is_absent_is_an_error_or_empty_as_the_table_says():
+    file = RegularFile(size=0)
+    assert (file.size, file.mode, file.is_inherited, file.build_id) == (0, None, 0, ())
+    with pytest.raises(KeyError):
+        _ = file.name
+
+
+def test_unknown_and_repeated_fields_survive_an_edit(images):
+    def file(*size):
+        return {1: 1, 3: [(6, "/a"), *size, (11, 5), (11, 6), (99, b"\xff")], 77: 2**64 - 1}
+
+    images.put("files.img", file((8, 5)), {1: 40, 40: b"\xff"})
+    with image_entries.editing(images.fd, FileEntry) as files:
+        files[0].regular.size = None
+    assert images.get("files.img") == encoded(file(), {1: 40, 40: b"\xff"})
+
+
+def test_an_edit_without_a_change_writes_nothing(images):
+    images.put("core-7.img", {3: {2: 5}})
+    os.utime(images.path / "core-7.img", (0, 0))
+    with image_entries.editing(images.fd, Core, 7) as (core,), image_entries.editing(images.fd, LockEntry):
+        core.process.exit_status = 5
+    assert (images.names(), (images.path / "core-7.img").stat().st_mtime) == (["core-7.img"], 0)
 
 
 def test_an_image_that_is_cut_off_is_refused(images):
@@ -61,7 +87,8 @@ def test_only_the_end_of_a_huge_file_can_be_read(images):
 
 def test_an_edit_of_a_task_leaves_the_other_parts_of_its_core_alone(images):
     images.put("core-7.img", {1: 1, 3: {2: 5}, 5: {2: 5}})
-    criu_images.rewrite_task_core(images.fd, 7, lambda field, value: value + 1)
+    with image_entries.editing(images.fd, Core, 7) as (core,):
+        core.process.exit_status += 1
     assert images.get("core-7.img") == encoded({1: 1, 3: {2: 6}, 5: {2: 5}})
 
 
@@ -74,7 +101,7 @@ def test_the_boot_clock_alone_is_advanced_and_never_set_back(images, moment, boo
 
 def test_a_clock_that_is_no_number_is_refused(images):
     images.put("timens-0.img", {2: {1: b"", 2: 0}})
-    with pytest.raises(ValueError, match="invalid timestamp"):
+    with pytest.raises(ValueError, match="another type"):
         clocks.advance_boot_clock(images.fd, 0)
 
 
@@ -89,4 +116,4 @@ def test_an_outsider_joins_the_pods_session_unless_it_leads_its_own(images, sess
 @pytest.mark.parametrize("data", [b"\x08", b"\x08\x80", b"\x0a\x05ab"])
 def test_a_message_that_is_cut_off_is_refused(data):
     with pytest.raises(ValueError, match="cut off"):
-        criu_images.fields(data)
+        protobuf.fields(data)

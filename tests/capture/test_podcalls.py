@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.capture import criu_images as images
 from omcore.capture.clocks import Clock
 from omcore.capture.tracing import interrupted_calls
 from omcore.host.linux import procfs
+from tests.support.capturekit import encode
 
 pytestmark = pytest.mark.io
 
@@ -27,9 +27,7 @@ EINTR, PAUSE, POLL, FORK, FOREVER = 2**64 - 4, 34, 7, 57, 2**32 - 1
 def core(ax: int, asked: int, dx: int, rewound: bool = False) -> bytes:
     """An image of a thread as CRIU writes it, with the registers that count."""
     values = {10: 1, 11: ax, 12: 0x7F00_0000_0080, 13: dx, 16: asked, 17: 0x7F00_0000_0080 - 2 * rewound, 18: 51}
-    registers = b"".join(images.number(field << 3) + images.number(value) for field, value in values.items())
-    thread = b"\x08\x05" + b"\x12" + images.number(len(registers)) + registers
-    message = b"\x08\x01" + b"\x12" + images.number(len(thread)) + thread + b"\x1a\x02\x08\x01"
+    message = encode({1: 1, 2: {1: 5, 2: values}, 3: {1: 1}})
     return bytes(8) + len(message).to_bytes(4, "little") + message
 
 

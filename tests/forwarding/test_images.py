@@ -6,15 +6,16 @@ import struct
 
 import pytest
 
-from omcore.capture import criu_images, pod_processes
-from omcore.capture.criu_images import message
+from omcore.capture import criu_images, image_entries, pod_processes
+from omcore.capture.criu_fields import FileEntry, Remap
 from omcore.capture.kinds.network import tcp
+from omcore.capture.protobuf import message
 from omcore.capture.temp_files.home_search import SERVED
 from omcore.forwarding import images, sockets
 from tests.forwarding.bench import Bench
 
 # Field numbers are those of CRIU's images/*.proto.
-NAME, POSITION, INODE, STATE, FLAGS, PEER, SHUTDOWN = 6, 3, 2, 4, 6, 8, 12
+NAME, INODE, STATE, FLAGS, PEER, SHUTDOWN = 6, 2, 4, 6, 8, 12
 
 
 @pytest.fixture
@@ -37,8 +38,7 @@ def regular(number, path):
 
 
 def regular_files(directory):
-    entries = map(dict, criu_images.messages(directory, "files.img"))
-    return {entry[2]: dict(criu_images.fields(entry[3])) for entry in entries}
+    return {file.id: file.regular for file in image_entries.read(directory, FileEntry)}
 
 
 def test_only_a_forwarded_file_is_restored_from_the_server(bench):
@@ -54,7 +54,7 @@ def test_only_a_forwarded_file_is_restored_from_the_server(bench):
     before = regular_files(directory)
     assert images.redirect(directory, [pid], lambda pid, fd, *_: 16 if fd == shared else None, None) == []
     after = regular_files(directory)
-    assert (after[1][NAME], after[1][POSITION], after[2]) == (f"{SERVED}/16".encode(), 5, before[2])
+    assert (after[1].name, after[1].position, after[2]) == (f"{SERVED}/16".encode(), 5, before[2])
 
 
 def test_deleted_temporary_files_are_made_again_in_run_unless_the_deputy_writes_them(bench):
@@ -62,9 +62,9 @@ def test_deleted_temporary_files_are_made_again_in_run_unless_the_deputy_writes_
     files = [regular(number, path) for number, path in enumerate(paths)]
     directory = dump(bench, files=files, remap_fpath=[{1: number} for number in range(3)])
     images.redirect(directory, [], None, None, carried=[str(paths[1])[1:]])
-    names = [os.fsdecode(file[NAME]) for file in regular_files(directory).values()]
+    names = [file.path for file in regular_files(directory).values()]
     assert names == ["/run/scratch", str(paths[1]), "/home/own"]
-    assert criu_images.messages(directory, "remap-fpath.img") == [[(1, 0)], [(1, 2)]]
+    assert [remap.file_id for remap in image_entries.read(directory, Remap)] == [0, 2]
 
 
 def unix(inode, **fields):
@@ -81,14 +81,14 @@ def test_a_relayed_socket_is_restored_unconnected_and_its_peer_not_at_all(bench)
     pid, inode = bench.child(sock), inode_of(sock)
     directory = dump(bench, files=[unix(inode), unix(99, external=1), unix(98)])
     assert sockets.disconnect(directory, [pid], [[inode, "rest"]]) == [[pid, sock.fileno(), "rest"]]
-    found = map(criu_images.unix_socket, criu_images.entries(directory, "files.img"))
-    assert [(one[INODE], one[STATE], one[PEER]) for one in found] == [(inode, tcp.CLOSED, 0), (98, 1, 99)]
+    found = [file.unix_socket for file in image_entries.read(directory, FileEntry)]
+    assert [(one.inode, one.state, one.peer) for one in found] == [(inode, tcp.CLOSED, 0), (98, 1, 99)]
 
 
 def test_the_images_of_a_worker_without_relays_are_left_alone(bench):
     directory = dump(bench, files=[unix(99, external=1)])
     assert sockets.disconnect(directory, [], []) == []
-    assert len(criu_images.entries(directory, "files.img")) == 1
+    assert len(image_entries.read(directory, FileEntry)) == 1
 
 
 @pytest.mark.parametrize(("is_open", "shutdown"), [(False, 0), (True, 1)])

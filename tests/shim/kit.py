@@ -12,7 +12,7 @@ import time
 
 import pytest
 
-from omcore.capture import criu_images, failures, pod_processes
+from omcore.capture import criu_images, failures, pod_processes, protobuf
 from omcore.capture.kinds.proc_view import stat_files
 from omcore.capture.pod_terminal import Pty
 from omcore.host.linux import procfs, ptrace, syscalls
@@ -230,7 +230,7 @@ def frames_on(sock):
 
 
 def write_image(images, name, *messages):
-    encoded = map(criu_images.message, messages)
+    encoded = map(protobuf.message, messages)
     criu_images.write(images, name, bytes(8) + b"".join(struct.pack("<I", len(one)) + one for one in encoded))
 
 

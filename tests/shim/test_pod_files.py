@@ -4,7 +4,8 @@ import os
 
 import pytest
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries, protobuf
+from omcore.capture.criu_fields import FileEntry
 from omcore.host.linux import procfs, syscalls
 from omcore.shim import file_mounts, namespaces, old_libraries, own_root, ssh_config
 from tests.shim.kit import write_image
@@ -78,10 +79,9 @@ def test_an_image_maps_the_shipped_library_only_if_it_was_made_with_that(
     (tmp_path / "shipped").write_bytes(old := b"old!\0GLIBC_2.31\0")
     path = os.fsencode(tmp_path / name)
     entry = [(6, path), (8, len(old) + extra), (11, int.from_bytes(build, "little"))]
-    write_image(image_dir, "files.img", [(3, criu_images.message(entry))])
+    write_image(image_dir, "files.img", [(1, 1), (3, protobuf.message(entry))])
     with open(tmp_path / "shipped", "rb") as shipped:
         old_libraries.OldLibraries([(shipped.fileno(), str(tmp_path / "libc.so.6"))]).lay_out(image_dir)
-    (((_, entry),),) = criu_images.messages(image_dir, "files.img")
-    mapped = dict(criu_images.fields(entry))[6]
+    mapped = image_entries.read_one(image_dir, FileEntry).regular.name
     assert (mapped != path) == is_copied
     assert [one.read_bytes() for one in tmp_path.glob("copies/*")] == [old] * is_copied

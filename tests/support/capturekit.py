@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries, protobuf
+from omcore.capture.criu_fields import FileEntry
 from omcore.capture.kind import Tree
 from omcore.host.linux import procfs, ptrace
 
@@ -40,7 +41,7 @@ def encode(value):
     if isinstance(value, str | Path):
         return os.fsencode(value)
     pairs = value.items() if isinstance(value, dict) else value
-    return criu_images.message((field, encode(one)) for field, one in pairs)
+    return protobuf.message((field, encode(one)) for field, one in pairs)
 
 
 def encoded(*entries):
@@ -90,15 +91,14 @@ class Images:
         (self.path / name).write_bytes(_HEADER + b"".join(framed) + tail)
 
     def get(self, name):
-        return criu_images.entries(self.fd, name)
+        return image_entries.read_encoded(self.fd, name)
 
     def names(self):
         return sorted(os.listdir(self.path))
 
     def paths(self):
         """The path of each file of files.img that has one, by its number."""
-        files = (dict(entry) for entry in criu_images.messages(self.fd, "files.img"))
-        return {file[2]: os.fsdecode(dict(criu_images.fields(file[3]))[6]) for file in files if 3 in file}
+        return {file.id: file.path for file in image_entries.regular_files(image_entries.read(self.fd, FileEntry))}
 
 
 class Kept:

@@ -9,14 +9,13 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import criu_images
+from omcore.capture import criu_images, image_entries
+from omcore.capture.criu_fields import LockEntry
 from omcore.capture.kinds.descriptors import home_locks, nfs_links
 
 _PLACE = "rehearsal"
-_LEFT_OUT = ("filelocks.img", home_locks.IMAGE, "fifo-data.img")
+_LEFT_OUT = (LockEntry.IMAGE, home_locks.IMAGE, "fifo-data.img")
 _ONLY_READ = ("pages-", "ghost-file-")  # the others may be rewritten, while the originals are being sent
-_HEADER = 8  # two magic numbers
-_LOCK_KIND, _LEASE = 1, 8  # of file_lock_entry in images/file-lock.proto
 
 
 def lay_out(images: int) -> int:
@@ -24,8 +23,8 @@ def lay_out(images: int) -> int:
     names = [name for name in os.listdir(images) if name.endswith(".img")]
     if nfs_links.has_other_links(images):
         raise ValueError("a restore would remove the link that CRIU has made for a deleted file")
-    locks = criu_images.messages(images, "filelocks.img") if "filelocks.img" in names else []
-    if criu_images.read_relay(images).get("leases") or any(dict(lock).get(_LOCK_KIND) == _LEASE for lock in locks):
+    locks = image_entries.read(images, LockEntry)
+    if criu_images.read_relay(images).get("leases") or any(lock.style == LockEntry.LEASE for lock in locks):
         raise ValueError("opening its files would break the original's lease")
     os.mkdir(_PLACE, 0o770, dir_fd=images)
     place = os.open(_PLACE, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images)
@@ -34,7 +33,8 @@ def lay_out(images: int) -> int:
             if name.startswith(_ONLY_READ) or os.stat(name, dir_fd=images).st_size > criu_images.MAX_RELAY:
                 os.link(name, name, src_dir_fd=images, dst_dir_fd=place, follow_symlinks=False)
             else:
-                criu_images.write(place, name, criu_images.read(images, name)[: _HEADER if name in _LEFT_OUT else None])
+                data = criu_images.read(images, name)
+                criu_images.write(place, name, data[: image_entries.HEADER_BYTES] if name in _LEFT_OUT else data)
         nfs_links.rename_in_images(place)  # a restore uses its links up, and the real one needs them
     except (OSError, ValueError):
         remove(place)

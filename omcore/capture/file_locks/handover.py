@@ -16,7 +16,8 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from omcore.capture import criu_images, pod_processes
+from omcore.capture import criu_images, image_entries, pod_processes
+from omcore.capture.criu_fields import FileEntry, LockEntry
 from omcore.capture.failures import Refused
 from omcore.capture.file_locks import listed
 from omcore.capture.file_locks.listed import FileLock
@@ -37,9 +38,6 @@ _TRY_S, _EAGER_S, _LATER_S = 0.0002, 10.0, 0.005  # a call that blocks could not
 _GIVE_UP_S = 60.0  # a node that is cut off does not hear of a rollback, and its guards would keep the original out
 _SERVER_S = 2.0  # for a file server to learn that the original has ended
 _DYING_S, _DYING_BYTES_S = 5.0, 1 << 30
-_PID, _FD = 3, 4  # of file_lock_entry in images/file-lock.proto
-_KIND, _LEASE = 1, 8
-_REGULAR, _NAME, _SIZE = 3, 6, 8  # a field of file_entry, and those of the reg_file_entry in it
 
 
 def dying_s(size_bytes: int) -> float:
@@ -154,9 +152,8 @@ class Handover:
         if self.locks and OF_CRIU in os.listdir(images):
             self._size_bytes = criu_images.sum_of_images(images)
             ours = {(lock.pid, lock.fd) for lock in self.locks}
-            entries = [(entry, dict(criu_images.fields(entry))) for entry in criu_images.entries(images, OF_CRIU)]
-            kept = [entry for entry, one in entries if int(one[_KIND]) & _LEASE or (one[_PID], one[_FD]) not in ours]
-            criu_images.write_entries(images, OF_CRIU, kept)
+            with image_entries.editing(images, LockEntry) as saved:
+                saved[:] = [one for one in saved if one.style & LockEntry.LEASE or (one.pid, one.fd) not in ours]
 
     def secure(self) -> None:
         """Get the guards' locks now that the original has ended, or note the `problem`.  Raises Refused."""
@@ -181,18 +178,13 @@ class Handover:
 
     def excuse_sizes(self, images: int) -> None:
         """Let CRIU restore a job with a `problem` whatever has been written, so that it can end and say why."""
+        if not self.problem:
+            return
         paths = {os.fsencode(lock.path) for lock in self.locks}
-
-        def without_size(field: int, entry: int | bytes) -> int | bytes:
-            found = criu_images.fields(entry) if field == _REGULAR else []
-            return (
-                criu_images.message(one for one in found if one[0] != _SIZE)
-                if dict(found).get(_NAME) in paths
-                else entry
-            )
-
-        if self.problem:
-            criu_images.rewrite(images, "files.img", without_size)
+        with image_entries.editing(images, FileEntry) as files:
+            for file in image_entries.regular_files(files):
+                if file.name in paths:
+                    file.size = None
 
     def _judge(self, lock: FileLock, had: bool) -> None:
         before = self._stamps.pop(lock.claim, "")

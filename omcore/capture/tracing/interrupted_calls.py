@@ -17,18 +17,15 @@ import os
 import struct
 from collections.abc import Iterable
 
-from omcore.capture import criu_images, pod_processes
+from omcore.capture import image_entries, pod_processes
 from omcore.capture.clocks import Clock
+from omcore.capture.criu_fields import Core
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.tracing import short_calls
 from omcore.capture.tracing.detours import CALL_BYTES, RESTARTS, Detours
 from omcore.host.linux import procfs
 from omcore.host.linux.call_numbers import X86_64, x86_64_calls
 
-_HEADER = 12  # two magic numbers, the length of the message
-_THREAD, _REGISTERS = 2, 2  # fields of core_entry and thread_info_x86 in CRIU's images/core*.proto
-_AX, _CX, _ASKED, _IP = 11, 12, 16, 17  # of user_x86_regs_entry
-_ARGUMENTS = 15, 14, 13, 8  # di, si, dx, r10
 _EINTR, _FOREVER = 2**64 - 4, 2**32 - 1
 _RESTARTS_IF_ASKED = 2**64 - 512  # ERESTARTSYS: a handler ends the call, unless it was set with SA_RESTART
 
@@ -70,7 +67,7 @@ _TIMES = {
 _SECOND, _MILLISECOND = 10**9, 10**6
 _LONGEST = 2**31 - 1  # milliseconds
 _ENDLESS = 2**62  # nanoseconds, as in `sleep infinity`
-SAVED = 3 + len(_ARGUMENTS)  # numbers of each call: its thread, when it ends, what it is, four arguments
+SAVED = 7  # numbers of each call: its thread, when it ends, what it is, four arguments
 _PAGE = 4096
 _RED_ZONE = 128  # bytes below the stack pointer that a function may use
 _OF_WORK = (2, 3)  # clocks that count the time of a processor; so do those of negative numbers
@@ -449,18 +446,15 @@ def note(images: int, waits: Waits) -> list[int]:
     """
     if os.uname().machine != "x86_64":
         return []
-    threads = [int(name[5:-4]) for name in os.listdir(images) if name.startswith("core-")]
-    return [thread for thread in threads if _note(criu_images.read(images, f"core-{thread}.img"), thread, waits)]
+    threads = image_entries.threads(images)
+    return [thread for thread in threads if _note(image_entries.read_one(images, Core, thread), thread, waits)]
 
 
-def _note(core: bytes, thread: int, waits: Waits) -> bool:
-    part = dict(criu_images.fields(core[_HEADER:])).get(_THREAD, b"")
-    registers = dict(criu_images.fields(part)).get(_REGISTERS)
-    if registers is None:
+def _note(core: Core, thread: int, waits: Waits) -> bool:
+    if (saved := core.x86.registers) is None:
         return False
-    values = {number: int(value) for number, value in criu_images.fields(registers)}
-    asked, result, pc, rcx = (values.get(number, 0) for number in (_ASKED, _AX, _IP, _CX))
-    arguments = [values.get(number, 0) for number in _ARGUMENTS]
+    asked, result, pc, rcx = saved.orig_ax, saved.ax, saved.ip, saved.cx
+    arguments = [saved.di, saved.si, saved.dx, saved.r10]
     call: Call | None = asked, arguments
     if result == _EINTR:
         if waits.timed(thread, asked, arguments):

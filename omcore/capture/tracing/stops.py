@@ -14,7 +14,8 @@ import sys
 import time
 from collections.abc import Iterable, Sequence
 
-from omcore.capture import criu_images, pod_processes
+from omcore.capture import image_entries, pod_processes
+from omcore.capture.criu_fields import Core, PendingSignal
 from omcore.capture.pod_processes import SIGCHLD, SIGCONT, SIGSTOP
 from omcore.capture.tracing import interrupted_calls, short_calls
 from omcore.capture.tracing.detours import ARGUMENTS, CALL_BYTES
@@ -23,7 +24,6 @@ from omcore.host.linux import procfs, ptrace, syscalls
 _STOPPED = 5  # CLD_STOPPED
 _STANDS_S = 5.0
 _EINTR = 2**64 - 4
-_CORE_SIGNALS = ((3, 10), (5, 9))  # in CRIU's core_entry: those of the process, of the thread
 _CONT = struct.pack("<i", SIGCONT)  # how its description begins
 _CODE_AND_PID = struct.Struct("8xi4xi")
 
@@ -43,42 +43,30 @@ def drop_continue(images: int) -> None:
 
     `waking.go_on` leaves another one pending in its place.
     """
-    for name in os.listdir(images):
-        if name.startswith("core-") and _CONT in criu_images.read(images, name):
-            drop_saved(images, int(name[5:-4]), SIGCONT)
+    for thread in image_entries.cores_with(images, _CONT):
+        drop_saved(images, thread, SIGCONT)
 
 
 def drop_saved(images: int, thread: int, number: int) -> None:
     """Remove the pending signals of one number from a thread's image, and from a main thread's those of the process."""
-
-    def quiet(signals: int | bytes) -> bytes:
-        found = ((field, one, bytes(dict(criu_images.fields(one))[1])) for field, one in criu_images.fields(signals))
-        return criu_images.message((field, one) for field, one, info in found if _number(info) != number)
-
-    def in_core(field: int, value: int | bytes) -> int | bytes:
-        for part, queue in _CORE_SIGNALS:
-            if field == part:
-                found = criu_images.fields(value)
-                return criu_images.message((one, quiet(data) if one == queue else data) for one, data in found)
-        return value
-
-    criu_images.rewrite(images, f"core-{thread}.img", in_core)
-
-
-def _number(info: bytes) -> int:
-    return int.from_bytes(info[:4], "little")
+    with image_entries.editing(images, Core, thread) as (core,):
+        for queue in (core.process.pending, core.thread.pending):
+            queue.signals = [signal for signal in queue.signals if signal.number != number]
 
 
 def saved_signals(images: int, pid: int) -> list[int]:
     """Return the signals pending in the image of a process or its main thread; raises OSError or ValueError."""
-    return [_number(info) for info in saved_infos(images, pid)]
+    return [signal.number for signal in _saved(images, pid)]
 
 
 def saved_infos(images: int, thread: int) -> list[bytes]:
     """Return the siginfo of each signal that a thread's image has as pending."""
-    core = dict(criu_images.messages(images, f"core-{thread}.img")[0])
-    queues = (dict(criu_images.fields(core.get(part, b""))).get(queue, b"") for part, queue in _CORE_SIGNALS)
-    return [bytes(dict(criu_images.fields(one))[1]) for queue in queues for _, one in criu_images.fields(queue)]
+    return [signal.info for signal in _saved(images, thread)]
+
+
+def _saved(images: int, thread: int) -> tuple[PendingSignal, ...]:
+    core = image_entries.read_one(images, Core, thread)
+    return core.process.pending.signals + core.thread.pending.signals
 
 
 def stop_job() -> set[int]:

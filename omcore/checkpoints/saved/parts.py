@@ -13,9 +13,9 @@ import time
 from collections.abc import Iterable
 from pathlib import Path
 
-from omcore.capture import criu_images
+from omcore.capture import criu_images, image_entries
+from omcore.capture.criu_fields import FileEntry, Remap
 from omcore.capture.temp_files.home_search import RUN, place_of
-from omcore.checkpoints.recovery.files.image_files import AS_REGULAR, ID, MODE, NAME, SIZE
 from omcore.checkpoints.saved import workspace
 from omcore.checkpoints.saved.file_format import SavedPart
 from omcore.common.text import clean
@@ -60,16 +60,15 @@ def check_files(pid: int, in_image: Iterable[str], images: Path) -> None:
     CRIU would then refuse to restore the part.
     """
     with workspace.opened(images) as fd:
-        remaps = criu_images.messages(fd, "remap-fpath.img") if (images / "remap-fpath.img").exists() else []
-        entries = [dict(entry).get(AS_REGULAR) for entry in criu_images.messages(fd, "files.img")]
-    deleted = {dict(remap)[ID] for remap in remaps}
-    for file in (dict(criu_images.fields(entry)) for entry in entries if entry):
-        path = os.fsdecode(bytes(file[NAME]))
-        if file[ID] in deleted or place_of(path) in (*in_image, RUN) or path.startswith(("/proc/", "/dev/pts/")):
+        deleted = {remap.file_id for remap in image_entries.read(fd, Remap)}
+        files = image_entries.regular_files(image_entries.read(fd, FileEntry))
+    for file in files:
+        path = file.path
+        if file.id in deleted or place_of(path) in (*in_image, RUN) or path.startswith(("/proc/", "/dev/pts/")):
             continue
         with contextlib.suppress(FileNotFoundError):
             info = os.stat(f"/proc/{pid}/root{path}")
-            if (file.get(SIZE, info.st_size), file.get(MODE, info.st_mode)) == (info.st_size, info.st_mode):
+            if file.size in (None, info.st_size) and file.mode in (None, info.st_mode):
                 continue
         raise CheckpointFailed(
             f"{clean(path, 200)} changed while its parts were frozen one by one", IN_A_MOMENT, code=TRANSIENT

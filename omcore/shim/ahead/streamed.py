@@ -9,16 +9,14 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import criu_images, mapping_images
+from omcore.capture import image_entries, mapping_images
+from omcore.capture.criu_fields import Core, MappingEntry
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.memory import page_images, spans
-from omcore.capture.mapping_images import END, FLAGS, PRIVATE_WITHOUT_FILE, PROTECTION, START, STATUS
 from omcore.host.linux import quota, syscalls
 from omcore.host.linux.written_pages import PAGE
 from omcore.shim.ahead import protocol
 
-_THREAD, _SEQUENCE, _POINTER, _SIZE = 5, 15, 1, 2  # of core_entry, thread_core_entry and rseq_entry in CRIU's images
-_HEAP = 0x20  # in the status of a mapping
 _READ_WRITE = 3
 _STACK_LOCKED_OR_HUGETLB = 0x42100
 _STEP = 4 << 20
@@ -94,23 +92,21 @@ def _shares_of_criu(images: int, found: list[_Image], free_bytes: int) -> list[s
 
 def _plain_mappings(images: int, pid: int) -> spans.Spans:
     return [
-        (one[START], one[END])
+        (one.start, one.end)
         for one in mapping_images.read(images, pid)
-        if one[STATUS] & ~_HEAP == PRIVATE_WITHOUT_FILE
-        and one[PROTECTION] == _READ_WRITE
-        and not one[FLAGS] & _STACK_LOCKED_OR_HUGETLB
+        if one.status & ~MappingEntry.HEAP == MappingEntry.PRIVATE_WITHOUT_FILE
+        and one.protection == _READ_WRITE
+        and not one.flags & _STACK_LOCKED_OR_HUGETLB
     ]
 
 
 def thread_areas(images: int) -> spans.Spans:
     """Return the pages with the rseq areas of all threads.  The restore writes to them, so CRIU must have them."""
     found = []
-    for name in (name for name in os.listdir(images) if name.startswith("core-")):
-        (core,) = map(dict, criu_images.messages(images, name))
-        thread = dict(criu_images.fields(core.get(_THREAD, b"")))
-        area = dict(criu_images.fields(thread.get(_SEQUENCE, b"")))
-        if start := int(area.get(_POINTER, 0)):
-            found.append((start & -PAGE, start + int(area[_SIZE]) + PAGE - 1 & -PAGE))
+    for thread in image_entries.threads(images):
+        area = image_entries.read_one(images, Core, thread).thread.sequence_area
+        if area.address:
+            found.append((area.address & -PAGE, area.address + area.size + PAGE - 1 & -PAGE))
     return spans.joined(found)
 
 

@@ -7,12 +7,10 @@ root keeps its own, and must not get the engine's in place of none.  `processes.
 
 from __future__ import annotations
 
-import os
-
-from omcore.capture import criu_images, pod_processes
+from omcore.capture import image_entries, pod_processes
+from omcore.capture.criu_fields import Core
 from omcore.common.credentials import leave_groups
 
-_GROUPS = 14  # of creds_entry in CRIU's images/creds.proto
 _COLUMN = pod_processes.PAPERS.index("Groups")
 
 
@@ -20,8 +18,8 @@ def prepare(images: int, credentials: dict[str, list[str]], userns: bool) -> Non
     """Prepare the images or the pod for threads with these saved credentials; raises OSError or ValueError."""
     saved, own = {row[_COLUMN] for row in credentials.values() if row}, pod_processes.own_groups()
     if userns and saved - {own, ""}:
-        for name in os.listdir(images):
-            if name.startswith("core-"):
-                criu_images.rewrite_credentials(images, name, lambda old: [one for one in old if one[0] != _GROUPS])
+        for thread in image_entries.threads(images):
+            with image_entries.editing(images, Core, thread) as (core,):
+                core.thread.credentials.groups = ()
     elif not userns and own and "" in saved:
         leave_groups()

@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import os
 import struct
+from collections.abc import Sequence
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import Core, X86Registers
 from omcore.errors import IN_A_MOMENT
 from omcore.host.linux import ptrace
 from omcore.host.processor import cpuid
@@ -21,11 +23,7 @@ _X86 = ptrace.MACHINES["x86_64"]
 _NAMES = {2: "AVX", 3: "MPX", 4: "MPX", 5: "AVX-512", 6: "AVX-512", 7: "AVX-512", 17: "AMX", 18: "AMX", 19: "APX"}
 _SIGSTKSZ = 8192
 
-# Fields in CRIU's images/core.proto and core-x86.proto, from core_entry down
-_GENERAL, _FLOATING, _SIGNAL_STACK, _THREAD = (2, 2), (2, 3), (5, 7), (5,)
-_XSAVE, _IN_USE, _STACK_SIZE, _NAME = 13, 1, 2, 13
 _WORDS = {2: "I", 3: "Q", 4: "Q", 5: "Q", 6: "Q", 7: "Q"}  # of each saved component, whose number is that of its field
-_LEGACY = {"x87 control": (1, 0, "H"), "SSE control": (7, 24, "I"), "x87": (9, 32, "I"), "SSE": (10, 160, "I")}
 _COMPARED = (*range(15), 16, 19, 21, 22)  # in struct user_regs_struct: r15 to rdi, rip, rsp and the bases of fs and gs
 
 
@@ -36,25 +34,25 @@ def uses(component: int) -> Unfit:
 
 def check_images(images: int, source: ProcessorKind, dest: ProcessorKind) -> None:
     """Raise Unfit if a saved thread would lose registers, or have too little room for them."""
-    for name in sorted(name for name in os.listdir(images) if name.startswith("core-")):
-        (core,) = criu_images.messages(images, name)
+    for thread in sorted(image_entries.threads(images)):
+        core = image_entries.read_one(images, Core, thread)
         try:
             _check_thread(core, source, dest)
         except Unfit as error:
-            who = os.fsdecode(bytes(dict(_below(core, *_THREAD)).get(_NAME, b"thread")))
-            raise Unfit(f"{who} {name[5:-4]} {error.text}", error.hint, error.transient) from error
+            who = os.fsdecode(core.thread.name or b"thread")
+            raise Unfit(f"{who} {thread} {error.text}", error.hint, error.transient) from error
 
 
-def _check_thread(core: criu_images.Fields, source: ProcessorKind, dest: ProcessorKind) -> None:
-    saved = _below(core, *_FLOATING, _XSAVE)
+def _check_thread(core: Core, source: ProcessorKind, dest: ProcessorKind) -> None:
+    saved = core.x86.floating.extended
     for component in source.layout.keys() - {PKRU}:
         if component not in _WORDS:
-            if int(dict(saved).get(_IN_USE, 0)) >> component & 1:
+            if saved.in_use >> component & 1:
                 text = f"uses {_NAMES.get(component, 'registers')}, which CRIU does not save"
                 raise Unfit(text, "Leave it where it is.")
-        elif component not in dest.layout and any(value for field, value in saved if field == component):
+        elif component not in dest.layout and any(saved.values(component, int)):
             raise uses(component)
-    size = int(dict(_below(core, *_SIGNAL_STACK)).get(_STACK_SIZE, 0))
+    size = core.thread.signal_stack.size
     if 0 < size < _SIGSTKSZ and source.frame_bytes != dest.frame_bytes:  # towards smaller frames it could not return
         raise Unfit(f"has a signal stack of {size} bytes, and signal frames have another size on the other processor")
 
@@ -63,18 +61,24 @@ def check_copy(images: int, threads: list[int], source: ProcessorKind) -> None:
     """Raise Unfit unless these held threads have the registers of their images."""
     layout = _layout()
     for thread in threads:
-        (core,) = criu_images.messages(images, f"core-{thread}.img")
-        before, now = dict(_below(core, *_GENERAL)), struct.unpack("<27Q", ptrace.registers(thread, _X86))
-        if any(before.get(index + 1) != now[index] for index in _COMPARED):
+        saved = image_entries.read_one(images, Core, thread).x86
+        before, now = saved.registers or X86Registers(), struct.unpack("<27Q", ptrace.registers(thread, _X86))
+        if any(before.values(index + 1, int) != [now[index]] for index in _COMPARED):
             raise Unfit(
                 "would have other values in its general registers", IN_A_MOMENT, transient=True
             )  # a handler may have begun
-        area, floating = ptrace.xsave_area(thread), _below(core, *_FLOATING)
-        extended = _below(floating, _XSAVE)
-        parts = [(name, _packed(floating, field, word), offset) for name, (field, offset, word) in _LEGACY.items()]
+        area, floating = ptrace.xsave_area(thread), saved.floating
+        parts = [  # each with its offset in the area
+            ("x87 control", _packed(floating.x87_control, "H"), 0),
+            ("SSE control", _packed(floating.sse_control, "I"), 24),
+            ("x87", _packed(floating.x87, "I"), 32),
+            ("SSE", _packed(floating.sse, "I"), 160),
+        ]
         for component in _WORDS.keys() & source.layout.keys():
             offset = layout[component][0] if component in layout else len(area)
-            parts.append((_NAMES[component], _packed(extended, component, _WORDS[component]), offset))
+            parts.append(
+                (_NAMES[component], _packed(floating.extended.values(component, int), _WORDS[component]), offset)
+            )
         for name, values, offset in parts:
             if area[offset : offset + len(values)].ljust(len(values), b"\0") != values:
                 raise Unfit(f"would have other values in its {name} registers")
@@ -98,14 +102,7 @@ def _layout() -> dict[int, tuple[int, int]]:
     return here.layout if here else {}
 
 
-def _below(message: criu_images.Fields, *path: int) -> criu_images.Fields:
-    for field in path:
-        message = criu_images.fields(dict(message).get(field, b""))
-    return message
-
-
-def _packed(message: criu_images.Fields, field: int, word: str) -> bytes:
-    values = [value for number, value in message if number == field]
+def _packed(values: Sequence[int], word: str) -> bytes:
     try:
         return struct.pack(f"<{len(values)}{word}", *values)
     except struct.error as error:

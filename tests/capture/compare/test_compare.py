@@ -7,7 +7,7 @@ import zlib
 
 import pytest
 
-from omcore.capture import criu_images
+from omcore.capture import criu_images, image_entries
 from omcore.capture.compare import compare, contents, fingerprint, rehearsal
 from omcore.capture.compare.check import Comparison, Original
 from omcore.protocol.frames import pack
@@ -162,7 +162,7 @@ def test_a_rehearsal_has_no_locks_and_leaves_nothing_behind(images, keep):
     images.put("filelocks.img", {1: 1})
     before = images.names()
     place = keep(rehearsal.lay_out(images.fd))
-    assert criu_images.entries(place, "filelocks.img") == []
+    assert image_entries.read_encoded(place, "filelocks.img") == []
     rehearsal.remove(place)
     assert (images.names(), len(images.get("filelocks.img"))) == (before, 1)
 

@@ -4,13 +4,15 @@ import os
 import struct
 from pathlib import Path
 
-from omcore.capture import criu_images as images
+from omcore.capture import protobuf
 from omcore.capture.kinds.process import labels
 
 
 def core(label: bytes) -> bytes:
-    credentials = images.message([(1, 1000), (14, 27), *([(15, label)] if label else []), (18, 1)])
-    entry = images.message([(1, 1), (2, b"registers"), (5, images.message([(1, 0), (10, credentials), (13, b"sh")]))])
+    credentials = protobuf.message([(1, 1000), (14, 27), *([(15, label)] if label else []), (18, 1)])
+    entry = protobuf.message(
+        [(1, 1), (2, b"registers"), (5, protobuf.message([(1, 0), (10, credentials), (13, b"sh")]))]
+    )
     return b"magic..." + struct.pack("<I", len(entry)) + entry
 
 

@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from omcore.capture import criu_images as images
+from omcore.capture import protobuf
 from omcore.capture.kinds.network.tcp_windows import count_as_sent
 
 QUEUED = 262_144
 
 
 def stream(unsent: int, window: int) -> bytes:
-    entry = images.message([(1, 5), (2, 77), (3, QUEUED), (4, 2**32 - 1), (12, unsent), (13, 9), (14, window)])
+    entry = protobuf.message([(1, 5), (2, 77), (3, QUEUED), (4, 2**32 - 1), (12, unsent), (13, 9), (14, window)])
     return b"magicnum" + struct.pack("<I", len(entry)) + entry + b"heard" + bytes(range(256)) * (QUEUED // 256)
 
 

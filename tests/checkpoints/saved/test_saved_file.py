@@ -6,8 +6,8 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from omcore.capture import criu_images
-from omcore.checkpoints.recovery.files.image_files import AS_REGULAR, ID, NAME, SIZE
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import FileEntry, RegularFile, Remap
 from omcore.checkpoints.saved import file_format, libraries, marks, parts
 from omcore.checkpoints.saved.file_format import Label, SavedFile, SavedPart
 from omcore.errors import CheckpointFailed, ImageRefused, Refused
@@ -154,11 +154,9 @@ def test_only_programs_that_are_older_than_the_job_are_saved_with_it(root):
 
 def of_part(root, path, size, deleted=False):
     """Check the image of a part that had this file open."""
-    file = criu_images.message([(ID, 7), (NAME, os.fsencode(path)), (SIZE, size)])
-    images = {"files.img": [(1, 1), (AS_REGULAR, file)]} | ({"remap-fpath.img": [(ID, 7)]} if deleted else {})
-    for name, fields in images.items():
-        entry = criu_images.message(fields)
-        (root / name).write_bytes(bytes(8) + len(entry).to_bytes(4, "little") + entry)
+    file = FileEntry.of(RegularFile(id=7, name=os.fsencode(path), size=size))
+    for entry in (file, Remap(file_id=7)) if deleted else (file,):
+        (root / entry.IMAGE).write_bytes(bytes(8) + image_entries.framed(entry))
     parts.check_files(os.getpid(), (), root)
 
 

@@ -5,7 +5,8 @@ import os
 
 import pytest
 
-from omcore.capture import criu_images, mapping_images
+from omcore.capture import criu_images
+from omcore.capture.criu_fields import MappingEntry
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.memory import page_images
 from omcore.host.linux.written_pages import PAGE
@@ -62,11 +63,12 @@ def divide(image_dir, stack):
     """Process 7 has a plain page and a read-only one."""
     stack.callback(os.close, memory := os.memfd_create("pages"))
     os.write(memory, CONTENT)
-    write_image(image_dir, "mm-7.img", [])
-    common = {mapping_images.STATUS: mapping_images.PRIVATE_WITHOUT_FILE, mapping_images.FLAGS: 0}
-    rows = [(PAGE, 2 * PAGE, 3), (2 * PAGE, 3 * PAGE, 1)]
-    names = mapping_images.START, mapping_images.END, mapping_images.PROTECTION
-    mapping_images.write(image_dir, 7, [common | dict(zip(names, row, strict=True)) for row in rows])
+    common = {"status": MappingEntry.PRIVATE_WITHOUT_FILE, "flags": 0}
+    mappings = [
+        MappingEntry(start=PAGE, end=2 * PAGE, protection=3, **common),
+        MappingEntry(start=2 * PAGE, end=3 * PAGE, protection=1, **common),
+    ]
+    write_image(image_dir, "mm-7.img", [(14, one.encode()) for one in mappings])
 
     def run(runs, free_bytes=1 << 20):
         page_images.write_map(image_dir, "pagemap-7.img", 1, runs)

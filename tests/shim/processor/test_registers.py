@@ -4,7 +4,7 @@ import struct
 
 import pytest
 
-from omcore.capture.criu_images import message
+from omcore.capture.protobuf import message
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, ptrace
 from omcore.host.processor.allowed_processors import Unfit

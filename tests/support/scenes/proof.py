@@ -9,8 +9,9 @@ import shutil
 import sys
 import tempfile
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
 from omcore.capture.compare import fingerprint
+from omcore.capture.criu_fields import Directories
 from omcore.errors import CheckpointFailed, CopyDiffers
 from tests.support.pods.kit import home
 from tests.support.scenes.carried import says
@@ -35,13 +36,13 @@ while sys.stdin.readline():
     print(f"{os.umask(os.umask(0o27)):o}", os.pread(file, 5, 5).decode(), bytes(secret[8:]).decode(), flush=True)
 """
 WHOLE = "27 MEMOR MEMORY"
-_UMASK = 3  # of fs_entry in CRIU's images/fs.proto
 
 
 def change_umask(images):
     fd = os.open(images, os.O_RDONLY)
     for path in images.glob("fs-*.img"):
-        criu_images.rewrite(fd, path.name, lambda field, value: 0o77 if field == _UMASK else value)
+        with image_entries.editing(fd, Directories, path.name) as (directories,):
+            directories.umask = 0o77
     os.close(fd)
 
 

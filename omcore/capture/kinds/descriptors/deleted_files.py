@@ -13,13 +13,10 @@ import os
 import stat
 from collections.abc import Iterable
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import FileEntry, Remap
 from omcore.capture.temp_files.file_state import ACLS, attributes_of
 from omcore.host.linux import procfs
-
-_FILES, _REMAPS = "files.img", "remap-fpath.img"
-_ORIGINAL, _REMAP, _KIND, _GHOST = 1, 2, 3, 1  # in CRIU's images/remap-file-path.proto
-_AS_REGULAR, _ID, _NAME, _MODE = 3, 1, 6, 10  # a field of file_entry, and those of the reg_file_entry in it
 
 Attributes = dict[str, dict[str, bytes]]
 """The extended attributes of each deleted file, by "PID FD" of one of its descriptors."""
@@ -30,35 +27,22 @@ def prepare(images: int) -> list[bytes]:
 
     Returns the directories CRIU will leave behind, for `remove_parents`.  Raises OSError, ValueError or KeyError.
     """
-    try:
-        remaps = map(dict, criu_images.messages(images, _REMAPS))
-        deleted = {one[_ORIGINAL]: one[_REMAP] for one in remaps if one.get(_KIND) == _GHOST}
-    except FileNotFoundError:
+    ghosts = {one.file_id: one.stand_in for one in image_entries.read(images, Remap) if one.kind == Remap.GHOST}
+    if not ghosts:
         return []
-    if not deleted:
-        return []
-    needed_by: dict[bytes, set[int | bytes]] = {}  # the deleted things at or below each path
-    for file in map(dict, criu_images.messages(images, _FILES)):
-        about = dict(criu_images.fields(file.get(_AS_REGULAR, b"")))
-        if about.get(_ID) in deleted:
-            for path in _upwards(bytes(about[_NAME])):
-                needed_by.setdefault(path, set()).add(deleted[about[_ID]])
     parents: list[bytes] = []
-
-    def renamed(field: int, entry: int | bytes) -> int | bytes:
-        found = criu_images.fields(entry) if field == _AS_REGULAR else []
-        about = dict(found)
-        if about.get(_ID) not in deleted:
-            return entry
-        path = bytes(about[_NAME])
-        if stat.S_ISDIR(int(about.get(_MODE, 0))):
-            name = _directory_name(path, contested=len(needed_by[path]) > 1)
-            parents.extend(above for above in _upwards(name)[1:] if not os.path.lexists(above))
-        else:
-            name = _file_name(path)
-        return criu_images.message((one, name if one == _NAME else value) for one, value in found)
-
-    criu_images.rewrite(images, _FILES, renamed)
+    with image_entries.editing(images, FileEntry) as files:
+        deleted = [file for file in image_entries.regular_files(files) if file.id in ghosts]
+        needed_by: dict[bytes, set[int]] = {}  # the deleted things at or below each path
+        for file in deleted:
+            for path in _upwards(file.name):
+                needed_by.setdefault(path, set()).add(ghosts[file.id])
+        for file in deleted:
+            if stat.S_ISDIR(file.mode or 0):
+                file.name = _directory_name(file.name, contested=len(needed_by[file.name]) > 1)
+                parents.extend(above for above in _upwards(file.name)[1:] if not os.path.lexists(above))
+            else:
+                file.name = _file_name(file.name)
     return parents
 
 

@@ -18,7 +18,8 @@ import stat
 import termios
 from collections.abc import Callable, Iterable
 
-from omcore.capture import criu_images, pod_processes
+from omcore.capture import image_entries, pod_processes
+from omcore.capture.criu_fields import EPOLL_SET, FileEntry
 from omcore.capture.tracing import in_child
 from omcore.host.linux import epoll, kcmp, procfs, syscalls
 from omcore.host.linux.epoll import EpollEntry
@@ -31,8 +32,6 @@ _QUIET, _RENUMBERED = 1, 2
 _ANY = select.POLLIN | select.POLLPRI | select.POLLOUT | select.POLLRDHUP
 _SIGNALS, _COUNTER = "anon_inode:[signalfd]", "anon_inode:[eventfd]"
 _SOL_SOCKET, _SO_TYPE, _SO_ACCEPTCONN, _SO_DOMAIN, _STREAM, _UNIX = 1, 3, 30, 39, 1, 1
-_AS_SET, _TARGETS, _TARGET = 9, 4, 2  # in CRIU's file_entry, eventpoll_file_entry and eventpoll_tfd_entry
-_IS_SET = bytes((1 << 3, 7))  # how such a file_entry begins
 
 
 def find(pids: Iterable[int]) -> list[tuple[int, int]]:
@@ -65,18 +64,15 @@ def look(pids: list[int], images: int, running: Callable[[], Iterable[int]]) -> 
                     [pid, fd, entry.number, entry.fd, entry.events, entry.data, kinds, quiet.get(entry.data, 0)]
                 )
     if any(row[6] & _RENUMBERED for row in rows):
-        files = criu_images.entries(images, "files.img")
-        criu_images.write_entries(images, "files.img", [_once(one) if one[:2] == _IS_SET else one for one in files])
+        _drop_second_entries(images)
     return rows
 
 
-def _once(file: bytes) -> bytes:
-    """Keep one entry per descriptor in the image of an epoll set, because CRIU cannot add a second."""
-    outer = dict(criu_images.fields(file))
-    inner = criu_images.fields(outer[_AS_SET])
-    targets = {dict(criu_images.fields(one))[_TARGET]: (field, one) for field, one in inner if field == _TARGETS}
-    outer[_AS_SET] = criu_images.message([*(one for one in inner if one[0] != _TARGETS), *targets.values()])
-    return criu_images.message(outer.items())
+def _drop_second_entries(images: int) -> None:
+    """Keep one entry per descriptor in the image of each epoll set, because CRIU cannot add a second."""
+    with image_entries.editing(images, FileEntry) as files:
+        for saved in (file.epoll_set for file in files if file.kind == EPOLL_SET):
+            saved.targets = {target.fd: target for target in saved.targets}.values()
 
 
 def _quiet(pid: int, fd: int, found: list[EpollEntry], running: Callable[[], Iterable[int]]) -> dict[int, int]:

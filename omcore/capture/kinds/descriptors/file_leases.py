@@ -9,32 +9,26 @@ from __future__ import annotations
 import fcntl
 import os
 
-from omcore.capture import criu_images, pod_processes
+from omcore.capture import image_entries, pod_processes
+from omcore.capture.criu_fields import LockEntry
 from omcore.host.linux import procfs
 
 SAVED = 3
 Lease = list[int]
 """PID, descriptor, and what the holder is asked to reduce its lease to: F_RDLCK or F_UNLCK."""
-_LOCKS = "filelocks.img"
-_KIND, _TYPE, _PID, _FD = 1, 2, 3, 4  # fields of file_lock_entry in CRIU's images/file-lock.proto
-_IS_LEASE, _BREAKING = 8, 4
 _SETOWN_EX, _GETOWN_EX, _NOBODY = 15, 16, bytes(8)
 
 
 def take_out(images: int) -> list[Lease]:
     """Mark the leases being broken as intact in the images, and return them; raises OSError or ValueError."""
-    try:
-        locks = [dict(entry) for entry in criu_images.messages(images, _LOCKS)]
-    except FileNotFoundError:
-        return []
     found = []
-    for lock in locks:
-        pid, fd, kind = int(lock[_PID]), int(lock[_FD]), int(lock[_TYPE])
-        if int(lock[_KIND]) & _IS_LEASE and kind & _BREAKING:
-            found.append([pid, fd, target := kind & ~_BREAKING])
-            lock[_TYPE] = fcntl.F_WRLCK if target == fcntl.F_RDLCK or _keeps_readers_out(pid, fd) else fcntl.F_RDLCK
-    if found:
-        criu_images.write_entries(images, _LOCKS, [criu_images.message(lock.items()) for lock in locks])
+    with image_entries.editing(images, LockEntry) as locks:
+        for lock in locks:
+            if lock.style & LockEntry.LEASE and lock.kind & LockEntry.BREAKING:
+                target = lock.kind & ~LockEntry.BREAKING
+                found.append([lock.pid, lock.fd, target])
+                was_exclusive = target == fcntl.F_RDLCK or _keeps_readers_out(lock.pid, lock.fd)
+                lock.kind = fcntl.F_WRLCK if was_exclusive else fcntl.F_RDLCK
     return found
 
 

@@ -9,17 +9,11 @@ from __future__ import annotations
 
 import os
 import stat
-import struct
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import FileEntry, Ghost, Remap
 
 _NAME = "fish_universal_variables.notifier"
-_FILES, _REMAPS = "files.img", "remap-fpath.img"
-_MAGIC = struct.Struct("<2I")
-_OF_IMAGES, _OF_REMAPS, _OF_GHOSTS = 0x54564319, 0x59133954, 0x52583605  # CRIU's magic numbers
-_ID, _AS_REGULAR = 2, 3  # fields of file_entry
-_PATH, _MODE = 6, 10  # of reg_file_entry
-_GHOST = 1  # in CRIU's images/remap-file-path.proto
 
 
 def is_notifier(path: str) -> bool:
@@ -29,26 +23,15 @@ def is_notifier(path: str) -> bool:
 
 def make_private(images: int, root: int) -> None:
     """Edit the images of the tree at `root`, so that it gets a new pipe; raises OSError or ValueError."""
-    files, changed, mode = criu_images.entries(images, _FILES), [], 0
-    for at, entry in ((at, dict(criu_images.fields(one))) for at, one in enumerate(files) if _NAME.encode() in one):
-        named = dict(criu_images.fields(entry.get(_AS_REGULAR, b"")))
-        path = named.get(_PATH)
-        if isinstance(path, bytes) and is_notifier(os.fsdecode(path)) and stat.S_ISFIFO(int(named.get(_MODE, 0))):
-            mode, named[_PATH] = int(named[_MODE]), f"/tmp/{_NAME}".encode()
-            files[at] = criu_images.message((entry | {_AS_REGULAR: criu_images.message(named.items())}).items())
-            changed.append(entry[_ID])
-    if not changed:
+    with image_entries.editing(images, FileEntry) as files:
+        named = (file for file in image_entries.regular_files(files) if is_notifier(file.path))
+        pipes = [file for file in named if stat.S_ISFIFO(file.mode or 0)]
+        for pipe in pipes:
+            pipe.name = f"/tmp/{_NAME}".encode()
+    if not pipes:
         return
-    criu_images.write_entries(images, _FILES, files)
     names, owner = os.listdir(images), os.stat(f"/proc/{root}")
-    ghost = next(number for number in range(1, len(names) + 2) if f"ghost-file-{number:x}.img" not in names)
-    about = criu_images.message([(1, owner.st_uid), (2, owner.st_gid), (3, mode)])  # a ghost_file_entry
-    _append(images, f"ghost-file-{ghost:x}.img", _OF_GHOSTS, [about])
-    remaps = [criu_images.message([(1, number), (2, ghost), (3, _GHOST)]) for number in changed]
-    _append(images, _REMAPS, _OF_REMAPS, remaps)
-
-
-def _append(images: int, name: str, magic: int, entries: list[bytes]) -> None:
-    if name not in os.listdir(images):
-        criu_images.write(images, name, _MAGIC.pack(_OF_IMAGES, magic))
-    criu_images.write_entries(images, name, [*criu_images.entries(images, name), *entries])
+    ghost = next(number for number in range(1, len(names) + 2) if Ghost.IMAGE.format(number) not in names)
+    image_entries.write(images, Ghost, [Ghost(uid=owner.st_uid, gid=owner.st_gid, mode=pipes[-1].mode)], ghost)
+    with image_entries.editing(images, Remap) as remaps:
+        remaps += (Remap(file_id=pipe.id, stand_in=ghost, kind=Remap.GHOST) for pipe in pipes)

@@ -8,18 +8,17 @@ from __future__ import annotations
 
 import fcntl
 import os
-import struct
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import LockEntry
 from omcore.capture.kinds.memory import record_locks
 from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.tracing.agent import CallFailed
 from omcore.host.linux.ptrace import SeizeError
 
-IMAGE, OF_CRIU = "home-locks.img", "filelocks.img"
-POSIX, FLOCK, OFD = 1, 2, 4  # as in CRIU's images/file-lock.proto
+IMAGE, OF_CRIU = "home-locks.img", LockEntry.IMAGE
+POSIX, FLOCK, OFD = LockEntry.POSIX, LockEntry.FLOCK, LockEntry.OFD
 _NAMES = {POSIX: "POSIX", FLOCK: "FLOCK", OFD: "OFDLCK"}
-_MAGIC = struct.pack("<2I", 0x54564319, 0x54323616)
 
 
 class Lock:
@@ -38,20 +37,17 @@ class Lock:
 
 def add(images: int, name: str, locks: list[Lock]) -> None:
     """Add locks to `IMAGE` or to `OF_CRIU`; raises OSError or ValueError."""
-    if name not in os.listdir(images):
-        criu_images.write(images, name, _MAGIC)
-    rows = ((one.style, one.kind, one.pid, one.fd, one.start, one.length) for one in locks)
-    added = [criu_images.message(enumerate(row, 1)) for row in rows]
-    criu_images.write_entries(images, name, [*criu_images.entries(images, name), *added])
+    with image_entries.editing(images, LockEntry, name) as saved:
+        saved += (
+            LockEntry(style=one.style, kind=one.kind, pid=one.pid, fd=one.fd, start=one.start, length=one.length)
+            for one in locks
+        )
 
 
 def read(images: int, name: str) -> list[Lock]:
     """Return the locks in `IMAGE` or in `OF_CRIU`; raises OSError, KeyError or ValueError."""
-    try:
-        entries = [dict(entry) for entry in criu_images.messages(images, name)]
-    except FileNotFoundError:
-        return []
-    return [Lock(*(int(entry[field]) for field in range(1, 7))) for entry in entries]
+    saved = image_entries.read(images, LockEntry, name)
+    return [Lock(one.style, one.kind, one.pid, one.fd, one.start, one.length) for one in saved]
 
 
 def give(images: int, pids: list[int]) -> None:

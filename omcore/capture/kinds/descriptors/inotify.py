@@ -9,15 +9,14 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator
 
-from omcore.capture import criu_images
+from omcore.capture import criu_images, image_entries
+from omcore.capture.criu_fields import WatchedPath
 from omcore.capture.kind import Tree
 from omcore.host.linux import procfs
 
 Key = tuple[int, int]  # device as the kernel counts it, inode
 
 _MOST_ENTRIES = 30_000  # looked at for names: some 30 ms, while the job runs
-_CACHE = "irmap-cache"
-_MAGIC = (0x55105940).to_bytes(4, "little") + (0x57004059).to_bytes(4, "little")
 
 
 def prepare_images(tree: Tree) -> None:
@@ -138,8 +137,6 @@ def key_of(path: str) -> Key | None:
 
 def write(images: int, found: dict[Key, str]) -> None:
     """Write the paths of watched inodes into the cache file that CRIU's dump reads."""
-    out = bytearray(_MAGIC)
-    for (device, inode), path in found.items():
-        entry = criu_images.message([(1, device), (2, inode), (3, os.fsencode(path))])
-        out += len(entry).to_bytes(4, "little") + entry
-    criu_images.write(images, _CACHE, bytes(out))
+    data = image_entries.header(WatchedPath, image_entries.OF_SERVICE)
+    paths = (WatchedPath(device=device, inode=inode, path=os.fsencode(path)) for (device, inode), path in found.items())
+    criu_images.write(images, WatchedPath.IMAGE, data + b"".join(map(image_entries.framed, paths)))

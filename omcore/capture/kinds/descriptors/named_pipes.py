@@ -11,7 +11,8 @@ import os
 import select
 import stat
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import FIFO, NO_POSITION, REGULAR, Descriptor, FileEntry
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.open_files import Duplicate, borrow_each
 from omcore.host.linux import procfs
@@ -21,12 +22,6 @@ SAVED = 4
 Reader = list[int]
 """PID, descriptor, whether it blocks, and the size of the pipe."""
 _USUAL_SIZE = 16 * os.sysconf("SC_PAGE_SIZE")
-_FILES = "files.img"
-_REGULAR, _FIFO = 1, 3  # fd_types in CRIU's images/fdinfo.proto
-_KIND, _ID, _AS_REGULAR, _AS_FIFO = 1, 2, 3, 17  # fields of file_entry
-_PATH_ID = 3  # of fifo_entry
-_FLAGS, _POSITION, _NO_POSITION = 2, 3, 2**64 - 1  # of reg_file_entry
-_FD_ID, _FD_KIND, _FD_NUMBER = 1, 3, 4  # of fdinfo_entry
 
 
 class PipeEnds(Kind):
@@ -50,7 +45,7 @@ class PipeEnds(Kind):
 
 def look(images: int, pids: list[int]) -> list[Reader]:
     """Return the readers of each named pipe of these stopped processes that is empty and has not had a writer."""
-    if not any(entry.startswith(bytes((_KIND << 3, _FIFO))) for entry in criu_images.entries(images, _FILES)):
+    if not any(file.kind == FIFO for file in image_entries.read(images, FileEntry)):
         return []
     pipes: dict[tuple[int, int], list[Reader | None]] = {}
     for pid, fd, target in procfs.descriptors(pids):
@@ -86,24 +81,22 @@ def prepare(images: int, readers: list[Reader]) -> None:
     """Edit the images so that CRIU opens these named pipes read-only; raises OSError, ValueError or KeyError."""
     if not readers:
         return
-    files = {entry[_ID]: entry for entry in map(dict, criu_images.messages(images, _FILES))}
-    places: dict[str, set[int]] = {}
+    places: dict[int, set[int]] = {}
     for pid, fd, _, _ in readers:
-        places.setdefault(criu_images.descriptor_table(images, pid), set()).add(fd)
-    paths = {}
-    for table, numbers in places.items():
-        rows = [dict(row) for row in criu_images.messages(images, table)]
-        for row in rows:
-            if row[_FD_NUMBER] in numbers and row[_FD_KIND] == _FIFO:
-                path = paths[row[_FD_ID]] = dict(criu_images.fields(files[row[_FD_ID]][_AS_FIFO]))[_PATH_ID]
-                row |= {_FD_ID: path, _FD_KIND: _REGULAR}
-        criu_images.write_entries(images, table, [criu_images.message(row.items()) for row in rows])
-    for pipe, path in paths.items():
-        del files[pipe]
-        found = criu_images.fields(files[path][_AS_REGULAR])
-        changed = {_FLAGS: int(dict(found)[_FLAGS]) | os.O_NONBLOCK, _POSITION: _NO_POSITION}
-        files[path][_AS_REGULAR] = criu_images.message((field, changed.get(field, value)) for field, value in found)
-    criu_images.write_entries(images, _FILES, [criu_images.message(entry.items()) for entry in files.values()])
+        places.setdefault(image_entries.descriptor_table(images, pid), set()).add(fd)
+    with image_entries.editing(images, FileEntry) as files:
+        by_id = {file.id: file for file in files}
+        path_ids = {}  # by the ID of the pipe
+        for table, numbers in places.items():
+            with image_entries.editing(images, Descriptor, table) as descriptors:
+                for descriptor in (one for one in descriptors if one.fd in numbers and one.kind == FIFO):
+                    path_id = path_ids[descriptor.file_id] = by_id[descriptor.file_id].fifo.path_id
+                    descriptor.file_id = path_id
+                    descriptor.kind = REGULAR
+        for path_id in path_ids.values():
+            by_id[path_id].regular.flags |= os.O_NONBLOCK
+            by_id[path_id].regular.position = NO_POSITION
+        files[:] = [file for file in files if file.id not in path_ids]
 
 
 def give(readers: list[Reader]) -> None:

@@ -8,13 +8,10 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import FileEntry, Remap
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.kinds.memory.nameless import is_kept_by_nfs
-
-_FILES, _REMAPS = "files.img", "remap-fpath.img"
-_ORIGINAL, _REMAP, _KIND, _LINKED = 1, 2, 3, 0  # in CRIU's images/remap-file-path.proto
-_AS_REGULAR, _ID, _NAME = 3, 1, 6  # a field of file_entry, and those of the reg_file_entry in it
 
 
 class NfsLinks(Kind):
@@ -49,17 +46,10 @@ def make_unique(images: int) -> list[bytes]:
 def rename_in_images(images: int) -> dict[bytes, bytes]:
     """Have the images name links that do not exist yet, and return the new name of each old one."""
     new = {link: link + b"." + os.urandom(6).hex().encode() for link in _links(images)}
-
-    def renamed(field: int, entry: int | bytes) -> int | bytes:
-        if field != _AS_REGULAR:
-            return entry
-        found = criu_images.fields(entry)
-        return criu_images.message(
-            (one, new.get(bytes(value), value) if one == _NAME else value) for one, value in found
-        )
-
     if new:
-        criu_images.rewrite(images, _FILES, renamed)
+        with image_entries.editing(images, FileEntry) as files:
+            for file in image_entries.regular_files(files):
+                file.name = new.get(file.name, file.name)
     return new
 
 
@@ -91,11 +81,8 @@ def _links(images: int) -> dict[bytes, bytes]:
 
 def _all_links(images: int) -> dict[bytes, bytes]:
     """Map each of CRIU's links to the name by which its file was opened; raises OSError, ValueError or KeyError."""
-    try:
-        remaps = [one for one in map(dict, criu_images.messages(images, _REMAPS)) if one.get(_KIND, _LINKED) == _LINKED]
-    except FileNotFoundError:
+    remaps = [remap for remap in image_entries.read(images, Remap) if remap.kind == Remap.LINKED]
+    if not remaps:
         return {}
-    files = map(dict, criu_images.messages(images, _FILES) if remaps else [])
-    regular = (dict(criu_images.fields(file[_AS_REGULAR])) for file in files if _AS_REGULAR in file)
-    names = {file[_ID]: bytes(file[_NAME]) for file in regular}
-    return {names[remap[_REMAP]]: names[remap[_ORIGINAL]] for remap in remaps}
+    names = {file.id: file.name for file in image_entries.regular_files(image_entries.read(images, FileEntry))}
+    return {names[remap.stand_in]: names[remap.file_id] for remap in remaps}

@@ -9,13 +9,11 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import criu_images, pod_processes
+from omcore.capture import criu_images, image_entries, pod_processes
+from omcore.capture.criu_fields import FileEntry, Remap
 from omcore.host.linux import procfs, syscalls
 
-_FILES, _REMAPS = "files.img", "remap-fpath.img"
 _NOTE = "ended-processes.img"  # the PIDs taken out of the remaps, for another restore from the same images
-_AS_REGULAR, _NAME = 3, 6  # fields of CRIU's file_entry and reg_file_entry
-_REMAP_ID, _REMAP_KIND, _OF_PROCESS = 2, 3, 2  # images/remap-file-path.proto
 _KILL = 9
 
 
@@ -30,19 +28,11 @@ def correct_names(images: int, pids: list[int]) -> None:
     if not any(link.startswith("/proc/") and link[6:].isdigit() for link in links):
         return
     true = {os.fsencode(link.removesuffix(" (deleted)")) for link in links}
-
-    def corrected(field: int, value: int | bytes) -> int | bytes:
-        if field != _NAME or not isinstance(value, bytes) or value in true:
-            return value
-        directory = b"/".join(value.split(b"/")[:3])
-        return directory if value.startswith(b"/proc/") and directory in true else value
-
-    def in_file(field: int, value: int | bytes) -> int | bytes:
-        if field != _AS_REGULAR:
-            return value
-        return criu_images.message((one, corrected(one, data)) for one, data in criu_images.fields(value))
-
-    criu_images.rewrite(images, _FILES, in_file)
+    with image_entries.editing(images, FileEntry) as files:
+        for file in image_entries.regular_files(files):
+            directory = b"/".join(file.name.split(b"/")[:3])
+            if file.name not in true and file.name.startswith(b"/proc/") and directory in true:
+                file.name = directory
 
 
 class StandIns:
@@ -53,20 +43,17 @@ class StandIns:
 
     def begin(self, images: int, used: list[int]) -> None:
         """Fork placeholders for exited processes in an empty pod, avoiding `used` PIDs; raises OSError, ValueError."""
-        try:
-            remaps = [dict(entry) for entry in criu_images.messages(images, _REMAPS)]
-        except FileNotFoundError:
-            return
-        wanted = {int(one[_REMAP_ID]) for one in remaps if one.get(_REMAP_KIND) == _OF_PROCESS}
+        remaps = image_entries.read(images, Remap)
+        wanted = {remap.stand_in for remap in remaps if remap.kind == Remap.PROCESS}
         if _NOTE in os.listdir(images):
             wanted.update(map(int, criu_images.read(images, _NOTE).split()))
         for pid in wanted.difference(used):
             pod_processes.count_from(pid - 1)
             self.hold([])
-        left = [one for one in remaps if one.get(_REMAP_KIND) != _OF_PROCESS or one[_REMAP_ID] not in self._pids]
+        left = [remap for remap in remaps if remap.kind != Remap.PROCESS or remap.stand_in not in self._pids]
         if len(left) < len(remaps):
             criu_images.write(images, _NOTE, " ".join(map(str, wanted)).encode())
-            criu_images.write_entries(images, _REMAPS, [criu_images.message(one.items()) for one in left])
+            image_entries.write(images, Remap, left)
 
     def hold(self, files: list[int]) -> int:
         """Start a stand-in process that has these of our descriptors open, and return its PID."""

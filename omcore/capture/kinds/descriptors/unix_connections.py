@@ -9,25 +9,21 @@ removed from the image.
 
 from __future__ import annotations
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import UNIX_SOCKET, FileEntry, UnixSocket
 
-_FILES = "files.img"
-_TYPE, _STATE, _PEER, _NAME, _DELETED = 3, 4, 8, 11, 15  # of unix_sk_entry in images/sk-unix.proto
-_OF_ITS_FILE = (13, 14, _DELETED)  # there too: the mode, and the directory of a relative name
 _CONNECTED, _LISTENS, _DATAGRAMS = 1, 10, 2
 
 
 def fix_images(images: int) -> None:
     """Sort unix listeners first in the images, and drop lost socket names; raises OSError or ValueError."""
-    entries = criu_images.entries(images, _FILES)
-    ordered = sorted(entries, key=lambda entry: criu_images.unix_socket(entry).get(_STATE) != _LISTENS)
-    if (fixed := list(map(_without_lost_name, ordered))) != entries:
-        criu_images.write_entries(images, _FILES, fixed)
+    with image_entries.editing(images, FileEntry) as files:
+        files.sort(key=lambda file: not (file.kind == UNIX_SOCKET and file.unix_socket.state == _LISTENS))
+        for sock in (file.unix_socket for file in files if file.kind == UNIX_SOCKET):
+            if _has_lost_name(sock):
+                sock.name = b""
+                sock.file_rights = sock.directory = sock.is_deleted = None
 
 
-def _without_lost_name(entry: bytes) -> bytes:
-    sock = criu_images.unix_socket(entry)
-    if not sock.get(_DELETED) or sock.get(_PEER) or sock[_STATE] != _CONNECTED or sock[_TYPE] == _DATAGRAMS:
-        return entry
-    kept = ((field, b"" if field == _NAME else value) for field, value in sock.items() if field not in _OF_ITS_FILE)
-    return criu_images.with_unix_socket(entry, kept)
+def _has_lost_name(sock: UnixSocket) -> bool:
+    return bool(sock.is_deleted) and not sock.peer and sock.state == _CONNECTED and sock.type != _DATAGRAMS

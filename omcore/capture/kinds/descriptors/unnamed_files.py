@@ -11,15 +11,10 @@ import stat
 from collections.abc import Callable
 from io import BufferedReader
 
-from omcore.capture import criu_images
+from omcore.capture import criu_images, image_entries
+from omcore.capture.criu_fields import FileEntry, Ghost, GhostChunk, Remap, Timeval
 
-_FILES, _REMAPS = "files.img", "remap-fpath.img"
 _BEFORE = "before-{}"  # an image as it came, for another restore from the same images
-_ORIGINAL, _REMAP, _KIND, _GHOST = 1, 2, 3, 1  # in CRIU's images/remap-file-path.proto
-_ID, _AS_REGULAR, _FLAGS, _NAME = 2, 3, 2, 6  # fields of file_entry, and of the reg_file_entry in it
-_UID, _GID, _MODE, _READ, _WRITTEN, _IN_CHUNKS, _SIZE = 1, 2, 3, 7, 8, 9, 10  # of ghost_file_entry
-_LENGTH, _OFFSET = 1, 2  # of ghost_chunk_entry
-_HEADER = 8  # two magic numbers
 _MOST = 256  # the pod has all of them open at once; CRIU restores the others in its own way
 
 
@@ -28,43 +23,40 @@ def prepare(images: int, hold: Callable[[list[int]], int]) -> None:
 
     Raises OSError, ValueError or KeyError.
     """
-    names = os.listdir(images)
-    if _REMAPS not in names:
-        return
-    if _BEFORE.format(_REMAPS) in names:
-        for name in (_FILES, _REMAPS):
+    if _BEFORE.format(Remap.IMAGE) in os.listdir(images):
+        for name in (FileEntry.IMAGE, Remap.IMAGE):
             criu_images.write(images, name, criu_images.read(images, _BEFORE.format(name)))
-    remaps = [dict(entry) for entry in criu_images.messages(images, _REMAPS)]
-    if not any(remap.get(_KIND) == _GHOST for remap in remaps):
+    remaps = image_entries.read(images, Remap)
+    ghosts = [remap for remap in remaps if remap.kind == Remap.GHOST]
+    if not ghosts:
         return
-    files = {entry[_ID]: entry for entry in map(dict, criu_images.messages(images, _FILES))}
-    made: dict[int | bytes, int] = {}  # by the number of the saved file
+    files = {file.id: file for file in image_entries.read(images, FileEntry)}
+    made: dict[int, int] = {}  # by the number of the saved file
     try:
-        for remap in (remap for remap in remaps if remap.get(_KIND) == _GHOST):
-            path = os.fsdecode(bytes(dict(criu_images.fields(files[remap[_ORIGINAL]][_AS_REGULAR]))[_NAME]))
-            place, name = os.path.split(path)
+        for remap in ghosts:
+            place, name = os.path.split(files[remap.file_id].regular.path)
             unnamed = name.startswith("#") and name[1:].isdigit()  # the kernel's name for such a file
-            wanted = unnamed and remap[_REMAP] not in made and len(made) < _MOST
-            if wanted and (fd := _make(images, int(remap[_REMAP]), place)) >= 0:
-                made[remap[_REMAP]] = fd
+            wanted = unnamed and remap.stand_in not in made and len(made) < _MOST
+            if wanted and (fd := _make(images, remap.stand_in, place)) >= 0:
+                made[remap.stand_in] = fd
         if not made:
             return
         holder = hold(list(made.values()))
     finally:
         for fd in made.values():
             os.close(fd)
-    ours = [remap for remap in remaps if remap.get(_KIND) == _GHOST and remap[_REMAP] in made]
-    for remap in ours:
-        file = files[remap[_ORIGINAL]]
-        found = criu_images.fields(file[_AS_REGULAR])
-        changed: dict[int, int | bytes] = {
-            _NAME: b"/proc/%d/fd/%d" % (holder, made[remap[_REMAP]]),
-            _FLAGS: int(dict(found)[_FLAGS]) & ~os.O_NOFOLLOW,
-        }
-        file[_AS_REGULAR] = criu_images.message((field, changed.get(field, value)) for field, value in found)
-    for name, entries in ((_FILES, files.values()), (_REMAPS, [remap for remap in remaps if remap not in ours])):
+    left = []
+    for remap in remaps:
+        if remap.kind == Remap.GHOST and remap.stand_in in made:
+            file = files[remap.file_id].regular
+            file.name = b"/proc/%d/fd/%d" % (holder, made[remap.stand_in])
+            file.flags &= ~os.O_NOFOLLOW
+        else:
+            left.append(remap)
+    for name in (FileEntry.IMAGE, Remap.IMAGE):
         criu_images.write(images, _BEFORE.format(name), criu_images.read(images, name))
-        criu_images.write_entries(images, name, [criu_images.message(entry.items()) for entry in entries])
+    image_entries.write(images, FileEntry, files.values())
+    image_entries.write(images, Remap, left)
 
 
 def _make(images: int, number: int, place: str) -> int:
@@ -72,9 +64,9 @@ def _make(images: int, number: int, place: str) -> int:
     fd = -1
     try:
         fd = os.open(place, os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600)
-        saved = os.open(f"ghost-file-{number:x}.img", os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images)
+        saved = os.open(Ghost.IMAGE.format(number), os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images)
         with open(saved, "rb") as ghost:
-            ghost.seek(_HEADER)
+            ghost.seek(image_entries.HEADER_BYTES)
             _fill(fd, ghost)
         return os.open(f"/proc/self/fd/{fd}", os.O_PATH | os.O_CLOEXEC)  # a writer would hinder leases and execve()
     except (OSError, ValueError, LookupError, OverflowError):
@@ -85,29 +77,24 @@ def _make(images: int, number: int, place: str) -> int:
 
 
 def _fill(fd: int, ghost: BufferedReader) -> None:
-    about = _next(ghost)
-    if not stat.S_ISREG(int(about[_MODE])):
+    about = image_entries.read_next(ghost, Ghost)
+    if about is None or not stat.S_ISREG(about.mode):
         raise ValueError("an unnamed file in the image is not a regular file")
-    if about.get(_IN_CHUNKS):
-        os.ftruncate(fd, int(about[_SIZE]))
-        while chunk := _next(ghost):
-            _copy(ghost, fd, int(chunk[_OFFSET]), int(chunk[_LENGTH]))
+    if about.is_in_chunks:
+        os.ftruncate(fd, about.size)
+        while chunk := image_entries.read_next(ghost, GhostChunk):
+            _copy(ghost, fd, chunk.offset, chunk.length)
     else:
         _copy(ghost, fd, 0, os.fstat(ghost.fileno()).st_size - ghost.tell())
-    if (now := os.fstat(fd)).st_uid != about[_UID] or now.st_gid != about[_GID]:
-        os.fchown(fd, int(about[_UID]), int(about[_GID]))
-    os.fchmod(fd, stat.S_IMODE(int(about[_MODE])))
-    if _WRITTEN in about:
-        read, written = (dict(criu_images.fields(about[field])) for field in (_READ, _WRITTEN))
-        os.utime(fd, ns=(_nanoseconds(read), _nanoseconds(written)))
+    if (now := os.fstat(fd)).st_uid != about.uid or now.st_gid != about.gid:
+        os.fchown(fd, about.uid, about.gid)
+    os.fchmod(fd, stat.S_IMODE(about.mode))
+    if about.written_at is not None:
+        os.utime(fd, ns=(_nanoseconds(about.read_at), _nanoseconds(about.written_at)))
 
 
-def _nanoseconds(timeval: dict[int, int | bytes]) -> int:
-    return int(timeval[1]) * 10**9 + int(timeval[2]) * 1000
-
-
-def _next(ghost: BufferedReader) -> dict[int, int | bytes]:
-    return dict(criu_images.fields(ghost.read(min(int.from_bytes(ghost.read(4), "little"), 1 << 16))))
+def _nanoseconds(moment: Timeval) -> int:
+    return moment.seconds * 10**9 + moment.microseconds * 1000
 
 
 def _copy(ghost: BufferedReader, fd: int, offset: int, length: int) -> None:

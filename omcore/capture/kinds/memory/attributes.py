@@ -14,9 +14,9 @@ import sys
 from typing import Any
 
 from omcore.capture import criu_images, mapping_images
+from omcore.capture.criu_fields import MappingEntry
 from omcore.capture.kinds.memory import keys
 from omcore.capture.kinds.memory.calls_inside import Helpers, Inside
-from omcore.capture.mapping_images import ACCESS, FLAGS, START, Entry
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent, CallFailed
 from omcore.host.linux.procfs import Mapping
 from omcore.host.linux.ptrace import SeizeError
@@ -30,22 +30,21 @@ _NAMED, _LONGEST_NAME = "[anon:", 80
 
 def fix_images(images: int, pid: int, mappings: list[Mapping]) -> None:
     """Keep CRIU from changing the write access or the locks of restored mappings; raises OSError or ValueError."""
-    by_start, entries = {one.start: one for one in mappings}, mapping_images.read(images, pid)
-    corrected = [_corrected(entry, one) if (one := by_start.get(entry[START])) else entry for entry in entries]
-    if corrected != entries:
-        mapping_images.write(images, pid, corrected)
+    by_start = {one.start: one for one in mappings}
+    with mapping_images.editing(images, pid, by_start) as entries:
+        for entry in entries:
+            _correct(entry, by_start[entry.start])
 
 
-def _corrected(entry: Entry, mapping: Mapping) -> Entry:
-    """Return CRIU's entry for a mapping, with the right mode for opening its file and no lock that would fill it."""
-    if ACCESS in entry and mapping.path.startswith("/"):
-        entry = entry | {ACCESS: os.O_RDWR if _opens_for_writing(entry, mapping) else os.O_RDONLY}
+def _correct(entry: MappingEntry, mapping: Mapping) -> None:
+    """Give CRIU's entry for a mapping the right mode for opening its file, and no lock that would fill it."""
+    if mapping.path.startswith("/") and entry.access is not None:
+        entry.access = os.O_RDWR if _opens_for_writing(entry, mapping) else os.O_RDONLY
     if "lf" in mapping.flags:
-        entry = entry | {FLAGS: entry[FLAGS] & ~_MAP_LOCKED}
-    return entry
+        entry.flags &= ~_MAP_LOCKED
 
 
-def _opens_for_writing(entry: Entry, mapping: Mapping) -> bool:
+def _opens_for_writing(entry: MappingEntry, mapping: Mapping) -> bool:
     """Return whether a mapped file is to be opened for writing.
 
     CRIU reads that from a link in /proc/PID/map_files.  Once somebody has looked at such a link, Linux may keep its
@@ -55,7 +54,7 @@ def _opens_for_writing(entry: Entry, mapping: Mapping) -> bool:
         # Not by the file's mode: a memfd cannot be sealed against writing while a mapping of it could become writable.
         return "mw" in mapping.flags
     # A private mapping needs only reading, so it matters only that the file can be opened.
-    return entry[ACCESS] == os.O_RDWR and (mapping.deleted or os.access(mapping.path, os.W_OK))
+    return entry.access == os.O_RDWR and (mapping.deleted or os.access(mapping.path, os.W_OK))
 
 
 def disputed(mapped: dict[int, list[Mapping]]) -> set[int]:

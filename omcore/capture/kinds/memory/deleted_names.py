@@ -11,46 +11,36 @@ from __future__ import annotations
 
 import os
 import stat
-import struct
 
-from omcore.capture import criu_images
+from omcore.capture import criu_images, image_entries
+from omcore.capture.criu_fields import FileEntry, Ghost, RegularFile, Remap
 from omcore.capture.kinds.memory import nameless
-
-_REMAPS = "remap-fpath.img"
-_ORIGINAL, _REMAP, _KIND = 1, 2, 3  # fields of remap_file_path_entry in CRIU's images/remap-file-path.proto
-_LINKED, _GHOST = 0, 1
-_ID, _REGULAR, _NAME = 2, 3, 6  # of file_entry, and of the reg_file_entry in it
-_UID, _GID, _MODE = 1, 2, 3  # of ghost_file_entry
-_HEADER = struct.Struct("<8sI")
 
 
 def correct(images: int, pids: list[int], links: dict[str, str], rootless: bool) -> None:
     """Fix deleted files' names in the images; `links` maps faked links to real names.  Raises OSError or ValueError."""
-    try:
-        remaps = [dict(entry) for entry in criu_images.messages(images, _REMAPS)]
-    except FileNotFoundError:
+    if not (remaps := image_entries.read(images, Remap)):
         return
-    if not remaps:
-        return
-    files = {entry[_ID]: entry for entry in map(dict, criu_images.messages(images, "files.img"))}
-    kept, ghosts = [], dict[int, list[dict[int, int | bytes]]]()
+    files = {file.id: file for file in image_entries.read(images, FileEntry)}
+    kept = []
+    ghosts: dict[int, list[RegularFile]] = {}
     for remap in remaps:
-        original = files[remap[_ORIGINAL]]
-        if remap.get(_KIND) == _LINKED:
-            link = _name(files[remap[_REMAP]])
-            if name := links.get(link) or _instead_of(link, _name(original), pids):
-                _rename(original, name)
-                del files[remap[_REMAP]]
+        original = files[remap.file_id].regular
+        if remap.kind == Remap.LINKED:
+            link = files[remap.stand_in].regular.path
+            if name := links.get(link) or _instead_of(link, original.path, pids):
+                original.name = os.fsencode(name)
+                del files[remap.stand_in]
                 continue
-        elif remap.get(_KIND) == _GHOST and rootless:
-            ghosts.setdefault(int(remap[_REMAP]), []).append(original)
+        elif remap.kind == Remap.GHOST and rootless:
+            ghosts.setdefault(remap.stand_in, []).append(original)
         kept.append(remap)
-    for number, entries in ghosts.items():
-        if _make_ours(images, f"ghost-file-{number:x}.img") and not all(_can_make(_name(one)) for one in entries):
-            for entry in entries:
-                _rename(entry, f"/run/{os.path.basename(_name(entry))}")
-    criu_images.write_entries(images, _REMAPS, [criu_images.message(remap.items()) for remap in kept])
-    criu_images.write_entries(images, "files.img", [criu_images.message(entry.items()) for entry in files.values()])
+    for number, opened in ghosts.items():
+        if _make_ours(images, Ghost.IMAGE.format(number)) and not all(_can_make(file.path) for file in opened):
+            for file in opened:
+                file.name = b"/run/" + os.path.basename(file.name)
+    image_entries.write(images, Remap, kept)
+    image_entries.write(images, FileEntry, files.values())
 
 
 def _instead_of(link: str, lost: str, pids: list[int]) -> str:
@@ -73,24 +63,15 @@ def _can_make(path: str) -> bool:
 def _make_ours(images: int, name: str) -> bool:
     """Give a saved regular file to the pod's user, the only one who can own files there; False for other kinds."""
     with open(os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images), "rb") as old:
-        magic, length = _HEADER.unpack(old.read(_HEADER.size))
-        about = dict(criu_images.fields(old.read(length)))
-        if not stat.S_ISREG(int(about[_MODE])):
+        header = old.read(image_entries.HEADER_BYTES)
+        about = image_entries.read_next(old, Ghost) or Ghost()
+        if not stat.S_ISREG(about.mode):
             return False
-        if (about[_UID], about[_GID]) != (os.getuid(), os.getgid()):
-            head = criu_images.message((about | {_UID: os.getuid(), _GID: os.getgid()}).items())
+        about.uid, about.gid = os.getuid(), os.getgid()
+        if about.is_changed:
             os.unlink(name, dir_fd=images)
-            criu_images.write(images, name, _HEADER.pack(magic, len(head)) + head)
+            criu_images.write(images, name, header + image_entries.framed(about))
             with open(os.open(name, os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images), "ab") as new:
                 while data := old.read(1 << 20):
                     new.write(data)
     return True
-
-
-def _name(file: dict[int, int | bytes]) -> str:
-    return os.fsdecode(bytes(dict(criu_images.fields(file[_REGULAR]))[_NAME]))
-
-
-def _rename(file: dict[int, int | bytes], name: str) -> None:
-    found = criu_images.fields(file[_REGULAR])
-    file[_REGULAR] = criu_images.message((field, os.fsencode(name) if field == _NAME else one) for field, one in found)

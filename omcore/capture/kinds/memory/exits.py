@@ -10,14 +10,12 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from omcore.capture import criu_images
+from omcore.capture import criu_images, image_entries
+from omcore.capture.criu_fields import Core
 from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.host.linux import procfs, robust_lists
 from omcore.host.linux.ptrace import SeizeError
 
-# Fields in CRIU's images/core*.proto: the part of core_entry, and the field in that part
-_LIST_SIZE = (5, 2)
-_WORDS = ((2, 1), (8, 1))  # clear_tid_addr of x86-64 and of ARM
 _GET_TID_ADDRESS = 40
 
 
@@ -66,10 +64,12 @@ class Exits:
             raise ValueError("it names a thread that is not the job's")
         self._emptied = saved.get("lazy") is True  # its pages come from the disarmed original
         for thread, head, _, _ in self._lists:
-            _clear(images, thread, (_LIST_SIZE,))
+            with image_entries.editing(images, Core, thread) as (core,):
+                core.thread.robust_list_size = 0
             self._calls.append((thread, "set_robust_list", (head, robust_lists.HEAD.size)))
         for thread, word in self._words:
-            _clear(images, thread, _WORDS)
+            with image_entries.editing(images, Core, thread) as (core,):
+                core.x86.exit_word = core.arm.exit_word = 0
             self._calls.append((thread, "set_tid_address", (word,)))
 
     def disarm_unlisted(self, pids: list[int]) -> None:
@@ -105,17 +105,5 @@ def _asked_word(thread: int) -> int:
 
 
 def _word(images: int, thread: int) -> int:
-    (core,) = map(dict, criu_images.messages(images, f"core-{thread}.img"))
-    # It is the first field, and decoding all the registers behind it would lengthen the freeze.
-    return next((criu_images.varint(bytes(core[part]), 1)[0] for part, _ in _WORDS if part in core), 0)
-
-
-def _clear(images: int, thread: int, places: tuple[tuple[int, int], ...]) -> None:
-    def cleared(part: int, value: int | bytes) -> int | bytes:
-        if part not in dict(places):
-            return value
-        return criu_images.message(
-            (field, 0 if (part, field) in places else one) for field, one in criu_images.fields(value)
-        )
-
-    criu_images.rewrite(images, f"core-{thread}.img", cleared)
+    core = image_entries.read_one(images, Core, thread)
+    return core.x86.exit_word or core.arm.exit_word

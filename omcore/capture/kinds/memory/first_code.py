@@ -12,7 +12,6 @@ import os
 from omcore.capture import mapping_images, pod_processes
 from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.kinds.memory.contents import PAGE
-from omcore.capture.mapping_images import PROTECTION
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
 
@@ -48,17 +47,15 @@ def save(images: int, hidden: dict[int, set[int]], mappings: dict[int, list[proc
     Returns the path of a file that was mapped too late to be hidden from CRIU, or "".
     """
     for pid, starts in hidden.items():
-        _make_executable(images, pid, starts)
+        with mapping_images.editing(images, pid, starts) as entries:
+            for entry in entries:
+                entry.protection |= _EXECUTE
     late = {pid: one for pid in mappings.keys() - hidden for one in find(pid, mappings[pid])[:1] if not one.shared}
     if frozen or not late:
         return ""
     for pid, one in late.items():
         _follow_the_file(pid, one.start)
     return one.path
-
-
-def _make_executable(images: int, pid: int, starts: set[int]) -> None:
-    mapping_images.change(images, pid, starts, lambda one: {PROTECTION: one[PROTECTION] | _EXECUTE})
 
 
 def _follow_the_file(pid: int, start: int) -> None:

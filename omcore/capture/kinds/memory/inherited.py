@@ -9,19 +9,8 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import mapping_images
-from omcore.capture.mapping_images import (
-    BACKING,
-    DESCRIPTOR,
-    END,
-    FLAGS,
-    OFFSET,
-    PRIVATE_WITHOUT_FILE,
-    PROTECTION,
-    START,
-    STATUS,
-    Entry,
-)
+from omcore.capture import image_entries, mapping_images
+from omcore.capture.criu_fields import AddressSpace, MappingEntry
 
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 _LEAST_PROCESS = 16 << 20
@@ -34,23 +23,24 @@ def mark(images: int) -> None:
     sizes = (os.stat(name, dir_fd=images).st_size for name in names if name.startswith("pages-"))
     if sum(size >= _LEAST_PROCESS for size in sizes) < 2:
         return
-    memories = {pid: mapping_images.read(images, pid) for pid in mapping_images.pids(images)}
-    large = ([(one[START], one[END]) for one in mappings if _is_large(one)] for mappings in memories.values())
+    memories = {pid: image_entries.read_one(images, AddressSpace, pid) for pid in mapping_images.pids(images)}
+    large = ([(one.start, one.end) for one in memory.mappings if _is_large(one)] for memory in memories.values())
     common = mapping_images.common(large)
-    for pid, mappings in memories.items():
-        marked: list[Entry] = []
-        for one in mappings:
-            inherited = _is_large(one) and (one[START], one[END]) in common
-            if inherited and (empty := _empty_entry(one[START] - _PAGE)) not in marked[-1:]:
+    for pid, memory in memories.items():
+        marked: list[MappingEntry] = []
+        for one in memory.mappings:
+            inherited = _is_large(one) and (one.start, one.end) in common
+            if inherited and (empty := _empty_entry(one.start - _PAGE)) not in marked[-1:]:
                 marked.append(empty)
             marked.append(one)
-        mapping_images.write(images, pid, marked)
+        memory.mappings = marked
+        image_entries.write(images, AddressSpace, [memory], pid)
 
 
-def _is_large(mapping: Entry) -> bool:
-    private = mapping[STATUS] & PRIVATE_WITHOUT_FILE == PRIVATE_WITHOUT_FILE
-    return private and mapping[END] - mapping[START] >= _LEAST_MAPPING
+def _is_large(mapping: MappingEntry) -> bool:
+    private = mapping.status & MappingEntry.PRIVATE_WITHOUT_FILE == MappingEntry.PRIVATE_WITHOUT_FILE
+    return private and mapping.end - mapping.start >= _LEAST_MAPPING
 
 
-def _empty_entry(address: int) -> Entry:
-    return {START: address, END: address} | dict.fromkeys((OFFSET, BACKING, PROTECTION, FLAGS, STATUS, DESCRIPTOR), 0)
+def _empty_entry(address: int) -> MappingEntry:
+    return MappingEntry(start=address, end=address, offset=0, backing=0, protection=0, flags=0, status=0, fd=0)

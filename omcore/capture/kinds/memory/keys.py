@@ -8,7 +8,8 @@ from __future__ import annotations
 import errno
 import os
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import Core
 from omcore.capture.kinds.memory.calls_inside import Helpers
 from omcore.capture.tracing.agent import Agent, CallFailed
 from omcore.host.linux import procfs
@@ -16,7 +17,6 @@ from omcore.host.linux.ptrace import SeizeError
 
 _KEYS = range(1, 16)
 _NO_ACCESS = 1  # the rights of a key that was never used
-_TO_PKRU = (2, 3, 13, 8)  # fields from core_entry down to the register, in CRIU's images/core-x86.proto
 _NOWHERE = 1 << 62  # no address of any mapping
 
 
@@ -48,12 +48,8 @@ def rights(images: int, thread: int) -> int:
     """Return the PKRU register in a thread's image; 0 on a processor without keys."""
     if os.uname().machine != "x86_64":
         return 0
-    (found,) = criu_images.messages(images, f"core-{thread}.img")
-    value: int | bytes = b""
-    for field in _TO_PKRU:
-        value = next((one for number, one in found if number == field), b"")
-        found = criu_images.fields(value) if isinstance(value, bytes) else []
-    return value if isinstance(value, int) else 0
+    words = image_entries.read_one(images, Core, thread).x86.floating.extended.pkru
+    return words[0] if words else 0
 
 
 def give(agent: Agent, allocated: int, pkru: int, mappings: list[list[int]]) -> None:

@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import os
-import struct
 from collections.abc import Iterable, Sequence
 
-from omcore.capture import criu_images
+from omcore.capture import criu_images, image_entries
+from omcore.capture.criu_fields import PagemapHead, PageRun
 
 _PAGE = os.sysconf("SC_PAGE_SIZE")
-_MAGIC = struct.pack("<II", 0x54564319, 0x56084025)
-_PAGES_ID = 1  # field of pagemap_head in CRIU's images/pagemap.proto
-_OFFSET, _PAGES_BEFORE_4_2, _FLAGS, _PAGES = 1, 2, 4, 5  # of pagemap_entry
-_PRESENT = 4
 _LONGEST_RUN = 1 << 30
 
 
@@ -49,16 +45,17 @@ class Writer:
 
 def write_map(images: int, name: str, number: int, runs: Iterable[Sequence[int]]) -> None:
     """Write the list of the (address or offset, size) runs that lie in pages-`number`.img; raises OSError."""
-    entries: list[criu_images.Fields] = [[(_PAGES_ID, number)]]
+    data = [image_entries.header(PagemapHead), image_entries.framed(PagemapHead(pages_id=number))]
     for start, size in runs:
         pages = size // _PAGE
-        entries.append([(_OFFSET, start), (_PAGES_BEFORE_4_2, pages), (_FLAGS, _PRESENT), (_PAGES, pages)])
-    encoded = b"".join(struct.pack("<I", len(data)) + data for data in map(criu_images.message, entries))
-    criu_images.write(images, name, _MAGIC + encoded)
+        data.append(
+            image_entries.framed(PageRun(start=start, pages_before_4_2=pages, flags=PageRun.PRESENT, pages=pages))
+        )
+    criu_images.write(images, name, b"".join(data))
 
 
 def read_map(images: int, name: str) -> tuple[int, list[tuple[int, int]]]:
     """Return the number of a pages image and its (address or offset, size) runs; raises OSError or ValueError."""
-    head, *entries = map(dict, criu_images.messages(images, name))
-    runs = [(int(entry[_OFFSET]), int(entry.get(_PAGES) or entry[_PAGES_BEFORE_4_2]) * _PAGE) for entry in entries]
-    return int(head[_PAGES_ID]), runs
+    head, *entries = image_entries.read_encoded(images, name)
+    runs = [(run.start, (run.pages or run.pages_before_4_2) * _PAGE) for run in map(PageRun, entries)]
+    return PagemapHead(head).pages_id, runs

@@ -13,14 +13,12 @@ import os
 import struct
 import time
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import LockEntry
 from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.tracing.agent import Agent, CallFailed
 from omcore.host.linux import procfs
 
-_KIND, _TYPE, _PID, _FD, _START, _LENGTH = range(1, 7)  # fields of file_lock_entry in CRIU's images/file-lock.proto
-_POSIX = 1
-_IMAGE, _MAGIC = "filelocks.img", struct.pack("<2I", 0x54564319, 0x54323616)
 _FLOCK = struct.Struct("HHQQI4x")
 _WAIT_S, _PAUSE_S = 5.0, 0.01  # for another process that has taken the lock in between
 
@@ -44,36 +42,31 @@ def add_missing(images: int, pids: list[int]) -> None:
             held[pid, fd] = [words for words in lines if words[1] == "POSIX"]
     if not held:
         return
-    if _IMAGE not in os.listdir(images):
-        criu_images.write(images, _IMAGE, _MAGIC)
-    entries = criu_images.entries(images, _IMAGE)
-    for lock in map(dict, map(criu_images.fields, entries)):
-        if int(lock[_KIND]) & _POSIX:
-            held.pop((int(lock[_PID]), int(lock[_FD])), None)
-    for (pid, fd), locks in held.items():
-        for _, _, _, kind, *_, first, last in locks:
-            values = _POSIX, fcntl.F_WRLCK if kind == "WRITE" else fcntl.F_RDLCK, pid, fd, *range_of(first, last)
-            entries.append(criu_images.message(enumerate(values, _KIND)))
-    if held:
-        criu_images.write_entries(images, _IMAGE, entries)
+    with image_entries.editing(images, LockEntry) as saved:
+        for lock in saved:
+            if lock.style & LockEntry.POSIX:
+                held.pop((lock.pid, lock.fd), None)
+        for (pid, fd), locks in held.items():
+            for _, _, _, mode, *_, first, last in locks:
+                kind = fcntl.F_WRLCK if mode == "WRITE" else fcntl.F_RDLCK
+                start, length = range_of(first, last)
+                saved.append(LockEntry(style=LockEntry.POSIX, kind=kind, pid=pid, fd=fd, start=start, length=length))
 
 
 def take_again(images: int, pids: list[int]) -> None:
     """Give restored processes the locks that they lack; raises OSError, SeizeError, KeyError or ValueError."""
-    try:
-        saved = [dict(entry) for entry in criu_images.messages(images, _IMAGE)]
-    except FileNotFoundError:
-        return
-    lost: dict[int, list[list[int]]] = {}
-    for lock in saved:
-        pid, fd = int(lock[_PID]), int(lock[_FD])
-        if int(lock[_KIND]) & _POSIX and pid in pids and b" POSIX " not in procfs.read(pid, f"fdinfo/{fd}"):
-            lost.setdefault(pid, []).append([fd, int(lock[_TYPE]) & 3, int(lock[_START]), int(lock[_LENGTH])])
+    lost: dict[int, list[LockEntry]] = {}
+    for lock in image_entries.read(images, LockEntry):
+        is_wanted = lock.style & LockEntry.POSIX and lock.pid in pids
+        if is_wanted and b" POSIX " not in procfs.read(lock.pid, f"fdinfo/{lock.fd}"):
+            if (lock.start | lock.length) >> 64:
+                raise ValueError(f"{LockEntry.IMAGE} is damaged")
+            lost.setdefault(lock.pid, []).append(lock)
     until = time.monotonic() + _WAIT_S
     for pid, locks in lost.items():
         with Inside(pid) as agent:
-            for fd, kind, start, length in criu_images.rows(locks, 4):
-                _take(agent, fd, packed(kind, start, length), until)
+            for lock in locks:
+                _take(agent, lock.fd, packed(lock.kind & 3, lock.start, lock.length), until)
 
 
 def _take(agent: Agent, fd: int, lock: bytes, until: float) -> None:

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import FileEntry, MemfdInode
 from omcore.capture.kind import Passing
 from omcore.capture.kinds.memory import contents, nameless, page_images
 from omcore.capture.kinds.memory.calls_inside import Helpers
 from omcore.capture.kinds.memory.lookups import Lookups
 from omcore.host.linux import procfs
 
-_SIZE, _SHMID, _INODE_ID = 4, 5, 7  # fields of memfd_inode_entry in CRIU's images/memfd.proto
-_MEMFD, _ITS_INODE = 20, 5  # of file_entry, and of the memfd_file_entry in it
 _SHMID_BITS = 0xFFFFFFFF
 
 
@@ -26,8 +25,8 @@ def fill(images: int, mappings: dict[int, list[procfs.Mapping]], lookups: Lookup
     if not (lookups and lookups.empty):
         return
     in_memory = {memory, *(_spelled(mount.device) for mount in procfs.mounts() if mount.kind in ("tmpfs", "devtmpfs"))}
-    inodes = {entry[_SHMID]: entry for entry in map(dict, criu_images.messages(images, "memfd.img"))}
-    same: dict[int | bytes, int | bytes] = {}
+    inodes = {inode.shmid: inode for inode in image_entries.read(images, MemfdInode)}
+    same: dict[int, int] = {}  # by the ID of a stand-in's inode: that of the inode with the contents
     number = page_images.last_number(images)
     with Helpers(frozen) as helpers:
         for key, stand_ins in lookups.empty.items():
@@ -36,16 +35,16 @@ def fill(images: int, mappings: dict[int, list[procfs.Mapping]], lookups: Lookup
             saved = inodes.get(file.inode & _SHMID_BITS) if file.device == memory and not file.system_v else None
             if saved is None:
                 saved, number = entries.pop(), number + 1
-                with page_images.Writer(images, int(saved[_SHMID]), number) as writer:
+                with page_images.Writer(images, saved.shmid, number) as writer:
                     reading = contents.Reading(file.device in in_memory, writer.write)
                     reading.read(file, helpers)
-                saved[_SIZE] = reading.size
-            same |= {entry[_INODE_ID]: saved[_INODE_ID] for entry in entries}
-    criu_images.write_entries(images, "memfd.img", [criu_images.message(entry.items()) for entry in inodes.values()])
+                saved.size = reading.size
+            same |= {entry.id: saved.id for entry in entries}
+    image_entries.write(images, MemfdInode, inodes.values())
     if same:
-        criu_images.rewrite(
-            images, "files.img", lambda field, entry: _joined(entry, same) if field == _MEMFD else entry
-        )
+        with image_entries.editing(images, FileEntry) as opened:
+            for memfd in (one.memfd for one in opened if one.memfd):
+                memfd.inode_id = same.get(memfd.inode_id, memfd.inode_id)
 
 
 class Unanswered(Passing):
@@ -57,11 +56,6 @@ def _needs_no_help(file: nameless.NamelessFile, memory: str) -> bool:
     shapes = {(mapping.shared, mapping.offset, mapping.size) for _, mapping in file.mappings}
     whole = len(shapes) == 1 and next(iter(shapes))[:2] == (True, 0)
     return whole and file.device == memory and not file.handle
-
-
-def _joined(entry: int | bytes, same: dict[int | bytes, int | bytes]) -> bytes:
-    found = criu_images.fields(entry)
-    return criu_images.message((field, same.get(one, one) if field == _ITS_INODE else one) for field, one in found)
 
 
 def _spelled(device: str) -> str:

@@ -11,10 +11,10 @@ import os
 from collections.abc import Iterable
 from typing import Any
 
-from omcore.capture import criu_images, mapping_images
+from omcore.capture import criu_images, image_entries, mapping_images
+from omcore.capture.criu_fields import FileEntry, MappingEntry, MemfdInode
 from omcore.capture.kinds.memory import nameless, page_images, segment_numbers
 from omcore.capture.kinds.memory.calls_inside import Inside
-from omcore.capture.mapping_images import BACKING, START, STATUS
 from omcore.capture.tracing.agent import Agent
 from omcore.common.libc import libc
 from omcore.host.linux import procfs
@@ -25,8 +25,6 @@ _DESTROYED = 0o1000  # of the mode: it goes with the last process that has it
 _HUGE_PAGES, _READ_ONLY, _IN_PLACE_OF = 0o4000, 0o10000, 0o40000
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 _ADVICE = {"rr": 1, "sr": 2, "dc": 10, "hg": 14, "nh": 15, "dd": 16}  # for madvise(), by the word in VmFlags
-_OF_MEMFD = 1 << 14  # in the status of a mapping
-_FILE_ID, _MEMFD, _ITS_INODE, _INODE_SHMID, _INODE_ID = 2, 20, 5, 5, 7  # of file_entry and the entries of memfd.proto
 
 
 def segments() -> list[list[int]]:
@@ -125,12 +123,12 @@ def _attach(agent: Agent, number: int, flags: int, size: int, pieces: list[procf
 
 def _shmid(images: int, pid: int, start: int) -> int:
     """Return CRIU's ID for the memory that a process has mapped at this address."""
-    vma = {one[START]: one for one in mapping_images.read(images, pid)}[start]
-    if not vma[STATUS] & _OF_MEMFD:
-        return vma[BACKING]  # an older file has it as anonymous memory
-    file = {one[_FILE_ID]: one for one in map(dict, criu_images.messages(images, "files.img"))}[vma[BACKING]]
-    inodes = {one[_INODE_ID]: one for one in map(dict, criu_images.messages(images, "memfd.img"))}
-    return int(inodes[dict(criu_images.fields(file[_MEMFD]))[_ITS_INODE]][_INODE_SHMID])
+    mapping = {one.start: one for one in mapping_images.read(images, pid)}[start]
+    if not mapping.status & MappingEntry.MEMFD:
+        return mapping.backing  # an older file has it as anonymous memory
+    inode_ids = {file.id: file.memfd.inode_id for file in image_entries.read(images, FileEntry) if file.memfd}
+    shmids = {inode.id: inode.shmid for inode in image_entries.read(images, MemfdInode)}
+    return shmids[inode_ids[mapping.backing]]
 
 
 def _fill(number: int, images: int, shmid: int) -> None:

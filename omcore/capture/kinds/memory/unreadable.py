@@ -11,13 +11,12 @@ import os
 from typing import Any
 
 from omcore.capture import criu_images, mapping_images
+from omcore.capture.criu_fields import MappingEntry
 from omcore.capture.kinds.memory.contents import PAGE, View
-from omcore.capture.mapping_images import STATUS
 from omcore.host.linux import procfs
 
 DISGUISE = b"[vsyscall]"
 _PAGES = "unreadable-pages.img"
-_REGULAR, _VSYSCALL = 1, 4
 _KEY = b"\nProtectionKey:"
 
 
@@ -82,4 +81,6 @@ def restore(images: int, saved: Any, pids: list[int]) -> None:
 
 
 def _unmask(images: int, pid: int, starts: set[int]) -> None:
-    mapping_images.change(images, pid, starts, lambda one: {STATUS: one[STATUS] & ~_VSYSCALL | _REGULAR})
+    with mapping_images.editing(images, pid, starts) as entries:
+        for entry in entries:
+            entry.status = entry.status & ~MappingEntry.VSYSCALL | MappingEntry.REGULAR

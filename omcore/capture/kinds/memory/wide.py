@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from omcore.capture import criu_images, mapping_images
-from omcore.capture.mapping_images import END, FLAGS, START
+from omcore.capture import criu_images, image_entries, mapping_images
+from omcore.capture.criu_fields import AddressSpace
 from omcore.host.linux import procfs
 
 _PRIVATE, _NO_RESERVE, _HUGE_PAGES = 0x2, 0x4000, 0x40000  # of mmap()
@@ -29,8 +29,7 @@ def fix_images(images: int, saved: dict[str, Any]) -> None:
     else:  # an older file does not say
         pids = mapping_images.pids(images)
     for pid in pids:
-        mappings = mapping_images.read(images, pid)
-        for one in mappings:
-            if one[END] - one[START] >= most and one[FLAGS] & (_PRIVATE | _HUGE_PAGES) == _PRIVATE:
-                one[FLAGS] |= _NO_RESERVE
-        mapping_images.write(images, pid, mappings)
+        with image_entries.editing(images, AddressSpace, pid) as (memory,):
+            for one in memory.mappings:
+                if one.end - one.start >= most and one.flags & (_PRIVATE | _HUGE_PAGES) == _PRIVATE:
+                    one.flags |= _NO_RESERVE

@@ -19,11 +19,10 @@ import stat
 import sys
 from collections.abc import Callable, Iterator
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import UNIX_SOCKET, FileEntry
 from omcore.capture.kind import Kind, Tree
 from omcore.host.linux import procfs
-
-_NAME, _DIRECTORY, _DELETED = 11, 14, 15  # of unix_sk_entry in images/sk-unix.proto
 
 Names = dict[str, int]
 """The inode number of each socket file, by its path."""
@@ -81,11 +80,9 @@ def look(images: int, pids: list[int]) -> Names:
 
 def _paths(images: int) -> Iterator[tuple[str, bool]]:
     """Yield the path of each named socket in the images, and whether its file was deleted."""
-    for file in criu_images.entries(images, "files.img"):
-        entry = criu_images.unix_socket(file)
-        name = bytes(entry.get(_NAME, b"")).partition(b"\0")[0]
-        if name:
-            yield os.fsdecode(os.path.join(bytes(entry.get(_DIRECTORY, b"/")), name)), bool(entry.get(_DELETED))
+    for file in image_entries.read(images, FileEntry):
+        if file.kind == UNIX_SOCKET and (path := file.unix_socket.path):
+            yield path, bool(file.unix_socket.is_deleted)
 
 
 def load(saved: object) -> Names:

@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import os
-import struct
 from collections.abc import Callable, Iterable
 
-from omcore.capture import criu_images
-
-_QUEUED, _UNSENT, _WINDOW, _OWN_WINDOW = 3, 12, 14, 16  # fields of tcp_stream_entry in CRIU's images/tcp-stream.proto
-_HEAD = struct.Struct("<8sI")  # two magic numbers, and the length of the entry; the queues follow that
-Numbers = dict[int, int]
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import TcpStream
 
 
 def count_as_sent(images: int, inodes: Iterable[int]) -> None:
@@ -22,9 +18,10 @@ def count_as_sent(images: int, inodes: Iterable[int]) -> None:
     What was not sent after all is repeated like any lost segment.
     """
 
-    def change(numbers: Numbers) -> Numbers:
-        beyond = max(0, numbers.get(_QUEUED, 0) - numbers.get(_WINDOW, 0))
-        return {_UNSENT: beyond} if numbers.get(_UNSENT, 0) > beyond else {}
+    def change(stream: TcpStream) -> None:
+        beyond = max(0, stream.queued - stream.peer_window)
+        if stream.unsent > beyond:
+            stream.unsent = beyond
 
     _correct(images, inodes, change)
 
@@ -37,21 +34,22 @@ def keep_open(images: int, inodes: Iterable[int]) -> None:
     brings the true window.
     """
 
-    def change(numbers: Numbers) -> Numbers:
-        return {} if numbers.get(_OWN_WINDOW, 1) & 0xFFFF else {_OWN_WINDOW: numbers[_OWN_WINDOW] + 1}
+    def change(stream: TcpStream) -> None:
+        if stream.own_window is not None and not stream.own_window & 0xFFFF:
+            stream.own_window += 1
 
     _correct(images, inodes, change)
 
 
-def _correct(images: int, inodes: Iterable[int], change: Callable[[Numbers], Numbers]) -> None:
+def _correct(images: int, inodes: Iterable[int], change: Callable[[TcpStream], None]) -> None:
     """Apply `change` to the TCP stream image of each socket; raises OSError or ValueError."""
-    for name in {f"tcp-stream-{inode:x}.img" for inode in inodes}.intersection(os.listdir(images)):
+    for name in set(map(TcpStream.IMAGE.format, inodes)).intersection(os.listdir(images)):
         with open(os.open(name, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, dir_fd=images), "r+b") as file:
-            magic, length = _HEAD.unpack(file.read(_HEAD.size))
-            found = criu_images.fields(file.read(length))
-            if changed := change({field: value for field, value in found if isinstance(value, int)}):
-                entry = criu_images.message((field, changed.get(field, value)) for field, value in found)
+            file.seek(image_entries.HEADER_BYTES)
+            stream = image_entries.read_next(file, TcpStream) or TcpStream()
+            change(stream)
+            if stream.is_changed:
                 queues = file.read()
-                file.seek(0)
-                file.write(_HEAD.pack(magic, len(entry)) + entry + queues)
+                file.seek(image_entries.HEADER_BYTES)
+                file.write(image_entries.framed(stream) + queues)
                 file.truncate()

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import Core
 from omcore.capture.kind import Tree
 from omcore.capture.kinds.memory import calls_inside
 from omcore.host.linux import procfs
 
-_STATUS = 2  # exit_code of task_core_entry, in CRIU's images/core.proto
 _CORE_DUMPED = 0x80
 _HIGHEST_STATUS, _LAST_SIGNAL = 127, 64
 
@@ -44,13 +44,10 @@ def correct(tree: Tree) -> None:
                 raise ValueError(f"Linux hides how its child {task.pid} has ended")
             if how := inexact(status := _ask_parent(task)):
                 raise ValueError(f"its child {task.pid} has ended with {how}, and was not waited for")
-            _write(tree.images, task.pid, status)
+            with image_entries.editing(tree.images, Core, task.pid) as (core,):
+                core.process.exit_status = status
 
 
 def _ask_parent(child: procfs.Stat) -> int:
     code, number = calls_inside.pending_report(child, os.WEXITED)
     return number << 8 if code == os.CLD_EXITED else number | _CORE_DUMPED * (code == os.CLD_DUMPED)
-
-
-def _write(images: int, pid: int, status: int) -> None:
-    criu_images.rewrite_task_core(images, pid, lambda field, old: status if field == _STATUS else old)

@@ -7,11 +7,8 @@ program that has a profile of its own keeps it.
 
 from __future__ import annotations
 
-import os
-
-from omcore.capture import criu_images
-
-_LABEL = 15  # of creds_entry in CRIU's images/creds.proto
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import Core, Credentials
 
 
 def own() -> bytes:
@@ -27,9 +24,7 @@ def drop(images: int, label: bytes) -> None:
     """Remove this security label from all threads of an image that have it."""
     if not label:
         return
-    saved = criu_images.message([(_LABEL, label)])
-    for name in os.listdir(images):
-        if name.startswith("core-") and saved in criu_images.read(images, name):
-            criu_images.rewrite_credentials(
-                images, name, lambda found: [one for one in found if one != (_LABEL, label)]
-            )
+    for thread in image_entries.cores_with(images, Credentials(label=label).encode()):
+        with image_entries.editing(images, Core, thread) as (core,):
+            if core.thread.credentials.label == label:
+                core.thread.credentials.label = None

@@ -10,7 +10,8 @@ import os
 from collections.abc import Iterable
 from typing import Any
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import Core
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.tracing.agent import Agent
 from omcore.capture.tracing.holding import have_it_call
@@ -33,7 +34,6 @@ from omcore.host.linux.thread_settings import (
 __all__ = ["CPUS", "IO", "OOM", "SCHEDULER", "Missing", "Settings", "give", "load", "look", "of_tree", "usual"]
 
 _PR_GET_TIMERSLACK = 30
-_THREAD, _SCHEDULING = 5, (3, 4, 5)  # of core_entry in CRIU's images/core.proto; nice, policy and priority in it
 
 
 class ThreadSettings(Kind):
@@ -84,15 +84,10 @@ def hold_back_priorities(images: int, found: dict[int, Settings], tasks: Iterabl
     CRIU sets the main thread's priority before it creates the other threads.  They would inherit a low priority, and
     only root could raise it again.
     """
-
-    def without(part: int, value: int | bytes) -> int | bytes:
-        if part != _THREAD:
-            return value
-        return criu_images.message(one for one in criu_images.fields(value) if one[0] not in _SCHEDULING)
-
     for task in tasks:
         if task.threads > 1 and SCHEDULER in found.get(task.pid, {}):
-            criu_images.rewrite(images, f"core-{task.pid}.img", without)
+            with image_entries.editing(images, Core, task.pid) as (core,):
+                core.thread.nice = core.thread.policy = core.thread.priority = None
 
 
 class Missing:

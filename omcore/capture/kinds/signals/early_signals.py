@@ -8,7 +8,8 @@ therefore restored with its signals blocked.  They stay pending, and `stops.py` 
 
 from __future__ import annotations
 
-from omcore.capture import criu_images, pod_processes
+from omcore.capture import image_entries, pod_processes
+from omcore.capture.criu_fields import Core
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, ptrace, syscalls
@@ -18,8 +19,6 @@ SAVED = 3
 Mask = list[int]
 """A process, one of its threads, and the signals that this thread blocks."""
 _HELD = ptrace.ALL_SIGNALS & ~(1 << pod_processes.SIGCONT - 1)  # CRIU cannot restore a blocked SIGCONT that is pending
-_OF_MAIN_THREAD, _OF_OTHER_THREAD = 3, 5  # the parts tc and thread_core of core_entry, in CRIU's images/core.proto
-_MASKS = {_OF_MAIN_THREAD: 5, _OF_OTHER_THREAD: 6}  # the field blk_sigset in those
 
 
 class SignalMasks(Kind):
@@ -61,9 +60,11 @@ def look(images: int, found: list[pod_processes.Task]) -> list[Mask]:
 
 
 def _saved_mask(images: int, pid: int, thread: int) -> int:
-    part = _OF_MAIN_THREAD if thread == pid else _OF_OTHER_THREAD
-    core = dict(criu_images.messages(images, f"core-{thread}.img")[0])
-    return int(dict(criu_images.fields(core[part]))[_MASKS[part]])
+    core = image_entries.read_one(images, Core, thread)
+    mask = core.process.blocked if thread == pid else core.thread.blocked
+    if mask is None:
+        raise ValueError(f"the image of thread {thread} has no signal mask")
+    return mask
 
 
 def stop_first(pids: list[int]) -> None:
@@ -81,15 +82,11 @@ def stop_first(pids: list[int]) -> None:
 
 def block(images: int, masks: list[Mask]) -> None:
     """Have CRIU restore these threads with their signals blocked; raises OSError or ValueError."""
-
-    def blocked(part: int, value: int | bytes) -> int | bytes:
-        if part not in _MASKS:
-            return value
-        fields = criu_images.fields(value)
-        return criu_images.message((field, int(one) | _HELD if field == _MASKS[part] else one) for field, one in fields)
-
     for _, thread, _ in masks:
-        criu_images.rewrite(images, f"core-{thread}.img", blocked)
+        with image_entries.editing(images, Core, thread) as (core,):
+            for part in (core.process, core.thread):
+                if part.blocked is not None:
+                    part.blocked |= _HELD
 
 
 def unblock(masks: list[Mask]) -> None:

@@ -11,7 +11,8 @@ import _thread
 import os
 import time
 
-from omcore.capture import criu_images, pod_processes
+from omcore.capture import criu_images, image_entries, pod_processes
+from omcore.capture.criu_fields import Core, ProcessCore
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.kinds.memory import calls_inside
 from omcore.capture.pod_processes import SIGCHLD, SIGSTOP
@@ -24,7 +25,6 @@ from omcore.host.linux.thread_hold import ThreadHold
 _FROM_TERMINAL = (20, 21, 22)  # SIGTSTP, SIGTTIN, SIGTTOU
 _EXIT_CODE = 52  # field of /proc/PID/stat: the stop signal, until the parent has collected it
 _SHOWN_SINCE = (5, 17)
-_TASK_STOPPED = 3  # a value of the first field of task_core_entry, in CRIU's images/core.proto
 
 
 class StopReports(Kind):
@@ -124,10 +124,10 @@ class UserStops(Kind):
 
 def as_saved(images: int, found: list[pod_processes.Task]) -> list[pod_processes.Task]:
     """Give these tasks the state that they had when CRIU stopped them, "T" or else "S", and return them."""
-    names = os.listdir(images)  # a daemon that has just left the tree has no image
-    for task in (task for task in found if not task.ended and f"core-{task.pid}.img" in names):
-        state, _ = criu_images.varint(criu_images.task_core(images, task.pid), 1)
-        task.state = "T" if state == _TASK_STOPPED else "S"
+    saved = set(image_entries.threads(images))  # a daemon that has just left the tree has no image
+    for task in (task for task in found if not task.ended and task.pid in saved):
+        state = image_entries.read_one(images, Core, task.pid).process.state
+        task.state = "T" if state == ProcessCore.STOPPED else "S"
     return found
 
 

@@ -10,20 +10,18 @@ from __future__ import annotations
 import os
 import struct
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
-from omcore.capture import criu_images
+import msgspec
+
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import Core, IntervalTimer, PosixTimer, ProcessTimers
 from omcore.capture.kind import Passing
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
 
-_TIMERS = 7  # of task_core_entry, in CRIU's images/core.proto
-_SIGNALS = {1: 14, 2: 26, 3: 27}  # of each interval timer, by its field in task_timers_entry (images/timer.proto)
-_INTERVAL_LEFT = 3, 4  # seconds and microseconds, in itimer_entry
-_POSIX, _ID, _SIGNAL, _POSIX_LEFT = 4, 1, 3, (9, 10)  # the field of the posix_timer_entry, and those in it
-_REAL, _CLOCK = 1, 2  # the field of ITIMER_REAL; that of the clock in posix_timer_entry
-_INTERVAL_TIMES, _POSIX_TIMES = (1, 2, *_INTERVAL_LEFT), (7, 8, *_POSIX_LEFT)  # the period comes first
+_SIGALRM, _SIGVTALRM, _SIGPROF = _SIGNALS = 14, 26, 27  # of the interval timers
 _FIRST_QUEUED = 32  # real-time signals of one number queue up, so a saved one does not stand for a later one
 ALARM = 2**32
 """Our name for the timer of alarm() and ITIMER_REAL.  That of a POSIX timer is its ID."""
@@ -34,48 +32,38 @@ class JustRanOut(Passing):
     """A timer may have expired during the dump, and a process in a frozen cgroup cannot be inspected."""
 
 
-class Saved:
+class Saved(msgspec.Struct, frozen=True):
     """A timer as an image has it.  `left` and its period `every` are in nanoseconds."""
 
-    def __init__(self, field: int, entry: int | bytes) -> None:
-        timer = {number: int(value) for number, value in criu_images.fields(entry)}
-        posix = field == _POSIX
-        self.name = timer[_ID] if posix else ALARM
-        self.clock = timer[_CLOCK] if posix else time.CLOCK_MONOTONIC
-        self.signal = timer[_SIGNAL] if posix else _SIGNALS[field]
-        every_s, every, left_s, left = (timer[one] for one in (_POSIX_TIMES if posix else _INTERVAL_TIMES))
-        unit = 1 if posix else 1000
-        self.every, self.left = every_s * 10**9 + every * unit, left_s * 10**9 + left * unit
+    name: int
+    clock: int
+    signal: int
+    every: int
+    left: int
 
 
 def saved_timers(images: int, pid: int) -> list[Saved]:
     """Return ITIMER_REAL and the POSIX timers in the image of a process; raises OSError, ValueError or KeyError."""
-    task = criu_images.task_core(images, pid)
-    timers = criu_images.fields(dict(criu_images.fields(task)).get(_TIMERS, b""))
-    return [Saved(field, entry) for field, entry in timers if field in (_REAL, _POSIX)]
+    timers = image_entries.read_one(images, Core, pid).process.timers
+    found = [Saved(ALARM, time.CLOCK_MONOTONIC, _SIGALRM, *_times(timers.real))] if timers.real else []
+    return found + [Saved(timer.id, timer.clock, timer.signal, *_times(timer)) for timer in timers.posix]
+
+
+def _times(timer: IntervalTimer | PosixTimer) -> tuple[int, int]:
+    """Return a timer's period and the time that it has left, in nanoseconds."""
+    every = timer.every_s * 10**9 + timer.every_fraction * timer.FRACTION_NS
+    return every, timer.left_s * 10**9 + timer.left_fraction * timer.FRACTION_NS
 
 
 def disarm(images: int, pid: int, names: set[int]) -> None:
     """Have CRIU restore these timers of a process without starting them; raises OSError, ValueError or KeyError."""
-
-    def disarmed(field: int, entry: int | bytes) -> int | bytes:
-        if field not in (_REAL, _POSIX) or Saved(field, entry).name not in names:
-            return entry
-        times = _POSIX_TIMES if field == _POSIX else _INTERVAL_TIMES
-        return criu_images.message((one, 0 if one in times else value) for one, value in criu_images.fields(entry))
-
-    _rewrite(images, pid, disarmed)
-
-
-def _rewrite(images: int, pid: int, change: Callable[[int, int | bytes], int | bytes]) -> None:
-    """Change each timer in the image of a process."""
-
-    def in_task(field: int, value: int | bytes) -> int | bytes:
-        if field != _TIMERS:
-            return value
-        return criu_images.message((one, change(one, timer)) for one, timer in criu_images.fields(value))
-
-    criu_images.rewrite_task_core(images, pid, in_task)
+    with image_entries.editing(images, Core, pid) as (core,):
+        timers = core.process.timers
+        chosen: list[IntervalTimer | PosixTimer] = [timer for timer in timers.posix if timer.id in names]
+        if timers.real and ALARM in names:
+            chosen.append(timers.real)
+        for timer in chosen:
+            timer.every_s = timer.every_fraction = timer.left_s = timer.left_fraction = 0
 
 
 def keep(images: int, pids: Iterable[int], frozen: bool) -> None:
@@ -86,8 +74,9 @@ def keep(images: int, pids: Iterable[int], frozen: bool) -> None:
         tables = [procfs.status(f"{pid}/task/{thread}") for thread in threads]
         masks = {int(table[row], 16) for table in tables for row in ("ShdPnd", "SigPnd")}
         pending = {bit + 1 for mask in masks for bit in range(mask.bit_length()) if mask >> bit & 1}
-        if pending if has_posix else pending.intersection(_SIGNALS.values()):
-            _rewrite(images, pid, _Process(images, pid, threads, pending, frozen).corrected)
+        if pending if has_posix else pending.intersection(_SIGNALS):
+            with image_entries.editing(images, Core, pid) as (core,):
+                _Process(images, pid, threads, pending, frozen).rearm_missed(core.process.timers)
 
 
 class _Process:
@@ -100,26 +89,26 @@ class _Process:
         self._unsaved = pending - {_INFO.unpack_from(info)[0] for info in self._saved}
         self._fired: set[int] | None = None
 
-    def corrected(self, field: int, entry: int | bytes) -> int | bytes:
-        """Return a timer's entry, rearmed if the dump has missed its signal."""
-        timer = dict(criu_images.fields(entry))
-        seconds, fraction = _POSIX_LEFT if field == _POSIX else _INTERVAL_LEFT
-        if timer[seconds] or timer[fraction]:
-            return entry  # it ran out later, and will again in the copy
-        lost = self._was_lost(timer) if field == _POSIX else _SIGNALS.get(field) in self._unsaved
-        return criu_images.message((timer | {fraction: 1}).items()) if lost else entry
+    def rearm_missed(self, timers: ProcessTimers) -> None:
+        """Rearm the timers whose signal the dump has missed.  One with time left will run out again in the copy."""
+        for number, timer in ((_SIGALRM, timers.real), (_SIGVTALRM, timers.virtual), (_SIGPROF, timers.profiling)):
+            if timer and not (timer.left_s or timer.left_fraction) and number in self._unsaved:
+                timer.left_fraction = 1
+        for posix in timers.posix:
+            if not (posix.left_s or posix.left_fraction) and self._was_lost(posix):
+                posix.left_fraction = 1
 
-    def _was_lost(self, timer: dict[int, int | bytes]) -> bool:
+    def _was_lost(self, timer: PosixTimer) -> bool:
         """Return whether the dump missed a POSIX timer's signal.  Timers can share a signal, so check the sender."""
-        if timer[_SIGNAL] not in self._pending or timer[_ID] in senders(self._saved):
+        if timer.signal not in self._pending or timer.id in senders(self._saved):
             return False
         if self._frozen:
-            if timer[_SIGNAL] in self._unsaved or int(timer[_SIGNAL]) >= _FIRST_QUEUED:
+            if timer.signal in self._unsaved or timer.signal >= _FIRST_QUEUED:
                 raise JustRanOut("one of its timers has just expired")
             return False
         if self._fired is None:
             self._fired = senders(self._waiting())
-        return timer[_ID] in self._fired
+        return timer.id in self._fired
 
     def _waiting(self) -> list[bytes]:
         try:

@@ -5,7 +5,8 @@ import tty
 
 import pytest
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import TerminalInfo
 from omcore.capture.kind import Changed
 from omcore.capture.kinds.descriptors import inner_terminals, terminal_files
 from omcore.capture.kinds.descriptors.inner_terminals import InnerTerminals
@@ -55,7 +56,7 @@ def test_a_terminal_that_the_job_has_made_is_opened_by_its_own_name(job, images)
     images.put("tty-info.img", ALIAS, {1: index << 1 | 1, 2: 1, 12: {1: index}, 13: 1})
     terminal_files.correct(images.fd, [job.pid], "")
     assert images.paths() == {4: os.ttyname(job.slave)}
-    assert index << 1 in [dict(info)[1] for info in criu_images.messages(images.fd, "tty-info.img")]
+    assert index << 1 in [info.id for info in image_entries.read(images.fd, TerminalInfo)]
 
 
 def test_a_terminal_that_stays_behind_is_refused(job, images):

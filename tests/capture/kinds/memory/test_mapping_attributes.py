@@ -10,12 +10,12 @@ from omcore.capture.kinds.memory import attributes, inherited, keys, unreadable
 from omcore.capture.kinds.memory.calls_inside import Helpers, Inside
 from omcore.capture.kinds.memory.carried_memory import Memory
 from omcore.capture.kinds.memory.exits import Exits
-from omcore.capture.mapping_images import ACCESS, END, START, STATUS
 from omcore.capture.tracing.agent import CallFailed
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from tests.support.capturekit import PAGE, encoded, mapping, x86_only
 
+START, END, STATUS, ACCESS = 1, 2, 7, 10  # of vma_entry
 FUTURE, ON_FAULT = 2, 4  # of mlockall()
 
 
@@ -30,7 +30,7 @@ FUTURE, ON_FAULT = 2, 4  # of mlockall()
 def test_a_file_is_opened_for_writing_if_its_shared_mapping_may_write(images, rights, flags, noted, access):
     images.put("mm-2.img", {14: {START: 0x10000, ACCESS: noted}})
     attributes.fix_images(images.fd, 2, [mapping(rights=rights, path="/nowhere/a", flags=flags)])
-    assert mapping_images.read(images.fd, 2) == [{START: 0x10000, ACCESS: access}]
+    assert images.get("mm-2.img") == encoded({14: {START: 0x10000, ACCESS: access}})
 
 
 def saved(images, pid, mappings, frozen):
@@ -126,7 +126,7 @@ def test_a_page_that_its_process_cannot_read_is_carried(sealed, images):
     pod_processes.poke(child.pid, page, bytes(4))
     unreadable.restore(images.fd, runs, [child.pid])
     assert pod_processes.peek(child.pid, page, 4) == b"kept"
-    assert mapping_images.read(images.fd, child.pid) == [{START: page, STATUS: 1}]
+    assert images.get(f"mm-{child.pid}.img") == encoded({14: {START: page, STATUS: 1}})
 
 
 def test_such_a_page_needs_crius_calls_trapped_and_refuses_a_frozen_dump(sealed, images, children):
@@ -166,7 +166,7 @@ def test_a_common_mapping_of_large_processes_is_marked_once(images, size, marked
             pages.truncate(size)
     for _ in range(2):
         inherited.mark(images.fd)
-    assert [one[START] for one in mapping_images.read(images.fd, 3)] == [start - PAGE] * marked + [start]
+    assert [one.start for one in mapping_images.read(images.fd, 3)] == [start - PAGE] * marked + [start]
 
 
 def test_a_copy_is_restored_without_what_its_exit_would_write(images):

@@ -12,7 +12,7 @@ from omcore.capture.kinds.time import alarms, signal_timers
 from omcore.capture.kinds.time.signal_timers import SignalTimers
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import CallFailed
-from tests.support.capturekit import encode, encoded, siginfo, tree, until
+from tests.support.capturekit import encoded, siginfo, tree, until
 
 REAL, POSIX, BY_TIMER = 1, 4, -2
 QUEUED = 40  # a real-time signal
@@ -142,7 +142,7 @@ def test_an_alarm_that_was_set_slowly_is_set_again_unless_it_could_fire_twice(sl
 
 
 def test_a_timer_that_was_set_again_since_its_signal_is_not_disarmed():
-    process, timer = Process(left=60), alarms.Saved(POSIX, encode(posix(left_s=60)[1]))
+    process, timer = Process(left=60), alarms.Saved(0, time.CLOCK_MONOTONIC, signal.SIGUSR1, 0, 60 * 10**9)
     reader = signal_timers._Reader(-1, 2, process, [timer])
     reader._queue = [pending := signal_timers.Signal(2, 0, siginfo(signal.SIGUSR1, BY_TIMER))]
     reader._trace_back(process, 2, timer, overruns=0, when=range(1))
