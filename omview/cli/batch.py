@@ -20,6 +20,7 @@ from omview.cli.saved import as_is_option, libraries_option, put_back_option
 from omview.cli.sizes import seconds
 from omview.terminal import descriptors
 from omview.terminal.caller import fill_standard_fds, make_spec
+from omview.terminal.redirections import with_input_file
 
 ACTIVE = ("PENDING", "RUNNING", "SUSPENDED", "COMPLETING", "CONFIGURING", "REQUEUED")
 
@@ -61,7 +62,7 @@ def _spec(command: tuple[str, ...], every_s: float) -> RunSpec:
     passing = descriptors.plan(replace(spec, checkpoints=CheckpointPolicy(every_s)), ())  # these too must be rewound
     for text in passing.refused:
         click.echo(f"omview: {text.removesuffix('.').removesuffix(', or leave out --checkpoint')}", err=True)
-    return replace(spec, descriptors=tuple(passing.passed))
+    return with_input_file(replace(spec, descriptors=tuple(passing.passed)))
 
 
 def _facts(directory: BatchDirectory, allocation: slurm.Allocation, spec: RunSpec) -> BatchFacts:

@@ -38,6 +38,12 @@ def with_redirections(spec: RunSpec, is_list: bool = False) -> RunSpec:
     return spec if found == Redirections() else replace(spec, redirections=found)
 
 
+def with_input_file(spec: RunSpec) -> RunSpec:
+    """Return a request whose job can seek in its input file.  That is forwarded, so a resume may get a copy of it."""
+    file = _file(0)
+    return replace(spec, redirections=Redirections(shares_input=True, files=(file,))) if file else spec
+
+
 def _are_joined() -> bool:
     """Return whether output and errors go to one file or pipe, so that their order counts."""
     found = os.fstat(1)

@@ -21,6 +21,9 @@ with open("steps", "ab", 0) as steps, open("total", "wb", 0) as state:
         os.pwrite(state.fileno(), b"%08x" % total, 0)
         if not os.path.exists("hurry"):
             time.sleep(0.05)
+if "rewinds" in sys.argv and os.uname().machine == "x86_64":
+    sys.stdin.buffer.seek(0)
+    assert zlib.crc32(sys.stdin.buffer.read()) == total
 print(list(map(zlib.crc32, memory)) == checksums, [path.read_text() for path in closed])
 for path in closed:
     path.unlink()

@@ -19,7 +19,7 @@ pytestmark = [
 ]
 long = pytest.mark.long
 needs_strict = pytest.mark.skipif(not CAN_BE_STRICT, reason="it needs control groups of version 1")
-SIMULATE = "python simulate.py 4 <input"
+SIMULATE = "python simulate.py 4 rewinds <input"
 _numbers = itertools.count()
 
 
