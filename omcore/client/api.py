@@ -263,6 +263,16 @@ class Client:
                 yield task
             after = page[-1].number
 
+    async def tasks_with_output(
+        self, job: JobId, state: TaskState | None = None
+    ) -> AsyncIterator[tuple[TaskView, JobOutput | None]]:
+        """As `tasks`, each with all that it has printed.  With None, it runs or has printed much: see `task_output`."""
+        after = 0
+        while (page := await self._one(requests.AskTasks(job, after, state, with_output=True), requests.Tasks)).found:
+            for task in page.found:
+                yield task, page.outputs.get(task.number)
+            after = page.found[-1].number
+
     async def task_output(
         self, job: JobId, number: int, offsets: tuple[int, int, int] = (0, 0, 0), last_bytes: int = 0
     ) -> JobOutput:

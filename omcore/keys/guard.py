@@ -64,18 +64,21 @@ class Guard:
         self._share = share
         self._keys: dict[NodeId, _Key] = {}
 
-    def judge(self, sender: NodeId, kind: type | None, now: float, question: bool = False) -> MessageVerdict:
+    def judge(
+        self, sender: NodeId, kind: type | None, now: float, question: bool = False, rate: Rate | None = None
+    ) -> MessageVerdict:
         """Return whether to accept a message of `kind` (None: unknown) from `sender`, and count refusals.
 
         A `question` beyond the sender's role may be a user's honest mistake, unless it comes faster than people type.
+        `rate` replaces that of the kind's row.
         """
-        verdict = self._judge(sender, kind, now)
+        verdict = self._judge(sender, kind, now, rate)
         if verdict is not MessageVerdict.OK:
             honest = question and verdict is MessageVerdict.ROLE and self._take(sender, Rate.TALK, now)
             self.drop(sender, verdict, now, honest)
         return verdict
 
-    def _judge(self, sender: NodeId, kind: type | None, now: float) -> MessageVerdict:
+    def _judge(self, sender: NodeId, kind: type | None, now: float, rate: Rate | None) -> MessageVerdict:
         row = ROWS.get(kind) if kind is not None else None
         if row is None:
             return MessageVerdict.UNKNOWN
@@ -86,7 +89,7 @@ class Guard:
             return MessageVerdict.SHARE
         if row.begins and not self.sure:
             return MessageVerdict.UNSURE
-        return MessageVerdict.OK if self._take(sender, row.rate, now) else MessageVerdict.RATE
+        return MessageVerdict.OK if self._take(sender, rate or row.rate, now) else MessageVerdict.RATE
 
     def _take(self, sender: NodeId, rate: Rate, now: float) -> bool:
         burst, per_s = rate.value

@@ -101,7 +101,7 @@ class Overview:
         """Fetch a node's jobs with a request sent no earlier than now.  Concurrent callers share requests."""
         wanted_at = self._context.now()
         # The answer serves all users, so a throttled user must wait before others depend on the request.
-        await self._context.wait_turn(node, messages.AskJobs)
+        await self._context.wait_turn(node, messages.AskJobs())
         async with self._asking[node]:
             if self._fresh_at.get(node, wanted_at) > wanted_at:
                 return

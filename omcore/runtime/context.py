@@ -24,6 +24,7 @@ from omcore.runtime.audit_trail import AuditTrail
 from omcore.runtime.cpu_shares import CpuShares
 from omcore.runtime.known_nodes import Cluster
 from omcore.runtime.peer_text import marked
+from omcore.runtime.rates import rate_of
 from omcore.runtime.rpc import Answerer, Calls
 from omcore.runtime.tasks import Tasks
 from omcore.runtime.user_shares import Turns, asking
@@ -131,13 +132,13 @@ class Context:
             raise NotTrusted(f"{name} gives your node read-only access.", LOOK_ONLY)
         if ROWS[type(question)].new_work:
             self.refuse_other_release(node)
-        await self.wait_turn(node, type(question))
+        await self.wait_turn(node, question)
         return marked(await self.calls.ask(node, question, answer, within_s, name, foreign=True), name)
 
-    async def wait_turn(self, node: NodeId, kind: type) -> None:
+    async def wait_turn(self, node: NodeId, question: object) -> None:
         """Wait if the current task's user has used up their share of that node's rate limit."""
         if user := asking.get():
-            rate = ROWS[kind].rate
+            rate = rate_of(question)
             await asyncio.sleep(self._turns.take((node, rate), rate.value, user[0], self.now()))
 
     def others(self) -> tuple[NodeId, ...]:

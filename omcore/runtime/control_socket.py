@@ -24,8 +24,9 @@ from omcore.protocol.codec import CHUNK, MAX_CONTROL_BYTES
 from omcore.protocol.frames import BULK
 from omcore.protocol.requests import CONTROL, Cancel, Done, Failed, Hello
 from omcore.runtime.cpu_shares import CpuShares
+from omcore.runtime.rates import READS
 from omcore.runtime.tasks import origin
-from omcore.runtime.user_shares import OPEN_REQUESTS, UserShare, decoded_bytes
+from omcore.runtime.user_shares import OPEN_REQUESTS, READS_IN_ONE, UserShare, decoded_bytes
 from omcore.users.accounts import person_of
 from omcore.users.confinement import FREE, Confinement, confinement_of
 
@@ -372,7 +373,8 @@ class _Connection:
             if len(self._channels) >= MAX_REQUESTS:
                 raise RemoteProtocolError("too many requests at once")
             with self.share.holding(size):
-                await self.share.wait_turn(1 + size // CHUNK)  # a long request takes as long to decode as many
+                count = 1 / READS_IN_ONE if isinstance(message, READS) else 1
+                await self.share.wait_turn(count + size // CHUNK)  # a long request takes as long to decode as many
             channel = self._channels[number] = Channel(number, self, message, size)
             channel.task = asyncio.create_task(_answer(handler, message, channel))
             channel.task.add_done_callback(partial(self._answered, channel))

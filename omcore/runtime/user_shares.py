@@ -12,6 +12,8 @@ from omcore.protocol import requests
 from omcore.protocol.codec import CHUNK, MAX_CONTROL_BYTES
 
 BURST, PER_S = 200.0, 50.0
+READS_IN_ONE = 20
+"""So many requests for a page or a piece of output count as one.  The user's share of CPU time bounds their work."""
 OPEN_REQUESTS = 256
 HELD_BYTES = 16 << 20
 UNREAD_BYTES = 32 << 20
@@ -61,7 +63,7 @@ class UserShare:
         self.requests = 0
         self.held_bytes = 0
 
-    async def wait_turn(self, count: int = 1) -> None:
+    async def wait_turn(self, count: float = 1) -> None:
         """Count requests, and wait if the user exceeds the rate limit."""
         if self.limited:
             await asyncio.sleep(self.pace.take(asyncio.get_running_loop().time(), count))

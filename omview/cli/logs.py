@@ -18,7 +18,7 @@ from omcore.common.text import clean, lines_of
 from omcore.errors import EngineUnreachable, Refused, UsageError
 from omcore.protocol import requests
 from omcore.protocol.frames import STREAMS
-from omcore.types import JobId, JobState, JobView, replace
+from omcore.types import JobId, JobOutput, JobState, JobView, TaskView, replace
 from omcore.types.queue import MOST_TASKS
 from omview.cli import failures, log_files
 from omview.cli.connect import view_of
@@ -104,10 +104,10 @@ async def _failed_logs(word: str, last: int | None) -> None:
         if number is not None or not (found.queue and found.queue.is_list):
             raise UsageError(f"--failed needs a list of tasks, and {word} is none.", f"Type: omview logs {word}")
         gap, gaps = "", Gaps()
-        async for task in client.tasks(found.id, "failed"):
+        async for task, whole in client.tasks_with_output(found.id, "failed"):
             name = f"{found.name}.{task.number}"
             click.echo(gap + clean(f"==> {name} {failures.outcome(task)}: {task.command}", 400))
-            await _print_task(client, found.id, task.number, name, last, gaps, errors_to=sys.stdout.buffer)
+            await _print_task(client, found.id, task.number, name, last, gaps, whole=whole, errors_to=sys.stdout.buffer)
             if task.note:
                 click.echo(f"omview: {clean(task.note, 600)}")
             gap = "\n"
@@ -143,10 +143,10 @@ async def _logs(word: str, follow: bool, last: int | None) -> None:
 async def _print_failed_steps(client: Client, flow: Folded, last: int | None) -> None:
     gap, gaps = "", Gaps()
     for step in reversed(flow.failed):
-        async for task in client.tasks(step.id, "failed"):
+        async for task, whole in client.tasks_with_output(step.id, "failed"):
             name = row_label(step) + f".{task.number}" * bool(step.queue and step.queue.total > 1)
             click.echo(gap + clean(f"==> {name} ({step.id[:SHORT_ID]}) {failures.outcome(task)}", 400))
-            await _print_task(client, step.id, task.number, name, last, gaps, errors_to=sys.stdout.buffer)
+            await _print_task(client, step.id, task.number, name, last, gaps, whole=whole, errors_to=sys.stdout.buffer)
             gap = "\n"
     if not gap:
         _say(f"{flow.row.name} has no failed steps. To list all: omview jobs {flow.row.name}")
@@ -299,10 +299,13 @@ async def _print_tasks(client: Client, found: JobView, number: int | None, last:
         await client.task_output(found.id, number)  # refuses a number that the list does not have
     printed = cut_short = False
     gaps = Gaps()
-    async for task in client.tasks(found.id, after=(number or 1) - 1):
+    tasks: AsyncIterator[tuple[TaskView, JobOutput | None]] = client.tasks_with_output(found.id)
+    if number:
+        tasks = ((task, None) async for task in client.tasks(found.id, after=number - 1))
+    async for task, whole in tasks:
         name = f"{found.name}.{task.number}"
         if task.runs or number:
-            printed |= await _print_task(client, found.id, task.number, name, last, gaps)
+            printed |= await _print_task(client, found.id, task.number, name, last, gaps, whole=whole)
             cut_short |= bool(task.runs) and _is_cut_short(task.status)
         if number:
             if task.note or not (task.runs or printed):
@@ -314,13 +317,21 @@ async def _print_tasks(client: Client, found: JobView, number: int | None, last:
 
 
 async def _print_task(
-    client: Client, job: JobId, number: int, name: str, last: int | None, gaps: Gaps, errors_to: BinaryIO | None = None
+    client: Client,
+    job: JobId,
+    number: int,
+    name: str,
+    last: int | None,
+    gaps: Gaps,
+    *,
+    whole: JobOutput | None,
+    errors_to: BinaryIO | None = None,
 ) -> bool:
-    """Print a task's output, and return whether it has any."""
-    starts, last_bytes = await _find_last(lambda size: _task_output(client, job, number, size, gaps.files), last)
+    """Print a task's output, and return whether it has any.  It is fetched unless it is given as `whole`."""
+    starts, last_bytes = await _find_last(lambda size: _task_output(client, job, number, size, gaps.files, whole), last)
     gaps.begin(name, starts)
     seen = set()
-    async for item in _task_output(client, job, number, last_bytes, gaps.files):
+    async for item in _task_output(client, job, number, last_bytes, gaps.files, whole):
         seen.add(item.stream)
         if item.offset + len(item.data) > starts.get(item.stream, 0):
             gaps.note(item)
@@ -331,11 +342,11 @@ async def _print_task(
 
 
 async def _task_output(
-    client: Client, job: JobId, number: int, last_bytes: int, files: log_files.Files
+    client: Client, job: JobId, number: int, last_bytes: int, files: log_files.Files, whole: JobOutput | None
 ) -> AsyncIterator[requests.Output]:
     offsets, more = [0, 0], True
     while more:
-        piece = await client.task_output(job, number, (offsets[0], offsets[1], 0), last_bytes)
+        piece = whole or await client.task_output(job, number, (offsets[0], offsets[1], 0), last_bytes)
         files.note(piece)
         if files.is_repeated(piece, number):
             return
@@ -345,7 +356,7 @@ async def _task_output(
             if data:
                 yield requests.Output(name, at, data)
             offsets[stream] = at + len(data)
-        more = piece.more
+        more = piece.more and whole is None
 
 
 async def _find_last(

@@ -12,11 +12,12 @@ from omcore.monitor import named_jobs
 from omcore.protocol import frames, messages, requests
 from omcore.protocol.input_window import InputWindow
 from omcore.protocol.messages import Rate
+from omcore.runtime.rates import rate_of
 from omcore.scheduling.queue.dependencies import Dependencies
-from omcore.types import replace
+from omcore.types import OutputFiles, replace
 from omview.terminal.input_feed import read_piece
 from tests.support.engines.kit import WAIT_S, attached, heard, pair, spec, until
-from tests.support.queuekit import GATE, batch, batch_rows, submit, wait
+from tests.support.queuekit import GATE, batch, batch_rows, output, submit, wait
 
 pytestmark = pytest.mark.io
 NEVER_S = 3600.0
@@ -137,3 +138,35 @@ async def test_what_comes_after_a_job_waits_for_no_tick(ash, work, monkeypatch):
     second = await submit(ash, work, ["true"], after=(first,))
     (work / "go").touch()
     assert (await wait(ash, second)).status == 0
+
+
+async def test_the_output_of_a_list_comes_with_its_pages(ash, birch, work, monkeypatch):
+    await pair(ash, birch)
+    lines = ["echo a; echo b >&2", "true", "seq 20000", *["head -c 40000 /dev/urandom | tee $OMVIEW_TASK"] * 6]
+    await wait(ash, job := await submit(ash, work, lines))
+    await birch.client.snapshot()
+    allow_only(monkeypatch, Rate.ORDER, 0)
+    found = [whole and whole.streams[:2] async for _, whole in birch.client.tasks_with_output(job)]
+    assert found[:3] == [((0, b"a\n"), (0, b"b\n")), ((0, b""), (0, b"")), None]
+    assert [out for (_, out), _ in found[3:]] == [(work / str(number)).read_bytes() for number in range(4, 10)]
+    assert await output(birch, job, 3) == (b"".join(b"%d\n" % n for n in range(1, 20001)), b"")
+    assert not dropped(ash)
+
+
+async def test_small_output_files_come_with_the_pages_too(ash, work):
+    files = OutputFiles(str(work / "out-%a"))
+    await wait(ash, job := (await batch(ash, work, "echo $OMVIEW_TASK", indexes=(1, 2), output=files)).job)
+    assert [whole.streams[0][1] async for _, whole in ash.client.tasks_with_output(job)] == [b"1\n", b"2\n"]
+
+
+@pytest.mark.parametrize(
+    ("request_", "rate"),
+    [
+        (requests.AskTasks("0" * 32), Rate.READ),
+        (requests.AskPlan("0" * 32), Rate.TALK),
+        (requests.Signal("0" * 32, 9), Rate.ORDER),
+        (requests.Retry("0" * 32), Rate.ORDER),
+    ],
+)
+def test_only_forwarded_questions_leave_the_rate_of_orders(request_, rate):
+    assert rate_of(messages.Forward(requests.CONTROL.encode(request_))) is rate

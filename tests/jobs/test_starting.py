@@ -198,8 +198,8 @@ async def test_a_refusal_is_final_although_the_launch_waited_for_its_turn(ash, b
     context = ash.node.context
     now = context.now
 
-    async def wait_turn(node, kind):
-        if kind is messages.Launch:
+    async def wait_turn(node, question):
+        if isinstance(question, messages.Launch):
             context.now = lambda: now() + 1
 
     def refuse(*_):

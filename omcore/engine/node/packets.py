@@ -17,6 +17,7 @@ from omcore.protocol.messages import GOSSIP_KIND, PEER, ROWS
 from omcore.runtime import updates
 from omcore.runtime.context import LOOK_ONLY, Context
 from omcore.runtime.known_nodes import VERSION_LIMIT
+from omcore.runtime.rates import BY_CONTENT, rate_of
 from omcore.types import Drop, NodeId
 
 log = logging.getLogger(__name__)
@@ -118,7 +119,8 @@ class Packets:
             hint = updates.how_to_update(context.info, context.cluster.infos[sender], system=context.kind == "system")
             self._refuse(sender, call, PeerUnreachable(text, hint))
             return False
-        verdict = self._guard.judge(sender, kind, context.now(), question=True)
+        rate = rate_of(PEER.decode(call.body)) if kind in BY_CONTENT else None
+        verdict = self._guard.judge(sender, kind, context.now(), question=True, rate=rate)
         if verdict in NO:
             self._refuse(sender, call, NotTrusted(NO[verdict].format(name=context.info.name), NO_HINT[verdict]))
         if verdict is not MessageVerdict.OK or kind is None:

@@ -131,10 +131,10 @@ TABLE = (
     MessageRow(7, processes.WatchProcesses, WORK, LIST),
     MessageRow(8, processes.Processes, ALL, TALK),  # accepted only while watching
     MessageRow(15, processes.SignalHere, WORK, ORDER, begins=True),
-    MessageRow(211, processes.LookInside, WORK, ORDER, begins=True),  # environments hold more than figures
+    MessageRow(211, processes.LookInside, WORK, TALK, begins=True),  # environments hold more than figures
     MessageRow(212, processes.Inside, WORK, TALK),
     MessageRow(122, processes.ReniceHere, WORK, ORDER, begins=True),
-    MessageRow(123, processes.ReadOutput, WORK, TALK, begins=True),
+    MessageRow(123, processes.ReadOutput, WORK, READ, begins=True),
     MessageRow(124, JobOutput, WORK, TALK),
     MessageRow(125, processes.CheckHere, WORK, TALK, begins=True, new_work=True),
     MessageRow(126, MovePlan, WORK, TALK),

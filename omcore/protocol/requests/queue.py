@@ -6,7 +6,7 @@ from typing import Annotated, ClassVar, Literal
 
 import msgspec
 
-from omcore.types import JobId, JobView, RunSpec, TaskState, TaskView
+from omcore.types import JobId, JobOutput, JobView, RunSpec, TaskState, TaskView
 from omcore.types.batches import LONGEST_LABEL, BatchRow, Index, Indexes, Number, Numbers
 from omcore.types.queue import (
     MOST_ASKED,
@@ -101,6 +101,7 @@ class AskTasks(msgspec.Struct, frozen=True):
     job: JobId
     after: Count = 0
     state: TaskState | None = None
+    with_output: bool = False
 
 
 class Tasks(msgspec.Struct, frozen=True):
@@ -109,6 +110,7 @@ class Tasks(msgspec.Struct, frozen=True):
     names_files: ClassVar[bool] = True
     found: tuple[TaskView, ...]
     source: str = ""  # as in `SubmitList`
+    outputs: dict[int, JobOutput] = {}  # if asked for, by number: all that a task has printed, unless that is much
 
 
 class AskTaskOutput(msgspec.Struct, frozen=True):

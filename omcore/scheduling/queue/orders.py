@@ -17,11 +17,14 @@ from omcore.protocol.codec import CHUNK
 from omcore.scheduling.queue import large_output
 from omcore.scheduling.queue.entry import StoredQueueEntry
 from omcore.scheduling.queue.limits import check_possible, commands_in
+from omcore.scheduling.queue.lists import small_outputs
 from omcore.scheduling.queue.queued import Queued, QueueServices
 from omcore.scheduling.queue.store import Settings
 from omcore.types import JobId, JobOutput, TaskView, replace
 from omcore.types.queue import NewRequest
 
+FILES_S = 0.5
+"""For how long one page of tasks reads their output files."""
 _STATES = {
     "waiting": "is waiting",
     "running": "is running",
@@ -36,8 +39,7 @@ async def obey(shared: QueueServices, entry: Queued, order: object) -> object:
     if isinstance(entry, StoredQueueEntry) and entry.settings.is_list:
         match order:
             case requests.AskTasks():
-                tasks = await shared.store.tasks(order.job, order.after, order.state)
-                return requests.Tasks(tuple(_as_now(shared, entry, task) for task in tasks), entry.settings.source)
+                return await _tasks(shared, entry, order)
             case requests.AskTaskOutput():
                 return await _output(shared, entry, order)
             case requests.Retry():
@@ -80,6 +82,24 @@ def _as_now(shared: QueueServices, entry: StoredQueueEntry, task: TaskView) -> T
 def _check_number(entry: StoredQueueEntry, number: int) -> None:
     if not 1 <= number <= (total := entry.counts.total()):
         raise UsageError(f"{entry.name} has the tasks 1 to {total}.", f"See: omview tasks {entry.name}")
+
+
+async def _tasks(shared: QueueServices, entry: StoredQueueEntry, asked: requests.AskTasks) -> requests.Tasks:
+    tasks: Sequence[TaskView] = await shared.store.tasks(asked.job, asked.after, asked.state)
+    outputs: dict[int, JobOutput] = {}
+    if asked.with_output:
+        tasks, outputs, with_files = await small_outputs.read(shared.store, asked.job, tasks)
+        room = small_outputs.room_beside(tasks) - sum(map(small_outputs.size_of, outputs.values()))
+        until = shared.jobs.context.now() + FILES_S
+        for number in sorted(with_files):
+            output = await _output(shared, entry, requests.AskTaskOutput(asked.job, number))
+            if not output.more and (room := room - small_outputs.size_of(output)) >= 0:
+                outputs[number] = output
+            if room < 0 or shared.jobs.context.now() > until:
+                tasks = [task for task in tasks if task.number <= number]
+                break
+    found = tuple(_as_now(shared, entry, task) for task in tasks)
+    return requests.Tasks(found, entry.settings.source, outputs)
 
 
 async def _output(shared: QueueServices, entry: StoredQueueEntry, asked: requests.AskTaskOutput) -> JobOutput:

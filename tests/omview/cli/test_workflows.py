@@ -16,6 +16,10 @@ def flow(client, monkeypatch):
     async def tasks(*_):
         yield TaskView(1, "./work 1", "failed", status=137, node="ash", runs=1)
 
+    async def tasks_with_output(*_):
+        async for task in tasks():
+            yield task, await output()
+
     async def output(*_, **__):
         return JobOutput(((0, b"singular\n"), (0, b""), (0, b"")), ended=True)
 
@@ -23,6 +27,7 @@ def flow(client, monkeypatch):
         return client
 
     monkeypatch.setattr("omview.cli.logs.connect", connect)
+    client.tasks_with_output = tasks_with_output
     client.tasks, client.task_output, client.output = tasks, output, output
     client.view = replace(client.view, jobs=STEPS)
     return client
