@@ -54,3 +54,5 @@ class BatchRow(msgspec.Struct, frozen=True):
     own_number: int = 0  # of the task; in a job that is no array, the same as `number`
     cpu_s: float | None = None  # as in `JobView`, and so is the next
     peak_bytes: int | None = None
+    more: int = 0  # the row also stands for so many further tasks in its state; see `AskBatches.folded`
+    step: int = 1  # between their indexes

@@ -3,6 +3,7 @@
 import asyncio
 import os
 
+import msgspec
 import pytest
 
 from omcore.jobs.registry import Jobs
@@ -13,8 +14,11 @@ from omcore.protocol import frames, messages, requests
 from omcore.protocol.input_window import InputWindow
 from omcore.protocol.messages import Rate
 from omcore.runtime.rates import rate_of
+from omcore.scheduling.queue import batch_store, batches
 from omcore.scheduling.queue.dependencies import Dependencies
 from omcore.types import OutputFiles, replace
+from omview.cli.slurm.batch_jobs import BatchJob
+from omview.cli.slurm.values import folded
 from omview.terminal.input_feed import read_piece
 from tests.support.engines.kit import WAIT_S, attached, heard, pair, spec, until
 from tests.support.queuekit import GATE, batch, batch_rows, output, submit, wait
@@ -170,3 +174,23 @@ async def test_small_output_files_come_with_the_pages_too(ash, work):
 )
 def test_only_forwarded_questions_leave_the_rate_of_orders(request_, rate):
     assert rate_of(messages.Forward(requests.CONTROL.encode(request_))) is rate
+
+
+async def test_the_waiting_tasks_of_an_array_come_as_a_few_rows(ash, work):
+    first = (await batch(ash, work, GATE)).number
+    indexes = (*range(1, 3001), *range(5000, 6000, 7), 4000, 3999)
+    number = (await batch(ash, work, "true", indexes=indexes, after_ok=(first,))).number
+    await ash.client.steer_batch(requests.SteerBatch(number, "cancel", index=10))
+    rows = await batch_rows(ash, numbers=(number,), unended=True, folded=("waiting",))
+    spans = [BatchJob(msgspec.to_builtins(row)).indexes for row in rows]
+    assert spans == [range(1, 10), range(11, 3001), range(5000, 6000, 7), range(4000, 4001), range(3999, 4000)]
+    assert folded(spans).startswith("1-9,11-3000,3999-4000,5000,5007,")
+
+
+async def test_folded_rows_continue_on_the_next_page(ash, work, monkeypatch):
+    for module in (batch_store, batches):
+        monkeypatch.setattr(module, "PAGE_ROWS", 2)
+    first = (await batch(ash, work, GATE)).number
+    number = (await batch(ash, work, "true", indexes=(1, 2, 3, 7, 8, 9, 20, 21), after_ok=(first,))).number
+    rows = await batch_rows(ash, numbers=(number,), folded=("waiting",))
+    assert [(row.index, row.more) for row in rows] == [(1, 2), (7, 2), (20, 1)]

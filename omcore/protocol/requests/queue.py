@@ -203,6 +203,8 @@ class AskBatches(msgspec.Struct, frozen=True):
     since: float = 0.0  # leaves out the jobs that had ended by then, in seconds since 1970
     indexes: Annotated[tuple[Index, ...], msgspec.Meta(max_length=10_000)] = ()  # only these tasks of arrays; (): all
     details: bool = False
+    folded: Annotated[tuple[TaskState, ...], msgspec.Meta(max_length=5)] = ()
+    """In these states, successive tasks of an array come as one row.  Not with `indexes`."""
     hold_s: Hold = 0.0  # for the jobs with these `numbers`
 
 

@@ -116,12 +116,35 @@ def rows(
     for number in numbers:
         for key, data in db.execute(of_entry, (number,)).fetchall():
             settings = unpack(data, Settings)
-            tasks = db.execute(of_tasks, (key, *indexes, after, PAGE_ROWS - len(found)))
-            found += (_row(settings, *task) for task in tasks)
+            folded = asked.folded if settings.is_array and not indexes else ()
+            while len(found) < PAGE_ROWS:
+                for task in db.execute(of_tasks, (key, *indexes, after, PAGE_ROWS - len(found))):
+                    found.append(row := _row(settings, *task))
+                    if row.state in folded:
+                        found[-1] = row = _with_successors(db, key, settings, row)
+                        after = row.task + row.more
+                        break
+                else:
+                    break
         if len(found) == PAGE_ROWS:
             break
         after = 0
     return found
+
+
+def _with_successors(db: sqlite3.Connection, key: int, settings: Settings, row: BatchRow) -> BatchRow:
+    """Let a row stand for the tasks after it, for as long as they have its state, and evenly rising indexes."""
+    following = "select command from tasks where key = ? and number = ? and state = ?"
+    second = db.execute(following, (key, row.task + 1, row.state)).fetchone()
+    if second is None or (step := int(second[0]) - row.index) <= 0:
+        return row
+    other = """select coalesce(
+        (select number from tasks where key = :key and number > :task
+            and (+state != :state or command + 0 != :index + (number - :task) * :step) order by number limit 1),
+        (select max(number) + 1 from tasks where key = :key))"""
+    values = {"key": key, "task": row.task, "state": row.state, "index": row.index, "step": step}
+    (end,) = db.execute(other, values).fetchone()
+    return replace(row, more=end - 1 - row.task, step=step, ended=row.ended and (settings.ended or row.ended))
 
 
 def _row(

@@ -72,7 +72,7 @@ class Batches:
         while at < len(numbers):
             rows = await batch_store.rows(self._store, numbers[at : at + PAGE_ROWS], after, asked)
             if len(rows) == PAGE_ROWS:
-                at, after = bisect.bisect_left(numbers, rows[-1].number), rows[-1].task
+                at, after = bisect.bisect_left(numbers, rows[-1].number), rows[-1].task + rows[-1].more
             else:
                 at, after = at + PAGE_ROWS, 0
             yield requests.Batches(tuple(map(self._as_now, rows)))

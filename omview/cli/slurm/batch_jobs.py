@@ -54,6 +54,8 @@ class BatchJob:
         self.number: int = row["number"]
         self.index: int | None = None if row["index"] < 0 else row["index"]
         self.task = "" if self.index is None else str(self.index)  # squeue puts several in one line
+        step = row.get("step", 1)
+        self.indexes = range(row["index"], row["index"] + row.get("more", 0) * step + 1, step)  # of a folded row
         self.own_number: int = row.get("own_number") or self.number
         self.own_id: str = row["entry"] if row["state"] == "waiting" else row["job"] or row["entry"]  # for omview
         self.name: str = _as_text(row["label"])
@@ -132,12 +134,22 @@ def _reason(row: dict[str, Any], state: str) -> str:
 
 
 def find(
-    ids: dict[int, set[int] | None], names: list[str], unended: bool = False, since: float = 0.0, details: bool = False
+    ids: dict[int, set[int] | None],
+    names: list[str],
+    unended: bool = False,
+    since: float = 0.0,
+    details: bool = False,
+    folded: tuple[str, ...] = (),
 ) -> list[BatchJob]:
-    """Return the jobs that meet all conditions, by number.  `ids` is what `values.job_ids` returns."""
+    """Return the jobs that meet all conditions, by number.  `ids` is what `values.job_ids` returns.
+
+    One job may stand for many tasks of an array that are in one of the engine's states `folded`.
+    """
     conditions = {"labels": list(map(values.label, names)), "unended": unended, "since": since, "details": details}
     whole = [number for number, wanted in ids.items() if wanted is None or len(wanted) > _MOST_INDEXES]
     parts = [([number], sorted(ids[number] or ())) for number in ids.keys() - whole]
+    if all(wanted is None for wanted in ids.values()):
+        conditions["folded"] = folded
     found: dict[tuple[int, int], BatchJob] = {}  # a task may be named by its index and by its number
     noted: dict[int, dict[str, str]] = {}
     for numbers, indexes in parts if parts and not whole else [(whole, []), *parts]:
@@ -154,10 +166,14 @@ def _is_named(job: BatchJob, ids: dict[int, set[int] | None]) -> bool:
     return wanted is None or job.index in wanted or ids.get(job.own_number, set()) is None
 
 
-def recent(ids: dict[int, set[int] | None], names: list[str], unended: bool, details: bool) -> list[BatchJob]:
+def recent(
+    ids: dict[int, set[int] | None], names: list[str], unended: bool, details: bool, folded: tuple[str, ...] = ()
+) -> list[BatchJob]:
     """Like `find`, without what has ended more than `ENDED_S` ago.  Tools wait until a job is unknown."""
     since = time.time() - ENDED_S
-    return [job for job in find(ids, names, unended, since, details) if job.state in UNENDED or job.ended > since]
+    return [
+        job for job in find(ids, names, unended, since, details, folded) if job.state in UNENDED or job.ended > since
+    ]
 
 
 def states(words: list[str]) -> set[str]:

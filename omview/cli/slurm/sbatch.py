@@ -111,7 +111,7 @@ def _wait(number: int) -> int:
     pause_s = _POLL_S / 8
     while _is_unended(number, pause_s):
         pause_s = min(2 * pause_s, _POLL_S)
-    ended = batch_jobs.find({number: None}, [])
+    ended = batch_jobs.find({number: None}, [], folded=("done",))
     if job := next((job for job in ended if job.reason == batch_jobs.NOT_STARTED), None):
         print(f"sbatch: job {job.id} could not start. The reason: omview tasks {job.own_id}", file=sys.stderr)
     return max((max(job.status, int(job.state != "COMPLETED")) for job in ended), default=1)
@@ -121,7 +121,7 @@ def _is_unended(number: int, pause_s: float) -> bool:
     """Return False as soon as the job has ended, or True after the pause."""
     until = time.monotonic() + pause_s
     hold_s = 0.0 if inside_job() else pause_s  # an open connection would keep the calling job from moving
-    asked = {"numbers": [number], "unended": True, "hold_s": hold_s}
+    asked = {"numbers": [number], "unended": True, "folded": ["waiting"], "hold_s": hold_s}
     if is_unended := any(page["rows"] for page in engine.ask("AskBatches", asked)):
         time.sleep(max(0.0, until - time.monotonic()))
     return is_unended

@@ -24,7 +24,8 @@ def main(words: list[str]) -> int:
         raise UsageError("No job identification provided", "scancel JOB, or for all your jobs: scancel --me")
     signum = values.signal_number(given.get("signal")) if "signal" in given else 0
     states = batch_jobs.states(given.items("state") or ["all"])
-    found = [job for job in batch_jobs.find(ids, names, unended=True) if job.state in states]
+    folded = ("waiting",) * ("state" not in given)  # with a state, tasks are cancelled one by one
+    found = [job for job in batch_jobs.find(ids, names, unended=True, folded=folded) if job.state in states]
     # Waiting jobs first, or they would start in the room that the others leave.
     found.sort(key=lambda job: (job.state != "PENDING", -job.number))
     if signum not in (0, _KILL):

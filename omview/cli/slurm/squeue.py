@@ -107,7 +107,10 @@ def _format(given: Given, letters: Container[str]) -> Format:
 def _selected(given: Given, details: bool) -> list[BatchJob]:
     ids, names = values.job_ids(given.items("jobs")), given.items("name")
     states = batch_jobs.states(given.items("states")) if given.items("states") else batch_jobs.UNENDED
-    found = batch_jobs.recent(ids, names, unended=states <= batch_jobs.UNENDED and len(ids) != 1, details=details)
+    folded = () if "array" in given else ("waiting",)
+    found = batch_jobs.recent(ids, names, unended=states <= batch_jobs.UNENDED, details=details, folded=folded)
+    if len(ids) == 1 and not found and states <= batch_jobs.UNENDED:  # only to learn whether it is known
+        found = batch_jobs.recent(ids, names, unended=False, details=False, folded=("done", "failed", "cancelled"))
     if len(ids) == 1 and not found and not names:
         raise UsageError(batch_jobs.UNKNOWN)
     return [job for job in found if job.state in states]
@@ -115,7 +118,7 @@ def _selected(given: Given, details: bool) -> list[BatchJob]:
 
 def _folded(found: list[BatchJob]) -> list[BatchJob]:
     """Put the waiting tasks of each array in one line."""
-    waiting: dict[int, list[int]] = {}
+    waiting: dict[int, list[range]] = {}
     lines = []
     for job in found:
         if job.index is None or job.state != "PENDING":
@@ -123,8 +126,8 @@ def _folded(found: list[BatchJob]) -> list[BatchJob]:
             continue
         if job.number not in waiting:
             lines.append(job)
-        waiting.setdefault(job.number, []).append(job.index)
+        waiting.setdefault(job.number, []).append(job.indexes)
     for job in lines:
         if job.state == "PENDING" and job.number in waiting:
-            job.task = values.folded(sorted(waiting[job.number]))
+            job.task = values.folded(waiting[job.number])
     return lines

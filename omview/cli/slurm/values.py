@@ -74,14 +74,16 @@ def indexes(text: str) -> list[int]:
     return sorted(found)
 
 
-def folded(numbers: list[int]) -> str:
-    """Write ascending indexes as 1-3,5."""
+def folded(spans: list[range]) -> str:
+    """Write indexes in ascending order, as 1-3,5."""
+    ends = [(span[0], span[-1]) for span in spans if span.step == 1]
+    ends += [(index, index) for span in spans if span.step != 1 for index in span]
     runs: list[list[int]] = []
-    for number in numbers:
-        if runs and runs[-1][1] == number - 1:
-            runs[-1][1] = number
+    for first, last in sorted(ends):
+        if runs and runs[-1][1] == first - 1:
+            runs[-1][1] = last
         else:
-            runs.append([number, number])
+            runs.append([first, last])
     return ",".join(f"{first}-{last}" if first < last else str(first) for first, last in runs)
 
 
