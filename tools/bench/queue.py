@@ -10,6 +10,7 @@ import time
 
 import psutil
 
+from tools.bench import commands
 from tools.bench.judge import Number
 from tools.bench.lab import OMVIEW, PYTHON, Hosts, Part, chosen, hosts, wait_for
 from tools.bench.lists import long, trivial, wide
@@ -97,6 +98,9 @@ def owner() -> list[Number]:
 PARTS: dict[str, Part] = {
     "single": single,
     "streams": streams,
+    "ends": commands.ends,
+    "logs": commands.logs,
+    "array": commands.array,
     "waiting": waiting,
     "mixed": mixed,
     "owner": owner,
