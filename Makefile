@@ -14,6 +14,10 @@ PYTEST := $(BIN)/python -m pytest -n 3 --dist loadgroup --durations=8
 FAST := not (long or slow or criu or lab or io)
 SLURM := slurmctld slurmd sbatch=slurm-client munged=munge
 MPI := mpirun.openmpi=openmpi-bin /usr/include/$$(uname -m)-linux-gnu/openmpi/mpi.h=libopenmpi-dev mpiexec.mpich=mpich /usr/include/$$(uname -m)-linux-gnu/mpich/mpi.h=libmpich-dev
+# The compilers and C headers for both processors, with which a test rebuilds the committed binaries.
+CROSS_x86_64 := aarch64-linux-gnu-gcc=gcc-aarch64-linux-gnu /usr/aarch64-linux-gnu/include/stdio.h=libc6-dev-arm64-cross
+CROSS_aarch64 := x86_64-linux-gnu-gcc=gcc-x86-64-linux-gnu /usr/x86_64-linux-gnu/include/stdio.h=libc6-dev-amd64-cross
+COMPILERS := gcc /usr/include/stdio.h=libc6-dev $(CROSS_$(shell uname -m))
 # Snakemake, Toil, Parsl and other workflow tools, in an environment of their own.
 CLIENTS := build/clients/.installed
 
@@ -47,12 +51,12 @@ test: venv apt criu ## Before a commit: make check, the fast tests, and a real m
 	@$(PYTEST) -rfEs -m "smoke or $(FAST)"
 
 test-rest: venv apt criu ## What CI runs after make test: all other tests that are not marked `long`
-	@bash tools/setup/apt.sh g++ parallel zsh tcsh fish mosh
+	@bash tools/setup/apt.sh $(COMPILERS) g++ parallel zsh tcsh fish mosh
 	@$(PYTEST) -rfEs -m "not (long or smoke or $(FAST))"
 
 test-all: venv apt criu ## Every test, also those marked `long`
 	@$(MAKE) -j2 check compile-tests
-	@bash tools/setup/apt.sh g++ parallel zsh tcsh fish mosh dbus-daemon screen bzip2 /usr/bin/time=time $(SLURM) chromium mkfs.btrfs=btrfs-progs slapd nscd nslcd=libnss-ldapd Rscript=r-base-core node=nodejs python3-sklearn python3-tqdm python3-torch python3-mpi4py
+	@bash tools/setup/apt.sh $(COMPILERS) g++ parallel zsh tcsh fish mosh dbus-daemon screen bzip2 /usr/bin/time=time $(SLURM) chromium mkfs.btrfs=btrfs-progs slapd nscd nslcd=libnss-ldapd Rscript=r-base-core node=nodejs python3-sklearn python3-tqdm python3-torch python3-mpi4py
 	@[ -d build/apptainer ] || ! command -v micromamba >/dev/null || micromamba create -qy -p $(CURDIR)/build/apptainer -c conda-forge apptainer
 	@$(PYTEST)
 
@@ -173,8 +177,9 @@ test-files: venv apt criu
 test-guards: venv criu
 	@$(BIN)/python -m tools.checks.guards $(GUARDS)
 
-# Rebuild the small deputy of parts, after a change of its C (gcc for x86_64 and aarch64)
+# Rebuild the binaries of omcore/host/injected after a change of their C, with the compilers of Debian 12
 deputy:
+	@bash tools/setup/apt.sh $(COMPILERS)
 	@bash tools/setup/deputy.sh
 
 # From a key to the screen, with 2,000 processes and with 100,000
