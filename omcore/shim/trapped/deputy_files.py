@@ -1,6 +1,6 @@
 """Lets an adopted program seek in an output file that its deputy writes, as `outputs.py` does for a worker.
 
-The calls go to the deputy as pieces (`omcore/moves/parts/adopted.c`), one at a time.  Each is repeated until it is
+The calls go to the deputy as pieces (`omcore/host/injected/adopted.c`), one at a time.  Each is repeated until it is
 answered, and the deputy keeps its last answer.  So a call that a move has interrupted is made only once.
 """
 

@@ -8,4 +8,8 @@ uses the same calls to judge the second run of a task, which needs no log.
 `bursts.py` decides when a call may run before its record is on the disk.
 
 A restart reads the log backwards: see `omcore/checkpoints/recovery/files/undo/`.
+
+Writes themselves are not trapped.  A filter sees only a descriptor's number, so it would stop all output, and a record
+would have to reach the disk before each write.  Only the first change of a file after a checkpoint needs a record,
+since a restart goes back to before all of them.
 """
