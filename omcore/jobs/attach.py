@@ -17,6 +17,7 @@ from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
 from omcore.protocol import messages, requests
 from omcore.protocol.frames import ALONE, BULK
+from omcore.runtime.control_socket import Channel
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import Actor, JobId, RunSpec
 from omcore.types.leases import SILENCE
@@ -188,7 +189,7 @@ class Attach:
         """Keep a deputy attached until the job has ended and all its output has been sent."""
         bulk.keep_heap()
         seat = Seat(line)
-        job.terminal.attach(seat, offsets, replay)
+        job.terminal.attach(seat, offsets, replay, takes_bulk=isinstance(line, Channel))
         if feeds:
             job.terminal.feeders.add(seat)
         pid = line.pid

@@ -103,7 +103,7 @@ def test_the_slowest_viewer_holds_the_job_within_the_window(terminal: Seen) -> N
     terminal.deliver("out", 0, data)
     terminal.consumed(quick, "out", len(quick.text()))
     assert terminal.acks[-1] == ("out", WINDOW)
-    assert WINDOW <= len(slow.text()) < WINDOW + BULK
+    assert len(slow.text()) == WINDOW
     assert not terminal.drained(quick)
     while len(quick.text()) < len(data):
         terminal.consumed(quick, "out", len(quick.text()))
@@ -119,6 +119,15 @@ def test_the_slowest_viewer_holds_the_job_within_the_window(terminal: Seen) -> N
     terminal.detach(slow)
     terminal.detach(quick)
     assert not terminal.attached
+
+
+@pytest.mark.parametrize(("takes_bulk", "sizes"), [(True, [BULK] * 2), (False, [65536] * 4)])
+def test_only_a_front_end_gets_large_pieces(terminal, takes_bulk, sizes):
+    items = []
+    terminal.attach(viewer := Viewer(), (0, 0, 0), takes_bulk=takes_bulk)
+    viewer.write = items.append
+    terminal.deliver("out", 0, bytes(PIPE_WINDOW))
+    assert [len(item.data) for item in items] == sizes
 
 
 def test_a_viewer_cannot_claim_more_than_it_was_sent(terminal: Seen) -> None:

@@ -51,8 +51,9 @@ class Viewer(Protocol):
 class _Seat:
     """The stream offsets up to which one attached deputy was sent output, and has written it."""
 
-    def __init__(self, viewer: Viewer, sent: dict[str, int]) -> None:
+    def __init__(self, viewer: Viewer, sent: dict[str, int], takes_bulk: bool) -> None:
         self.viewer = viewer
+        self.takes_bulk = takes_bulk
         self.sent = sent
         self.consumed = dict(sent)
 
@@ -195,7 +196,7 @@ class Terminal:
         log = self.logs[stream]
         while seat.sent[stream] < log.end and seat.sent[stream] - seat.consumed[stream] < WINDOW:
             try:
-                data = log.read(seat.sent[stream], CHUNK if stream == "tty" else BULK)
+                data = log.read(seat.sent[stream], BULK if seat.takes_bulk and stream != "tty" else CHUNK)
             except Stalled:
                 return  # until `feed_all`
             seat.viewer.write(requests.Output(stream, seat.sent[stream], data))
@@ -276,14 +277,17 @@ class Terminal:
 
     # -- deputies
 
-    def attach(self, viewer: Viewer, offsets: tuple[int, int, int], replay: int = 0) -> None:
-        """Attach a deputy.  An offset of -1 starts `replay` bytes before the first unseen output."""
+    def attach(self, viewer: Viewer, offsets: tuple[int, int, int], replay: int = 0, takes_bulk: bool = False) -> None:
+        """Attach a deputy.  An offset of -1 starts `replay` bytes before the first unseen output.
+
+        Only a front end `takes_bulk`.  `deputy.c` has room for pieces of `CHUNK` bytes, and for one beyond `WINDOW`.
+        """
         sent = {}
         for name, offset in zip(STREAMS, offsets, strict=True):
             log = self.logs[name]
             start = self._seen[name] - replay if offset < 0 else offset
             sent[name] = max(start, log.floor)
-        seat = self._seats[viewer] = _Seat(viewer, sent)
+        seat = self._seats[viewer] = _Seat(viewer, sent, takes_bulk)
         for name in STREAMS:
             self._take_back(seat, name)  # the deputy may have seen output that was since rewound
             self._feed(seat, name)
