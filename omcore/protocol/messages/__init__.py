@@ -2,6 +2,9 @@
 
 Loss is normal, so every message is repeated until answered (`Call`, the messages of a move) or superseded by the next
 one (`Hello`, lists, acknowledgements).  A question travels inside a `Call` and is judged by its own row.
+
+Who may send a message, how often, and whether it begins new work are columns of the table, rather than checks in each
+handler.  So a handler cannot forget one, and whatever has no row is dropped.
 """
 # ruff: noqa: F403
 
