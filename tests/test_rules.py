@@ -16,7 +16,7 @@ import pytest
 
 from tests.support.sources import ROOT, SOURCES, TREES
 
-HEAVY = ("textual", "rich", "plotext", "zmq", "cryptography", "psutil", "zeroconf")
+HEAVY = ("textual", "rich", "plotext", "zmq", "cryptography", "psutil", "zeroconf", "pysequoia")
 
 OWNERS = {
     "zmq": ("omcore/cluster/transport/", "omcore/keys/"),
@@ -25,8 +25,8 @@ OWNERS = {
         "omcore/transfer/",
         "omcore/keys/",
         "omcore/files/home_channel.py",
-        "omcore/setup/local/criu/signature.py",
     ),
+    "pysequoia": ("omcore/setup/local/criu/signature.py",),
     "psutil": ("omcore/host/sensors/",),
     "zeroconf": ("omcore/cluster/discovery/",),
     "textual": ("omview/",),

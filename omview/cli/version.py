@@ -11,7 +11,7 @@ from omcore import FULL_VERSION
 from omcore.protocol.codec import PROTO
 from omview.cli.output import as_json, print_json
 
-DEPENDENCIES = ("textual", "plotext", "pyzmq", "psutil", "msgspec", "cryptography", "zeroconf")
+DEPENDENCIES = ("textual", "plotext", "pyzmq", "psutil", "msgspec", "cryptography", "zeroconf", "pysequoia")
 
 
 @click.command()

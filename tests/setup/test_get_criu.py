@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import functools
 import http.server
-import random
 import shutil
 import subprocess
 import threading
@@ -20,13 +19,11 @@ from omcore.setup.local.criu import fetch, mirror, suite
 from omcore.setup.local.criu.fetch import _thin_out, get_criu, main
 from omcore.setup.local.criu.mirror import find_mirror
 from omcore.setup.local.criu.packed import packed
-from omcore.setup.local.criu.signature import signed_text
 from omcore.setup.local.criu.suite import KEYRINGS
 from tests.support.debian_mirror import ARCHITECTURE, TODAY, gpg, publish
 from tests.support.fake_criu import fake_prefix, fake_program
 
 TESTED = dotted(NEWEST_TESTED)
-NEEDS_GPG = pytest.mark.skipif(not shutil.which("gpg-agent"), reason="there is no gpg here: make apt")
 
 
 @pytest.fixture
@@ -160,23 +157,6 @@ def test_a_list_that_debian_did_not_sign_is_refused(debian, tmp_path, fault):
     elif fault == "changed":
         release.write_text(release.read_text().replace("30 Oct", "31 Oct"))
     assert "debian-archive-keyring" in refused(tmp_path, "is not signed by Debian").hint
-
-
-@NEEDS_GPG
-@pytest.mark.parametrize(("digest", "good"), [("SHA256", True), ("SHA512", True), ("SHA1", False)])
-def test_only_what_was_signed_comes_out(digest, good):
-    text = "one\n- dashes\n\n-----BEGIN PGP SIGNATURE-----\nlast"
-    message = gpg("--clearsign", "--digest-algo", digest, given=f"{text}\n".encode())
-    for keyring in (gpg("--export"), gpg("--export", "--armor")):
-        assert signed_text(message + b"Appended: text\n", [b"", b"junk", keyring]) == (text if good else None)
-
-
-@NEEDS_GPG
-def test_no_damage_makes_another_text_pass_or_raises():
-    message, keyring, chance = gpg("--clearsign", given=b"one\ntwo\n"), gpg("--export"), random.Random(98)
-    for at in range(len(message)):
-        changed = message[:at] + bytes([chance.choice(b"Aa0/+=-\n \xff")]) + message[at + 1 :]
-        assert {signed_text(changed, [keyring]), signed_text(message[:at], [keyring])} <= {None, "one\ntwo"}
 
 
 def test_an_expired_list_is_named_and_one_from_before_the_tested_criu_is_refused(debian, tmp_path):

@@ -21,11 +21,12 @@ TODAY = "Date: Fri, 30 Oct 2026 08:08:01 UTC\n"
 @cache
 def _home(key: str) -> tempfile.TemporaryDirectory:
     home = tempfile.TemporaryDirectory(prefix="omgpg")
-    _run(home.name, "--passphrase", "", "--quick-generate-key", key, "rsa2048", "sign")
+    gpg_in(home.name, "--passphrase", "", "--quick-generate-key", key, "rsa2048", "sign")
     return home
 
 
-def _run(home: str, *words: str, given: bytes = b"") -> bytes:
+def gpg_in(home: str, *words: str, given: bytes = b"") -> bytes:
+    """Run gpg with the keys in this directory."""
     try:
         command = ["gpg", "--homedir", home, "--batch", *words]
         return subprocess.run(command, input=given, capture_output=True, check=True).stdout
@@ -35,7 +36,7 @@ def _run(home: str, *words: str, given: bytes = b"") -> bytes:
 
 def gpg(*words: str, given: bytes = b"", key: str = "archive") -> bytes:
     """Run gpg with the key of this name."""
-    return _run(_home(key).name, *words, given=given)
+    return gpg_in(_home(key).name, *words, given=given)
 
 
 def deb(root: Path) -> bytes:

@@ -117,7 +117,7 @@ def _obtain(prefix: Path, least: tuple[int, ...], say: Say) -> None:
 
 def _best_suite(mirror: str, least: tuple[int, ...], say: Say) -> Suite:
     """Return the first suite with a tested CRIU that is `least` or newer, else the one with the oldest untested."""
-    from omcore.setup.local.criu.suite import Suite  # loads cryptography
+    from omcore.setup.local.criu.suite import Suite  # loads Sequoia
 
     newer: list[Suite] = []
     absent: list[Absent] = []

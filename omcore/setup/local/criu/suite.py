@@ -93,7 +93,9 @@ class Suite:
         message = download(f"{self._mirror}/dists/{self.name}/InRelease", MAX_RELEASE_BYTES)
         text = signed_text(message, (path.read_bytes() for path in KEYRINGS if path.is_file()))
         if text is None or f"\nCodename: {self.name}\n" not in text:
-            hint = "if that is a Debian mirror, update omview or debian-archive-keyring"
+            hint = (
+                "if that is a Debian mirror and this machine's clock is right, update omview or debian-archive-keyring"
+            )
             raise NoCriu(f"the mirror's list of Debian {self.name} is not signed by Debian", hint)
         return text
 
