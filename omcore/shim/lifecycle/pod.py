@@ -236,7 +236,7 @@ class Pod:
             witnesses = self.job.tracer.as_untraced(procfs.stats(procfs.children(pid))) if found == "T" else []
             states = {unpaused(one.pid, one.state) for one in witnesses if not one.ended}
             if found == "T" and "T" not in states and not tasks[0].field(_BLOCKED) >> pod_processes.SIGCHLD - 1 & 1:
-                return STOPPED_LIKE_PART  # see moves/parts/own_stop.c
+                return STOPPED_LIKE_PART  # see host/injected/own_stop.c
             return STOPPED_ALONE if states and "T" not in states else found
 
         for pid in () if self.pause.in_effect else call["wake"]:

@@ -17,11 +17,11 @@ from omcore.capture.temp_files.home_search import DEPUTY
 from omcore.host.linux import procfs
 
 NAME = os.path.basename(DEPUTY)
-_USAGE_BYTES = 127  # as in moves/parts/calls.c
+_USAGE_BYTES = 127  # as in host/injected/calls.c
 _DAEMONS = b"daemons "
 _MOST_COMMAND_BYTES = 16 << 10
 _TIMES, _SIZE, _RESIDENT = stat_files.TIMES, 23, 24  # fields of proc_pid_stat(5)
-_ENDS = 2  # in place of whether it runs: see `end` in moves/parts/deputy.c
+_ENDS = 2  # in place of whether it runs: see `end` in host/injected/deputy.c
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 
 
