@@ -22,6 +22,8 @@ from omcore.host.linux import procfs
 from omcore.pods.control.part import HolderLine
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import LOG, PodForkServer, PodSpec, is_alive
+from omcore.shim.answers import Answer
+from omcore.shim.protocol import Call
 from omcore.standalone import FINISHING, FOR_ANYBODY, PROGRAMS
 from omcore.users.helper import Helper
 from tests.support.sources import ROOT
@@ -115,7 +117,7 @@ async def test_an_engine_of_another_build_is_told_to_restart_by_the_holder(other
         holder = await asyncio.create_subprocess_exec(*standalone("adoption.holder"), stdin=theirs)
     line = HolderLine(*await asyncio.open_unix_connection(sock=ours), tmp_path)
     with pytest.raises(CheckpointFailed, match=RESTART) as refused:
-        await line.ask(60, {"op": "save"})
+        await line.ask(60, Call(op="save"), Answer)
     await line.close()
     assert (refused.value.transient, await holder.wait()) == (True, 0)
 

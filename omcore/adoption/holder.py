@@ -23,8 +23,9 @@ from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.kernel import yama
 from omcore.host.linux.ptrace import SeizeError
+from omcore.shim import answers
 from omcore.shim.exec import CRIU_ENVIRONMENT
-from omcore.shim.leaving.held_tree import HeldTree, serve
+from omcore.shim.leaving.held_tree import Handler, HeldTree, serve
 from omcore.shim.leaving.scripted_criu import ScriptedCriu
 from omcore.shim.protocol import CompleteProgramCall, ReplaceProgramCall, SaveProgramCall
 
@@ -46,24 +47,24 @@ class Holder:
             return []
         return procfs.stats({*parents, *procfs.children(parents[0]), *procfs.family(self._root)})
 
-    def save(self, call: SaveProgramCall) -> dict[str, object]:
+    def save(self, call: SaveProgramCall) -> answers.ProgramSaved:
         """Write the program's images, and hold it."""
         if not (found := self.tree.tasks()):
             raise Refused("it has just ended")
-        parent = call["parent"] if call["parent"] == found[0].ppid else 0  # another process may have its PID by now
+        parent = call.parent if call.parent == found[0].ppid else 0  # another process may have its PID by now
         if self._rootless:
-            os.makedirs(call["probes"], exist_ok=True)
-            os.chmod(call["probes"], 0o770)  # so that a system engine can remove it through its group
-            CRIU_ENVIRONMENT["XDG_RUNTIME_DIR"] = call["probes"]
+            os.makedirs(call.probes, exist_ok=True)
+            os.chmod(call.probes, 0o770)  # so that a system engine can remove it through its group
+            CRIU_ENVIRONMENT["XDG_RUNTIME_DIR"] = call.probes
         self._moment.wait()
-        self._images = os.open(call["images"], os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        self._images = os.open(call.images, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         with self.tree.undo, _as_refusals():
-            criu = ScriptedCriu(call["argv"], call["timeout"], in_pod=False)
+            criu = ScriptedCriu(call.argv, call.timeout, in_pod=False)
             self._cover_new_children()
-            self.tree.dump(criu, self._images, parent, call["patience"], self._before_stop)
+            self.tree.dump(criu, self._images, parent, call.patience, self._before_stop)
             self._moment.check()
         frozen_us, me = int((time.monotonic() - self._frozen_at) * 1e6), procfs.stat(os.getpid())
-        return {"frozen": frozen_us, "holder": me.pid, "start": me.start}
+        return answers.ProgramSaved(frozen_us, me.pid, me.start)
 
     def _cover_new_children(self) -> None:
         if self._ancestor >= 0:
@@ -75,21 +76,21 @@ class Holder:
         self._frozen_at = time.monotonic()
         return True
 
-    def complete(self, call: CompleteProgramCall) -> dict[str, object]:
+    def complete(self, call: CompleteProgramCall) -> answers.ProgramCompleted:
         """Convert the images of the held program for a pod."""
         tree, images = self.tree, self._images
         with tree.undo, _as_refusals():
-            size = pod_image.convert(images, procfs.stats(tree.pids), tree.carried, call["tree"], self._rootless)
+            size = pod_image.convert(images, procfs.stats(tree.pids), tree.carried, call.tree, self._rootless)
             tree.signals = stops.saved_signals(images, self._root)
             shared = shared_ports.share(tree.pids)
             tree.undo.on_rollback("the options of its sockets", lambda: shared_ports.keep(shared))
-        return {"bytes": size}
+        return answers.ProgramCompleted(size)
 
-    def replace(self, call: ReplaceProgramCall) -> dict[str, object]:
+    def replace(self, call: ReplaceProgramCall) -> None:
         """Replace the program with its deputy.  On failure it is unchanged and still held."""
         self.tree.disarm()
-        self.tree.replace(call["name"], call["words"], call["environment"], code=call["code"], keeps=call["keeps"])
-        return {}
+        deputy = call.deputy
+        self.tree.replace(deputy.name, deputy.words, deputy.environment, code=deputy.code, keeps=deputy.keeps)
 
 
 @contextlib.contextmanager
@@ -106,9 +107,12 @@ def _serve(holder: Holder, line: int) -> None:
     syscalls.set_name(b"omview-holder")
     syscalls.forbid_new_privileges()
     signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGHUP, signal.SIGINT))  # it must roll back first
-    serve(
-        line, {"save": holder.save, "complete": holder.complete, "replace": holder.replace}, holder.tree.undo.roll_back
-    )
+    handlers: dict[str, Handler] = {
+        "save": (SaveProgramCall, holder.save),
+        "complete": (CompleteProgramCall, holder.complete),
+        "replace": (ReplaceProgramCall, holder.replace),
+    }
+    serve(line, handlers, holder.tree.undo.roll_back)
 
 
 class Program(msgspec.Struct, frozen=True):

@@ -37,7 +37,7 @@ def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: 
     root, names = found[0], os.listdir(images)
     terminal_files.replace_dead(images)
     fish_notifier.make_private(images, root.pid)
-    terminal_files.correct(images, [task.pid for task in found], tree["key"])
+    terminal_files.correct(images, [task.pid for task in found], tree.key)
     outsider.join_pod(images, root.pid, root.sid, root.pgid, has_terminal=bool(root.field(_TERMINAL)))
     if _FIFO_DATA in names:  # what is in them is still there for the restored program
         os.truncate(f"/proc/self/fd/{images}/{_FIFO_DATA}", image_entries.HEADER_BYTES)
@@ -48,12 +48,12 @@ def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: 
         for row in credentials.values():
             row[_NO_NEW_PRIVS_COLUMN:] = ["1"] if row else []
     last = choose_first(procfs.pids(), (LOWEST, limit()), Random())  # the next ones here are for others
-    own = {"last": last, "papers": credentials, "relay": relay_state(found, tree), "processor": tree["history"]}
+    own = {"last": last, "papers": credentials, "relay": relay_state(found, tree), "processor": tree.history}
     own["is_adopted"] = True
     living = [task.pid for task in found if not task.ended]
     own[listed.ENTRY] = listed.describe(listed.stamped(listed.held_by(living)), late=True)
     own["queues"] = queues.describe(system_v.idle_queues(living, os.getuid(), root.start))
-    if seekable := tree["seekable"]:
+    if seekable := tree.seekable:
         own[deputy_files.ENTRY] = {"files": seekable}
     if root.pid in carried.asleep:
         own["stopped"] = int(signal.SIGTSTP)
@@ -63,15 +63,15 @@ def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: 
 
 def relay_state(found: list[procfs.Stat], tree: AdoptedTree) -> dict[str, object]:
     """Describe the streams and the terminal for the shim.  A tree in the background gets the foreground in its pod."""
-    tty, pty, keyboard = tree["tty"], None, None
+    tty, pty, keyboard = tree.tty, None, None
     if tty:
         root, front = found[0], front_group(found)
-        pid, fd = tree["terminal"]
-        pty = outsider.terminal(pid, fd, tree["key"], root.pid if front in (0, root.pgid) else front)
+        pid, fd = tree.terminal
+        pty = outsider.terminal(pid, fd, tree.key, root.pid if front in (0, root.pgid) else front)
         if not front:  # the terminal has the mode of the shell, or of another program
             pty[1] = in_line_mode(pty[1])
         keyboard = [0, pty[1]]
-    return outsider.streams_at_rest(tty, tree["names"], pty) | tree["relay"] | {"keyboard": keyboard}
+    return outsider.streams_at_rest(tty, tree.names, pty) | tree.relay | {"keyboard": keyboard}
 
 
 def front_group(found: list[procfs.Stat]) -> int:

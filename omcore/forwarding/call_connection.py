@@ -14,22 +14,20 @@ import errno
 import os
 import struct
 import time
+from collections.abc import Callable
+from typing import Protocol
 
 from omcore.host.linux.call_numbers import X86_64
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Protocol
 
-    class FileOrder(Protocol):
-        """Adds calls of its own before each call and each answer: see `network_files.py`."""
+class FileOrder(Protocol):
+    """Adds calls of its own before each call and each answer: see `network_files.py`."""
 
-        def asking(self, call: DeputyCall) -> None:
-            """Hear of a call before it is queued."""
+    def asking(self, call: DeputyCall) -> None:
+        """Hear of a call before it is queued."""
 
-        def holds_back(self, call: DeputyCall, result: int, back: bytes) -> bool:
-            """Return True to deliver this answer later."""
+    def holds_back(self, call: DeputyCall, result: int, back: bytes) -> bool:
+        """Return True to deliver this answer later."""
 
 
 _OWN_CALLS = {

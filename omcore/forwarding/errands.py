@@ -10,17 +10,13 @@ from __future__ import annotations
 import errno
 import os
 import select
+from collections.abc import Callable
+from typing import Any
 
 from omcore.forwarding import fuse
 from omcore.forwarding.call_connection import CallConnection, DeputyCall
+from omcore.forwarding.network_files import NetworkFiles
 from omcore.protocol import frames
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
-    from omcore.forwarding.network_files import NetworkFiles
 
 CALLS, OUTLIVE, USAGE, RESTART, FETCH, SHARE = range(6)
 _MOST_BYTES = fuse.MOST_BYTES + 4096

@@ -12,22 +12,17 @@ import errno
 import os
 import stat
 import struct
+from collections.abc import Generator
 
 from omcore.capture import pod_processes
 from omcore.forwarding.call_connection import HERE, OUT, DeputyCall
-from omcore.forwarding.fuse_nodes import STAT
+from omcore.forwarding.fuse import Request
+from omcore.forwarding.fuse_nodes import STAT, FuseNode
+from omcore.forwarding.recall import Recall
 from omcore.host.linux import procfs
 from omcore.host.linux.call_numbers import X86_64
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Generator
-
-    from omcore.forwarding.fuse import Request
-    from omcore.forwarding.fuse_nodes import FuseNode
-    from omcore.forwarding.recall import Recall
-
-    Question = Generator[DeputyCall, tuple[int, bytes], bool]
+Question = Generator[DeputyCall, tuple[int, bytes], bool]
 
 _NOBODY = 65534  # what a pod shows for any owner that it does not know
 _LOOKS, _PAUSE_MS = 100, 5

@@ -3,23 +3,26 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
+from mmap import mmap
+from typing import Any
 
-from omcore.capture import criu_images, pod_processes
+from omcore.capture import pod_processes
 from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.capture.temp_files.home_search import LIVE, PAGED, SERVED
 from omcore.forwarding import commands, fuse, holdings, images, real_descriptors, semaphores, sockets
 from omcore.forwarding.fuse_nodes import top_name
 from omcore.forwarding.memory import direct_reads, pager, worker_memory
 from omcore.forwarding.places import Borrowed
+from omcore.forwarding.worker_state import (
+    Settled,
+    SharedMemory,
+    Trapped,
+    WorkerState,
+)
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
-from omcore.protocol import frames
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from mmap import mmap
-    from typing import Any
+from omcore.protocol import frames, records
 
 _EXITING = 4  # PF_EXITING
 
@@ -35,15 +38,15 @@ class Forwarder:
         self.has_changes = False  # the worker has changed files there
         self._orders = self.errands = self._notes = -1  # see `errands.py` and `network_files.py` for the last two
         self._mounted: list[str] = []
-        self._open: dict[str, Any] = {}
-        self._memory: dict[str, Any] | None = None
+        self._open = Settled()
+        self._memory: SharedMemory | None = None
 
     @property
     def pages(self) -> bool:
         """Whether the worker's FUSE server also serves memory that is shared across nodes."""
         return bool(self.pid and self._memory)
 
-    def begin(self, saved: dict[str, Any], serve: Callable[[list[int]], None]) -> None:
+    def begin(self, saved: WorkerState, serve: Callable[[list[int]], None]) -> None:
         """Start a server that calls `serve` with its descriptors, and mount its files before CRIU restores."""
         os.makedirs(SERVED, 0o755, exist_ok=True)
         device = fuse.mount(holdings.SERVER, SERVED)
@@ -51,11 +54,9 @@ class Forwarder:
         self._orders, theirs = syscalls.socketpair()
         self.errands, their_errands = syscalls.socketpair(packets=True)
         self._notes, their_notes = syscalls.socketpair()
-        self.flags, self.has_changes = (
-            _shared_page() if saved.get("trapped") and NetworkMounts().expected else None,
-            False,
-        )
-        given, self._memory = [device, theirs, their_errands, their_notes], saved.get("memory")
+        self.flags = mmap(-1, 4096) if saved.trapped and NetworkMounts().expected else None
+        self.has_changes = False
+        given, self._memory = [device, theirs, their_errands, their_notes], saved.memory
         if self._memory:
             given += [*pager.mount(), direct_reads.start()]
             self._mounted.append(PAGED)
@@ -64,10 +65,10 @@ class Forwarder:
             syscalls.mount(f"{SERVED}/{top_name(place)}", place, flags=syscalls.MS_BIND)
             self._mounted.append(place)
 
-    def connect(self, saved: dict[str, Any]) -> None:
+    def connect(self, saved: WorkerState) -> None:
         """Connect the restored, stopped worker's sockets with its server."""
-        for pid, fd, *_ in saved.get("sockets", []):
-            with open(sockets.connect(pid, fd), "rb", buffering=0) as other_end:
+        for one in saved.sockets:
+            with open(sockets.connect(one.pid, one.fd), "rb", buffering=0) as other_end:
                 os.write(self._orders, commands.SOCKET)
                 syscalls.send_fds(self._orders, [other_end.fileno()])
             self.relays = True
@@ -84,13 +85,13 @@ class Forwarder:
         """Tell the server to flush its sockets, memory and files and exit, once the worker's root has exited."""
         self.ask(commands.FINISH)
 
-    def wrap(self, saved: dict[str, Any], pids: list[int]) -> None:
+    def wrap(self, saved: WorkerState, pids: list[int]) -> None:
         """Redirect the sem_*() calls of a restored, stopped worker to its server; needed only on its first move."""
-        for pid, far in dict(saved.get("semaphores", {})).items():
+        for pid, far in saved.semaphores.items():
             if int(pid) not in pids:
                 raise ValueError("it names a process that is not the job's")
             try:
-                semaphores.wrap(int(pid), bytes(saved["code"]), criu_images.rows(far, 2))
+                semaphores.wrap(int(pid), saved.code, far)
             except SeizeError as error:
                 raise ValueError(f"its semaphores cannot be forwarded: {error}") from error
 
@@ -149,41 +150,42 @@ class Forwarder:
 
         A forwarded call that the stop interrupted was either executed or cancelled, and only the deputy knows which.
         """
-        self._open = self.ask(commands.STILL)
-        if why := self._open.get("refused"):
-            raise ValueError(why)
+        self._open = records.convert(self.ask(commands.STILL), Settled)
+        if self._open.refused:
+            raise ValueError(self._open.refused)
 
     def borrow(self, lender: str, handed: list[int], pids: list[int]) -> None:
         """Give the settled worker its job's real temporary directories, and the real files that it may map there."""
         self.places.take(lender, handed, pids)
-        real_descriptors.give(self._open["mappable"], pids)
+        real_descriptors.give(self._open.mappable, pids)
 
     def prepare_dump(self, pids: list[int]) -> None:
         """Check that the stopped worker holds only resources that the next server can take over."""
         for _, text in holdings.obstacles(pids, away=True):
             raise ValueError(f"it {text}")
-        if why := self._open.get("unmovable"):
-            raise ValueError(why)
+        if self._open.unmovable:
+            raise ValueError(self._open.unmovable)
         if self.places.lender:
             self.places.give_back(pids)
 
     def criu_words(self, pids: list[int]) -> list[str]:
         """Return the extra CRIU options for dumping the stopped worker."""
-        return sockets.criu_words(pids, [row[0] for row in self._open.get("sockets", [])])
+        return sockets.criu_words(pids, [one.inode for one in self._open.sockets])
 
-    def save(self, directory: int, pids: list[int], trapped: dict[str, Any] | None) -> None:
+    def save(self, directory: int, pids: list[int], trapped: Trapped | None) -> None:
         """Correct the images of the dumped worker, and add the state of its server and of its `trapped` calls."""
-        inodes = dict(self._open["inodes"])
+        inodes = dict(self._open.inodes)
         directories = images.redirect(directory, pids, _descriptor_in_deputy, lambda _, one: inodes[one.inode])
-        ends = sockets.disconnect(directory, pids, self._open["sockets"])
-        state = {"files": self._open["files"], "directories": directories, "sockets": ends, "memory": self._memory}
-        images.add_state(directory, state | {"kept": self._open["kept"], "trapped": trapped})
-
-
-def _shared_page() -> mmap:
-    from mmap import mmap  # only a worker's pod needs it, and has loaded it with the server's code
-
-    return mmap(-1, 4096)
+        ends = sockets.disconnect(directory, pids, self._open.sockets)
+        state = WorkerState(
+            files=self._open.files,
+            kept=self._open.kept,
+            directories=directories,
+            memory=self._memory,
+            sockets=ends,
+            trapped=trapped,
+        )
+        images.add_state(directory, state)
 
 
 def _descriptor_in_deputy(pid: int, fd: int, link: str, _: int) -> int | None:

@@ -10,18 +10,13 @@ import errno
 import fcntl
 import os
 import struct
+from collections.abc import Callable
 
 from omcore.forwarding import foreign, fuse
 from omcore.forwarding.call_connection import HERE, OUT, RESULT, DeputyCall
-from omcore.forwarding.fuse_nodes import NO_HANDLE, STAT, FuseHandle, FuseNode, FuseNodes
+from omcore.forwarding.fuse_nodes import NO_HANDLE, STAT, FuseHandle, FuseNode, FuseNodes, Steps
 from omcore.forwarding.holdings import is_in_view
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from omcore.forwarding.fuse_nodes import Steps
-    from omcore.forwarding.recall import Recall
+from omcore.forwarding.recall import Recall
 
 LOCK_DIRECTORY, LOCK_OPERATION = 0x6F70, 0xF
 """The ioctl() that stands for flock() on a directory, and its bits for the operation."""

@@ -6,19 +6,14 @@ import errno
 import os
 import stat
 import struct
+from collections.abc import Callable
 
 from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.forwarding import foreign, fuse
 from omcore.forwarding.call_connection import HERE, OUT, RESULT, DeputyCall
-from omcore.forwarding.fuse_nodes import STAT, FuseHandle, FuseNode, FuseNodes
+from omcore.forwarding.fuse_nodes import STAT, FuseHandle, FuseNode, FuseNodes, Steps
 from omcore.forwarding.holdings import is_in_view
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from omcore.forwarding.fuse_nodes import Steps
-    from omcore.forwarding.recall import Recall
+from omcore.forwarding.recall import Recall
 
 _NO_FOLLOW, _DIRECTORY, _FOLLOW, _EXCHANGE = 0x100, 0x200, 0x400, 2
 _MODE, _UID, _GID, _SIZE, _ATIME, _MTIME, _HANDLE, _ATIME_NOW, _MTIME_NOW = (1 << bit for bit in range(9))

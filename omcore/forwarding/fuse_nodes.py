@@ -6,18 +6,14 @@ import errno
 import os
 import stat
 import struct
+from collections.abc import Generator
 
 from omcore.capture.temp_files.home_search import LIVE
 from omcore.forwarding import fuse
+from omcore.forwarding.call_connection import DeputyCall
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Generator
-
-    from omcore.forwarding.call_connection import DeputyCall
-
-    Steps = Generator[DeputyCall, tuple[int, bytes], bytes]
-    """How a request is answered: yields calls, gets their results, and returns the reply or raises OSError."""
+Steps = Generator[DeputyCall, tuple[int, bytes], bytes]
+"""How a request is answered: yields calls, gets their results, and returns the reply or raises OSError."""
 
 STAT = struct.Struct("<3Q3I4xQ9q24x")
 _ATTRIBUTES = struct.Struct("<3Q3q10I")

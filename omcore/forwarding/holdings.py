@@ -6,16 +6,13 @@ import _socket
 import os
 import resource
 import stat
+from collections.abc import Container, Iterable, Iterator
 
 from omcore.capture import pod_processes
 from omcore.capture.kinds.descriptors import inotify
 from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.capture.temp_files.home_search import LIVE, PAGED, SEMAPHORES, SERVED
 from omcore.host.linux import procfs, syscalls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Container, Iterable, Iterator
 
 FIRST_KEPT, MOST_KEPT = 16, 256
 """The first number and maximum count of a deputy's initial descriptors; must match `host/injected/calls.c`."""

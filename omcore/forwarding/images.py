@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable, Container
 
 from omcore.capture import criu_images, image_entries, mapping_images
 from omcore.capture.criu_fields import (
@@ -17,14 +18,12 @@ from omcore.capture.criu_fields import (
     SignalOwner,
 )
 from omcore.capture.temp_files.home_search import SEMAPHORES, SERVED
-from omcore.forwarding import holdings
+from omcore.forwarding import holdings, worker_state
+from omcore.forwarding.worker_state import (
+    WorkerState,
+)
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container
-    from typing import Any
-
+from omcore.protocol import records
 
 _OF_OPENING = os.O_CREAT | os.O_EXCL | os.O_TRUNC | os.O_NOFOLLOW
 
@@ -57,9 +56,9 @@ def redirect(
     return directories
 
 
-def add_state(images: int, state: dict[str, Any]) -> None:
+def add_state(images: int, state: WorkerState) -> None:
     """Store the FUSE server's initial state in relay.img."""
-    criu_images.write_relay(images, criu_images.read_relay(images) | {"worker": state})
+    criu_images.write_relay(images, criu_images.read_relay(images) | {worker_state.ENTRY: records.plain(state)})
 
 
 def _regular(number: int, path: str, flags: int, position: int) -> FileEntry:

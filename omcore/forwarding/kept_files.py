@@ -10,14 +10,11 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Container, Iterable
 
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import LockEntry
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Container, Iterable
 
 
 def locked(pids: Iterable[int]) -> set[str]:

@@ -14,16 +14,13 @@ from __future__ import annotations
 import os
 import stat
 import time
+from collections.abc import Callable, Iterable
 from mmap import mmap
 
 from omcore.capture import pod_processes
 from omcore.capture.nfs.network_mounts import CurrentMounts
 from omcore.forwarding.call_connection import HERE, OUT, CallConnection, DeputyCall
 from omcore.host.linux import procfs, syscalls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
 
 CHANGED, READ = b"c", b"r"
 """A note is one of these, a path and a NUL."""

@@ -6,17 +6,13 @@ import errno
 import os
 import select
 import struct
+from collections.abc import Callable
 
 from omcore.forwarding import fuse
 from omcore.forwarding.call_connection import OUT, RESULT, CallConnection, DeputyCall
 from omcore.forwarding.fuse_files import follow_flags
+from omcore.forwarding.fuse_nodes import FuseHandle, FuseNode, FuseNodes, Steps
 from omcore.host.linux import procfs, syscalls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from omcore.forwarding.fuse_nodes import FuseHandle, FuseNode, FuseNodes, Steps
 
 _POLLED = struct.Struct("<ihh")
 _SIGPIPE = 13

@@ -10,11 +10,10 @@ from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.temp_files.home_search import SERVED
 from omcore.capture.tracing.agent import DescriptorPasser
 from omcore.forwarding import commands, fuse_nodes, holdings
+from omcore.forwarding.worker_state import (
+    MappableFile,
+)
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _KEPT_FLAGS = os.O_ACCMODE | os.O_APPEND | os.O_NONBLOCK | os.O_SYNC
 
@@ -25,19 +24,19 @@ def in_deputy(pid: int, fd: int) -> int:
         return fcntl.ioctl(file, commands.WHICH_HANDLE)
 
 
-def give(mappable: list[list[Any]], pids: list[int]) -> None:
+def give(mappable: list[MappableFile], pids: list[int]) -> None:
     """Replace descriptors of the stopped worker; raises OSError or SeizeError.
 
-    `mappable`: the deputy's descriptor, the path and the inode of each file.  One that has lost its name is left.
+    A file that has lost its name is left.
     """
     holders: dict[int, list[tuple[int, int]]] = {}
     for pid, fd, link in procfs.descriptors(pids) if mappable else ():
         writes = int(procfs.fdinfo(pid, fd)["flags"], 8) & os.O_RDWR
         if writes and holdings.is_forwarded(link) and os.stat(f"/proc/{pid}/fd/{fd}").st_dev == os.stat(SERVED).st_dev:
             holders.setdefault(in_deputy(pid, fd), []).append((pid, fd))
-    for handle, path, inode in mappable:
-        if handle in holders and os.access(path, os.R_OK | os.W_OK):
-            _replace(holders[handle], path, inode)
+    for one in mappable:
+        if one.kept in holders and os.access(one.path, os.R_OK | os.W_OK):
+            _replace(holders[one.kept], one.path, one.inode)
 
 
 def _replace(holders: list[tuple[int, int]], path: bytes, inode: int) -> None:

@@ -13,18 +13,14 @@ from __future__ import annotations
 import os
 import stat
 import time
+from collections.abc import Iterable
 
 from omcore.capture.kinds.descriptors import inotify
 from omcore.capture.nfs.network_mounts import NetworkMounts
+from omcore.forwarding.fuse import Request
+from omcore.forwarding.fuse_nodes import FuseHandle
 from omcore.host.linux import procfs
 from omcore.host.linux.call_numbers import X86_64, x86_64_calls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from omcore.forwarding.fuse import Request
-    from omcore.forwarding.fuse_nodes import FuseHandle
 
 _AGAIN_S, _RECENT_S, _WAIVED_S = 0.05, 0.9, 60.0
 _UNKNOWN = b"running"

@@ -12,16 +12,17 @@ import fcntl
 import os
 import select
 import struct
+from collections.abc import Callable
 
 from omcore.capture import pod_processes
 from omcore.forwarding import sockets
 from omcore.forwarding.call_connection import OUT, RESULT, CallConnection, DeputyCall
+from omcore.forwarding.worker_state import (
+    LeavingSocket,
+    SavedSocket,
+    Settled,
+)
 from omcore.host.linux.net.tcp_queues import unacknowledged
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
 
 _PIECE, _MOST_CARRIED = 64 << 10, 6 << 20
 _AGAIN = (-errno.EINTR, -errno.EAGAIN)
@@ -148,30 +149,29 @@ class RelayedConnection:
                 continue  # it is empty
         return settled
 
-    def saved(self) -> list[Any] | None:
-        """Return [inode, deputy's descriptor, data for the worker, data for the job] for the next node's server.
+    def saved(self) -> LeavingSocket | None:
+        """Return what the next node's server needs.
 
         Call `empty` first.  Returns None if either direction is closed.
         """
         if self._in != _OPEN or self._out != _OPEN:
             return None
-        return [self._inode, self.kept, bytes(self._taken_back + self._incoming), bytes(self._outgoing)]
+        return LeavingSocket(self._inode, self.kept, bytes(self._taken_back + self._incoming), bytes(self._outgoing))
 
 
 class Relays:
-    """A worker's socket relays.  `saved` has, for each: PID, descriptor, the deputy's descriptor, data in transit."""
+    """A worker's socket relays."""
 
-    def __init__(self, line: CallConnection, saved: list[list[Any]]) -> None:
+    def __init__(self, line: CallConnection, saved: list[SavedSocket]) -> None:
         self._line, self._coming = line, list(saved)
         self._all: list[RelayedConnection] = []
         self.running = False  # there are relays, and the server is not pausing
 
     def add(self, other_end: int) -> None:
         """Start the relay for the next saved socket."""
-        pid, fd, kept, incoming, outgoing = self._coming.pop(0)
-        self._all.append(
-            RelayedConnection(self._line, kept, os.stat(f"/proc/{pid}/fd/{fd}").st_ino, other_end, incoming, outgoing)
-        )
+        one = self._coming.pop(0)
+        inode = os.stat(f"/proc/{one.pid}/fd/{one.fd}").st_ino
+        self._all.append(RelayedConnection(self._line, one.kept, inode, other_end, one.incoming, one.outgoing))
 
     def resume(self) -> None:
         """Restart the relays before the worker runs, since it may already have seen that it has unread data."""
@@ -204,11 +204,11 @@ class Relays:
         """Drain the sockets of all relays; return False while data is still in transit."""
         return not [one for one in self._all if not one.empty()]
 
-    def saved(self) -> dict[str, object]:
+    def saved(self) -> Settled:
         """Return the relay state for the next server, or the reason why the worker cannot move."""
         rows = [row for one in self._all if (row := one.saved())]
         if len(rows) < len(self._all):
-            return {"unmovable": sockets.CLOSING}
-        if sum(len(incoming) + len(outgoing) for _, _, incoming, outgoing in rows) > _MOST_CARRIED:
-            return {"unmovable": "its connections with its job hold too much unread data"}
-        return {"sockets": rows}
+            return Settled(unmovable=sockets.CLOSING)
+        if sum(len(one.incoming) + len(one.outgoing) for one in rows) > _MOST_CARRIED:
+            return Settled(unmovable="its connections with its job hold too much unread data")
+        return Settled(sockets=rows)

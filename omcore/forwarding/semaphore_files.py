@@ -8,8 +8,10 @@ is not undone.
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable
 
 from omcore.capture import pod_processes
+from omcore.capture.clocks import Clock
 from omcore.capture.kinds.memory import nameless
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import Agent, DescriptorPasser
@@ -17,12 +19,6 @@ from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.forwarding.holdings import is_semaphore
 from omcore.host.linux import procfs
 from omcore.host.linux.thread_hold import ThreadHold
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from omcore.capture.clocks import Clock
 
 _BYTES, _PAGE = 32, 4096
 _READ_WRITE, _SHARED = 3, 1

@@ -15,13 +15,13 @@ from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS
 from omcore.forwarding import fuse
 from omcore.forwarding.call_connection import DeputyCall
+from omcore.forwarding.fuse_nodes import Steps
 from omcore.forwarding.holdings import MACHINE, is_semaphore
 from omcore.forwarding.semaphore_files import mapped
+from omcore.forwarding.worker_state import (
+    FarSemaphore,
+)
 from omcore.host.linux import procfs, ptrace
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from omcore.forwarding.fuse_nodes import Steps
 
 FUNCTIONS = ("sem_trywait", "sem_post", "sem_getvalue", "sem_wait", "sem_timedwait", "sem_clockwait", "sem_close")
 MOST = 250
@@ -146,13 +146,15 @@ def pointers_to(addresses: list[int], data: bytes) -> list[tuple[int, int]]:
     return found
 
 
-def wrap(pid: int, code: bytes, far: list[list[int]]) -> None:
-    """Put the semaphore wrappers into a restored, stopped process; raises OSError, ValueError or SeizeError.
-
-    `far`: the address of each semaphore, and the deputy's descriptor for it.
-    """
+def wrap(pid: int, code: bytes, far: list[FarSemaphore]) -> None:
+    """Put the semaphore wrappers into a restored, stopped process; raises OSError, ValueError or SeizeError."""
     libc = _Libc(pid)
-    table = [*libc.functions, libc.errno_location, len(far), *(number for row in far for number in row)]
+    table = [
+        *libc.functions,
+        libc.errno_location,
+        len(far),
+        *(number for one in far for number in (one.address, one.kept)),
+    ]
     if len(code) > _PAGE or len(far) > MOST:
         raise ValueError(f"it has more than {MOST} semaphores")
     loaded = [one for one in procfs.smaps(pid) if one.inode and not one.shared and one.amount("Anonymous")]

@@ -13,6 +13,7 @@ import stat
 import struct
 import sys
 import time
+from mmap import mmap
 
 from omcore.capture import pod_processes
 from omcore.capture.temp_files.home_search import SEMAPHORES
@@ -21,22 +22,22 @@ from omcore.forwarding.call_connection import CallConnection, DeputyCall
 from omcore.forwarding.errands import Errands
 from omcore.forwarding.fuse_files import FileRequests, open_reply
 from omcore.forwarding.fuse_names import FuseNames, attributes_reply
-from omcore.forwarding.fuse_nodes import NO_HANDLE, FuseHandle, FuseNode, FuseNodes
+from omcore.forwarding.fuse_nodes import NO_HANDLE, FuseHandle, FuseNode, FuseNodes, Steps
 from omcore.forwarding.memory import direct_reads
 from omcore.forwarding.memory.guest import WorkerPager
 from omcore.forwarding.network_files import NetworkFiles
 from omcore.forwarding.pipes import Pipes
 from omcore.forwarding.recall import NeedsRecall, Recall
 from omcore.forwarding.relays import Relays
+from omcore.forwarding.worker_state import (
+    FileUse,
+    MappableFile,
+    OpenFile,
+    Settled,
+    WorkerState,
+)
 from omcore.host.linux import procfs, syscalls
-from omcore.protocol import frames
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from mmap import mmap
-    from typing import Any
-
-    from omcore.forwarding.fuse_nodes import Steps
+from omcore.protocol import frames, records
 
 _AGAIN_MS = 10  # a cancel may reach the deputy before its call has begun to wait
 _SETTLE_S = 3.0
@@ -64,17 +65,19 @@ class Server:
     `fds`: see `Forwarder.begin`; any after the fourth are for a pager.  `flags`: see `network_files.py`.
     """
 
-    def __init__(self, saved: dict[str, Any], root: int, fds: list[int], flags: mmap | None) -> None:
+    def __init__(self, saved: WorkerState, root: int, fds: list[int], flags: mmap | None) -> None:
         device, orders, errands, notes, *paging = fds
         self._device, self._orders, self._root = fuse.Device(device), orders, root
         self._line, self._tree, self._restarts = CallConnection(), FuseNodes(), restarts.Restarts()
-        self._recall = Recall(trapped=bool(saved.get("trapped")))
+        self._recall = Recall(trapped=bool(saved.trapped))
         self._network = self._line.network = None if flags is None else NetworkFiles(notes, flags, self._line)
-        self._relays = Relays(self._line, saved.get("sockets", []))
+        self._relays = Relays(self._line, saved.sockets)
         self._errands = Errands(errands, self._line, self._device, self._outlive, self._network)
         self._finishing = self._outlived = False
         self._share_by = 0.0
-        self._memory = WorkerPager(self._line, self._restarts, saved["memory"], *paging) if paging else None
+        self._memory = (
+            WorkerPager(self._line, self._restarts, saved.memory, *paging) if saved.memory and paging else None
+        )
         self._files = FileRequests(self._tree, self._recall)
         self._pipes = Pipes(self._tree, self._line, self._device, lambda unique: self._works[unique].interrupted)
         self._handlers = FuseNames(self._tree, self._recall, self._device).handlers() | self._files.handlers()
@@ -84,14 +87,14 @@ class Server:
         self._line.paused, self._settle_by, self._cancel_at = True, 0.0, 0.0
         name = os.path.basename(SEMAPHORES).encode()
         self._semaphores = self._tree.add(self._tree.root, name, stat.S_IFREG | 0o600, fixed=True)
-        for fd, flags, about in saved["files"]:
-            node = self._tree.add(self._tree.root, b"%d" % fd, stat.S_IFREG | 0o600, fixed=True)
-            node.about = about
-            self._tree.open(fd, node, flags)
-        for fd, path, in_turns, locked in saved.get("kept", []):
-            handle = self._tree.handle(fd)
-            handle.first_path, handle.in_turns, handle.locked = path, in_turns, locked
-        for path in saved["directories"]:
+        for file in saved.files:
+            node = self._tree.add(self._tree.root, b"%d" % file.kept, stat.S_IFREG | 0o600, fixed=True)
+            node.about = file.about
+            self._tree.open(file.kept, node, file.flags)
+        for use in saved.kept:
+            handle = self._tree.handle(use.kept)
+            handle.first_path, handle.in_turns, handle.locked = use.path, use.in_turns, use.locked
+        for path in saved.directories:
             self._tree.expect(path)
 
     def serve(self) -> None:
@@ -227,8 +230,8 @@ class Server:
         if self._network:
             self._network.share()
 
-    def _answer_shim(self, answer: dict[str, object]) -> None:
-        os.write(self._orders, frames.frame(frames.K_REPLY, frames.pack(answer)))
+    def _answer_shim(self, answer: dict[str, object] | Settled) -> None:
+        os.write(self._orders, frames.frame(frames.K_REPLY, records.pack(answer)))
 
     def _go(self) -> None:
         self._line.paused, self._pipes.watching = False, True
@@ -243,25 +246,25 @@ class Server:
 
     def _settle(self) -> None:
         """Pause the server once the worker is stopped and its calls are answered, and report its open files."""
-        line, memory, said = self._line, self._memory, dict[str, object]()
+        line, memory, said = self._line, self._memory, None
         if memory and memory.pager.closed:  # giving back takes as long as there are blocks
             self._settle_by = max(self._settle_by, memory.sent_at + _SETTLE_S)
         quiet = line.idle and not self._restarts.coming and (memory is None or memory.delivered)
         if self._files.lockers:
-            said["refused"] = "it has locked a file in its job's /tmp"
+            said = Settled(refused="it has locked a file in its job's /tmp")
         elif quiet and pod_processes.all_stopped() and self._relays.empty():  # a running thread would get wrong answers
             line.paused = True
             line.hang_up()
             for path in holdings.working_directories(pod_processes.pids()).values():
                 self._tree.expect(path)
             handles = self._tree.handles.values()
-            said |= self._relays.saved()
-            said["files"] = [[one.fd, one.flags, one.node.about] for one in handles]
-            said["kept"] = [[one.fd, one.path, one.in_turns, one.locked] for one in handles]
-            said["mappable"] = [[one.fd, one.path, one.node.inode] for one in handles if one.mappable]
-            said["inodes"] = [[one.node.inode, one.fd] for one in handles]
+            said = self._relays.saved()
+            said.files = [OpenFile(one.fd, one.flags, one.node.about) for one in handles]
+            said.kept = [FileUse(one.fd, one.path, one.in_turns, one.locked) for one in handles]
+            said.mappable = [MappableFile(one.fd, one.path, one.node.inode) for one in handles if one.mappable]
+            said.inodes = [(one.node.inode, one.fd) for one in handles]
         elif time.monotonic() > self._settle_by:
-            said["refused"] = "it waits for an answer from its job"
+            said = Settled(refused="it waits for an answer from its job")
         if said:
             self._settle_by = 0.0
             self._answer_shim(said)

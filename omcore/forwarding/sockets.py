@@ -7,16 +7,16 @@ from __future__ import annotations
 
 import _socket  # `socket` would load much more into every pod
 import os
+from collections.abc import Iterable
 
 from omcore.capture import criu_images, image_entries, pod_processes
 from omcore.capture.criu_fields import UNIX_SOCKET, FileEntry, UnixSocket
 from omcore.capture.kinds.network import tcp
+from omcore.forwarding.worker_state import (
+    LeavingSocket,
+    SavedSocket,
+)
 from omcore.host.linux import procfs, syscalls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from typing import Any
 
 UNIX_PEER, TCP_PEER = "/run/omview/relay", "127.79.77.2"
 """By these addresses preflight knows a socket that leads to a worker's server."""
@@ -42,14 +42,11 @@ def criu_words(pids: list[int], inodes: list[int]) -> list[str]:
     return [f"--external=unix[{inode}]" for inode in inodes if inode not in over_tcp] + ["--tcp-close"] * bool(over_tcp)
 
 
-def disconnect(images: int, pids: list[int], rows: list[list[Any]]) -> list[list[Any]]:
-    """Mark a worker's relayed sockets as unconnected in the finished images; raises OSError or ValueError.
-
-    Each row begins with a socket's inode.  They are returned with a PID and a descriptor in its place.
-    """
+def disconnect(images: int, pids: list[int], rows: list[LeavingSocket]) -> list[SavedSocket]:
+    """Mark a worker's relayed sockets as unconnected in the finished images; raises OSError or ValueError."""
     if not rows:
         return []
-    places, connections = find(pids, (row[0] for row in rows)), _connections(pids)
+    places, connections = find(pids, (one.inode for one in rows)), _connections(pids)
     if len(places) != len(rows):
         raise ValueError(CLOSING)
     if not connections.isdisjoint(places):
@@ -64,7 +61,7 @@ def disconnect(images: int, pids: list[int], rows: list[list[Any]]) -> list[list
                 sock.state = tcp.CLOSED
                 sock.criu_flags = sock.peer = 0
         files[:] = [file for file in files if not _is_external(file)]
-    return [[*places[inode], *rest] for inode, *rest in rows]
+    return [SavedSocket(*places[one.inode], one.kept, one.incoming, one.outgoing) for one in rows]
 
 
 def _is_external(file: FileEntry) -> bool:

@@ -16,8 +16,8 @@ from omcore.handoff.outputs import ClaimFailed
 from omcore.handoff.records import Epoch, Journal, Record
 from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.store import Meta, PodFiles
-from omcore.pods.control.pod import Scratch
 from omcore.protocol.messages import OfferHome
+from omcore.shim.protocol import Scratch
 from omcore.types import Account, HomeDoor, JobId, NodeId, RunSpec
 
 

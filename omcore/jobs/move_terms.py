@@ -11,8 +11,8 @@ from omcore.config import COMPRESS
 from omcore.errors import UsageError
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.network_options import NetworkOptions, checked, checked_tcp
-from omcore.pods.control.pod import Scratch
 from omcore.protocol.codec import unpack
+from omcore.shim.protocol import Scratch
 from omcore.types import PACE, Pace, PlaceTable, replace
 from omcore.types.losses import Accepted
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 import stat
+from collections.abc import Hashable
 
 from omcore.capture import pod_processes
 from omcore.capture.kinds.memory import nameless
@@ -12,16 +13,19 @@ from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.tracing.agent import DescriptorPasser
 from omcore.forwarding import fuse_nodes, holdings, images, kept_files, semaphores, sockets
 from omcore.forwarding.memory import regions
+from omcore.forwarding.worker_state import (
+    FarSemaphore,
+    FileUse,
+    LeavingSocket,
+    OpenFile,
+    SharedMemory,
+    Trapped,
+    WorkerState,
+)
 from omcore.host.linux import procfs
 from omcore.host.linux.polling import events
 from omcore.host.linux.ptrace import SeizeError
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Hashable
-    from typing import Any
-
-    from omcore.shim.protocol import SavePartCall
+from omcore.shim.protocol import SavePartCall
 
 IDLE = "it waits for a semaphore, as a worker does that has no task"
 
@@ -41,21 +45,21 @@ class Shared:
         self._semaphore_files, self.keeper = semaphore_files, keeper
         self._numbers: dict[Hashable, int] = {}
         self._kept: list[int] = []
-        self._files: list[list[Any]] = []
+        self._files: list[OpenFile] = []
         self._given: list[int] = []  # to the original, until it is replaced
 
     def descriptors(self) -> list[int]:
         """Return the descriptors of the semaphore files, and the socket for shared memory (-1 if none)."""
         return [*self._semaphore_files.values(), self.keeper]
 
-    def save(self, directory: int, pids: list[int], call: SavePartCall, trapped: dict[str, Any] | None) -> None:
+    def save(self, directory: int, pids: list[int], call: SavePartCall, group: int | None) -> None:
         """Redirect shared files to the FUSE server in a new worker's images, and add that server's initial state.
 
-        `trapped`: the state of its trapped calls, except for what concerns files; None if they are not to be trapped.
+        `group`: its process group; None if its calls are not to be trapped.
         """
-        carried, relayed = call["names"], call["relayed"]
-        in_turns, locked = call["in_turns"], kept_files.locked(pids) if trapped else set()
-        kept: list[list[Any]] = []
+        carried, relayed, trapped = call.names, call.relayed, group is not None
+        in_turns, locked = call.in_turns, kept_files.locked(pids) if trapped else set()
+        kept: list[FileUse] = []
         redirected = pod_processes.redirected(os.getpid())
         memory = self._memory(pids)
         for _, text in holdings.obstacles(pids, away=False):
@@ -66,13 +70,13 @@ class Shared:
 
         def of_descriptor(pid: int, fd: int, link: str, file: int) -> int | None:
             pipe = link.startswith("pipe:[") and link not in private
-            terminal = trapped and not call["tty"] and link.startswith(("/dev/pts/", "/dev/tty"))
+            terminal = trapped and not call.tty and link.startswith(("/dev/pts/", "/dev/tty"))
             stays = pipe or terminal or link in in_turns or link in locked
             if not (stays or holdings.is_forwarded(link)) or link[1:] in carried:
                 return None
             if file not in self._numbers:
                 self._keep_file(file, pod_processes.borrow(pid, fd))
-                kept.append([self._numbers[file], os.fsencode(link), link in in_turns, link in locked])
+                kept.append(FileUse(self._numbers[file], os.fsencode(link), link in in_turns, link in locked))
             return self._numbers[file]
 
         far = {str(pid): rows for pid in pids if (rows := self._semaphores(pid))}
@@ -81,29 +85,29 @@ class Shared:
             kept_files.drop_locks(directory, locked)
         for inode, place in sockets.find(pids, relayed).items():
             self._keep(("socket", inode), pod_processes.borrow(*place))
-        ends = [[inode, self._numbers.get(("socket", inode)), b"", b""] for inode in relayed]
+        ends = [LeavingSocket(inode, self._numbers.get(("socket", inode), -1)) for inode in relayed]
         outputs = [fd for fd, name in enumerate(carried) if isinstance(name, str) or f"pipe:[{name}]" in redirected]
-        outputs += [row[0] for row in kept if row[2] or os.fsdecode(row[1]) in redirected]
-        state = {
-            "files": self._files,
-            "kept": kept,
-            "directories": directories,
-            "semaphores": far,
-            "code": call["wrappers"],
-            "memory": memory,
-            "sockets": sockets.disconnect(directory, pids, ends),
-            "trapped": trapped | {"outputs": outputs, "locks": bool(locked)} if trapped else None,
-        }
+        outputs += [one.kept for one in kept if one.in_turns or os.fsdecode(one.path) in redirected]
+        state = WorkerState(
+            files=self._files,
+            kept=kept,
+            directories=directories,
+            semaphores=far,
+            code=call.wrappers,
+            memory=memory,
+            sockets=sockets.disconnect(directory, pids, ends),
+            trapped=None if group is None else Trapped(group, outputs, bool(locked)),
+        )
         images.add_state(directory, state)
 
-    def _memory(self, pids: list[int]) -> dict[str, Any] | None:
+    def _memory(self, pids: list[int]) -> SharedMemory | None:
         if self.keeper < 0:
             return None
         if regions.unpaged(pids, [pid for pid in pod_processes.pids() if pid != os.getpid()]):
             raise InCall("it has just begun to share more memory")
         self._keep("keeper", os.dup(self.keeper))
-        sizes = [[number, os.stat(path).st_size] for (path, _), number in regions.paged(pids).items()]
-        return {"socket": self._numbers["keeper"], "regions": sizes}
+        sizes = [(number, os.stat(path).st_size) for (path, _), number in regions.paged(pids).items()]
+        return SharedMemory(self._numbers["keeper"], sizes)
 
     def _keep(self, key: Hashable, fd: int) -> None:
         if fd < 0 or len(self._kept) >= holdings.MOST_KEPT:
@@ -118,16 +122,16 @@ class Shared:
         about = fuse_nodes.about(os.fstat(fd))
         if stat.S_ISCHR(about[3]):  # the server treats a terminal as it does a pipe
             about[3] = stat.S_IFIFO | 0o600
-        self._files.append([self._numbers[key], fcntl.fcntl(fd, fcntl.F_GETFL), about])
+        self._files.append(OpenFile(self._numbers[key], fcntl.fcntl(fd, fcntl.F_GETFL), about))
 
-    def _semaphores(self, pid: int) -> list[list[int]]:
+    def _semaphores(self, pid: int) -> list[FarSemaphore]:
         rows = []
         for one in filter(holdings.is_semaphore, procfs.maps(pid)):
             if (key := nameless.key(one)) not in self._semaphore_files:
                 raise InCall("it has just opened a semaphore")
             if key not in self._numbers:
                 self._keep(key, os.dup(self._semaphore_files[key]))
-            rows.append([one.start, self._numbers[key]])
+            rows.append(FarSemaphore(one.start, self._numbers[key]))
         return rows
 
     def _of_mapping(self, _: int, mapping: procfs.Mapping) -> int:

@@ -3,22 +3,18 @@
 from __future__ import annotations
 
 import os
+from typing import Any
 
 from omcore.common import bulk
-from omcore.protocol import frames
+from omcore.host.processor.past_processors import History
+from omcore.protocol import frames, records
+from omcore.shim import answers
 from omcore.shim.stdio import Relay
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
-    from omcore.host.processor.past_processors import History
-    from omcore.shim.protocol import Call
-
-
-def call_in(payload: bytes) -> Call:
-    """Return the call in the payload of a frame; raises FrameError."""
-    call: Call = frames.unpack(payload)
+def call_in(payload: bytes) -> dict[str, Any]:
+    """Return the fields of the call in the payload of a frame; raises FrameError."""
+    call = frames.unpack(payload)
     if not (isinstance(call, dict) and isinstance(call.get("op"), str) and "id" in call):
         raise frames.FrameError("not a call")
     return call
@@ -53,7 +49,7 @@ class EngineConnection:
         self.awaited = self._told_awaited = ""
         self.shut_down = False  # as in `Job`
         self.remains = ""  # why a second run that has ended is not done
-        self.use: list[int] = []  # of the job that has ended
+        self.use: answers.UseCount | None = None  # of the job that has ended
         self.unprotected = self._told_unprotected = ""
 
     def read(self) -> bytes:
@@ -67,18 +63,18 @@ class EngineConnection:
         """Queue the answer to a call."""
         self._waiting += frames.frame(frames.K_REPLY, frames.pack(answer))
 
-    def greet(self, state: dict[str, Any]) -> None:
+    def greet(self, state: answers.PodState) -> None:
         """Queue the first message to a newly connected engine: the pod's complete state."""
-        self._waiting += frames.frame(frames.K_STATE, frames.pack(state))
-        self._told_taken = state["taken"]
-        self._told_signals = state["signals"]
-        self._told_stop = state["stopped"]
+        self._waiting += frames.frame(frames.K_STATE, records.pack(state))
+        self._told_taken = state.taken
+        self._told_signals = state.signals
+        self._told_stop = state.stopped
         self.ready = True
 
-    def tell_state(self, state: dict[str, Any]) -> None:
+    def tell_state(self, state: answers.PodState) -> None:
         """Queue the pod's state again, because the job has another root, or has left daemons."""
         if self.ready:
-            self._waiting += frames.frame(frames.K_STATE, frames.pack(state))
+            self._waiting += frames.frame(frames.K_STATE, records.pack(state))
             self._told_waits = False
 
     def tell_whole(self) -> None:
@@ -89,9 +85,9 @@ class EngineConnection:
         """Queue a traceback for the engine's log."""
         self._waiting += frames.frame(frames.K_BUG, traceback.encode(errors="replace")[-frames.MAX_DATA :])
 
-    def tell_result(self, result: dict[str, Any]) -> None:
+    def tell_result(self, result: answers.TaskResult) -> None:
         """Queue the result of a task in a series."""
-        self._waiting += frames.frame(frames.K_TASK_DONE, frames.pack(result))
+        self._waiting += frames.frame(frames.K_TASK_DONE, records.pack(result))
 
     def tell_history(self, history: History | None) -> None:
         """Queue a message that the job is, or is no longer, stopped at an instruction that this processor lacks."""
@@ -128,9 +124,10 @@ class EngineConnection:
                 if status is not None and not self._told_end and self._all_told(relay):
                     status = status or int(relay.channels.failed or relay.redirections.failed)
                     totals = {s.name: s.made for s in relay.streams.values()}
-                    end = {"status": status, "totals": totals, "lost": lost, "task": task, "shut_down": self.shut_down}
-                    end |= {"remains": self.remains, "use": self.use}
-                    self._waiting += frames.frame(frames.K_ENDED, frames.pack(end))
+                    end = answers.JobEnd(
+                        status, totals, lost, task, shut_down=self.shut_down, remains=self.remains, use=self.use
+                    )
+                    self._waiting += frames.frame(frames.K_ENDED, records.pack(end))
                     self._told_end = True
                     continue
                 if not self._waiting:

@@ -5,6 +5,9 @@ from __future__ import annotations
 import fcntl
 import os
 import resource
+from collections.abc import Callable
+
+from msgspec.structs import replace
 
 from omcore.capture import task_line
 from omcore.host.linux import ptrace, syscalls
@@ -12,14 +15,10 @@ from omcore.host.linux.kernel import rseq
 from omcore.protocol.frames import IMAGES_FD, JOB_FDS, TTY_FD
 from omcore.shim.inherited import first_process
 from omcore.shim.namespaces import Hardening
+from omcore.shim.protocol import JobStart
 from omcore.shim.starting import vfork
 from omcore.shim.starting.steps import OPTIONAL, Step, Steps, likely_path, paths_of
 from omcore.shim.stdio import Relay
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
 
 CRIU_ENVIRONMENT = {
     "PATH": "/usr/sbin:/usr/bin:/sbin:/bin",
@@ -33,52 +32,52 @@ _TRACE_EXEC = 0x10
 _ENOEXEC, _EINVAL = 8, 22
 
 
-def prepared(run: dict[str, Any]) -> dict[str, Any]:
+def prepared(run: JobStart) -> JobStart:
     """Return an engine's description of a job as `Starter` takes it.  After the fork, this work would cost more."""
-    environment = dict(os.fsencode(item).partition(b"=")[::2] for item in run["env"])
+    environment = dict(os.fsencode(item).partition(b"=")[::2] for item in run.env)
     environment.pop(b"", None)  # os.execve() refuses a variable without a name
     if not rseq.can_be_saved():
         rseq.switch_off(environment)
-    return run | {"env": environment}
+    return replace(run, environment=environment)
 
 
-def without_line(run: dict[str, Any]) -> dict[str, Any]:
+def without_line(run: JobStart) -> JobStart:
     """Return a prepared job, with the line of a task out of other users' sight."""
-    if not run["batch"]:
+    if not run.batch:
         return run
-    command, environment = task_line.hidden(list(run["command"]), run["env"])
-    return run | {"command": command, "env": environment}
+    command, environment = task_line.hidden(list(run.command), run.environment)
+    return replace(run, command=command, environment=environment)
 
 
 class Starter:
     """Starts the job of a pod, or its tasks one after the other.  `run` describes the first."""
 
-    def __init__(self, run: dict[str, Any], hardening: Hardening) -> None:
+    def __init__(self, run: JobStart, hardening: Hardening) -> None:
         self._steps = Steps(run, hardening)
         # A child of a vfork has the shim's peak of memory as its own.  Only tasks gain enough to accept that.
-        self._vfork = vfork.Vfork() if vfork.IS_POSSIBLE and (run["batch"] or run["task"]) else None
+        self._vfork = vfork.Vfork() if vfork.IS_POSSIBLE and (run.batch or run.task) else None
 
-    def start(self, run: dict[str, Any], relay: Relay, stopped: bool = False) -> tuple[int, int, str, str]:
+    def start(self, run: JobStart, relay: Relay, stopped: bool = False) -> tuple[int, int, str, str]:
         """Start the root; returns (pid, 0, "", "") or (0, errno, step, subject) with no process left behind.
 
         With `stopped`, the program is stopped by SIGSTOP before its first instruction.
         """
-        for one in run["descriptors"]:
-            if one["kind"] in ("in", "out") and one["number"] not in relay.redirections.named.fds:
-                relay.channels.add(one["number"], one["kind"])
+        for one in run.descriptors:
+            if one.kind in ("in", "out") and one.number not in relay.redirections.named.fds:
+                relay.channels.add(one.number, one.kind)
         try:
-            first_process.write_script(run["descriptors"])
+            first_process.write_script(run.descriptors)
         except OSError as error:
             return 0, error.errno or 0, "script", str(error.filename or "")
         steps = self._steps.of(run, relay)
         if self._vfork and not stopped:
-            words, variables = [*map(os.fsencode, run["command"])], [*map(b"=".join, run["env"].items())]
-            if pid := self._vfork.start(steps, likely_path(run["command"][0], run), words, variables, run["blocked"]):
+            words, variables = [*map(os.fsencode, run.command)], [*map(b"=".join, run.environment.items())]
+            if pid := self._vfork.start(steps, likely_path(run.command[0], run), words, variables, run.blocked):
                 return pid, 0, "", ""
         return _fork(run, steps, stopped)
 
 
-def _fork(run: dict[str, Any], steps: list[Step], stopped: bool) -> tuple[int, int, str, str]:
+def _fork(run: JobStart, steps: list[Step], stopped: bool) -> tuple[int, int, str, str]:
     ours, theirs = os.pipe2(os.O_CLOEXEC)
     pid = os.fork()
     if pid == 0:
@@ -110,22 +109,22 @@ def _stop_after_exec(pid: int) -> None:
     ptrace.let_go(pid)
 
 
-def _become_job(run: dict[str, Any], steps: list[Step], stopped: bool, report: int) -> None:
+def _become_job(run: JobStart, steps: list[Step], stopped: bool, report: int) -> None:
     """Take the steps in this fork and execute the job, or write to `report` which step has failed."""
     step = Step("setup", "")
     try:
         if stopped:
             ptrace.trace_me()
             os.kill(os.getpid(), _SIGSTOP)
-        report = first_process.apart(report, run["descriptors"])
+        report = first_process.apart(report, run.descriptors)
         for step in steps:
             if step.in_python:
                 step.in_python(report)
             else:
                 syscalls.make_calls(step.calls, optional=step.name == OPTIONAL)
-        step = Step("exec", run["command"][0])
-        syscalls.block_signals(run["blocked"])
-        _exec(run["command"], run["env"])
+        step = Step("exec", run.command[0])
+        syscalls.block_signals(run.blocked)
+        _exec(list(run.command), run.environment)
     except OSError as error:
         os.write(report, f"{error.errno}\0{step.name}\0{step.subject}".encode("utf-8", "surrogateescape"))
     finally:

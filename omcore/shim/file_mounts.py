@@ -11,23 +11,19 @@ import stat
 
 from omcore.host.linux import syscalls
 from omcore.shim.old_libraries import OldLibraries
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
+from omcore.shim.protocol import SavedCopies
 
 _KEPT = syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC  # the same bits in statvfs: locked, so asked again
 
 
 class ShippedFiles:
-    """The saved copies of a job, from `config["files"]`: {"store", "covers", "binds"}; empty for most jobs."""
+    """The saved copies of a job; empty for most jobs."""
 
-    def __init__(self, files: dict[str, Any]) -> None:
-        self._covers: list[str] = files["covers"]
+    def __init__(self, files: SavedCopies) -> None:
+        self._covers = files.covers
         self._binds: list[tuple[int, str]] = []
-        store = files["store"]
-        for name, target in files["binds"]:
-            fd = os.open(os.path.join(store, name), os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
+        for name, target in files.binds:
+            fd = os.open(os.path.join(files.store, name), os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
             self._binds.append((fd, target))
         self._detached: dict[int, int] = {}
         self.old = OldLibraries([])

@@ -17,14 +17,12 @@ import os
 from omcore.host.forking.loop import serve
 from omcore.host.linux import syscalls
 from omcore.shim import main as shim_main
-from omcore.shim.lifecycle.restore import load_worker_code
 
 
 def main() -> None:
     """Make pods until the engine closes descriptor 0."""
     syscalls.set_name(b"omview-pods")
     codecs.lookup("ascii")  # or each pod would import it
-    load_worker_code()
     gc.freeze()  # what is loaded stays shared with the pods
     serve(_run_shim, descriptors=4)
 

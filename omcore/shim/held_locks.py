@@ -11,6 +11,8 @@ import os
 import struct
 from collections.abc import Iterator, Sequence
 
+import msgspec
+
 from omcore.capture import pod_processes
 from omcore.capture.kinds.descriptors.home_locks import FLOCK, OFD, POSIX, Lock
 from omcore.capture.kinds.memory import record_locks
@@ -20,11 +22,14 @@ from omcore.shim.view_calls import PROBE, HeldLock, owner_mark
 _NO_END = (1 << 63) - 1
 
 
-class Opened:
+class Opened(msgspec.Struct, frozen=True):
     """A descriptor of one of home's files."""
 
-    def __init__(self, pid: int, fd: int, access: int, handle: int, mark: int) -> None:
-        self.pid, self.fd, self.access, self.handle, self.mark = pid, fd, access, handle, mark
+    pid: int
+    fd: int
+    access: int
+    handle: int
+    mark: int
 
 
 def place(held: Sequence[HeldLock], pids: list[int]) -> tuple[list[Lock], list[HeldLock]]:

@@ -10,19 +10,15 @@ from __future__ import annotations
 import codecs
 import errno
 import os
+from typing import Any
 
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.descriptors import home_locks
+from omcore.capture.kinds.descriptors.home_locks import Lock
+from omcore.capture.transaction import Transaction
 from omcore.host.linux import syscalls
 from omcore.shim import held_locks, mixed_root, view_calls
 from omcore.shim.file_mounts import read_only
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-    from omcore.capture.kinds.descriptors.home_locks import Lock
-    from omcore.capture.transaction import Transaction
 
 CRIU = "/run/omview/criu"
 """Where the pod finds this node's CRIU."""
@@ -32,7 +28,7 @@ _RELEASED = "Try again when it has released the lock."
 
 
 class HomeRoot:
-    """Mounts home's file system, by `config["home"]`, which `omcore.files.home_mount.root_of` makes."""
+    """Mounts home's file system, by `PodConfig.home`, which `omcore.files.home_mount.root_of` makes."""
 
     def __init__(self, home: dict[str, Any]) -> None:
         """Call it before the pod's masks hide the view's socket."""

@@ -10,24 +10,20 @@ import os
 import struct
 import termios
 import time
+from collections.abc import Callable
+from typing import Protocol
 
-from omcore.capture.pod_terminal import pack_terminal, retype
+from omcore.capture.pod_terminal import Pty, pack_terminal, retype
 from omcore.protocol import pieces
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Protocol
 
-    from omcore.capture.pod_terminal import Pty
+class Screen(Protocol):
+    """The output of the job's terminal: a `job_output.Stream`."""
 
-    class Screen(Protocol):
-        """The output of the job's terminal: a `job_output.Stream`."""
+    fd: int
 
-        fd: int
-
-        def omit(self, echo: bytes) -> None:
-            """Leave out the next `echo`."""
+    def omit(self, echo: bytes) -> None:
+        """Leave out the next `echo`."""
 
 
 POLLS, READS = 1, 2

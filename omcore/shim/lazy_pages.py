@@ -13,16 +13,13 @@ from __future__ import annotations
 import os
 import select
 import time
+from collections.abc import Callable
 
 from omcore.capture import pod_processes
 from omcore.host.linux import procfs, syscalls
 from omcore.protocol.frames import PAGES_FD, STATUS_FD
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    Start = Callable[[dict[int, int]], int]
+Start = Callable[[dict[int, int]], int]
 
 _WATCH_MS = 50  # how often the daemon's descriptors are looked at: a job that forks gives it new ones
 _DYING_S = 10.0

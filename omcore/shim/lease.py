@@ -10,15 +10,12 @@ from __future__ import annotations
 import contextlib
 import os
 import time
+from collections.abc import Callable
 
 from omcore.capture import failures
 from omcore.capture.pod_processes import SIGCONT, SIGSTOP
 from omcore.common.writing import write_all
 from omcore.host.linux.kernel import thread_starter
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 NONE, EXPIRED, OBSOLETE, FOREVER = 0, 1, 2, 1 << 62
 """Deadlines with a meaning of their own.  A pod whose copy is `OBSOLETE` ends."""

@@ -12,8 +12,7 @@ import os
 import select
 import struct
 import time
-
-import msgspec  # noqa: F401  # before any fork: a pod may not see omview's files, or its user not read them
+from collections.abc import Callable, Iterable
 
 from omcore.capture import failures
 from omcore.capture.failures import Refused
@@ -21,20 +20,15 @@ from omcore.common import bulk
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.processor.kind import kind_of
-from omcore.protocol import frames
+from omcore.protocol import frames, records
 from omcore.shim.engine_link import call_in
 from omcore.shim.inherited.channels import Channels
 from omcore.shim.input_demand import Demand, KeysDemand
 from omcore.shim.keyboard import Keyboard
 from omcore.shim.lifecycle.job import KILL
 from omcore.shim.lifecycle.pod import Pod
-from omcore.shim.lifecycle.restore import load_worker_code
 from omcore.shim.namespaces import enter, lock
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-    from typing import Any
+from omcore.shim.protocol import PodConfig
 
 _TERM, _OVERFLOW_UID = 15, 65534
 _ALONE_MS = 30_000  # an empty pod that no engine looks after is of no use to anybody
@@ -448,21 +442,19 @@ def main(given: tuple[int, int] | None = None) -> None:
     `given` holds the two listening sockets.  By default their descriptors are taken from the configuration.
     """
     with open(0, "rb", closefd=False) as file:
-        config = frames.unpack(file.read())
-    serve(config, *(given or (config["listener"], config["pages"])))
+        config = records.unpack(file.read(), PodConfig)
+    serve(config, *(given or (config.listener, config.pages)))
 
 
-def serve(config: dict[str, Any], listener: int, pages: int) -> None:
+def serve(config: PodConfig, listener: int, pages: int) -> None:
     """Run as PID 1 of a new pod, as the current user, until the pod ends."""
     for fd in (listener, pages):
         os.set_inheritable(fd, False)
     try:
-        held = lock(config["directory"], config["lock"])
-        if config["home"]:
-            load_worker_code()  # a later import would read home's files
+        held = lock(config.directory, config.lock)
         host, hardening = enter(config)
-        pod = Pod(host, hardening, config["kdat"], pages, held, kind_of(config["processor"]))
-        loop = Loop(pod, listener, hardening.userns, config["spool"])
+        pod = Pod(host, hardening, config.kdat, pages, held, kind_of(config.processor))
+        loop = Loop(pod, listener, hardening.userns, config.spool)
         syscalls.listen(listener)
         syscalls.listen(pages)
         null = os.open("/dev/null", os.O_RDWR)

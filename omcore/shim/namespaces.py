@@ -10,6 +10,9 @@ import fcntl
 import os
 import resource
 import stat
+from collections.abc import Iterable
+
+import msgspec
 
 from omcore.capture.pod_processes import MOUNTS_NOTE
 from omcore.capture.temp_files import places as scratch
@@ -20,12 +23,8 @@ from omcore.shim import own_root, ssh_config
 from omcore.shim.file_mounts import ShippedFiles, cover
 from omcore.shim.home_root import HomeRoot
 from omcore.shim.old_libraries import OldLibraries
-from omcore.shim.safeguards import confirm, confirmations
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from typing import Any
+from omcore.shim.protocol import PodConfig
+from omcore.shim.safeguards import confirm
 
 _RESOLVERS = ("/run/systemd/resolve", "/run/resolvconf", "/run/NetworkManager")
 _ACCOUNTS = ("/run/nslcd", "/run/samba/winbindd", "/run/systemd/userdb")
@@ -74,20 +73,17 @@ class Host:
         os.replace(names[0], names[1], src_dir_fd=self.root, dst_dir_fd=self.root)
 
 
-class Hardening:
+class Hardening(msgspec.Struct, eq=False):
     """How a pod confines its job: `userns` says whether privileges are dropped; `core` is the job's core limit."""
 
-    def __init__(
-        self, userns: bool, core: tuple[int, int], home: HomeRoot | None = None, apart: Iterable[str] = ()
-    ) -> None:
-        self.userns = userns
-        self.core = core
-        self.old_libraries = OldLibraries([])
-        self.apart = list(apart)  # the temporary directories that are private to the pod
-        self.home = home  # the root is home's file system
-        self.own_net = False
-        self.tap = -1  # the tap device of a `--net home` job
-        self.confirmations: dict[str, list[str]] = {}  # of the pod's configuration
+    userns: bool
+    core: tuple[int, int]
+    home: HomeRoot | None = None  # the root is home's file system
+    apart: list[str] = []  # the temporary directories that are private to the pod
+    old_libraries: OldLibraries = OldLibraries([])
+    own_net: bool = False
+    tap: int = -1  # the tap device of a `--net home` job
+    confirmed: list[str] = []  # the safeguards of the pod's configuration
 
 
 WENT, HELD = b"1", b"0"
@@ -108,33 +104,33 @@ def mark(fd: int, what: bytes) -> None:
     os.pwrite(fd, what, 0)
 
 
-def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
+def enter(config: PodConfig) -> tuple[Host, Hardening]:
     """Daemonise into fresh namespaces; returns in PID 1 only.  Raises OSError with the failing step named."""
     host = Host()
     uid, gid = os.getuid(), os.getgid()
     core = resource.getrlimit(resource.RLIMIT_CORE)
     resource.setrlimit(resource.RLIMIT_CORE, (0, core[1]))
     userns = uid != 0
-    covers = ssh_config.included() if userns and not (config["home"] and config["home"]["etc"]) else {}
+    covers = ssh_config.included() if userns and not (config.home and config.home["etc"]) else {}
     if userns:
         syscalls.unshare(syscalls.CLONE_NEWUSER)
-        if config["maps"]:
-            _await_maps(*config["maps"])
+        if config.maps:
+            _await_maps(*config.maps)
         else:
             _write("/proc/self/setgroups", "deny")
             _write("/proc/self/uid_map", f"{uid} {uid} 1")
             _write("/proc/self/gid_map", f"{gid} {gid} 1")
-    home = HomeRoot(config["home"]) if config["home"] else None
-    own_net = syscalls.CLONE_NEWNET if config["own_net"] else 0
+    home = HomeRoot(config.home) if config.home else None
+    own_net = syscalls.CLONE_NEWNET if config.own_net else 0
     # The job's System V memory, queues and semaphores are its own: what another program holds cannot move with it.
     syscalls.unshare(syscalls.CLONE_NEWNS | syscalls.CLONE_NEWPID | syscalls.CLONE_NEWIPC | own_net)
-    if at_home := config["tap"]:
+    if at_home := config.tap:
         tap.own_socket_table()
     if own_net:
         syscalls.raise_loopback()
         _no_multipath()
         confirm(config, "own_net")
-    link = tap.make(at_home["home_ports"], at_home["small_windows"]) if at_home else -1
+    link = tap.make(list(at_home.home_ports), at_home.small_windows) if at_home else -1
     if os.fork():
         os._exit(0)
     os.setsid()
@@ -142,30 +138,30 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     os.umask(0o077)
     # An automounter mounts in the node's namespace.  A slave gets those mounts, and passes none of its own back.
     syscalls.mount("none", "/", flags=syscalls.MS_REC | syscalls.MS_SLAVE)
-    if config["in_slurm"] and "/tmp" in config["apart"]:
+    if config.in_slurm and "/tmp" in config.apart:
         own_root.replace_tmp()
-    files = ShippedFiles(config["files"])
-    _mounts(config["masks"], uid, _shown_of_run(config["linked"], at_home["names"] if at_home else None))
+    files = ShippedFiles(config.files)
+    _mounts(config.masks, uid, _shown_of_run(config.linked, at_home.names if at_home else None))
     confirm(config, "masks")
-    if config["apart"]:
-        scratch.give(config["apart"], config["kept"], config["disk_tag"])
+    if config.apart:
+        scratch.give(config.apart, config.kept, config.disk_tag)
         confirm(config, "apart")
     points = []
     if home:
         files.detach()
-        points += home.become(config["apart"])
-        covers |= config["home"]["names"]
+        points += home.become(config.apart)
+        covers |= config.home["names"]
         confirm(config, "home")
     points += files.mount()
     confirm(config, "files")
     if at_home:
-        covers |= {f"/etc/{name}": content for name, content in at_home["names"].items()}
+        covers |= {f"/etc/{name}": content for name, content in at_home.names.items()}
         confirm(config, "tap")
     if covers:
         points += cover(covers)
     if home:
         home.begin(points)
-    if config["maps"]:  # the engine for all users opens no more of the kernel to its guests than it must
+    if config.maps:  # the engine for all users opens no more of the kernel to its guests than it must
         for name in _NESTED:
             _write(f"/proc/sys/user/max_{name}_namespaces", "0")
     if userns:
@@ -174,10 +170,16 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
         note_mounts()
     syscalls.set_undumpable()
     syscalls.set_name(b"omview-pod")
-    hardening = Hardening(userns, core, home, config["apart"])
-    hardening.old_libraries = files.old
-    hardening.own_net, hardening.tap = bool(own_net), link
-    hardening.confirmations = confirmations(config)
+    hardening = Hardening(
+        userns,
+        core,
+        home,
+        config.apart,
+        old_libraries=files.old,
+        own_net=bool(own_net),
+        tap=link,
+        confirmed=config.confirmed,
+    )
     return host, hardening
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Callable
 
 from omcore.capture import outsider, pod_processes
 from omcore.capture.failures import Refused
@@ -26,19 +27,16 @@ from omcore.forwarding import sockets
 from omcore.forwarding.semaphores import SemaphoreWaits
 from omcore.host.linux import syscalls
 from omcore.host.linux.ptrace import SeizeError
+from omcore.shim import answers
 from omcore.shim.ahead.protocol import MEMORY_SOCKET
 from omcore.shim.departure import IDLE, InCall, Shared
 from omcore.shim.leaving import verdict
 from omcore.shim.leaving.held_tree import STOPS_S, HeldTree, serve
 from omcore.shim.leaving.scripted_criu import ScriptedCriu
+from omcore.shim.lifecycle.engine import micro
 from omcore.shim.namespaces import Hardening, Host
+from omcore.shim.protocol import ReplacePartCall, SavePartCall
 from omcore.shim.safeguards import confirm
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from omcore.shim.protocol import ReplacePartCall, SavePartCall
 
 _IDLE_S = 2.0
 _PAUSE_S = 0.0002
@@ -139,7 +137,7 @@ class Departure:
     def serve(self, line: int) -> None:
         """Serve the engine's calls until it disconnects, and then roll back unless the part has been replaced."""
         self._line = line
-        serve(line, {"save": self._save, "replace": self._replace}, self._conclude)
+        serve(line, {"save": (SavePartCall, self._save), "replace": (ReplacePartCall, self._replace)}, self._conclude)
 
     def _conclude(self) -> None:
         """Roll back, unless the part's copy may run.  If this raises, our exit kills a part that awaits its verdict."""
@@ -153,23 +151,22 @@ class Departure:
                 return
         self.tree.undo.roll_back()
 
-    def _save(self, call: SavePartCall) -> dict[str, object]:
+    def _save(self, call: SavePartCall) -> answers.PartSaved:
         """Write the part's images to a host directory, and leave the part stopped."""
+        began = time.monotonic()
         parent = self._check(self.tree.tasks())
-        images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
+        images = self.host.open(call.images, os.O_RDONLY | os.O_DIRECTORY)
         try:
             with self.tree.undo:
-                if call["streamed"]:
+                if call.streamed:
                     self._verdict = verdict.open_pipe(images)
                     self._pages = syscalls.connect_to(f"/proc/self/fd/{images}/{MEMORY_SOCKET}")
                     confirm(call, "streamed")
                 try:
                     held_s = self._dump_at_work(call, images, parent)
-                    return {
-                        "tasks": len(self.tree.pids),
-                        "parent": int(held_s * 1e6),
-                        "bytes": self._finish(call, images),
-                    }
+                    size = self._finish(call, images)
+                    took = micro(time.monotonic() - began)
+                    return answers.PartSaved(size, len(self.tree.pids), parent=micro(held_s), took=took)
                 except (InCall, Passing) as error:
                     raise Refused.for_now(str(error)) from error
                 except (ValueError, SeizeError) as error:
@@ -203,13 +200,13 @@ class Departure:
 
     def _dump(self, call: SavePartCall, images: int, parent: int, waits: SemaphoreWaits) -> float | None:
         """Dump the part; None if a worker has finished its task while CRIU started."""
-        argv = [*call["argv"], *sockets.criu_words([task.pid for task in self.tree.tasks()], call["relayed"])]
+        argv = [*call.argv, *sockets.criu_words([task.pid for task in self.tree.tasks()], call.relayed)]
         if self.hardening.home:
             argv = self.hardening.home.inside(argv)
         if self.shared and self.shared.keeper >= 0:  # CRIU would read shared memory in search of a build-id
             argv.append("--file-validation=filesize")
-        criu = ScriptedCriu(argv, call["timeout"], pages=self._pages)
-        return self.tree.dump(criu, images, parent, call["patience"], lambda: not waits.any())
+        criu = ScriptedCriu(argv, call.timeout, pages=self._pages)
+        return self.tree.dump(criu, images, parent, call.patience, lambda: not waits.any())
 
     def _finish(self, call: SavePartCall, images: int) -> int:
         """Convert the part's images for use in a pod; return their size."""
@@ -219,35 +216,33 @@ class Departure:
         if self.hardening.home:
             self.hardening.home.barrier()
         self._check(found)
-        terminal_files.correct(images, self.tree.pids, call["key"], keys_come=0 in call["tty"])
+        terminal_files.correct(images, self.tree.pids, call.key, keys_come=0 in call.tty)
         outsider.join_pod(images, self.root, found[0].sid, found[0].pgid)
         self.tree.carried.fix_images(images, found, self.usual)
         self.tree.signals = stops.saved_signals(images, self.root)
-        tty = call["tty"]
-        pty = outsider.terminal(self.root, tty[0], call["key"], self.root, raw=True) if tty else None
-        wanted = Wanted(**call["scratch"])
-        if self.hardening.apart:  # these places hold the job's files only, and home's clock says nothing of them
-            wanted = Wanted(wanted.elsewhere, 0, call["scratch"]["others"])
+        tty = call.tty
+        pty = outsider.terminal(self.root, tty[0], call.key, self.root, raw=True) if tty else None
+        # Places of the pod's own hold the job's files only, and home's clock says nothing of them.
+        wanted = Wanted(call.scratch.elsewhere, 0 if self.hardening.apart else call.scratch.since, call.scratch.others)
         wanted.look(self.tree.pids, locks=lambda: self.host.read("/proc/locks"))
         Scratch([]).save(images, Wanted() if self.shared else wanted)
         network_paths.save(images, [task.pid for task in found if not task.ended], self.watch.changed())
-        relay = {**outsider.streams_at_rest(tty, call["names"], pty), "shared": call["shared"]}
-        own = {"last": call["first"], "relay": relay, "processor": self.history}
-        if call["streamed"]:
+        relay = {**outsider.streams_at_rest(tty, call.names, pty), "shared": call.shared}
+        own = {"last": call.first, "relay": relay, "processor": self.history}
+        if call.streamed:
             own |= {"streamed": True, "ahead": b""}
         size = self.tree.carried.save(images, found, self.tree.clock, own)
         if self.shared:
             living = [task.pid for task in found if not task.ended]
-            trapped = {"group": found[0].pgid}
-            self.shared.save(images, living, call, trapped if call["trapped"] else None)
+            self.shared.save(images, living, call, found[0].pgid if call.trapped else None)
             confirm(call, "trapped", "in_turns")
         return size
 
-    def _replace(self, call: ReplacePartCall) -> dict[str, object]:
+    def _replace(self, call: ReplacePartCall) -> None:
         """Replace the part with its deputy.  On failure the part is unchanged and still held."""
         if self.shared or not os.path.exists(DEPUTY):  # a worker's deputy must be of the build of its wrappers
-            _install_program(DEPUTY.encode(), call["program"])
-        words = [word.encode() for word in (os.path.basename(DEPUTY), *call["words"])]
+            _install_program(DEPUTY.encode(), call.program)
+        words = [word.encode() for word in (os.path.basename(DEPUTY), *call.words)]
         self.tree.disarm()
         if self.shared:
             words.append(self.shared.give(self.root).encode())
@@ -258,11 +253,10 @@ class Departure:
         def replace() -> None:
             self.tree.replace(DEPUTY.encode(), words, looks, *then)
 
-        if call["on_verdict"]:
+        if call.on_verdict:
             _install_program(_NO_PROGRAM, b"not a program\n")
             self.tree.keep(_NO_PROGRAM, words, looks)
             self._replace_later = replace
             confirm(call, "on_verdict")
         else:
             replace()
-        return {}

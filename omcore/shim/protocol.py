@@ -1,28 +1,120 @@
 """The calls that an engine makes to a pod's shim, and the phases of a pod.
 
 A running job keeps its shim through an update, so calls only gain fields, beginning with those of 0.2.0.
-A new field must be confirmed: see `safeguards.py`.
+A new field must be confirmed: see `safeguards.py`.  The answers are in `answers.py`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Literal, NotRequired, TypedDict
+from typing import Any, Literal
+
+import msgspec
 
 Phase = Literal["empty", "running", "dumping", "frozen", "restoring", "restored", "ended"]
 
 
-class Call(TypedDict):
-    """A call without arguments, and what all others have.  The connection adds an "id", which the reply repeats."""
+class Call(msgspec.Struct, kw_only=True):
+    """A call without arguments, and what all others have."""
 
     op: str
+    id: int = 0  # set by the connection, and repeated by the reply
+    confirmed: list[str] = []  # filled in by the shim
+
+    def __getitem__(self, name: str) -> Any:
+        """Return a field for `lifecycle/dump.py` and `following_files.py`, as the call was sent."""
+        value = getattr(self, name)
+        return msgspec.structs.asdict(value) if isinstance(value, Scratch) else value
+
+    get = __getitem__
+
+
+class TapSpec(msgspec.Struct, frozen=True):
+    """The settings of a pod whose network runs through its home: see `host/linux/net/tap.py`."""
+
+    home_ports: tuple[int, ...]
+    small_windows: bool
+    names: dict[str, bytes]  # files of /etc
+
+
+class SavedCopies(msgspec.Struct, frozen=True):
+    """The files that are mounted in a pod from the directory `store`: see `file_mounts.py`."""
+
+    store: str
+    covers: list[str]
+    binds: Sequence[tuple[str, str]]
+
+
+class PodConfig(Call, kw_only=True):
+    """What a new shim reads first: see `control.spawn.PodSpec`.  Its state confirms the safeguards."""
+
+    directory: str
+    listener: int
+    pages: int
+    masks: list[str]
+    linked: list[str]  # what /etc has links to in /run
+    kdat: str
+    own_net: bool
+    tap: TapSpec | None
+    apart: list[str]
+    in_slurm: bool
+    kept: list[str]  # what stays visible in the directories of `apart`
+    files: SavedCopies
+    home: dict[str, Any]  # from `files.home_mount.root_of`
+    processor: str
+    spool: str
+    disk_tag: str
+    # Only the helper of an engine for all users sets these descriptors.
+    lock: int = -1
+    maps: Sequence[int] = ()
+
+
+class StartFile(msgspec.Struct, frozen=True):
+    """A `types.Descriptor`, or else a job's "script", its "output" file, or "no input"."""
+
+    number: int
+    kind: str
+    same_as: int = 0
+    path: str = ""
+    flags: int = 0
+    offset: int = 0
+    tokens: bool = False
+    append: bool = False  # to an output
+    data: bytes = b""  # of a script
+
+
+class JobStart(msgspec.Struct, frozen=True, kw_only=True):
+    """How a job's root is started.  Most fields are those of `RunSpec`."""
+
+    command: Sequence[str]
+    cwd: str
+    env: Sequence[str]
+    environment: dict[bytes, bytes] = {}  # made of `env` by `exec.prepared`
+    tty: Sequence[int] = ()
+    rows: int = 24
+    cols: int = 80
+    term: bytes = b""
+    umask: int = 0o022
+    limits: Sequence[tuple[int, int, int]] = ()
+    first: int = 0  # its PID in the pod; 0: the next free one
+    task: int = 0
+    batch: bool = False
+    programs: Sequence[str] = ()
+    checkpoints: bool = False
+    remains_since_ns: int = 0
+    processor: str = ""  # its history
+    ignored: Sequence[int] = ()
+    blocked: Sequence[int] = ()
+    settings: Sequence[tuple[str, str]] = ()
+    descriptors: Sequence[StartFile] = ()
+    redirections: dict[str, Any] | None = None  # the shim does not load `omcore.types`
 
 
 class StartCall(Call):
-    """Start the job.  `run` has the fields of `RunSpec`."""
+    """Start the job."""
 
-    run: dict[str, Any]
-    leased: bool  # the pod's lock file has a deadline: see `lease.py`
+    run: JobStart
+    leased: bool = False  # the pod's lock file has a deadline: see `lease.py`
 
 
 class NextCall(Call):
@@ -33,7 +125,7 @@ class NextCall(Call):
     command: Sequence[str]  # empty: that of the first task
     programs: Sequence[str]
     variables: Sequence[str]  # "KEY=value", where they differ from the first task's
-    outputs: list[dict[str, Any]]  # these take the place of its descriptors of the kind "output"
+    outputs: list[StartFile]  # these take the place of its descriptors of the kind "output"
 
 
 class AddressCall(Call):
@@ -61,34 +153,37 @@ class ImagesCall(Call):
     images: str
 
 
-class CriuCall(Call):
+class CriuCall(ImagesCall):
     """A call that runs CRIU for at most `timeout` seconds."""
 
     argv: list[str]
     timeout: int
 
 
-class Selection(TypedDict):
-    """The temporary files that move with a job: see `control.pod.Scratch`."""
+class Scratch(msgspec.Struct, frozen=True):
+    """Selects the temporary files that move with a job: see `omcore/capture/temp_files/places.py`."""
 
-    elsewhere: list[str]
-    since: int
-    others: list[str]
+    elsewhere: tuple[str, ...] = ()  # places that the destination does not share with home
+    since: int = 0  # when the job began: nanoseconds since 1970 by the clock of its home
+    others: tuple[str, ...] = ()  # paths there that other programs use
 
 
-class DumpCall(CriuCall, ImagesCall):
+Selection = dict[str, Any]
+
+
+class DumpCall(CriuCall):
     """Save the job, and leave it frozen."""
 
-    tcp: str
-    lazy: bool
-    scratch: Selection | None
-    ahead: bool
-    streamed: bool
-    verify: bool
-    hand_over: bool  # its copy will use home's files too, and gets its locks without a gap
-    to_file: bool
-    awaits_locks: NotRequired[bool]  # refuse with `short_lock` while it holds one
-    passes_locks: NotRequired[bool]  # list them for the guards of its copy
+    tcp: str = ""
+    lazy: bool = False
+    scratch: Scratch | None = None
+    ahead: bool = False
+    streamed: bool = False
+    verify: bool = False
+    hand_over: bool = False  # its copy will use home's files too, and gets its locks without a gap
+    to_file: bool = False
+    awaits_locks: bool = False  # refuse with `short_lock` while it holds one
+    passes_locks: bool = False  # list them for the guards of its copy
 
 
 class RecordCall(Call):
@@ -99,22 +194,22 @@ class RecordCall(Call):
     room: int
 
 
-class RestoreCall(CriuCall, ImagesCall):
+class RestoreCall(CriuCall):
     """Restore a job, and leave it stopped.  `fetch` is the command of the page daemon of a lazy move.
 
     `verify` to `destination` say how the copy is judged: see `Pod.restore` and `Pod.rehearse`.
     """
 
-    fetch: list[str]
-    tested_criu: bool
-    leased: bool  # as in `StartCall`
-    compare: bool  # always set, so that the comparison is confirmed
-    verify: bool
-    last_copy: bool
-    free_bytes: int
-    rehearsal: bool
-    stand_ins: bool
-    destination: str
+    fetch: list[str] = []
+    tested_criu: bool = False
+    leased: bool = False  # as in `StartCall`
+    compare: bool = False  # always set, so that the comparison is confirmed
+    verify: bool = False
+    last_copy: bool = False
+    free_bytes: int = 0
+    rehearsal: bool = False
+    stand_ins: bool = False
+    destination: str = ""
 
 
 class PartCall(Call):
@@ -144,11 +239,11 @@ class BorrowCall(Call):
     lender: str
 
 
-class SavePartCall(CriuCall, ImagesCall):
+class SavePartCall(CriuCall):
     """Have the process of `PartCall` save the part.  `tty` to `in_turns` are those of `control.part.Streams`."""
 
     first: int
-    scratch: Selection
+    scratch: Scratch
     wrappers: bytes
     patience: int
     tty: list[int]
@@ -169,7 +264,7 @@ class ReplacePartCall(Call):
     on_verdict: bool  # only prepare that, and hold the part until its move is decided
 
 
-class AdoptedTree(TypedDict):
+class AdoptedTree(msgspec.Struct, frozen=True):
     """What the image of an adopted program needs besides CRIU's: its streams, as for a part, and its processors."""
 
     tty: list[int]
@@ -181,7 +276,7 @@ class AdoptedTree(TypedDict):
     seekable: list[int]  # the streams in which its deputy seeks for it
 
 
-class SaveProgramCall(CriuCall, ImagesCall):
+class SaveProgramCall(CriuCall):
     """Have `adoption/holder.py` save and hold its program."""
 
     parent: int  # to be held; 0: none
@@ -195,7 +290,7 @@ class CompleteProgramCall(Call):
     tree: AdoptedTree
 
 
-class DeputyProgram(TypedDict):
+class DeputyProgram(msgspec.Struct, frozen=True):
     """What replaces an adopted program."""
 
     words: list[bytes]
@@ -205,5 +300,7 @@ class DeputyProgram(TypedDict):
     keeps: list[list[int]]  # see `Seizure.replace`
 
 
-class ReplaceProgramCall(Call, DeputyProgram):
+class ReplaceProgramCall(Call):
     """Have `adoption/holder.py` put a deputy in the place of the saved program."""
+
+    deputy: DeputyProgram

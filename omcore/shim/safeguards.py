@@ -12,6 +12,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from omcore.protocol import records
+from omcore.shim.answers import PodState
+from omcore.shim.protocol import Call
+
 _PLAIN = {
     "pod": "directory listener pages lock maps kdat linked kept in_slurm spool processor disk_tag",
     # Whether a job with `checkpoints` has got its trap shows in the answer to each "record".
@@ -31,7 +35,7 @@ _PLAIN = {
     "borrow": "lender",
     "save": "first scratch wrappers patience tty key names shared relayed parent probes",
     "complete": "tree",
-    "replace": "program words environment name code keeps",
+    "replace": "program words deputy",
 }
 """The fields that only say what to work on, or that allow something, by the name of their call."""
 _ALWAYS_PLAIN = "op images argv timeout"
@@ -43,24 +47,19 @@ _EVIDENCE = {
     "replace": {"on_verdict": "streamed"},
 }
 """A shim of 0.2.0 names no fields.  For each safeguard of a running job, the flag of its state that vouches for it."""
-_CONFIRMED = "confirmed"
 
 
-def confirm(call: Any, *fields: str) -> None:
+def confirm(call: Call, *fields: str) -> None:
     """Note in a call, or in a pod's configuration, that these of its safeguards are in effect."""
-    call.setdefault(_CONFIRMED, []).extend(fields)
+    call.confirmed += fields
 
 
-def confirmations(call: Mapping[str, Any]) -> dict[str, list[str]]:
-    """Return the entry for the reply to a call that has succeeded."""
-    return {_CONFIRMED: call.get(_CONFIRMED, [])}
-
-
-def unconfirmed(call: Mapping[str, Any], reply: Mapping[str, Any], state: Mapping[str, Any]) -> list[str]:
+def unconfirmed(call: Call, confirmed: list[str] | None, state: PodState) -> list[str]:
     """Return the safeguards that a call has asked for in vain.  `state` is the latest that the pod has reported."""
-    evident = [field for field, flag in _EVIDENCE.get(call["op"], {}).items() if state.get(flag) is True]
-    settled = {*f"{_ALWAYS_PLAIN} {_PLAIN.get(call['op'], '')}".split(), *reply.get(_CONFIRMED, evident)}
-    return [field for field in _set_fields(call) if field not in settled]
+    if confirmed is None:
+        confirmed = [field for field, flag in _EVIDENCE.get(call.op, {}).items() if getattr(state, flag)]
+    settled = {*f"{_ALWAYS_PLAIN} {_PLAIN.get(call.op, '')}".split(), *confirmed}
+    return [field for field in _set_fields(records.plain(call)) if field not in settled]
 
 
 def _set_fields(call: Mapping[str, Any]) -> Iterator[str]:

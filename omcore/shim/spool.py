@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import os
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from omcore.shim.namespaces import Host
+from omcore.shim.namespaces import Host
 
 MOST_BYTES = 1 << 30
 AFTER_S = 2.0

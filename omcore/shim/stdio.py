@@ -9,6 +9,7 @@ from __future__ import annotations
 import fcntl
 import os
 import time
+from typing import Any
 
 from omcore.capture.pod_terminal import Pty
 from omcore.shim.inherited.channels import Channels
@@ -16,13 +17,8 @@ from omcore.shim.inherited.redirections import Redirections
 from omcore.shim.job_input import Input
 from omcore.shim.job_output import Stream
 from omcore.shim.keyboard import Keyboard
+from omcore.shim.namespaces import Host
 from omcore.shim.spool import AFTER_S, MOST_BYTES, Spool
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-    from omcore.shim.namespaces import Host
 
 F_SETPIPE_SZ, F_GETPIPE_SZ = 1031, 1032
 
@@ -134,16 +130,6 @@ class Relay:
             stream.spills = False
             while stream.fd >= 0 and stream.read(1 << 30):
                 pass
-
-    def counters(self) -> dict[str, Any]:
-        """Return the stream offsets that an engine needs when it connects."""
-        return {
-            "tty": self.tty,
-            "streams": {s.name: [s.made, s.base, s.fd < 0] for s in self.streams.values()},
-            "taken": self.input.taken,
-            "received": self.input.received,
-            "signals": self.signals_taken,
-        }
 
     def save(self) -> dict[str, Any]:
         """Return the relay's part of relay.img; the job must be stopped, and its pipes and pty emptied."""

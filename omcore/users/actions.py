@@ -9,13 +9,10 @@ from __future__ import annotations
 import errno
 import os
 import select
+from collections.abc import Callable
 from signal import pidfd_send_signal
 
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 
 def hold(pid: int, start: int) -> int:

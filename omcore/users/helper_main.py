@@ -17,21 +17,18 @@ import signal
 import socket
 import struct
 import sys
+from collections.abc import Callable
+from typing import Any, NoReturn
 
 from omcore.common import build
 from omcore.common.credentials import EffectiveUser, become
 from omcore.errors import TRANSIENT, NotMovable, Refused
 from omcore.host.forking.loop import serve
 from omcore.host.linux import procfs, syscalls
-from omcore.protocol import frames
+from omcore.protocol import frames, records
 from omcore.shim import main as shim
-from omcore.shim.lifecycle.restore import load_worker_code
+from omcore.shim.protocol import PodConfig
 from omcore.users import actions, cgroups
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any, NoReturn
 
 _LENGTH = struct.Struct(">I")
 _MOST_BYTES = 4 << 20
@@ -44,7 +41,6 @@ _FINISHING |= {f"files.scratch:{step}" for step in ("settle", "keep", "spool", "
 
 def main() -> NoReturn:
     """Fork a child for each action until the engine closes descriptor 0."""
-    load_worker_code()  # later the files may be of another build
     if build.has_other_engine():
         for action in ACTIONS.keys() - _FINISHING:
             del ACTIONS[action]
@@ -125,10 +121,10 @@ def _who(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
 
 def _pod(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
     """Fork the first process of a pod; its descriptor 1 reports to the engine directly."""
-    config = task["pod"]
+    config = records.convert(task["pod"], PodConfig)
     listener, pages, held, log, *view, engine = descriptors
     if view:
-        config["home"]["view"] = f"/proc/self/fd/{view[0]}"
+        config.home["view"] = f"/proc/self/fd/{view[0]}"
     shim_hears, we_say = os.pipe()
     we_hear, shim_says = os.pipe()
     pid = os.fork()
@@ -141,8 +137,8 @@ def _pod(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
             _limit(task)
             _switch_user(task)
             syscalls.set_dumpable()
-            maps = [shim_says, shim_hears]
-            shim.serve({**config, "lock": held, "maps": maps}, listener, pages)
+            config.lock, config.maps = held, (shim_says, shim_hears)
+            shim.serve(config, listener, pages)
         except BaseException:
             sys.excepthook(*sys.exc_info())
         finally:

@@ -131,7 +131,7 @@ async def test_a_change_while_criu_starts(monkeypatch, change, question, answer)
             await other.restore(images, 20)
             await job.pod.retire()
             await job.go_on(other)
-        if refusal and not (job.pod.userns and "System V" in refusal.text):
+        if refusal and not (job.pod.state.userns and "System V" in refusal.text):
             assert refusal.transient, refusal.text
             await job.hop()
         job.kill(signal.SIGUSR1 | ALONE)

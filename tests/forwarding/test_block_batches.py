@@ -10,6 +10,7 @@ from omcore.forwarding.memory import helper
 from omcore.forwarding.memory.blocks import Blocks
 from omcore.forwarding.memory.directory import BLOCK, GIVE, WANT
 from omcore.forwarding.memory.guest import WorkerPager
+from omcore.forwarding.worker_state import SharedMemory
 from tests.support.engines.kit import meet, until
 from tests.support.workers.kit import MARKS, again_in_a_moment, lines, sharing_job
 
@@ -79,7 +80,7 @@ def test_a_block_of_a_batch_stays_if_the_kernel_may_still_have_a_page(monkeypatc
 
 def test_returns_travel_together_and_no_request_overtakes_them():
     line, fds = CallConnection(), [os.open(os.devnull, os.O_RDWR) for _ in range(3)]
-    guest = WorkerPager(line, None, {"socket": 16, "regions": [(0, 2 * BLOCK)]}, *fds)
+    guest = WorkerPager(line, None, SharedMemory(16, [(0, 2 * BLOCK)]), *fds)
     for offset in 0, BLOCK:
         guest._say(GIVE, (0, offset), True)
     guest.advance()

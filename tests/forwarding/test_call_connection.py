@@ -13,6 +13,7 @@ from omcore.forwarding import call_connection, errands, network_files, relays, s
 from omcore.forwarding.call_connection import OUT, DeputyCall
 from omcore.forwarding.network_files import CHANGED, HEARD, NOTED, READ, NetworkFiles
 from omcore.forwarding.relays import Relays
+from omcore.forwarding.worker_state import LeavingSocket, SavedSocket, Settled
 from tests.forwarding.bench import Bench, Deputy
 
 
@@ -140,7 +141,7 @@ def test_only_a_message_waits_until_the_files_open_for_reading_are_fresh(bench, 
 def relay(bench, deputy, incoming=b""):
     """Return the relays, the worker's socket, and a function that relays what is there."""
     theirs, worker = bench.pair(socket.SOCK_STREAM)
-    made = Relays(deputy.line, [[os.getpid(), worker.fileno(), 9, incoming, b""]])
+    made = Relays(deputy.line, [SavedSocket(os.getpid(), worker.fileno(), 9, incoming, b"")])
     made.add(fd := theirs.detach())
     bench.callback(made._all[0].sock.close)
     return made, worker, lambda: made.advance({fd: select.POLLIN})
@@ -158,13 +159,13 @@ def test_a_connection_stays_closed_once_the_job_has_stopped_reading(bench, deput
 
 def test_data_in_transit_goes_along_with_the_worker_unless_it_is_too_much(bench, deputy):
     made, worker, _ = relay(bench, deputy, b"unread")
-    assert made.saved() == {"sockets": [[os.fstat(worker.fileno()).st_ino, 9, b"unread", b""]]}
+    assert made.saved() == Settled(sockets=[LeavingSocket(os.fstat(worker.fileno()).st_ino, 9, b"unread")])
     bench.patch(relays, "_MOST_CARRIED", 5)
-    assert "too much unread data" in made.saved()["unmovable"]
+    assert "too much unread data" in made.saved().unmovable
 
 
 def test_a_half_closed_connection_cannot_move(bench, deputy):
     made, worker, advance = relay(bench, deputy)
     worker.shutdown(socket.SHUT_WR)
     advance()
-    assert made.saved() == {"unmovable": sockets.CLOSING}
+    assert made.saved() == Settled(unmovable=sockets.CLOSING)

@@ -12,6 +12,7 @@ from omcore.capture.kinds.network import tcp
 from omcore.capture.protobuf import message
 from omcore.capture.temp_files.home_search import SERVED
 from omcore.forwarding import images, sockets
+from omcore.forwarding.worker_state import LeavingSocket, SavedSocket
 from tests.forwarding.bench import Bench
 
 # Field numbers are those of CRIU's images/*.proto.
@@ -80,7 +81,9 @@ def test_a_relayed_socket_is_restored_unconnected_and_its_peer_not_at_all(bench)
     sock, _ = bench.pair()
     pid, inode = bench.child(sock), inode_of(sock)
     directory = dump(bench, files=[unix(inode), unix(99, external=1), unix(98)])
-    assert sockets.disconnect(directory, [pid], [[inode, "rest"]]) == [[pid, sock.fileno(), "rest"]]
+    assert sockets.disconnect(directory, [pid], [LeavingSocket(inode, 9, b"in", b"out")]) == [
+        SavedSocket(pid, sock.fileno(), 9, b"in", b"out")
+    ]
     found = [file.unix_socket for file in image_entries.read(directory, FileEntry)]
     assert [(one.inode, one.state, one.peer) for one in found] == [(inode, tcp.CLOSED, 0), (98, 1, 99)]
 
@@ -96,7 +99,7 @@ def test_a_connection_that_is_closing_refuses_the_move(bench, is_open, shutdown)
     sock, _ = bench.pair()
     pid, directory = bench.child(*[sock] * is_open), dump(bench, files=[unix(inode_of(sock), shutdown=shutdown)])
     with pytest.raises(ValueError, match="half closed"):
-        sockets.disconnect(directory, [pid], [[inode_of(sock)]])
+        sockets.disconnect(directory, [pid], [LeavingSocket(inode_of(sock), 9)])
 
 
 def test_tcp_is_relayed_only_if_every_connection_leads_to_the_job(bench):
@@ -107,7 +110,7 @@ def test_tcp_is_relayed_only_if_every_connection_leads_to_the_job(bench):
         pytest.skip("pidfd_getfd() is not allowed here")
     os.close(borrowed)
     with pytest.raises(ValueError, match="both with its job and with others"):
-        sockets.disconnect(directory, [pid], [[inode_of(both[0])]])
+        sockets.disconnect(directory, [pid], [LeavingSocket(inode_of(both[0]), 9)])
 
 
 def test_a_restored_socket_is_not_joined_with_another_caller(bench):

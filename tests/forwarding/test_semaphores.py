@@ -9,6 +9,7 @@ from omcore.capture import elf, pod_processes
 from omcore.forwarding import semaphore_files, semaphores
 from omcore.forwarding.memory import regions
 from omcore.forwarding.semaphore_files import SemaphoreFiles
+from omcore.forwarding.worker_state import FarSemaphore
 from omcore.host.linux import procfs, ptrace
 from tests.forwarding.bench import Bench, call_line, mapping
 
@@ -50,7 +51,7 @@ def with_libc(bench, name="libc.so.6", has_functions=True):
 )
 def test_a_process_that_cannot_get_the_wrappers_is_not_touched(bench, libc, count, words):
     with pytest.raises(ValueError, match=words):
-        semaphores.wrap(with_libc(bench, **libc), b"", [[SEMAPHORE, 16]] * count)
+        semaphores.wrap(with_libc(bench, **libc), b"", [FarSemaphore(SEMAPHORE, 16)] * count)
 
 
 @pytest.mark.parametrize(

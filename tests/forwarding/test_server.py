@@ -17,6 +17,7 @@ from omcore.forwarding.fuse_nodes import NO_HANDLE, STAT
 from omcore.forwarding.memory import direct_reads
 from omcore.forwarding.restarts import Restarts
 from omcore.forwarding.server import Server
+from omcore.forwarding.worker_state import OpenFile, SharedMemory, WorkerState
 from omcore.protocol import frames
 from tests.forwarding.bench import PATIENCE_S, Bench, calls_in, reply, request, stat_of, waiting
 
@@ -37,8 +38,8 @@ class Worker:
         self.bench, self.pid = bench, bench.child()
         (device, self.kernel), (orders, self.orders) = bench.pair(), bench.pair(socket.SOCK_STREAM)
         self.orders.setblocking(True)
-        files = [[KEPT, os.O_RDONLY, list(STAT.unpack(stat_of(mode)[1]))]]
-        saved = {"files": files, "directories": [], "memory": {"socket": 17, "regions": []}}
+        files = [OpenFile(KEPT, os.O_RDONLY, list(STAT.unpack(stat_of(mode)[1])))]
+        saved = WorkerState(files=files, directories=[], memory=SharedMemory(17, []))
         fds = [one.fileno() for one in (device, orders, bench.pair()[0], bench.pair()[0], *paging)]
         server = Server(saved, self.pid, fds, None)
         bench.callback(server._line.hang_up)
@@ -201,4 +202,4 @@ def test_what_the_server_finds_unmovable_refuses_the_dump(bench):
 def test_images_cannot_have_a_process_outside_the_job_changed(bench):
     bench.patch(semaphores, "wrap", lambda pid, *_: pytest.fail(f"{pid} was changed"))
     with pytest.raises(ValueError, match="not the job's"):
-        Forwarder().wrap({"semaphores": {str(bench.child()): []}, "code": b""}, pids=[])
+        Forwarder().wrap(WorkerState(files=[], directories=[], semaphores={str(bench.child()): []}), pids=[])

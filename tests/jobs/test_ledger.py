@@ -5,6 +5,7 @@ import pytest
 from omcore.jobs.home.ledger import MOST_PARTS, Ledger
 from omcore.pods.control.counts import reading_of
 from omcore.protocol.codec import pack, unpack
+from omcore.shim.answers import UseCount
 from omcore.types import JobState, JobView, Life
 from omcore.types.use import MOST_MARKS, MOST_POINTS, Point, Reading
 from omcore.users.visibility import jobs_seen
@@ -84,7 +85,7 @@ def test_a_job_sleeps_after_its_last_point():
     assert course(Life((Point(5, 5, 70),)), 10, 2) == ((100, 0), (70, 70))
 
 
-@pytest.mark.parametrize("count", [None, "x", [1, 2], [1, 0, -5, -(1 << 90), -1], [1 << 99] * 5])
+@pytest.mark.parametrize("count", [None, UseCount(1, 0, -5, -(1 << 90), -1), UseCount(*[1 << 99] * 5)])
 def test_no_count_of_a_shim_makes_an_end_unreadable(count):
     reading = reading_of(count)
     assert unpack(pack(reading), Reading | None) == reading

@@ -205,7 +205,7 @@ async def test_bytes_that_flow_inside_the_job_while_it_stands_all_arrive(
 ) -> None:
     async with home(own_net) as here:
         job = await here.start([PYTHON, "-c", TRICKLE, address])
-        if not own_net and job.pod.userns:
+        if not own_net and job.pod.state.userns:
             pytest.skip("only root saves connections of the node's network")
         await job.sink.until(lambda: job.sink.out() == b"up\nup\n")
         images, other = here.images(), await here.pod(job.sink)

@@ -1,6 +1,8 @@
 """A call fails, and is undone, unless the shim confirms each of its safeguards."""
 
+import msgspec
 import pytest
+from msgspec.structs import asdict, replace
 
 from omcore.capture.compare import fingerprint
 from omcore.errors import CheckpointFailed, PodError
@@ -8,7 +10,9 @@ from omcore.host.forking.client import STANDALONE, standalone
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import LOCK, is_alive
 from omcore.shim import lease
-from omcore.shim.safeguards import confirm, confirmations, unconfirmed
+from omcore.shim.answers import PodState
+from omcore.shim.protocol import JobStart, PartCall, StartCall
+from omcore.shim.safeguards import confirm, unconfirmed
 from omcore.types import RunSpec
 from tests.released.unpack import LATEST, unpack
 from tests.support.pods.kit import CRIU, home
@@ -45,10 +49,14 @@ def give_lease(pod):
         lease.write_deadline(lock.fileno(), lease.FOREVER)
 
 
+def with_fields(call, **more):
+    return msgspec.defstruct("LaterCall", list(more), bases=(type(call),), kw_only=True)(**asdict(call), **more)
+
+
 def add_field(pod, op):
     """Make the calls of a later engine."""
     call = pod._call
-    pod._call = lambda asked, *kind: call(asked | {"later": True} if asked["op"] == op else asked, *kind)
+    pod._call = lambda asked, *kind: call(with_fields(asked, later=True) if asked.op == op else asked, *kind)
 
 
 async def echoes(job, line):
@@ -57,22 +65,23 @@ async def echoes(job, line):
 
 
 def test_a_field_that_is_added_must_be_confirmed_once_it_is_set():
-    call = {"op": "start", "later": 1, "unset": 0, "run": {"cwd": "/", "later": "x", "unset": ""}}
-    assert unconfirmed(call, confirmations({}), {}) == ["later", "run.later"]
-    confirm(heard := dict(call), "later", "run.later")
-    assert unconfirmed(call, confirmations(heard), {}) == []
+    run = with_fields(JobStart(command=["true"], cwd="/", env=[]), later="x", unset="")
+    call = with_fields(StartCall(op="start", run=run), later=1, unset=0)
+    assert sorted(unconfirmed(call, [], PodState())) == ["later", "run.later"]
+    confirm(heard := replace(call, confirmed=[]), "later", "run.later")
+    assert unconfirmed(call, heard.confirmed, PodState()) == []
 
 
 def test_a_flag_vouches_only_for_a_shim_that_names_no_fields():
-    call = {"op": "part", "root": 7, "worker": True, "memory": True}
-    assert unconfirmed(call, {}, {"workers": True, "paging": True}) == []
-    assert unconfirmed(call, {}, {"workers": True}) == ["memory"]
-    assert unconfirmed(call, confirmations({}), {"workers": True, "paging": True}) == ["worker", "memory"]
+    call = PartCall(op="part", root=7, worker=True, memory=True)
+    assert unconfirmed(call, None, PodState(workers=True, paging=True)) == []
+    assert unconfirmed(call, None, PodState(workers=True)) == ["memory"]
+    assert unconfirmed(call, [], PodState(workers=True, paging=True)) == ["worker", "memory"]
 
 
 @with_criu
 async def test_a_pod_that_does_not_confirm_its_network_is_not_used():
-    fault = "enter = shim.enter; shim.enter = lambda config: enter(config | {'own_net': False})"
+    fault = "enter = shim.enter; shim.enter = lambda config: enter(setattr(config, 'own_net', False) or config)"
     async with home(own_net=True) as here:
         with pytest.raises(PodError, match=r"did not confirm a safeguard \(own_net\)"):
             await faulty_pod(here, fault)

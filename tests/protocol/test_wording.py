@@ -25,6 +25,7 @@ from omcore.protocol.messages import Answer, Nothing
 from omcore.protocol.requests import Failed
 from omcore.runtime.rpc import Calls
 from omcore.scheduling.driver.job_fates import farewell
+from omcore.shim.answers import Failure
 from omcore.types import SAVED_STATUS, Check, PastEvent, replace
 from omcore.users.visibility import Sight
 
@@ -77,7 +78,7 @@ def test_a_check_says_whether_it_is_transient(hint, transient):
     ],
 )
 def test_a_shims_reply_says_whether_it_is_transient(reply, transient):
-    assert checkpoint_error({"text": "no", "hint": "", "log": ""} | reply).transient is transient
+    assert checkpoint_error(Failure(**{"text": "no", "hint": "", "log": ""} | reply)).transient is transient
 
 
 @pytest.mark.parametrize(
@@ -88,7 +89,7 @@ def test_a_shims_reply_says_whether_it_is_transient(reply, transient):
     ],
 )
 def test_a_late_criu_is_not_explained_by_its_log(reply, late):
-    error = checkpoint_error({"hint": "", "log": "Error (criu/files.c:1): io_uring"} | reply)
+    error = checkpoint_error(Failure(**{"hint": "", "log": "Error (criu/files.c:1): io_uring"} | reply))
     assert (error.text == reply["text"]) is late
 
 

@@ -5,9 +5,10 @@ import resource
 import socket
 
 from omcore.host.linux import syscalls
-from omcore.protocol import frames
+from omcore.protocol import frames, records
 from omcore.shim.lifecycle.pod import Pod
 from omcore.shim.namespaces import Hardening, lock
+from omcore.shim.protocol import JobStart
 from omcore.shim.stdio import Relay
 from tests.shim.kit import frames_on, until
 
@@ -17,9 +18,7 @@ def hardening():
 
 
 def run_spec(*command, **more):
-    lists = {name: [] for name in ("limits", "tty", "programs", "descriptors", "settings", "ignored", "blocked")}
-    unset = {"first": 0, "task": 0, "batch": False, "checkpoints": False, "processor": ""}
-    return {"command": [*command], "env": [f"PATH={os.defpath}"], "cwd": "/", "umask": 0o22} | lists | unset | more
+    return JobStart(**{"command": command, "env": [f"PATH={os.defpath}"], "cwd": "/"} | more)
 
 
 class Rig:
@@ -64,7 +63,7 @@ class Rig:
         return next((frames.unpack(payload) for kind, payload in self.heard() if kind == frames.K_REPLY), None)
 
     def call(self, op, **fields):
-        self.pod.call({"op": op, "id": 1, **fields})
+        self.pod.call(records.plain({"op": op, "id": 1, **fields}))
         return self.reply()
 
     def refusal(self, op, **fields):

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+from types import SimpleNamespace
 
 import pytest
 
@@ -9,6 +10,7 @@ from omcore.capture import pod_processes
 from omcore.forwarding import holdings, images, semaphores
 from omcore.forwarding.memory import regions
 from omcore.host.linux import procfs
+from omcore.protocol import records
 from omcore.shim.departure import InCall, Shared
 from tests.shim.kit import ON_X86, hold
 
@@ -26,13 +28,13 @@ def save(space, monkeypatch):
 
     def run(worker, carried=(), keeper=-1):
         with contextlib.closing(Shared({}, keeper)) as shared:
-            call = {"names": [*carried], "tty": [], "wrappers": b"", "relayed": [], "in_turns": []}
-            shared.save(-1, [worker.pid], call, trapped=None)
+            call = SimpleNamespace(names=[*carried], tty=[], wrappers=b"", relayed=[], in_turns=[])
+            shared.save(-1, [worker.pid], call, group=None)
         return numbers, state
 
     run.mappings = []
     monkeypatch.setattr(images, "redirect", redirect)
-    monkeypatch.setattr(images, "add_state", lambda _, added: state.update(added))
+    monkeypatch.setattr(images, "add_state", lambda _, added: state.update(records.plain(added)))
     return run
 
 

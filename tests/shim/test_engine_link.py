@@ -6,10 +6,11 @@ import socket
 import pytest
 
 from omcore.protocol import frames
+from omcore.shim.answers import PodState
 from omcore.shim.engine_link import EngineConnection, call_in
 from tests.shim.kit import frames_on, readable
 
-STATE = {"taken": 0, "signals": 0, "stopped": 0}
+STATE = PodState()
 
 
 class Line:

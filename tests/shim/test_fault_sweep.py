@@ -11,6 +11,7 @@ import pytest
 from omcore.capture.kind import Kind, WholeJob
 from omcore.capture.state import CarriedState
 from omcore.errors import BUG, CheckpointFailed, OmError
+from omcore.shim.protocol import Call
 from tests.support.engines.kit import until
 from tests.support.pods.kit import CRIU, HERE, home, traced_history
 from tests.support.scenes.fault_sweep import LOSS, SCENES, Faults, PartSweep, Sweep
@@ -153,7 +154,7 @@ async def test_a_job_outlives_a_bug_in_the_loop(monkeypatch, caplog, order):
         faults = Faults(here, monkeypatch)
         job = await here.start(["sh", "-c", "read word; echo $word; exit 7"])
         faults.order(f"break {order}")
-        asked = job.pod.link.call({"op": "system_v"})
+        asked = job.pod.link.call(Call(op="system_v"))
         if "tell_history" in order:
             with pytest.raises(OmError):
                 await asked

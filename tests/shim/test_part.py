@@ -6,8 +6,9 @@ import socket
 import pytest
 
 from omcore.capture.nfs.watch import Watch
-from omcore.protocol import frames
+from omcore.protocol import frames, records
 from omcore.shim import part
+from omcore.shim.protocol import SavePartCall, Scratch
 from tests.shim.kit import exit_code, frames_on, kill
 from tests.shim.pod_kit import hardening
 
@@ -18,13 +19,19 @@ def serve(space, pod_host, stack):
 
     def run(departure, *calls):
         engine, line = socket.socketpair()
-        stack.enter_context(engine).sendall(b"".join(frames.frame(frames.K_CALL, frames.pack(one)) for one in calls))
+        stack.enter_context(engine).sendall(b"".join(frames.frame(frames.K_CALL, records.pack(one)) for one in calls))
         engine.shutdown(socket.SHUT_WR)
         with line:
             departure.serve(line.fileno())
         return [frames.unpack(payload) for _, payload in frames_on(engine)]
 
     return run
+
+
+def save_call(images=""):
+    streams = {"tty": [], "key": "", "names": [], "shared": False, "relayed": [], "trapped": False, "in_turns": []}
+    rest = {"first": 0, "scratch": Scratch(), "wrappers": b"", "patience": 1, "streamed": False}
+    return SavePartCall(op="save", images=images, argv=[], timeout=20, **streams, **rest)
 
 
 def departure_of(root, host):
@@ -42,7 +49,7 @@ def departure_of(root, host):
 def test_a_part_that_cannot_leave_is_refused(space, pod_host, serve, code, change, reason):
     departure = departure_of(space.python(code).pid, pod_host)
     change(space, departure.root)
-    (reply,) = serve(departure, {"op": "save"})
+    (reply,) = serve(departure, save_call())
     assert reason in reply["text"]
 
 
@@ -50,8 +57,7 @@ def test_criu_is_started_again_for_a_part_that_was_between_two_tasks(space, pod_
     departure, results = departure_of(space.cat().pid, pod_host), [None, None, 0.25]
     monkeypatch.setattr(departure.tree, "dump", lambda *_: results.pop(0))
     monkeypatch.setattr(departure, "_finish", lambda *_: 0)
-    call = {"op": "save", "images": str(tmp_path), "argv": [], "timeout": 20}
-    (reply,) = serve(departure, call | {"streamed": False, "relayed": [], "patience": 1})
+    (reply,) = serve(departure, save_call(str(tmp_path)))
     assert (reply["ok"], reply["parent"]) == (True, 250_000)
 
 
@@ -66,12 +72,12 @@ def test_a_streamed_part_is_resumed_or_replaced_but_never_both(space, pod_host, 
 
 
 def test_a_sender_serves_its_line_and_ends_with_it(space, pod_host, monkeypatch):
-    shim, keep_only = os.getpid(), part.processes.keep_only
-    monkeypatch.setattr(part.processes, "keep_only", lambda *fds: os.getpid() == shim or keep_only(*fds))
+    shim, keep_only = os.getpid(), part.pod_processes.keep_only
+    monkeypatch.setattr(part.pod_processes, "keep_only", lambda *fds: os.getpid() == shim or keep_only(*fds))
     monkeypatch.setattr(part.syscalls, "set_name", lambda _: None)
     engine, line = socket.socketpair()
     with engine:
-        engine.sendall(frames.frame(frames.K_CALL, frames.pack({"op": "save"})))
+        engine.sendall(frames.frame(frames.K_CALL, records.pack(save_call())))
         engine.shutdown(socket.SHUT_WR)
         sender = part.send_off(space.cat().pid, line.detach(), pod_host, hardening(), {}, Watch(), "", None)
         assert [kind for kind, _ in frames_on(engine)] == [frames.K_REPLY]

@@ -8,6 +8,7 @@ from omcore.capture import image_entries, protobuf
 from omcore.capture.criu_fields import FileEntry
 from omcore.host.linux import procfs, syscalls
 from omcore.shim import file_mounts, namespaces, old_libraries, own_root, ssh_config
+from omcore.shim.protocol import SavedCopies
 from tests.shim.kit import write_image
 
 pytestmark = pytest.mark.usefixtures("space")
@@ -23,7 +24,7 @@ def test_no_mount_point_is_made_among_the_nodes_own_files(tmp_path, monkeypatch)
     (tmp_path / "content").touch()
     monkeypatch.setattr(syscalls, "mount", lambda source, *_, **__: os.close(int(os.path.basename(source))))
     binds = [["content", str(tmp_path / "new/file")]]
-    files = file_mounts.ShippedFiles({"store": str(tmp_path), "covers": [], "binds": binds})
+    files = file_mounts.ShippedFiles(SavedCopies(str(tmp_path), [], binds))
     with pytest.raises(FileNotFoundError):
         files.mount()
     assert not (tmp_path / "new").exists()

@@ -29,13 +29,14 @@ from omcore.jobs.runner.home_view import needs_home
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.runner.source import DUMP_S
 from omcore.moves.driver.preflight import Preflight
-from omcore.pods.control.pod import Pod, Scratch
+from omcore.pods.control.pod import Pod
 from omcore.preflight.needs import Needs, copied_databases
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import Base, Examine, Examined, Manifest, Serial, TakeCheckpoint
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Handlers
+from omcore.shim.protocol import Scratch
 from omcore.transfer import compression
 from omcore.transfer.preallocation import SMALL, TAKE_S, Ballast
 from omcore.types import JobId, NodeId, replace

@@ -44,7 +44,7 @@ from omcore.keys.private_files import sync_path
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.preflight import Preflight
 from omcore.moves.driver.retry import with_looks, with_retries
-from omcore.pods.control.pod import Pod, Scratch
+from omcore.pods.control.pod import Pod
 from omcore.preflight.findings import read_sockets
 from omcore.preflight.needs import Needs, copied_databases
 from omcore.preflight.obstacles import TO_ACCEPT, first_obstacle
@@ -52,6 +52,7 @@ from omcore.preflight.preflight import fate_of_connections
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import Examine, Examined
+from omcore.shim.protocol import Scratch
 from omcore.types import PACE, SAVED_STATUS, SavedView, replace
 
 _ADD_YES = "To accept that, add: --yes"

@@ -9,15 +9,12 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Callable
+
+import msgspec
 
 from omcore.forwarding.memory import helper
-from omcore.forwarding.memory.directory import BLOCK, GIVE, MOST_AHEAD, WANT, following
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from omcore.forwarding.memory.directory import Block
+from omcore.forwarding.memory.directory import BLOCK, GIVE, MOST_AHEAD, WANT, Block, following
 
 _STAYS_S = 0.003  # or it could leave before the thread that wanted it has run
 _FIRST_PATIENCE_S, _MOST_TRIES = 0.1, 1000
@@ -25,17 +22,16 @@ _USED_FOR_ONE_AHEAD = 4  # so at most a fifth of the blocks is fetched in vain
 _RECENT_S, _PERIOD_S, _BAD_PERIODS, _BAD_SHARE = 2.0, 1.0, 10, 0.25
 
 
-class _State:
+class _State(msgspec.Struct, eq=False):
     """The state of one block of shared memory in this pod."""
 
-    __slots__ = ("ahead", "changed", "faults", "here", "pages", "since", "tries")
-
-    def __init__(self) -> None:
-        self.here = self.changed = False
-        self.since = time.monotonic()
-        self.pages = self.tries = 0  # a bit for each page that the kernel may have
-        self.ahead = 0  # how many of the following blocks were requested with it
-        self.faults: list[tuple[int, Callable[[], None]]] = []
+    here: bool = False
+    changed: bool = False
+    since: float = msgspec.field(default_factory=lambda: time.monotonic())
+    pages: int = 0  # a bit for each page that the kernel may have
+    tries: int = 0
+    ahead: int = 0  # how many of the following blocks were requested with it
+    faults: list[tuple[int, Callable[[], None]]] = []
 
 
 class Contention:

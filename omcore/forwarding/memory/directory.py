@@ -12,10 +12,8 @@ from __future__ import annotations
 
 import struct
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    Block = tuple[int, int]  # the number of a region, and an offset in it
-    Order = tuple[int, int, Block]  # a pod, and the kind of message that it must get
+Block = tuple[int, int]  # the number of a region, and an offset in it
+Order = tuple[int, int, Block]  # a pod, and the kind of message that it must get
 
 BLOCK = 64 << 10
 """The unit of transfer, in bytes.  A round trip costs much more than copying a block."""

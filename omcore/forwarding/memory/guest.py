@@ -15,15 +15,12 @@ from omcore.forwarding.call_connection import OUT, RESULT, CallConnection, Deput
 from omcore.forwarding.memory import directory
 from omcore.forwarding.memory.blocks import Blocks
 from omcore.forwarding.memory.direct_reads import DirectReads
-from omcore.forwarding.memory.directory import BLOCK, GATHER, GIVE, GRANT, RECALL, RELEASE, WANT
+from omcore.forwarding.memory.directory import BLOCK, GATHER, GIVE, GRANT, RECALL, RELEASE, WANT, Block
 from omcore.forwarding.memory.pager import Pager, store_whole
 from omcore.forwarding.restarts import Restarts
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-    from omcore.forwarding.memory.directory import Block
+from omcore.forwarding.worker_state import (
+    SharedMemory,
+)
 
 _PUNCH_HOLE = 3
 _MOST_WRITES = 4  # each takes a thread of the deputy
@@ -31,15 +28,12 @@ _FULL_RELEASE_BYTES = 4000  # the deputy writes up to a page without a thread
 
 
 class WorkerPager:
-    """Serves a worker's page faults in shared memory with blocks that it fetches from the job's pod.
-
-    `saved`: the deputy's descriptor of the socket to `keeper.py`, and the size of each shared memory file.
-    """
+    """Serves a worker's page faults in shared memory with blocks that it fetches from the job's pod."""
 
     def __init__(
-        self, line: CallConnection, restarts: Restarts, saved: dict[str, Any], device: int, helper: int, reads: int
+        self, line: CallConnection, restarts: Restarts, saved: SharedMemory, device: int, helper: int, reads: int
     ) -> None:
-        self._line, self._socket = line, saved["socket"]
+        self._line, self._socket = line, saved.socket
         self.pager = Pager(device, Blocks(helper, self._say), restarts)
         self.pager.closed = True
         self.reads = DirectReads(reads)
@@ -49,7 +43,7 @@ class WorkerPager:
         self._reading: DeputyCall | None = None
         self._writes = 0
         self._gathering = False
-        for region, size in saved["regions"]:
+        for region, size in saved.regions:
             os.ftruncate(store := os.memfd_create("blocks"), size)
             self.pager.add(region, store)
 

@@ -5,26 +5,22 @@ from __future__ import annotations
 import os
 import sys
 import time
+from collections.abc import Callable
+from typing import Any
 
 from omcore.capture import pod_processes
+from omcore.capture.clocks import Clock
 from omcore.capture.temp_files.home_search import PAGED
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.forwarding.holdings import SERVER
 from omcore.forwarding.memory import keeper, pager, real_files, regions, worker_memory
+from omcore.forwarding.memory.regions import Region
 from omcore.forwarding.memory.remap import CannotRemap, HalfDone, rehearse, remap
 from omcore.host.linux import syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.thread_hold import ThreadHold
 from omcore.protocol import frames
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
-    from omcore.capture.clocks import Clock
-    from omcore.forwarding.memory.regions import Region
 
 LOST = "some of its shared memory was lost with a worker, that worker's node, or one of omview's processes"
 APART = "its shared memory was opened by name, and its workers could not return to its node in time"

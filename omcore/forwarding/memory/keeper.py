@@ -12,15 +12,11 @@ import time
 
 from omcore.forwarding.memory import directory
 from omcore.forwarding.memory.blocks import Blocks
-from omcore.forwarding.memory.directory import BLOCK, GATHER, GIVE, GRANT, RELEASE, WANT, Directory
+from omcore.forwarding.memory.directory import BLOCK, GATHER, GIVE, GRANT, RELEASE, WANT, Block, Directory, Order
 from omcore.forwarding.memory.pager import Pager, store_whole
 from omcore.forwarding.restarts import Restarts
 from omcore.host.linux import syscalls
 from omcore.protocol import frames
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from omcore.forwarding.memory.directory import Block, Order
 
 REGION, WORKER, LOOK, OPENED, CLOSE, REOPEN = (bytes([letter]) for letter in b"rwlnco")
 """The shim's commands, all of which are answered.  A descriptor follows the first two."""

@@ -14,11 +14,8 @@ from omcore.capture.kinds.memory import contents, nameless
 from omcore.capture.kinds.memory.calls_inside import Helpers
 from omcore.forwarding.memory import regions
 from omcore.forwarding.memory.pager import store_whole
+from omcore.forwarding.memory.regions import Region
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from omcore.forwarding.memory.regions import Region
 
 _PATIENCE = 2 / 3  # of fs.lease-break-time
 

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Collection, Iterable, Iterator
 
 from omcore.capture import elf, pod_processes
 from omcore.capture.temp_files.home_search import PAGED
 from omcore.forwarding.holdings import is_semaphore
 from omcore.host.linux import io_uring, procfs
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator
-
-    Region = tuple[str, int]  # path and inode
+Region = tuple[str, int]  # path and inode
 
 MOST = 200
 """The maximum number of regions in a job, because their descriptors are passed in one message."""

@@ -9,12 +9,9 @@ from omcore.capture.kinds.memory.calls_inside import Helpers
 from omcore.capture.kinds.memory.contents import View
 from omcore.capture.tracing.agent import Agent, DescriptorPasser
 from omcore.forwarding.memory import regions
+from omcore.forwarding.memory.regions import Region
 from omcore.host.linux import kcmp, procfs
 from omcore.host.linux.ptrace import SeizeError
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from omcore.forwarding.memory.regions import Region
 
 _SHARED, _PRIVATE = 1, 2
 _ADVICE = {"rr": 1, "sr": 2, "dc": 10, "hg": 14, "nh": 15, "dd": 16}  # of madvise(), by their words in VmFlags

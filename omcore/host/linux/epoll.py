@@ -6,6 +6,8 @@ import ctypes
 import os
 import struct
 
+import msgspec
+
 from omcore.common.libc import libc
 from omcore.host.linux import kcmp, procfs
 
@@ -17,16 +19,17 @@ _MACHINE = os.uname().machine
 _EVENT = struct.Struct("=IQ" if _MACHINE == "x86_64" else "IQ")  # packed only there
 
 
-class EpollEntry:
+class EpollEntry(msgspec.Struct, eq=False):
     """An epoll entry.  The kernel identifies it by its open file and by `number`, the descriptor it was added under.
 
     `twin` counts the entries before it that have the same number.  `fd` is where the process has the file now.
     """
 
-    __slots__ = ("data", "events", "fd", "number", "twin")
-
-    def __init__(self, number: int, events: int, data: int, twin: int = 0, fd: int = -1) -> None:
-        self.number, self.events, self.data, self.twin, self.fd = number, events, data, twin, fd
+    number: int
+    events: int
+    data: int
+    twin: int = 0
+    fd: int = -1
 
     @property
     def spent(self) -> bool:

@@ -12,6 +12,7 @@ import fcntl
 import os
 import struct
 import time
+from collections.abc import Callable, Sequence
 
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import (
@@ -29,10 +30,6 @@ from omcore.host.linux.ptrace import (
     waiting,
 )
 from omcore.host.linux.thread_hold import ThreadHold
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
 
 _CONT_SYSCALL, _SETOPTIONS = 24, 0x4200
 _SYSGOOD, _TRACEEXEC, _EXITKILL = 0x01, 0x10, 0x100000

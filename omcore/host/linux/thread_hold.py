@@ -17,14 +17,11 @@ import _thread
 import os
 import sys
 import time
+from collections.abc import Callable, Iterable
 
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.kernel import thread_starter
 from omcore.host.linux.ptrace import SeizeError
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
 
 STOPS_S = 2.0
 _PAUSE_S = 0.0001

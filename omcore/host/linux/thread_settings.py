@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 
 from omcore.host.linux import procfs, syscalls
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 Settings = dict[str, str]
 """A thread's settings by name, formatted as in /proc."""

@@ -94,7 +94,7 @@ class CopyPods(dict[Epoch, Pod]):
         """Kill the pod of this epoch, if any, with all its processes."""
         pod = self.pop(epoch, None)
         if pod is not None:
-            if pod.phase == "ended" and pod.state.get("has_daemons"):
+            if pod.phase == "ended" and pod.state.has_daemons:
                 daemons.remember(self._context.paths.runtime, pod.shim_pid)
                 pod.link.let_go()
             pod.kill()

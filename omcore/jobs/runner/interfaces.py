@@ -14,8 +14,9 @@ from omcore.jobs.runner.ending import Ending
 from omcore.jobs.runner.frozen_check import Frozen, SecondLook
 from omcore.jobs.runner.network import RunnerNetwork
 from omcore.jobs.runner.pod_options import PodOptions
-from omcore.pods.control.pod import DumpReport, Pod, Scratch
+from omcore.pods.control.pod import DumpReport, Pod
 from omcore.preflight.steps import Seen
+from omcore.shim.protocol import Scratch
 from omcore.types import JobId, NodeId, Step
 
 

@@ -15,11 +15,11 @@ from functools import partial
 from omcore.errors import OmError, PeerUnreachable, PodError, Refused, RemoteProtocolError
 from omcore.jobs.context import JobContext
 from omcore.pods.control.pod import Pod
-from omcore.pods.control.spawn import TapSpec
 from omcore.pods.home_network import orders, resolver_files
 from omcore.pods.home_network.relays import uid_of
 from omcore.pods.home_network.requirements import tun_checks
 from omcore.protocol.messages import AskNetwork, Network
+from omcore.shim.protocol import TapSpec
 from omcore.transfer.dial_direction import Way
 from omcore.types import HomeDoor, JobId, NodeId
 

@@ -20,7 +20,8 @@ from omcore.jobs.context import JobContext
 from omcore.jobs.runner.home_view import view_for
 from omcore.pods.control import guest_limits
 from omcore.pods.control.pod import Pod
-from omcore.pods.control.spawn import PodSpec, TapSpec
+from omcore.pods.control.spawn import PodSpec
+from omcore.shim.protocol import TapSpec
 from omcore.types import Account, HomeDoor, JobId, NodeId
 
 _VIEWS = JobId("views")  # they count like one more pod of their user

@@ -44,7 +44,7 @@ class Readings:
         return replace(count, peak_bytes=max(count.peak_bytes, self._peak_bytes), rss_bytes=self._rss_bytes)
 
     def _sample(self, pod: Pod, now: float) -> Reading | None:
-        usage, count = self._jobs.usage, pod.state.get("use")
+        usage, count = self._jobs.usage, pod.state.use
         figures = usage.of(self._job)
         if pod.phase != "running" or figures is None or figures.rss_bytes is None:
             return None

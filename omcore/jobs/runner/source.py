@@ -29,10 +29,11 @@ from omcore.jobs.runner.interfaces import JobCopy
 from omcore.jobs.runner.lock_gap import check_databases, check_transactions, deposit, has_served_file
 from omcore.jobs.runner.move_steps import failure_of
 from omcore.jobs.runner.rehearsal import rehearse
-from omcore.pods.control.pod import DumpReport, Pod, Scratch
+from omcore.pods.control.pod import DumpReport, Pod
 from omcore.preflight.findings import read_sockets
 from omcore.preflight.preflight import fate_of_connections
 from omcore.protocol.messages import Progressed
+from omcore.shim.protocol import Scratch
 from omcore.transfer.stream import ImageSender
 from omcore.types import PlaceTable, Step, replace
 

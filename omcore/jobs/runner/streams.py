@@ -20,8 +20,9 @@ from omcore.jobs.runner.home_view import HomeView
 from omcore.jobs.runner.interfaces import JobCopy
 from omcore.jobs.runner.output_relay import OutRelay
 from omcore.jobs.runner.readings import Readings
+from omcore.pods.control.connection import Counters
 from omcore.pods.control.events import Output, OutputEof
-from omcore.pods.control.pod import Counters, Pod
+from omcore.pods.control.pod import Pod
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import (
     Owner,

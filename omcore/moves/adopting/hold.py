@@ -26,6 +26,7 @@ from omcore.moves.driver.preflight import PreflightResult
 from omcore.pods.control.part import HolderLine, Relocked
 from omcore.preflight.obstacles import first_obstacle
 from omcore.preflight.surroundings import Surroundings
+from omcore.shim import answers
 from omcore.shim.protocol import CompleteProgramCall, DeputyProgram, ReplaceProgramCall, SaveProgramCall
 from omcore.types import Account, Check, JobId
 from omcore.users import helper
@@ -143,20 +144,20 @@ class Hold:
             patience=patience,
             probes=str(own / "adopting"),
         )
-        done = await self._line.ask((DUMP_S + REPLACE_S) * patience, call)
-        self.frozen_at = self._context.now() - done["frozen"] / 1e6
-        self._holder = done["holder"], done["start"]
+        done = await self._line.ask((DUMP_S + REPLACE_S) * patience, call, answers.ProgramSaved)
+        self.frozen_at = self._context.now() - done.frozen / 1e6
+        self._holder = done.holder, done.start
 
     async def complete(self, now: Surroundings) -> None:
         """Complete the image.  A running program may change its streams at any time, so only `now` describes them."""
         call = CompleteProgramCall(op="complete", tree=image.describe(now, self._look.looked.needs.processor.history))
         try:
-            done = await self._line.ask(DUMP_S * self._context.patience(), call)
+            done = await self._line.ask(DUMP_S * self._context.patience(), call, answers.ProgramCompleted)
         except CheckpointFailed as error:
             raise _not_saved(error) from error
         except PodError as error:
             raise CheckpointFailed(_HOLDER_ENDED, "Try again.") from error
-        self.image_bytes = done["bytes"]
+        self.image_bytes = done.bytes
 
     async def thaw(self) -> None:
         """Let it run until the next `freeze`."""
@@ -168,7 +169,7 @@ class Hold:
         """Try to make it execute its deputy; return the reason for a failure, if one is known."""
         problem = ""
         try:
-            await self._line.ask(REPLACE_S, ReplaceProgramCall(op="replace", **deputy))
+            await self._line.ask(REPLACE_S, ReplaceProgramCall(op="replace", deputy=deputy), answers.Answer)
         except OmError as error:
             problem = error.text
         await self.end()

@@ -24,7 +24,6 @@ from omcore.moves.driver.files.saved_copies import send_along
 from omcore.moves.driver.home_files import HomeFiles
 from omcore.moves.driver.reachability import Reachability
 from omcore.moves.driver.retry import MOST_TRIES
-from omcore.pods.control.pod import Scratch
 from omcore.preflight.compatibility import way_back
 from omcore.preflight.file_numbers import changed_numbers
 from omcore.preflight.needs import Needs, copied_databases, still
@@ -33,6 +32,7 @@ from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, FetchFiles, NeedsChecked
 from omcore.protocol.requests import Migrate
 from omcore.runtime.context import Context
+from omcore.shim.protocol import Scratch
 from omcore.types import Actor, Check, Files, NodeId, PlaceTable, replace
 from omcore.types.losses import accepts_kind
 

@@ -28,7 +28,7 @@ from omcore.jobs.runner.move_steps import failure_of
 from omcore.jobs.store import new_job_id
 from omcore.keys.vault import load_images, store_images, vault_key
 from omcore.moves.driver.polled_tasks import PolledTasks
-from omcore.pods.control.pod import Counters
+from omcore.pods.control.connection import Counters
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import ParkDoor, ParkImages
 from omcore.runtime.handlers import Handlers

@@ -33,11 +33,12 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.frozen_check import Frozen, lasting, losses_of
 from omcore.jobs.store import RecordStore
 from omcore.pods.control.part import Departure, Streams
-from omcore.pods.control.pod import DumpReport, Scratch
+from omcore.pods.control.pod import DumpReport
 from omcore.preflight.steps import Look, Seen
 from omcore.preflight.surroundings import Surroundings
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages.parts import BeginPart
+from omcore.shim.protocol import Scratch
 from omcore.types import Check, replace
 
 log = logging.getLogger(__name__)
@@ -116,9 +117,9 @@ class Leaver:
             done = await self._line.save(
                 criu, images, streams, scratch, first=self._jobs.first_number(), timeout=timeout, streamed=streamed
             )
-        log.info("part saved pid=%d parent_ms=%.1f ms=%.1f", self.pid, done["parent"] / 1e3, done["took"] / 1e3)
+        log.info("part saved pid=%d parent_ms=%.1f ms=%.1f", self.pid, done.parent / 1e3, done.took / 1e3)
         faults.point("source.part.saved")
-        return DumpReport(done["bytes"], done["tasks"], done["took"] / 1e6, 0.0)
+        return DumpReport(done.bytes, done.tasks, done.took / 1e6, 0.0)
 
     async def look_again(self, terms: MoveTerms) -> Frozen:
         """Judge the stopped process; raises CheckpointFailed for an obstacle, or if its ties have changed."""

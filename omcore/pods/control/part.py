@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -14,12 +14,15 @@ from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, PodError
 from omcore.host import injected
 from omcore.host.criu import TO_PAGE_SERVER, Criu, dump_argv, explain, last_errors
 from omcore.host.linux import procfs
-from omcore.pods.control.pod import Pod, Scratch
+from omcore.pods.control.pod import Pod
 from omcore.pods.control.reply_errors import failure_code, unconfirmed_error
 from omcore.pods.control.spawn import PAGES, log_bug, short_name
-from omcore.protocol import frames
-from omcore.shim.protocol import Call, ReplacePartCall, SavePartCall
+from omcore.protocol import frames, records
+from omcore.shim import answers
+from omcore.shim.protocol import Call, ReplacePartCall, SavePartCall, Scratch
 from omcore.shim.safeguards import unconfirmed
+
+A = TypeVar("A", bound=answers.Answer)
 
 _REPLACE_S = 30.0
 _MOST_BUGS = 5
@@ -49,39 +52,44 @@ class HolderLine:
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
         directory: Path,
-        state: dict[str, Any] | None = None,
+        state: answers.PodState | None = None,
     ) -> None:
         """`state` is that of the pod whose shim has forked the process, if one has."""
         self._reader, self._writer, self._directory = reader, writer, directory
-        self._state = state or {}
+        self._state = state or answers.PodState()
         self._splitter = frames.Splitter()
 
-    async def ask(self, within_s: float, call: Call) -> dict[str, int]:
+    async def ask(self, within_s: float, call: Call, kind: type[A]) -> A:
         """Make a call; raises CheckpointFailed, or PodError if there is no answer."""
         answer: dict[str, Any] = {}
         try:
             async with asyncio.timeout(within_s):
-                self._writer.write(frames.frame(frames.K_CALL, frames.pack(call)))
+                self._writer.write(frames.frame(frames.K_CALL, records.pack(call)))
                 while not answer:
                     data = await self._reader.read(frames.MAX_DATA)
                     if not data:
                         raise ConnectionResetError
                     for _, payload in self._splitter.feed(data):
                         answer = frames.unpack(payload)
+            reply = records.convert(answer, answers.Reply)
+            result = records.convert(answer, kind) if reply.ok else records.convert(answer, answers.Failure)
         except (TimeoutError, OSError, ValueError):
             raise PodError("the process that sends it has ended or is not responding") from None
-        if answer["ok"]:
-            if missing := unconfirmed(call, answer, self._state):
-                await self.close()
-                raise unconfirmed_error(CheckpointFailed, missing)
-            return answer
-        for traceback in answer.get("bugs", [])[:_MOST_BUGS]:
-            log_bug(self._directory, str(traceback))
-        log, code = answer["log"], failure_code(answer)
-        hint = IN_A_MOMENT if code == TRANSIENT else answer["hint"]
-        sentence, hint = explain(log) if log else (answer["text"], hint)
-        kind = Relocked if answer.get("short_lock") else CheckpointFailed
-        raise kind(sentence, hint, "\n".join(last_errors(log)[-8:]), code=code)
+        if isinstance(result, answers.Failure):
+            raise self._error(result)
+        if missing := unconfirmed(call, reply.confirmed, self._state):
+            await self.close()
+            raise unconfirmed_error(CheckpointFailed, missing)
+        return result
+
+    def _error(self, failure: answers.Failure) -> CheckpointFailed:
+        for traceback in failure.bugs[:_MOST_BUGS]:
+            log_bug(self._directory, traceback)
+        log, code = failure.log, failure_code(failure)
+        hint = IN_A_MOMENT if code == TRANSIENT else failure.hint
+        sentence, hint = explain(log) if log else (failure.text, hint)
+        kind = Relocked if failure.short_lock else CheckpointFailed
+        return kind(sentence, hint, "\n".join(last_errors(log)[-8:]), code=code)
 
     async def close(self) -> None:
         """Disconnect and wait for the sender to notice.  A tree that was not replaced then resumes."""
@@ -104,7 +112,7 @@ class Departure:
         self._line = line
         self.inner = inner
         self.shim_pid = pod.shim_pid
-        self._userns = pod.userns
+        self._userns = pod.state.userns
         self._patience = patience  # the factor for timeouts on this machine
 
     @classmethod
@@ -138,7 +146,7 @@ class Departure:
         first: int,
         timeout: float,
         streamed: bool = False,
-    ) -> dict[str, int]:
+    ) -> answers.PartSaved:
         """Stop the part and write its images; raises CheckpointFailed or PodError, after which it resumes.
 
         `first`: the PID from which its future processes are numbered.
@@ -150,7 +158,7 @@ class Departure:
             argv=[*argv, *(TO_PAGE_SERVER if streamed else ())],
             timeout=max(1, round(timeout)),
             first=first,
-            scratch=(scratch or Scratch()).selection(),
+            scratch=scratch or Scratch(),
             wrappers=injected.wrappers(),
             patience=self._patience,
             tty=list(streams.tty),
@@ -162,12 +170,12 @@ class Departure:
             in_turns=list(streams.in_turns),
             streamed=streamed,
         )
-        return await self._line.ask(timeout + _REPLACE_S * self._patience, call)
+        return await self._line.ask(timeout + _REPLACE_S * self._patience, call, answers.PartSaved)
 
     async def replace(self, program: bytes, words: list[str], on_verdict: bool = False) -> None:
         """Replace the part with this deputy program; raises CheckpointFailed, or PodError if there is no answer."""
         call = ReplacePartCall(op="replace", program=program, words=words, on_verdict=on_verdict)
-        await self._line.ask(_REPLACE_S * self._patience, call)
+        await self._line.ask(_REPLACE_S * self._patience, call, answers.Answer)
 
     async def close(self) -> None:
         """Disconnect.  A part that was not replaced then resumes."""

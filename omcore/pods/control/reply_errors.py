@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from omcore.common.text import clean
 from omcore.errors import (
@@ -24,18 +24,19 @@ from omcore.host.criu import (
     explain,
     is_transient,
 )
+from omcore.shim.answers import Failure
 
 E = TypeVar("E", bound=OmError)
 
 
-def start_error(answer: dict[str, Any]) -> PodError:
+def start_error(failure: Failure) -> PodError:
     """Return the error for a job that could not be started."""
-    if "step" not in answer:
-        return pod_error(answer)
-    why = os.strerror(answer["errno"])
-    step, found = answer["step"], bool(os.path.exists(answer["subject"]))
-    subject = clean(answer["subject"], 300)
-    if step == "exec" and answer["errno"] == errno.ENOENT:
+    if not failure.step:
+        return pod_error(failure)
+    why = os.strerror(failure.errno)
+    step, found = failure.step, bool(os.path.exists(failure.subject))
+    subject = clean(failure.subject, 300)
+    if step == "exec" and failure.errno == errno.ENOENT:
         if "/" in subject and found:
             return CommandNotExecutable(
                 f"{subject}: its interpreter was not found", "See its first line: #!", missing=subject
@@ -62,35 +63,35 @@ def unconfirmed_error(kind: type[E], fields: list[str]) -> E:
     return kind(text, "Start the job again if that was before an update; otherwise report this as a bug.")
 
 
-def failure_code(answer: dict[str, Any]) -> str:
+def failure_code(failure: Failure) -> str:
     """Return `OmError.code` for a shim's reply to a call that has failed."""
-    if answer.get("bug"):
+    if failure.bug:
         return BUG
-    transient = is_transient(answer["log"]) if answer["log"] else answer["transient"]
+    transient = is_transient(failure.log) if failure.log else failure.transient
     return TRANSIENT if transient else ""
 
 
-def pod_error(answer: dict[str, Any]) -> PodError:
+def pod_error(failure: Failure) -> PodError:
     """Return the error for a call that does not save or restore the job."""
-    return PodError(answer["text"], answer["hint"], code=failure_code(answer))
+    return PodError(failure.text, failure.hint, code=failure_code(failure))
 
 
-def checkpoint_error(answer: dict[str, Any]) -> CheckpointFailed:
+def checkpoint_error(failure: Failure) -> CheckpointFailed:
     """Return the error for a failed dump or restore, explained from CRIU's log if there is one."""
-    code = failure_code(answer)
-    if answer.get("doctored"):
-        return ImageRefused(answer["text"], answer["hint"], code=code)
-    if answer.get("unfit"):
-        return WrongProcessor(clean(answer["text"], 360), answer["hint"], code=code)
-    if answer.get("differs"):
+    code = failure_code(failure)
+    if failure.doctored:
+        return ImageRefused(failure.text, failure.hint, code=code)
+    if failure.unfit:
+        return WrongProcessor(clean(failure.text, 360), failure.hint, code=code)
+    if failure.differs:
         hint = IN_A_MOMENT if code == TRANSIENT else "Leave it where it is, or try again when it no longer has that."
-        return CopyDiffers(f"the copy would not be the same: {clean(answer['text'], 360)}", hint, code=code)
-    log = answer["log"]
-    if not log and answer.get("in_criu"):
-        return CheckpointFailed(answer["text"], "Run `omview doctor`.", in_criu=True)
+        return CopyDiffers(f"the copy would not be the same: {clean(failure.text, 360)}", hint, code=code)
+    log = failure.log
+    if not log and failure.in_criu:
+        return CheckpointFailed(failure.text, "Run `omview doctor`.", in_criu=True)
     if not log:
-        return CheckpointFailed(answer["text"], answer["hint"], code=code)
+        return CheckpointFailed(failure.text, failure.hint, code=code)
     sentence, hint = explain(log)
-    if answer.get("late"):
-        sentence = answer["text"]
+    if failure.late:
+        sentence = failure.text
     return CheckpointFailed(sentence, hint, log, in_criu=True, code=code)

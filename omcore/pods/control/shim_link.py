@@ -14,10 +14,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from msgspec.structs import replace
+
 from omcore.common import bulk
 from omcore.errors import PodError
 from omcore.pods.control.spawn import LOCK, SOCKET, short_name, with_last_words
-from omcore.protocol import frames
+from omcore.protocol import frames, records
 from omcore.runtime.cpu_shares import CpuShare
 from omcore.shim.protocol import Call
 
@@ -237,12 +239,12 @@ class ShimLink:
         answer: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
         self._calls[number] = answer
         began = time.monotonic()
-        self.write(frames.frame(frames.K_CALL, frames.pack({**call, "id": number})))
+        self.write(frames.frame(frames.K_CALL, records.pack(replace(call, id=number))))
         try:
             return await answer
         finally:
             self._calls.pop(number, None)
-            log.debug("shim call pid=%d op=%s took_s=%.3f", self.shim_pid, call["op"], time.monotonic() - began)
+            log.debug("shim call pid=%d op=%s took_s=%.3f", self.shim_pid, call.op, time.monotonic() - began)
 
     def replied(self, answer: dict[str, Any]) -> None:
         """Hand a reply to the call that waits for it."""

@@ -12,7 +12,7 @@ import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import IO, Any
+from typing import IO
 
 import msgspec
 
@@ -27,9 +27,10 @@ from omcore.host.forking.client import OPTIONS, STANDALONE, ForkClient
 from omcore.host.forking.loop import KEEP_S
 from omcore.host.linux import procfs
 from omcore.pods.control import run_links
-from omcore.protocol import frames
+from omcore.protocol import records
 from omcore.shim import lease
 from omcore.shim.namespaces import HELD
+from omcore.shim.protocol import PodConfig, SavedCopies, TapSpec
 from omcore.types import Account, HomeDoor, JobId
 from omcore.users.helper import Helper
 
@@ -40,14 +41,6 @@ _MADE = b"ok"
 _END_BYTES = 4096
 
 _log = logging.getLogger(__name__)
-
-
-class TapSpec(msgspec.Struct, frozen=True):
-    """The settings of a pod whose network runs through its home: see `shim/tap.py`."""
-
-    home_ports: tuple[int, ...]
-    small_windows: bool
-    names: dict[str, bytes]  # files of /etc
 
 
 class PodSpec(msgspec.Struct, frozen=True):
@@ -164,7 +157,7 @@ class PodForkServer:
         self._client.close()
 
 
-def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> dict[str, Any]:
+def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> PodConfig:
     """Start a shim and wait for it (40 ms: use a thread).  Return the configuration that it was given.
 
     The `fork_server` is tried first; if it fails, the shim is started directly.
@@ -179,32 +172,31 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> dict[str, 
                 sock.bind(f"{place}/{name}")
             os.chmod(spec.directory / name, 0o600)
             sock.setblocking(False)
-        config = {
-            "directory": str(spec.directory),
-            "listener": listener.fileno(),
-            "pages": pages.fileno(),
-            "masks": [str(spec.directory), *spec.masks],
-            "linked": list(run_links.targets()),
-            "kdat": str(spec.kdat) if spec.kdat else "",
-            "own_net": spec.own_net,
-            "tap": msgspec.structs.asdict(spec.tap) if spec.tap else {},
-            "apart": list(spec.apart),
-            "in_slurm": "SLURM_JOB_ID" in os.environ,
-            "kept": [prefix_of(spec.criu)] if spec.criu else [],
-            "files": {"store": str(spec.store), "covers": spec.files.covers, "binds": spec.files.binds},
-            "home": root_of(spec.home, spec.view, spec.criu, *spec.call_back) if spec.home else {},
-            "processor": spec.processor,
-            "spool": spec.spool,
-            "disk_tag": spec.disk_tag,
-            "lock": -1,
-            "maps": [],
-        }
+        config = PodConfig(
+            op="pod",
+            directory=str(spec.directory),
+            listener=listener.fileno(),
+            pages=pages.fileno(),
+            masks=[str(spec.directory), *spec.masks],
+            linked=list(run_links.targets()),
+            kdat=str(spec.kdat) if spec.kdat else "",
+            own_net=spec.own_net,
+            tap=spec.tap,
+            apart=list(spec.apart),
+            in_slurm="SLURM_JOB_ID" in os.environ,
+            kept=[prefix_of(spec.criu)] if spec.criu else [],
+            files=SavedCopies(str(spec.store), list(spec.files.covers), spec.files.binds),
+            home=root_of(spec.home, spec.view, spec.criu, *spec.call_back) if spec.home else {},
+            processor=spec.processor,
+            spool=spec.spool,
+            disk_tag=spec.disk_tag,
+        )
         with open(spec.directory / LOG, "ab") as log:
             sockets = (listener.fileno(), pages.fileno())
             if spec.account is not None:
                 said = _become_user(spec, config, sockets, log.fileno())
             else:
-                packed = frames.pack(config)
+                packed = records.pack(config)
                 said = fork_server.make(packed, log.fileno(), *sockets) if fork_server else b""
                 if not said or _is_forbidden(said.decode("utf-8", "replace")):  # a new Python may have a new profile
                     said = _run(packed, sockets, log)
@@ -231,17 +223,17 @@ def _run(config: bytes, sockets: tuple[int, int], log: IO[bytes]) -> bytes:
     ).stdout
 
 
-def _become_user(spec: PodSpec, config: dict[str, Any], sockets: tuple[int, int], log: int) -> bytes:
+def _become_user(spec: PodSpec, config: PodConfig, sockets: tuple[int, int], log: int) -> bytes:
     """Have the helper fork a shim as the job's owner, who then need not be able to read the interpreter."""
     assert spec.account is not None
     assert spec.helper is not None
     with contextlib.ExitStack() as opened:  # the shim shares the open file description, so its lock survives
         opened.callback(os.close, held := os.open(spec.directory / LOCK, os.O_RDWR | os.O_CREAT, 0o600))
         passed = [*sockets, held, log]
-        if config["home"]:  # no user can walk to the view's socket
-            opened.callback(os.close, view := os.open(config["home"]["view"], os.O_PATH | os.O_NOFOLLOW))
+        if config.home:  # no user can walk to the view's socket
+            opened.callback(os.close, view := os.open(config.home["view"], os.O_PATH | os.O_NOFOLLOW))
             passed.append(view)
-        sock = spec.helper.begin(spec.account, "pod", passed, pod=config)
+        sock = spec.helper.begin(spec.account, "pod", passed, pod=records.plain(config))
     with sock:
         sock.settimeout(CREATE_S)
         said = b""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import struct
+from collections.abc import Callable, Collection
 
 from omcore.capture import pod_processes
 from omcore.capture.tracing import stops
@@ -15,16 +16,11 @@ from omcore.capture.tracing.holding import while_held
 from omcore.common.libc import libc
 from omcore.host.linux import ptrace, syscalls, written_pages
 from omcore.host.linux.file_maps import FileMap
+from omcore.host.linux.procfs import Mapping
 from omcore.shim.ahead import copyable_memory, protocol, threads
 from omcore.shim.ahead.watch import userfaultfd_of
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
-
-    from omcore.host.linux.procfs import Mapping
-
-    Mapped = dict[int, list[Mapping]]  # the lines of smaps, by PID
+Mapped = dict[int, list[Mapping]]  # the lines of smaps, by PID
 
 _SHARE = 4 << 20  # taken by a thread at a time
 _MOST_THREADS = 8

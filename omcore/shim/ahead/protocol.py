@@ -14,14 +14,11 @@ from __future__ import annotations
 
 import os
 import struct
+from collections.abc import Iterable, Iterator
+from typing import Any
 
 from omcore.host.linux import syscalls
 from omcore.protocol.frames import pack, unpack
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-    from typing import Any
 
 STORE = "ahead.img"
 ROUNDS_SOCKET = "ahead.sock"

@@ -7,6 +7,7 @@ could otherwise write to it after it was protected and copied.
 from __future__ import annotations
 
 import os
+from typing import Any
 
 from omcore.capture import pod_processes
 from omcore.capture.clocks import Clock
@@ -20,10 +21,6 @@ from omcore.host.linux.thread_hold import ThreadHold
 from omcore.shim.ahead import copyable_memory, protocol
 from omcore.shim.ahead.watch import Protected, Watch
 from omcore.shim.processor.tracer import Tracer
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 
 class Rounds:

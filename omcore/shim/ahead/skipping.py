@@ -12,12 +12,9 @@ import sys
 
 from omcore.capture.kinds.memory import page_images, spans
 from omcore.host.linux import written_pages
+from omcore.host.linux.call_trap import TrappedCall
 from omcore.shim.ahead import protocol
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from omcore.host.linux.call_trap import TrappedCall
-    from omcore.shim.ahead.watch import Watch
+from omcore.shim.ahead.watch import Watch
 
 _MASKS = struct.Struct("3Q")
 

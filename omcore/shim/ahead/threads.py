@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import _thread
 import errno
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from collections.abc import Callable
 
 
 def run_all(works: list[Callable[[], None]]) -> None:

@@ -12,14 +12,11 @@ import select
 import struct
 import termios
 import time
+from collections.abc import Callable
+from typing import Any
 
 from omcore.protocol import pieces
 from omcore.protocol.frames import CHANNEL_FDS, MAX_DATA
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
 
 _REPEAT_S, _REPEAT_MOST_S = 0.05, 2.0
 _LOOK_S, _LOOK_MOST_S = 0.001, 0.25

@@ -6,16 +6,13 @@ output behind it is held back until `omview run` has that step (`omview/terminal
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Any
+
 from omcore.protocol import pieces
 from omcore.protocol.frames import WINDOW
 from omcore.shim.inherited.repetition import NEVER, Repetition
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
-    from omcore.shim.job_output import Stream
+from omcore.shim.job_output import Stream
 
 _MOST_STEPS = 4096
 

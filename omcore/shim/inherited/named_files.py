@@ -9,6 +9,8 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
+from collections.abc import Callable
+from typing import Any
 
 import msgspec
 
@@ -16,11 +18,6 @@ from omcore.capture import pod_processes
 from omcore.host.linux import kcmp, procfs
 from omcore.protocol import pieces
 from omcore.shim.inherited.repetition import NEVER, Repetition
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
 
 _KEPT_FLAGS = os.O_ACCMODE | os.O_APPEND | os.O_SYNC | os.O_NONBLOCK
 

@@ -8,30 +8,27 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Callable
+from typing import Any, Protocol
 
 from omcore.protocol import pieces
 from omcore.shim.inherited.file_output import FileOutput
 from omcore.shim.inherited.named_files import NamedFiles
 from omcore.shim.inherited.repetition import NEVER
 from omcore.shim.inherited.shared_input import CountedInput, FileInput
+from omcore.shim.job_input import Input
+from omcore.shim.job_output import Stream
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any, Protocol
 
-    from omcore.shim.job_input import Input
-    from omcore.shim.job_output import Stream
+class Relay(Protocol):
+    """The job's streams: a `stdio.Relay`."""
 
-    class Relay(Protocol):
-        """The job's streams: a `stdio.Relay`."""
+    input: Input
+    streams: dict[str, Stream]
+    job_fds: dict[int, int]
 
-        input: Input
-        streams: dict[str, Stream]
-        job_fds: dict[int, int]
-
-        def say(self, text: str) -> None:
-            """Add a line to the job's standard error."""
+    def say(self, text: str) -> None:
+        """Add a line to the job's standard error."""
 
 
 _STREAMS = {1: "out", 2: "err"}

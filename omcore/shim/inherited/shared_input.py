@@ -10,18 +10,14 @@ import os
 import select
 import struct
 import termios
+from collections.abc import Callable
+from typing import Any
 
+from omcore.capture.pod_terminal import Pty
 from omcore.protocol import pieces
 from omcore.protocol.frames import BULK, MAX_DATA
 from omcore.shim.inherited.repetition import NEVER, Repetition
 from omcore.shim.job_input import Input
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
-    from omcore.capture.pod_terminal import Pty
 
 _LOOK_S, _LOOK_MOST_S = 0.001, 0.25
 _BEHIND_BYTES = 192 << 10  # a full pipe, and what a shell or the C library reads ahead and gives back

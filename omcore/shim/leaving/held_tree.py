@@ -12,6 +12,8 @@ from __future__ import annotations
 import os
 import select
 import time
+from collections.abc import Callable, Sequence
+from typing import Any
 
 from omcore.capture import clocks, criu_images, failures, pod_processes
 from omcore.capture.failures import Refused
@@ -22,38 +24,36 @@ from omcore.capture.kinds.signals import early_signals, ignored_traps, waking
 from omcore.capture.state import CarriedState, criu_words
 from omcore.capture.tracing import interrupted_calls, stops
 from omcore.capture.tracing.stops import ChildNews
-from omcore.capture.transaction import Transaction, repair
+from omcore.capture.transaction import Repair, Transaction, repair
 from omcore.host.linux import ptrace
 from omcore.host.linux.polling import events
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.seizure import NotAProgram, Seizure
 from omcore.host.linux.thread_hold import ThreadHold
-from omcore.protocol import frames
-from omcore.shim.safeguards import confirmations
+from omcore.protocol import frames, records
+from omcore.shim import answers
+from omcore.shim.leaving.scripted_criu import ScriptedCriu
+from omcore.shim.protocol import Call
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from typing import Any
+Tasks = Callable[[], list[pod_processes.Task]]
 
-    from omcore.capture.transaction import Repair
-    from omcore.shim.leaving.scripted_criu import ScriptedCriu
-
-    Tasks = Callable[[], list[pod_processes.Task]]
+Handler = tuple[type[Call], Callable[[Any], answers.Answer | None]]
+"""The fields of a call, and what carries it out."""
 
 _PARENT_S, STOPS_S = 2.0, 5.0
 
 
-def serve(line: int, handlers: dict[str, Callable[[Any], dict[str, object]]], finish: Callable[[], object]) -> None:
+def serve(line: int, handlers: dict[str, Handler], finish: Callable[[], object]) -> None:
     """Serve the engine's calls on the socket `line` until it disconnects, and then call `finish` whatever happened."""
     splitter = frames.Splitter()
     try:
         while data := os.read(line, frames.MAX_DATA):
             for _, payload in splitter.feed(data):
-                call, began = frames.unpack(payload), time.monotonic()
+                fields = frames.unpack(payload)
                 try:
-                    answer = {"ok": True, **handlers[call["op"]](call), "took": int((time.monotonic() - began) * 1e6)}
-                    answer |= confirmations(call)
+                    kind, handler = handlers[fields["op"]]
+                    answer = records.plain(handler(call := records.convert(fields, kind)) or answers.Answer())
+                    answer |= records.plain(answers.Reply(ok=True, confirmed=call.confirmed))
                 except Exception as error:
                     answer = failures.reply_to(error)
                     answer["bugs"] = failures.unsent

@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 
+from omcore.capture.kinds.descriptors.inner_terminals import WhileHeld
 from omcore.capture.kinds.memory.criu_calls import CriuCalls
+from omcore.host.linux.call_trap import TrappedCall
 from omcore.protocol.frames import PAGES_FD
 from omcore.shim import exec
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from omcore.capture.kinds.descriptors.inner_terminals import WhileHeld
-    from omcore.host.linux.call_trap import TrappedCall
 
 _KILL = 9
 _SAID, _TOLD = 27, 28  # descriptors in criu: its script reports a step on one, and waits on the other

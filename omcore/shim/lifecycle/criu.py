@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import select
 import time
+from typing import Any
 
 from omcore.capture import criu_images
 from omcore.capture.compare.fingerprint import Fingerprint
@@ -15,12 +16,7 @@ from omcore.shim import exec
 from omcore.shim.ahead.skipping import Skipping
 from omcore.shim.lifecycle.job import KILL
 from omcore.shim.namespaces import Hardening, Host
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-    from omcore.shim.protocol import CriuCall
+from omcore.shim.protocol import CriuCall
 
 _KDAT = "/run/criu.kdat"
 
@@ -33,7 +29,7 @@ class CriuRun:
         self.pid = pid
         self.images = images
         self.started = time.monotonic()
-        self.deadline = self.started + call["timeout"]
+        self.deadline = self.started + call.timeout
         self.expired = False
         self.undo = Transaction()  # of the dump or restore
         self.error: Exception | None = None  # of ours, while criu was at work
@@ -47,7 +43,7 @@ class CriuRun:
         if self.error:
             return self.error
         if self.expired:
-            text = f"criu took longer than {self.call['timeout']:g} s"
+            text = f"criu took longer than {self.call.timeout:g} s"
         return Refused(text, log=criu_images.log_of(self.images, log), in_criu=True, late=self.expired)
 
 
@@ -61,7 +57,7 @@ class Criu:
     def argv(self, call: CriuCall) -> list[str]:
         """Return the criu command line from an engine's call, with its paths adjusted to this pod's root."""
         home = self._hardening.home
-        return home.inside(call["argv"]) if home else call["argv"]
+        return home.inside(call.argv) if home else call.argv
 
     def begin(self, call: CriuCall, pid: int, images: int) -> CriuRun:
         """Record that criu has been started for a call."""

@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
 from omcore.capture import failures
+from omcore.protocol import records
+from omcore.shim.answers import Answer, PodState, Reply
 from omcore.shim.engine_link import EngineConnection
-from omcore.shim.safeguards import confirmations
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
-    from omcore.shim.protocol import Call
+from omcore.shim.protocol import Call
 
 
 class Engine:
     """The current connection to an engine, if any.  `state` returns the pod's state, which every answer includes."""
 
-    def __init__(self, state: Callable[[], dict[str, Any]]) -> None:
+    def __init__(self, state: Callable[[], PodState]) -> None:
         self.link: EngineConnection | None = None
         self._state = state
 
@@ -43,21 +42,21 @@ class Engine:
         while failures.unsent and self.link and self.link.ready:
             self.link.tell_bug(failures.unsent.pop(0))
 
-    def succeed(self, call: Call, **more: object) -> None:
+    def succeed(self, call: Call, answer: Answer | None = None, **more: object) -> None:
         """Answer that a call has succeeded."""
-        self._answer(call, {"ok": True, **confirmations(call), **more})
+        self._answer(Reply(ok=True, id=call.id, confirmed=call.confirmed), records.plain(answer or Answer()) | more)
 
     def fail(self, call: Call, error: Exception) -> None:
         """Answer that a call has failed with this error, whether or not anybody has foreseen it."""
-        self._answer(call, failures.reply_to(error))
+        self._answer(Reply(ok=False, id=call.id), failures.reply_to(error))
 
-    def _answer(self, call: Call, reply: dict[str, object]) -> None:
+    def _answer(self, reply: Reply, fields: dict[str, object]) -> None:
         self.tell_bugs()
         if self.link:
             if not self.link.ready:
                 self.link.greet(self._state())  # it came while criu ran, and knows nothing of this call
             else:
-                self.link.reply({"id": call.get("id"), "state": self._state(), **reply})
+                self.link.reply(records.plain(replace(reply, state=self._state())) | fields)
 
 
 def micro(seconds: float) -> int:

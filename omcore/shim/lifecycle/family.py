@@ -7,17 +7,13 @@ from __future__ import annotations
 
 import select
 import time
+from collections.abc import Callable
+from typing import Any
 
 from omcore.capture import pod_processes
 from omcore.host.linux import syscalls
 from omcore.protocol import frames
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
-    from omcore.shim.stdio import Relay
+from omcore.shim.stdio import Relay
 
 _LOOK_MS = 250  # nothing announces a fork
 _SETTLES_MS = 100  # close() does not wait for the deputy, which must make that call before it stops

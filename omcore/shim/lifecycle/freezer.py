@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
+from typing import Literal
 
 from omcore.capture import pod_processes
 from omcore.capture.failures import Refused
@@ -14,20 +16,13 @@ from omcore.capture.kinds.signals import ignored_traps, waking
 from omcore.capture.state import CarriedState
 from omcore.capture.tracing import holding, stops
 from omcore.capture.tracing.interrupted_calls import Waits
-from omcore.capture.transaction import Transaction
+from omcore.capture.transaction import Repair, Transaction
 from omcore.host.linux.ptrace import SeizeError
 from omcore.shim.lease import LOOK_S, Lease
 from omcore.shim.lifecycle.hold import Hold
 from omcore.shim.lifecycle.job import Job
 from omcore.shim.lifecycle.stopping import HeldJob
 from omcore.shim.namespaces import HELD, WENT, mark
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Literal
-
-    from omcore.capture.transaction import Repair
 
 _WAITS = "its signals and waiting calls"
 

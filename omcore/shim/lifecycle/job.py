@@ -7,6 +7,7 @@ import os
 from omcore.capture import clocks, failures, pod_processes
 from omcore.forwarding.forwarder import Forwarder
 from omcore.protocol import frames, pieces
+from omcore.shim import answers
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.lifecycle.daemons import Daemons
 from omcore.shim.lifecycle.family import Family
@@ -14,13 +15,8 @@ from omcore.shim.lifecycle.leftovers import Leftovers
 from omcore.shim.lifecycle.other_groups import OtherGroups, signal_steps
 from omcore.shim.lifecycle.use import Use
 from omcore.shim.processor.tracer import Tracer
+from omcore.shim.protocol import Phase
 from omcore.shim.stdio import Relay
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-    from omcore.shim.protocol import Phase
 
 KILL = 9
 _OF_KEYS = (2, 3, 20)  # SIGINT, SIGQUIT, SIGTSTP
@@ -54,27 +50,25 @@ class Job:
         """Return the job's processor history as text."""
         return str(self.tracer.history or "")
 
-    def state(self) -> dict[str, Any]:
+    def state(self) -> answers.PodState:
         """Return the job's share of the state that is sent to an engine."""
-        relay = self.relay
-        counters = relay.counters() if relay else {"tty": [], "streams": {}, "taken": 0, "received": 0, "signals": 0}
-        key = relay.pty.key if relay and relay.pty and relay.pty.slave >= 0 else ""
-        return {
-            "phase": self.phase,
-            "root": self.root,
-            "stopped": self.stopped,
-            "status": self.status,
-            "key": key,
-            "began": self._began,
-            "fetching": self.pages.fetching,
-            "lost": self.pages.lost,
-            "processor": self.history(),
-            "has_daemons": bool(self.leftovers.daemons),
-            "is_worker": bool(self.forwarder.pid),
-            "lender": self.forwarder.places.lender,
-            "use": self.use.report(),
-            **counters,
-        }
+        state = answers.PodState(
+            phase=self.phase,
+            root=self.root,
+            stopped=self.stopped,
+            began=self._began,
+            fetching=self.pages.fetching,
+            processor=self.history(),
+            has_daemons=bool(self.leftovers.daemons),
+            is_worker=bool(self.forwarder.pid),
+            lender=self.forwarder.places.lender,
+            use=self.use.report(),
+        )
+        if relay := self.relay:
+            state.key = relay.pty.key if relay.pty and relay.pty.slave >= 0 else ""
+            state.tty, state.taken, state.signals = relay.tty, relay.input.taken, relay.signals_taken
+            state.streams = {s.name: answers.StreamCount(s.made, s.base, s.fd < 0) for s in relay.streams.values()}
+        return state
 
     def tasks(self) -> list[pod_processes.Task]:
         """Return the job's processes: all in the pod except PID 1 and the page helpers of a lazy move."""

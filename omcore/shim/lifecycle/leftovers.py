@@ -17,22 +17,18 @@ from __future__ import annotations
 import contextlib
 import os
 import time
+from collections.abc import Callable
+from typing import Any
 
 from omcore.capture import pod_processes
 from omcore.capture.kinds.proc_view import deputy_looks
+from omcore.capture.pod_terminal import Pty
 from omcore.host.linux import procfs
 from omcore.protocol import frames
 from omcore.shim.inherited.channels import Output
 from omcore.shim.lifecycle import family
 from omcore.shim.lifecycle.daemons import Detached
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
-    from omcore.capture.pod_terminal import Pty
-    from omcore.shim.stdio import Relay
+from omcore.shim.stdio import Relay
 
 LOOK_MS = 250  # nothing announces that a process has detached itself
 _MOMENT_S = 0.2  # a job whose rest ends as quickly, such as a `tee`, ends in one piece

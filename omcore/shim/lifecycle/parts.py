@@ -28,11 +28,8 @@ from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import Job
 from omcore.shim.lifecycle.stopping import HeldJob
 from omcore.shim.namespaces import Hardening, Host
+from omcore.shim.protocol import Call, PartCall
 from omcore.shim.safeguards import confirm
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from omcore.shim.protocol import Call, PartCall
 
 _TEND_MS = 100
 
@@ -80,18 +77,18 @@ class Parts:
         if self._job.forwarder.pid:
             hint = "Move all of that part. One that is started with OMVIEW_TMP=copy can have parts of its own."
             raise Refused("it belongs to a worker that has left its own job", hint)
-        if call["worker"] and self._job.tracer.wanted:
+        if call.worker and self._job.tracer.wanted:
             raise Refused(*TRACED_WORKER)
-        if self._memory.leases.files and not call["worker"]:
+        if self._memory.leases.files and not call.worker:
             raise Refused("it would get a copy of /dev/shm, which workers share", "Start it with OMVIEW_TMP=live.")
-        if call["worker"] and not self.senders:  # else after the last of them, which may hold processes
-            self._prepare_ancestors([call["root"]])
+        if call.worker and not self.senders:  # else after the last of them, which may hold processes
+            self._prepare_ancestors([call.root])
         self._criu.fetch_kdat()
         self._files.watch_directories()
-        deputy_looks.prepare(self._job.root, [call["root"]])
+        deputy_looks.prepare(self._job.root, [call.root])
         line = self._job.pages.stream()
         try:
-            shared = self._shared_by(call["root"], call["memory"]) if call["worker"] else None
+            shared = self._shared_by(call.root, call.memory) if call.worker else None
             watch, history = self._files.watch.copy(), self._job.history()
             self._pause_tracer()
         except BaseException:
@@ -99,7 +96,7 @@ class Parts:
             raise
         try:
             sender = part.send_off(
-                call["root"],
+                call.root,
                 line=line,
                 host=self._host,
                 hardening=self._hardening,
@@ -113,7 +110,7 @@ class Parts:
             raise
         self.senders |= {sender}
         if shared:
-            self._workers.add(call["root"])
+            self._workers.add(call.root)
             confirm(call, "worker", "memory")
         if shared and shared.keeper >= 0:
             os.close(shared.keeper)

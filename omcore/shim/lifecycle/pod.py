@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
 
 from omcore.capture import pod_processes
 from omcore.capture.failures import Refused
@@ -15,8 +19,9 @@ from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.net import pod_interface, tap
 from omcore.host.processor.kind import ProcessorKind
 from omcore.host.processor.past_processors import History, history_of
+from omcore.protocol import records
 from omcore.protocol.frames import STOPPED_ALONE, STOPPED_LIKE_PART
-from omcore.shim import exec, part
+from omcore.shim import answers, exec, part
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.lifecycle.criu import Criu
 from omcore.shim.lifecycle.daemons import Daemons
@@ -35,16 +40,28 @@ from omcore.shim.lifecycle.series import HARMLESS_CALLS, Series
 from omcore.shim.lifecycle.worker import WorkerCalls
 from omcore.shim.namespaces import Hardening, Host
 from omcore.shim.processor.tracer import Tracer
+from omcore.shim.protocol import (
+    AddressCall,
+    BorrowCall,
+    Call,
+    CriuCall,
+    DeputiesCall,
+    DumpCall,
+    ImagesCall,
+    JobStart,
+    MemoryCall,
+    NextCall,
+    PartCall,
+    PauseCall,
+    Phase,
+    RecordCall,
+    RestoreCall,
+    StartCall,
+    WaiveCall,
+)
 from omcore.shim.safeguards import confirm
 from omcore.shim.stdio import Relay
 from omcore.shim.undo_log.remains import Remains
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
-    from omcore.shim.protocol import AddressCall, Call, CriuCall, DeputiesCall, NextCall, PauseCall, Phase, StartCall
 
 _BLOCKED = 32  # the field of /proc/PID/stat
 _NEED_THE_ROOT = ("dump", "ahead", "part", "system_v")
@@ -79,116 +96,116 @@ class Pod:
             job, engine, criu, freezer, parts=self.parts, dumper=self.dumper, restorer=self.restorer
         )
         worker = WorkerCalls(job, engine, freezer, hardening.userns)
-        # For each call: the phase in which it is allowed (None: in any), and its handler.
-        self._calls: dict[str, tuple[Phase | None, Callable[[Any], None]]] = {
-            "tap": (None, self._tap),
-            "start": ("empty", self._start),
-            "address": ("empty", self._address),
-            "probe": ("empty", self._probe),
-            "await_locks": ("empty", self.restorer.await_locks),
-            "restore": ("empty", self.restorer.begin),
-            "system_v": ("running", self._system_v),
-            "pause": ("running", self._pause),
-            "memory": ("running", self.dumper.measure_memory),
-            "ahead": ("running", self.dumper.copy_ahead),
-            "quick_images": ("running", self.dumper.quick_images),
-            "before_freeze": ("running", self.dumper.before_freeze),
-            "dump": ("running", self.dumper.begin),
-            "part": ("running", self.parts.send_off),
-            "deputies": ("running", self._deputies),
-            "calls": ("running", worker.connect),
-            "need": ("running", worker.need),
-            "waive": ("running", worker.waive),
-            "lend": ("running", self.parts.lend),
-            "borrow": ("running", worker.borrow),
-            "give_back": ("running", worker.give_back),
-            "merge": ("running", files.merge),
-            "release_locks": ("frozen", self.dumper.release_locks),
-            "record": ("frozen", recording.record),
-            "undo": ("frozen", self.dumper.undo),
-            "resume": ("restored", self.restorer.resume),
-            "next": ("ended", self._next),
-            "bring": ("ended", files.bring),
+        # For each call: the phase in which it is allowed (None: in any), its fields, and its handler.
+        self._calls: dict[str, tuple[Phase | None, type[Call], Callable[[Any], None]]] = {
+            "tap": (None, Call, self._tap),
+            "start": ("empty", StartCall, self._start),
+            "address": ("empty", AddressCall, self._address),
+            "probe": ("empty", CriuCall, self._probe),
+            "await_locks": ("empty", ImagesCall, self.restorer.await_locks),
+            "restore": ("empty", RestoreCall, self.restorer.begin),
+            "system_v": ("running", Call, self._system_v),
+            "pause": ("running", PauseCall, self._pause),
+            "memory": ("running", MemoryCall, self.dumper.measure_memory),
+            "ahead": ("running", ImagesCall, self.dumper.copy_ahead),
+            "quick_images": ("running", Call, self.dumper.quick_images),
+            "before_freeze": ("running", Call, self.dumper.before_freeze),
+            "dump": ("running", DumpCall, self.dumper.begin),
+            "part": ("running", PartCall, self.parts.send_off),
+            "deputies": ("running", DeputiesCall, self._deputies),
+            "calls": ("running", Call, worker.connect),
+            "need": ("running", Call, worker.need),
+            "waive": ("running", WaiveCall, worker.waive),
+            "lend": ("running", Call, self.parts.lend),
+            "borrow": ("running", BorrowCall, worker.borrow),
+            "give_back": ("running", Call, worker.give_back),
+            "merge": ("running", ImagesCall, files.merge),
+            "release_locks": ("frozen", Call, self.dumper.release_locks),
+            "record": ("frozen", RecordCall, recording.record),
+            "undo": ("frozen", Call, self.dumper.undo),
+            "resume": ("restored", Call, self.restorer.resume),
+            "next": ("ended", NextCall, self._next),
+            "bring": ("ended", ImagesCall, files.bring),
         }
 
-    def call(self, call: Call) -> None:
+    def call(self, fields: dict[str, Any]) -> None:
         """Execute or refuse an engine's call.  A dump or restore is answered when criu has ended."""
+        call = records.convert(fields, Call)
         try:
-            operation = call["op"]
-            if operation not in HARMLESS_CALLS:
+            if call.op not in HARMLESS_CALLS:
                 self.series.close()
-            phase, handler = self._calls.get(operation, (None, None))
+            phase, kind, handler = self._calls.get(call.op, (None, Call, None))
             if handler is None or phase not in (None, self.job.phase):
-                raise Refused(f"cannot {operation}: the pod is {self.job.phase}")
-            if operation in _NEED_THE_ROOT and self.job.leftovers.root_status is not None:
+                raise Refused(f"cannot {call.op}: the pod is {self.job.phase}")
+            if call.op in _NEED_THE_ROOT and self.job.leftovers.root_status is not None:
                 raise Refused("its first process has ended")
-            handler(call)
+            handler(records.convert(fields, kind))
         except Exception as error:  # each handler has rolled back by now
             self.engine.fail(call, error)
         self.job.apply_signals()
 
-    def state(self) -> dict[str, Any]:
+    def state(self) -> answers.PodState:
         """Return the state that an engine needs to take control of this pod."""
-        return {
-            **self.job.state(),
-            "userns": self._hardening.userns,
-            "deputies": os.path.exists(DEPUTY),
-            "paused": self.pause.until > time.monotonic(),
-            **self._hardening.confirmations,
-        }
+        return replace(
+            self.job.state(),
+            userns=self._hardening.userns,
+            deputies=os.path.exists(DEPUTY),
+            paused=self.pause.until > time.monotonic(),
+            confirmed=self._hardening.confirmed,
+        )
 
     def _start(self, call: StartCall) -> None:
-        run = exec.prepared(call["run"])
+        run = exec.prepared(call.run)
         self._starter = exec.Starter(run, self._hardening)
-        if run["task"]:
+        if run.task:
             self.series.open(run)
         self._run(call, run)
         faults.point("start.running")
 
     def _next(self, call: NextCall) -> None:
-        awaited = self.series.awaits_task_after(call["after"])
+        awaited = self.series.awaits_task_after(call.after)
         self.series.close()
-        if not (awaited and call["task"]):
+        if not (awaited and call.task):
             raise Refused("it takes no further task")
         confirm(call, "variables", "outputs")
         self._run(call, self.series.run_of(call))
 
-    def _run(self, call: Call, run: dict[str, Any]) -> None:
+    def _run(self, call: Call, run: JobStart) -> None:
         self.freezer.lease.wait()
         if self.freezer.lease.guarded:
             confirm(call, "leased")
-        self.files.before_start(run)
+        self.files.before_start({"cwd": run.cwd, "command": run.command})
         run = exec.without_line(run)
-        relay = Relay(run["tty"])
+        relay = Relay(list(run.tty))
         if relay.pty:
-            relay.pty.resize(run["rows"], run["cols"])
-            relay.pty.apply(run["term"])
-        if redirections := run.get("redirections"):
+            relay.pty.resize(run.rows, run.cols)
+            relay.pty.apply(run.term)
+        if redirections := run.redirections:
             relay.redirections.begin(redirections)
             confirm(call, "run.redirections")
-        if run["first"]:
-            pod_processes.count_from(run["first"] - 1)
+        if run.first:
+            pod_processes.count_from(run.first - 1)
         if self._kind and not self.series.task:
-            self.job.tracer.begin(history_of(run["processor"]) or History(self._kind))
-        if self._kind and history_of(run["processor"]):
+            self.job.tracer.begin(history_of(run.processor) or History(self._kind))
+        if self._kind and history_of(run.processor):
             confirm(call, "run.processor")
-        since_ns = run.get("remains_since_ns", 0)
-        stopped = self.job.tracer.wanted or run["checkpoints"] or bool(since_ns or relay.redirections.files)
+        since_ns = run.remains_since_ns
+        stopped = self.job.tracer.wanted or run.checkpoints or bool(since_ns or relay.redirections.files)
         assert self._starter is not None
         pid, number, step, subject = self._starter.start(run, relay, stopped)
         relay.close_job_ends()
         if not pid:
             relay.close()
             raise Refused("", errno=number, step=step, subject=subject)
-        if task := run["task"]:
+        if task := run.task:
             self.series.started(task)
             self.job.forget()
             relay.input.end(0)
         self.job.relay, self.job.root, self.job.phase, self.job.status = relay, pid, "running", None
-        is_batch_script = any(one["kind"] == "script" for one in run["descriptors"])  # which ends the rest, as in Slurm
+        is_batch_script = any(one.kind == "script" for one in run.descriptors)  # which ends the rest, as in Slurm
         self.job.leftovers = Leftovers(not is_batch_script, self.job.leftovers.spares_daemons)
         self.recording.trap_seeks()
-        if run["checkpoints"]:
+        if run.checkpoints:
             self.recording.trap([])
         if since_ns:
             self.recording.watch(Remains(since_ns))
@@ -198,7 +215,7 @@ class Pod:
         self.engine.succeed(call)
 
     def _address(self, call: AddressCall) -> None:
-        pod_interface.configure(call["address"], call["gateway"])
+        pod_interface.configure(call.address, call.gateway)
         self.job.leftovers.spares_daemons = False  # another job gets the address next
         self.engine.succeed(call)
 
@@ -213,14 +230,14 @@ class Pod:
     def _system_v(self, call: Call) -> None:
         segments, all_queues, semaphores = pod_processes.system_v(self.job.root)
         self.engine.succeed(
-            call, counts=[segments, queues.filled() if self._hardening.userns else all_queues, semaphores]
+            call, answers.SystemV((segments, queues.filled() if self._hardening.userns else all_queues, semaphores))
         )
 
     def _pause(self, call: PauseCall) -> None:
         paging = self.job.pages.fetching or self.job.forwarder.pages or self.dumper.rounds.fd >= 0
         if paging or self.parts.busy or self.job.last_status is not None:
             raise Refused("others wait for it")
-        self.pause.request(call["seconds"])
+        self.pause.request(call.seconds)
         confirm(call, "seconds")
         self.engine.succeed(call)
 
@@ -239,13 +256,13 @@ class Pod:
                 return STOPPED_LIKE_PART  # see host/injected/own_stop.c
             return STOPPED_ALONE if states and "T" not in states else found
 
-        for pid in () if self.pause.in_effect else call["wake"]:
+        for pid in () if self.pause.in_effect else call.wake:
             try:
                 if state(pid) == STOPPED_LIKE_PART:
                     syscalls.signal_thread(pid, pid, pod_processes.SIGCONT)
             except ProcessLookupError:
                 continue
-        states = {pid: state(pid) for pid in call["pids"]}
+        states = {pid: state(pid) for pid in call.pids}
         heirs = deputy_looks.heirs() if "X" in states.values() else {}
         states |= {pid: state(heir) for pid, heir in heirs.items() if states.get(pid) == "X"}
-        self.engine.succeed(call, states="".join(states[pid] for pid in call["pids"]))
+        self.engine.succeed(call, answers.DeputyStates("".join(states[pid] for pid in call.pids)))

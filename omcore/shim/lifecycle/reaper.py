@@ -17,6 +17,7 @@ from omcore.shim.lifecycle.job import KILL, Job, kill_all
 from omcore.shim.lifecycle.leftovers import LOOK_MS, hang_up_orphans
 from omcore.shim.lifecycle.parts import Parts
 from omcore.shim.lifecycle.restore import Restorer
+from omcore.shim.protocol import RestoreCall
 
 _AT_A_TIME = 256  # wait statuses; a traced job can make them without end
 
@@ -229,7 +230,7 @@ class Reaper:
             self._engine.fail(work.call, error)
         finally:
             try:
-                if work.call.get("rehearsal"):
+                if isinstance(work.call, RestoreCall) and work.call.rehearsal:
                     rehearsal.remove(work.images)
             finally:
                 os.close(work.images)

@@ -3,26 +3,23 @@
 from __future__ import annotations
 
 import os
+from typing import Any
 
 from omcore.capture import failures, pod_processes
 from omcore.capture.nfs.network_mounts import refresh
 from omcore.capture.temp_files.home_search import RUN, place_of
 from omcore.capture.transaction import Transaction
 from omcore.host.linux import procfs
+from omcore.shim import answers
 from omcore.shim.lifecycle.engine import Engine
 from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import Job
+from omcore.shim.protocol import RecordCall
 from omcore.shim.trapped import deputy_files
 from omcore.shim.trapped.seeks import Seeks
 from omcore.shim.undo_log import recorder, records, segment_writer
 from omcore.shim.undo_log.recorder import Recorder
 from omcore.shim.undo_log.remains import Remains
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-    from omcore.shim.protocol import RecordCall
 
 ENTRY = "undo_log"
 """The entry of relay.img."""
@@ -80,19 +77,19 @@ class Recording:
             finally:
                 self._freezer.hold()
         if (found := self._job.tracer.recorder) is None:
-            self._engine.succeed(call, directory="")
+            self._engine.succeed(call, answers.Recorded())
             return
         last = found.journal if found.journal and os.path.isdir(found.journal.directory) else None
-        generation, number = call["serial"] or (0, last.segment[1] + 1 if last else 1)
-        self._room = call["room"]
+        generation, number = call.serial or (0, last.segment[1] + 1 if last else 1)
+        self._room = call.room
         try:
-            directory = last.directory if last else self._new_directory(call["within"])
+            directory = last.directory if last else self._new_directory(call.within)
             found.begin(directory, (generation, number, 0), records.name_of(last.segment) if last else "", self._room)
         except OSError as error:
             found.unprotected = f"its changes to files are not recorded ({error.strerror})"
-            self._engine.succeed(call, directory="")
+            self._engine.succeed(call, answers.Recorded())
         else:
-            self._engine.succeed(call, directory=directory, segment=[generation, number, 0])
+            self._engine.succeed(call, answers.Recorded(directory, (generation, number, 0)))
 
     def _new_directory(self, within: str) -> str:
         """Choose the file system of the job's working directory: any node that can resume the job sees that."""

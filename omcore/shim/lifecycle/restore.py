@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import termios
+from typing import Any
 
 from omcore.capture import criu_images, failures, pod_processes
 from omcore.capture.compare import fingerprint, rehearsal, stand_ins
@@ -16,15 +17,21 @@ from omcore.capture.kinds.descriptors import inner_terminals, listings, proc_fil
 from omcore.capture.kinds.memory import inherited, library_numbers, vdso
 from omcore.capture.kinds.network import socket_names, tcp
 from omcore.capture.kinds.proc_view import deputy_looks
-from omcore.capture.transaction import Transaction, repair
+from omcore.capture.transaction import Repair, Transaction, repair
 from omcore.common import faults
+from omcore.forwarding import worker_state
+from omcore.forwarding.server import Server
+from omcore.forwarding.worker_state import (
+    WorkerState,
+)
 from omcore.host.linux import ptrace
 from omcore.host.linux.net import pod_interface
 from omcore.host.processor.allowed_processors import TRACED_WORKER, Unfit
 from omcore.host.processor.kind import ProcessorKind, kind_of
 from omcore.host.processor.past_processors import history_of
+from omcore.protocol import records
 from omcore.protocol.frames import GATE_FD
-from omcore.shim import exec
+from omcore.shim import answers, exec
 from omcore.shim.ahead import streamed
 from omcore.shim.ahead.fill import Store
 from omcore.shim.lifecycle import groups
@@ -36,27 +43,12 @@ from omcore.shim.lifecycle.job import KILL, Job, kill_all
 from omcore.shim.lifecycle.recording import Recording
 from omcore.shim.namespaces import Hardening, note_mounts
 from omcore.shim.processor.arrival import Arrival
+from omcore.shim.protocol import Call, ImagesCall, RestoreCall
 from omcore.shim.safeguards import confirm
 from omcore.shim.stdio import Relay
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-    from omcore.capture.transaction import Repair
-    from omcore.forwarding.server import Server
-    from omcore.shim.protocol import Call, ImagesCall, RestoreCall
-    from omcore.shim.trapped.worker_calls import TrappedCalls
+from omcore.shim.trapped.worker_calls import TrappedCalls
 
 NOT_COMPARED = "the job has resumed without being compared with its original, because an early release has saved it"
-
-
-def load_worker_code() -> tuple[type[Server], type[TrappedCalls]]:
-    """Import what only the pod of a worker needs.  It would add 5 % to the memory of a shim that is not forked."""
-    from omcore.forwarding.server import Server
-    from omcore.shim.trapped.worker_calls import TrappedCalls
-
-    return Server, TrappedCalls
 
 
 class Restorer:
@@ -85,6 +77,7 @@ class Restorer:
         self._until_restored = Transaction()  # what is needed only while CRIU restores
         self._resuming: list[Repair] = []
         self._awaited: Handover | None = None
+        self._worker: WorkerState | None = None  # of the latest restore
 
     def await_locks(self, call: ImagesCall) -> None:
         """Begin to ask for the locks of a job whose original is about to end."""
@@ -109,7 +102,7 @@ class Restorer:
                 restore.on_rollback("its streams", self._job.forget)
                 restore.on_rollback("the memory that was copied ahead", self.store.close)
                 restore.on_rollback("the transfer of its pages", self._job.pages.over)
-                if call["rehearsal"]:
+                if call.rehearsal:
                     real, images = images, _for_rehearsal(images)
                     os.close(real)
                 try:
@@ -117,9 +110,9 @@ class Restorer:
                 except (ValueError, LookupError, TypeError) as error:
                     raise Refused(f"the relay state is damaged: {error}") from error
                 restore.on_rollback("its processes", self._kill_copy)
-                if call["fetch"]:  # the daemon first; the restore begins when it is ready
+                if call.fetch:  # the daemon first; the restore begins when it is ready
                     home = self._hardening.home
-                    fetch = home.inside(call["fetch"]) if home else call["fetch"]
+                    fetch = home.inside(call.fetch) if home else call.fetch
                     pid = self._job.pages.fetch(lambda more: exec.start_criu(fetch, images, None, more=more), images)
                 else:
                     pid = self._start_restore(saved, images)
@@ -135,7 +128,7 @@ class Restorer:
     def _prepare(self, restore: Transaction, images: int) -> dict[str, Any]:
         """Put the job's files in place and prepare its images; return the entries of relay.img."""
         call, job, hardening = self._call, self._job, self._hardening
-        if call.get("stand_ins"):
+        if call.stand_ins:
             self._put_in_stand_ins(images)
         elif hardening.home:
             hardening.home.barrier(arriving=True)  # the job has run elsewhere since this pod was made
@@ -144,21 +137,22 @@ class Restorer:
             arrival.check_images(images)
         if saved.get("streamed"):
             self.store.streamed, sizes = streamed.take(images)
-            saved["ahead"] = streamed.divide(images, self.store.streamed, sizes, saved["ahead"], call["free_bytes"])
+            saved["ahead"] = streamed.divide(images, self.store.streamed, sizes, saved["ahead"], call.free_bytes)
         confirm(call, "free_bytes")  # only a streamed job can exceed it
         carried = self._freezer.begin_restore(saved["root"], WholeJob(tap=hardening.tap >= 0))
         carried.on_discard(restore)
         self._prepare_locks(restore, images, saved)
         restore.on_rollback("its server", job.forwarder.end)
         restore.on_rollback("the preparations for CRIU", self._until_restored.roll_back)
-        self._files.load_network_paths(images, not call["last_copy"], bool(saved.get("outsider")))
+        self._files.load_network_paths(images, not call.last_copy, bool(saved.get("outsider")))
         self._criu.fetch_kdat()
         self._until_restored.on_rollback("the stand-in processes", self._stand_ins.end)
         self._stand_ins.begin(images, saved["pids"])
         pod_processes.keep_clear_of(saved["pids"])
         self._told = self._files.scratch.load(images)
-        if "worker" in saved:
-            self._serve_worker(saved)
+        self._worker = records.convert(saved[worker_state.ENTRY], WorkerState) if worker_state.ENTRY in saved else None
+        if self._worker:
+            self._serve_worker(self._worker, saved["root"])
         hardening.old_libraries.lay_out(images)
         groups.prepare(images, saved["papers"], hardening.userns)
         job.family.load(saved)
@@ -167,8 +161,8 @@ class Restorer:
         self._until_restored.on_rollback("the spare terminals", lambda: _close_all(spare))
         with inner_terminals.numbers_reserved(terminal_files.numbers(images), spare):
             job.relay = Relay.load(saved["relay"])
-        carried.before_restore(images, saved, call["last_copy"], self._until_restored, self._stand_ins.hold)
-        if call["tested_criu"] and not call["fetch"] and len(saved["pids"]) > 1:
+        carried.before_restore(images, saved, call.last_copy, self._until_restored, self._stand_ins.hold)
+        if call.tested_criu and not call.fetch and len(saved["pids"]) > 1:
             inherited.mark(images)
         if hardening.own_net:
             self._until_restored.on_rollback("its network", lambda: pod_interface.narrow(False))
@@ -176,7 +170,7 @@ class Restorer:
         return saved
 
     def _prepare_locks(self, restore: Transaction, images: int, saved: dict[str, Any]) -> None:
-        listed = saved | {"file_locks": {}} if self._call["rehearsal"] else saved
+        listed = saved | {"file_locks": {}} if self._call.rehearsal else saved
         self._locks, self._awaited = self._awaited or Handover(listed, self._hardening.apart), None
         restore.on_rollback("its locks", self._locks.close)
         self._locks.leave_out(images)
@@ -187,7 +181,7 @@ class Restorer:
             self._locks.excuse_sizes(images)
 
     def _put_in_stand_ins(self, images: int) -> None:
-        inherited = [word.partition("]:")[2] for word in self._call["argv"] if word.startswith("fd[")]
+        inherited = [word.partition("]:")[2] for word in self._call.argv if word.startswith("fd[")]
         try:
             stand_ins.put_in(images, self._hardening.apart, inherited)
         except (OSError, ValueError, LookupError) as error:
@@ -207,15 +201,14 @@ class Restorer:
         """Start the restore of a lazy move, now that the page daemon is ready."""
         work.pid = self._start_restore(work.saved, work.images)
 
-    def _serve_worker(self, saved: dict[str, Any]) -> None:
-        server, _ = load_worker_code()
-        forwarder, worker = self._job.forwarder, saved["worker"]
-        forwarder.begin(worker, lambda given: server(worker, saved["root"], given, forwarder.flags).serve())
+    def _serve_worker(self, worker: WorkerState, root: int) -> None:
+        forwarder = self._job.forwarder
+        forwarder.begin(worker, lambda given: Server(worker, root, given, forwarder.flags).serve())
         if not self._hardening.userns:
             note_mounts()
 
     def _arrival(self, saved: dict[str, Any]) -> Arrival | None:
-        kind = kind_of(self._call["destination"]) or self._kind
+        kind = kind_of(self._call.destination) or self._kind
         history = None if kind else history_of(saved["processor"])
         if history and history.lacking(history.last):
             raise Unfit("it must be traced, and the other node cannot tell which processor it has")
@@ -297,10 +290,10 @@ class Restorer:
                 raise self._unusable(str(error), "Free that name, or choose another node.") from error
             except (OSError, ValueError, KeyError, TypeError, termios.error) as error:
                 raise self._unusable(f"after criu: {error}", "") from error
-            if call["rehearsal"]:
+            if call.rehearsal:
                 restore.roll_back()
                 confirm(call, "rehearsal")
-                self._engine.succeed(call, criu_s=micro(took), told=[])
+                self._engine.succeed(call, answers.Restored(micro(took)))
                 return
             home = self._hardening.home
             self._resuming = [
@@ -312,9 +305,9 @@ class Restorer:
             self._freezer.lease.begin()
             if self._freezer.lease.guarded:
                 confirm(call, "leased")
-            if not call["fetch"]:  # pages that were fetched lazily cannot be fetched again
+            if not call.fetch:  # pages that were fetched lazily cannot be fetched again
                 self._freezer.mark_held()
-            self._engine.succeed(call, criu_s=micro(took), told=self._told, conflict=self._files.scratch.conflict)
+            self._engine.succeed(call, answers.Restored(micro(took), tuple(self._told), self._files.scratch.conflict))
             restore.commit()  # the engine discards a copy by killing its pod
 
     def _restored_tasks(self, work: CriuRun, failed: bool) -> list[pod_processes.Task]:
@@ -347,20 +340,21 @@ class Restorer:
         streams += [channel.job_end for channel in relay.channels.all()]
         original = work.original or fingerprint.read(work.images)
         outsider = saved["root"] if saved.get("outsider") else 0
-        comparison = Comparison(original, streams, outsider, call["rehearsal"])
+        comparison = Comparison(original, streams, outsider, call.rehearsal)
         if saved.get("ahead"):
             mapped = comparison.read_mappings(found)
             faults.point("dest.ahead.fill")
             self.store.fill(work.images, saved["ahead"], mapped)
-        job.forwarder.connect(worker := saved.get("worker", {}))
-        comparison.note_relayed((pid, fd) for pid, fd, *_ in worker.get("sockets", []))
+        if worker := self._worker:
+            job.forwarder.connect(worker)
+            comparison.note_relayed((one.pid, one.fd) for one in worker.sockets)
         relay.close_job_ends()
         job.root, job.stopped = saved["root"], saved["stopped"]
         pod_processes.count_from(saved.get("last") or max(saved["pids"]))  # for CRIU it was told to count elsewhere
         if relay.pty and saved["relay"]["pty"]:
             relay.pty.apply(saved["relay"]["pty"][1])
             relay.pty.set_foreground(saved["relay"]["pty"][4])
-        if call["fetch"] and not job.pages.begin():
+        if call.fetch and not job.pages.begin():
             raise Refused("the transfer of its memory stalled", "Try again.")
         carried.load(work.images, saved, job.clock())
         carried.give(work.images, saved, found, self._freezer.missing)
@@ -376,22 +370,22 @@ class Restorer:
             self._told.append(NOT_COMPARED)
         if comparison.has_all_memory:
             confirm(call, "verify")
-        vdso.give(criu_images.rows(saved.get("vdso", []), vdso.SAVED), call["last_copy"])
+        vdso.give(criu_images.rows(saved.get("vdso", []), vdso.SAVED), call.last_copy)
         mapped = comparison.mappings or fingerprint.mappings_of(found)
         library_numbers.give(criu_images.rows(saved.get("libraries", []), library_numbers.SAVED), mapped)
         if arrival := self._arrival(saved):
-            job.tracer.begin(arrival.fit(work.images, found, call["verify"]))
-            if kind_of(call["destination"]):
+            job.tracer.begin(arrival.fit(work.images, found, call.verify))
+            if kind_of(call.destination):
                 confirm(call, "destination")
         if job.forwarder.pid and job.tracer.wanted:
             raise Unfit(*TRACED_WORKER)
-        if not call["rehearsal"]:
+        if not call.rehearsal:
             job.use.load(saved, found)
             carried.cpu_clocks.go_on(found)
-        job.forwarder.wrap(worker, [task.pid for task in found])
-        if worker.get("trapped"):
-            _, trapped_calls = load_worker_code()
-            trapped = trapped_calls(worker["trapped"], job.root, relay, job.forwarder, self._files.changed)
+        if worker:
+            job.forwarder.wrap(worker, [task.pid for task in found])
+        if worker and worker.trapped:
+            trapped = TrappedCalls(worker.trapped, job.root, relay, job.forwarder, self._files.changed)
             trapped.earlier_ticks = carried.cpu_clocks.earlier_ticks(job.root)
             self._trap_calls(work.undo, trapped, found)
         self._recording.load(work.undo, saved)
@@ -412,7 +406,7 @@ class Restorer:
 
     def _unusable(self, text: str, hint: str) -> Refused:
         """Return the refusal of a restored copy.  After a trial restore, it rolls the move back."""
-        return Refused(text, hint, differs=self._call["rehearsal"])
+        return Refused(text, hint, differs=self._call.rehearsal)
 
     def _compare(self, comparison: Comparison, found: list[pod_processes.Task]) -> None:
         """Raise Refused if the copy differs from the original."""
@@ -420,11 +414,11 @@ class Restorer:
             differs = comparison.result(found)
         except (OSError, ValueError, LookupError) as error:
             differs = f"it cannot be compared with the original ({error})"
-        if differs and self._call["last_copy"]:  # refusing would lose all of the job instead of a detail
+        if differs and self._call.last_copy:  # refusing would lose all of the job instead of a detail
             self._told.append(f"the job was resumed from its images and has changed; check its results: {differs}")
         elif differs:
             raise Refused(differs, differs=True, transient=comparison.momentary)
-        elif self._call["verify"] and not comparison.has_all_memory:
+        elif self._call.verify and not comparison.has_all_memory:
             raise Refused(
                 "its memory cannot be verified, because its images have no checksums of it", "Move it without --verify."
             )

@@ -10,19 +10,17 @@ from __future__ import annotations
 import os
 import time
 
+from msgspec.structs import replace
+
 from omcore.capture import pod_processes
 from omcore.capture.temp_files.home_search import RUN
 from omcore.common.engine_socket import IN_JOB
 from omcore.protocol.frames import MAX_TASK_OUTPUT, MOST_TASK_STATUS, SERIES_S
+from omcore.shim import answers
 from omcore.shim.inherited import first_process
 from omcore.shim.lifecycle.job import Job
 from omcore.shim.lifecycle.use import Use
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-    from omcore.shim.protocol import NextCall
+from omcore.shim.protocol import JobStart, NextCall
 
 HARMLESS_CALLS = ("start", "next", "system_v", "memory")
 """The engine's calls that leave a series open."""
@@ -34,30 +32,31 @@ class Series:
 
     def __init__(self, job: Job, private: list[str]) -> None:
         self._job, self._private = job, [*private, RUN]
-        self.run: dict[str, Any] = {}  # how the first task was started
+        self.run = JobStart(command=(), cwd="", env=())  # how the first task was started
         self.task = 0  # the number of the last task that has started here; 0: the job is no series
         self._ends_at = self._until = 0.0
         self._reported = False
         self._found: object = None
 
-    def open(self, run: dict[str, Any]) -> None:
+    def open(self, run: JobStart) -> None:
         """Begin a series, before its first task starts."""
         os.close(os.open(IN_JOB, os.O_CREAT, 0o600))  # the engine's socket replaces it, and is no leftover of a task
         self.run, self._found = run, self._contents()
         self._ends_at = time.monotonic() + SERIES_S
 
-    def run_of(self, call: NextCall) -> dict[str, Any]:
+    def run_of(self, call: NextCall) -> JobStart:
         """Return how the task of this call is started."""
         run = self.run
-        variables = dict(os.fsencode(item).partition(b"=")[::2] for item in call["variables"])
-        return run | {
-            "command": call["command"] or run["command"],
-            "env": run["env"] | variables | {b"OMVIEW_TASK": b"%d" % call["task"]},
-            "descriptors": [*(one for one in run["descriptors"] if one["kind"] != "output"), *call["outputs"]],
-            "programs": call["programs"],
-            "task": call["task"],
-            "first": 0,
-        }
+        variables = dict(os.fsencode(item).partition(b"=")[::2] for item in call.variables)
+        return replace(
+            run,
+            command=call.command or run.command,
+            environment=run.environment | variables | {b"OMVIEW_TASK": b"%d" % call.task},
+            descriptors=[*(one for one in run.descriptors if one.kind != "output"), *call.outputs],
+            programs=call.programs,
+            task=call.task,
+            first=0,
+        )
 
     def started(self, task: int) -> None:
         """Note that this task runs now."""
@@ -81,7 +80,7 @@ class Series:
         """Return whether this task has been reported, and another may follow it."""
         return self.is_open and self._reported and task == self.task
 
-    def advance(self) -> dict[str, Any] | None:
+    def advance(self) -> answers.TaskResult | None:
         """Close the series if it cannot continue.  Return the result of a task that another may follow, once."""
         job, now = self._job, time.monotonic()
         if not self.is_open or job.relay is None:
@@ -93,11 +92,11 @@ class Series:
         if unusual or now >= self._until or sum(stream.made for stream in streams) > MAX_TASK_OUTPUT:
             self.close()
         elif job.status is not None and not self._reported and all(stream.fd < 0 for stream in streams):
-            first_process.remove_script(self.run["descriptors"])  # the next task gets one that this has not changed
+            first_process.remove_script(self.run.descriptors)  # the next task gets one that this has not changed
             if self._found is not None and self._contents() == self._found:
                 self._reported, self._until = True, now + _ANSWER_S
                 output = {stream.name: bytes(stream.kept) for stream in streams}
-                return {"task": self.task, "status": job.status, "use": job.use.report(), **output}
+                return answers.TaskResult(self.task, output["out"], output["err"], job.status, job.use.report())
             self.close()
         return None
 

@@ -8,15 +8,13 @@ from __future__ import annotations
 
 import os
 import resource
+from typing import Any
 
 from omcore.capture import pod_processes
 from omcore.capture.kinds.proc_view import stat_files
 from omcore.capture.kinds.time.cpu import earlier_times
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
+from omcore.shim import answers
 
 _TICK_US = 10**6 // os.sysconf("SC_CLK_TCK")
 _TIMES = range(14, 18)  # fields of proc_pid_stat(5)
@@ -63,9 +61,9 @@ class Use:
         self._peak_bytes = max((peak, *(one.peak << 10 for one in rows)))
         self._settled = self._began - _counted(found)
 
-    def report(self) -> list[int]:
+    def report(self) -> answers.UseCount:
         """Return the count for the engine, which adds what the living processes have used."""
-        return [self._copy, self._task, self._began, self._settled, self._peak_bytes]
+        return answers.UseCount(self._copy, self._task, self._began, self._settled, self._peak_bytes)
 
 
 def _counted(found: list[pod_processes.Task]) -> int:

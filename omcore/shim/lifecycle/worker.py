@@ -8,14 +8,13 @@ from omcore.capture.failures import Refused
 from omcore.forwarding import commands, places
 from omcore.forwarding.memory import worker_memory
 from omcore.host.linux import syscalls
+from omcore.protocol import records
+from omcore.shim import answers
 from omcore.shim.lifecycle.engine import Engine
 from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import Job
 from omcore.shim.namespaces import note_mounts
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from omcore.shim.protocol import BorrowCall, Call, WaiveCall
+from omcore.shim.protocol import BorrowCall, Call, WaiveCall
 
 
 class WorkerCalls:
@@ -37,13 +36,13 @@ class WorkerCalls:
     def need(self, call: Call) -> None:
         """Report whether the worker is blocked in a system call that can only be made on its job's node."""
         own = self._tracer.trapped.recall.need() if self._tracer.trapped else {}
-        self._engine.succeed(call, **own or self._forwarder.ask(commands.NEED))
+        self._engine.succeed(call, records.convert(own or self._forwarder.ask(commands.NEED), answers.Need))
 
     def waive(self, call: WaiveCall) -> None:
         """Let system calls that cannot be forwarded run here, instead of waiting for a move to the job's node."""
-        self._forwarder.ask(commands.WAIVE_ALL if call["vital"] else commands.WAIVE)
+        self._forwarder.ask(commands.WAIVE_ALL if call.vital else commands.WAIVE)
         if self._tracer.trapped:
-            self._tracer.trapped.recall.waive(call["vital"])
+            self._tracer.trapped.recall.waive(call.vital)
         self._engine.succeed(call)
 
     def borrow(self, call: BorrowCall) -> None:
@@ -53,7 +52,7 @@ class WorkerCalls:
             handed = syscalls.receive_fds(stream.fileno(), places.MOST_DESCRIPTORS)
         try:
             if not self._forwarder.places.lender:
-                self._freezer.change_worker(lambda pids: self._forwarder.borrow(call["lender"], handed, pids))
+                self._freezer.change_worker(lambda pids: self._forwarder.borrow(call.lender, handed, pids))
                 if self._forwarder.pages:
                     worker_memory.say(self._forwarder.places.link, worker_memory.HERE)
         finally:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 import struct
+from collections.abc import Iterator
 
 from omcore.capture.pod_processes import peek, poke
 from omcore.errors import IN_A_MOMENT
@@ -18,10 +19,6 @@ from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.call_numbers import x86_64_calls
 from omcore.host.processor.allowed_processors import Unfit
 from omcore.host.processor.kind import ProcessorKind
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 _TAKES_ROOM, _MOVE_TO_EAX, _CLEAR_EDX = bytes.fromhex("4883e4c0 482b25"), 0xB8, bytes.fromhex("31d2")
 _SAVES = bytes.fromhex("0fae642440"), bytes.fromhex("0fc7642440")  # xsave, xsavec

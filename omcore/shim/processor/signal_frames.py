@@ -11,6 +11,7 @@ page of ours.  A slot names that pointer, and is free again when the pointer has
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterator
 
 from omcore.capture.compare.contents import Memory
 from omcore.capture.pod_processes import poke
@@ -19,10 +20,6 @@ from omcore.host.linux import procfs
 from omcore.host.processor.allowed_processors import Unfit
 from omcore.host.processor.kind import HEADER_BYTES, LEGACY_BYTES, PKRU, ProcessorKind
 from omcore.shim.processor import registers
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 _BEGINS, _ENDS = b"SXPF", b"EXPF"  # FP_XSTATE_MAGIC1 and 2
 _ABOUT, _ABOUT_AT = struct.Struct("<4sIQI"), 464  # struct _fpx_sw_bytes: magic, size with the end, components, size

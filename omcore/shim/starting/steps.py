@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import resource
 import struct
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
 import msgspec
@@ -18,14 +19,9 @@ from omcore.host.linux.call_numbers import NATIVE, NO_SUCH_CALL
 from omcore.host.linux.syscalls import OPENED, LibraryCall
 from omcore.host.linux.thread_settings import CPUS, DUMP, FILES, IO, OOM, PERSONALITY, SCHEDULER, SLACK, Settings, look
 from omcore.shim.inherited import first_process
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-    from typing import Any
-
-    from omcore.shim.namespaces import Hardening
-    from omcore.shim.stdio import Relay
+from omcore.shim.namespaces import Hardening
+from omcore.shim.protocol import JobStart
+from omcore.shim.stdio import Relay
 
 OPTIONAL = ""
 """The name of a step that is taken as far as this node allows it."""
@@ -48,24 +44,24 @@ class Step(msgspec.Struct, frozen=True):
 class Steps:
     """The table of one pod.  Its tasks differ in their programs and streams only, so the rest is worked out once."""
 
-    def __init__(self, run: dict[str, Any], hardening: Hardening) -> None:
-        limits = {resource.RLIMIT_CORE: hardening.core} | {number: (soft, hard) for number, soft, hard in run["limits"]}
+    def __init__(self, run: JobStart, hardening: Hardening) -> None:
+        limits = {resource.RLIMIT_CORE: hardening.core} | {number: (soft, hard) for number, soft, hard in run.limits}
         files = limits.pop(resource.RLIMIT_NOFILE, None)
-        settings = _differing(dict(run["settings"]))
+        settings = _differing(dict(run.settings))
         self._before_files = [
             *(step for number, limit in limits.items() for step in _limit(number, *limit)),
             *_priorities(settings),
-            Step("cwd", run["cwd"], [("chdir", _path(run["cwd"]))]),
-            Step("setup", "", [("umask", run["umask"]), syscalls.BECOME_SUBREAPER]),
+            Step("cwd", run.cwd, [("chdir", _path(run.cwd))]),
+            Step("setup", "", [("umask", run.umask), syscalls.BECOME_SUBREAPER]),
             *([Step("setup", "", syscalls.calls_without_privileges())] if hardening.userns else ()),
         ]
         self._after_files = [
             *_settings_in_proc(settings),
             *(_limit(resource.RLIMIT_NOFILE, *files) if files else ()),  # only now: a descriptor may be above it
-            Step(OPTIONAL, "", syscalls.calls_for_signals(run["ignored"])),
+            Step(OPTIONAL, "", syscalls.calls_for_signals(run.ignored)),
         ]
 
-    def of(self, run: dict[str, Any], relay: Relay) -> list[Step]:
+    def of(self, run: JobStart, relay: Relay) -> list[Step]:
         """Return all that lies between the creation of a process and the execution of this job's command."""
         return [
             Step("setup", "", [("setpgid", 0, 0)]),
@@ -73,7 +69,7 @@ class Steps:
             *self._before_files,
             *_files(run, relay),
             *self._after_files,
-            *(step for name in run["programs"] for step in _required(name, run)),
+            *(step for name in run.programs for step in _required(name, run)),
         ]
 
 
@@ -83,13 +79,13 @@ def paths_of(name: str, environment: dict[bytes, bytes]) -> list[str]:
     return [name] if "/" in name else [os.path.join(place or ".", name) for place in places]
 
 
-def likely_path(name: str, run: dict[str, Any]) -> bytes:
+def likely_path(name: str, run: JobStart) -> bytes:
     """Return the first of a program's paths that is executable; else one whose error says why there is none."""
-    paths = [_path(one) for one in paths_of(name, run["env"])]
+    paths = [_path(one) for one in paths_of(name, run.environment)]
     if len(paths) > 1:
         for mode in (os.X_OK, os.F_OK):
             for path in paths:
-                if os.access(os.path.join(_path(run["cwd"]), path), mode):
+                if os.access(os.path.join(_path(run.cwd), path), mode):
                     return path
     return paths[0]
 
@@ -99,9 +95,9 @@ def _path(text: str) -> bytes:
     return b"" if "\0" in text else os.fsencode(text)
 
 
-def _required(name: str, run: dict[str, Any]) -> Iterator[Step]:
+def _required(name: str, run: JobStart) -> Iterator[Step]:
     """Fail unless a shell would find this program, or has inherited a function of that name."""
-    if b"BASH_FUNC_%s%%%%" % os.fsencode(name) not in run["env"]:
+    if b"BASH_FUNC_%s%%%%" % os.fsencode(name) not in run.environment:
         yield Step("exec", name, [("access", likely_path(name, run), os.X_OK)])
 
 
@@ -112,21 +108,21 @@ def _streams(relay: Relay) -> Iterator[Step]:
     yield Step("setup", "", [("dup2", end, fd) for fd, end in enumerate(ends)])
 
 
-def _files(run: dict[str, Any], relay: Relay) -> Iterator[Step]:
+def _files(run: JobStart, relay: Relay) -> Iterator[Step]:
     """Close the shim's descriptors, so that no path can lead through one, and open the job's."""
-    descriptors, output = run["descriptors"], ""
+    descriptors, output = run.descriptors, ""
     close_all: LibraryCall = ("syscall", NATIVE["close_range"], 3, _LAST_DESCRIPTOR, 0)
-    calls = [] if any(one["number"] > 2 for one in descriptors) else [close_all]
+    calls = [] if any(one.number > 2 for one in descriptors) else [close_all]
     ends = {number: channel.job_end for number, channel in relay.channels.open.items()} | relay.redirections.named.fds
     yield Step("setup", "", calls, partial(first_process.take_descriptors, descriptors, ends))
     for one in descriptors:
-        if one["kind"] == "no input":  # some programs would take an empty pipe for their input
+        if one.kind == "no input":  # some programs would take an empty pipe for their input
             yield Step("setup", "", [("open", b"/dev/null", os.O_RDONLY), ("dup2", OPENED, 0), ("close", OPENED)])
-        elif one["kind"] == "output" and one["path"] == output:
+        elif one.kind == "output" and one.path == output:
             yield Step("output", output, [("dup2", 1, 2)])
-        elif one["kind"] == "output":
-            yield from _output(output := one["path"], one["number"], one["append"], run["cwd"])
-    if own_input := (run.get("redirections") or {}).get("own_input"):
+        elif one.kind == "output":
+            yield from _output(output := one.path, one.number, one.append, run.cwd)
+    if own_input := (run.redirections or {}).get("own_input"):
         path = first_process.path_of_input(own_input)
         yield Step("input", path, in_python=lambda _: first_process.take_input(own_input))
 

@@ -13,15 +13,12 @@ from __future__ import annotations
 import ctypes
 import os
 import struct
+from collections.abc import Iterable, Sequence
 
 from omcore.common.libc import libc
 from omcore.host.linux import syscalls
 from omcore.host.linux.syscalls import OPENED, SIGCHLD, LibraryCall
 from omcore.shim.starting.steps import OPTIONAL, Step
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
 
 IS_POSSIBLE = os.uname().machine == "x86_64" and hasattr(libc, "gnu_get_libc_version")
 """The layout of a context below is that of glibc on x86-64."""

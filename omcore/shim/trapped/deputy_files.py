@@ -9,20 +9,16 @@ from __future__ import annotations
 import errno
 import struct
 import time
+from collections.abc import Callable
+from typing import Any
 
 from omcore.capture import pod_processes
 from omcore.host.linux import procfs, ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
 from omcore.protocol import pieces
+from omcore.shim.stdio import Relay
 from omcore.shim.trapped import call_filter, file_calls, table
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, WAITS, Caller
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
-    from omcore.shim.stdio import Relay
 
 ENTRY = "deputy_files"
 """The entry of relay.img."""

@@ -11,6 +11,7 @@ import _socket
 import os
 import stat
 import struct
+from collections.abc import Callable
 
 from omcore.capture import pod_processes
 from omcore.capture.compare import databases
@@ -21,10 +22,6 @@ from omcore.host.linux import procfs
 from omcore.host.linux.removable import is_on_disks
 from omcore.shim.trapped.caller import Caller
 from omcore.shim.trapped.table import NEW_NAMESPACES
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _DNS, _LONGEST_ADDRESS = 53, 128
 _MAY_SHARE = os.O_APPEND | os.O_RDWR

@@ -10,33 +10,30 @@ import os
 import stat
 import struct
 import time
+from mmap import mmap
+
+import msgspec
 
 from omcore.capture.nfs.watch import MOST_CHANGED
 from omcore.forwarding import errands, network_files
 from omcore.forwarding.call_connection import HERE
+from omcore.forwarding.forwarder import Forwarder
 from omcore.host.linux import syscalls
+from omcore.shim.stdio import Relay
 from omcore.shim.trapped import table
+from omcore.shim.trapped.caller import Caller
 from omcore.shim.trapped.distant import Distant, resolved
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from mmap import mmap
-
-    from omcore.forwarding.forwarder import Forwarder
-    from omcore.shim.stdio import Relay
-    from omcore.shim.trapped.caller import Caller
 
 _TRUST_S = 1.0  # without any message; a worker may poll for a file
 _CHANGING = os.O_ACCMODE | os.O_CREAT | os.O_TRUNC
 
 
-class Use:
+class Use(msgspec.Struct, eq=False):
     """What one call does on network file systems.  `period` tells whether a message has come since."""
 
-    def __init__(self, period: float) -> None:
-        self.period = period
-        self.stale: list[str] = []  # files of which the job's node may have kept writes back
-        self.notes: list[tuple[bytes, str]] = []  # for the server, if the call succeeds
+    period: float
+    stale: list[str] = []  # files of which the job's node may have kept writes back
+    notes: list[tuple[bytes, str]] = []  # for the server, if the call succeeds
 
 
 class NetworkPaths:

@@ -11,6 +11,7 @@ import os
 import select
 import struct
 import time
+from collections.abc import Callable
 
 from omcore.capture import failures, pod_processes
 from omcore.capture.kinds.memory.calls_inside import Inside
@@ -18,14 +19,9 @@ from omcore.capture.temp_files.home_search import DEPUTY
 from omcore.host.linux import call_trap, ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
 from omcore.shim.inherited.file_output import FileOutput
+from omcore.shim.inherited.shared_input import FileInput
+from omcore.shim.stdio import Relay
 from omcore.shim.trapped import call_filter, table
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from omcore.shim.inherited.shared_input import FileInput
-    from omcore.shim.stdio import Relay
 
 _NAMES = {X86_64[name]: name for name, (kind, _) in table.TRAPPED.items() if kind == table.ON_OUTPUT}
 _STATS = {X86_64[name]: name for name in ("fstat", "newfstatat", "statx")}

@@ -5,16 +5,22 @@ from __future__ import annotations
 import os
 import select
 import time
+from collections.abc import Callable
 
 from omcore.capture import pod_processes
 from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.kinds.proc_view import deputy_looks, stat_files
 from omcore.capture.temp_files.home_search import SERVED
 from omcore.forwarding import errands, fuse_files, restarts
+from omcore.forwarding.forwarder import Forwarder
 from omcore.forwarding.holdings import is_in_view
 from omcore.forwarding.recall import Recall
+from omcore.forwarding.worker_state import (
+    Trapped,
+)
 from omcore.host.linux import ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
+from omcore.shim.stdio import Relay
 from omcore.shim.trapped import call_filter, table
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, WAITS, Caller, DeputyCall
 from omcore.shim.trapped.debugged import Debugged
@@ -23,23 +29,13 @@ from omcore.shim.trapped.network_paths import NetworkPaths, Use
 from omcore.shim.trapped.outputs import Outputs
 from omcore.shim.trapped.relatives import Relatives
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
-    from omcore.forwarding.forwarder import Forwarder
-    from omcore.shim.stdio import Relay
-
 _SAME_PARENT_S, _USAGE_S = 0.25, 0.5
 
 
 class TrappedCalls:
-    """The trapped calls in one pod.  Raises ValueError, LookupError or TypeError if `saved` is damaged."""
+    """The trapped calls in one pod."""
 
-    def __init__(
-        self, saved: dict[str, Any], root: int, relay: Relay, forwarder: Forwarder, changed: dict[str, None]
-    ) -> None:
+    def __init__(self, saved: Trapped, root: int, relay: Relay, forwarder: Forwarder, changed: dict[str, None]) -> None:
         """`changed` gets the paths that the worker changes on network file systems."""
         self.recall = Recall()
         self.earlier_ticks: Callable[[], list[int]] = lambda: [0] * 4  # what the root's CPU times in /proc lack
@@ -47,14 +43,14 @@ class TrappedCalls:
         self.ready.register(forwarder.errands, select.POLLIN)
         self._root, self._forwarder = root, forwarder
         self._names = {X86_64[name]: name for name in (*table.TRAPPED, *table.ON_PATHS)}
-        self._relatives = Relatives(root, int(saved["group"]))
-        self._outputs = Outputs(relay, list(map(int, saved["outputs"])))
+        self._relatives = Relatives(root, saved.group)
+        self._outputs = Outputs(relay, saved.outputs)
         self._descriptors = self._outputs.descriptors(pod_processes.pids())
         self._debugged = Debugged(self._filter(seccomp.NOTIFY), self.ready)
         self._distant = Distant()
         flags = forwarder.flags
         self.network = None if flags is None else NetworkPaths(self._distant, relay, forwarder, flags, changed)
-        self._has_kept_locks = bool(saved["locks"])
+        self._has_kept_locks = saved.locks
         self._parent, self._parent_until = 0, 0.0
         self._usage, self._usage_at = b"", 0.0
         self._daemons: str | None = None  # as in `outlive`; None: the root runs
@@ -85,13 +81,9 @@ class TrappedCalls:
         if os.path.exists(pod_processes.TRAP_NOTE):
             os.rmdir(pod_processes.TRAP_NOTE)
 
-    def save(self) -> dict[str, Any]:
+    def save(self) -> Trapped:
         """Return the entry of relay.img for the stopped worker."""
-        return {
-            "group": self._relatives.group,
-            "outputs": self._outputs.files,
-            "locks": self._has_kept_locks,
-        }
+        return Trapped(self._relatives.group, self._outputs.files, self._has_kept_locks)
 
     # -- for the tracer; these raise SeizeError or OSError if the thread has been killed
 

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Iterable
 
 from omcore.capture import pod_processes
 from omcore.host.linux import kcmp, procfs
 from omcore.host.linux.call_numbers import X86_64
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 Holder = tuple[int, int]
 """A process and its descriptor."""

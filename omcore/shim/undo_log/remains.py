@@ -8,14 +8,11 @@ from __future__ import annotations
 
 import os
 import stat
+from typing import Any
 
 from omcore.host.linux import syscalls
 from omcore.shim.trapped import file_calls
 from omcore.shim.trapped.file_calls import FileCall
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _CLOCKS_DIFFER_NS = 5 * 10**9
 _MOST_OWN = 100_000  # further files of this run count as remains

@@ -9,6 +9,8 @@ from __future__ import annotations
 import os
 import struct
 
+import msgspec
+
 from omcore.common.libc import libc
 from omcore.host.linux import syscalls
 from omcore.shim.undo_log import holders
@@ -18,15 +20,14 @@ _SPARE = 32  # instances of inotify that stay for the user's programs, of 128 as
 _EVENT = struct.Struct("iI8x")  # that of a file has no name
 
 
-class _Log:
+class _Log(msgspec.Struct, eq=False):
     """The openings of one file."""
 
-    def __init__(self, path: str, own: int) -> None:
-        self.path = path
-        self.own = own  # the job's, less all that have ended
-        self.announced = 0  # the job's that have not been reported yet
-        self.foreign = 0  # others that have begun since the watch, except readers that have ended
-        self.was_closed = False  # since the last look
+    path: str
+    own: int  # the job's, less all that have ended
+    announced: int = 0  # the job's that have not been reported yet
+    foreign: int = 0  # others that have begun since the watch, except readers that have ended
+    was_closed: bool = False  # since the last look
 
     def hear(self, event: int) -> None:
         if event & _OPEN and self.announced:

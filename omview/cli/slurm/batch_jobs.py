@@ -5,14 +5,11 @@ from __future__ import annotations
 import os
 import pwd
 import time
+from typing import Any
 
 from omview.cli.slurm import engine, values
 from omview.cli.slurm.layout import size
 from omview.cli.slurm.options import Given, unsupported
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 # A suspended job counts as running, because submitit and batchspawner take SUSPENDED for its end.
 _STATES = {

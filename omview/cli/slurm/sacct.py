@@ -5,16 +5,13 @@ from __future__ import annotations
 import copy
 import os
 import time
+from collections.abc import Callable
 
 from omview.cli.slurm import batch_jobs, option_variables, values
 from omview.cli.slurm.batch_jobs import BatchJob
 from omview.cli.slurm.layout import duration, moment, show, size
 from omview.cli.slurm.options import Given, Options, unsupported
 from omview.own_slurm import CLUSTER
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 USAGE = "sacct [OPTIONS]"
 OPTIONS = Options(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Callable, Container
 
 from omcore.errors import UsageError
 from omview.cli.slurm import batch_jobs, option_variables, values
@@ -11,10 +12,6 @@ from omview.cli.slurm.batch_jobs import BatchJob
 from omview.cli.slurm.layout import Format, duration, moment, show, size
 from omview.cli.slurm.options import Given, Options, unsupported
 from omview.own_slurm import CLUSTER
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container
 
 USAGE = "squeue [OPTIONS]"
 OPTIONS = Options(

@@ -8,13 +8,10 @@ from __future__ import annotations
 import fcntl
 import os
 import time
+from collections.abc import Callable
 
 from omcore.common import batch_steps
 from omcore.host.linux import procfs
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _PAUSE_S, _LONGEST_PAUSE_S = 0.1, 3.0
 _THREADS = 20  # the field of /proc/PID/stat

@@ -17,9 +17,9 @@ import pytest
 from omcore.capture.kinds.descriptors import inotify
 from omcore.capture.temp_files.home_search import PLACES
 from omcore.errors import CheckpointFailed
-from omcore.pods.control.pod import Scratch
 from omcore.preflight import unopened_paths
 from omcore.preflight.preflight import examine, judge
+from omcore.shim.protocol import Scratch
 from omcore.types import Movable
 from tests.support.pods.kit import CRIU, Home, Job, home
 

@@ -12,6 +12,7 @@ from omcore.forwarding.memory import blocks, direct_reads, directory, helper, pa
 from omcore.forwarding.memory.directory import BLOCK, GIVE, GRANT, GRANTED, RECALL, WANT
 from omcore.forwarding.memory.guest import WorkerPager
 from omcore.forwarding.memory.helper import PAGE
+from omcore.forwarding.worker_state import SharedMemory
 from tests.forwarding.bench import Bench, Deputy, call_line, mapping, reply, request, waiting
 
 FIRST, REGION_NODE = (0, 0), 2
@@ -31,7 +32,7 @@ class Pod:
         bench.set_clock(blocks, pager)
         self.bench, self.deputy, self._reading = bench, Deputy(bench), None
         (device, self.kernel), (orders, self.helper) = bench.pair(), bench.pair()
-        saved = {"socket": 17, "regions": [(0, 2 * BLOCK)]}
+        saved = SharedMemory(17, [(0, 2 * BLOCK)])
         self.guest = WorkerPager(self.deputy.line, None, saved, device.fileno(), orders.fileno(), -1)
         self.pager = self.guest.pager
         self.pager.closed = False

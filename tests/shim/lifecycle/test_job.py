@@ -9,6 +9,7 @@ from omcore.capture import pod_processes
 from omcore.host.linux import ptrace
 from omcore.protocol import frames, pieces
 from omcore.shim.lifecycle import leftovers
+from omcore.shim.protocol import DumpCall
 from tests.shim.kit import PodEnded, echoes, exit_code, hold, is_traced, kill, reaches, stop
 
 
@@ -143,7 +144,7 @@ def test_the_death_of_a_page_helper_loses_the_job_only_while_pages_are_missing(r
 @pytest.mark.parametrize("is_ready", [False, True])
 def test_a_lazy_dump_is_answered_when_its_criu_serves_pages(rig, monkeypatch, is_ready):
     rig.run()
-    criu, call = rig.space.cat().pid, {"op": "dump", "id": 1, "timeout": 20}
+    criu, call = rig.space.cat().pid, DumpCall(op="dump", argv=[], timeout=20, images="")
     rig.pod.criu.begin(call, criu, os.open("/", os.O_RDONLY))
     monkeypatch.setattr(rig.pod.dumper, "finish", lambda *_: rig.pod.engine.succeed(call))
     monkeypatch.setattr(rig.job.pages, "is_ready", lambda: is_ready)

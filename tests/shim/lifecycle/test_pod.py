@@ -7,6 +7,7 @@ import pytest
 
 from omcore.capture.temp_files.home_search import DEPUTY
 from omcore.protocol import frames
+from omcore.shim.answers import TaskResult
 from omcore.shim.lifecycle import series
 from tests.shim.kit import hold, stop
 from tests.shim.pod_kit import run_spec
@@ -47,13 +48,7 @@ def first_task(rig, clock, monkeypatch):
 
 @pytest.mark.usefixtures("first_task")
 def test_a_task_that_leaves_nothing_is_reported_once_and_followed(rig):
-    assert rig.pod.series.advance() == {
-        "task": 1,
-        "status": 0,
-        "use": rig.pod.job.use.report(),
-        "out": b"one\n",
-        "err": b"",
-    }
+    assert rig.pod.series.advance() == TaskResult(task=1, status=0, use=rig.pod.job.use.report(), out=b"one\n", err=b"")
     assert rig.pod.series.advance() is None
     assert rig.call("next", after=1, task=2, command=["true"], programs=[], variables=[], outputs=[])["ok"]
 

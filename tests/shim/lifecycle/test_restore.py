@@ -12,6 +12,7 @@ from omcore.host.linux import ptrace
 from omcore.host.processor.kind import ProcessorKind
 from omcore.host.processor.past_processors import History
 from omcore.shim.lifecycle import restore
+from omcore.shim.protocol import RestoreCall
 from tests.shim.kit import echoes, is_traced, raising, stop
 
 
@@ -28,8 +29,7 @@ class Copy:
 
     def finish(self, status=0, **fields):
         """Let CRIU end with this status, and return the answer to the call."""
-        pod, unset = self.rig.pod, dict.fromkeys(("leased", "verify", "last_copy", "rehearsal"), False)
-        call = {"op": "restore", "id": 1, "timeout": 20, "fetch": [], "destination": "", **unset, **fields}
+        pod, call = self.rig.pod, RestoreCall(op="restore", argv=[], timeout=20, images="", **fields)
         criu = self.rig.space.start("sh", "-c", f"exit {status}").pid
         pod.restorer._call, pod.restorer._locks = call, Handover(self.saved, pod.restorer._hardening.apart)
         work = pod.criu.begin(call, criu, os.open(".", os.O_RDONLY, dir_fd=self._images))

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from omcore.forwarding import errands, fuse_files, network_files
+from omcore.forwarding.worker_state import Trapped
 from omcore.host.linux import ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
 from omcore.protocol import frames
@@ -32,7 +33,7 @@ class Worker:
             places=SimpleNamespace(lender=""),
             note=lambda _: None,
         )
-        saved = {"group": 0, "outputs": [], "locks": False}
+        saved = Trapped(group=0, outputs=[], locks=False)
         self.calls = worker_calls.TrappedCalls(saved, trap.pid, relay, self.forwarder, self.changed)
         stack.callback(self.calls.close)
 

@@ -19,7 +19,8 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import Meta, new_job_id
 from omcore.keys.passes import Role
-from omcore.pods.control.pod import Counters, Criu
+from omcore.pods.control.connection import Counters
+from omcore.pods.control.pod import Criu
 from omcore.protocol.codec import PROTO, pack, unpack
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Caller, HandlerTable

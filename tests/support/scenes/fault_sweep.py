@@ -14,6 +14,7 @@ from omcore.host.forking.client import OPTIONS
 from omcore.host.linux import procfs
 from omcore.pods.control.part import Departure, Streams
 from omcore.pods.control.pod import Pod
+from omcore.shim.protocol import Call
 from tests.support.engines.kit import until
 from tests.support.pods.kit import CRIU, PYTHON
 
@@ -170,7 +171,7 @@ class Sweep:
     async def _list(self, found, name, call):
         self.faults.order("list")
         await call()
-        await self.job.pod.link.call({"op": "system_v"})  # it has done what follows its answer
+        await self.job.pod.link.call(Call(op="system_v"))  # it has done what follows its answer
         found[name] = self.faults.steps()
 
     async def meet(self, call, step):

@@ -18,8 +18,8 @@ from omcore.errors import CheckpointFailed, ImageRefused
 from omcore.files.scratch import settle
 from omcore.host.linux import procfs
 from omcore.pods.control.part import Departure
-from omcore.pods.control.pod import Scratch
 from omcore.protocol import frames
+from omcore.shim.protocol import Scratch
 from omcore.types import RunSpec
 from tests.support.pods.kit import SYSTEM_V, Job, Sink, home
 

@@ -172,7 +172,7 @@ async def travel(seed):
     import tempfile
 
     from omcore.capture.temp_files.places import bring
-    from omcore.pods.control.pod import Scratch
+    from omcore.shim.protocol import Scratch
     from tests.support.pods.kit import PYTHON, home
 
     top, plain = (tempfile.mkdtemp(dir="/tmp", prefix="om-tree-") for _ in range(2))

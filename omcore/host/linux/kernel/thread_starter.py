@@ -8,12 +8,9 @@ from __future__ import annotations
 
 import _thread
 import os
+from collections.abc import Callable
 
 from omcore.host.linux import kernel
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _NEEDED_BEFORE = (6, 2)
 
