@@ -13,6 +13,7 @@ from io import BufferedReader
 
 from omcore.capture import criu_images, image_entries
 from omcore.capture.criu_fields import FileEntry, Ghost, GhostChunk, Remap, Timeval
+from omcore.host.linux import procfs
 
 _BEFORE = "before-{}"  # an image as it came, for another restore from the same images
 _MOST = 256  # the pod has all of them open at once; CRIU restores the others in its own way
@@ -68,12 +69,19 @@ def _make(images: int, number: int, place: str) -> int:
         with open(saved, "rb") as ghost:
             ghost.seek(image_entries.HEADER_BYTES)
             _fill(fd, ghost)
+        if _is_on_fuse(fd):
+            return os.dup(fd)  # home keeps a file without a name only while it is open
         return os.open(f"/proc/self/fd/{fd}", os.O_PATH | os.O_CLOEXEC)  # a writer would hinder leases and execve()
     except (OSError, ValueError, LookupError, OverflowError):
         return -1
     finally:
         if fd >= 0:
             os.close(fd)
+
+
+def _is_on_fuse(fd: int) -> bool:
+    mount = int(procfs.fdinfo("self", fd)["mnt_id"])
+    return any(one.id == mount and one.kind == "fuse" for one in procfs.mounts())
 
 
 def _fill(fd: int, ghost: BufferedReader) -> None:
