@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import sys
 
 import pytest
 
@@ -39,6 +40,27 @@ def test_a_lock_that_a_job_takes_in_tmp_after_a_move_excludes_programs_at_home(c
     job.stdin.write(b"\n")
     assert finish(job)[0] == 0
     cluster.on("node1", "rm", "/tmp/my.lock")
+
+
+@pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="home's files need /dev/fuse")
+def test_a_job_that_keeps_home_s_tmp_moves_with_a_nameless_file_there(cluster):
+    code = (
+        "import multiprocessing, tempfile; d = multiprocessing.Manager().dict(a=1); t = tempfile.TemporaryFile('w+');"
+        "t.write('kept'); t.flush(); print('up', flush=True); input(); t.seek(0); print(t.read(), d['a'])"
+    )
+    job = started(cluster, "nameless", f'touch /tmp/other.lock; {sys.executable} -c "{code}"')
+    try:
+        for node in ("node2", "node3", "node1"):
+            cluster.migrate("nameless", node)
+    finally:
+        cluster.on("node1", "rm", "/tmp/other.lock")
+    job.stdin.write(b"\n")
+    assert finish(job)[:2] == (0, b"kept 1\n")
+
+
+def test_a_lock_that_only_its_job_would_see_is_refused(cluster):
+    answer = cluster.omview("node1", "run", "--", "sh", "-c", "exec 9>/var/lock/mine; flock 9")
+    assert (answer.returncode > 0, "/var/lock/mine would keep nobody out" in answer.stderr) == (True, True)
 
 
 def test_a_job_fails_whose_lock_file_home_has_made_too(cluster):

@@ -10,7 +10,7 @@ import shlex
 import stat
 from collections.abc import Iterable, Iterator
 
-from omcore.capture.temp_files.home_search import is_login_file
+from omcore.capture.temp_files.home_search import is_login_file, paths_in
 from omcore.capture.temp_files.lock_names import is_lock_name
 from omcore.files.places.proof import ONE_MACHINE
 from omcore.files.places.table import OF_SERVICES, TEMPORARY, WITH_DATA
@@ -19,6 +19,7 @@ from omcore.language.appends import appended_by
 from omcore.types.places import is_within
 
 _MOST_ENTRIES, _MOST_FOUND = 2000, 64
+_OF_EACH_POD = ("/run/lock/", "/var/lock/")
 _NO_DATA = (*(path for path in OF_SERVICES if path != "/var/lib"), *TEMPORARY, "/var/mail", "/var/metrics")
 
 
@@ -36,6 +37,14 @@ def _lock_files(place: str, uid: int) -> Iterator[str]:
                     yield entry.path
 
 
+def private_lock(command: Iterable[str]) -> str:
+    """Return a file in /run/lock or /var/lock that a command line with flock(1) names, or "".  It does not block."""
+    pieces = [piece for word in command if "lock" in word for piece in paths_in(word)]
+    if "flock" not in map(os.path.basename, pieces):
+        return ""
+    return next((piece for piece in pieces if piece.startswith(_OF_EACH_POD) and " " not in piece), "")
+
+
 def appended_directories(command: Iterable[str], directory: str, variables: Iterable[str] = ()) -> tuple[str, ...]:
     """Return the directories, without symbolic links, of the files to which a command line appends."""
     files = (path for path in appended_by(shlex.join(command), directory, variables) if "\0" not in path)
@@ -51,13 +60,17 @@ def data_directories(uid: int, tops: Iterable[str] = WITH_DATA) -> tuple[str, ..
     with contextlib.suppress(KeyError, OSError):
         user = pwd.getpwuid(uid)
         groups = set(os.getgrouplist(user.pw_name, user.pw_gid)) - {0}
-    mounts = {one.point: one.kind for one in procfs.mounts()}
+    may_hang = {one.point for one in procfs.mounts() if one.kind not in ONE_MACHINE}
 
     def below(directory: str, depth: int) -> Iterator[str]:
         with contextlib.suppress(OSError), os.scandir(directory) as entries:
             for entry in itertools.islice(entries, _MOST_ENTRIES):
-                if entry.path in mounts or is_within(entry.path, *_NO_DATA) or not entry.is_dir(follow_symlinks=False):
-                    continue  # a mount is a place of its own, and may hang
+                if (
+                    entry.path in may_hang
+                    or is_within(entry.path, *_NO_DATA)
+                    or not entry.is_dir(follow_symlinks=False)
+                ):
+                    continue
                 info = entry.stat(follow_symlinks=False)
                 rights = stat.S_IWOTH | stat.S_IWGRP * (info.st_gid in groups) | stat.S_IWUSR * (info.st_uid == uid > 0)
                 if info.st_mode & rights and entry.path.isprintable():
@@ -65,5 +78,5 @@ def data_directories(uid: int, tops: Iterable[str] = WITH_DATA) -> tuple[str, ..
                 elif depth:
                     yield from below(entry.path, depth - 1)
 
-    local = (top for top in tops if top not in mounts or mounts[top] in ONE_MACHINE)
+    local = (top for top in tops if top not in may_hang)
     return tuple(itertools.islice((path for top in local for path in below(top, 1)), _MOST_FOUND))
