@@ -5,7 +5,6 @@ A task's CPU time is that of all processes that take part, with the start of the
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 import subprocess
@@ -14,7 +13,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from statistics import median
 
 from tools.bench.cpu_clock import CpuClock
 from tools.bench.judge import Number
@@ -26,17 +24,18 @@ BASH = shutil.which("bash") or "bash"
 HYPERQUEUE = ROOT / "build/hyperqueue"
 WIDE_CORES, WIDE_S, WIDE_ROUNDS = (64, 128), 2, 4
 
-_EACH = f"{OMVIEW} run --name list --on $node --each lines"
+_EACH = f"{OMVIEW} run --on $node --each lines"
+_DETACHED = f"{_EACH} -d --name list"
 _WAIT = f"&& {OMVIEW} wait list"
 _TRUE = "/bin/true {}"
 KINDS = {
-    "with -d": (_TRUE, f"{_EACH} -d {_WAIT}"),
+    "with -d": (_TRUE, f"{_DETACHED} {_WAIT}"),
     "in the foreground": (_TRUE, _EACH),
-    "with --time": (_TRUE, f"{_EACH} -d --time 1h {_WAIT}"),
-    "with --output": (_TRUE, f"{_EACH} -d --output out.%a {_WAIT}"),
+    "with --time": (_TRUE, f"{_DETACHED} --time 1h {_WAIT}"),
+    "with --output": (_TRUE, f"{_DETACHED} --output out.%a {_WAIT}"),
     "as an array": (_TRUE, "bin/sbatch -Q -W -w $node -a 1-$count -o out.%a script"),
-    "that print 40 kB": ("head -c 40000 /dev/zero # {}", f"{_EACH} -d {_WAIT}"),
-    "of which every tenth fails": ("/bin/test {0} = {1}", f"{_EACH} -d && ! {OMVIEW} wait list"),
+    "that print 40 kB": ("head -c 40000 /dev/zero # {}", f"{_DETACHED} {_WAIT}"),
+    "of which every tenth fails": ("/bin/test {0} = {1}", f"{_DETACHED} && ! {OMVIEW} wait list"),
 }
 """For each kind of list, its line and the script that runs it."""
 PLACES = {"at home": "node1", "on a node with the same disk": "node2", "on home's files": "node2"}
@@ -48,7 +47,7 @@ if "serve" in sys.orig_argv:
 
 
 @contextmanager
-def _lab(shares_disk: bool = True, cpu: float | None = None) -> Iterator[tuple[Hosts, str]]:
+def _lab(shares_disk: bool = True) -> Iterator[tuple[Hosts, str]]:
     """Two hosts, and a directory to work in."""
     from tests.support.slurmkit import path_without_slurm  # the last release, which also runs this, lacks it
 
@@ -56,7 +55,7 @@ def _lab(shares_disk: bool = True, cpu: float | None = None) -> Iterator[tuple[H
     with (
         tempfile.TemporaryDirectory(prefix=".omview-bench-", dir=Path.home()) as place,
         tempfile.TemporaryDirectory(prefix=".omview-bench-", dir=Path.home()) as links,
-        hosts(LAB, 2, cpu, own=() if shares_disk else (place,)) as lab,
+        hosts(LAB, 2, own=() if shares_disk else (place,)) as lab,
     ):
         _shell(lab, place, f"mkdir bin; PATH={path_without_slurm(links)} {OMVIEW} slurm install $PWD/bin")
         _shell(lab, place, f"for node in node1 node2; do {OMVIEW} run --on $node -- true; done")  # they start helpers
@@ -129,14 +128,15 @@ def long() -> list[Number]:
 
 
 def _busy_cores(lab: Hosts, place: str, kind: str, node: str, count: int) -> float:
-    """Return how many tasks sleep at a time: the median at their starts, without the first and the last wave."""
+    """Return how many tasks sleep at a time on average, from the end of the first until the start of the last."""
     line = f"echo $EPOCHREALTIME >out.$OMVIEW_TASK; exec sleep {WIDE_S}"
     _write_lines(lab, place, [line] * count)
     _shell(lab, place, f"(echo '#!{BASH}'; head -1 lines) >script")
     script = KINDS[kind][1].replace("out.%a", "/dev/null")
-    starts = json.loads(f"[{_shell(lab, place, f'node={node} count={count}; {script} >&2; cat out.* | paste -sd,')}]")
-    middle = sorted(starts)[count // WIDE_ROUNDS :]
-    return median(sum(at - WIDE_S < other <= at for other in starts) for at in middle)
+    _shell(lab, place, f"node={node} count={count}; {script}")
+    starts = sorted(map(float, _shell(lab, place, "cat out.*").split()))
+    begin, end = starts[0] + WIDE_S, starts[-1]
+    return sum(max(0.0, min(end, at + WIDE_S) - max(begin, at)) for at in starts) / (end - begin)
 
 
 def wide(sizes: Sequence[int] = WIDE_CORES) -> list[Number]:
@@ -145,7 +145,7 @@ def wide(sizes: Sequence[int] = WIDE_CORES) -> list[Number]:
     for cores in sizes:
         with tempfile.TemporaryDirectory(prefix=".omview-bench-", dir=Path.home()) as site:
             Path(site, "sitecustomize.py").write_text(_SEES_CORES.format(cores))
-            with _python_path(site), _lab(cpu=0) as (lab, place):
+            with _python_path(site), _lab() as (lab, place):
                 for kind in ("with -d", "in the foreground", "as an array"):
                     home, away = (
                         _busy_cores(lab, place, kind, node, WIDE_ROUNDS * cores) for node in ("node1", "node2")

@@ -34,7 +34,7 @@ from omcore.jobs.runner.interfaces import Part
 from omcore.jobs.runner.move_steps import Failed, MoveSteps
 from omcore.jobs.runner.network import RunnerNetwork
 from omcore.jobs.runner.pod_options import PodOptions
-from omcore.jobs.runner.series import report_task, start_next
+from omcore.jobs.runner.series import TaskRelay
 from omcore.jobs.runner.source import Source
 from omcore.jobs.runner.streams import RunnerStreams
 from omcore.pods.control.events import (
@@ -98,6 +98,7 @@ class LocalCopy:
         self.beginning = False  # the job is being started here; there is no record yet
         self._starting = asyncio.Lock()  # held while its program may run, but the shim has not named its root
         self.streams = RunnerStreams(self, jobs, lambda: self.source.ahead.running)
+        self._tasks = TaskRelay(jobs, job)
 
     @property
     def record(self) -> Record | None:
@@ -557,7 +558,7 @@ class LocalCopy:
             case TaskExited():
                 use = self.streams.readings.last(event.use)
                 result = TaskDone(self.id, event.task, event.out, event.err, use=use, status=event.status)
-                self._context.spawn(report_task(self._jobs, record.authority, result))
+                self._tasks.report(record.authority, result)
             case Taken() | SignalTaken():
                 self.streams.say_runner()
             case MissesInstruction():
@@ -626,7 +627,7 @@ class LocalCopy:
             case AskOwner():
                 self.streams.say_runner(hello=True)
             case NextTask() if pod:
-                self._context.spawn(start_next(self._jobs, pod, sender, message))
+                self._context.spawn(self._tasks.start_next(pod, sender, message))
             case Wished():
                 self._jobs.settings.heard(message)
             case _:

@@ -264,8 +264,7 @@ class StoredQueueEntry(TaskStates):
         ours, may_follow = self._shared.series[home.id], series.followers_of(home, task)
         async for done in ours.results(home):
             try:
-                is_wanted = done.task == task.number and ours.suits(self.settings)
-                following = await self._pass_on(task, home, done) if is_wanted else None
+                following = await self._pass_on(task, home, done) if done.task == task.number else None
             except Refused:  # no task suits the node, or the disk is full; the job's end brings the result again
                 following = None
             if following is None:
@@ -296,6 +295,8 @@ class StoredQueueEntry(TaskStates):
             return None
         async with self._lock:
             if self.counts["waiting"] <= self._starting or not series.is_untouched(home):
+                return None
+            if not self._shared.series[home.id].suits(self.settings):
                 return None
             if not self._may_start(self.counts["running"] - 1) or (done.status and self._failure_matters()):
                 return None

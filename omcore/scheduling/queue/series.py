@@ -85,8 +85,8 @@ class Series:
             yield result
 
     def suits(self, entry: Settings) -> bool:
-        """Return whether the tasks still ask for what this job has got."""
-        return (entry.request, entry.limit_s) == (self._entry.request, self._entry.limit_s)
+        """Return whether the list is unchanged.  Else its tasks may need other resources, or files that are new."""
+        return entry is self._entry
 
     def order_for(self, home: HomeJob, after: int, task: TaskView, programs: tuple[str, ...]) -> NextTask:
         """Return the message that starts this task."""

@@ -5,9 +5,9 @@ import signal
 import pytest
 
 from omcore.protocol.messages import NextTask, TaskDone
-from omcore.types import replace
+from omcore.types import OutputFiles, TimeLimit, replace
 from tests.support.engines.kit import pair, until
-from tests.support.queuekit import GATE, lines, nothing_is_reserved, output, row, submit, tasks, wait
+from tests.support.queuekit import GATE, batch, batch_rows, lines, nothing_is_reserved, output, row, submit, tasks, wait
 
 pytestmark = pytest.mark.criu
 long = pytest.mark.long
@@ -148,3 +148,64 @@ async def test_a_killed_list_calls_no_task_done_that_has_not_run(ash, work):
     await ash.client.signal(job, signal.SIGTERM)
     assert (await wait(ash, job)).queue.cancelled
     assert {str(task.number) for task in await tasks(ash, job, "done")} <= set(counted(work))
+
+
+async def shared_jobs(at, job):
+    """Count the tasks whose job has gone on to another."""
+    return sum(not task.job for task in await tasks(at, job))
+
+
+async def test_tasks_that_fail_or_print_much_share_a_job_too(ash, work):
+    kinds = ["echo bad >&2; exit 3", "seq 20000", "true"]
+    job = await submit(ash, work, kinds * 4, at_once=1)
+    assert (await wait(ash, job)).queue.failed == 4
+    found = [(task.state, task.status, task.error) for task in await tasks(ash, job)]
+    assert found == [("failed", 3, "bad"), ("done", 0, ""), ("done", 0, "")] * 4
+    assert {(await output(ash, job, n))[0] for n in (2, 5, 8, 11)} == {b"".join(b"%d\n" % n for n in range(1, 20001))}
+    assert await shared_jobs(ash, job) > 6
+
+
+async def test_a_short_task_that_fails_gets_its_retries(ash, work):
+    job = await submit(ash, work, ["true", "true", "exit 3", "true"], at_once=1, retries=2)
+    await wait(ash, job)
+    assert [(task.status, task.runs) for task in await tasks(ash, job)] == [(0, 1), (0, 1), (3, 3), (0, 1)]
+
+
+async def test_each_short_task_has_its_own_output_files(ash, birch, work):
+    await pair(ash, birch)
+    given = [f"echo out{n}; echo err{n} >&2; exit {n == 5:d}" for n in range(1, 10)]
+    job = await submit(ash, work, given, at_once=1, on="birch", output=OutputFiles("%a/%N.out", "%a.err"))
+    await wait(ash, job)
+    for n in range(1, 10):
+        assert (lines(work / f"{n}/birch.out"), lines(work / f"{n}.err")) == ([f"out{n}"], [f"err{n}"])
+        assert await output(ash, job, n) == (b"out%d\n" % n, b"err%d\n" % n)
+    assert [task.error for task in await tasks(ash, job, "failed")] == ["err5"]
+    assert await shared_jobs(ash, job) > 4
+
+
+async def test_each_task_of_an_array_has_its_own_variables_and_script(ash, work):
+    script = "echo $INDEX $OMVIEW_TASK $(wc -l <$0); echo >>$0; test $INDEX != 15"
+    files, indexes = OutputFiles("out.%a"), tuple(range(11, 20))
+    made = await batch(ash, work, script, output=files, indexes=indexes, at_once=1, variables=("INDEX=%a",))
+    await wait(ash, made.job)
+    assert [lines(work / f"out.{n}") for n in indexes] == [[str(n), str(n - 10), "2"] for n in indexes]
+    assert [row.index for row in await batch_rows(ash) if row.state == "failed"] == [15]
+    assert await shared_jobs(ash, made.job) > 4
+
+
+@long
+async def test_a_time_limit_counts_from_the_start_of_each_task(ash, work):
+    job = await submit(ash, work, [*["sleep 0.4"] * 7, "sleep 600", "true"], at_once=1, time=TimeLimit(1.5))
+    await wait(ash, job)
+    assert [task.status for task in await tasks(ash, job)] == [*[0] * 7, 124, 0]
+    assert await shared_jobs(ash, job) > 1
+
+
+@long
+async def test_a_new_engine_knows_the_files_of_the_task_that_a_job_runs(ash, work):
+    job = await submit(ash, work, ["true"] * 4 + [f"echo mine; {GATE}", "true"], at_once=1, output=OutputFiles("%a"))
+    await until(lambda: lines(work / "5"))
+    await ash.revive()
+    (work / "go").touch()
+    assert (await wait(ash, job)).status == 0
+    assert (await output(ash, job, 5))[0] == b"mine\n"
