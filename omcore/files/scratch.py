@@ -9,6 +9,7 @@ import contextlib
 import os
 import pwd
 import subprocess
+import threading
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
@@ -28,6 +29,7 @@ from omcore.capture.temp_files.home_search import (
     used_by,
 )
 from omcore.capture.temp_files.image import FILE, read
+from omcore.capture.temp_files.listings import Listings
 from omcore.errors import Refused
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
@@ -38,6 +40,7 @@ from omcore.users import cgroups
 MOST_OTHERS = 2000
 _PER_FILE, _SPARE = 4096, 8 << 20  # bytes of memory beside the files' content
 MOST_CLOSED = 1000
+SURVEY_S, _TURN_S = 10.0, 2.0
 _BOOT = Path("/proc/sys/kernel/random/boot_id")
 
 
@@ -51,6 +54,7 @@ class Question(msgspec.Struct, frozen=True):
     apart: tuple[str, ...]
     since: int
     parts: tuple[int, ...] = ()  # roots of its local parts, which do not count as other programs
+    forecast: bool = False  # no move rests on the answer
 
 
 class Measured(msgspec.Struct, frozen=True):
@@ -74,6 +78,45 @@ class Keeping(msgspec.Struct, frozen=True):
     images: str
     anywhere: bool
     spooled: bool = False  # the directory is from `spool`, and is removed afterwards
+
+
+class _Survey:
+    """What the questions about all jobs have in common, kept for `SURVEY_S`, so that it serves the plan of a drain."""
+
+    def __init__(self, remembers: bool) -> None:
+        self.listings = Listings(remembers)  # always up to date
+        self._used: dict[int, set[str]] = {}  # as each process was when it was first looked at
+        self._lock = threading.Lock()
+        self._is_kept = False
+
+    @contextlib.contextmanager
+    def taken(self) -> Iterator[_Survey]:
+        """Yield this survey, or a new one if its last user hangs, as in the /tmp of a home that is silent."""
+        if not self._lock.acquire(timeout=_TURN_S):
+            yield _Survey(remembers=False)
+            return
+        try:
+            if not self._is_kept:
+                timer = threading.Timer(SURVEY_S, self._forget)
+                timer.daemon = self._is_kept = True
+                timer.start()
+            yield self
+        finally:
+            self._lock.release()
+
+    def _forget(self) -> None:
+        with self._lock:
+            self.listings.close()
+            self._used, self._is_kept = {}, False
+
+    def used_by(self, pids: set[int], anew: bool) -> set[str]:
+        """Return the scratch paths that these processes use, or have as TMPDIR."""
+        for pid in pids if anew else pids - self._used.keys():
+            self._used[pid] = used_by([pid]) | tmpdirs_of([pid])
+        return set().union(*(self._used[pid] for pid in pids))
+
+
+_SURVEY = _Survey(remembers=True)
 
 
 def places() -> dict[str, str]:
@@ -130,11 +173,14 @@ def files_of(question: Question) -> tuple[tuple[str, ...], Iterable[TempFile]]:
     pids = tree(question.pid)
     beside = set(procfs.pids()).difference(pids, *map(tree, question.parts))
     root = f"/proc/{question.pid}/root"
-    closed = [path for place in PLACES if place not in question.apart for path in closed_to_us(root, place)]
-    others = (*sorted(used_by(beside) | tmpdirs_of(beside)), *closed[:MOST_CLOSED])[:MOST_OTHERS]
-    wanted = Wanted(PLACES, question.since, others)
-    wanted.look(pids, root)
-    return others, survey(question.apart, wanted, root)
+    shared = [place for place in PLACES if place not in question.apart]
+    with _SURVEY.taken() as known:
+        closed = [path for place in shared for path in closed_to_us(root, place, known.listings)]
+        others = (*sorted(known.used_by(beside, anew=not question.forecast)), *closed[:MOST_CLOSED])[:MOST_OTHERS]
+        wanted = Wanted(PLACES, question.since, others)
+        wanted.listings = known.listings
+        wanted.look(pids, root)
+        return others, list(survey(question.apart, wanted, root))
 
 
 def settle(directory: str) -> Settled:

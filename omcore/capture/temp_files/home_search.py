@@ -11,7 +11,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from omcore.capture import task_line
-from omcore.capture.temp_files.file_state import State, open_quietly
+from omcore.capture.temp_files.file_state import State
+from omcore.capture.temp_files.listings import KINDS, LONG_PATH, NEVER, Listings, entries_of
 from omcore.common.engine_socket import IN_JOB
 from omcore.host.linux import procfs
 from omcore.host.linux.removable import is_on_disks
@@ -38,10 +39,7 @@ _LOGIN_PREFIXES = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omv
 """Prefixes of keys and local sockets, which must not move to another machine unless the job uses them."""
 _IN_MAPS = [os.fsencode(f" {place}/") for place in PLACES]
 _COARSE_NS = 20_000_000  # a file's time may lag the clock by this much
-_KINDS = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFIFO, stat.S_IFSOCK)
-"""All file types except devices, which belong to a machine."""
 _NO_FILES = ("/dev/null", "/dev/pts/", "/proc/", "/memfd:")
-_LONG_PATH = 4000
 _BETWEEN_PATHS = str.maketrans(dict.fromkeys("=:,;&|<>()'\"`@", " "))
 _MOST_WORDS = 20_000
 _MOST_STEPS = 200  # links may form a circle
@@ -92,7 +90,7 @@ class TempFile:
         for name, value in zip(cls._SAVED, values, strict=True):
             setattr(entry, name, value)
         entry.atime, entry.checksum, entry.attributes = entry.mtime, "", {}
-        if stat.S_IFMT(entry.mode) not in _KINDS:
+        if stat.S_IFMT(entry.mode) not in KINDS:
             entry.mode = 0  # a device is never made, and an older file may list one
         check(entry.path)
         check(entry.link or entry.path)
@@ -110,22 +108,6 @@ def place_of(path: str) -> str:
     if not path.startswith(_ALL_PLACES) or is_on_disks(path):  # asked for each mapping of each process
         return ""
     return next((place for place in _ALL_PLACES if path == place or path.startswith(place + "/")), "")
-
-
-def reach(path: str) -> int:
-    """Open a path of any length with O_PATH, without following a final symbolic link; raises OSError."""
-    rest, directory = os.fsencode(path), None
-    try:
-        while len(rest) > _LONG_PATH:
-            cut = rest.rindex(b"/", 0, _LONG_PATH)
-            above, directory = directory, os.open(rest[:cut], os.O_PATH | os.O_CLOEXEC, dir_fd=directory)
-            if above is not None:
-                os.close(above)
-            rest = rest[cut + 1 :]
-        return os.open(rest, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)
-    finally:
-        if directory is not None:
-            os.close(directory)
 
 
 def used_by(pids: Iterable[int]) -> set[str]:
@@ -191,7 +173,7 @@ def named_by(pids: Iterable[int]) -> set[str]:
             if place_of(cwd) in PLACES or "/tmp/" in word or "/shm/" in word:
                 words.update(os.path.normpath(os.path.join(cwd, part)) for part in paths_in(word))
                 words.discard(cwd)
-    return {path for path in words if place_of(path) in PLACES and not is_login_file(path) and len(path) < _LONG_PATH}
+    return {path for path in words if place_of(path) in PLACES and not is_login_file(path) and len(path) < LONG_PATH}
 
 
 def paths_in(word: str) -> list[str]:
@@ -225,7 +207,7 @@ class Wanted:
 
     def __init__(self, elsewhere: Iterable[str] = (), since: int = 0, others: Iterable[str] = ()) -> None:
         self.elsewhere = tuple(elsewhere)
-        self._since = since - _COARSE_NS
+        self.since = since - _COARSE_NS
         self._theirs: set[str] = set()
         self._their_directories = {path for path in others if place_of(path) != path and os.path.isdir(path)}
         for path in others:
@@ -239,6 +221,8 @@ class Wanted:
         self.named: set[str] = set()  # files and directories that its command lines name
         self._users: set[int] = set()
         self._used_and_parents: set[str] = set()
+        self.names_in: dict[str, set[str]] = {}  # the same, by directory
+        self.listings = Listings(remembers=False)
 
     def look(self, pids: Iterable[int], root: str = "", locks: Callable[[], bytes] = bytes) -> None:
         """Record the temporary files that these processes use, have a lease on, or name in their command lines.
@@ -255,7 +239,8 @@ class Wanted:
         for path in self.used | self.named | tmpdirs_of(pids):
             while place_of(path) not in ("", path):
                 self._used_and_parents.add(path)
-                path = os.path.dirname(path)
+                path, name = os.path.split(path)
+                self.names_in.setdefault(path, set()).add(name)
 
     def _follow(self, root: str, path: str) -> None:
         """Add the symbolic links along a path, and their targets, to `named`."""
@@ -302,14 +287,14 @@ class Wanted:
         because tar sets any owner when root runs it.
         """
         mine = (inside or info.st_uid in self._users) and (path not in self._theirs or path in self._used_and_parents)
-        return mine and info.st_ctime_ns >= self._since
+        return mine and info.st_ctime_ns >= self.since
 
     def uses_older(self, root: str, directory: str) -> bool:
         """Return whether the job uses something in this directory that is older than the job."""
         for path in self.used:
             if path == directory or path.startswith(directory + "/"):
                 try:
-                    if os.lstat(root + path).st_ctime_ns < self._since:
+                    if os.lstat(root + path).st_ctime_ns < self.since:
                         return True
                 except OSError:
                     continue  # deleted, and still open: that goes with CRIU's images
@@ -322,6 +307,7 @@ def survey(apart: Iterable[str], wanted: Wanted, root: str = "") -> Iterator[Tem
     `root`: put before each path.
     """
     yield from _all(root, RUN)
+    wanted.listings.hear()
     for place in PLACES:
         if place in apart:
             yield from _all(root, place, wanted.used)
@@ -329,19 +315,34 @@ def survey(apart: Iterable[str], wanted: Wanted, root: str = "") -> Iterator[Tem
             yield from _job_files(root, place, wanted)
 
 
-def closed_to_us(root: str, place: str) -> list[str]:
+def look_ahead(apart: Iterable[str], wanted: Wanted) -> None:
+    """Have `wanted.listings` learn the shared directories while the job still runs, so that its freeze is short."""
+    for place in wanted.elsewhere:
+        if place in PLACES and place not in apart and os.path.realpath(place) == place:
+            for _ in _job_files("", place, wanted):
+                continue
+
+
+def closed_to_us(root: str, place: str, known: Listings | None = None) -> list[str]:
     """Return the subdirectories of `place` in which this user neither owns nor can create files, fullest first.
 
     Only the levels that a move would search are examined.  This runs before the freeze, so that other users' files do
     not make the freeze longer.
     """
 
+    listings = known or Listings(remembers=False)
+
     def count(path: str, info: os.stat_result, depth: int) -> int | None:
         directory = stat.S_ISDIR(info.st_mode) and depth < 2
         if info.st_uid == me or (directory and os.access(root + path, os.W_OK | os.X_OK)):
             return None
-        names = 1
-        for below, its in _entries(root, path, info.st_dev) if directory else ():
+        if not directory:
+            return 1
+        found = listings.search(root, path, info.st_dev, NEVER)
+        if me in found.owners:
+            return None
+        names = 1 + found.left_out
+        for below, its in found.entries:
             if (more := count(below, its, depth + 1)) is None:
                 return None
             names += more
@@ -349,7 +350,8 @@ def closed_to_us(root: str, place: str) -> list[str]:
 
     if (device := _device(root + place)) is None:
         return []
-    me, tops = os.geteuid(), _entries(root, place, device)
+    listings.hear()
+    me, tops = os.geteuid(), listings.search(root, place, device, NEVER).entries
     counted = [(count(path, info, 0) or 0, path) for path, info in tops if path.isprintable()]
     return [path for names, path in sorted(counted, reverse=True) if names > 1]
 
@@ -368,45 +370,25 @@ def _device(path: str) -> int | None:
 
 
 def _below(root: str, directory: str, device: int, used: Iterable[str]) -> Iterator[TempFile]:
-    waiting = _entries(root, directory, device)[::-1]
+    waiting = entries_of(root, directory, device)[::-1]
     while waiting:
         path, info = waiting.pop()
         if path not in _EXCLUDED and not os.path.basename(path).startswith(IMAGES_PREFIX):
             yield TempFile(path, info, path in used)
             if stat.S_ISDIR(info.st_mode):
-                waiting += reversed(_entries(root, path, device))
+                waiting += reversed(entries_of(root, path, device))
 
 
-def _entries(root: str, directory: str, device: int) -> list[tuple[str, os.stat_result]]:
-    """Return the names in a directory, on its own file system; none where it has gone or may not be read."""
-    found = []
-    try:
-        handle = reach(root + directory)
-        try:
-            fd = open_quietly(".", os.O_DIRECTORY, handle)
-        finally:
-            os.close(handle)
-    except OSError:
-        return []
-    try:
-        for name in os.listdir(fd):
-            try:
-                info = os.lstat(name, dir_fd=fd)
-            except OSError:
-                continue
-            if info.st_dev == device and stat.S_IFMT(info.st_mode) in _KINDS:
-                found.append((f"{directory}/{name}", info))
-    except OSError:
-        return []
-    finally:
-        os.close(fd)
-    return sorted(found)
+def _candidates(root: str, directory: str, device: int, wanted: Wanted) -> list[tuple[str, os.stat_result]]:
+    """Return the names in a shared directory that may be the job's."""
+    also = wanted.names_in.get(directory, frozenset())
+    return wanted.listings.search(root, directory, device, wanted.since, also).entries
 
 
 def listing(directory: str) -> list[tuple[str, os.stat_result]]:
     """Return the paths in a directory with their `lstat`, without mount points, devices and the login's files."""
     device = _device(directory)
-    return [] if device is None else [one for one in _entries("", directory, device) if not is_login_file(one[0])]
+    return [] if device is None else [one for one in entries_of("", directory, device) if not is_login_file(one[0])]
 
 
 def _job_files(root: str, place: str, wanted: Wanted) -> Iterator[TempFile]:
@@ -416,7 +398,7 @@ def _job_files(root: str, place: str, wanted: Wanted) -> Iterator[TempFile]:
     """
     if (device := _device(root + place)) is None:
         return
-    for path, info in _entries(root, place, device):
+    for path, info in _candidates(root, place, device, wanted):
         if is_login_file(path) and not wanted.uses(path):
             continue
         if stat.S_ISDIR(info.st_mode) and wanted.uses_older(root, path):
@@ -448,4 +430,5 @@ def _new(root: str, top: str, info: os.stat_result, device: int, wanted: Wanted)
             yield from _below(root, path, device, wanted.used)
         elif directory and (new or depth < 2 or wanted.uses(path)):
             inside = new and not info.st_mode & (0o002 if inside else 0o022)
-            waiting += [(below, its, depth + 1, inside) for below, its in reversed(_entries(root, path, device))]
+            found = _candidates(root, path, device, wanted)
+            waiting += [(below, its, depth + 1, inside) for below, its in reversed(found)]

@@ -25,7 +25,8 @@ from omcore.capture.temp_files.file_state import (
     open_quietly,
     pieces,
 )
-from omcore.capture.temp_files.home_search import TempFile, check, reach
+from omcore.capture.temp_files.home_search import TempFile, check
+from omcore.capture.temp_files.listings import reach
 from omcore.common.writing import write_all
 from omcore.migrations import scratch
 from omcore.protocol import frames

@@ -278,9 +278,11 @@ class Preflight:
         files, found = self._jobs.records.files(job), scratch.Measured()
         apart = files.apart
         if question.since and not looked.needs.worker:  # a worker takes no files along
-            about, owner = scratch.Question(copy.root_pid(), apart, question.since), self._jobs.records.owner(job)
+            about = scratch.Question(copy.root_pid(), apart, question.since, forecast=question.forecast)
+            owner = self._jobs.records.owner(job)
             found = await self._jobs.permissions.as_user(owner).do(scratch.measure, about)
-            self._beside[job] = found.others
+            if not question.forecast:
+                self._beside[job] = found.others
         size, streamed = looked.rss_bytes, looked.streamed_bytes
         return Examined(
             looked.movable,

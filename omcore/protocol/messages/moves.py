@@ -38,6 +38,7 @@ class Examine(msgspec.Struct, frozen=True):
     since: int = 0  # when it began, by home's clock: then also tell how much its scratch files are
     sample: bool = False  # take a moment to see how busy it is with its memory
     may_stream: bool = False  # see `preflight/room.py`
+    forecast: bool = False  # no move follows, so what was seen of other programs a moment ago will do
 
 
 class MemoryUse(msgspec.Struct, frozen=True):

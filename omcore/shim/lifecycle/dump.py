@@ -194,11 +194,13 @@ class Dumper:
         job, freezer, lazy = self._job, self._freezer, call["lazy"]
         self._refuse_short_locks(call, short_lock=True)
         self._check(call)
-        found = job.tracer.as_untraced(part.tasks_without_senders())
-        own_ipc = self._check_processes(found)
-        terminal = job.relay.pty.key if job.relay and job.relay.pty else ""
-        whole = WholeJob(call["tcp"], terminal, self._hardening.tap >= 0)
         with Transaction(job.tell_user) as dump:
+            if call["scratch"] and not lazy:  # else it is frozen already
+                self._files.look_ahead(dump, call["scratch"])
+            found = job.tracer.as_untraced(part.tasks_without_senders())
+            own_ipc = self._check_processes(found)
+            terminal = job.relay.pty.key if job.relay and job.relay.pty else ""
+            whole = WholeJob(call["tcp"], terminal, self._hardening.tap >= 0)
             carried = freezer.begin_dump(dump, whole, lazy, call["verify"])
             lookups = carried.memory.lookups(job.root, found, self._has_failed, trapped=bool(job.tracer.trap))
             began = time.monotonic()  # this counts towards the freeze too

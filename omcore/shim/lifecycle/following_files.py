@@ -12,8 +12,10 @@ from omcore.capture.nfs import used
 from omcore.capture.nfs.network_mounts import NetworkMounts, refresh
 from omcore.capture.nfs.watch import SKEW_S, Watch
 from omcore.capture.temp_files import places as scratch
-from omcore.capture.temp_files.home_search import Wanted
+from omcore.capture.temp_files.home_search import Wanted, look_ahead
+from omcore.capture.temp_files.listings import Listings
 from omcore.capture.temp_files.places import Scratch
+from omcore.capture.transaction import Transaction
 from omcore.host.linux import procfs
 from omcore.shim.lifecycle.engine import Engine
 from omcore.shim.namespaces import Hardening, Host
@@ -31,6 +33,7 @@ class UsedFiles:
     def __init__(self, engine: Engine, host: Host, hardening: Hardening) -> None:
         self._engine, self._host = engine, host
         self.scratch = Scratch(hardening.apart)
+        self._listings = Listings()
         self.watch = Watch()
         self.watching = True  # False: the watch has failed, and lists its directories only when it is asked
         self._named: list[str] = []  # paths on network file systems that the job is known to have used here
@@ -60,10 +63,20 @@ class UsedFiles:
         self.watching = False
         self.watch.close()
 
+    def look_ahead(self, dump: Transaction, selection: Selection) -> None:
+        """Look at the files in shared temporary directories before the job is frozen, and until it runs again."""
+        dump.on_rollback("the watch of its temporary files", self._listings.close)
+        look_ahead(self.scratch.apart, self._wanted(selection))
+
+    def _wanted(self, selection: Selection) -> Wanted:
+        wanted = Wanted(**selection)
+        wanted.listings = self._listings
+        return wanted
+
     def save(self, images: int, found: list[pod_processes.Task], selection: Selection | None, moves: bool) -> None:
         """Save the selected temporary files and the network paths of a stopped job.  `moves`: it is no checkpoint."""
         if selection:
-            wanted = Wanted(**selection)
+            wanted = self._wanted(selection)
             wanted.look((task.pid for task in found), locks=lambda: self._host.read("/proc/locks"))
             self.scratch.save(images, wanted)
         if self.watch.mounts or not moves:

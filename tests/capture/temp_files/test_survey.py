@@ -2,12 +2,16 @@
 
 import os
 import time
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 
-from omcore.capture.temp_files import home_search
+from omcore.capture.temp_files import home_search, listings
 from omcore.capture.temp_files.home_search import TempFile, Wanted
+from omcore.capture.temp_files.listings import Listings
 from omcore.host.linux import procfs
+from tests.checkpoints.recovery.files.kit import moment
 
 BEFORE, AFTER = 0, time.time_ns() + 10**16  # starts of a job for which all files are new, or older than it
 
@@ -45,6 +49,63 @@ def test_a_directory_that_other_programs_use_stays_however_new_its_files_are(mov
         patch.setattr(os.path, "isdir", lambda path: True)
         wanted = Wanted(["/tmp"], BEFORE, others=["/tmp/theirs"])
     assert moving(["/tmp/ours", "/tmp/theirs/new"], BEFORE, wanted=wanted) == ["/tmp/ours"]
+
+
+CHANGES = {
+    "appended to": lambda top: (top / "old/7").write_text("more"),
+    "given another mode": lambda top: (top / "old/7").chmod(0o600),
+    "replaced": lambda top: (top.parent / "outside").rename(top / "old/7"),
+    "written under another name": lambda top: (top.parent / "twin").write_text("more"),
+}
+
+
+@pytest.fixture
+def crowded(moving, tmp_path, monkeypatch):
+    """Returns a search of a /tmp whose old files have been looked at once, and the names that are looked at again."""
+    monkeypatch.setattr(listings, "LEAST_NAMES", 0)
+    moving([*(f"/tmp/old/{number}" for number in range(20)), "/outside"], AFTER)
+    with closing(Listings()) as known:
+        looked = []
+
+        def search(since, **more):
+            wanted = Wanted(["/tmp"], since + 20_000_000)  # which allows for a coarse clock
+            wanted.listings = known
+            looked.clear()
+            return moving([], since, wanted=wanted, **more)
+
+        def lstat(path, real=os.lstat, **where):
+            looked.extend([path] if where else ())
+            return real(path, **where)
+
+        monkeypatch.setattr(os, "lstat", lstat)
+        yield search, looked
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_second_search_looks_only_at_what_has_changed_and_misses_nothing(crowded, tmp_path, change):
+    search, looked = crowded
+    if "another name" in change:
+        os.link(tmp_path / "tmp/old/7", tmp_path / "twin")
+    assert search(began := moment()) == []
+    CHANGES[change](tmp_path / "tmp")
+    assert (search(began), looked) == (["/tmp/old", "/tmp/old/7"], ["old", "7"])
+
+
+def test_one_search_serves_jobs_of_other_ages_and_with_other_files(crowded):
+    search, _ = crowded
+    assert search(began := moment()) == []
+    assert len(search(BEFORE)) == 21
+    assert search(began, named=["/tmp/old/3"]) == ["/tmp/old", "/tmp/old/3"]
+
+
+@pytest.mark.io
+def test_after_more_changes_than_the_kernel_reports_all_is_looked_at_again(crowded, tmp_path):
+    search, _ = crowded
+    assert search(began := moment()) == []
+    for number in range(int(Path("/proc/sys/fs/inotify/max_queued_events").read_text()) + 1):
+        os.utime(f"{tmp_path}/tmp/old/{number % 2}")
+    (tmp_path / "tmp/old/7").write_text("more")
+    assert "/tmp/old/7" in search(began)
 
 
 @pytest.mark.parametrize(("target", "moves"), [("data", ["/tmp/data"]), ("krb5cc_1", []), ("/etc/hosts", [])])
