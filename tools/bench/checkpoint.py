@@ -145,4 +145,5 @@ def parts() -> dict[str, Part]:
         "saved": bench_saved.numbers,
         "reboot": reboots,
     }
-    return chosen({name: partial(in_lab, measure) for name, measure in known.items()}, sys.argv[1:])
+    in_labs: dict[str, Part] = {name: partial(in_lab, measure) for name, measure in known.items()}
+    return chosen(in_labs | {"trees": undo_log.trees}, sys.argv[1:])
