@@ -1,6 +1,6 @@
 """What checkpoints cost, for `make bench-checkpoint`: the freeze, the CPU, and the time to resume after a reboot.
 
-python -m tools.bench checkpoint [freeze] [cost] [saved] [reboot]    only these
+python -m tools.bench checkpoint [freeze] [cost] [trap] [trees] [saved] [reboot]    only these
 """
 
 from __future__ import annotations

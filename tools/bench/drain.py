@@ -1,4 +1,4 @@
-"""The part `drain` of `make bench-spread`: the same busy jobs leave a host, by a drain and with bare CRIU.
+"""The parts `drain` and `crowded` of `make bench-spread`.  In the first, the same busy jobs leave a host, by a drain and with bare CRIU.
 
 Bare CRIU stops them all at once, while those of a drain keep computing until their turn.  So the two are compared by
 their bytes and their CPU time, and not by the time until the last has left.
@@ -7,10 +7,12 @@ their bytes and their CPU time, and not by the time until the last has left.
 from __future__ import annotations
 
 import json
+import statistics
 import tempfile
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import psutil
@@ -21,6 +23,15 @@ from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, hosts, wait_for
 
 LAB, JOBS, JOB_MIB = "bench-drain", 10, 64
 TICKER = (str(JOB_MIB), "0.005")  # each rewrites up to 12 MiB a second, and all ten leave most of a core free
+CALM_S = 5.0  # twice between two plans of one host, which is longer than `omcore.files.scratch.SURVEY_S`
+CROWD, CROWD_GOAL, SLEEPERS, CROWD_ROUNDS = 40_000, 1.5, 25, 5
+# Half are in /tmp itself, and half in directories of a hundred.
+MAKES_CROWD = f"""
+import os
+for number in range({CROWD}):
+    os.makedirs(directory := f"/tmp/crowd{{number // 200}}" if number % 2 else "/tmp", exist_ok=True)
+    os.mknod(f"{{directory}}/file{{number}}")
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +59,32 @@ def drain() -> list[Number]:
         Number("  bytes that it sends", ours.sent, 1.1, "x memory", f"bare CRIU {bare.sent:.2f} x"),
         Number("  CPU for each job", ours.cpu_s / JOBS, None, "s of CPU", f"bare CRIU {bare.cpu_s / JOBS:.2f} s"),
     ]
+
+
+def crowded() -> list[Number]:
+    """Measure a drain's plan and a freeze on a host with many old files in /tmp, and in turn on one without."""
+    clock = CpuClock()
+    with hosts(LAB, 3) as made:
+        made.on("node2", PYTHON, "-c", MAKES_CROWD)
+        plans: dict[str, list[float]] = {"node1": [], "node2": []}
+        freezes: dict[str, list[float]] = {"node1": [], "node2": []}
+        for node in plans:
+            starts = f"for n in $(seq {SLEEPERS}); do {OMVIEW} run --detach --name {node}-$n -- sleep 3600; done"
+            made.on(node, "sh", "-ec", starts)
+        for _ in range(CROWD_ROUNDS):
+            for node, costs in plans.items():
+                plan = partial(made.on, node, OMVIEW, "drain", node, "--dry-run")
+                costs.append(clock.added_by(plan, calm_s=CALM_S))
+        for number in range(1, 2 * CROWD_ROUNDS + 1):
+            for node, times in freezes.items():
+                said = made.on(node, OMVIEW, "migrate", "--json", f"{node}-{number}", "node3")
+                times.append(json.loads(said)["freeze_s"])
+
+    def ratio(what: str, found: dict[str, list[float]], unit: str) -> Number:
+        empty, full = map(statistics.median, found.values())
+        return Number(f"{what} with {CROWD} files in /tmp", full / empty, CROWD_GOAL, unit, f"{empty:.3f} s without")
+
+    return [ratio(f"plan for {SLEEPERS} jobs", plans, "x CPU"), ratio("freeze", freezes, "x time")]
 
 
 def _drain(made: Hosts) -> None:

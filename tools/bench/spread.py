@@ -6,7 +6,7 @@ same minute), and beside no balancing at all (computed: all on one host).  Then 
 drained, and one whose jobs want more memory than its control group allows must send some away before the kernel
 kills one.  First of all: what balancing itself costs a node.
 
-python -m tools.bench spread [cost] [eight] [nine] [drain] [usher] [twelve] [leaving] [short] [make]
+python -m tools.bench spread [cost] [eight] [nine] [drain] [crowded] [usher] [twelve] [leaving] [short] [make]
     [pool] [task] [tiny] [trapped] [matrix] [--cpu CORES] [--work SECONDS]
 """
 
@@ -21,7 +21,7 @@ from tools.bench import parts as bench_parts
 from tools.bench import pools as bench_pools
 from tools.bench import shared_memory as bench_shared_memory
 from tools.bench.balancer_cost import own_cost
-from tools.bench.drain import drain
+from tools.bench.drain import crowded, drain
 from tools.bench.judge import Number
 from tools.bench.lab import OMVIEW, PYTHON, Hosts, Part, chosen, hosts, wait_for
 
@@ -143,6 +143,7 @@ def parts() -> dict[str, Part]:
         "eight": lambda: spread(8, asked.cpu, asked.work),
         "nine": lambda: spread(9, asked.cpu, asked.work),
         "drain": drain,
+        "crowded": crowded,
         "usher": usher,
         "twelve": lambda: bench_parts.twelve(asked.cpu, 60.0),
         "leaving": bench_parts.leaving,
