@@ -16,7 +16,7 @@ from omcore.host.linux.call_numbers import AARCH64, X86_64
 
 _TRACEME, _PEEKTEXT, CONT, _SINGLESTEP, _DETACH, _SYSCALL = 0, 1, 7, 9, 17, 24
 _SETOPTIONS, _O_SUSPEND_SECCOMP = 0x4200, 0x200000
-_GET_RSEQ_CONFIGURATION = 0x420F
+_PEEKUSER, _GET_RSEQ_CONFIGURATION = 3, 0x420F
 _GETSIGINFO, _PEEKSIGINFO, _GETSIGMASK, _SETSIGMASK = 0x4202, 0x4209, 0x420A, 0x420B
 _GETEVENTMSG, _GETREGSET, _SETREGSET, SEIZE, _INTERRUPT, _LISTEN = 0x4201, 0x4204, 0x4205, 0x4206, 0x4207, 0x4208
 _O_FORK, _O_VFORK, _O_CLONE, _O_EXIT = 0x02, 0x04, 0x08, 0x40
@@ -126,6 +126,15 @@ def registers(tid: int, machine: Architecture) -> bytes:
     if len(values := _read_set(tid, _NT_PRSTATUS, machine.size)) != machine.size:
         raise SeizeError("it is a 32-bit program")
     return values
+
+
+def register(tid: int, machine: Architecture, name: str) -> int:
+    """Read one register of a stopped thread on x86-64, which is quicker than all; raises SeizeError."""
+    ctypes.set_errno(0)
+    value: int = libc.ptrace(_PEEKUSER, tid, machine.places[name], 0)
+    if number := ctypes.get_errno():
+        raise SeizeError(f"thread {tid} cannot be traced: {os.strerror(number)}")
+    return value % 2**64
 
 
 def set_registers(tid: int, values: bytes) -> None:

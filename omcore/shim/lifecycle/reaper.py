@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import resource
+import signal
 import time
 
 from omcore.capture import pod_processes
@@ -20,6 +21,7 @@ from omcore.shim.lifecycle.restore import Restorer
 from omcore.shim.protocol import RestoreCall
 
 _AT_A_TIME = 256  # wait statuses; a traced job can make them without end
+_NEXT_STOP_S, _LONGEST_STAY_S = 0.001, 0.02
 
 
 class Reaper:
@@ -37,12 +39,15 @@ class Reaper:
         self.unreaped = True  # also if this raises
         tracer = self._job.tracer
         asked = os.WNOHANG | os.WUNTRACED
+        until = time.monotonic() + _LONGEST_STAY_S
         for _ in range(_AT_A_TIME):
             before = _reaped_so_far() if tracer.traced else None
             try:  # a tracer that asked for continued processes would take that news from their parents
                 pid, status, usage = os.wait4(-1, asked | (0 if tracer.traced else os.WCONTINUED))
             except ChildProcessError:
                 pid = 0
+            if pid == 0 and self._awaits_stop(until):
+                continue
             if pid == 0:
                 self.unreaped = False
                 break
@@ -55,6 +60,13 @@ class Reaper:
             self._root_changed(self._job.leftovers.root_status)
         if self._job.phase == "ended" and self._job.relay and self._job.relay.pty:
             self._job.relay.pty.close_slave()
+
+    def _awaits_stop(self, until: float) -> bool:
+        """Wait a moment for a job that is busy with files.  A turn of the main loop would cost as much as its stop."""
+        recorder = self._job.tracer.recorder
+        if not (recorder and recorder.is_busy and self._job.phase == "running" and time.monotonic() < until):
+            return False
+        return signal.sigtimedwait((signal.SIGCHLD,), _NEXT_STOP_S) is not None
 
     def _is_of_job(self, pid: int) -> bool:
         job, work = self._job, self._criu.run

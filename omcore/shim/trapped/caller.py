@@ -115,4 +115,4 @@ class Caller:
 
     def result(self) -> int:
         """Return the result of the call, once the kernel has made it."""
-        return X86.get(ptrace.registers(self.thread, X86), "result")
+        return ptrace.register(self.thread, X86, "result")

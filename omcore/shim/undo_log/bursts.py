@@ -29,6 +29,11 @@ class Bursts:
         self._lagging: set[str] = set()
         self._count, self._last_at = 0, 0.0
 
+    @property
+    def is_lagging(self) -> bool:
+        """Whether records may be missing on the disk."""
+        return bool(self._lagging)
+
     def add(self, new: list[Record], tree: str = "") -> range:
         """Add records, and return their indexes.  `tree`: the job's new directory, if they only name what it makes."""
         is_quick = self._lagging or time.monotonic() - self._last_at < QUICK_S

@@ -9,7 +9,7 @@ import os
 import stat
 
 from omcore.capture import pod_processes
-from omcore.host.linux import procfs, syscalls
+from omcore.host.linux import procfs
 from omcore.shim.trapped import file_calls
 from omcore.shim.trapped.file_calls import FileCall
 from omcore.shim.undo_log import records
@@ -35,7 +35,7 @@ class Changes:
             return []
         if call.action == file_calls.APPENDS and (info := _look(call.path)) and _inode(info) in self._kept:
             return []
-        info = _look_afresh(call.path)
+        info = self._look_afresh(call.path)
         if info is None:
             return [self._record(records.MADE, call.path)] if call.creates else []
         if call.action == file_calls.REMOVES:
@@ -76,6 +76,10 @@ class Changes:
         while self._is_new(above):
             tree, above = above, above.rpartition("/")[0]
         return tree
+
+    def _look_afresh(self, path: str) -> os.stat_result | None:
+        self._journal.refresh(path, with_directory=True)
+        return _look(path)
 
     def _is_new(self, path: str) -> bool:
         directory, _, name = path.rpartition("/")
@@ -122,7 +126,7 @@ class Changes:
 
     def _rename(self, call: FileCall) -> list[Record]:
         old, new = call.path, call.other
-        moved, replaced = _look(old), _look(new) if self._is_new(new) else _look_afresh(new)
+        moved, replaced = _look(old), _look(new) if self._is_new(new) else self._look_afresh(new)
         if moved is None or (replaced and _inode(replaced) == _inode(moved)):
             return []
         if call.action == file_calls.SWAPS:
@@ -150,13 +154,6 @@ def _look(path: str) -> os.stat_result | None:
         return os.lstat(path)
     except (FileNotFoundError, NotADirectoryError):
         return None
-
-
-def _look_afresh(path: str) -> os.stat_result | None:
-    """Look past the cache of an NFS client, which may not know what another node has made or appended."""
-    syscalls.revalidate(os.path.dirname(path))
-    syscalls.revalidate(path)
-    return _look(path)
 
 
 def _is_in_use(path: str) -> bool:

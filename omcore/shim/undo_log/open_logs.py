@@ -84,6 +84,9 @@ class OpenLogs:
 
     def look(self) -> list[str]:
         """Return the files that have turned out to have another writer, and stop following them."""
+        unseen = {path for path, seen in self.paths.items() if seen is None}
+        for path in unseen - holders.of(unseen).keys():  # most new files are closed by now
+            del self.paths[path]
         sizes = {path: _size(path) for path in {*self.paths, *self.followed}}
         changed = {path for path, seen in self.paths.items() if seen is None or seen.size != sizes[path]}
         held = holders.of(changed)

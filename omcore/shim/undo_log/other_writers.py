@@ -12,7 +12,6 @@ import os
 import stat
 import time
 
-from omcore.host.linux import syscalls
 from omcore.shim.undo_log import holders, records
 from omcore.shim.undo_log.open_logs import OpenLogs
 from omcore.shim.undo_log.records import ABSENT, Record
@@ -68,7 +67,7 @@ class OtherWriters:
         self._open.discard(path)
         found = [Record(records.STIRS, path)] if path in self._resting else []
         size = self._closed.pop(path).size if path in self._closed else self._resting.pop(path, None)
-        if size is not None and (state := _state(path)) and state.size != size:
+        if size is not None and (state := self._state(path)) and state.size != size:
             found.append(Record(records.SHARED, path))
         return found
 
@@ -119,7 +118,7 @@ class OtherWriters:
             self.beat()
             self._beat_at = now + BEAT_S
         due = min(self._look_at, self._beat_at, self._logs_at if has_logs else self._beat_at)
-        if now >= self._quick_at and (quick := self._quick & {*self._open, *self._closed}):
+        if now >= self._quick_at and (quick := self._quick & self._open | self._closed.keys() & self._quick):
             self._touch(quick)
             self._quick_at = now + QUICK_BEAT_S
         due = min(due, self._quick_at) if self._quick_at > now else due
@@ -155,7 +154,7 @@ class OtherWriters:
             closed = closed and closed - holders.of(closed).keys()
         moved = {one for one in set(map(os.path.dirname, closed)) if os.path.realpath(one) != one}
         for path in list(closed):
-            if (state := _state(path)) is None:
+            if (state := self._state(path)) is None:
                 continue
             self._open.remove(path)
             if os.path.dirname(path) not in moved:  # else it is another file's name now
@@ -165,14 +164,14 @@ class OtherWriters:
             for path in ended:
                 self._logs.forget(path)
 
-
-def _state(path: str) -> Record | None:
-    """Return how a file rests; None if the job could change it under another name."""
-    syscalls.revalidate(path)
-    try:
-        info = os.lstat(path)
-    except OSError:  # it is missing, or out of the job's reach too
-        return Record(records.RESTS, path, size=ABSENT)
-    if stat.S_ISREG(info.st_mode) and info.st_nlink > 1:
-        return None
-    return Record(records.RESTS, path, size=info.st_size if stat.S_ISREG(info.st_mode) else 0, mtime=info.st_mtime_ns)
+    def _state(self, path: str) -> Record | None:
+        """Return how a file rests; None if the job could change it under another name."""
+        self._journal.refresh(path)
+        try:
+            info = os.lstat(path)
+        except OSError:  # it is missing, or out of the job's reach too
+            return Record(records.RESTS, path, size=ABSENT)
+        is_file = stat.S_ISREG(info.st_mode)
+        if is_file and info.st_nlink > 1:
+            return None
+        return Record(records.RESTS, path, size=info.st_size if is_file else 0, mtime=info.st_mtime_ns)

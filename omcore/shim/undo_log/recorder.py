@@ -79,6 +79,7 @@ class Recorder:
         self.unprotected = ""  # says which file a restart could not put back
         self.disks: dict[int, str] = {}  # a directory on each file system that the job has written to
         self._debugged = Debugged(self._filter(seccomp.NOTIFY), self.ready)
+        self._last_directory = ""
         self._apart = apart
         self._mounts = os.readlink("/proc/self/ns/mnt")
         self._given_up: set[int] = set()  # to a debugger
@@ -143,6 +144,11 @@ class Recorder:
         self._guarded(write)
 
     # -- for the tracer
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the job is in a trapped call or in a burst, and so will stop again at once."""
+        return bool(self._running or (self._open and self._open.bursts.is_lagging))
 
     def intercepts(self, thread: int) -> int | None:
         """Handle a trapped call that nobody may decode or run, like `enters`; None for any other."""
@@ -268,8 +274,11 @@ class Recorder:
         return made, range(first, first + len(made))
 
     def _note_disk(self, directory: str) -> None:
+        if directory == self._last_directory:
+            return
         try:
             self.disks.setdefault(os.stat(directory).st_dev, directory)
+            self._last_directory = directory
         except OSError:
             return  # another thread has removed it
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import errno
 import fcntl
+import functools
 import os
 import stat
 
 from omcore.capture.nfs.network_mounts import mount_at
 from omcore.capture.temp_files.file_state import extents_of
 from omcore.common.writing import write_all
-from omcore.host.linux import procfs
+from omcore.host.linux import procfs, syscalls
 from omcore.shim.undo_log import records
 from omcore.shim.undo_log.records import PREFIX, Record, Segment
 
@@ -19,6 +20,8 @@ SMALL_BYTES = 1 << 20
 _FICLONE = 0x40049409
 _NEW = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
 _MOST_CACHED = 4096
+_LOCAL = ("ext4", "xfs", "btrfs", "zfs", "tmpfs")
+_mounts = functools.lru_cache(maxsize=1)(procfs.parse_mounts)  # each new directory needs them
 
 
 class TooLarge(OSError):
@@ -30,7 +33,7 @@ def tops_of(directory: str) -> list[str]:
 
     In the highest, a log is out of the job's sight, and is not moved or deleted with the job's own directories.
     """
-    mount = mount_at(directory, procfs.mounts())
+    mount = mount_at(directory, _mounts(procfs.read("self", "mountinfo")))
     found, shortest = [], len(mount.point) if mount else 1
     while len(directory) >= shortest and directory != "/":
         found += [directory] if os.access(directory, os.W_OK | os.X_OK) else []
@@ -61,6 +64,7 @@ class SegmentWriter:
         self._owner = os.fstat(self._fd).st_uid  # not ours on the files of a job's home
         self._size = self._count = self._kept = 0
         self._by_directory: dict[str, str] = {}
+        self._is_local: dict[str, bool] = {}  # by directory
         self._by_top = {_top_of(directory): self._own, "": self._own}
         self.add(Record(records.BEGINS, other=after))
 
@@ -89,7 +93,7 @@ class SegmentWriter:
 
     def store_of(self, path: str) -> str:
         """Return the store for the file system of a path."""
-        directory = os.path.dirname(path)
+        directory = path.rpartition("/")[0] or "/"
         if directory not in self._by_directory:
             if len(self._by_directory) == _MOST_CACHED:
                 self._by_directory.clear()
@@ -97,6 +101,18 @@ class SegmentWriter:
                 self._by_top[top] = self._new_store(top)
             self._by_directory[directory] = self._by_top[top]
         return self._by_directory[directory]
+
+    def refresh(self, path: str, with_directory: bool = False) -> None:
+        """Have the next look at a path go past the cache of a client, which may not know what another node has done."""
+        directory = path.rpartition("/")[0] or "/"
+        if directory not in self._is_local:
+            if len(self._is_local) == _MOST_CACHED:
+                self._is_local.clear()
+            mount = mount_at(directory, _mounts(procfs.read("self", "mountinfo")))
+            self._is_local[directory] = mount is not None and mount.kind in _LOCAL
+        if not self._is_local[directory]:
+            for one in (directory, path) if with_directory else (path,):
+                syscalls.revalidate(one)
 
     def _new_store(self, top: str) -> str:
         place = place_in(top, os.path.basename(self.directory).removeprefix(f"{PREFIX}-"))
