@@ -90,7 +90,9 @@ def trees() -> Iterator[Number]:
             (directory / f"f{number}").write_text(str(number) * 300)
         subprocess.run(["sh", "-ec", "tar cf tree.tar tree; mkfifo go done"], cwd=top, check=True)
         obeys = "while read -r order <go; do $order; echo $? >done; done"
-        made.on("node1", "env", "-C", top, OMVIEW, "run", "-d", "--name", "t", "--checkpoint", "1h", "--", "sh", "-c", obeys)
+        made.on(
+            "node1", "env", "-C", top, OMVIEW, "run", "-d", "--name", "t", "--checkpoint", "1h", "--", "sh", "-c", obeys
+        )
         made.on("node1", OMVIEW, "checkpoint", "t")
 
         def plain(command: str) -> None:

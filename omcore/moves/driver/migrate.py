@@ -114,7 +114,8 @@ class Migrator:
         tcp = checked_tcp(choice.tcp) if choice.tcp else ""
         examined = await with_looks(lambda: self._checks.examine(home, tcp, lazy, sample=True))
         with contextlib.suppress(OmError):  # only the forecast depends on it
-            counted = await self._checks.examine(home, tcp, lazy, int(self._jobs.ancestry(home)[-1].meta.started * 1e9))
+            since = int(self._jobs.ancestry(home)[-1].meta.started * 1e9)
+            counted = await self._checks.examine(home, tcp, lazy, since, forecast=True)
             examined = replace(examined, scratch_bytes=counted.scratch_bytes, scratch_files=counted.scratch_files)
         views = node_views(self._context)
         source = next((view for view in views if view.id == home.runner), None)

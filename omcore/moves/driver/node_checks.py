@@ -137,10 +137,11 @@ class NodeChecks:
         since: int = 0,
         sample: bool = False,
         may_stream: bool = True,
+        forecast: bool = False,
     ) -> Examined:
         """Ask the node that runs a job whether it can move, and what it needs elsewhere."""
         name = self._context.cluster.name(home.runner)
-        question = Examine(home.id, tcp, lazy, since, sample, may_stream and not lazy)
+        question = Examine(home.id, tcp, lazy, since, sample, may_stream=may_stream and not lazy, forecast=forecast)
         examined = await self._context.ask(home.runner, question, Examined, ASK_S)
         if not (0 <= examined.rss_bytes <= MOST_RSS_BYTES and 0 <= examined.scratch_bytes <= MOST_RSS_BYTES):
             raise RemoteProtocolError(f"{name} reported an impossible size: {examined.rss_bytes} bytes.")
