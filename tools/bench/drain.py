@@ -1,5 +1,6 @@
-"""The parts `drain` and `crowded` of `make bench-spread`.  In the first, the same busy jobs leave a host, by a drain and with bare CRIU.
+"""The parts `drain` and `crowded` of `make bench-spread`.
 
+In `drain`, the same busy jobs leave a host, by a drain and with bare CRIU.
 Bare CRIU stops them all at once, while those of a drain keep computing until their turn.  So the two are compared by
 their bytes and their CPU time, and not by the time until the last has left.
 """

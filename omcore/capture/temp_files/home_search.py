@@ -381,7 +381,7 @@ def _below(root: str, directory: str, device: int, used: Iterable[str]) -> Itera
 
 def _candidates(root: str, directory: str, device: int, wanted: Wanted) -> list[tuple[str, os.stat_result]]:
     """Return the names in a shared directory that may be the job's."""
-    also = wanted.names_in.get(directory, frozenset())
+    also = wanted.names_in.get(directory, set())
     return wanted.listings.search(root, directory, device, wanted.since, also).entries
 
 
