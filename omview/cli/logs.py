@@ -324,7 +324,7 @@ async def _print_task(
     last: int | None,
     gaps: Gaps,
     *,
-    whole: JobOutput | None,
+    whole: JobOutput | None = None,
     errors_to: BinaryIO | None = None,
 ) -> bool:
     """Print a task's output, and return whether it has any.  It is fetched unless it is given as `whole`."""

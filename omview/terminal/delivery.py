@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import contextlib
 import os
+import select
 import stat
 import termios
-import time
 from functools import partial
 
+from omcore.host.linux.polling import events
 from omcore.protocol.codec import CHUNK
 from omview.terminal.line_ends import LineEnds, WithoutReturns, WithReturns
 from omview.terminal.output_file import OutputFile
@@ -96,7 +97,7 @@ class Delivery:
             try:
                 view = view[self._file.write(self._name, self._fd, view) if self._file else os.write(self._fd, view) :]
             except BlockingIOError:
-                time.sleep(0.01)  # somebody left the descriptor non-blocking
+                events(self._fd, select.POLLOUT, None)  # somebody left the descriptor non-blocking
 
 
 def _is_raw(terminal: int) -> bool:

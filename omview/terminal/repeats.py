@@ -11,6 +11,7 @@ from array import array
 from bisect import bisect_right
 
 from omcore.protocol.codec import CHUNK
+from omcore.protocol.frames import BULK
 
 MOST_PIECES = 1 << 21
 """The maximum number of checksums, at 16 bytes each.  When it is reached, the older half is discarded."""
@@ -46,7 +47,7 @@ class Repeats:
         if offset != self._expected:
             before = self.finish()
             self.begin_at(offset)
-        if self._live_from is None and len(data) < CHUNK:
+        if self._live_from is None and len(data) not in (CHUNK, BULK):  # a piece that is not full ends the log
             self._live_from = offset + len(data)
         while data and self._due_ends:
             missing = self._due_ends[-1] - self._expected

@@ -2,6 +2,9 @@
 
 import asyncio
 import os
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 import msgspec
 import pytest
@@ -19,12 +22,21 @@ from omcore.scheduling.queue.dependencies import Dependencies
 from omcore.types import OutputFiles, replace
 from omview.cli.slurm.batch_jobs import BatchJob
 from omview.cli.slurm.values import folded
+from omview.terminal.delivery import Deliveries
 from omview.terminal.input_feed import read_piece
+from tests.support.engines import parts
 from tests.support.engines.kit import WAIT_S, attached, heard, pair, spec, until
 from tests.support.queuekit import GATE, batch, batch_rows, output, submit, wait
 
-pytestmark = pytest.mark.io
+pytestmark = [pytest.mark.io, pytest.mark.criu]
 NEVER_S = 3600.0
+PRINTS_MUCH = """
+import os, time
+print('a 9 ', flush=True)
+while not os.path.exists('stop'):
+    time.sleep(0.01)
+print('x' * 5_000_000)
+"""
 
 
 def allow_only(monkeypatch, rate, count):
@@ -194,3 +206,24 @@ async def test_folded_rows_continue_on_the_next_page(ash, work, monkeypatch):
     number = (await batch(ash, work, "true", indexes=(1, 2, 3, 7, 8, 9, 20, 21), after_ok=(first,))).number
     rows = await batch_rows(ash, numbers=(number,), folded=("waiting",))
     assert [(row.index, row.more) for row in rows] == [(1, 2), (7, 2), (20, 1)]
+
+
+async def test_a_part_that_prints_much_gets_it_all_through_its_deputy(ash, birch, work):
+    await pair(ash, birch)
+    async with parts.job(ash, work, f'cd $1; {sys.executable} -c "{PRINTS_MUCH}" a & echo $! >a.pid; wait') as made:
+        await made.works("a")
+        await made.send("a", "birch")
+    assert made.said == b"a 9 \n" + b"x" * 5_000_000 + b"\n"
+
+
+def test_a_reader_that_does_not_block_is_waited_for_without_a_timer(monkeypatch):
+    monkeypatch.setattr(time, "sleep", None)
+    reader, writer = os.pipe()
+    os.set_blocking(writer, False)
+    with open(reader, "rb") as pipe, ThreadPoolExecutor() as pool:
+        got = pool.submit(pipe.read)
+        try:
+            Deliveries().open("out", writer).write(0, bytes(5_000_000))
+        finally:
+            os.close(writer)
+        assert len(got.result()) == 5_000_000

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from omcore.forwarding import fuse
+from omcore.protocol import frames
 from tests.released.two_nodes import ANSWERS, NODES, PROGRAM, TODAY, Site
 from tests.released.unpack import LATEST, unpack
 from tests.support.lab.all_users import SHARED, shared_lab
@@ -75,7 +76,7 @@ def test_all_work_survives_and_moves_afterwards(site):
     assert "omview serve --restart" in site.omview("run true", fails=True)
     site.restart("node1")
     wait_for(lambda: site.needing_an_update() == ["node2"], 120)
-    site.all_answer()
+    site.all_answer(os.urandom(frames.PIPE_WINDOW).hex())  # more than any window holds
     step = "omview add node2" if site.owner else "omview service install"
     assert step in site.omview("nodes")
     assert step in site.omview("doctor || true")

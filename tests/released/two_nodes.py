@@ -16,8 +16,8 @@ NODES = ("node1", "node2")
 TODAY = shlex.join((sys.executable, "-P", "-m", "omview"))
 ANSWERS = """
 import os
-for count, _ in enumerate(open(0), 1):
-    print(count, os.uname().nodename, os.getpid(), flush=True)
+for count, line in enumerate(open(0), 1):
+    print(count, os.uname().nodename, os.getpid(), line.strip(), flush=True)
 """
 PROGRAM = shlex.join(("/usr/bin/python3", "-c", ANSWERS))
 
@@ -29,11 +29,11 @@ class Program:
         self.process, self.home, self.node, self.count = process, home, home, 0
         self.answers()
 
-    def answers(self):
+    def answers(self, word="x"):
         self.count += 1
-        print(file=self.process.stdin, flush=True)
-        count, node, self.pid = self.process.stdout.readline().split()
-        assert (int(count), node) == (self.count, self.node)
+        print(word, file=self.process.stdin, flush=True)
+        count, node, self.pid, echo = self.process.stdout.readline().split()
+        assert (int(count), node, echo == word) == (self.count, self.node, True)
 
 
 class Site:
@@ -72,9 +72,9 @@ class Site:
         program.node = program.home if to == "home" else to
         program.answers()
 
-    def all_answer(self):
+    def all_answer(self, word="x"):
         for program in self.programs.values():
-            program.answers()
+            program.answers(word)
 
     def tasks(self):
         return [task["state"] for task in self.json("tasks sweep")]

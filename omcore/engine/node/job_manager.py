@@ -68,6 +68,7 @@ from omcore.moves.parts import leaver
 from omcore.moves.parts.home import Parts
 from omcore.moves.parts.runner import PartRunner
 from omcore.pods.control import guest_limits
+from omcore.protocol.codec import CHUNK
 from omcore.protocol.messages import (
     AskOwner,
     NotOwner,
@@ -92,7 +93,7 @@ from omcore.users.permissions import Permissions
 log = logging.getLogger(__name__)
 
 KEEP_ENDED = 50  # per user, and as many again for `run --each`
-OUTPUT_WAITING = 1024  # pieces of one user
+OUTPUT_WAITING = 1024  # pieces of one user; a large one is taken only into the first quarter
 FIND_S = 3.0
 """How long a starting engine waits for its pods before it answers front ends and nodes."""
 FROM_RUNNER = (StreamOut, PieceOut, Owner, NotOwner, Progressed)
@@ -423,7 +424,7 @@ class JobManager:
         share = self._context.cpu.of(home.meta.uid) if isinstance(message, (StreamOut, PieceOut)) else None
         if share is None:
             home.received(sender, message)
-        elif len(share.waiting) < OUTPUT_WAITING:  # else its runner sends it again
+        elif len(share.waiting) < OUTPUT_WAITING // (4 if len(message.data) > CHUNK else 1):  # else it is sent again
             share.do(hand_over)
 
     def parts(self) -> tuple[Component, ...]:

@@ -13,14 +13,14 @@ from functools import partial
 
 from omcore.jobs.runner.file_order import Gate
 from omcore.jobs.runner.home_view import HomeView
-from omcore.protocol.codec import CHUNK
+from omcore.protocol.frames import BULK
 from omcore.protocol.messages import DeputyBytes
 from omcore.runtime.context import Context
 from omcore.types import JobId, NodeId
 
 ALIVE_S, SILENT_S = 3.0, 15.0
 """The keepalive interval, which also reveals a lost last piece, and the timeout for a silent peer."""
-PAUSE_S = 0.002
+PAUSE_S = 0.001
 """The pause between pieces, across all tunnels, that keeps them below a node's rate limit."""
 MOST_WAITING = 2 << 20
 """Bytes that may wait for a socket.  The windows of a job's streams allow less than half of it."""
@@ -68,7 +68,7 @@ class Tunnel:
 
     def _read(self) -> None:
         try:
-            data = self._sock.recv(CHUNK)
+            data = self._sock.recv(BULK)
         except BlockingIOError:
             return
         except OSError:
