@@ -26,7 +26,6 @@ from omcore.shim.trapped import deputy_files
 
 _FIFO_DATA = "fifo-data.img"
 _NO_NEW_PRIVS_COLUMN = pod_processes.PAPERS.index("NoNewPrivs")
-_TERMINAL, _FOREGROUND = 7, 8  # fields of proc_pid_stat(5)
 
 
 def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: AdoptedTree, rootless: bool) -> int:
@@ -38,7 +37,7 @@ def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: 
     terminal_files.replace_dead(images)
     fish_notifier.make_private(images, root.pid)
     terminal_files.correct(images, [task.pid for task in found], tree.key)
-    outsider.join_pod(images, root.pid, root.sid, root.pgid, has_terminal=bool(root.field(_TERMINAL)))
+    outsider.join_pod(images, root.pid, root.sid, root.pgid, has_terminal=bool(root.tty))
     if _FIFO_DATA in names:  # what is in them is still there for the restored program
         os.truncate(f"/proc/self/fd/{images}/{_FIFO_DATA}", image_entries.HEADER_BYTES)
     credentials = pod_processes.credentials(found)
@@ -76,7 +75,7 @@ def relay_state(found: list[procfs.Stat], tree: AdoptedTree) -> dict[str, object
 
 def front_group(found: list[procfs.Stat]) -> int:
     """Return the process group of a tree that has its terminal's foreground; 0: none has."""
-    return next((task.pgid for task in found if task.pgid == found[0].field(_FOREGROUND)), 0)
+    return next((task.pgid for task in found if task.pgid == found[0].front), 0)
 
 
 def _take_rights(images: int, thread: int) -> None:

@@ -16,9 +16,9 @@ from omcore.forwarding.holdings import SERVER, is_worker
 from omcore.forwarding.memory.regions import is_mounted
 from omcore.host.linux import inherited_filter, proc, procfs
 from omcore.host.linux.net.sockets import Sock, SocketReader
-from omcore.host.linux.proc import PAGE_BYTES, Stat, control_groups, cpu_ns, parse_stat, read_bytes, task_ids, tree
+from omcore.host.linux.proc import PAGE_BYTES, control_groups, cpu_ns, read_bytes, task_ids, tree
 from omcore.host.linux.proc import stat as read_stat
-from omcore.host.linux.procfs import DELETED
+from omcore.host.linux.procfs import DELETED, Stat, parse_stat
 from omcore.preflight import (
     losses,
     mapped_locks,
@@ -188,7 +188,7 @@ class _Examination:
         stat = read_stat(pid)
         if stat is not None and stat.threads > 1 and not all(map(_killed, task_ids(pid))):
             self.found.alive = self.found.alive or pid == self.found.root_pid
-            self.found.hold("main_thread", f"{stat.comm} {pid}")
+            self.found.hold("main_thread", f"{stat.name} {pid}")
 
     def sockets_only(self) -> None:
         """Record only the tree's sockets, and whether it is in a user namespace."""
@@ -207,8 +207,8 @@ class _Examination:
         """Examine the root's pod: its namespaces, its mounts, and processes that do not descend from the root."""
         found = self.found
         stat = _stat(root)
-        found.name = stat.comm
-        self._session = self._descriptors.session = stat.session
+        found.name = stat.name
+        self._session = self._descriptors.session = stat.sid
         found.weak_root = os.geteuid() == 0 and not procfs.is_capable(_CAP_SYS_RESOURCE)
         parent = self._usual = procfs.status_or_empty(stat.ppid) if stat.ppid else {}
         numbers = parent.get("NSpid", "").split()
@@ -240,26 +240,26 @@ class _Examination:
             ours: set[int] = set()  # processes that are sending a part away, and their CRIU children
             for pid in tree(stat.ppid, skip=self._pids)[1:]:
                 stray = proc.stat(pid)
-                if stray is not None and (stray.comm in ("omview-part", SERVER) or stray.ppid in ours):
+                if stray is not None and (stray.name in ("omview-part", SERVER) or stray.ppid in ours):
                     ours.add(pid)
                 elif stray is not None and stray.state not in "ZX":
-                    found.hold("stray", f"{stray.comm} {pid}")
+                    found.hold("stray", f"{stray.name} {pid}")
 
     def _process(self, pid: int) -> None:
         found = self.found
         stat = _stat(pid)
         status = procfs.status_or_empty(pid)
-        who = f"{stat.comm} {pid}"
+        who = f"{stat.name} {pid}"
         filtered = seccomp_mode(pid, status) != "0" and stat.state not in "ZX"
         found.filter_inherited |= filtered and inherited_filter.is_present()
         tracer = int(status.get("TracerPid", "0"))
         found.tasks.append(
             Task(
                 pid=pid,
-                name=stat.comm,
+                name=stat.name,
                 threads=stat.threads,
-                session=stat.session,
-                group=stat.group,
+                session=stat.sid,
+                group=stat.pgid,
                 uids=tuple(map(int, status.get("Uid", "").split())),
                 gid=int((status.get("Gid", "").split() or ["0"])[0]),
                 tracer=_name(tracer) if tracer and not _is_shim(tracer) else "",
@@ -275,7 +275,7 @@ class _Examination:
             if how := process_state.inexact_end(pid):
                 found.hold("exit_status", who, how)
             return  # a zombie has nothing but its exit status
-        if stat.tty_nr and stat.session not in (pid, self._session) and process_state.controls_jobs(status):
+        if stat.tty and stat.sid not in (pid, self._session) and process_state.controls_jobs(status):
             found.hold("inner_shell", who)
         try:
             priorities.add_limits(found.limits, pid, who, status)
@@ -344,7 +344,7 @@ def _group_path(data: bytes | None) -> str:
 def _below_shim(pid: int) -> int:
     """Return the process at or above this one that is a child of a pod's shim; 0 outside of pods."""
     while (found := read_stat(pid)) and found.ppid:
-        if (parent := read_stat(found.ppid)) and parent.comm == "omview-pod" and _is_shim(found.ppid):
+        if (parent := read_stat(found.ppid)) and parent.name == "omview-pod" and _is_shim(found.ppid):
             return pid
         pid = found.ppid
     return 0

@@ -14,9 +14,7 @@ from functools import lru_cache
 import msgspec
 
 from omcore.common.text import USER_LIMIT, clean
-from omcore.host.linux.procfs import Stat as Stat
-from omcore.host.linux.procfs import parse_stat as parse_stat
-from omcore.host.linux.procfs import read_file
+from omcore.host.linux.procfs import Stat, parse_stat, read_file
 from omcore.host.linux.user_name import user_name
 
 TICKS_PER_S: int = os.sysconf("SC_CLK_TCK")

@@ -91,12 +91,6 @@ class Stat(msgspec.Struct, eq=False, gc=False):
     rss_pages: int
     tail: bytes = b""  # the text after the name
 
-    # The names that `preflight/findings.py` and `moves/adopting/adopt.py` use.
-    comm = property(lambda self: self.name)
-    tty_nr = property(lambda self: self.tty)
-    session = property(lambda self: self.sid)
-    group = property(lambda self: self.pgid)
-
     def field(self, number: int) -> int:
         """Return a rarely used field by its number in proc_pid_stat(5)."""
         return int(self.tail.split()[number - 3])

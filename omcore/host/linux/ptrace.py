@@ -11,6 +11,8 @@ import ctypes
 import os
 import struct
 
+import msgspec
+
 from omcore.common.libc import libc
 from omcore.host.linux.call_numbers import AARCH64, X86_64
 
@@ -39,15 +41,14 @@ class SeizeError(Exception):
     """A ptrace operation failed; the text goes to the engine."""
 
 
-class Architecture:
+class Architecture(msgspec.Struct, eq=False):
     """An architecture's system call convention and its register layout under ptrace."""
 
-    def __init__(self, size: int, call: bytes, step: int, numbers: dict[str, int], places: dict[str, int]) -> None:
-        self.size = size  # of all registers
-        self.call = call  # the instruction
-        self.step = step  # its alignment
-        self.numbers = numbers  # of its system calls
-        self.places = places
+    size: int  # of all registers
+    call: bytes  # the instruction
+    step: int  # its alignment
+    numbers: dict[str, int]  # of its system calls
+    places: dict[str, int]
 
     def get(self, registers: bytes, name: str) -> int:
         """Read one register by name."""

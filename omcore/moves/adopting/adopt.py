@@ -130,7 +130,7 @@ class Adoptions:
             lacks=_lacking_capabilities(of_root=account is None),
             group_path=group_path(os.getpid()),
             asker=asker,
-            asker_session=now.session if asker and (now := stat(asker)) else 0,
+            asker_session=now.sid if asker and (now := stat(asker)) else 0,
             system=self._jobs.permissions.system,
             scope=(scope := _scope()),
             has_ancestor=scope == 1 and bool(permission.ancestor_of(pid)),

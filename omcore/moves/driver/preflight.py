@@ -27,7 +27,6 @@ from omcore.jobs.runner.interfaces import Part
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.moves.driver.files.saved_copies import copies_of
 from omcore.moves.driver.reachability import Reachability
-from omcore.pods.control.pod import Scratch
 from omcore.pods.home_network.requirements import tun_checks
 from omcore.preflight.file_numbers import changed_numbers
 from omcore.preflight.needs import Needs, copied_locks
@@ -38,6 +37,7 @@ from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import CheckNeeds, Examine, Examined, Figures, NeedsChecked
 from omcore.protocol.messages.moves import Counts
 from omcore.runtime.handlers import Handlers
+from omcore.shim.protocol import Scratch
 from omcore.types import Account, Actor, Check, JobId, Machine, Movable, NodeId, PlaceTable, replace
 
 SYSTEM_V_S = 2.0

@@ -77,11 +77,11 @@ from omcore.shim.protocol import (
     PauseCall,
     RecordCall,
     RestoreCall,
+    Scratch,
     StartCall,
     StartFile,
     WaiveCall,
 )
-from omcore.shim.protocol import Scratch as Scratch
 from omcore.shim.safeguards import unconfirmed
 from omcore.types import OutputFiles, RunSpec
 from omcore.types.batches import SCRIPT

@@ -20,10 +20,7 @@ from omcore.capture.temp_files.home_search import PLACES, place_of
 from omcore.host.linux import procfs, syscalls
 from omcore.protocol.frames import MAX_DATA
 from omcore.shim.inherited.channels import Output
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from omcore.shim.stdio import Relay
+from omcore.shim.stdio import Relay
 
 _MOST_BYTES = 1 << 30
 _MOST_IN_A_PIPE = 1 << 20

@@ -6,12 +6,16 @@ import contextlib
 import os
 import termios
 import time
+from collections.abc import Callable
+
+import msgspec
 
 from omcore.capture import failures, pod_processes
 from omcore.capture.failures import Refused
 from omcore.capture.file_locks import listed, moments
 from omcore.capture.kind import Changed, Passing, WholeJob
 from omcore.capture.kinds.descriptors import inner_terminals, rings
+from omcore.capture.kinds.descriptors.home_locks import Lock
 from omcore.capture.kinds.memory import criu_calls, queues, system_v
 from omcore.capture.kinds.proc_view import deputy_looks, stat_files
 from omcore.capture.kinds.process import landlock
@@ -22,13 +26,15 @@ from omcore.capture.tracing import interrupted_calls
 from omcore.capture.transaction import Transaction, repair
 from omcore.common import faults
 from omcore.host.linux import procfs, syscalls
+from omcore.host.linux.call_trap import TrappedCall
 from omcore.host.linux.ptrace import SeizeError
 from omcore.protocol.frames import PAGES_FD
-from omcore.shim import exec, part
+from omcore.shim import answers, exec, part
 from omcore.shim.ahead import copyable_memory
 from omcore.shim.ahead.protocol import MEMORY_SOCKET
 from omcore.shim.ahead.rounds import Rounds
 from omcore.shim.ahead.skipping import Skipping
+from omcore.shim.home_root import HomeRoot
 from omcore.shim.lifecycle.criu import Criu, CriuRun
 from omcore.shim.lifecycle.engine import Engine, micro
 from omcore.shim.lifecycle.following_files import UsedFiles
@@ -38,35 +44,26 @@ from omcore.shim.lifecycle.parts import Parts
 from omcore.shim.lifecycle.recording import Recording
 from omcore.shim.lifecycle.released_locks import ReleasedLocks
 from omcore.shim.namespaces import Hardening
+from omcore.shim.protocol import Call, DumpCall, ImagesCall, MemoryCall
 from omcore.shim.safeguards import confirm
 from omcore.shim.stdio import Relay
 from omcore.shim.trapped import deputy_files
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from omcore.capture.kinds.descriptors.home_locks import Lock
-    from omcore.host.linux.call_trap import TrappedCall
-    from omcore.shim.home_root import HomeRoot
-    from omcore.shim.protocol import Call, DumpCall, ImagesCall, MemoryCall
-
 _FAULTS_OF_CHILDREN = 11  # the field cminflt of /proc/PID/stat
 
 
-class _Dump:
+class _Dump(msgspec.Struct, eq=False):
     """What was decided for a dump.  `running`: CRIU stops the job.  `own_ipc`: it saves System V objects."""
 
-    def __init__(self, call: DumpCall, tasks: list[pod_processes.Task], running: bool, own_ipc: bool) -> None:
-        self.call = call
-        self.tasks = tasks
-        self.running = running
-        self.own_ipc = own_ipc
-        self.criu = 0  # its PID, once it was started
-        self.status: int | None = None  # of CRIU, once it has ended
-        self.locks: ReleasedLocks | None = None
-        self.home_locks: list[Lock] = []  # those that the copy cannot take while the original has them
-        self.stamped: list[listed.FileLock] = []  # those that other programs could take meanwhile
+    call: DumpCall
+    tasks: list[pod_processes.Task]
+    running: bool
+    own_ipc: bool
+    criu: int = 0  # its PID, once it was started
+    status: int | None = None  # of CRIU, once it has ended
+    locks: ReleasedLocks | None = None
+    home_locks: list[Lock] = []  # those that the copy cannot take while the original has them
+    stamped: list[listed.FileLock] = []  # those that other programs could take meanwhile
 
 
 class Dumper:
@@ -100,8 +97,8 @@ class Dumper:
         # Nobody can hold a running worker: its forwarded calls would end with EINTR.
         hindered = self._job.pages.fetching or self._job.forwarder.pid or criu_calls.filtered(found)
         sizes = {} if hindered else copyable_memory.candidates(found)
-        touched = sum(copyable_memory.touched(pid, call["count"] == "anew") for pid in sizes if call["count"])
-        self._engine.succeed(call, bytes=sum(sizes.values()), touched=touched)
+        touched = sum(copyable_memory.touched(pid, call.count == "anew") for pid in sizes if call.count)
+        self._engine.succeed(call, answers.MemorySizes(sum(sizes.values()), touched))
 
     def copy_ahead(self, call: ImagesCall) -> None:
         """Begin to copy the running job's memory ahead of the dump."""
@@ -133,7 +130,7 @@ class Dumper:
     def _check(self, call: DumpCall) -> None:
         """Raise Refused if the pod cannot be dumped as the call asks."""
         job, files = self._job, self._files
-        if not call["images"] and self._quick < 0:
+        if not call.images and self._quick < 0:
             raise Refused("it has just come from another pod", "Try again.")
         if job.pages.fetching:
             raise Refused.for_now("its memory is still arriving here")
@@ -142,25 +139,25 @@ class Dumper:
             if stream.spool:
                 raise Refused.for_now("its earlier output is still on the way to its home")
         self._parts.refuse_if_sharing()
-        if files.scratch.apart and not call["scratch"]:
+        if files.scratch.apart and not call.scratch:
             text = f"its files in {' and '.join(files.scratch.apart)} would stay behind"
             raise Refused(text, "Move it to its home.")
         if _is_move(call):
             files.watch_directories()
             files.watch.work(FINISH_S)
-        if call["lazy"] and job.forwarder.pid:
+        if call.lazy and job.forwarder.pid:
             raise Refused("a worker cannot move lazily", "Move it with --plain.")
-        if call["lazy"] and job.tracer.recorder:
+        if call.lazy and job.tracer.recorder:
             raise Refused("its calls on files are trapped, so it cannot move lazily", "Move it with --plain.")
-        if call["lazy"] and job.tracer.wanted:
+        if call.lazy and job.tracer.wanted:
             raise Refused("it is traced on this processor, so it cannot move lazily", "Move it with --plain.")
 
     def _refuse_short_locks(self, call: DumpCall, **fields: object) -> None:
         """Raise Refused, with these fields, if the job is in a transaction that this dump would open to others."""
-        if not call.get("awaits_locks"):
+        if not call.awaits_locks:
             return
         pids, home = pod_processes.pids(), self._hardening.home
-        at_home = home.locks_of(pids) if home and not call["hand_over"] else []
+        at_home = home.locks_of(pids) if home and not call.hand_over else []
         if lock := self._freezer.lock_ages.short(
             listed.held_by(pids, self._hardening.apart, at_home), time.monotonic()
         ):
@@ -191,23 +188,23 @@ class Dumper:
 
     def begin(self, call: DumpCall) -> None:
         """Prepare the job and start `criu dump`; `finish` replies to the engine later."""
-        job, freezer, lazy = self._job, self._freezer, call["lazy"]
+        job, freezer, lazy = self._job, self._freezer, call.lazy
         self._refuse_short_locks(call, short_lock=True)
         self._check(call)
         with Transaction(job.tell_user) as dump:
-            if call["scratch"] and not lazy:  # else it is frozen already
+            if call.scratch and not lazy:  # else it is frozen already
                 self._files.look_ahead(dump, call["scratch"])
             found = job.tracer.as_untraced(part.tasks_without_senders())
             own_ipc = self._check_processes(found)
             terminal = job.relay.pty.key if job.relay and job.relay.pty else ""
-            whole = WholeJob(call["tcp"], terminal, self._hardening.tap >= 0)
-            carried = freezer.begin_dump(dump, whole, lazy, call["verify"])
+            whole = WholeJob(call.tcp, terminal, self._hardening.tap >= 0)
+            carried = freezer.begin_dump(dump, whole, lazy, call.verify)
             lookups = carried.memory.lookups(job.root, found, self._has_failed, trapped=bool(job.tracer.trap))
             began = time.monotonic()  # this counts towards the freeze too
             pids = [task.pid for task in found]
             waits = interrupted_calls.Waits(pids, job.clock(), self.rounds.waits.lasting(), self._seen)
             self.rounds.waits, self._seen = interrupted_calls.Waits(), ()
-            skipping = Skipping(self.rounds.watches) if call["ahead"] and not criu_calls.filtered(found) else None
+            skipping = Skipping(self.rounds.watches) if call.ahead and not criu_calls.filtered(found) else None
             self._criu.fetch_kdat()
             carried.look_while_running(found)
             running = not lazy and self._criu_may_stop(call, found, waits)
@@ -225,7 +222,7 @@ class Dumper:
                 stat_files.stop_editing(stat_files.edited())
                 found = job.tasks_to_save()
             self._dump = _Dump(call, found, running, own_ipc)
-            images = self._files.open_images(call) if call["images"] else self._take_quick()
+            images = self._files.open_images(call) if call.images else self._take_quick()
             try:
                 argv = self._prepare(dump, images)
                 work = self._start_criu(dump, argv, images, skipping, lookups)
@@ -243,7 +240,7 @@ class Dumper:
         job, pids = self._job, [task.pid for task in found]
         if len(found) > 1 or found[0].state == "T" or found[0].field(_FAULTS_OF_CHILDREN):
             return False
-        if self._has_failed or self._freezer.lock_ages.has_met_one or call["tcp"] == "keep":
+        if self._has_failed or self._freezer.lock_ages.has_met_one or call.tcp == "keep":
             return False
         if pod_processes.expects_signal(job.root):  # it would enter its handler when CRIU lets go of it
             return False
@@ -261,12 +258,12 @@ class Dumper:
             self._freezer.with_settled_worker(dump, job.forwarder.prepare_dump)
         if leased := not running and bool(leased_by(pids)):
             _check_leases(pids)
-        if call["tcp"] == "keep" or (not running and not call["lazy"] and rings.used(pids)):
+        if call.tcp == "keep" or (not running and not call.lazy and rings.used(pids)):
             carried.take_out(job.tasks_to_save())
         # To look for a build-id CRIU opens each file again, which breaks a write lease.  Preflight has compared those.
         # Nor can it read a file of a worker's server.
         unopened = ["--file-validation=filesize"] if leased or job.forwarder.pid else []
-        words = criu_words(found, job.root, call["tcp"])
+        words = criu_words(found, job.root, call.tcp)
         return [*self._criu.argv(call), *words, *unopened, *job.forwarder.criu_words(pids)]
 
     def _start_criu(
@@ -280,8 +277,8 @@ class Dumper:
         job, call = self._job, self._dump.call
 
         def spawn(first: Callable[[], None] | None) -> int:
-            pages = job.pages.ends() if call["lazy"] else {}
-            if call["streamed"]:
+            pages = job.pages.ends() if call.lazy else {}
+            if call.streamed:
                 pages = {PAGES_FD: syscalls.connect_to(f"/proc/self/fd/{images}/{MEMORY_SOCKET}")}
                 confirm(call, "streamed")
             self._dump.criu = exec.start_criu(argv, images, None, self._dump.own_ipc, pages, first)
@@ -298,7 +295,7 @@ class Dumper:
         self.criu_calls.close()
         last = self._dump
         if last.criu and last.status is None:
-            last.status = self._criu.await_end(last.criu, 0 if last.call["lazy"] else last.call["timeout"])
+            last.status = self._criu.await_end(last.criu, 0 if last.call.lazy else last.call.timeout)
         if last.status is not None:
             self._freezer.criu_ended(last.status)
         self._job.pages.stop()
@@ -341,14 +338,14 @@ class Dumper:
             raise Refused.for_now(f"its image cannot be finished: {error}") from error
         except (OSError, ValueError, termios.error) as error:
             raise Refused(f"its image cannot be finished: {error}") from error
-        self._freezer.set_aside(work.undo, call["lazy"])
+        self._freezer.set_aside(work.undo, call.lazy)
         cut_s = micro(time.monotonic() - began)
-        self._engine.succeed(call, criu_s=micro(took), cut_s=cut_s, bytes=size, tasks=len(self._dump.tasks))
+        self._engine.succeed(call, answers.Dumped(size, len(self._dump.tasks), criu_s=micro(took), cut_s=cut_s))
         self._has_failed, self._pending = failed_before, work.undo
 
     def hold(self) -> None:
         """Hold the dumped job while its images are on their way, unless a cgroup does and CRIU still works with it."""
-        if self._job.phase == "frozen" and not self._dump.call["lazy"]:
+        if self._job.phase == "frozen" and not self._dump.call.lazy:
             self._freezer.hold()
 
     def _look_again(self, images: int, found: list[pod_processes.Task]) -> None:
@@ -366,13 +363,13 @@ class Dumper:
         found = job.tasks_to_save()
         if self._dump.running:
             self._look_again(work.images, found)
-        if self._dump.running and call.get("passes_locks"):
+        if self._dump.running and call.passes_locks:
             self._refuse_short_locks(call)
         faults.point("source.drain.before")
         freezer.carried.look_at_original(found)
         if self._hardening.home:
             self._save_home_locks(self._hardening.home, work, [task.pid for task in found if not task.ended])
-        if call.get("passes_locks"):
+        if call.passes_locks:
             locks = listed.held_by([task.pid for task in found], self._hardening.apart, self._dump.home_locks)
             self._dump.stamped = listed.stamped(locks)
         relay.drain()
@@ -384,7 +381,7 @@ class Dumper:
         own = {
             "processor": job.history(),
             "ahead": ahead,
-            "streamed": call["streamed"],
+            "streamed": call.streamed,
             "last": pod_processes.last_number(),
             "outsider": False,
             "stopped": job.stopped,
@@ -392,12 +389,12 @@ class Dumper:
             "use": job.use.save(found),
             **job.leftovers.save(),
             "relay": relay.save(),
-            "lazy": call["lazy"],
+            "lazy": call.lazy,
             listed.ENTRY: listed.describe(self._dump.stamped, viewed=bool(self._hardening.home)),
         }
         if job.tracer.deputy_files:
             own[deputy_files.ENTRY] = job.tracer.deputy_files.save()
-        if not call["to_file"]:  # whoever resumes a file starts another job
+        if not call.to_file:  # whoever resumes a file starts another job
             own |= self._recording.save(work.undo, _is_move(call))
         size = freezer.carried.save(work.images, found, job.clock(), own)
         if job.forwarder.pid:
@@ -408,11 +405,11 @@ class Dumper:
 
     def _save_home_locks(self, home: HomeRoot, work: CriuRun, pids: list[int]) -> None:
         call = self._dump.call
-        locks = home.save_locks(work.images, pids, work.undo if call["hand_over"] else None)
-        if locks and _is_move(call) and not call["hand_over"]:
+        locks = home.save_locks(work.images, pids, work.undo if call.hand_over else None)
+        if locks and _is_move(call) and not call.hand_over:
             home.refuse_waiters()
         self._freezer.carried.add_locks(locks)
-        self._dump.home_locks = [] if call["hand_over"] else locks
+        self._dump.home_locks = [] if call.hand_over else locks
         confirm(call, "hand_over")
 
     def release_locks(self, call: Call) -> None:
@@ -446,12 +443,12 @@ class Dumper:
             self.hold()
         else:
             self._pending.roll_back()
-        self._engine.succeed(call, awaited=awaited)
+        self._engine.succeed(call, answers.Undone(awaited))
 
 
 def _is_move(call: DumpCall) -> bool:
     """Return whether a dump request is for a move; a checkpoint's request lacks the job's start time."""
-    return bool(call["scratch"] and call["scratch"]["since"])
+    return bool(call.scratch and call.scratch.since)
 
 
 def _check_leases(pids: list[int]) -> None:

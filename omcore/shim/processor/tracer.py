@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 import sys
 import time
+from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
@@ -28,14 +29,9 @@ from omcore.shim.processor import debuggers, instructions, loader
 from omcore.shim.processor.actions import Actions
 from omcore.shim.processor.woken_calls import WokenCalls
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS_TO_ITS_END, WAITS
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from omcore.shim.trapped.deputy_files import DeputyFiles
-    from omcore.shim.trapped.worker_calls import TrappedCalls
-    from omcore.shim.undo_log.recorder import Recorder
+from omcore.shim.trapped.deputy_files import DeputyFiles
+from omcore.shim.trapped.worker_calls import TrappedCalls
+from omcore.shim.undo_log.recorder import Recorder
 
 _X86 = ptrace.MACHINES["x86_64"]
 _OPTIONS = 0x3F  # PTRACE_O_TRACESYSGOOD, FORK, VFORK, CLONE, EXEC and VFORKDONE

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import os
 import struct
+from collections.abc import Callable
 
 from omcore.capture import pod_processes
 from omcore.capture.tracing.detours import CALL_BYTES
 from omcore.host.linux import procfs, ptrace
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 X86 = ptrace.MACHINES["x86_64"]
 _WORDS = struct.Struct(f"<{X86.size // 8}Q")

@@ -13,6 +13,9 @@ from __future__ import annotations
 import os
 import stat
 import time
+from collections.abc import Collection, Iterable
+
+import msgspec
 
 from omcore.host.linux import syscalls
 from omcore.shim.undo_log import holders
@@ -21,17 +24,13 @@ from omcore.shim.undo_log.holders import Holder
 from omcore.shim.undo_log.records import ABSENT
 from omcore.shim.undo_log.visits import Visits
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
 
-
-class _Seen:
+class _Seen(msgspec.Struct, eq=False):
     """A file's size and the job's positions in it, when all of its growth could be the job's."""
 
-    def __init__(self, size: int, ends: set[int]) -> None:
-        self.size, self.ends = size, ends
-        self.suspected_at = 0.0
+    size: int
+    ends: set[int]
+    suspected_at: float = 0.0
 
 
 class OpenLogs:

@@ -11,15 +11,12 @@ from __future__ import annotations
 import os
 import stat
 import time
+from collections.abc import Iterable
 
 from omcore.shim.undo_log import holders, records
 from omcore.shim.undo_log.open_logs import OpenLogs
 from omcore.shim.undo_log.records import ABSENT, Record
 from omcore.shim.undo_log.segment_writer import SegmentWriter
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 BEAT_S, QUICK_BEAT_S = 2.0, 0.25
 _SOON_S = 0.01

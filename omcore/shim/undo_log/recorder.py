@@ -9,6 +9,7 @@ import errno
 import os
 import select
 import stat
+from collections.abc import Callable
 
 from omcore.capture import failures, pod_processes
 from omcore.capture.kinds.descriptors import rings
@@ -25,13 +26,8 @@ from omcore.shim.undo_log.bursts import Bursts
 from omcore.shim.undo_log.changes import TOO_LARGE, Changes
 from omcore.shim.undo_log.other_writers import OtherWriters
 from omcore.shim.undo_log.records import Record, Segment
+from omcore.shim.undo_log.remains import Remains
 from omcore.shim.undo_log.segment_writer import SegmentWriter
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from omcore.shim.undo_log.remains import Remains
 
 MOST_TEMPORARY = 500
 NO_TRAP = "one of its programs cannot be trapped"

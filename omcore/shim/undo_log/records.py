@@ -11,6 +11,8 @@ import os
 import stat
 import struct
 
+import msgspec
+
 from omcore.protocol import frames
 
 PREFIX = ".omview-undo"
@@ -51,23 +53,16 @@ _LENGTH = struct.Struct("<I")
 _TYPES = (str, str, str, str, int, int, int)
 
 
-class Record:
+class Record(msgspec.Struct, eq=False):
     """One entry of a segment.  `store` lies on the file system of `path`, so whoever finds it has the same disk."""
 
-    __slots__ = ("kind", "mode", "mtime", "other", "path", "size", "store")
-
-    def __init__(
-        self,
-        kind: str,
-        path: str = "",
-        other: str = "",
-        store: str = "",
-        size: int = ABSENT,
-        mtime: int = 0,
-        mode: int = 0,
-    ) -> None:
-        self.kind, self.path, self.other, self.store = kind, path, other, store
-        self.size, self.mtime, self.mode = size, mtime, mode
+    kind: str
+    path: str = ""
+    other: str = ""
+    store: str = ""
+    size: int = ABSENT
+    mtime: int = 0
+    mode: int = 0
 
     @property
     def paths(self) -> tuple[str, ...]:
