@@ -54,7 +54,7 @@ class Reaper:
             # A tracer also hears of the ends of threads, and of processes that their parents reap afterwards.
             if _has_exited(status) and self._is_of_job(pid) and (before is None or before != _reaped_so_far()):
                 self._job.use.reaped(usage)
-            if not (tracer.traced and self._concerns_tracer(pid, status)):
+            if not (self._may_be_traced() and self._concerns_tracer(pid, status)):
                 self._changed(pid, status)
         if self._job.leftovers.root_status is not None and self._job.phase == "running":
             self._root_changed(self._job.leftovers.root_status)
@@ -72,6 +72,12 @@ class Reaper:
         job, work = self._job, self._criu.run
         ours = job.pages.pid, job.forwarder.pid, work.pid if work else 0, *pod_processes.OURS, *self._parts.senders
         return job.phase in ("running", "dumping") and pid not in ours
+
+    def _may_be_traced(self) -> bool:
+        """The tracer learns of a child by its first stop, which can come after the end of all that it knows."""
+        job = self._job
+        is_orphan_due = job.phase == "running" and job.leftovers.root_status is not None
+        return bool(job.tracer.traced) or (job.tracer.wanted and is_orphan_due)
 
     def _concerns_tracer(self, pid: int, status: int) -> bool:
         job = self._job

@@ -102,6 +102,18 @@ def test_a_late_ptrace_stop_is_not_taken_for_a_stop_of_the_job(rig):
     assert echoes(job)
 
 
+def test_a_child_is_traced_whose_first_stop_comes_after_the_end_of_the_root(rig):
+    root, child, tracer = rig.run().pid, rig.space.cat().pid, rig.job.tracer
+    tracer.catches = True
+    tracer.traced.add(root)
+    kill(root)
+    rig.pod.reaper.reap()
+    ptrace.hold(child)
+    reaches(child, "t")
+    rig.pod.reaper.reap()
+    assert (tracer.traced, is_traced(child)) == ({child}, True)
+
+
 def test_the_end_of_a_traced_root_ends_the_job(rig):
     root = rig.run().pid
     rig.job.tracer.traced.add(root)
