@@ -28,6 +28,17 @@ def test_a_lock_in_tmp_is_not_left_behind_unasked(cluster):
     cluster.on("node1", "rm", "/tmp/holder.lock")
 
 
+def test_a_refusal_of_the_destination_is_named_instead_of_a_loss(cluster):
+    (own := cluster.shared / "only-at-home").mkdir()
+    cluster.on("node1", "sh", "-c", f"mount -t tmpfs own {own}; touch {own}/input")
+    job = started(cluster, "both", f"ulimit -t 500; exec 3<{own}/input; echo up; read line")
+    said = cluster.omview("node1", "migrate", "both", "node2", "--files", "check").stderr
+    job.stdin.write(b"\n")
+    finish(job)
+    cluster.on("node1", "umount", "-l", str(own))
+    assert "input is not on node2" in " ".join(said.split())
+
+
 @pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="home's files need /dev/fuse")
 def test_a_lock_that_a_job_takes_in_tmp_after_a_move_excludes_programs_at_home(cluster):
     script = "flock /tmp/my.lock echo up; read line; flock /tmp/my.lock sh -c 'echo held; read line'"
