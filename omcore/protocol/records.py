@@ -27,6 +27,13 @@ def convert(value: object, kind: type[T]) -> T:
         raise frames.FrameError(str(error)) from error
 
 
+def prepare(kind: type) -> None:
+    """Have msgspec work out the types of a record and of its subclasses, which it would do at their first use."""
+    msgspec.msgpack.Decoder(kind)
+    for other in kind.__subclasses__():
+        prepare(other)
+
+
 def pack(record: object) -> bytes:
     """Encode a record."""
     return frames.pack(plain(record))

@@ -16,13 +16,16 @@ import os
 
 from omcore.host.forking.loop import serve
 from omcore.host.linux import syscalls
+from omcore.protocol import records
 from omcore.shim import main as shim_main
+from omcore.shim.protocol import Call
 
 
 def main() -> None:
     """Make pods until the engine closes descriptor 0."""
     syscalls.set_name(b"omview-pods")
     codecs.lookup("ascii")  # or each pod would import it
+    records.prepare(Call)  # or each pod would, in memory of its own
     gc.freeze()  # what is loaded stays shared with the pods
     serve(_run_shim, descriptors=4)
 
