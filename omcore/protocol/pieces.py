@@ -44,9 +44,14 @@ HAS_INPUT, POSITIONS = 0xFFFFFFF4, 0xFFFFFFF5
 0 if that must be sent; the data is a `POSITION` for each file that it has."""
 POSITION = struct.Struct("<QQ")
 """A descriptor of the caller, and where the job has left its file."""
+LOCK = 0xFFFFFFF6
+"""In place of a descriptor (`shim/trapped/stream_locks.py`): try the `LOCK_CALL` whose number is the offset.  The
+answer has its errno: 0 for success, and EINPROGRESS while earlier output is on its way."""
+LOCK_CALL = struct.Struct("<IIQ")
+"""A descriptor, an operation of flock(), and the offset of the standard output or error that precedes it."""
 REPORTS = (INPUT_AT, POSITIONS)
 """The job's home confirms these itself, because the job's end must not wait for a caller who may be gone."""
-OF_REDIRECTIONS = (*REPORTS, INPUT_FROM, HAS_INPUT, *STEPS.values())
+OF_REDIRECTIONS = (*REPORTS, INPUT_FROM, HAS_INPUT, LOCK, *STEPS.values())
 SEEKS, TRUNCATES, SYNCS = range(3)
 STEP = struct.Struct("<BQQQ")
 """What is done to an output file, at which offset of its stream, and its position and size afterwards."""

@@ -22,6 +22,9 @@ class RedirectedFile(msgspec.Struct, frozen=True):
     position: ByteCount
     size: ByteCount
     appends: bool = False
+    path: _Path = ""  # of an output that has a name
+    inode: int = 0
+    is_near: bool = False  # it is on the disk of the job's directory
 
 
 class NamedFile(msgspec.Struct, frozen=True):
@@ -51,3 +54,4 @@ class Redirections(msgspec.Struct, frozen=True):
     files: tuple[RedirectedFile, ...] = ()  # the job can seek in them
     own_input: OwnInput | None = None
     named: Annotated[tuple[NamedFile, ...], msgspec.Meta(max_length=64)] = ()  # in place of their pipes
+    lockable: Annotated[tuple[_Small, ...], msgspec.Meta(max_length=64)] = ()  # regular files above 2, and their copies

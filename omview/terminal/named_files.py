@@ -24,6 +24,7 @@ def with_named_files(spec: RunSpec) -> RunSpec:
     """Return the request with the files that the job reads, on standard input and above descriptor 2.
 
     A file that it only writes is left out: with a position of its own, it would overwrite the caller's other programs.
+    `omview run` takes the job's locks on such a file.
     """
     if spec.detach:
         return spec
@@ -31,7 +32,11 @@ def with_named_files(spec: RunSpec) -> RunSpec:
     if spec.files != "check":  # or the job could not move to a node that lacks them
         numbers += [0, *(one.number for one in spec.descriptors if one.kind == "in")]
     named = tuple(filter(None, map(_named, numbers)))
-    return replace(spec, redirections=replace(spec.redirections or Redirections(), named=named)) if named else spec
+    forwarded = (one.number for one in spec.descriptors if one.kind != "path")
+    lockable = tuple(fd for fd in forwarded if stat.S_ISREG(os.fstat(fd).st_mode))
+    if not (named or lockable):
+        return spec
+    return replace(spec, redirections=replace(spec.redirections or Redirections(), named=named, lockable=lockable))
 
 
 def _named(fd: int) -> NamedFile | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import fcntl
 import os
 import socket
@@ -59,8 +60,16 @@ def _file(fd: int) -> RedirectedFile | None:
         found, flags = os.fstat(fd), fcntl.fcntl(fd, fcntl.F_GETFL)
         is_usable = flags & os.O_ACCMODE != (os.O_RDONLY if fd else os.O_WRONLY)
         if stat.S_ISREG(found.st_mode) and is_usable and (fd or found.st_size):  # those in /proc have no size
-            return RedirectedFile(fd, os.lseek(fd, 0, os.SEEK_CUR), found.st_size, bool(flags & os.O_APPEND))
+            file = RedirectedFile(fd, os.lseek(fd, 0, os.SEEK_CUR), found.st_size, bool(flags & os.O_APPEND))
+            return _with_name(file, found) if fd else file
     return None
+
+
+def _with_name(file: RedirectedFile, found: os.stat_result) -> RedirectedFile:
+    with contextlib.suppress(OSError):
+        if (path := os.readlink(f"/proc/self/fd/{file.number}")).isprintable():
+            return replace(file, path=path, inode=found.st_ino, is_near=found.st_dev == os.stat(".").st_dev)
+    return file
 
 
 def _is_null() -> bool:
@@ -92,6 +101,8 @@ class Redirected:
         self._input: SharedFile | SharedPipe | None = None
         self._is_own = self._job_asks = False
         self._positions = Positions(())
+        self._lockable: set[int] = set()
+        self._last_lock = (-1, 0)  # a call's number and errno, in case it is asked again
         self._is_undecided = False  # whether the job has its input file itself
         self._size = 0  # of the rest of that file
         self._changed = asyncio.Event()
@@ -101,7 +112,7 @@ class Redirected:
         """Serve the job that this command starts."""
         self._is_own, files = True, {file.number: file for file in wanted.files}
         self.outputs = {name: files[fd] for fd, name in _STREAMS.items() if fd in files}
-        self._positions = Positions(wanted.named)
+        self._positions, self._lockable = Positions(wanted.named), {*files, *wanted.lockable}
         if file := files.get(0):
             self._input, self._size = SharedFile(file.position), max(0, file.size - file.position)
             self._is_undecided = any(one.number == 0 for one in wanted.named)
@@ -150,12 +161,30 @@ class Redirected:
             self._send(piece)
         elif subject == pieces.POSITIONS:
             self._positions.take(data)
+        elif subject == pieces.LOCK and len(data) == pieces.LOCK_CALL.size:
+            if offset != self._last_lock[0]:
+                self._last_lock = offset, self._try_lock(*pieces.LOCK_CALL.unpack(data))
+            self._send(pieces.pack(subject, offset, data=self._last_lock[1].to_bytes(2, "little")))
         for number, name in _STREAMS.items():
             if subject == pieces.STEPS[number] and name in self.outputs and not len(data) % pieces.STEP.size:
                 self._writer(name).plan(offset, data)
                 self._send(pieces.pack(subject, offset + len(data) // pieces.STEP.size))
             elif subject == pieces.STEPS[number]:
                 self._send(pieces.pack(subject, offset, pieces.END))
+
+    def _try_lock(self, fd: int, operation: int, written: int) -> int:
+        """Make the job's flock() without waiting, and return its errno."""
+        if fd not in self._lockable:
+            return errno.ENOLCK
+        if fd in _STREAMS and not self._writer(_STREAMS[fd]).has_reached(written):
+            return errno.EINPROGRESS
+        try:
+            fcntl.flock(fd, operation | fcntl.LOCK_NB)
+        except OSError as error:
+            return error.errno or errno.ENOLCK
+        except OverflowError:
+            return errno.EINVAL
+        return 0
 
     def _decide(self, job_has_it: bool) -> None:
         if not self._is_undecided:

@@ -25,6 +25,11 @@ class Steps:
         self._shift: int | None = 0 if file.appends else None
         self.has_moved = False
 
+    @property
+    def reached(self) -> int:
+        """The offset of the stream up to which the file is written."""
+        return self._reached
+
     def _real(self, place: int) -> int:
         """Return where a byte is that the job counts as `place`.  omview's own messages may precede its first one."""
         return place + (self._shift or 0) if place >= self._first[1] else place

@@ -60,6 +60,10 @@ class Writer(threading.Thread):
         """Tell the writer thread where the job has sought in its file, before the output that follows that."""
         self._steps.put((partial(self.delivery.plan, serial, steps), 0))
 
+    def has_reached(self, offset: int) -> bool:
+        """Return whether the output to a file is written up to this offset, or never will be."""
+        return self._broken is not None or self.delivery.steps is None or self.delivery.steps.reached >= offset
+
     def catch_up(self, shown: int) -> None:
         """Tell the writer thread that the job may have written the next output while no client was attached."""
         self._steps.put((partial(self.delivery.catch_up, shown), 0))

@@ -1,5 +1,6 @@
 """A redirected job leaves the caller's files and pipes as the plain command does, wherever it runs."""
 
+import fcntl
 import os
 import shlex
 import shutil
@@ -29,6 +30,7 @@ SIZES = (
     "y = ctypes.create_string_buffer(144); c.syscall(5, 0, y); found = os.fstat(0)\n"
     "print(found.st_size, x[40:48], y[48:56], x[32:40] == y[8:16] == found.st_ino.to_bytes(8, 'little'))"
 )
+STATS = "import os; os.write(1, b'b'); print(oct(os.fstat(1).st_mode), os.fstat(1).st_size)"
 SCRIPTS = {
     "size": f'$run python3 -c "{SIZES}" <large',
     "null": "$run stat -L -c %F /dev/stdin",
@@ -44,6 +46,17 @@ SCRIPTS = {
     "nameless": f'exec 3>out 4<out; rm out; $run python3 -c "{HEADER}" >&3 3>&- 4>&-; cat <&4',
     "at once": "for i in 1 2 3; do $run seq 99 & done >out; wait; cat out",
     "background": "{ $run sh -c 'sleep 3 >&- 2>&- & exec python3 back.py'; echo c; cat; } <cases >out; cat out",
+    "kind of output": f'{{ echo a; $run python3 -c "{STATS}"; }} >out; cat out',
+    "own output": "mkdir -p d; cp large d; $run grep -r 7 d 2>/dev/null >d/out; cksum <d/out; rm d/out\n"
+    "$run tar cf - d 2>/dev/null >d/out; tar tf d/out; rm d/out",
+    "holes": "head -c 999999 /dev/zero | cat cases - | xz >x; $run xz -dc x >out; $run xz -dc x >>out; cksum <out",
+    "lock on output": "$run sh -c 'flock 1; flock -n out true; echo $?; flock -u 1; flock -n out true' >out; cat out",
+    "lock of another": "exec 9>out; flock 9; $run sh -c 'flock -n 1; echo $?; flock -w 0.2 1; echo $?' >>out 9>&-\n"
+    "cat out",
+    "lock above 2": "cp large log; { $run sh -c 'seq 99999 >&3; flock 3; wc -l <log'\n"
+    "flock -n log true; echo $?; } 3>>log",
+    "locked turns": "echo 0 >n; for i in 1 2 3; do $run sh -c 'flock 1; n=$(cat n); seq 9999; sleep 0.1\n"
+    "echo $((n + 1)) >n; flock -u 1' >>turns & done; wait; cat n; cksum <turns; rm turns",
     "end of a file": "$run python3 -c 'import os; os.lseek(0, -7, 2); print(os.read(0, 99), os.read(0, 9))' <large",
 }
 MAPS = "import mmap, os; print(mmap.mmap(0, 0, prot=1)[-7:], os.pread(0, 4, 2), os.lseek(os.dup(0), 4, 0))"
@@ -172,16 +185,38 @@ def test_an_input_stays_the_file_itself_across_moves(cluster, place, directory):
 
 @LONG
 @pytest.mark.criu
-def test_a_lock_on_an_input_excludes_others_across_moves(cluster, place):
+@pytest.mark.parametrize(
+    ("options", "fd", "name"),
+    [("", 0, "cases"), pytest.param(FORWARDED, 0, "cases", marks=seeks), pytest.param("", 1, "out", marks=seeks)],
+)
+def test_a_lock_on_a_redirected_file_excludes_others_across_moves(cluster, place, options, fd, name):
     def move_and_try(node):
         order(cluster, "migrate", "mover", node)
-        assert cluster.on("node1", "flock", "-n", str(place / "cases"), "true").returncode == 1
+        assert cluster.on("node1", "flock", "-n", str(place / name), "true").returncode == 1
 
-    job = "flock 0; for gate in one two three; do touch at-$gate; until [ -e $gate ]; do sleep 0.05; done; done; cat"
-    around = f"$run sh -c '{job}' <cases >out; flock -n cases true"
+    job = f"flock {fd}; for g in one two three; do touch at-$g; until [ -e $g ]; do sleep 0.05; done; done; cat"
+    around = f"$run sh -c '{job}' <cases >out; flock -n {name} true"
     with_gates(
-        cluster, place, "", *(partial(move_and_try, node) for node in ("node2", "node3", "node1")), around=around
+        cluster, place, options, *(partial(move_and_try, node) for node in ("node2", "node3", "node1")), around=around
     )
+
+
+@seeks
+@LONG
+@pytest.mark.criu
+def test_a_job_that_waits_for_a_lock_on_its_output_moves_once_it_has_that(cluster, place):
+    job = "touch asks; flock 1; touch has; until [ -e go ]; do sleep 0.05; done; uname -n"
+    with open(place / "out", "w") as out, open(place / "out") as other:
+        fcntl.flock(other, fcntl.LOCK_EX)
+        run = cluster.start("node1", "--name", "waits", "--", "sh", "-c", job, cwd=place, stdout=out)
+        wait_for(lambda: (place / "asks").exists() and not cluster.on("node1", "pgrep", "-x", "flock").returncode, 60)
+        refused = cluster.omview("node1", "migrate", "waits", "node2")
+        assert "waits for a lock" in " ".join(refused.stderr.split())
+        assert not (place / "has").exists()
+    wait_for((place / "has").exists, 30)
+    cluster.migrate("waits", "node2")
+    (place / "go").touch()
+    assert (finish(run)[0], (place / "out").read_text()) == (0, "node2\n")
 
 
 DETACHED = {

@@ -18,7 +18,9 @@ from omview.terminal.steps import Steps
 
 def relay_with(number, position, size):
     relay, file = Relay([]), {"number": number, "position": position, "size": size, "appends": False}
-    relay.redirections.begin({"joined": False, "shares_input": number == 0, "files": [file], "named": []})
+    relay.redirections.begin(
+        {"joined": False, "shares_input": number == 0, "files": [file], "named": [], "lockable": []}
+    )
     return relay
 
 

@@ -16,6 +16,8 @@ from omcore.capture import pod_processes
 from omcore.host.linux import procfs, ptrace, syscalls
 from omcore.host.linux.ptrace import SeizeError
 
+OWN_CALL = 0x6F6D7661
+"""The sixth argument of an injected flock().  The job's filter lets that pass, for the shim could not answer it."""
 _PAGE = 4096
 _SEQUENCE_AT = 8  # of rseq_cs in struct rseq
 _ERRORS = 2**64 - 4095
@@ -98,6 +100,8 @@ class Agent:
     def call(self, name: str, *arguments: int) -> int:
         """Run one system call in the process and return its result; raises SeizeError if it fails."""
         tid, machine = self._tid, self._machine
+        if name == "flock":
+            arguments += (0, 0, 0, OWN_CALL)
         ptrace.set_registers(tid, machine.calling(self._before, self._at, name, *arguments))
         if "asked" not in machine.places:
             ptrace.no_restart(tid)

@@ -41,6 +41,11 @@ class Channel:
         os.set_blocking(ours, False)
         self.fd, self.job_end, self.inode = ours, theirs, os.fstat(ours).st_ino
 
+    @property
+    def written(self) -> int:
+        """The offset that is reached when `omview run` has all that the job has written so far."""
+        return self.offset
+
     def hurry(self) -> None:
         """Make this pipe's next message to `omview run` due immediately."""
         self.due, self.pause = 0.0, _REPEAT_S
@@ -59,6 +64,11 @@ class Output(Channel):
         super().__init__(number, offset)
         self.sent = offset
         self._hold(*os.pipe2(os.O_CLOEXEC))
+
+    @property
+    def written(self) -> int:
+        unread = fcntl.ioctl(self.fd, termios.FIONREAD, bytes(4)) if self.fd >= 0 else b""
+        return self.offset + len(self.kept) + int.from_bytes(unread, "little")
 
     def events(self) -> int:
         """Return the poll events that this pipe waits for."""

@@ -32,15 +32,19 @@ class FileOutput:
         self.is_cut_off = False
 
     @property
+    def written(self) -> int:
+        """How many bytes the job has written to its stream."""
+        return self._stream.made + self._stream.unread()
+
+    @property
     def position(self) -> int:
         """Where the job writes next."""
-        return self._position + self._stream.made + self._stream.unread() - self._at
+        return self._position + self.written - self._at
 
     @property
     def size(self) -> int:
         """The file's size, once all that the job has written is there."""
-        has_written = self._stream.made + self._stream.unread() > self._at
-        return max(self._size, self.position) if has_written else self._size
+        return max(self._size, self.position) if self.written > self._at else self._size
 
     @property
     def is_behind(self) -> bool:
@@ -69,7 +73,7 @@ class FileOutput:
         self._step(pieces.SYNCS)
 
     def _drain(self) -> None:
-        until = self._stream.made + self._stream.unread()
+        until = self.written
         while self._stream.made < until and self._stream.read(1 << 30):
             pass
 

@@ -11,6 +11,8 @@ import time
 from collections.abc import Callable
 from typing import Any, Protocol
 
+import msgspec
+
 from omcore.protocol import pieces
 from omcore.shim.inherited.file_output import FileOutput
 from omcore.shim.inherited.named_files import NamedFiles
@@ -18,6 +20,7 @@ from omcore.shim.inherited.repetition import NEVER
 from omcore.shim.inherited.shared_input import CountedInput, FileInput
 from omcore.shim.job_input import Input
 from omcore.shim.job_output import Stream
+from omcore.shim.trapped.stream_locks import StreamLocks
 
 
 class Relay(Protocol):
@@ -35,6 +38,15 @@ _STREAMS = {1: "out", 2: "err"}
 _KILLED_S = 2.0  # then a killed job ends although nobody answers
 
 
+class OutputName(msgspec.Struct, frozen=True):
+    """The fields of a `types.RedirectedFile` that say which file it is."""
+
+    number: int
+    path: str = ""
+    inode: int = 0
+    is_near: bool = False
+
+
 class Redirections:
     """Those of one relay, usually none.  `joined`: the job's errors go into the pipe of its output."""
 
@@ -42,6 +54,9 @@ class Redirections:
         self._relay = relay
         self.joined = False
         self.named = NamedFiles()
+        self.locks = StreamLocks()
+        self.names: list[OutputName] = []
+        self.lockable: list[int] = []  # the descriptors above 2 that are the caller's regular files
         self._input: CountedInput | None = None
         self._outputs: list[FileOutput] = []
         self._told: set[int] = set()
@@ -54,6 +69,7 @@ class Redirections:
             self.joined = True
             os.dup2(relay.job_fds[1], relay.job_fds[2], inheritable=False)
         self.named.open(wanted["named"])
+        self.lockable = [number for number in wanted["lockable"] if number not in self.named.fds]
         if 0 in self.named.fds and 0 in relay.job_fds:
             os.dup2(self.named.fds[0], relay.job_fds[0], inheritable=False)
         elif wanted["shares_input"] and not relay.input.is_pty:
@@ -62,6 +78,7 @@ class Redirections:
         for number, name in _STREAMS.items():
             if (file := files.get(number)) and (stream := relay.streams.get(name)):
                 self._outputs.append(FileOutput(stream, number, file["position"], file["size"], file["appends"]))
+                self.names.append(msgspec.convert(file, OutputName))
 
     def _replace_input(self, entry: CountedInput) -> None:
         os.close(self._relay.input.handle)
@@ -72,6 +89,11 @@ class Redirections:
         """The streams that are files, by their descriptors."""
         found: dict[int, FileInput | FileOutput] = {one.number: one for one in self._outputs}
         return found | {0: self._input} if isinstance(self._input, FileInput) else found
+
+    @property
+    def needs_trap(self) -> bool:
+        """Whether any pipe of the job stands for a file."""
+        return bool(self.files or self.lockable)
 
     @property
     def _ends(self) -> list[CountedInput | FileOutput | NamedFiles]:
@@ -90,6 +112,7 @@ class Redirections:
         for output in self._outputs if now >= self._give_up else ():
             output.give_up()
         times = [one.look(now, ended, send) for one in self._ends] if send else []
+        times += [self.locks.look(now, send)] if send else []
         first = min(*times, self._give_up if now < self._give_up else NEVER, NEVER)
         return None if first == NEVER else int((first - now) * 1000) + 1
 
@@ -102,6 +125,8 @@ class Redirections:
     def answered(self, piece: bytes) -> None:
         """Handle a piece from the job's home."""
         subject, offset, flag, data = pieces.unpack(piece) or (-1, 0, 0, b"")
+        if subject == pieces.LOCK:
+            self.locks.answered(offset, flag, data)
         for one in self._ends:
             one.answered(subject, offset, flag, data)
         for number, file in self.files.items():
@@ -117,11 +142,15 @@ class Redirections:
     def save(self) -> list[Any]:
         """Return the state for relay.img."""
         entry = self._input.save() if self._input else []
-        return [self.joined, entry, [one.save() for one in self._outputs], sorted(self._told), self.named.save()]
+        outputs = [one.save() for one in self._outputs]
+        names = msgspec.to_builtins(self.names)
+        return [self.joined, entry, outputs, sorted(self._told), self.named.save(), names, self.lockable]
 
     def load(self, saved: list[Any]) -> None:
         """Continue a saved state with a new relay; raises ValueError, LookupError or TypeError if it is damaged."""
-        joined, entry, outputs, told, named = saved
+        joined, entry, outputs, told, named, names, lockable = saved
+        self.lockable = msgspec.convert(lockable, list[int])[: pieces.MOST_DESCRIPTORS]
+        self.names = msgspec.convert(names, list[OutputName])
         self.named.load(named)
         self.joined, self._told = bool(joined), set(map(int, told))
         if entry:

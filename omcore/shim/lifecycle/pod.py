@@ -65,6 +65,7 @@ from omcore.shim.undo_log.remains import Remains
 
 _BLOCKED = 32  # the field of /proc/PID/stat
 _NEED_THE_ROOT = ("dump", "ahead", "part", "system_v")
+_STOP_THE_JOB = ("before_freeze", "dump", "ahead", "part", "pause")
 
 
 class Pod:
@@ -85,7 +86,7 @@ class Pod:
         self.files = files = UsedFiles(engine, host, hardening)
         self.freezer = freezer = Freezer(job, hardening.userns, lock)
         self.parts = Parts(job, engine, criu, freezer, files=files, host=host, hardening=hardening)
-        self.recording = recording = Recording(job, engine, freezer, hardening.apart)
+        self.recording = recording = Recording(job, engine, freezer, hardening.apart, hardening.home is not None)
         self.dumper = Dumper(
             job, engine, criu, freezer, files=files, parts=self.parts, recording=recording, hardening=hardening
         )
@@ -139,6 +140,8 @@ class Pod:
                 raise Refused(f"cannot {call.op}: the pod is {self.job.phase}")
             if call.op in _NEED_THE_ROOT and self.job.leftovers.root_status is not None:
                 raise Refused("its first process has ended")
+            if call.op in _STOP_THE_JOB and self.job.relay and self.job.relay.redirections.locks.waiting:
+                raise Refused.for_now("it waits for a lock on a redirected file")  # and cannot be stopped meanwhile
             handler(records.convert(fields, kind))
         except Exception as error:  # each handler has rolled back by now
             self.engine.fail(call, error)
@@ -190,7 +193,7 @@ class Pod:
         if self._kind and history_of(run.processor):
             confirm(call, "run.processor")
         since_ns = run.remains_since_ns
-        stopped = self.job.tracer.wanted or run.checkpoints or bool(since_ns or relay.redirections.files)
+        stopped = self.job.tracer.wanted or run.checkpoints or bool(since_ns or relay.redirections.needs_trap)
         assert self._starter is not None
         pid, number, step, subject = self._starter.start(run, relay, stopped)
         relay.close_job_ends()

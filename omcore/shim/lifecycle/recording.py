@@ -29,18 +29,19 @@ _REMAINS = "remains"
 class Recording:
     """The undo log of the pod's job.  A job that cannot have one runs without it."""
 
-    def __init__(self, job: Job, engine: Engine, freezer: Freezer, apart: list[str]) -> None:
+    def __init__(self, job: Job, engine: Engine, freezer: Freezer, apart: list[str], has_view: bool = False) -> None:
         self._job, self._engine, self._freezer, self._apart = job, engine, freezer, apart
+        self._has_view = has_view
         self._room = 0
         self._remains: Remains | None = None
         self.seeks: Seeks | None = None
 
     def trap_seeks(self) -> None:
-        """Trap the seeks of the stopped job, if a standard stream of its stands for a file, and that is possible."""
-        if not ((relay := self._job.relay) and relay.redirections.files):
+        """Trap the seeks of the stopped job, if a pipe of its stands for a file, and that is possible."""
+        if not ((relay := self._job.relay) and relay.redirections.needs_trap):
             return
         if recorder.can_trap(pids := [task.pid for task in self._job.tasks() if not task.ended]):
-            self.seeks = Seeks(relay, self._missed_truncation)
+            self.seeks = Seeks(relay, self._missed_truncation, self._has_view)
             self.seeks.install(pids)
 
     def _missed_truncation(self) -> None:

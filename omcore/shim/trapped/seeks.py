@@ -1,7 +1,7 @@
 """Answers a job's seeks in the standard streams that stand for its caller's files (`inherited/redirections.py`).
 
 The filter notifies the shim, and needs no tracer.  So the job can still be debugged, move lazily, and have parts.
-Every call is answered at once.  CRIU never sees the filter, and each new pod installs its own.
+Every call but flock() is answered at once.  CRIU never sees the filter, and each new pod installs its own.
 """
 
 from __future__ import annotations
@@ -9,29 +9,24 @@ from __future__ import annotations
 import errno
 import os
 import select
-import struct
 import time
 from collections.abc import Callable
 
 from omcore.capture import failures, pod_processes
 from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.temp_files.home_search import DEPUTY
+from omcore.capture.tracing.agent import OWN_CALL
 from omcore.host.linux import call_trap, ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
 from omcore.shim.inherited.file_output import FileOutput
 from omcore.shim.inherited.shared_input import FileInput
 from omcore.shim.stdio import Relay
-from omcore.shim.trapped import call_filter, table
+from omcore.shim.trapped import call_filter, stream_stats, table
 
 _NAMES = {X86_64[name]: name for name, (kind, _) in table.TRAPPED.items() if kind == table.ON_OUTPUT}
-_STATS = {X86_64[name]: name for name in ("fstat", "newfstatat", "statx")}
-_AT_EMPTY_PATH, _STATX_BASIC = 0x1000, 0x7FF
-_OF_INPUT = seccomp.within(0, 0, 0)
-_ON_INPUT = {
-    "fstat": [[_OF_INPUT]],
-    "newfstatat": [[_OF_INPUT, seccomp.bits(3, _AT_EMPTY_PATH)]],
-    "statx": [[_OF_INPUT, seccomp.bits(2, _AT_EMPTY_PATH)]],
-}
+_FLOCK, _AT_EMPTY_PATH = X86_64["flock"], 0x1000
+_STATS = {"fstat": [], "newfstatat": [seccomp.bits(3, _AT_EMPTY_PATH)], "statx": [seccomp.bits(2, _AT_EMPTY_PATH)]}
+_NOT_OURS = [seccomp.within(5, 0, OWN_CALL - 1), seccomp.within(5, OWN_CALL + 1)]
 _MOST_WRITTEN = 16 << 20
 _BURST_S, _PAUSE_S = 0.01, 0.001
 _LARGEST = 1 << 62
@@ -41,11 +36,18 @@ class Seeks:
     """The trap of one job.  `ready` becomes readable when `serve` has work.
 
     `truncates` is called when an ftruncate() of another file runs, which this filter hides from that of the undo log.
+    `has_view`: the job is away from its home's files, and would come to depend on them by a look at its output there.
     """
 
-    def __init__(self, relay: Relay, truncates: Callable[[], None]) -> None:
+    def __init__(self, relay: Relay, truncates: Callable[[], None], has_view: bool) -> None:
         self._files = {f"pipe:[{relay.inodes[fd]}]": file for fd, file in relay.redirections.files.items()}
         self._truncates = truncates
+        self._locks, self._lockable = relay.redirections.locks, relay.redirections.lockable
+        self._channels = {f"pipe:[{one.inode}]": one for one in relay.channels.all() if one.number in self._lockable}
+        self._identities = {
+            name.number: stream_stats.of_output(name.path if name.is_near or not has_view else "", name.inode)
+            for name in relay.redirections.names
+        }
         self._listeners: set[int] = set()
         self.ready = select.epoll()
 
@@ -56,12 +58,7 @@ class Seeks:
 
     def install(self, pids: list[int]) -> None:
         """Give the stopped processes the filter."""
-        kinds = {isinstance(file, FileOutput) for file in self._files.values()}
-        outputs = [1, 2] if True in kinds else []
-        rows = dict.fromkeys(_NAMES.values() if outputs else (), call_filter.on_descriptors(outputs))
-        rows["lseek"] = call_filter.on_descriptors([0, *outputs] if False in kinds else outputs)
-        rows = {name: [*when, [seccomp.within(5, table.FOR_WORKER, table.FOR_WORKER)]] for name, when in rows.items()}
-        code = call_filter.for_only(seccomp.NOTIFY, rows | _ON_INPUT if False in kinds else rows)
+        code = call_filter.for_only(seccomp.NOTIFY, _rows(list(self._files.values()), self._lockable))
         os.makedirs(pod_processes.SEEKS_NOTE, exist_ok=True)
         for link, file in self._files.items():
             if not (isinstance(file, FileOutput) and file.appends):
@@ -94,18 +91,32 @@ class Seeks:
                 self.ready.unregister(listener)
                 os.close(listener)
                 continue
-            if call:
-                try:
-                    if answers:
-                        self._answer(call)
-                finally:
-                    call.finish()
+            if not call or (answers and self._passes_on_lock(call)):
+                continue
+            try:
+                if answers:
+                    self._answer(call)
+            finally:
+                call.finish()
+
+    def _passes_on_lock(self, call: call_trap.TrappedCall) -> bool:
+        try:
+            link = _link_of(call) if call.number == _FLOCK else ""
+        except OSError:
+            return False  # the kernel names the error
+        if channel := self._channels.get(link):
+            self._locks.add(call, channel.number, channel.written, channel)
+        elif isinstance(file := self._files.get(link), FileOutput):
+            self._locks.add(call, file.number, file.written)
+        elif file:
+            self._locks.add(call, 0, 0)
+        return link in self._channels or link in self._files
 
     def _answer(self, call: call_trap.TrappedCall) -> None:
         name, file = _NAMES.get(call.number), self._file_of(call)
         if name is None:
-            if file and not isinstance(file, FileOutput):
-                _tell_size(call, file.size)
+            if file and call.number in stream_stats.NAMES:
+                self._show(call, file)
         elif file is None:
             if name == "ftruncate":
                 self._truncates()
@@ -115,9 +126,16 @@ class Seeks:
         elif file.is_served:
             call.answer(_seek(file, call) if name == "lseek" else _change(file, name, call))
 
+    def _show(self, call: call_trap.TrappedCall, file: FileInput | FileOutput) -> None:
+        """Answer an fstat().  Programs would map a regular input, and seek over zeros in an output that appends."""
+        if not isinstance(file, FileOutput):
+            stream_stats.answer(call, file.size, None)
+        elif file.is_served and not file.appends:
+            stream_stats.answer(call, file.size, self._identities.get(file.number))
+
     def _file_of(self, call: call_trap.TrappedCall) -> FileInput | FileOutput | None:
         try:
-            file = self._files.get(os.readlink(f"/proc/{call.pid}/fd/{call.arguments[0] & seccomp.ALL_BITS}"))
+            file = self._files.get(_link_of(call))
             if call.arguments[5] == table.FOR_WORKER:
                 return file
             # A deputy tells by a seek whether its write can block.
@@ -136,32 +154,21 @@ class Seeks:
             os.rmdir(pod_processes.SEEKS_NOTE)
 
 
-def _tell_size(call: call_trap.TrappedCall, size: int) -> None:
-    """Answer an fstat() of the input with the file's size.  It stays a pipe, or programs would try to map it."""
-    name = _STATS[call.number]
-    try:
-        path = 0 if name == "fstat" else call.arguments[1] % _LARGEST
-        if path and pod_processes.peek(call.pid, path, 1) != b"\0":
-            return
-        pipe = os.stat(f"/proc/{call.pid}/fd/0")
-        place = call.arguments[{"fstat": 1, "newfstatat": 2, "statx": 4}[name]]
-        pod_processes.poke(call.pid, place % _LARGEST, (_statx if name == "statx" else _stat)(pipe, size))
-    except OSError:
-        return  # the kernel names the error
-    call.answer(0)
+def _rows(files: list[FileInput | FileOutput], lockable: list[int]) -> dict[str, seccomp.Condition]:
+    """Return the calls to trap for these files.  Output and errors may be copies of each other."""
+    written = [file for file in files if isinstance(file, FileOutput)]
+    inputs, outputs = [0] * (len(written) < len(files)), [1, 2] * bool(written)
+    on_any = call_filter.on_descriptors(inputs + outputs)
+    rows = dict.fromkeys(_NAMES.values() if outputs else (), call_filter.on_descriptors(outputs)) | {"lseek": on_any}
+    rows = {name: [*when, [seccomp.within(5, table.FOR_WORKER, table.FOR_WORKER)]] for name, when in rows.items()}
+    further = [[seccomp.within(0, min(lockable), max(lockable))]] if lockable else []
+    rows["flock"] = [[*tests, marker] for tests in on_any + further for marker in _NOT_OURS]
+    shown = call_filter.on_descriptors(inputs if all(file.appends for file in written) else inputs + outputs)
+    return rows | {name: [[*tests, *more] for tests in shown] for name, more in _STATS.items() if shown}
 
 
-def _stat(pipe: os.stat_result, size: int) -> bytes:
-    times = (part for ns in (pipe.st_atime_ns, pipe.st_mtime_ns, pipe.st_ctime_ns) for part in divmod(ns, 10**9))
-    who = (pipe.st_dev, pipe.st_ino, pipe.st_nlink, pipe.st_mode, pipe.st_uid, pipe.st_gid)
-    return struct.pack("=3Q3I12x9q24x", *who, size, pipe.st_blksize, -(-size // 512), *times)
-
-
-def _statx(pipe: os.stat_result, size: int) -> bytes:
-    times = (part for ns in (pipe.st_atime_ns, 0, pipe.st_ctime_ns, pipe.st_mtime_ns) for part in divmod(ns, 10**9))
-    who = (_STATX_BASIC, pipe.st_blksize, pipe.st_nlink, pipe.st_uid, pipe.st_gid, pipe.st_mode, pipe.st_ino)
-    device = (os.major(pipe.st_dev), os.minor(pipe.st_dev))
-    return struct.pack("=2I8x3IH2x3Q8x8q8x2I112x", *who, size, -(-size // 512), *times, *device)
+def _link_of(call: call_trap.TrappedCall) -> str:
+    return os.readlink(f"/proc/{call.pid}/fd/{call.arguments[0] & seccomp.ALL_BITS}")
 
 
 def _signed(argument: int) -> int:
