@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Generic, TypeVar
 
-from omcore.capture import criu_images
+import msgspec
+
 from omcore.capture.clocks import Clock
 from omcore.capture.pod_processes import Task
+from omcore.capture.stored import RelayEntry, Unsigned
 from omcore.capture.transaction import Transaction
+
+T = TypeVar("T")
 
 
 class Passing(ValueError):
@@ -19,16 +23,15 @@ class Changed(Passing):
     """The tree changed while it was being stopped, so what was read of it before does not hold."""
 
 
-class WholeJob:
+class WholeJob(msgspec.Struct, frozen=True):
     """What the kinds that only a whole job can have must know of its pod.
 
     `tcp`: what becomes of connections.  `terminal`: CRIU's name of the job's own.  `tap`: it uses home's network.
     """
 
-    def __init__(self, tcp: str = "", terminal: str = "", tap: bool = False) -> None:
-        self.tcp = tcp
-        self.terminal = terminal
-        self.tap = tap
+    tcp: str = ""
+    terminal: str = ""
+    tap: bool = False
 
 
 class Tree:
@@ -47,10 +50,6 @@ class Tree:
         self.tasks = list(tasks)
         self.living = [task.pid for task in tasks if not task.ended]
         vars(self).update(known)
-
-    def rows(self, key: str, length: int) -> list[list[int]]:
-        """Return an entry of relay.img as rows of `length` numbers; raises ValueError."""
-        return criu_images.rows(self.saved[key], length)
 
 
 class Kind:
@@ -117,35 +116,33 @@ class Step(Kind):
         setattr(self, step.__name__, action)
 
 
-class ValueKind(Kind):
-    """A kind that is one entry of relay.img: `look` reads it from the original, and `give` applies it to the copy.
+class ValueKind(Kind, Generic[T]):
+    """A kind that is one entry of relay.img: `look` reads it from the original, and `give` applies it to the copy."""
 
-    With a `length` the entry must be rows of this many numbers; otherwise `give` checks it.
-    """
-
-    def __init__(self, key: str, look: Callable[[Tree], Any], give: Callable[[Any], None], length: int = 0) -> None:
-        self._key, self._look, self._give, self._length = key, look, give, length
-        self._value: Any = []
+    def __init__(self, entry: RelayEntry[T], look: Callable[[Tree], T], give: Callable[[T], None]) -> None:
+        self._entry, self._look, self._give = entry, look, give
+        self._value: T | None = None
 
     @property
     def name(self) -> str:
         """What messages call this state."""
-        return self._key.replace("_", " ")
+        return self._entry.key.replace("_", " ")
 
     def save(self, tree: Tree) -> None:
         """Read the state of the stopped original."""
-        tree.saved[self._key] = self._look(tree)
+        self._entry.write(tree.saved, self._look(tree))
 
     def load(self, tree: Tree) -> None:
         """Load this state's value from relay.img."""
-        self._value = tree.rows(self._key, self._length) if self._length else tree.saved[self._key]
+        self._value = self._entry.read(tree.saved)
 
     def give(self, tree: Tree) -> None:
         """Apply the loaded value to the restored, stopped copy."""
-        self._give(self._value)
+        if self._value is not None:
+            self._give(self._value)
 
 
-class UndoneValueKind(ValueKind):
+class UndoneValueKind(ValueKind[T]):
     """A `ValueKind` for state that a dump changes in the original: it is read early, and reapplied after a rollback."""
 
     def look_at_original(self, tree: Tree) -> None:
@@ -154,7 +151,8 @@ class UndoneValueKind(ValueKind):
 
     def save(self, tree: Tree) -> None:
         """Add the value that was read from the unchanged original to relay.img."""
-        tree.saved[self._key] = self._value
+        assert self._value is not None
+        self._entry.write(tree.saved, self._value)
 
     roll_back = ValueKind.give
 
@@ -168,7 +166,8 @@ class Pids(Kind):
     def __init__(
         self, key: str, find: Callable[[Tree], list[int]], find_again: Callable[[Tree], list[int]] | None = None
     ) -> None:
-        self._key, self._find, self._find_again = key, find, find_again
+        self._entry = RelayEntry(key, list[tuple[Unsigned]])
+        self._find, self._find_again = find, find_again
         self.pids: list[int] = []
 
     def collect(self, tree: Tree) -> None:
@@ -182,8 +181,8 @@ class Pids(Kind):
 
     def save(self, tree: Tree) -> None:
         """Add the selected PIDs to relay.img."""
-        tree.saved[self._key] = [[pid] for pid in self.pids]
+        self._entry.write(tree.saved, [(pid,) for pid in self.pids])
 
     def load(self, tree: Tree) -> None:
         """Load the selected PIDs from relay.img."""
-        self.pids = [pid for (pid,) in tree.rows(self._key, 1)]
+        self.pids = [pid for (pid,) in self._entry.read(tree.saved)]

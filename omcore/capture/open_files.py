@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
+from typing import TypeVar
 
 from omcore.capture import pod_processes
+from omcore.capture.stored import FileRow
+
+R = TypeVar("R", bound=FileRow)
 
 
 class Duplicate:
@@ -33,13 +37,19 @@ def open_as_owner(path: str) -> int:
         os.chmod(path, mode)
 
 
-def borrow_each(rows: Iterable[Sequence[int]]) -> Iterator[tuple[Sequence[int], int]]:
-    """Yield each row (PID, descriptor, ...) with a duplicate of that descriptor, valid until the next iteration.
+def borrow_each(places: Iterable[tuple[int, int]]) -> Iterator[tuple[tuple[int, int], int]]:
+    """Yield each (PID, descriptor) with a duplicate of that descriptor, valid until the next iteration.
 
-    Rows whose descriptor cannot be borrowed are skipped.
+    Those that cannot be borrowed are skipped.
     """
-    for row in rows:
-        pid, fd, *_ = row
-        with Duplicate(pid, fd) as ours:
+    for place in places:
+        with Duplicate(*place) as ours:
             if ours >= 0:
-                yield row, ours
+                yield place, ours
+
+
+def borrow_rows(rows: Iterable[R]) -> Iterator[tuple[R, int]]:
+    """Do the same as `borrow_each` for the descriptor of each row."""
+    for row in rows:
+        for _, ours in borrow_each([(row.pid, row.fd)]):
+            yield row, ours

@@ -103,14 +103,14 @@ class CarriedState:
 
         def save_memory(tree: Tree) -> None:
             mapped = original.mappings(tree.tasks)
-            tree.saved |= memory.save(tree.images, mapped, tree.frozen)
-            tree.saved["libraries"] = library_numbers.look(mapped)
+            memory.save(tree.images, tree.saved, mapped, tree.frozen)
+            library_numbers.ENTRY.write(tree.saved, library_numbers.look(mapped))
 
         return [
             Step(Kind.before_restore, _prepare_named_pipes),
             Step(Kind.before_restore, _prepare_deleted_files),
             Step(Kind.before_restore, lambda tree: unnamed_files.prepare(tree.images, tree.hold)),
-            Step(Kind.before_restore, lambda tree: start_times.prepare(tree.images, tree.saved["starts"])),
+            Step(Kind.before_restore, lambda tree: start_times.prepare(tree.images, tree.saved)),
             Step(Kind.before_restore, lambda tree: clocks.go_on(tree.images) if tree.rootless else None),
             # Early: leaving repair mode resets SO_REUSEADDR.
             *(_kinds_of_a_whole_job(whole, self.terminals) if whole else ()),
@@ -121,11 +121,11 @@ class CarriedState:
             Step(Kind.save, lambda tree: proc_files.correct_names(tree.images, tree.living)),
             Step(Kind.save, _save_identities),
             early_signals.SignalMasks(),
-            ValueKind("limits", lambda tree: soft_limits.look(tree.living), soft_limits.give, soft_limits.SAVED),
-            ValueKind("listings", lambda tree: listings.look(tree.living), listings.go_on, listings.SAVED),
+            ValueKind(soft_limits.ENTRY, lambda tree: soft_limits.look(tree.living), soft_limits.give),
+            ValueKind(listings.ENTRY, lambda tree: listings.look(tree.living), listings.go_on),
             socket_names.SocketNames(),
             nfs_links.NfsLinks(),  # after the socket names, which may refuse a restore
-            UndoneValueKind("reuse", lambda tree: reuse.look(tree.living), reuse.give, reuse.SAVED),
+            UndoneValueKind(reuse.ENTRY, lambda tree: reuse.look(tree.living), reuse.give),
             timers.Timers(),
             signal_timers.SignalTimers(),
             self._asleep,
@@ -139,17 +139,15 @@ class CarriedState:
             Step(Kind.fix_images, lambda tree: unix_connections.fix_images(tree.images)),
             self._settings,
             Step(Kind.fix_images, lambda tree: labels.drop(tree.images, labels.own())),
-            ValueKind("attributes", lambda tree: deleted_files.look(tree.living), deleted_files.give),
-            ValueKind(
-                "leases", lambda tree: file_leases.take_out(tree.images), file_leases.break_again, file_leases.SAVED
-            ),
+            ValueKind(deleted_files.ENTRY, lambda tree: deleted_files.look(tree.living), deleted_files.give),
+            ValueKind(file_leases.ENTRY, lambda tree: file_leases.take_out(tree.images), file_leases.break_again),
             named_pipes.PipeEnds(),
-            ValueKind("unread_pipes", lambda tree: unread_pipes.look(tree.living), unread_pipes.give),
-            ValueKind("datagrams", lambda tree: datagrams.look(tree.living), datagrams.give),
+            ValueKind(unread_pipes.ENTRY, lambda tree: unread_pipes.look(tree.living), unread_pipes.give),
+            ValueKind(datagrams.ENTRY, lambda tree: datagrams.look(tree.living), datagrams.give),
             # After the datagrams, which UDP_SEGMENT would cut.  Undone, as a peek at unread bytes advances SO_PEEK_OFF.
-            UndoneValueKind("socket_options", lambda tree: socket_options.look(tree.living), socket_options.give),
-            ValueKind("epolls", _epoll_sets, epoll_sets.give, epoll_sets.SAVED),
-            ValueKind("queues", lambda tree: _queues_of_pod(tree) if whole else [], queues.give, queues.SAVED),
+            UndoneValueKind(socket_options.ENTRY, lambda tree: socket_options.look(tree.living), socket_options.give),
+            ValueKind(epoll_sets.ENTRY, _epoll_sets, epoll_sets.give),
+            ValueKind(queues.ENTRY, lambda tree: _queues_of_pod(tree) if whole else [], queues.give),
             start_times.StartTimes(),
             Step(Kind.give, lambda tree: home_locks.give(tree.images, tree.living)),
             Step(Kind.save, exit_statuses.correct),
@@ -352,7 +350,7 @@ def _kinds_of_a_whole_job(job: WholeJob, terminals: Kind) -> list[Kind]:
 
 
 def _prepare_named_pipes(tree: Tree) -> None:
-    named_pipes.prepare(tree.images, tree.rows("readers", named_pipes.SAVED))
+    named_pipes.prepare(tree.images, named_pipes.READERS.read(tree.saved))
 
 
 def _prepare_deleted_files(tree: Tree) -> None:
@@ -360,7 +358,7 @@ def _prepare_deleted_files(tree: Tree) -> None:
     tree.until_restored.on_rollback("the parents of deleted directories", lambda: deleted_files.remove_parents(parents))
 
 
-def _queues_of_pod(tree: Tree) -> list[list[int]]:
+def _queues_of_pod(tree: Tree) -> Any:
     return queues.describe(queues.table()) if tree.rootless else []  # root's CRIU saves them
 
 
@@ -373,20 +371,21 @@ def _save_identities(tree: Tree) -> None:
     tree.saved.update(pids=pod_processes.numbers(tree.tasks), papers=pod_processes.credentials(tree.tasks))
 
 
-def _epoll_sets(tree: Tree) -> list[epoll_sets.Row]:
+def _epoll_sets(tree: Tree) -> list[epoll_sets.SetEntry]:
     return epoll_sets.look(tree.living, tree.images, lambda: _beside(tree.root))
 
 
 def _finished_connections(found: list[pod_processes.Task], state: dict[str, Any]) -> dict[str, Any]:
     """Return the relay.img entries for finished TCP connections, which no engine counts as open."""
     if state["tcp"] == "close":
-        return {"loopback": loopback.save_complete(found)}
+        return {"loopback": loopback.as_stored(loopback.save_complete(found))}
     if state["tcp"] not in ("", "inner") or not (finished := tcp.finished(found)):
         return {}
     tcp.mend(found, finished)  # one may have ended after `criu_words`
     if not state["tcp"] and tcp.connections(found):
         raise loopback.InFlux("it has just opened a TCP connection")
-    return {"tcp": "inner", "loopback": [*state.get("loopback", []), *loopback.save_finished(finished)]}
+    more = loopback.as_stored(loopback.save_finished(finished))
+    return {"tcp": "inner", "loopback": [*state.get("loopback", []), *more]}
 
 
 def _beside(root: int) -> list[int]:

@@ -10,11 +10,11 @@ from __future__ import annotations
 from typing import Any
 
 _LISTS = (
-    "attributes", "busy_ports", "datagrams", "epolls", "exit_words", "leases", "libraries", "limits", "listings",
+    "busy_ports", "connections", "datagrams", "epolls", "exit_words", "leases", "libraries", "limits", "listings",
     "loopback", "masks", "owed", "peers", "queues", "readers", "reuse", "rings", "socket_options", "terminals",
-    "timers", "trapless", "unread_pipes", "unreadable", "waits", "writers",
+    "timers", "trapless", "unread_pipes", "unreadable", "vdso", "waits", "writers",
 )  # fmt: skip
-_TABLES = ("file_locks", "memory", "settings", "socket_names", "socket_times")
+_TABLES = ("attributes", "file_locks", "memory", "settings", "socket_names", "socket_times")
 _REPORTS = ("stopped", "continued", "heard", "unread", "pending")
 
 

@@ -53,7 +53,7 @@ from omcore.capture.file_locks.listed import FLOCK, FileLock, Lock
 def check(moment, real=own_locks.Moment.check):
     if races := os.path.getsize(sys.argv[1]):
         os.truncate(sys.argv[1], races - 1)
-        own_locks.listed.held_by = lambda pids: [FileLock(Lock(FLOCK, fcntl.F_WRLCK, pids[0], 3, 0, 0), "/lock")]
+        own_locks.listed.held_by = lambda pids: [FileLock.at(Lock(FLOCK, fcntl.F_WRLCK, pids[0], 3, 0, 0), "/lock")]
     real(moment)
 own_locks.Moment.check = check
 holder.main()

@@ -6,6 +6,7 @@ import pytest
 
 from omcore.capture import clocks, criu_images, image_entries, outsider, protobuf
 from omcore.capture.criu_fields import Core, FileEntry, LockEntry, RegularFile
+from omcore.capture.stored import FileRow, RelayEntry
 from omcore.protocol.frames import pack
 from tests.support.capturekit import encoded
 
@@ -60,10 +61,10 @@ def test_a_relay_image_of_an_unknown_version_is_refused(images, state):
         criu_images.read_relay(images.fd)
 
 
-@pytest.mark.parametrize("rows", [{}, [7], [[1]], [[1, -1]], [[1, 2**64]], [[1, True]], [[1, "2"]]])
+@pytest.mark.parametrize("rows", [{}, [7], [[1]], [[1, 2, 3]], [[1, -1]], [[1, 2**64]], [[1, True]], [[1, "2"]]])
 def test_rows_of_another_shape_are_refused(rows):
-    with pytest.raises(ValueError, match="damaged row"):
-        criu_images.rows(rows, 2)
+    with pytest.raises(ValueError, match='entry "pairs" of relay.img is damaged'):
+        RelayEntry("pairs", list[FileRow]).read({"pairs": rows})
 
 
 def test_a_pipe_or_a_link_among_the_images_is_not_read(images):

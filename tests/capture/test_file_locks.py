@@ -15,7 +15,7 @@ SQLITE_RESERVED = 0x40000001
 
 
 def lock(path="/data", style=FLOCK, kind=fcntl.F_WRLCK, pid=7, start=0, length=0):
-    return FileLock(Lock(style, kind, pid, 3, start, length), str(path))
+    return FileLock.at(Lock(style, kind, pid, 3, start, length), str(path))
 
 
 def watched(ages, locks, begin=0.0):

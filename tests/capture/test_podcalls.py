@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from msgspec.structs import astuple
 
 from omcore.capture.clocks import Clock
 from omcore.capture.tracing import interrupted_calls
@@ -35,7 +36,7 @@ def noted(data: bytes, place: Path) -> list[list[int]]:
     (place / f"core-{os.getpid()}.img").write_bytes(data)
     fd, waits = os.open(place, os.O_RDONLY | os.O_DIRECTORY), interrupted_calls.Waits()
     try:
-        return [row[2:] for row in waits.save(interrupted_calls.note(fd, waits))]
+        return [list(astuple(row)[2:]) for row in waits.save(interrupted_calls.note(fd, waits))]
     finally:
         os.close(fd)
 
@@ -98,7 +99,7 @@ def test_a_thread_that_is_runnable_at_the_second_look_keeps_its_call(polling: su
 @pytest.mark.parametrize("anew", [False, True])
 def test_a_call_made_anew_does_not_inherit_a_deadline(polling: subprocess.Popen[bytes], anew: bool) -> None:
     waits = interrupted_calls.Waits([polling.pid], Clock(0, 0))
-    ((_, _, number, *arguments),) = waits.save([polling.pid])
+    ((_, _, number, *arguments),) = map(astuple, waits.save([polling.pid]))
     if anew:
         tell(polling, b"a")
     polling.send_signal(signal.SIGSTOP)

@@ -76,7 +76,7 @@ class Comparison:
     @property
     def has_all_memory(self) -> bool:
         """Whether the source has checksummed all memory."""
-        return self._original is not None and self._original.contents.get("everything") is True
+        return self._original is not None and self._original.contents.everything
 
     def note_relayed(self, places: Iterable[tuple[int, int]]) -> None:
         """Record the PIDs and descriptors of the sockets that lead to a worker's server."""

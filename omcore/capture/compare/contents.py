@@ -11,11 +11,9 @@ import errno
 import os
 import zlib
 from collections.abc import Iterator
-from typing import Any
 
-from omcore.capture import criu_images
 from omcore.capture.compare import descriptors
-from omcore.capture.compare.fingerprint import Fingerprint
+from omcore.capture.compare.fingerprint import Checksums, FileSum, Fingerprint, MemorySum
 from omcore.capture.temp_files.home_search import SEMAPHORES
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
@@ -33,7 +31,7 @@ _ENTRIES = 1 << 17  # of pagemap, read at a time
 _SEQUENCE_BYTES = 32  # struct rseq, in which the kernel notes the thread's processor
 
 
-def look(taken: Fingerprint, rootless: bool, everything: bool) -> dict[str, Any]:
+def look(taken: Fingerprint, rootless: bool, everything: bool) -> Checksums:
     """Checksum the nameless files and memory of the stopped original; raises OSError or SeizeError."""
     opened = {
         facts["identity"]: (pid, int(fd))
@@ -48,7 +46,7 @@ def look(taken: Fingerprint, rootless: bool, everything: bool) -> dict[str, Any]
     files, summed = [], set()
     for which, (pid, fd) in opened.items():
         if (everything or os.stat(f"/proc/{pid}/fd/{fd}").st_blocks * 512 <= _SMALL) and (total := _of_file(pid, fd)):
-            files.append([pid, fd, total])
+            files.append(FileSum(pid, fd, total))
             summed.add(which)
     memory = []
     seen: dict[str, list[Span]] = {}  # the offsets of each shared file that some process has shown already
@@ -59,38 +57,38 @@ def look(taken: Fingerprint, rootless: bool, everything: bool) -> dict[str, Any]
                 if not (everything or ours or (one.deleted and one.size <= _SMALL)) or not _is_memory(one):
                     continue
                 if not one.shared:
-                    memory += [[pid, *span, its.sum(*span)] for span in its.worth_reading(one)]
+                    memory += [MemorySum(pid, *span, its.sum(*span)) for span in its.worth_reading(one)]
                 elif one.deleted and (which := descriptors.of_mapping(one)) not in summed:  # a named file stays put
                     shift, known = one.start - one.offset, seen.get(which, [])
                     fresh = list(_without([(low - shift, high - shift) for low, high in its.worth_reading(one)], known))
-                    memory += [
-                        [pid, low + shift, high + shift, its.sum(low + shift, high + shift)] for low, high in fresh
-                    ]
+                    spans = [(low + shift, high + shift) for low, high in fresh]
+                    memory += [MemorySum(pid, *span, its.sum(*span)) for span in spans]
                     seen[which] = sorted(known + fresh)
-    return {"files": files, "memory": memory, "everything": everything}
+    return Checksums(files, memory, everything)
 
 
-def differences(saved: dict[str, Any], copy: Fingerprint) -> Iterator[tuple[int, str]]:
+def differences(saved: Checksums, copy: Fingerprint) -> Iterator[tuple[int, str]]:
     """Yield (PID, description) wherever the copy's checksums differ; raises OSError, SeizeError or ValueError."""
-    for pid, fd, total in criu_images.rows(saved.get("files", []), 3):
-        nameless = "size" in copy.processes[pid].descriptors[str(fd)]  # not if a part's output has become a pipe
-        if nameless and _of_file(pid, fd) not in (0, total):
-            yield pid, f"the file without a name at descriptor {fd}"
-    everything = saved.get("everything") is True
-    spans: dict[int, list[list[int]]] = {pid: [] for pid in copy.mapped} if everything else {}
-    for pid, *row in criu_images.rows(saved.get("memory", []), 4):
-        if not 0 < row[1] - row[0] <= _CHUNK or row[1] >> 63:
+    for file in saved.files:
+        nameless = "size" in copy.processes[file.pid].descriptors[str(file.fd)]  # not if a part's output became a pipe
+        if nameless and _of_file(file.pid, file.fd) not in (0, file.sum):
+            yield file.pid, f"the file without a name at descriptor {file.fd}"
+    everything = saved.everything
+    spans: dict[int, list[MemorySum]] = {pid: [] for pid in copy.mapped} if everything else {}
+    for row in saved.memory:
+        if not 0 < row.end - row.start <= _CHUNK or row.end >> 63:
             raise ValueError("the fingerprint has an invalid memory range")
-        spans.setdefault(pid, []).append(row)
+        spans.setdefault(row.pid, []).append(row)
     for pid, rows in spans.items():
         forwarded = {one.start for one in copy.mapped[pid] if one.path == SEMAPHORES}
         with Memory(pid, everything) as its:
-            differing = (start for start, end, total in rows if start not in forwarded and its.sum(start, end) != total)
-            yield from ((pid, f"the memory at {start:#x}") for start in differing)
+            for row in rows:
+                if row.start not in forwarded and its.sum(row.start, row.end) != row.sum:
+                    yield pid, f"the memory at {row.start:#x}"
             if everything:  # such as a page that was copied ahead and then freed
                 private = [one for one in copy.mapped[pid] if not one.inode and _is_memory(one)]
                 used = [span for one in private for span in its.worth_reading(one)]
-                for start, end in _without(used, sorted((start, end) for start, end, _ in rows)):
+                for start, end in _without(used, sorted((row.start, row.end) for row in rows)):
                     if its.sum(start, end) not in (zlib.crc32(_ZEROS[: end - start]), _UNREADABLE):
                         yield pid, f"the memory at {start:#x}"
 

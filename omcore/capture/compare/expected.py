@@ -8,6 +8,8 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Collection
 
+import msgspec
+
 from omcore.capture.compare import stand_ins
 from omcore.capture.compare.descriptors import Facts
 from omcore.capture.kinds.descriptors.fish_notifier import is_notifier
@@ -38,44 +40,38 @@ MAY_SINK_TO = {
 _OF_TIMERS = (14, 26, 27)  # SIGALRM, SIGVTALRM, SIGPROF
 
 
-class Difference:
+class Difference(msgspec.Struct, frozen=True):
     """One property (`fact`) that differs between the original and the copy.
 
     `old`, `new`: all properties of the same object, such as a descriptor.  `process`: those of the original process.
     """
 
-    def __init__(
-        self,
-        pid: int,
-        kind: str,
-        name: str,
-        fact: str,
-        before: str,
-        after: str,
-        old: Facts | None = None,
-        new: Facts | None = None,
-        process: Facts | None = None,
-    ) -> None:
-        self.pid, self.kind, self.name = pid, kind, name
-        self.fact, self.before, self.after = fact, before, after
-        self.old, self.new, self.process = old or {}, new or {}, process or {}
+    pid: int
+    kind: str
+    name: str
+    fact: str
+    before: str
+    after: str
+    old: Facts = {}
+    new: Facts = {}
+    process: Facts = {}
 
 
-class Surroundings:
+class Surroundings(msgspec.Struct):
     """The circumstances of a restore that explain expected differences, such as the new pod's pipes and terminal."""
 
-    def __init__(self, streams: Collection[str] = (), outsider: int = 0, rehearsal: bool = False) -> None:
-        self.streams = streams  # the identities of the pod's pipes and terminal
-        self.outsider = outsider  # the root's PID if the original had no pod of its own
-        self.rehearsal = rehearsal  # a trial restore, without locks and without the bytes in named pipes
-        self.relayed: Collection[str] = ()  # the identities of a worker's sockets to its server
+    streams: Collection[str] = ()  # the identities of the pod's pipes and terminal
+    outsider: int = 0  # the root's PID if the original had no pod of its own
+    rehearsal: bool = False  # a trial restore, without locks and without the bytes in named pipes
+    relayed: Collection[str] = ()  # the identities of a worker's sockets to its server
 
 
-class Expected:
+class Expected(msgspec.Struct, frozen=True):
     """One kind of difference that a move may cause, with its reason and a test that recognises it."""
 
-    def __init__(self, what: str, why: str, test: Callable[[Difference, Surroundings], bool] | None = None) -> None:
-        self.what, self.why, self.test = what, why, test
+    what: str
+    why: str
+    test: Callable[[Difference, Surroundings], bool] | None = None
 
 
 def _stream(one: Difference, around: Surroundings) -> bool:

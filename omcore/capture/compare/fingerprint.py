@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import os
 import zlib
-from typing import Any
 
-from omcore.capture import criu_images, pod_processes, vdso
+import msgspec
+
+from omcore.capture import criu_images, pod_processes, stored, vdso
 from omcore.capture.compare import descriptors
 from omcore.capture.compare.descriptors import Facts
 from omcore.capture.compare.expected import HIDDEN, STACK_POINTER
 from omcore.capture.kinds.descriptors.home_locks import Lock
 from omcore.capture.kinds.process import exit_statuses
+from omcore.capture.stored import FileRow, Row, Unsigned
 from omcore.host.linux import procfs
 from omcore.protocol.frames import pack, unpack
 
@@ -35,24 +37,45 @@ _OF_KERNEL = ("[vdso]", "[vvar]", "[vvar_vclock]", "[vsyscall]", "[uprobes]")
 _UNNAMED = ("[heap]", "[stack]")  # the kernel works these out from the layout, which is compared
 
 
-class Process:
+class Process(msgspec.Struct):
     """The facts of one process.  A mapping is the text "start end rights offset key flags path"."""
 
-    def __init__(self) -> None:
-        self.facts: Facts = {}
-        self.threads: dict[str, Facts] = {}
-        self.descriptors: dict[str, Facts] = {}
-        self.mappings: list[str] = []
-        self.files: dict[str, str] = {}  # which file each mapping is of, by its start
+    facts: Facts = {}
+    threads: dict[str, Facts] = {}
+    descriptors: dict[str, Facts] = {}
+    mappings: list[str] = []
+    files: dict[str, str] = {}  # which file each mapping is of, by its start
 
 
-class Fingerprint:
+class FileSum(FileRow):
+    """The checksum of an open file without a name."""
+
+    sum: Unsigned
+
+
+class MemorySum(Row):
+    """The checksum of a range of memory."""
+
+    pid: Unsigned
+    start: Unsigned
+    end: Unsigned
+    sum: Unsigned
+
+
+class Checksums(msgspec.Struct):
+    """What `contents.py` has summed."""
+
+    files: list[FileSum] = []
+    memory: list[MemorySum] = []
+    everything: bool = False
+
+
+class Fingerprint(msgspec.Struct):
     """The processes of a tree by PID, and the checksums of `contents.py`."""
 
-    def __init__(self) -> None:
-        self.processes: dict[int, Process] = {}
-        self.mapped: dict[int, list[procfs.Mapping]] = {}  # not saved
-        self.contents: dict[str, Any] = {}
+    processes: dict[int, Process] = {}
+    mapped: dict[int, list[procfs.Mapping]] = {}  # not saved
+    contents: Checksums = msgspec.field(default_factory=Checksums)
 
     def nameless(self) -> set[str]:
         """Return the identities of all that is open or mapped without a name: pipes, sockets and deleted files."""
@@ -64,6 +87,26 @@ class Fingerprint:
                 one["identity"] for one in process.descriptors.values() if descriptors.is_nameless(one["file"])
             )
         return found
+
+
+class _SavedProcess(msgspec.Struct, array_like=True):
+    """A `Process` in `FILE`.  A later release may add fields."""
+
+    facts: Facts
+    threads: dict[str, Facts]
+    descriptors: dict[str, Facts]
+    mappings: str  # joined by NUL
+    files: dict[str, str]
+
+
+class _Saved(msgspec.Struct):
+    """The content of `FILE`."""
+
+    processes: dict[int, _SavedProcess]
+    contents: Checksums
+
+
+stored.prepare(_Saved)
 
 
 def mappings_of(found: list[procfs.Stat]) -> dict[int, list[procfs.Mapping]]:
@@ -169,8 +212,8 @@ def write(images: int, taken: Fingerprint) -> None:
             fd: facts if facts["identity"] in nameless else {**facts, "identity": ""}
             for fd, facts in process.descriptors.items()
         }
-        rows[str(pid)] = [process.facts, process.threads, opened, "\0".join(process.mappings), files]
-    criu_images.write(images, FILE, zlib.compress(pack({"processes": rows, "contents": taken.contents}), 1))
+        rows[pid] = _SavedProcess(process.facts, process.threads, opened, "\0".join(process.mappings), files)
+    criu_images.write(images, FILE, zlib.compress(pack(stored.plain(_Saved(rows, taken.contents))), 1))
 
 
 def read(images: int) -> Fingerprint | None:
@@ -181,22 +224,12 @@ def read(images: int) -> Fingerprint | None:
         if criu_images.read_relay(images)["has_fingerprint"]:
             raise ValueError(f"{FILE} is missing, so the copy cannot be compared with the original") from None
         return None
-    taken = Fingerprint()
     try:
-        saved = unpack(zlib.decompressobj().decompress(packed, _MOST_BYTES))
-        for pid, (facts, threads, opened, mappings, files, *_) in saved["processes"].items():
-            process = taken.processes[int(pid)] = Process()
-            process.facts, process.files = _facts(facts), _facts(files)
-            process.threads = {name: _facts(one) for name, one in threads.items()}
-            process.descriptors = {name: _facts(one) for name, one in opened.items()}
-            process.mappings = mappings.split("\0") if mappings else []
-        taken.contents = dict(saved["contents"])
-    except (zlib.error, AttributeError, KeyError, TypeError, ValueError) as error:
+        saved = stored.typed(unpack(zlib.decompressobj().decompress(packed, _MOST_BYTES)), _Saved, FILE)
+    except (zlib.error, ValueError) as error:
         raise ValueError(f"{FILE} is damaged") from error
+    taken = Fingerprint(contents=saved.contents)
+    for pid, one in saved.processes.items():
+        mappings = one.mappings.split("\0") if one.mappings else []
+        taken.processes[pid] = Process(one.facts, one.threads, one.descriptors, mappings, one.files)
     return taken
-
-
-def _facts(saved: Any) -> Facts:
-    if not all(type(value) is str for value in saved.values()):
-        raise ValueError("a fact is not a string")
-    return dict(saved)

@@ -91,10 +91,10 @@ class Handover:
     """
 
     def __init__(self, saved: dict[str, Any], private: list[str]) -> None:
-        self.locks = listed.read(saved)
-        self.is_late = bool(saved[listed.ENTRY].get("late"))
+        found = listed.read(saved)
+        self.locks, self.is_late = found.locks, found.late
         self.problem = ""  # why the job must not continue
-        self._viewed, self._streamed = bool(saved[listed.ENTRY].get("viewed")), bool(saved.get("streamed"))
+        self._viewed, self._streamed = found.viewed, bool(saved.get("streamed"))
         self._pids = saved["pids"]
         self._open = {one.claim: one for one in self.locks if place_of(one.path) not in private}
         self._stamps = {claim: one.stamp for claim, one in self._open.items()}  # of those that may have a gap
@@ -180,7 +180,7 @@ class Handover:
         """Let CRIU restore a job with a `problem` whatever has been written, so that it can end and say why."""
         if not self.problem:
             return
-        paths = {os.fsencode(lock.path) for lock in self.locks}
+        paths = {lock.name for lock in self.locks}
         with image_entries.editing(images, FileEntry) as files:
             for file in image_entries.regular_files(files):
                 if file.name in paths:

@@ -9,14 +9,16 @@ import zlib
 from collections.abc import Iterable
 from typing import Any
 
+import msgspec
+
+from omcore.capture import stored
 from omcore.capture.compare.databases import LOCKED_BYTES, is_its_lock
 from omcore.capture.kinds.descriptors.home_locks import FLOCK, OFD, POSIX, Lock
 from omcore.capture.kinds.memory import record_locks
+from omcore.capture.stored import OptionalEntry
 from omcore.capture.temp_files.home_search import RUN, place_of
 from omcore.host.linux import procfs
 
-ENTRY = "file_locks"
-"""Of relay.img: what `describe` returns."""
 _STYLES = {"POSIX": POSIX, "FLOCK": FLOCK, "OFDLCK": OFD}
 _MOST_SUMMED = 1 << 16
 
@@ -24,9 +26,19 @@ _MOST_SUMMED = 1 << 16
 class FileLock(Lock):
     """A lock with the path of its file.  `writes`: its descriptor may write.  `stamp`: see `stamp_of`."""
 
-    def __init__(self, lock: Lock, path: str, writes: bool = True, stamp: str = "") -> None:
-        super().__init__(lock.style, lock.kind, lock.pid, lock.fd, lock.start, lock.length)
-        self.path, self.writes, self.stamp = path, writes, stamp
+    name: bytes
+    writes: bool = True
+    stamp: str = ""
+
+    @classmethod
+    def at(cls, lock: Lock, path: str, writes: bool = True) -> FileLock:
+        """Return a lock on the file with this path."""
+        return cls(**msgspec.structs.asdict(lock), name=os.fsencode(path), writes=writes)
+
+    @property
+    def path(self) -> str:
+        """The name of its file, as text."""
+        return os.fsdecode(self.name)
 
     @property
     def exclusive(self) -> bool:
@@ -42,6 +54,19 @@ class FileLock(Lock):
     def is_transaction(self) -> bool:
         """Whether it is SQLite's, for writing."""
         return self.exclusive and self.style != FLOCK and is_its_lock(self.path, str(self.start))
+
+
+class SavedLocks(msgspec.Struct):
+    """The stamped locks of a job."""
+
+    locks: list[FileLock] = []
+    viewed: bool = False  # the original uses its home's files
+    late: bool = False  # it keeps its locks until its copy resumes
+
+
+ENTRY = "file_locks"
+"""Of relay.img: what `describe` returns."""
+_SAVED = OptionalEntry(ENTRY, SavedLocks)
 
 
 def held_by(pids: list[int], private: Iterable[str] = (), unseen: Iterable[Lock] = ()) -> list[FileLock]:
@@ -60,7 +85,7 @@ def held_by(pids: list[int], private: Iterable[str] = (), unseen: Iterable[Lock]
         lines = [value.split() for name, value in rows if name == "lock"]
         locks = [_parsed(pid, fd, words) for words in lines if words[1] in _STYLES]
         for lock in (*locks, *(one for one in more if (one.pid, one.fd) == (pid, fd))):
-            found.append(FileLock(lock, path, bool(int(dict(rows).get("flags", "0"), 8) & os.O_ACCMODE)))
+            found.append(FileLock.at(lock, path, bool(int(dict(rows).get("flags", "0"), 8) & os.O_ACCMODE)))
     return found
 
 
@@ -105,29 +130,20 @@ def stamped(locks: list[FileLock]) -> list[FileLock]:
     }
     kept = [lock for lock in locks if lock.path not in leased]
     stamps = {claim: stamp_of(lock) for claim, lock in {lock.claim: lock for lock in kept}.items()}
-    return [FileLock(lock, lock.path, lock.writes, stamps[lock.claim]) for lock in kept]
+    return [msgspec.structs.replace(lock, stamp=stamps[lock.claim]) for lock in kept]
 
 
-def describe(locks: list[FileLock], *, viewed: bool = False, late: bool = False) -> dict[str, Any]:
-    """Return the entry of relay.img for stamped locks.
-
-    `viewed`: the original uses its home's files.  `late`: it keeps its locks until its copy resumes.
-    """
-    rows = [
-        [one.style, one.kind, one.pid, one.fd, one.start, one.length, os.fsencode(one.path), one.writes, one.stamp]
-        for one in locks
-    ]
-    return {"locks": rows, "viewed": viewed, "late": late} if rows else {}
+def describe(locks: list[FileLock], *, viewed: bool = False, late: bool = False) -> Any:
+    """Return the entry of relay.img for stamped locks; see `SavedLocks`."""
+    return stored.plain(SavedLocks(locks, viewed, late)) if locks else {}
 
 
-def read(saved: dict[str, Any]) -> list[FileLock]:
-    """Return the locks in the entries of relay.img; raises ValueError, LookupError or TypeError."""
-    found = []
-    for *numbers, path, writes, stamp in dict(saved[ENTRY]).get("locks", ()):
-        lock = FileLock(Lock(*map(int, numbers)), os.fsdecode(path), bool(writes), str(stamp))
+def read(saved: dict[str, Any]) -> SavedLocks:
+    """Return the locks in the entries of relay.img; raises ValueError or LookupError."""
+    found = _SAVED.read(saved) or SavedLocks()
+    for lock in found.locks:
         fits = 0 <= lock.fd < 1 << 31 and 0 <= lock.start < 1 << 63 and 0 <= lock.length < 1 << 63
         known = lock.style in _STYLES.values() and lock.kind in (fcntl.F_RDLCK, fcntl.F_WRLCK)
         if not (fits and known and lock.pid in saved["pids"] and len(lock.stamp.split()) == 3):
             raise ValueError("its list of locks is damaged")
-        found.append(lock)
     return found

@@ -5,15 +5,38 @@ from __future__ import annotations
 import errno
 import os
 
-from omcore.capture import criu_images
+import msgspec
+
+from omcore.capture import criu_images, stored
 from omcore.capture.nfs import used
 from omcore.capture.nfs.network_mounts import NetworkMounts, refresh
+from omcore.capture.stored import Row
 from omcore.protocol.frames import pack, unpack
 
 FILE = "network-paths.img"
 MOST_PATHS = 20_000
 _ONE_NUMBERING = ("nfs", "ceph", "lustre", "gpfs", "gfs2", "ocfs2")
 """File systems on which all clients see the same inode number for a file."""
+
+
+class NumberedFile(Row):
+    """A file that the job has open or mapped.  The numbers are text."""
+
+    name: bytes
+    inode: str
+    inode_of_directory: str
+
+
+class NetworkPaths(msgspec.Struct):
+    """The content of `FILE`."""
+
+    held: list[bytes]
+    used: list[bytes]
+    changed: list[bytes]
+    inodes: list[NumberedFile]
+
+
+stored.prepare(NetworkPaths)
 
 
 def save(images: int, pids: list[int], changed: list[str], same_files: bool = True) -> int:
@@ -25,15 +48,15 @@ def save(images: int, pids: list[int], changed: list[str], same_files: bool = Tr
         return 0
     held = used.held(pids, mounts)
     numbered = [path for path in held if same_files and mounts.kind_at(path) in _ONE_NUMBERING]
-    saved = {
-        "held": list(map(os.fsencode, held)),
-        "used": list(map(os.fsencode, used.by_processes(pids, mounts))),
-        "changed": list(map(os.fsencode, changed)),
-        "inodes": [[os.fsencode(path), str(held[path]), _inode(os.path.dirname(path))] for path in numbered],
-    }
-    if not any(saved.values()):
+    saved = NetworkPaths(
+        held=list(map(os.fsencode, held)),
+        used=list(map(os.fsencode, used.by_processes(pids, mounts))),
+        changed=list(map(os.fsencode, changed)),
+        inodes=[NumberedFile(os.fsencode(path), str(held[path]), _inode(os.path.dirname(path))) for path in numbered],
+    )
+    if not (saved.held or saved.used or saved.changed):
         return 0
-    criu_images.write(images, FILE, data := pack(saved))
+    criu_images.write(images, FILE, data := pack(stored.plain(saved)))
     return len(data)
 
 
@@ -46,19 +69,21 @@ def forget_inodes(images: int) -> None:
 def load(images: int, same_files: bool = True) -> tuple[list[str], list[str]]:
     """Ask the server about the listed paths; return those that have changed, and those that the job uses.
 
-    Raises OSError if a path now leads to another file than the job has open; ValueError, KeyError or TypeError.
+    Raises OSError if a path now leads to another file than the job has open; or ValueError.
     """
     try:
-        saved = unpack(criu_images.read(images, FILE))
+        saved = stored.typed(unpack(criu_images.read(images, FILE)), NetworkPaths, FILE)
     except FileNotFoundError:
         return [], []
     mounts = NetworkMounts()
-    held, in_use, changed = (list(map(os.fsdecode, saved[kind][:MOST_PATHS])) for kind in ("held", "used", "changed"))
+    lists = saved.held, saved.used, saved.changed
+    held, in_use, changed = (list(map(os.fsdecode, names[:MOST_PATHS])) for names in lists)
     refresh(path for path in (*held, *in_use, *changed) if mounts.kind_at(path))
-    for name, inode, directory in saved["inodes"][:MOST_PATHS] if same_files else ():
+    for file in saved.inodes[:MOST_PATHS] if same_files else ():
         # In another directory it is a namesake on another server, which preflight has compared.
-        shared = mounts.kind_at(path := os.fsdecode(name)) and _inode(os.path.dirname(path)) == directory
-        if shared and _inode(path) not in ("", inode):
+        path = os.fsdecode(file.name)
+        shared = mounts.kind_at(path) and _inode(os.path.dirname(path)) == file.inode_of_directory
+        if shared and _inode(path) not in ("", file.inode):
             raise OSError(errno.ESTALE, "another file has taken the name of one that it has open:", path)
     return changed, in_use
 

@@ -21,6 +21,7 @@ from omcore.capture import image_entries, pod_processes
 from omcore.capture.clocks import Clock
 from omcore.capture.criu_fields import Core
 from omcore.capture.kind import Kind, Tree
+from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.capture.tracing import short_calls
 from omcore.capture.tracing.detours import CALL_BYTES, RESTARTS, Detours
 from omcore.host.linux import procfs
@@ -67,7 +68,6 @@ _TIMES = {
 _SECOND, _MILLISECOND = 10**9, 10**6
 _LONGEST = 2**31 - 1  # milliseconds
 _ENDLESS = 2**62  # nanoseconds, as in `sleep infinity`
-SAVED = 7  # numbers of each call: its thread, when it ends, what it is, four arguments
 _PAGE = 4096
 _RED_ZONE = 128  # bytes below the stack pointer that a function may use
 _OF_WORK = (2, 3)  # clocks that count the time of a processor; so do those of negative numbers
@@ -76,6 +76,21 @@ Call = tuple[int, list[int]]
 """A system call's number and its first four arguments."""
 Seen = tuple[tuple[int, ...], ...]
 """Rows of a thread, the number of its call, and those arguments."""
+
+
+class SavedWait(Row):
+    """The call that a thread was in, with its first four arguments."""
+
+    thread: Unsigned
+    ends_ns: Unsigned  # by the job's clock; 0: not known
+    number: Unsigned
+    first: Unsigned
+    second: Unsigned
+    third: Unsigned
+    fourth: Unsigned
+
+
+ENTRY = RelayEntry("waits", list[SavedWait])
 
 
 class InterruptedCalls(Kind):
@@ -91,11 +106,11 @@ class InterruptedCalls(Kind):
 
     def save(self, tree: Tree) -> None:
         """Save the call and the deadline of each interrupted thread."""
-        tree.saved["waits"] = self.waits.save(self._threads)
+        ENTRY.write(tree.saved, self.waits.save(self._threads))
 
     def load(self, tree: Tree) -> None:
         """Load the interrupted system calls and their deadlines from relay.img."""
-        self.waits = Waits.load(tree.rows("waits", SAVED), tree.clock)
+        self.waits = Waits.load(ENTRY.read(tree.saved), tree.clock)
 
 
 def before_freeze(pids: Iterable[int]) -> Seen:
@@ -140,19 +155,19 @@ class Waits:
                 began.close()
 
     @classmethod
-    def load(cls, saved: list[list[int]], clock: Clock) -> Waits:
+    def load(cls, saved: list[SavedWait], clock: Clock) -> Waits:
         """Rebuild the waits of a restored job from the rows that `save` returned."""
         waits = cls()
         waits.clock, waits.came = clock, True
-        for thread, ends, number, *arguments in saved:
-            waits._calls[thread] = number, arguments
-            if ends:
-                waits._ends[thread] = ends
+        for one in saved:
+            waits._calls[one.thread] = one.number, [one.first, one.second, one.third, one.fourth]
+            if one.ends_ns:
+                waits._ends[one.thread] = one.ends_ns
         return waits
 
-    def save(self, threads: Iterable[int]) -> list[list[int]]:
+    def save(self, threads: Iterable[int]) -> list[SavedWait]:
         """Return the calls and deadlines of these threads, as rows for the relay state."""
-        return [[one, self._ends.get(one, 0), self._calls[one][0], *self._calls[one][1]] for one in threads]
+        return [SavedWait(one, self._ends.get(one, 0), self._calls[one][0], *self._calls[one][1]) for one in threads]
 
     def _look(self, thread: int, began: _WaitStarts, before: Waits) -> None:
         try:

@@ -8,24 +8,35 @@ from __future__ import annotations
 
 import ctypes
 import struct
+from collections.abc import Iterable
+from typing import Annotated
+
+import msgspec
 
 from omcore.common.libc import libc
 from omcore.host.linux.call_numbers import NATIVE
 from omcore.host.linux.syscalls import transfer_memory
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
 HEAD = struct.Struct("QqQ")
 """struct robust_list_head: the first entry, the offset of a futex in its entry, and the entry that is being changed."""
-SAVED = 4
 _FIRST_AT, _PENDING_AT = 0, 16
 _GET_ROBUST_LIST = NATIVE.get("get_robust_list")
 
 
-def in_use(threads: Iterable[int]) -> list[list[int]]:
-    """Return [thread, head, first, pending] for each stopped thread that holds or is acquiring a robust mutex."""
+_Word = Annotated[int, msgspec.Meta(ge=0)]
+
+
+class RobustList(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The address of a thread's `HEAD`, and the two entries that it names.  relay.img stores this."""
+
+    thread: _Word
+    head: _Word
+    first: _Word
+    pending: _Word
+
+
+def in_use(threads: Iterable[int]) -> list[RobustList]:
+    """Return the list of each stopped thread that holds or is acquiring a robust mutex."""
     rows = []
     for thread in threads if _GET_ROBUST_LIST else ():
         head, size = ctypes.c_size_t(), ctypes.c_size_t()
@@ -35,19 +46,19 @@ def in_use(threads: Iterable[int]) -> list[list[int]]:
         if transfer_memory("process_vm_readv", thread, head.value, data):
             first, _, pending = HEAD.unpack(data.raw)
             if first != head.value or pending:
-                rows.append([thread, head.value, first, pending])
+                rows.append(RobustList(thread, head.value, first, pending))
     return rows
 
 
-def empty(rows: list[list[int]]) -> None:
+def empty(rows: list[RobustList]) -> None:
     """Empty these threads' robust mutex lists; the threads must not run before `refill`."""
-    refill([[thread, head, head, 0] for thread, head, _, _ in rows])
+    refill([msgspec.structs.replace(row, first=row.head, pending=0) for row in rows])
 
 
-def refill(rows: list[list[int]]) -> None:
+def refill(rows: list[RobustList]) -> None:
     """Restore the robust mutex lists that `in_use` found, skipping threads that have exited."""
-    for thread, head, first, pending in rows:
-        for at, value in ((_FIRST_AT, first), (_PENDING_AT, pending)):
+    for row in rows:
+        for at, value in ((_FIRST_AT, row.first), (_PENDING_AT, row.pending)):
             transfer_memory(
-                "process_vm_writev", thread, head + at, ctypes.create_string_buffer(struct.pack("Q", value), 8)
+                "process_vm_writev", row.thread, row.head + at, ctypes.create_string_buffer(struct.pack("Q", value), 8)
             )

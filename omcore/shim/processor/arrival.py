@@ -36,7 +36,7 @@ class Arrival:
         allowed_processors.check(self._history, self._dest, self._saved.get("lazy") is True)
         if self._source.layout != self._dest.layout:
             registers.check_images(images, self._source, self._dest)
-            if PKRU not in self._dest.layout and any(map(attributes.has_keys, self._saved["memory"].values())):
+            if PKRU not in self._dest.layout and attributes.has_keys(self._saved):
                 raise Unfit("it uses memory protection keys, which the other processor lacks")
 
     def fit(self, images: int, found: list[procfs.Stat], verify: bool) -> History:

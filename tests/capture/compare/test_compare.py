@@ -10,6 +10,7 @@ import pytest
 from omcore.capture import criu_images, image_entries
 from omcore.capture.compare import compare, contents, fingerprint, rehearsal
 from omcore.capture.compare.check import Comparison, Original
+from omcore.capture.compare.fingerprint import Checksums, FileSum, MemorySum
 from omcore.protocol.frames import pack
 from tests.support.capturekit import LINKED, PAGE, regular, remap
 
@@ -110,8 +111,8 @@ def test_other_bytes_in_a_nameless_file_are_a_difference(children, recorded, kee
 
 def test_plain_memory_is_summed_only_on_request(children):
     taken = fingerprint.take(children.holding().stop().tasks)
-    assert contents.look(taken, rootless=False, everything=False)["memory"] == []
-    assert contents.look(taken, rootless=False, everything=True)["memory"]
+    assert contents.look(taken, rootless=False, everything=False).memory == []
+    assert contents.look(taken, rootless=False, everything=True).memory
 
 
 def test_of_a_zombie_only_its_relatives_and_its_end_are_known(children):
@@ -137,7 +138,7 @@ def test_a_fact_that_is_no_text_is_damage(images):
 @pytest.mark.parametrize(("start", "end"), [(PAGE, PAGE), (0, 2 << 20), (1 << 63, (1 << 63) + PAGE)])
 def test_an_impossible_range_of_memory_is_refused(start, end):
     with pytest.raises(ValueError, match="invalid memory range"):
-        list(contents.differences({"memory": [[2, start, end, 0]]}, job()))
+        list(contents.differences(Checksums(memory=[MemorySum(2, start, end, 0)]), job()))
 
 
 @pytest.mark.parametrize("read", [contents.Memory.sum, contents.Memory.padded])
@@ -154,7 +155,7 @@ def test_a_file_that_cannot_be_searched_is_not_taken_for_empty(keep):
     copy = job(pids=[os.getpid()])
     copy.processes[os.getpid()].descriptors[str(reader)] = {"size": "0"}
     with pytest.raises(OSError, match="Illegal seek"):
-        list(contents.differences({"files": [[os.getpid(), reader, 1]]}, copy))
+        list(contents.differences(Checksums([FileSum(os.getpid(), reader, 1)]), copy))
 
 
 def test_a_rehearsal_has_no_locks_and_leaves_nothing_behind(images, keep):

@@ -23,7 +23,7 @@ KEPT = "/nowhere/.nfs00000000000000ab"
 
 def change(kind, fact, before, after, old=None, new=None, process=None):
     old, new = {"file": "/nowhere/a", **(old or {}), fact: before}, {**(new or {}), fact: after}
-    return Difference(2, kind, "3", fact, before, after, old, new, process)
+    return Difference(2, kind, "3", fact, before, after, old=old, new=new, process=process or {})
 
 
 def flag(word, before, after, file="/nowhere/a", flags="rd,mw", new=None):

@@ -23,7 +23,7 @@ def sock():
 
 
 def saved(sock):
-    return [row for row in datagrams.look([os.getpid()]) if row[1] == sock.fileno()]
+    return [row for row in datagrams.look([os.getpid()]) if row.fd == sock.fileno()]
 
 
 def test_a_pending_error_stays_with_the_original(sock):

@@ -19,7 +19,7 @@ def test_an_open_proc_directory_of_an_ended_process_does_not_fail_the_dump(tmp_p
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as ended:
         directory = os.open(f"/proc/{ended.pid}/fd", os.O_RDONLY)
     try:
-        assert [os.getpid(), reader] in [row[:2] for row in named_pipes.look(-1, [os.getpid()])]
+        assert (os.getpid(), reader) in [(row.pid, row.fd) for row in named_pipes.look(-1, [os.getpid()])]
     finally:
         os.close(directory)
         os.close(reader)

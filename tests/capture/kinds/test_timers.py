@@ -20,5 +20,5 @@ def test_an_expiry_between_two_readings_is_not_still_to_come(monkeypatch):
     monkeypatch.setattr(syscalls, "timer", and_expire)
     with open(libc.timerfd_create(time.CLOCK_REALTIME, 0), "rb") as timer:
         syscalls.set_timer(timer.fileno(), 0, 100_000_000, 0)
-        ((*_, expires, _, ticks),) = timers.look([(os.getpid(), timer.fileno())], None)
-    assert (expires, ticks) == (0, 1)
+        (found,) = timers.look([(os.getpid(), timer.fileno())], None)
+    assert (found.expires_ns, found.unread) == (0, 1)

@@ -8,6 +8,7 @@ import socket
 import struct
 
 import pytest
+from msgspec.structs import astuple
 
 from omcore.capture import pod_processes
 from omcore.capture.tracing import interrupted_calls, short_calls
@@ -96,6 +97,10 @@ def test_a_wait_for_a_signal_gets_its_new_timeout_below_the_stack(children):
     assert (number, pod_processes.peek(pid, arguments[2], 16)) == (waits, struct.pack("2q", 1, 5))
 
 
+def saved_waits(*rows):
+    return interrupted_calls.ENTRY.read({"waits": list(rows)})
+
+
 @pytest.mark.parametrize(
     ("number", "arguments", "again"),
     [
@@ -107,14 +112,14 @@ def test_a_wait_for_a_signal_gets_its_new_timeout_below_the_stack(children):
     ],
 )
 def test_only_the_very_call_that_was_saved_is_shortened(number, arguments, again):
-    waits = Waits.load([[ME, 102 * SECOND, POLL, 3, 1, 9000, 0]], Clock())
+    waits = Waits.load(saved_waits([ME, 102 * SECOND, POLL, 3, 1, 9000, 0]), Clock())
     assert waits.again(ME, number, arguments) == again
 
 
 def test_a_restored_sleep_keeps_its_saved_deadline_whatever_its_remainder_says():
     remainder = (ctypes.c_long * 2)(1, 0)
     call = [1, 0, SPAN, ctypes.addressof(remainder)]
-    Waits.load([[ME, 102 * SECOND, SLEEP, *call]], Clock()).again(ME, SLEEP, call)
+    Waits.load(saved_waits([ME, 102 * SECOND, SLEEP, *call]), Clock()).again(ME, SLEEP, call)
     assert list(remainder) == [2, 0]
 
 
@@ -125,7 +130,7 @@ def test_the_remainder_gives_a_deadline_unless_it_counts_processor_time(clock, t
 
 @pytest.mark.parametrize(("name", "endangered"), [("poll", True), ("read", False), ("wait4", False)])
 def test_a_failed_dump_endangers_a_call_that_would_return_early(name, endangered):
-    assert Waits.load([[2, 0, X86_64[name], 0, 0, 0, 0]], Clock()).endangered([]) == endangered
+    assert Waits.load(saved_waits([2, 0, X86_64[name], 0, 0, 0, 0]), Clock()).endangered([]) == endangered
 
 
 @pytest.fixture
@@ -150,8 +155,8 @@ def restarted(child):
 def test_a_call_keeps_its_deadline_from_one_stop_to_the_next(waiting):
     child, clock = waiting("libc.poll(0, 0, 600_000)", POLL), Clock()
     before = Waits([child.pid], clock)
-    ((_, ends, *_),) = rows = before.save([child.pid])
-    assert 600 * SECOND < ends <= 700 * SECOND
+    (wait,) = rows = before.save([child.pid])
+    assert 600 * SECOND < wait.ends_ns <= 700 * SECOND
     clock.moment += 50 * SECOND
     assert Waits([restarted(child).pid], clock, before).save([child.pid]) == rows
 
@@ -168,10 +173,10 @@ def test_a_restarted_call_is_recognised_only_while_its_thread_sleeps_in_it(waiti
 def test_the_sleep_of_a_process_that_the_user_had_stopped_is_not_made_longer(waiting):
     child = waiting("libc.clock_nanosleep(1, 0, span, ctypes.byref(span, 16))", SLEEP).stop()
     waits = Waits([child.pid], Clock())
-    ((_, ends, number, *arguments),) = waits.save([child.pid])
+    ((_, ends, number, *arguments),) = map(astuple, waits.save([child.pid]))
     pod_processes.poke(child.pid, arguments[3], struct.pack("2q", 900, 0))
     assert waits.timed(child.pid, number, arguments)
-    assert waits.save([child.pid])[0][1] == ends
+    assert waits.save([child.pid])[0].ends_ns == ends
 
 
 @pytest.mark.parametrize(("last_ran", "ends_s"), [("4000.0", 694), ("0.0", 700)])
@@ -182,7 +187,7 @@ def test_a_wait_began_when_its_thread_last_ran(waiting, monkeypatch, last_ran, e
 
     pid = waiting("libc.poll(0, 0, 600_000)", POLL).pid
     monkeypatch.setattr(interrupted_calls, "open", with_sched, raising=False)
-    assert Waits([pid], Clock()).save([pid])[0][1] == ends_s * SECOND
+    assert Waits([pid], Clock()).save([pid])[0].ends_ns == ends_s * SECOND
 
 
 def dumped(images, thread, number, arguments, result, rewound=False):
@@ -191,7 +196,7 @@ def dumped(images, thread, number, arguments, result, rewound=False):
 
 
 def test_an_interrupted_call_is_found_in_the_images_and_keeps_its_deadline(images):
-    rows = [[2, 102 * SECOND, POLL, 3, 1, 9000, 0]]
+    rows = saved_waits([2, 102 * SECOND, POLL, 3, 1, 9000, 0])
     waits = Waits.load(rows, Clock())
     dumped(images, 2, POLL, [3, 1, 9000, 0], EINTR)
     dumped(images, 3, POLL, [3, 1, 9000, 0], result=1)

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import os
-from typing import Any
 
 from omcore.capture import pod_processes
 from omcore.capture.kind import Kind, Tree, WholeJob
 from omcore.capture.kinds.network import both_ends, loopback, round_trips, socket_options, tcp, tcp_windows
+from omcore.capture.stored import RelayEntry, Unsigned
+
+_PEERS = RelayEntry("peers", list[str])
+_BUSY_PORTS = RelayEntry("busy_ports", list[tuple[Unsigned, Unsigned]])
 
 
 class KeptConnections(Kind):
@@ -42,9 +45,9 @@ class KeptConnections(Kind):
     def save(self, tree: Tree) -> None:
         """Add what the restore must prepare and check to relay.img."""
         tree.saved["tcp"] = self._job.tcp
-        tree.saved["connections"] = [[one.pid, one.fd, one.state] for one in self._kept]
-        tree.saved["busy_ports"] = both_ends.busy_ports(self._kept)
-        tree.saved["peers"] = round_trips.peers(self._kept) if self._job.tap else []
+        tcp.KEPT.write(tree.saved, [tcp.KeptConnection(one.pid, one.fd, one.state) for one in self._kept])
+        _BUSY_PORTS.write(tree.saved, both_ends.busy_ports(self._kept))
+        _PEERS.write(tree.saved, round_trips.peers(self._kept) if self._job.tap else [])
 
     def roll_back(self, tree: Tree) -> None:
         """Let the connections work again."""
@@ -58,8 +61,8 @@ class KeptConnections(Kind):
     def before_restore(self, tree: Tree) -> None:
         """Teach the new network its round trips, and hold resets back while CRIU restores."""
         if self._job.tap:
-            round_trips.teach(tree.saved["peers"])
-        if (resets := both_ends.hold_back_resets(tree.rows("busy_ports", 2))) >= 0:
+            round_trips.teach(_PEERS.read(tree.saved))
+        if (resets := both_ends.hold_back_resets(_BUSY_PORTS.read(tree.saved))) >= 0:
             tree.until_restored.on_rollback("the filter for resets", lambda: os.close(resets))
 
 
@@ -74,7 +77,7 @@ class InnerConnections(Kind):
         self._tcp_mode, self._adopted = tcp_mode, adopted
         self._borrowed = loopback.Borrowed()
         self._tasks: list[pod_processes.Task] = []
-        self._displaced: list[list[Any]] = []  # the pairs that have yet to get their own ports
+        self._displaced: list[loopback.SavedConnection] = []  # the pairs that have yet to get their own ports
 
     @property
     def name(self) -> str:
@@ -83,7 +86,8 @@ class InnerConnections(Kind):
 
     def save(self, tree: Tree) -> None:
         """Add both ends of each connection, with their unread bytes, to relay.img."""
-        tree.saved["loopback"] = loopback.save(tree.tasks, self._borrowed) if self._tcp_mode == "inner" else []
+        found = loopback.save(tree.tasks, self._borrowed) if self._tcp_mode == "inner" else []
+        tree.saved[loopback.ENTRY.key] = loopback.as_stored(found)
         if self._adopted:
             tree.saved |= {"tcp": self._tcp_mode, "beside_original": True}
 
@@ -93,10 +97,10 @@ class InnerConnections(Kind):
 
     def give(self, tree: Tree) -> None:
         """Connect the restored sockets again."""
-        is_beside, rows = tree.saved.get("beside_original") is True, tree.saved["loopback"]
+        is_beside, rows = tree.saved.get("beside_original") is True, loopback.ENTRY.read(tree.saved)
         if tree.saved["tcp"] in ("inner", "close"):
             loopback.restore(tree.tasks, rows, any_ports=is_beside)
-        self._tasks, self._displaced = tree.tasks, [row for row in rows if is_beside and len(row) > 1]
+        self._tasks, self._displaced = tree.tasks, [row for row in rows if is_beside and row.second]
 
     def before_resume(self, tree: Tree) -> None:
         """Give the connections of an adopted program their own ports, which its original has freed."""

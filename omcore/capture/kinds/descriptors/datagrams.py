@@ -12,10 +12,10 @@ import fcntl
 import os
 import select
 import sys
-from typing import Any
 
 from omcore.capture import pod_processes
 from omcore.capture.kinds.network.tcp import Address, plain
+from omcore.capture.stored import FileRow, RelayEntry, Row, Unsigned
 from omcore.host.linux import procfs
 from omcore.host.linux.net.tcp_queues import is_loopback
 from omcore.host.linux.polling import events
@@ -27,11 +27,26 @@ _DEVICE_NAME = 16  # IFNAMSIZ
 _MOST_BYTES, _OVERHEAD = 1 << 20, 256  # of the whole tree, and what each datagram counts beside its data
 
 
-def look(pids: list[int]) -> list[list[Any]]:
-    """Return [PID, descriptor, datagrams] for each UDP socket of the stopped tree with unread loopback datagrams.
+class Datagram(Row):
+    """An unread datagram, with its sender's address."""
 
-    A datagram is the sender's host and port, the PID and descriptor of its socket if the tree has that, and the data.
-    """
+    host: str
+    port: Unsigned
+    holder: list[Unsigned]  # the PID and descriptor of the sender's socket, if the tree has that
+    data: bytes
+
+
+class UnreadDatagrams(FileRow):
+    """The queue of a UDP socket."""
+
+    datagrams: list[Datagram]
+
+
+ENTRY = RelayEntry("datagrams", list[UnreadDatagrams])
+
+
+def look(pids: list[int]) -> list[UnreadDatagrams]:
+    """Return the unread loopback datagrams of the stopped tree's UDP sockets."""
     holders: dict[Address, list[int]] = {}
     queues: dict[tuple[int, int], list[tuple[Address, bytes]]] = {}
     room = _MOST_BYTES
@@ -47,7 +62,10 @@ def look(pids: list[int]) -> list[list[Any]]:
         hosts = (host, "::") if ":" in host else (host, *_WILDCARDS)
         return next((holders[one, port] for one in hosts if (one, port) in holders), [])
 
-    return [[*at, [[*sender, holder(*sender), data] for sender, data in queue]] for at, queue in queues.items()]
+    return [
+        UnreadDatagrams(*at, [Datagram(*sender, holder(*sender), data) for sender, data in queue])
+        for at, queue in queues.items()
+    ]
 
 
 def waiting_ports(pids: list[int]) -> list[int]:
@@ -104,20 +122,20 @@ def _can_come_again(sock: _socket.socket, sender: Address) -> bool:
         return True
 
 
-def give(saved: list[list[Any]]) -> None:
-    """Resend unread datagrams to the restored copy; raises OSError, or ValueError or TypeError for a damaged image."""
+def give(saved: list[UnreadDatagrams]) -> None:
+    """Resend unread datagrams to the restored copy; raises OSError, or ValueError for a damaged image."""
     users = _users_of_ports() if saved else {}
-    for pid, fd, queue in saved:
-        own_host, own_port = _address(pid, fd)
+    for queue in saved:
+        own_host, own_port = _address(queue.pid, queue.fd)
         if users.get(own_port) != 1:
             continue  # the kernel might give them to another socket, even to the original
-        for host, port, holder, data in queue:
-            target = host if own_host in _WILDCARDS else own_host
+        for one in queue.datagrams:
+            target = one.host if own_host in _WILDCARDS else own_host
             try:
-                if is_loopback(host) and is_loopback(target):
-                    _send(holder, (host, port), (target, own_port), data)
+                if is_loopback(one.host) and is_loopback(target):
+                    _send(one.holder, (one.host, one.port), (target, own_port), one.data)
             except (OSError, OverflowError) as error:
-                print(f"an unread datagram from port {port} is lost: {error}", file=sys.stderr, flush=True)
+                print(f"an unread datagram from port {one.port} is lost: {error}", file=sys.stderr, flush=True)
 
 
 def _address(pid: int, fd: int) -> Address:

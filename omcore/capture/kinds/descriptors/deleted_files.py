@@ -15,11 +15,15 @@ from collections.abc import Iterable
 
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import FileEntry, Remap
+from omcore.capture.stored import RelayEntry
 from omcore.capture.temp_files.file_state import ACLS, attributes_of
 from omcore.host.linux import procfs
 
 Attributes = dict[str, dict[str, bytes]]
 """The extended attributes of each deleted file, by "PID FD" of one of its descriptors."""
+
+
+ENTRY = RelayEntry("attributes", Attributes)
 
 
 def prepare(images: int) -> list[bytes]:
@@ -104,13 +108,13 @@ def look(pids: list[int]) -> Attributes:
 
 
 def give(saved: Attributes) -> None:
-    """Restore the extended attributes of deleted files; raises OSError, ValueError or TypeError."""
-    for holder, attributes in dict(saved).items():
-        pid, fd = map(int, str(holder).split())
+    """Restore the extended attributes of deleted files; raises OSError or ValueError."""
+    for holder, attributes in saved.items():
+        pid, fd = map(int, holder.split())
         about = os.stat(path := f"/proc/{pid}/fd/{fd}")
         if about.st_nlink:
             continue  # the output of a part has become a pipe
         os.chmod(path, stat.S_IMODE(about.st_mode) | stat.S_IWUSR)
-        for name in sorted(dict(attributes), key=ACLS.__contains__):  # an ACL may take away the right to write
+        for name in sorted(attributes, key=ACLS.__contains__):  # an ACL may take away the right to write
             os.setxattr(path, name, attributes[name])
         os.chmod(path, stat.S_IMODE(about.st_mode))

@@ -20,18 +20,30 @@ from collections.abc import Callable, Iterable
 
 from omcore.capture import image_entries, pod_processes
 from omcore.capture.criu_fields import EPOLL_SET, FileEntry
+from omcore.capture.stored import FileRow, RelayEntry, Unsigned
 from omcore.capture.tracing import in_child
 from omcore.host.linux import epoll, kcmp, procfs, syscalls
 from omcore.host.linux.epoll import EpollEntry
 from omcore.host.linux.polling import events
 
-SAVED = 8
-Row = list[int]
-"""PID and descriptor of the set; number, descriptor, events and data of the entry; its kinds; its file's `_level`."""
 _QUIET, _RENUMBERED = 1, 2
 _ANY = select.POLLIN | select.POLLPRI | select.POLLOUT | select.POLLRDHUP
 _SIGNALS, _COUNTER = "anon_inode:[signalfd]", "anon_inode:[eventfd]"
 _SOL_SOCKET, _SO_TYPE, _SO_ACCEPTCONN, _SO_DOMAIN, _STREAM, _UNIX = 1, 3, 30, 39, 1, 1
+
+
+class SetEntry(FileRow):
+    """An entry of the epoll set at `fd`."""
+
+    number: Unsigned  # by which the kernel knows it
+    file: Unsigned  # the descriptor that has its file now
+    events: Unsigned
+    data: Unsigned
+    kinds: Unsigned
+    level: Unsigned  # the `_level` of its file
+
+
+ENTRY = RelayEntry("epolls", list[SetEntry])
 
 
 def find(pids: Iterable[int]) -> list[tuple[int, int]]:
@@ -43,12 +55,12 @@ def find(pids: Iterable[int]) -> list[tuple[int, int]]:
     return found
 
 
-def look(pids: list[int], images: int, running: Callable[[], Iterable[int]]) -> list[Row]:
+def look(pids: list[int], images: int, running: Callable[[], Iterable[int]]) -> list[SetEntry]:
     """Return the epoll entries of stopped processes that CRIU would restore wrongly; raises OSError or ValueError.
 
     `running`: processes that may share a set with these, and are not stopped.
     """
-    rows: list[Row] = []
+    rows: list[SetEntry] = []
     for pid, fd in find(pids):
         found = epoll.entries(pid, fd)
         if any(entry.fd < 0 for entry in found):
@@ -61,9 +73,18 @@ def look(pids: list[int], images: int, running: Callable[[], Iterable[int]]) -> 
                 kinds |= _RENUMBERED * (_link(pid, entry.fd) != _SIGNALS)  # it would report the adder's signals
             if kinds or entry.spent:
                 rows.append(
-                    [pid, fd, entry.number, entry.fd, entry.events, entry.data, kinds, quiet.get(entry.data, 0)]
+                    SetEntry(
+                        pid,
+                        fd,
+                        number=entry.number,
+                        file=entry.fd,
+                        events=entry.events,
+                        data=entry.data,
+                        kinds=kinds,
+                        level=quiet.get(entry.data, 0),
+                    )
                 )
-    if any(row[6] & _RENUMBERED for row in rows):
+    if any(row.kinds & _RENUMBERED for row in rows):
         _drop_second_entries(images)
     return rows
 
@@ -129,16 +150,16 @@ def _link(pid: int, fd: int) -> str:
     return os.readlink(f"/proc/{pid}/fd/{fd}")
 
 
-def give(rows: list[Row]) -> None:
+def give(rows: list[SetEntry]) -> None:
     """Restore the epoll entry states of a restored, stopped job; raises OSError."""
     if not rows:
         return
-    if any(max(row[:4]) >> 31 or row[4] >> 32 for row in rows):
+    if any(max(row.pid, row.fd, row.number, row.file) >> 31 or row.events >> 32 for row in rows):
         raise ValueError("an epoll entry in the image is out of range")
-    sets: dict[tuple[int, int], list[Row]] = {}
+    sets: dict[tuple[int, int], list[SetEntry]] = {}
     for row in rows:
-        sets.setdefault((row[0], row[1]), []).append(row)
-    numbers = {row[2] for row in rows} | {entry.number for place in sets for entry in epoll.entries(*place)}
+        sets.setdefault((row.pid, row.fd), []).append(row)
+    numbers = {row.number for row in rows} | {entry.number for place in sets for entry in epoll.entries(*place)}
 
     def work() -> None:
         borrowed = [(_Set(*place, numbers), wanted) for place, wanted in sets.items()]
@@ -149,9 +170,9 @@ def give(rows: list[Row]) -> None:
     in_child.run(work, numbers)
 
 
-def _renumber(borrowed: _Set, rows: list[Row]) -> None:
+def _renumber(borrowed: _Set, rows: list[SetEntry]) -> None:
     pid = borrowed.pid
-    wanted = [EpollEntry(row[2], row[4], row[5], fd=row[3]) for row in rows if row[6] & _RENUMBERED]
+    wanted = [EpollEntry(row.number, row.events, row.data, fd=row.file) for row in rows if row.kinds & _RENUMBERED]
     for entry in borrowed.entries() if wanted else ():
         if any(kcmp.same_file(pid, entry.fd, pid, one.fd) for one in wanted):
             borrowed.control(epoll.DELETE, entry)
@@ -159,9 +180,9 @@ def _renumber(borrowed: _Set, rows: list[Row]) -> None:
         borrowed.control(epoll.ADD, entry)
 
 
-def _spend(borrowed: _Set, rows: list[Row]) -> None:
+def _spend(borrowed: _Set, rows: list[SetEntry]) -> None:
     """Fire the spent one-shot epoll entries.  One whose file cannot be made ready still reports errors and hang-ups."""
-    keys = {(row[2], row[3]) for row in rows if not row[4] & epoll.ERROR}
+    keys = {(row.number, row.file) for row in rows if not row.events & epoll.ERROR}
     if not keys:
         return
     found = borrowed.entries()
@@ -202,9 +223,9 @@ def _make_ready(pid: int, number: int, numbers: set[int]) -> Callable[[], object
     return lambda: fcntl.fcntl(end, fcntl.F_SETPIPE_SZ, size)
 
 
-def _drop_seen_edges(borrowed: _Set, rows: list[Row]) -> None:
+def _drop_seen_edges(borrowed: _Set, rows: list[SetEntry]) -> None:
     """Consume the epoll edges that the job has already seen.  Levels are read afterwards, so a new edge is kept."""
-    levels = {row[5]: row[7] for row in rows if row[6] & _QUIET}
+    levels = {row.data: row.level for row in rows if row.kinds & _QUIET}
     if not levels:
         return
     found = borrowed.entries()

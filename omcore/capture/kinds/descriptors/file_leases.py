@@ -11,12 +11,19 @@ import os
 
 from omcore.capture import image_entries, pod_processes
 from omcore.capture.criu_fields import LockEntry
+from omcore.capture.stored import FileRow, RelayEntry, Unsigned
 from omcore.host.linux import procfs
 
-SAVED = 3
-Lease = list[int]
-"""PID, descriptor, and what the holder is asked to reduce its lease to: F_RDLCK or F_UNLCK."""
 _SETOWN_EX, _GETOWN_EX, _NOBODY = 15, 16, bytes(8)
+
+
+class Lease(FileRow):
+    """A lease that is being broken."""
+
+    target: Unsigned  # what the holder is asked to reduce it to: F_RDLCK or F_UNLCK
+
+
+ENTRY = RelayEntry("leases", list[Lease])
 
 
 def take_out(images: int) -> list[Lease]:
@@ -26,7 +33,7 @@ def take_out(images: int) -> list[Lease]:
         for lock in locks:
             if lock.style & LockEntry.LEASE and lock.kind & LockEntry.BREAKING:
                 target = lock.kind & ~LockEntry.BREAKING
-                found.append([lock.pid, lock.fd, target])
+                found.append(Lease(lock.pid, lock.fd, target))
                 was_exclusive = target == fcntl.F_RDLCK or _keeps_readers_out(lock.pid, lock.fd)
                 lock.kind = fcntl.F_WRLCK if was_exclusive else fcntl.F_RDLCK
     return found
@@ -45,13 +52,13 @@ def _keeps_readers_out(pid: int, fd: int) -> bool:
 
 def break_again(leases: list[Lease]) -> None:
     """Break these leases of a restored job without a signal; raises OSError."""
-    files = [pod_processes.borrow(pid, fd) for pid, fd, _ in leases]
+    files = [pod_processes.borrow(lease.pid, lease.fd) for lease in leases]
     try:
         owners = [fcntl.fcntl(file, _GETOWN_EX, _NOBODY) for file in files]
         for file in files:  # all first: one open() breaks the leases of all readers
             fcntl.fcntl(file, _SETOWN_EX, _NOBODY)
-        for file, (_, _, target) in zip(files, leases, strict=True):
-            mode = os.O_RDONLY if target == fcntl.F_RDLCK else os.O_WRONLY
+        for file, lease in zip(files, leases, strict=True):
+            mode = os.O_RDONLY if lease.target == fcntl.F_RDLCK else os.O_WRONLY
             try:
                 os.close(os.open(f"/proc/self/fd/{file}", mode | os.O_NONBLOCK | os.O_CLOEXEC))
             except BlockingIOError:

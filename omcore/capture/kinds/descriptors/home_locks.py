@@ -13,6 +13,7 @@ from omcore.capture import image_entries
 from omcore.capture.criu_fields import LockEntry
 from omcore.capture.kinds.memory import record_locks
 from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.stored import Row
 from omcore.capture.tracing.agent import CallFailed
 from omcore.host.linux.ptrace import SeizeError
 
@@ -21,11 +22,15 @@ POSIX, FLOCK, OFD = LockEntry.POSIX, LockEntry.FLOCK, LockEntry.OFD
 _NAMES = {POSIX: "POSIX", FLOCK: "FLOCK", OFD: "OFDLCK"}
 
 
-class Lock:
+class Lock(Row):
     """A lock, as one descriptor of one process has it.  `kind` is F_RDLCK or F_WRLCK; a `length` of 0 has no end."""
 
-    def __init__(self, style: int, kind: int, pid: int, fd: int, start: int, length: int) -> None:
-        self.style, self.kind, self.pid, self.fd, self.start, self.length = style, kind, pid, fd, start, length
+    style: int
+    kind: int
+    pid: int
+    fd: int
+    start: int
+    length: int
 
     @property
     def line(self) -> str:

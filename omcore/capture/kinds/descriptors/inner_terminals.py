@@ -18,16 +18,24 @@ from collections.abc import Callable, Container, Iterable, Iterator
 
 from omcore.capture import pod_processes, pod_terminal
 from omcore.capture.kind import Changed, Kind, Tree
+from omcore.capture.stored import FileRow, RelayEntry
 from omcore.host.linux import procfs
 from omcore.host.linux.polling import events
-
-Unread = tuple[int, int, bytes, bytes]
-"""PID and descriptor of a master, the output that it has not read, and the input that its slave has not read."""
 
 TIOCGPTN, _TIOCGPKT, _TIOCGPTPEER = 0x80045430, 0x80045438, 0x5441
 _ROOM_MS, _TRIES = 10, 100  # a kernel thread makes room in a terminal, and wakes nobody for it
 _SMALL, _LARGE = 256, 1792
 """A terminal holds 12 to 23 KB, depending on the sizes of the writes.  Small ones and then two large ones fit most."""
+
+
+class Unread(FileRow):
+    """The unread bytes of the terminal whose master is at `fd`."""
+
+    printed: bytes  # for the master
+    typed: bytes  # for the slave
+
+
+ENTRY = RelayEntry("terminals", list[Unread])
 
 
 class InnerTerminals(Kind):
@@ -57,22 +65,19 @@ class InnerTerminals(Kind):
 
     def save(self, tree: Tree) -> None:
         """Add the unread bytes to relay.img."""
-        tree.saved["terminals"] = [list(row) for row in self._taken or ()]
+        ENTRY.write(tree.saved, self._taken or [])
 
     def load(self, tree: Tree) -> None:
-        """Load the unread bytes; raises ValueError or TypeError."""
-        saved = tree.saved["terminals"]
-        if any([type(one) for one in row] != [int, int, bytes, bytes] for row in saved):
-            raise ValueError("terminals: a malformed row")
-        self._unread = [tuple(row) for row in saved]
+        """Load the unread bytes; raises ValueError."""
+        self._unread = ENTRY.read(tree.saved)
 
     def give(self, tree: Tree) -> None:
         """Open and close the slaves, so that a restored master sees a hangup if nobody else has its slave open.
 
         CRIU leaves such a slave unopened, and the master's reader would wait for ever.
         """
-        for pid, fd, _, _ in self._unread:
-            with _Borrowed(pid, fd) as pty:
+        for unread in self._unread:
+            with _Borrowed(unread.pid, unread.fd) as pty:
                 pty.slave()
 
     def roll_back(self, tree: Tree) -> None:
@@ -85,13 +90,13 @@ class InnerTerminals(Kind):
         """Write the unread bytes back into all terminals that take them, and then raise the error of another."""
         failure = None
         while self._unread:
-            pid, fd, printed, typed = self._unread.pop()
+            unread = self._unread.pop()
             try:
-                with _Borrowed(pid, fd) as pty:
-                    pod_terminal.retype(pty.master, pty.slave(), typed, _write_all)
-                    _reprint(pty.slave(), printed)
+                with _Borrowed(unread.pid, unread.fd) as pty:
+                    pod_terminal.retype(pty.master, pty.slave(), unread.typed, _write_all)
+                    _reprint(pty.slave(), unread.printed)
             except (OSError, termios.error) as error:
-                failure = error if procfs.state(pid) not in "ZX" else failure
+                failure = error if procfs.state(unread.pid) not in "ZX" else failure
         if failure:
             raise failure
 
@@ -175,7 +180,7 @@ def _empty(pids: list[int], found: list[Unread], foreign: Container[str]) -> Non
                     typed = pod_terminal.take_input(pty.slave())
                     printed = pod_terminal.read_all(pty.master)
                     if hung_up or printed or typed:
-                        found.append((pid, fd, printed, typed))
+                        found.append(Unread(pid, fd, printed, typed))
         except (OSError, termios.error):
             continue  # CRIU saves it in its own way
 

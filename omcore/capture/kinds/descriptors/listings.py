@@ -14,13 +14,21 @@ from collections.abc import Iterable
 from itertools import islice
 
 from omcore.capture import pod_processes
+from omcore.capture.stored import FileRow, RelayEntry, Unsigned
 from omcore.host.linux import procfs, syscalls
 
-SAVED = 4
-Listing = list[int]
-"""PID, descriptor, a checksum that identifies the directory, and a checksum of the next names (0 at the end)."""
 _NAMES = 32
 _PROC = "/proc"  # its positions are PIDs, which hold everywhere
+
+
+class Listing(FileRow):
+    """A directory whose listing has begun."""
+
+    directory: Unsigned  # a checksum that identifies it
+    names: Unsigned  # a checksum of the next names; 0 at the end
+
+
+ENTRY = RelayEntry("listings", list[Listing])
 
 
 class ListingMismatch(ValueError):
@@ -30,7 +38,7 @@ class ListingMismatch(ValueError):
 def look(pids: Iterable[int]) -> list[Listing]:
     """Return the directory listings that these stopped processes have begun."""
     files = ((pid, fd) for pid, fd, target in procfs.descriptors(pids) if target.startswith("/") and target != _PROC)
-    return [[pid, fd, *sums] for pid, fd in files if (sums := _sums(pid, fd))]
+    return [Listing(pid, fd, *sums) for pid, fd in files if (sums := _sums(pid, fd))]
 
 
 def under_way(pid: int, fd: int) -> bool:
@@ -43,11 +51,12 @@ def go_on(listings: list[Listing]) -> None:
 
     Raises `ListingMismatch` if an unfinished listing would continue with other names, or OSError.
     """
-    for pid, fd, directory, names in listings:
+    for listing in listings:
+        pid, fd = listing.pid, listing.fd
         here = _sums(pid, fd)
-        if here is None or here[0] == directory or here[1] == names:
+        if here is None or here[0] == listing.directory or here[1] == listing.names:
             continue
-        if names:
+        if listing.names:
             path = os.readlink(f"/proc/{pid}/fd/{fd}")
             raise ListingMismatch(f"it is in the middle of listing {path}, whose names come in another order here")
         theirs = pod_processes.borrow(pid, fd)

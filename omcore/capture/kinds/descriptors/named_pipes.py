@@ -15,39 +15,48 @@ from omcore.capture import image_entries
 from omcore.capture.criu_fields import FIFO, NO_POSITION, REGULAR, Descriptor, FileEntry
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.open_files import Duplicate, borrow_each
+from omcore.capture.stored import FileRow, RelayEntry, Unsigned
 from omcore.host.linux import procfs
 from omcore.host.linux.polling import events
 
-SAVED = 4
-Reader = list[int]
-"""PID, descriptor, whether it blocks, and the size of the pipe."""
 _USUAL_SIZE = 16 * os.sysconf("SC_PAGE_SIZE")
+
+
+class PipeEnd(FileRow):
+    """An end of a pipe that has no peer."""
+
+    blocks: Unsigned
+    size: Unsigned
+
+
+READERS, WRITERS = RelayEntry("readers", list[PipeEnd]), RelayEntry("writers", list[PipeEnd])
 
 
 class PipeEnds(Kind):
     """Carries the pipe ends that have no peer: readers that await their first writer, and writers without a reader."""
 
     def __init__(self) -> None:
-        self._ends: list[Reader] = []
+        self._ends: list[PipeEnd] = []
 
     def save(self, tree: Tree) -> None:
         """Save the blocking mode and pipe size of each pipe end that has no peer."""
-        tree.saved.update(readers=look(tree.images, tree.living), writers=without_reader(tree.living))
+        READERS.write(tree.saved, look(tree.images, tree.living))
+        WRITERS.write(tree.saved, without_reader(tree.living))
 
     def load(self, tree: Tree) -> None:
         """Load the saved read ends and write ends from relay.img."""
-        self._ends = tree.rows("readers", SAVED) + tree.rows("writers", SAVED)
+        self._ends = READERS.read(tree.saved) + WRITERS.read(tree.saved)
 
     def give(self, tree: Tree) -> None:
         """Restore blocking modes and pipe sizes."""
         give(self._ends)
 
 
-def look(images: int, pids: list[int]) -> list[Reader]:
+def look(images: int, pids: list[int]) -> list[PipeEnd]:
     """Return the readers of each named pipe of these stopped processes that is empty and has not had a writer."""
     if not any(file.kind == FIFO for file in image_entries.read(images, FileEntry)):
         return []
-    pipes: dict[tuple[int, int], list[Reader | None]] = {}
+    pipes: dict[tuple[int, int], list[PipeEnd | None]] = {}
     for pid, fd, target in procfs.descriptors(pids):
         if not target.startswith("/") or target.startswith("/proc/"):  # stat() may fail there for an ended process
             continue
@@ -56,34 +65,34 @@ def look(images: int, pids: list[int]) -> list[Reader]:
     return [reader for readers in pipes.values() if all(readers) for reader in readers if reader]
 
 
-def without_reader(pids: list[int]) -> list[Reader]:
-    """Return [PID, fd, blocking, size] for resized pipes without a reader; CRIU saves a size only through a reader."""
+def without_reader(pids: list[int]) -> list[PipeEnd]:
+    """Return the resized pipes without a reader; CRIU saves a size only through a reader."""
     pipes = {link: (pid, fd) for pid, fd, link in procfs.descriptors(pids) if link.startswith("pipe:")}
     rows = []
     for (pid, fd), file in borrow_each(pipes.values()):
         size = fcntl.fcntl(file, fcntl.F_GETPIPE_SZ)
         if size != _USUAL_SIZE and events(file) & select.POLLERR:
-            rows.append([pid, fd, int(os.get_blocking(file)), size])
+            rows.append(PipeEnd(pid, fd, int(os.get_blocking(file)), size))
     return rows
 
 
-def _waiting(pid: int, fd: int) -> Reader | None:
+def _waiting(pid: int, fd: int) -> PipeEnd | None:
     with Duplicate(pid, fd) as file:
         if file < 0:
             return None
         flags = fcntl.fcntl(file, fcntl.F_GETFL)
         if flags & (os.O_ACCMODE | os.O_PATH) != os.O_RDONLY or events(file, select.POLLIN):
             return None
-        return [pid, fd, int(not flags & os.O_NONBLOCK), fcntl.fcntl(file, fcntl.F_GETPIPE_SZ)]
+        return PipeEnd(pid, fd, int(not flags & os.O_NONBLOCK), fcntl.fcntl(file, fcntl.F_GETPIPE_SZ))
 
 
-def prepare(images: int, readers: list[Reader]) -> None:
+def prepare(images: int, readers: list[PipeEnd]) -> None:
     """Edit the images so that CRIU opens these named pipes read-only; raises OSError, ValueError or KeyError."""
     if not readers:
         return
     places: dict[int, set[int]] = {}
-    for pid, fd, _, _ in readers:
-        places.setdefault(image_entries.descriptor_table(images, pid), set()).add(fd)
+    for reader in readers:
+        places.setdefault(image_entries.descriptor_table(images, reader.pid), set()).add(reader.fd)
     with image_entries.editing(images, FileEntry) as files:
         by_id = {file.id: file for file in files}
         path_ids = {}  # by the ID of the pipe
@@ -99,12 +108,12 @@ def prepare(images: int, readers: list[Reader]) -> None:
         files[:] = [file for file in files if file.id not in path_ids]
 
 
-def give(readers: list[Reader]) -> None:
+def give(ends: list[PipeEnd]) -> None:
     """Restore the blocking mode and size of the restored job's pipes; raises OSError."""
-    for pid, fd, blocks, size in readers:
-        with Duplicate(pid, fd) as file:
+    for end in ends:
+        with Duplicate(end.pid, end.fd) as file:
             if not stat.S_ISFIFO(os.fstat(file).st_mode):
                 continue  # a worker's calls on it are forwarded, and the pipe itself has stayed in the job
-            os.set_blocking(file, bool(blocks))
-            if fcntl.fcntl(file, fcntl.F_GETPIPE_SZ) != size:
-                fcntl.fcntl(file, fcntl.F_SETPIPE_SZ, min(size, 1 << 30))
+            os.set_blocking(file, bool(end.blocks))
+            if fcntl.fcntl(file, fcntl.F_GETPIPE_SZ) != end.size:
+                fcntl.fcntl(file, fcntl.F_SETPIPE_SZ, min(end.size, 1 << 30))

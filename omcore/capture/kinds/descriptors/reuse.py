@@ -8,31 +8,39 @@ from __future__ import annotations
 
 import _socket  # `socket` would load much more into every pod
 
-from omcore.capture.open_files import borrow_each
+from omcore.capture.open_files import borrow_each, borrow_rows
+from omcore.capture.stored import FileRow, RelayEntry, Unsigned
 from omcore.host.linux import procfs, syscalls
 
-SAVED = 4
-Row = list[int]
-"""PID, descriptor, and the values of the two options."""
 _OPTIONS = (_socket.SO_REUSEADDR, _socket.SO_REUSEPORT)
 _TCP = _socket.IPPROTO_TCP
 
 
-def look(pids: list[int]) -> list[Row]:
+class Reuse(FileRow):
+    """The two options of a socket."""
+
+    address: Unsigned
+    port: Unsigned
+
+
+ENTRY = RelayEntry("reuse", list[Reuse])
+
+
+def look(pids: list[int]) -> list[Reuse]:
     """Return SO_REUSEADDR and SO_REUSEPORT of the TCP and unix sockets of these stopped processes."""
     sockets = {link: (pid, fd) for pid, fd, link in procfs.descriptors(pids) if link.startswith("socket:")}
     rows = []
     for (pid, fd), ours in borrow_each(sockets.values()):
         domain, protocol = (_get(ours, option) for option in (_socket.SO_DOMAIN, _socket.SO_PROTOCOL))
         if domain == _socket.AF_UNIX or (domain in (_socket.AF_INET, _socket.AF_INET6) and protocol == _TCP):
-            rows.append([pid, fd, *(_get(ours, option) for option in _OPTIONS)])
+            rows.append(Reuse(pid, fd, *(_get(ours, option) for option in _OPTIONS)))
     return rows
 
 
-def give(rows: list[Row]) -> None:
+def give(rows: list[Reuse]) -> None:
     """Restore SO_REUSEADDR and SO_REUSEPORT once the sockets have left repair mode; raises OSError."""
-    for (_, _, *values), ours in borrow_each(rows):
-        for option, value in zip(_OPTIONS, values, strict=True):
+    for row, ours in borrow_rows(rows):
+        for option, value in zip(_OPTIONS, (row.address, row.port), strict=True):
             if _get(ours, option) != value:
                 syscalls.set_option(ours, _socket.SOL_SOCKET, option, int(value != 0))
 

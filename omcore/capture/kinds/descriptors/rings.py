@@ -10,9 +10,12 @@ import os
 import time
 from collections.abc import Callable, Iterable
 
-from omcore.capture import criu_images, pod_processes
+import msgspec
+
+from omcore.capture import pod_processes
 from omcore.capture.failures import Refused
 from omcore.capture.kind import Kind, Tree
+from omcore.capture.stored import FileRow, RelayEntry, Row, Unsigned
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.capture.tracing.holding import have_it_call
@@ -25,13 +28,40 @@ _WORKERS_S, _ONLY_ASK = 3.0, 0xFFFFFFFF
 _LOWEST = 1 << 16  # some systems allow no mapping below
 
 
-class Ring:
+class RingFile(FileRow):
+    """The descriptor of an io_uring."""
+
+    flags: Unsigned
+
+
+class Place(Row):
+    """A mapping of an io_uring."""
+
+    start: Unsigned
+    size: Unsigned
+    protection: Unsigned
+    offset: Unsigned
+
+
+class Ring(msgspec.Struct):
     """The state of an io_uring, with its descriptor and mappings in the process."""
 
-    def __init__(self, state: io_uring.State, descriptor: list[int], places: list[list[int]]) -> None:
-        self.state = state
-        self.pid, self.number, self.flags = descriptor
-        self.places = places  # start, size, protection, offset
+    state: io_uring.State
+    file: RingFile
+    places: list[Place]
+
+
+class SavedRing(Row):
+    """A `Ring` in relay.img."""
+
+    layout: list[int]
+    counters: bytes
+    requests: bytes
+    file: RingFile
+    places: list[Place]
+
+
+ENTRY = RelayEntry("rings", list[SavedRing])
 
 
 def used(pids: Iterable[int]) -> list[tuple[int, int]]:
@@ -60,29 +90,24 @@ class Rings(Kind):
 
     def save(self, tree: Tree) -> None:
         """Add the removed rings to relay.img."""
-        tree.saved["rings"] = [
-            [
-                one.state.shape.layout,
-                one.state.counters,
-                one.state.requests,
-                [one.pid, one.number, one.flags],
-                one.places,
-            ]
+        rings = [
+            SavedRing(one.state.shape.layout, one.state.counters, one.state.requests, one.file, one.places)
             for one in self._lacking
         ]
+        ENTRY.write(tree.saved, rings)
 
     def load(self, tree: Tree) -> None:
         """Load the rings from relay.img."""
         self._lacking = [
-            Ring(io_uring.State.load(*state), criu_images.rows([descriptor], 3)[0], criu_images.rows(places, 4))
-            for *state, descriptor, places in tree.saved["rings"]
+            Ring(io_uring.State.load(one.layout, one.counters, one.requests), one.file, one.places)
+            for one in ENTRY.read(tree.saved)
         ]
 
     def give(self, tree: Tree) -> None:
         """Recreate the rings; the job must not be held by ptrace."""
         rings, self._lacking = self._lacking, []
         try:
-            _inside([ring for ring in rings if procfs.state(ring.pid) not in "ZX"], _put_back)
+            _inside([ring for ring in rings if procfs.state(ring.file.pid) not in "ZX"], _put_back)
         except ptrace.SeizeError as error:
             raise ValueError(f"io_uring: {error}") from error
 
@@ -96,11 +121,11 @@ class Rings(Kind):
         dummy = agent.open("socket", 1, 1, 0)
         for ring in rings:
             self._lacking.append(ring)
-            for start, size, protection, _ in ring.places:
-                agent.call("mmap", start, size, protection, PRIVATE_ANONYMOUS | _FIXED, _NO_FILE, 0)
-                if start in unforked:  # the plain memory takes that advice along
-                    agent.call("madvise", start, size, _DONT_FORK)
-            agent.replace(dummy, ring.number, ring.flags)
+            for place in ring.places:
+                agent.call("mmap", place.start, place.size, place.protection, PRIVATE_ANONYMOUS | _FIXED, _NO_FILE, 0)
+                if place.start in unforked:  # the plain memory takes that advice along
+                    agent.call("madvise", place.start, place.size, _DONT_FORK)
+            agent.replace(dummy, ring.file.fd, ring.file.flags)
 
 
 def _look(pid: int, number: int, inode: int) -> Ring:
@@ -114,18 +139,18 @@ def _look(pid: int, number: int, inode: int) -> Ring:
     finally:
         os.close(fd)
     places = [one for one in procfs.maps(pid) if (one.inode, one.path) == (inode, io_uring.LINK)]
-    rows = [[place.start, place.size, place.protection, place.offset] for place in places]
-    return Ring(state, [pid, number, int(procfs.fdinfo(pid, number)["flags"], 8)], rows)
+    rows = [Place(place.start, place.size, place.protection, place.offset) for place in places]
+    return Ring(state, RingFile(pid, number, int(procfs.fdinfo(pid, number)["flags"], 8)), rows)
 
 
 def _inside(rings: list[Ring], work: Callable[[Agent, list[Ring]], None]) -> None:
     """Run `work` with an agent in each process that has rings, leaving the process stopped."""
-    for pid in sorted({ring.pid for ring in rings}):
+    for pid in sorted({ring.file.pid for ring in rings}):
         ptrace.hold(pid)
         try:
             stops.arrive(pid)
             with Agent(pid, pid) as agent:
-                work(agent, [ring for ring in rings if ring.pid == pid])
+                work(agent, [ring for ring in rings if ring.file.pid == pid])
         finally:
             ptrace.let_go(pid)
         stops.wait_until_stopped(pid)
@@ -180,17 +205,18 @@ def _put_back(agent: Agent, rings: list[Ring]) -> None:
             ring.state.give(fd)
         finally:
             os.close(fd)
-        for start, size, protection, offset in ring.places:
-            _map_at(agent, start, size, protection, _SHARED, number, offset)
-            if start in unforked:
-                agent.call("madvise", start, size, _DONT_FORK)
-        agent.replace(number, ring.number, ring.flags)
+        for place in ring.places:
+            _map_at(agent, place, number)
+            if place.start in unforked:
+                agent.call("madvise", place.start, place.size, _DONT_FORK)
+        agent.replace(number, ring.file.fd, ring.file.flags)
 
 
 def _unforked(pid: int, rings: list[Ring]) -> set[int]:
     """Return the addresses of the ring mappings that have MADV_DONTFORK, which MariaDB sets."""
     kept = [one for one in procfs.smaps(pid) if "dc" in one.flags.split()]
-    return {start for ring in rings for start, *_ in ring.places if any(one.start <= start < one.end for one in kept)}
+    starts = (place.start for ring in rings for place in ring.places)
+    return {start for start in starts if any(one.start <= start < one.end for one in kept)}
 
 
 def _set_up(agent: Agent, ring: Ring, until: float) -> int:
@@ -212,12 +238,12 @@ def _fill_gaps(agent: Agent) -> None:
         free = max(free, mapping.end)
 
 
-def _map_at(agent: Agent, start: int, size: int, *how: int) -> None:
-    """Map an io_uring at `start`.  The kernel accepts no address for a ring, so that is made the only free range."""
-    agent.call("munmap", start, size)
-    for _ in range(_LOWEST // size + 1):
-        if agent.map(0, size, *how) == start:
-            agent.keep(start, size)
+def _map_at(agent: Agent, place: Place, fd: int) -> None:
+    """Map an io_uring at its place.  The kernel accepts no address for a ring, so that is made the only free range."""
+    agent.call("munmap", place.start, place.size)
+    for _ in range(_LOWEST // place.size + 1):
+        if agent.map(0, place.size, place.protection, _SHARED, fd, place.offset) == place.start:
+            agent.keep(place.start, place.size)
             return
     raise ValueError("its io_uring cannot get its old address")
 

@@ -12,7 +12,8 @@ from collections.abc import Iterable
 
 from omcore.capture.clocks import Clock
 from omcore.capture.kind import Kind, Tree
-from omcore.capture.open_files import borrow_each
+from omcore.capture.open_files import borrow_each, borrow_rows
+from omcore.capture.stored import FileRow, RelayEntry, Unsigned
 from omcore.host.linux import procfs, syscalls
 
 _NAMES = ("anon_inode:[timerfd]", "anon_inode:timerfd")
@@ -20,9 +21,18 @@ _REALTIME = 0
 _READINGS = 8  # a very fast timer expires during each
 _CANCELLED_WHEN_SET = 2  # TFD_TIMER_CANCEL_ON_SET: it ends, too, when somebody sets the machine's clock
 
-SAVED = 7
-Timer = list[int]
-"""PID, descriptor, clock, flags, next expiry on that clock (0: never), interval, and unread expirations."""
+
+class Timer(FileRow):
+    """A timerfd."""
+
+    clock: Unsigned
+    flags: Unsigned
+    expires_ns: Unsigned  # on its clock; 0: never
+    interval_ns: Unsigned
+    unread: Unsigned  # expirations
+
+
+ENTRY = RelayEntry("timers", list[Timer])
 
 
 class Timers(Kind):
@@ -38,11 +48,11 @@ class Timers(Kind):
 
     def save(self, tree: Tree) -> None:
         """Save when each timer expires."""
-        tree.saved["timers"] = look(self._fds, tree.clock)
+        ENTRY.write(tree.saved, look(self._fds, tree.clock))
 
     def load(self, tree: Tree) -> None:
         """Load the state of each timerfd from relay.img."""
-        self._timers = tree.rows("timers", SAVED)
+        self._timers = ENTRY.read(tree.saved)
 
     def before_resume(self, tree: Tree) -> None:
         """Rearm the timers."""
@@ -59,13 +69,13 @@ def look(found: Iterable[tuple[int, int]], clock: Clock) -> list[Timer]:
     timers = []
     for (pid, number), fd in borrow_each(found):
         try:
-            timers.append([pid, number, *_read(pid, number, fd, clock)])
+            timers.append(_read(pid, number, fd, clock))
         except (OSError, KeyError):
             continue
     return timers
 
 
-def _read(pid: int, number: int, fd: int, clock: Clock) -> list[int]:
+def _read(pid: int, number: int, fd: int, clock: Clock) -> Timer:
     """Read a timer until it has not expired meanwhile.  Such an expiry would count as past and as still to come."""
     fields = procfs.fdinfo(pid, number)
     kind = int(fields["clockid"])
@@ -78,17 +88,19 @@ def _read(pid: int, number: int, fd: int, clock: Clock) -> list[int]:
             break
     if every and ticks and not left:  # not disarmed, which clears the ticks: it ran out while we asked
         left = every
-    return [kind, int(fields["settime flags"], 8), now + left if left else 0, every, ticks]
+    flags, expires = int(fields["settime flags"], 8), now + left if left else 0
+    return Timer(pid, number, clock=kind, flags=flags, expires_ns=expires, interval_ns=every, unread=ticks)
 
 
 def set_again(timers: list[Timer], clock: Clock) -> None:
     """Rearm the timers of a restored job before it resumes."""
-    for (_, _, kind, flags, until, every, ticks), fd in borrow_each(timers):
+    for timer, fd in borrow_rows(timers):
+        every, ticks = timer.interval_ns, timer.unread
         try:
-            if until and flags & _CANCELLED_WHEN_SET:
-                syscalls.set_timer(fd, flags, until, every)
-            elif until:
-                left = until - _now(kind, clock)
+            if timer.expires_ns and timer.flags & _CANCELLED_WHEN_SET:
+                syscalls.set_timer(fd, timer.flags, timer.expires_ns, every)
+            elif timer.expires_ns:
+                left = timer.expires_ns - _now(timer.clock, clock)
                 if left <= 0 and every:  # it ran out meanwhile
                     missed = 1 + -left // every
                     left, ticks = left + missed * every, ticks + missed

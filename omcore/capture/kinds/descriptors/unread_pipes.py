@@ -10,17 +10,27 @@ import os
 import select
 import stat
 import termios
-from typing import Any
 
 from omcore.capture.open_files import Duplicate
+from omcore.capture.stored import FileRow, RelayEntry, Unsigned
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.polling import events
 
 _AT_ONCE = os.O_NONBLOCK | os.O_CLOEXEC
 
 
-def look(pids: list[int]) -> list[list[Any]]:
-    """Return [PID, descriptor, size, content] for each named pipe without a reader; raises OSError or ValueError."""
+class UnreadPipe(FileRow):
+    """A named pipe without a reader."""
+
+    size: Unsigned
+    data: bytes
+
+
+ENTRY = RelayEntry("unread_pipes", list[UnreadPipe])
+
+
+def look(pids: list[int]) -> list[UnreadPipe]:
+    """Return the named pipes that have no reader; raises OSError or ValueError."""
     rows = {}
     for pid, fd, link in procfs.descriptors(pids):
         if not link.startswith("/") or link.startswith("/proc/"):
@@ -31,21 +41,21 @@ def look(pids: list[int]) -> list[list[Any]]:
         with Duplicate(pid, fd) as file:
             if file >= 0 and _has_no_reader(file):
                 size, count = fcntl.fcntl(file, fcntl.F_GETPIPE_SZ), _unread(file)
-                rows[pipe] = [pid, fd, size, _peek(path, size, count) if count else b""]
+                rows[pipe] = UnreadPipe(pid, fd, size, _peek(path, size, count) if count else b"")
     return list(rows.values())
 
 
-def give(rows: list[list[Any]]) -> None:
-    """Resize and refill the restored job's named pipes that have no reader; raises OSError, ValueError or TypeError."""
-    for pid, fd, size, data in rows:
-        with Duplicate(pid, fd) as file:
+def give(rows: list[UnreadPipe]) -> None:
+    """Resize and refill the restored job's named pipes that have no reader; raises OSError or ValueError."""
+    for pipe in rows:
+        with Duplicate(pipe.pid, pipe.fd) as file:
             if not _has_no_reader(file) or _unread(file):
                 continue  # it is still the original's pipe, or another program's: the comparison decides
-            if fcntl.fcntl(file, fcntl.F_GETPIPE_SZ) != size:
-                fcntl.fcntl(file, fcntl.F_SETPIPE_SZ, min(size, 1 << 30))
-            if data:
+            if fcntl.fcntl(file, fcntl.F_GETPIPE_SZ) != pipe.size:
+                fcntl.fcntl(file, fcntl.F_SETPIPE_SZ, min(pipe.size, 1 << 30))
+            if pipe.data:
                 with open(os.open(f"/proc/self/fd/{file}", os.O_RDWR | _AT_ONCE), "wb", buffering=0) as both:
-                    if both.write(data) != len(data):
+                    if both.write(pipe.data) != len(pipe.data):
                         raise ValueError("the unread data does not fit into its named pipe")
 
 

@@ -13,10 +13,13 @@ import os
 import sys
 from typing import Any
 
-from omcore.capture import criu_images, mapping_images
+import msgspec
+
+from omcore.capture import mapping_images
 from omcore.capture.criu_fields import MappingEntry
 from omcore.capture.kinds.memory import keys
 from omcore.capture.kinds.memory.calls_inside import Helpers, Inside
+from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent, CallFailed
 from omcore.host.linux.procfs import Mapping
 from omcore.host.linux.ptrace import SeizeError
@@ -26,6 +29,50 @@ _MLOCK_ONFAULT, _SET_VMA, _MAP_LOCKED = 1, 0x53564D41, 0x2000
 _FUTURE, _FUTURE_ON_FAULT, _DONT_NEED = 2, 6, 4  # of mlockall(), and of madvise()
 _SET_MDWE, _GET_MDWE = 65, 66  # of prctl(): memory deny write execute
 _NAMED, _LONGEST_NAME = "[anon:", 80
+
+
+class Rights(Row):
+    """The protection of a mapping."""
+
+    start: Unsigned
+    size: Unsigned
+    protection: Unsigned
+
+
+class Marked(Rights):
+    """A mapping with a protection key, a seal or a lock."""
+
+    key: Unsigned
+    marks: Unsigned
+
+
+class Named(Row):
+    """An anonymous mapping with a name."""
+
+    start: Unsigned
+    size: Unsigned
+    name: str
+
+
+class ProcessRules(Row):
+    """What holds for all memory of a process."""
+
+    allocated_keys: Unsigned
+    key_rights: Unsigned  # its PKRU
+    future_locking: Unsigned  # flags of mlockall()
+
+
+class Attributes(msgspec.Struct):
+    """What CRIU drops of the memory of one process."""
+
+    mappings: list[Marked]
+    names: list[Named]
+    process: tuple[ProcessRules]
+    rights: list[Rights] = []
+    mdwe: list[tuple[Unsigned]] = []
+
+
+ENTRY = RelayEntry("memory", dict[int, Attributes])
 
 
 def fix_images(images: int, pid: int, mappings: list[Mapping]) -> None:
@@ -72,8 +119,8 @@ def disputed(mapped: dict[int, list[Mapping]]) -> set[int]:
     }
 
 
-def save(images: int, pid: int, mappings: list[Mapping], frozen: bool, in_dispute: set[int]) -> dict[str, Any]:
-    """Return the protection keys, seals, names, locks and MDWE flags of a stopped process's memory; usually {}.
+def save(images: int, pid: int, mappings: list[Mapping], frozen: bool, in_dispute: set[int]) -> Attributes | None:
+    """Return the protection keys, seals, names, locks and MDWE flags of a stopped process's memory; usually None.
 
     `in_dispute`: the start addresses of inherited mappings whose protection or lock CRIU may restore wrongly.
     """
@@ -87,15 +134,15 @@ def save(images: int, pid: int, mappings: list[Mapping], frozen: bool, in_disput
         marks |= _LOCKED * (one.start in in_dispute and "lo" in one.flags and "lf" not in one.flags)
         key = 0 if keys.implicit(one, allocated) else one.key
         if marks or key:
-            rows.append([one.start, one.size, one.protection, key, marks])
+            rows.append(Marked(one.start, one.size, one.protection, key, marks))
         if one.path.startswith(_NAMED):
-            names.append([one.start, one.size, one.path[len(_NAMED) : -1]])
+            names.append(Named(one.start, one.size, one.path[len(_NAMED) : -1]))
     writable = (one for one in mappings if one.start in in_dispute and "w" in one.permissions and not one.shared)
-    rights = [[one.start, one.size, one.protection] for one in writable]
+    rights = [Rights(one.start, one.size, one.protection) for one in writable]
     if not (allocated or rows or names or future or rights or denied):
-        return {}
-    process = [[allocated, keys.rights(images, pid), future]]
-    return {"mappings": rows, "names": names, "process": process, "rights": rights, "mdwe": [[denied]]}
+        return None
+    process = ProcessRules(allocated, keys.rights(images, pid), future)
+    return Attributes(mappings=rows, names=names, process=(process,), rights=rights, mdwe=[(denied,)])
 
 
 def _denies_write_execute(pid: int, helpers: Helpers) -> int:
@@ -125,32 +172,32 @@ def _future_locking(pid: int, mappings: list[Mapping], helpers: Helpers) -> int:
 
 
 def has_keys(saved: dict[str, Any]) -> bool:
-    """Return whether a process's saved memory attributes include protection keys."""
-    return any(allocated for allocated, _, _ in criu_images.rows(saved.get("process", []), 3))
+    """Return whether a process has protection keys, given the entries of relay.img; raises ValueError."""
+    return any(rules.allocated_keys for own in ENTRY.read(saved).values() for rules in own.process)
 
 
-def give(pid: int, saved: dict[str, Any]) -> None:
-    """Restore a process's memory attributes; raises OSError, or ValueError, KeyError or TypeError for a bad image."""
-    rows, ((allocated, rights, future),) = criu_images.rows(saved["mappings"], 5), criu_images.rows(saved["process"], 3)
+def give(pid: int, saved: Attributes) -> None:
+    """Restore a process's memory attributes; raises OSError."""
+    (rules,) = saved.process
+    keyed = [(one.start, one.size, one.protection, one.key) for one in saved.mappings if one.key]
     try:
         with Inside(pid) as agent:
-            for row in criu_images.rows(saved.get("rights", []), 3):
-                agent.call("mprotect", *row)
-            keys.give(agent, allocated, rights, [row[:4] for row in rows if row[3]])
-            for start, size, name in saved["names"]:
-                ((start, size),) = criu_images.rows([[start, size]], 2)
-                text = agent.argument(os.fsencode(name)[:_LONGEST_NAME] + b"\0")
-                _fails(errno.EINVAL, agent, "prctl", _SET_VMA, 0, start, size, text)  # on a kernel without names
-            for start, size, _, _, marks in rows:
-                if marks & _ON_FAULT:
-                    agent.call("mlock2", start, size, _MLOCK_ONFAULT)
-                if marks & _LOCKED:
-                    _fails(errno.ENOMEM, agent, "mlock2", start, size, 0)  # PROT_NONE gets the lock all the same
-                if marks & _SEALED:
-                    _fails(errno.ENOSYS, agent, "mseal", start, size, 0)
-            if future:
-                agent.call("mlockall", future & _FUTURE_ON_FAULT)
-            for (denied,) in criu_images.rows(saved.get("mdwe", []), 1):
+            for rights in saved.rights:
+                agent.call("mprotect", rights.start, rights.size, rights.protection)
+            keys.give(agent, rules.allocated_keys, rules.key_rights, keyed)
+            for named in saved.names:  # EINVAL: on a kernel without names
+                text = agent.argument(os.fsencode(named.name)[:_LONGEST_NAME] + b"\0")
+                _fails(errno.EINVAL, agent, "prctl", _SET_VMA, 0, named.start, named.size, text)
+            for one in saved.mappings:
+                if one.marks & _ON_FAULT:
+                    agent.call("mlock2", one.start, one.size, _MLOCK_ONFAULT)
+                if one.marks & _LOCKED:  # ENOMEM: PROT_NONE gets the lock all the same
+                    _fails(errno.ENOMEM, agent, "mlock2", one.start, one.size, 0)
+                if one.marks & _SEALED:
+                    _fails(errno.ENOSYS, agent, "mseal", one.start, one.size, 0)
+            if rules.future_locking:
+                agent.call("mlockall", rules.future_locking & _FUTURE_ON_FAULT)
+            for (denied,) in saved.mdwe:
                 if denied:  # last, because it forbids some of the calls above
                     _fails(errno.EINVAL, agent, "prctl", _SET_MDWE, denied, 0, 0, 0)
     except SeizeError as error:

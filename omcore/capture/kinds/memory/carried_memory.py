@@ -61,8 +61,8 @@ class Memory:
         """Correct the names of deleted files.  Call before /tmp is copied, as this removes CRIU's links there."""
         deleted_names.correct(images, pids, self._lookups.links if self._lookups else {}, self._rootless)
 
-    def save(self, images: int, mappings: dict[int, list[procfs.Mapping]], frozen: bool) -> dict[str, Any]:
-        """Complete the images of the stopped tree, and return its entries for relay.img; raises OSError, ValueError.
+    def save(self, images: int, saved: dict[str, Any], mappings: dict[int, list[procfs.Mapping]], frozen: bool) -> None:
+        """Complete the images of the stopped tree, and add its entries to `saved`; raises OSError, ValueError.
 
         `frozen`: a cgroup holds the tree, so that it cannot make calls.
         """
@@ -78,31 +78,34 @@ class Memory:
         own, in_dispute = {}, attributes.disputed(mappings)
         for pid, its in mappings.items():
             attributes.fix_images(images, pid, its)
-            if saved := attributes.save(images, pid, its, frozen, in_dispute):
-                own[str(pid)] = saved
+            if found := attributes.save(images, pid, its, frozen, in_dispute):
+                own[pid] = found
         self.exits.find(mappings, images)
-        segments = system_v.save(mappings if self._rootless else {})
+        attributes.ENTRY.write(saved, own)
+        system_v.ENTRY.write(saved, system_v.save(mappings if self._rootless else {}))
         rows = vdso.look(mappings)
-        self.reading_clocks = [pid for pid, _, inside, *_ in rows if inside]
-        entries = {"memory": own, "system_v": segments, "vdso": rows, "unreadable": runs}
-        return {**entries, "widest": wide.widest(mappings), **self.exits.save()}
+        self.reading_clocks = [row.pid for row in rows if row.is_inside]
+        vdso.ENTRY.write(saved, rows)
+        unreadable.ENTRY.write(saved, runs)
+        wide.ENTRY.write(saved, wide.widest(mappings))
+        self.exits.save(saved)
 
     def before_restore(self, images: int, saved: dict[str, Any]) -> None:
         """Adapt the images to this node; raises OSError or ValueError."""
-        wide.fix_images(images, saved)
+        wide.fix_images(images, wide.ENTRY.read(saved))
         self.exits.disarm_images(images, saved)
 
     def give(self, images: int, saved: dict[str, Any], pids: list[int]) -> None:
-        """Restore the memory state that CRIU missed; raises OSError, ValueError, KeyError or TypeError."""
+        """Restore the memory state that CRIU missed; raises OSError, ValueError or KeyError."""
         try:
             record_locks.take_again(images, pids)
-            system_v.restore(images, saved["system_v"], pids)
+            system_v.restore(images, system_v.ENTRY.read(saved), pids)
         except SeizeError as error:
             raise ValueError(f"its locks or System V segments cannot be restored: {error}") from error
-        unreadable.restore(images, saved["unreadable"], pids)
-        for pid, own in dict(saved["memory"]).items():
-            if int(pid) not in pids:
+        unreadable.restore(images, unreadable.ENTRY.read(saved), pids)
+        for pid, own in attributes.ENTRY.read(saved).items():
+            if pid not in pids:
                 raise ValueError("it names a process that is not the job's")
-            attributes.give(int(pid), own)
+            attributes.give(pid, own)
         if saved["robust_lists"] is None:
             self.exits.disarm_unlisted(pids)

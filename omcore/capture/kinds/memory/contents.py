@@ -12,6 +12,8 @@ import os
 import struct
 from collections.abc import Callable, Iterator
 
+import msgspec
+
 from omcore.capture.kinds.memory import spans, system_v
 from omcore.capture.kinds.memory.calls_inside import Helpers
 from omcore.capture.kinds.memory.nameless import NamelessFile
@@ -31,11 +33,14 @@ _OF_DEVICES = {"io", "pf"}  # words of VmFlags
 _LOWEST_BIT = bytes(number & 1 for number in range(256))
 
 
-class View:
+class View(msgspec.Struct):
     """A range of a process's memory that shows a file from `offset` on."""
 
-    def __init__(self, pid: int, start: int, size: int, offset: int, shared: bool = True) -> None:
-        self.pid, self.start, self.size, self.offset, self.shared = pid, start, size, offset, shared
+    pid: int
+    start: int
+    size: int
+    offset: int
+    shared: bool = True
 
     def extent(self) -> int:
         """Return how many bytes of the view are within the file."""

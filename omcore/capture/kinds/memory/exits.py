@@ -10,21 +10,34 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from omcore.capture import criu_images, image_entries
+from omcore.capture import image_entries
 from omcore.capture.criu_fields import Core
 from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.host.linux import procfs, robust_lists
 from omcore.host.linux.ptrace import SeizeError
+from omcore.host.linux.robust_lists import RobustList
 
 _GET_TID_ADDRESS = 40
+
+
+class ExitWord(Row):
+    """The address that a thread has given to set_tid_address()."""
+
+    thread: Unsigned
+    address: Unsigned
+
+
+_LISTS: RelayEntry[list[RobustList] | None] = RelayEntry("robust_lists", list[RobustList] | None)
+_WORDS = RelayEntry("exit_words", list[ExitWord])
 
 
 class Exits:
     """The threads of one copy whose death would write to shared memory."""
 
     def __init__(self) -> None:
-        self._lists: list[list[int]] = []  # see `robust_lists.in_use`
-        self._words: list[list[int]] = []  # thread and address
+        self._lists: list[RobustList] = []
+        self._words: list[ExitWord] = []
         self._emptied = False
         self._calls: list[tuple[int, str, tuple[int, ...]]] = []  # that arm it again: thread, name, arguments
 
@@ -39,11 +52,12 @@ class Exits:
                 self._lists += robust_lists.in_use(threads)
                 for thread in threads:
                     word = _asked_word(thread) if images is None else _word(images, thread)
-                    self._words += [[thread, word] for one in shared if one.start <= word < one.end]
+                    self._words += [ExitWord(thread, word) for one in shared if one.start <= word < one.end]
 
-    def save(self) -> dict[str, Any]:
-        """Return the robust lists and set_tid_address() words for relay.img."""
-        return {"robust_lists": self._lists, "exit_words": self._words}
+    def save(self, saved: dict[str, Any]) -> None:
+        """Add the robust lists and set_tid_address() words to the entries of relay.img."""
+        _LISTS.write(saved, self._lists)
+        _WORDS.write(saved, self._words)
 
     def disarm_original(self, frozen: bool) -> None:
         """Keep the original's exit from writing to shared memory; call once nothing reads its memory any more.
@@ -52,25 +66,26 @@ class Exits:
         """
         self._emptied = True
         robust_lists.empty(self._lists)
-        for thread, word in () if frozen else self._words:
-            self._calls.append((thread, "set_tid_address", (word,)))
-            _call(thread, "set_tid_address", (0,))
+        for word in () if frozen else self._words:
+            self._calls.append((word.thread, "set_tid_address", (word.address,)))
+            _call(word.thread, "set_tid_address", (0,))
 
     def disarm_images(self, images: int, saved: dict[str, Any]) -> None:
         """Edit the images so that the restored copy's exit writes no shared memory; raises OSError or ValueError."""
-        self._lists = criu_images.rows(saved["robust_lists"] or [], robust_lists.SAVED)
-        self._words = criu_images.rows(saved["exit_words"], 2)
-        if any(row[0] < 2 or row[0] not in saved["pids"] for row in self._lists + self._words):
+        self._lists = _LISTS.read(saved) or []
+        self._words = _WORDS.read(saved)
+        threads = [one.thread for one in self._lists] + [one.thread for one in self._words]
+        if any(thread < 2 or thread not in saved["pids"] for thread in threads):
             raise ValueError("it names a thread that is not the job's")
         self._emptied = saved.get("lazy") is True  # its pages come from the disarmed original
-        for thread, head, _, _ in self._lists:
-            with image_entries.editing(images, Core, thread) as (core,):
+        for one in self._lists:
+            with image_entries.editing(images, Core, one.thread) as (core,):
                 core.thread.robust_list_size = 0
-            self._calls.append((thread, "set_robust_list", (head, robust_lists.HEAD.size)))
-        for thread, word in self._words:
-            with image_entries.editing(images, Core, thread) as (core,):
+            self._calls.append((one.thread, "set_robust_list", (one.head, robust_lists.HEAD.size)))
+        for word in self._words:
+            with image_entries.editing(images, Core, word.thread) as (core,):
                 core.x86.exit_word = core.arm.exit_word = 0
-            self._calls.append((thread, "set_tid_address", (word,)))
+            self._calls.append((word.thread, "set_tid_address", (word.address,)))
 
     def disarm_unlisted(self, pids: list[int]) -> None:
         """Empty the robust mutex lists of a restored copy whose images, from an older file, do not name them."""

@@ -52,7 +52,7 @@ def rights(images: int, thread: int) -> int:
     return words[0] if words else 0
 
 
-def give(agent: Agent, allocated: int, pkru: int, mappings: list[list[int]]) -> None:
+def give(agent: Agent, allocated: int, pkru: int, mappings: list[tuple[int, int, int, int]]) -> None:
     """Allocate protection keys and assign them to `mappings` (start, size, protection, key); raises SeizeError."""
     needed = {key for key in _KEYS if allocated >> key & 1} | {key for _, _, _, key in mappings}
     taken: list[int] = []

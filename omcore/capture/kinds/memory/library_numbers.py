@@ -17,24 +17,36 @@ import struct
 import zlib
 from collections.abc import Iterator
 
-from omcore.capture import elf
+from omcore.capture import elf, stored
+from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.host.linux import procfs, syscalls
 
-SAVED = 2
-"""A row has a PID, and a checksum of the numbers of the files that it maps."""
 _AT_PHDR, _AT_PHNUM, _PT_DYNAMIC, _PT_PHDR, _DT_DEBUG = 3, 5, 2, 6, 21
 _SEGMENT, _PAIR = struct.Struct("I12xQ16xQ8x"), struct.Struct("QQ")  # type, address and size of an Elf64_Phdr
 _MAP_WORDS, _MOST_LIBRARIES, _NAMESPACES, _MOST_BYTES = 160, 65536, 16, 65536
 
 
-def look(mapped: dict[int, list[procfs.Mapping]]) -> list[list[int]]:
+class MappedFiles(Row):
+    """A checksum of the numbers of the files that a process maps."""
+
+    pid: Unsigned
+    sum: Unsigned
+
+
+ENTRY = RelayEntry("libraries", list[MappedFiles])
+SAVED = len(MappedFiles.__struct_fields__)
+
+
+def look(mapped: dict[int, list[procfs.Mapping]]) -> list[MappedFiles]:
     """Return a row for each dumped process."""
-    return [[pid, _sum(mappings)] for pid, mappings in mapped.items()]
+    return [MappedFiles(pid, _sum(mappings)) for pid, mappings in mapped.items()]
 
 
-def give(rows: list[list[int]], mapped: dict[int, list[procfs.Mapping]]) -> None:
+def give(rows: object, mapped: dict[int, list[procfs.Mapping]]) -> None:
     """Correct the loader's numbers in the restored processes whose files have other ones now; raises OSError."""
-    before = {row[0]: row[1] for row in rows}  # empty for an older file
+    before = {
+        row.pid: row.sum for row in stored.typed(rows, list[MappedFiles], "a checksum")
+    }  # empty for an older file
     for pid, mappings in mapped.items():
         if _sum(mappings) != before.get(pid):
             _correct(pid, mappings)

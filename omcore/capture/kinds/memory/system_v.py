@@ -9,12 +9,12 @@ from __future__ import annotations
 import ctypes
 import os
 from collections.abc import Iterable
-from typing import Any
 
-from omcore.capture import criu_images, image_entries, mapping_images
+from omcore.capture import image_entries, mapping_images
 from omcore.capture.criu_fields import FileEntry, MappingEntry, MemfdInode
 from omcore.capture.kinds.memory import nameless, page_images, segment_numbers
 from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.capture.tracing.agent import Agent
 from omcore.common.libc import libc
 from omcore.host.linux import procfs
@@ -27,16 +27,45 @@ _PAGE = os.sysconf("SC_PAGE_SIZE")
 _ADVICE = {"rr": 1, "sr": 2, "dc": 10, "hg": 14, "nh": 15, "dd": 16}  # for madvise(), by the word in VmFlags
 
 
-def segments() -> list[list[int]]:
-    """Return the key, ID, size and mode of each System V segment in the pod."""
+class Segment(Row):
+    """A System V segment."""
+
+    key: int
+    id: Unsigned
+    size: Unsigned
+    mode: Unsigned
+
+
+class Attachment(Row):
+    """A mapping of a segment."""
+
+    pid: Unsigned
+    start: Unsigned
+    size: Unsigned
+    id: Unsigned
+    writes: Unsigned
+
+
+class SavedSegments(Row):
+    """The segments of a pod, and where they are attached."""
+
+    segments: list[Segment]
+    attachments: list[Attachment]
+
+
+ENTRY = RelayEntry("system_v", SavedSegments)
+
+
+def segments() -> list[Segment]:
+    """Return the System V segments of the pod."""
     with open("/proc/sysvipc/shm", encoding="ascii") as file:
         rows = [line.split() for line in file.readlines()[1:]]
-    return [[int(row[0]), int(row[1]), int(row[3]), int(row[2], 8)] for row in rows]
+    return [Segment(int(key), int(number), int(size), int(mode, 8)) for key, number, mode, size, *_ in rows]
 
 
 def apart(pids: Iterable[int]) -> bool:
     """Return whether any System V segment is not attached to a process; a move would lose its contents."""
-    numbers = {number for _, number, _, _ in segments()}
+    numbers = {segment.id for segment in segments()}
     for pid in pids if numbers else ():
         try:
             numbers -= {mapping.inode for mapping in procfs.maps(pid) if nameless.key(mapping)[2]}
@@ -45,22 +74,22 @@ def apart(pids: Iterable[int]) -> bool:
     return bool(numbers)
 
 
-def save(mappings: dict[int, list[procfs.Mapping]]) -> list[list[list[int]]]:
-    """Return the System V segments and their attachments: [PID, start, size, ID, writable]."""
+def save(mappings: dict[int, list[procfs.Mapping]]) -> SavedSegments:
+    """Return the System V segments and their attachments."""
     places = [
-        [pid, mapping.start, mapping.size, mapping.inode, int("mw" in mapping.flags)]
+        Attachment(pid, mapping.start, mapping.size, mapping.inode, int("mw" in mapping.flags))
         for pid, its in mappings.items()
         for mapping in its
         if nameless.key(mapping)[2]
     ]
-    return [segments() if places else [], places]
+    return SavedSegments(segments() if places else [], places)
 
 
 class Attached:
     """Context manager that attaches a System V segment to this process at `start`; raises OSError."""
 
     def __init__(self, number: int) -> None:
-        self.size = {known: size for _, known, size, _ in segments()}.get(number, 0)
+        self.size = {segment.id: segment.size for segment in segments()}.get(number, 0)
         self.start: int = libc.shmat(number, None, 0)
         if self.start == 2**64 - 1:
             raise OSError(ctypes.get_errno(), f"System V memory {number} cannot be attached")
@@ -72,35 +101,34 @@ class Attached:
         libc.shmdt(ctypes.c_void_p(self.start))
 
 
-def restore(images: int, saved: Any, pids: list[int]) -> None:
-    """Recreate System V segments; raises OSError, SeizeError, or ValueError, KeyError or TypeError for a bad image."""
-    known, places = saved
-    places = [place for place in criu_images.rows(places, 5) if place[0] in pids]
+def restore(images: int, saved: SavedSegments, pids: list[int]) -> None:
+    """Recreate System V segments; raises OSError, SeizeError, or ValueError or KeyError for a bad image."""
+    places = [place for place in saved.attachments if place.pid in pids]
     if not places:
         return
-    restored = {pid: procfs.smaps(pid) for pid in {place[0] for place in places}}
+    restored = {pid: procfs.smaps(pid) for pid in {place.pid for place in places}}
     huge = {(pid, one.start) for pid, its in restored.items() for one in its if "ht" in one.flags}
-    sizes = {number: -(-size // _PAGE) * _PAGE for _, number, size, _ in known}
-    first = {number: (pid, start) for pid, start, _, number, _ in places}
+    sizes = {segment.id: -(-segment.size // _PAGE) * _PAGE for segment in saved.segments}
+    first = {place.id: (place.pid, place.start) for place in places}
     segment_numbers.make(
         [
-            (key, number, size, mode & 0o777 | _HUGE_PAGES * (first.get(number) in huge))
-            for key, number, size, mode in known
+            (one.key, one.id, one.size, one.mode & 0o777 | _HUGE_PAGES * (first.get(one.id) in huge))
+            for one in saved.segments
         ]
     )
     for number in sizes.keys() & first.keys():
         _fill(number, images, _shmid(images, *first[number]))
     for pid, its in restored.items():
         attachments: dict[tuple[int, int, int], list[procfs.Mapping]] = {}  # mprotect() and munmap() make pieces
-        for _, start, size, number, writes in (place for place in places if place[0] == pid):
-            for piece in (one for one in its if start <= one.start < start + size):
-                attachments.setdefault((number, writes, piece.start - piece.offset), []).append(piece)
+        for place in (place for place in places if place.pid == pid):
+            for piece in (one for one in its if place.start <= one.start < place.start + place.size):
+                attachments.setdefault((place.id, place.writes, piece.start - piece.offset), []).append(piece)
         with Inside(pid) as agent:
             for (number, writes, _), pieces in attachments.items():
                 _attach(agent, number, 0 if writes else _READ_ONLY, sizes[number], pieces)
-    for _, number, _, mode in known:
-        if mode & _DESTROYED:
-            libc.shmctl(number, _REMOVE, None)
+    for segment in saved.segments:
+        if segment.mode & _DESTROYED:
+            libc.shmctl(segment.id, _REMOVE, None)
 
 
 def _attach(agent: Agent, number: int, flags: int, size: int, pieces: list[procfs.Mapping]) -> None:

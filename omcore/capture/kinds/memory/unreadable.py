@@ -8,16 +8,27 @@ they get their true kind in the images, and we copy their pages through /proc/PI
 from __future__ import annotations
 
 import os
-from typing import Any
 
 from omcore.capture import criu_images, mapping_images
 from omcore.capture.criu_fields import MappingEntry
 from omcore.capture.kinds.memory.contents import PAGE, View
+from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.host.linux import procfs
 
 DISGUISE = b"[vsyscall]"
 _PAGES = "unreadable-pages.img"
 _KEY = b"\nProtectionKey:"
+
+
+class Run(Row):
+    """Pages that follow each other in a process, and in our image."""
+
+    pid: Unsigned
+    start: Unsigned
+    size: Unsigned
+
+
+ENTRY = RelayEntry("unreadable", list[Run])
 
 
 def find(smaps: bytes, every_key: bool) -> set[int]:
@@ -47,35 +58,35 @@ def any_in(pids: list[int], every_key: bool) -> bool:
     return False
 
 
-def save(images: int, disguised: dict[int, set[int]], mappings: dict[int, list[procfs.Mapping]]) -> list[list[int]]:
-    """Add unreadable pages to the images, and return [PID, start, size] for each run; raises OSError or ValueError."""
-    runs: list[list[int]] = []
+def save(images: int, disguised: dict[int, set[int]], mappings: dict[int, list[procfs.Mapping]]) -> list[Run]:
+    """Add unreadable pages to the images, and return where they belong; raises OSError or ValueError."""
+    runs: list[Run] = []
     for pid, starts in disguised.items():
         _unmask(images, pid, starts)
         for one in mappings[pid]:
             if one.start in starts and (one.amount("Anonymous") or one.amount("Swap")):
                 own = View(pid, one.start, one.size, one.start, shared=False).own_pages(one.size)
-                runs += ([pid, start, end - start] for start, end in own)
+                runs += (Run(pid, start, end - start) for start, end in own)
     if runs:
         criu_images.write(images, _PAGES, b"")
         with open(os.open(_PAGES, os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images), "wb") as pages:
-            for pid, start, size in runs:
-                with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
-                    for at in range(start, start + size, PAGE):
+            for run in runs:
+                with open(f"/proc/{run.pid}/mem", "rb", buffering=0) as memory:
+                    for at in range(run.start, run.start + run.size, PAGE):
                         pages.write(os.pread(memory.fileno(), PAGE, at))
     return runs
 
 
-def restore(images: int, saved: Any, pids: list[int]) -> None:
+def restore(images: int, runs: list[Run], pids: list[int]) -> None:
     """Write the saved unreadable pages into the restored processes; raises OSError or ValueError."""
-    if not (runs := criu_images.rows(saved, 3)):
+    if not runs:
         return
     with open(os.open(_PAGES, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images), "rb") as pages:
-        for pid, start, size in runs:
-            if pid not in pids or (start + size) >> 63:
+        for run in runs:
+            if run.pid not in pids or (run.start + run.size) >> 63:
                 raise ValueError("it names memory that is not the job's")
-            with open(f"/proc/{pid}/mem", "r+b", buffering=0) as memory:
-                for at in range(start, start + size, PAGE):
+            with open(f"/proc/{run.pid}/mem", "r+b", buffering=0) as memory:
+                for at in range(run.start, run.start + run.size, PAGE):
                     if os.pwrite(memory.fileno(), pages.read(PAGE), at) != PAGE:
                         raise ValueError(f"{_PAGES} is too short")
 

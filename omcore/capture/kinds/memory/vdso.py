@@ -8,7 +8,8 @@ from __future__ import annotations
 import os
 import time
 
-from omcore.capture import pod_processes
+from omcore.capture import pod_processes, stored
+from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.capture.tracing import holding, stops
 from omcore.capture.vdso import Vdso
 from omcore.errors import IN_A_MOMENT
@@ -19,8 +20,20 @@ _CALL_GETRES = bytes.fromhex("b8e5000000 0f05 c3")  # mov $229,%eax; syscall; re
 _SIGTRAP, _STOPS_S = 5, 1.0
 _STEPS_S = 2.0  # each timer tick makes a reading start again, so on a busy node it can take thousands of steps
 _FORCED = 1 << 4 | 1 << 6 | 1 << 10  # SIGTRAP, SIGBUS, SIGSEGV: a step or a fault would remove a blocked handler
-SAVED = 5
-"""A row has a PID, a checksum of its vDSO, whether a thread is inside, and `Vdso.functions`."""
+
+
+class SavedVdso(Row):
+    """The vDSO of a dumped process."""
+
+    pid: Unsigned
+    sum: Unsigned
+    is_inside: Unsigned  # whether a thread is
+    getres: Unsigned  # this and the next are `Vdso.functions`
+    getrandom: Unsigned
+
+
+ENTRY = RelayEntry("vdso", list[SavedVdso])
+SAVED = len(SavedVdso.__struct_fields__)
 
 
 def _inside(vdso: Vdso) -> list[int]:
@@ -34,19 +47,20 @@ def _inside(vdso: Vdso) -> list[int]:
     return found
 
 
-def look(mapped: dict[int, list[procfs.Mapping]]) -> list[list[int]]:
+def look(mapped: dict[int, list[procfs.Mapping]]) -> list[SavedVdso]:
     """Return a row describing the vDSO of each dumped process; raises OSError."""
     every = (Vdso(pid, mappings) for pid, mappings in mapped.items())
-    return [[one.pid, one.sum(), int(bool(_inside(one))), *one.functions()] for one in every]
+    return [SavedVdso(one.pid, one.sum(), int(bool(_inside(one))), *one.functions()) for one in every]
 
 
-def give(rows: list[list[int]], last_copy: bool) -> None:
+def give(rows: object, last_copy: bool) -> None:
     """Check and patch the vDSO of the restored processes; raises Unfit or OSError.  `last_copy`: never refuse."""
-    for pid, before, inside, *functions in rows:
-        if (now := Vdso(pid, procfs.maps(pid))).sum() == before:
+    for before in stored.typed(rows, list[SavedVdso], "its vDSO"):
+        pid, functions = before.pid, (before.getres, before.getrandom)
+        if (now := Vdso(pid, procfs.maps(pid))).sum() == before.sum:
             continue
         who, found = f"{procfs.stat(pid).name} {pid}", now.functions()
-        if inside and not last_copy:
+        if before.is_inside and not last_copy:
             raise Unfit(
                 f"{who} is reading a clock, and the destination kernel has a different vDSO",
                 IN_A_MOMENT,

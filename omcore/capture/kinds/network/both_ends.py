@@ -49,19 +49,19 @@ class SilencedConnections:
                 sock.setsockopt(*option, value)
 
 
-def busy_ports(connections: list[tcp.Connection]) -> list[list[int]]:
-    """Return [peer port, own port] for each end of an internal connection that will send as soon as it is restored."""
+def busy_ports(connections: list[tcp.Connection]) -> list[tuple[int, int]]:
+    """Return the peer's port and its own for each internal connection's end that will send once restored."""
     return [
-        [one.ends[1][1], one.ends[0][1]]
+        (one.ends[1][1], one.ends[0][1])
         for one, sock in _borrowed(tcp.inner(connections))
         if one.ends and (one.state != tcp.ESTABLISHED or unacknowledged(sock.fileno()))
     ]
 
 
-def hold_back_resets(ports: list[list[int]]) -> int:
+def hold_back_resets(ports: list[tuple[int, int]]) -> int:
     """Drop TCP resets until the returned descriptor is closed.  On failure return -1: at worst the restore fails."""
     try:
-        return tcp_resets.hold_back([(first, second) for first, second in ports]) if ports else -1
+        return tcp_resets.hold_back(ports) if ports else -1
     except (OSError, struct.error) as error:
         print(f"resets cannot be held back: {error}", file=sys.stderr, flush=True)
         return -1

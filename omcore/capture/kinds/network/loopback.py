@@ -17,10 +17,13 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from omcore.capture import pod_processes
+import msgspec
+
+from omcore.capture import pod_processes, stored
 from omcore.capture.kind import Passing
 from omcore.capture.kinds.network import tcp
 from omcore.capture.pod_processes import Task
+from omcore.capture.stored import FileRow, RelayEntry, Row, Unsigned
 from omcore.host.linux import syscalls
 from omcore.host.linux.net.tcp_queues import MOST_UNREAD, RESETTER, closed_by_move, is_loopback, unacknowledged, unread
 from omcore.host.linux.polling import events
@@ -37,6 +40,32 @@ _BIND_NO_PORT, _PORT_RANGE = (_socket.IPPROTO_IP, 24), (_socket.IPPROTO_IP, 51)
 _SETTLES_S = 1.0
 _CHANGING = "one of its TCP connections is being opened or closed"
 _FULL = "a TCP connection inside it has too much unread data"
+
+
+class End(FileRow):
+    """One end of a TCP connection."""
+
+    host: str
+    port: Unsigned
+    shares_port: Unsigned  # SO_REUSEPORT
+    reuses_address: Unsigned  # SO_REUSEADDR
+    unread: bytes
+
+
+class SavedConnection(Row):
+    """A connection inside the job, or the one end of a finished connection."""
+
+    first: End
+    second: End | None = None
+    shut: tuple[Unsigned, Unsigned] = (0, 0)  # what each end has shut down
+
+
+ENTRY = RelayEntry("loopback", list[SavedConnection])
+
+
+def as_stored(connections: list[SavedConnection]) -> Any:
+    """Return the value of `ENTRY`.  The row of a finished connection ends after its first field."""
+    return stored.plain([one if one.second else [one.first] for one in connections])
 
 
 class InFlux(Passing):
@@ -77,8 +106,8 @@ class Borrowed:
             sock.close()
 
 
-def save(tasks: list[Task], borrowed: Borrowed) -> list[list[Any]]:
-    """Return each TCP connection of a dumped job: its two ends, followed by their shutdown states if any.
+def save(tasks: list[Task], borrowed: Borrowed) -> list[SavedConnection]:
+    """Return each TCP connection of a dumped job.
 
     Raises ValueError if one cannot be carried, or OSError.
     """
@@ -96,15 +125,15 @@ def save(tasks: list[Task], borrowed: Borrowed) -> list[list[Any]]:
             raise InFlux(_CHANGING)
         deaf = state != _CLOSE_WAIT and _events(sock, select.POLLRDHUP)
         shut[near, far] = _NO_READING * bool(deaf) | _NO_WRITING * (state == _FIN_WAIT2)
-        rows[near, far] = [one.pid, one.fd, *near, sock.getsockopt(*_REUSEPORT), one.reuse, _peek(sock, borrowed)]
+        rows[near, far] = _end(one, sock, near, borrowed)
         borrowed.change(sock, _LINGER, 1, 0)  # else TIME_WAIT keeps its ports from a job that soon comes back
     pairs = []
     for near, far in (pair for pair in rows if pair[0] < pair[1]):
-        pairs.append([rows[near, far], rows[far, near], [shut[near, far], shut[far, near]]])
+        pairs.append(SavedConnection(rows[near, far], rows[far, near], (shut[near, far], shut[far, near])))
     return pairs
 
 
-def save_finished(found: list[tcp.Connection]) -> list[list[Any]]:
+def save_finished(found: list[tcp.Connection]) -> list[SavedConnection]:
     """Return the local address, options and unread data of each finished TCP connection; raises ValueError, OSError."""
     borrowed, rows = Borrowed(), []
     try:
@@ -114,14 +143,13 @@ def save_finished(found: list[tcp.Connection]) -> list[list[Any]]:
                 continue  # `restore` resets it again
             if _events(sock, select.POLLERR):  # only reading it would show which, and that clears it
                 raise InFlux("it has not yet read why one of its TCP connections broke")
-            name = tcp.plain(sock.getsockname())
-            rows.append([[one.pid, one.fd, *name, sock.getsockopt(*_REUSEPORT), one.reuse, _peek(sock, borrowed)]])
+            rows.append(SavedConnection(_end(one, sock, tcp.plain(sock.getsockname()), borrowed)))
     finally:
         borrowed.give_back()
     return rows
 
 
-def save_complete(tasks: list[Task]) -> list[list[Any]]:
+def save_complete(tasks: list[Task]) -> list[SavedConnection]:
     """Return address, options and unread data of the TCP sockets that a move closes, if all their data has arrived."""
     rows = []
     for one in (*tcp.finished(tasks), *tcp.connections(tasks, (_CLOSE_WAIT,))):
@@ -130,6 +158,17 @@ def save_complete(tasks: list[Task]) -> list[list[Any]]:
         except ValueError:
             continue  # it will be reset like the others
     return rows
+
+
+def _end(connection: tcp.Connection, sock: _socket.socket, address: tcp.Address, borrowed: Borrowed) -> End:
+    return End(
+        connection.pid,
+        connection.fd,
+        *address,
+        shares_port=sock.getsockopt(*_REUSEPORT),
+        reuses_address=connection.reuse,
+        unread=_peek(sock, borrowed),
+    )
 
 
 def _events(sock: _socket.socket, wanted: int) -> int:
@@ -167,13 +206,13 @@ def _until(done: Callable[[], bool], complaint: str) -> None:
         time.sleep(0.0005)
 
 
-def restore(tasks: list[Task], pairs: list[list[Any]], any_ports: bool = False) -> None:
-    """Reconnect the saved pairs of TCP sockets, which CRIU restored closed.  Raises OSError, ValueError or TypeError.
+def restore(tasks: list[Task], pairs: list[SavedConnection], any_ports: bool = False) -> None:
+    """Reconnect the saved pairs of TCP sockets, which CRIU restored closed.  Raises OSError or ValueError.
 
     All other closed connections are made to report a reset.  CRIU leaves them at a clean end of file, so a program
     would take half a download for all of it.  `any_ports`: see `connect`.
     """
-    borrowed, saved = Borrowed(), {(end[0], end[1]) for pair in pairs for end in pair[:2]}
+    borrowed, saved = Borrowed(), {(end.pid, end.fd) for pair in pairs for end in (pair.first, pair.second) if end}
     try:
         for one in tcp.connections(tasks, (tcp.CLOSED,)):
             if (one.pid, one.fd) not in saved:
@@ -183,30 +222,29 @@ def restore(tasks: list[Task], pairs: list[list[Any]], any_ports: bool = False) 
     connect(tasks, pairs, any_ports)
 
 
-def connect(tasks: list[Task], pairs: list[list[Any]], any_ports: bool = False) -> None:
+def connect(tasks: list[Task], pairs: list[SavedConnection], any_ports: bool = False) -> None:
     """Connect the saved pairs, and send their unread data.  After one with `any_ports`, another call may follow."""
     borrowed = Borrowed()
     try:
         for one in tcp.connections(tasks, (_LISTEN,)) if pairs else ():  # accepted connections have the ports of these
             _deafen(borrowed.take(one.pid, one.fd), borrowed)
-        for first, *rest in pairs:
-            if not rest:
-                _finish(borrowed, *first)
+        for pair in pairs:
+            if pair.second is None:
+                _finish(borrowed, pair.first)
                 continue
-            second, shut = rest
-            near, far = _connected(borrowed, first[:-1], second[:-1], any_ports=any_ports)
-            _send(near, second[-1])
-            _send(far, first[-1])
-            for sock, what in zip((near, far), shut, strict=True):
+            near, far = _connected(borrowed, pair.first, pair.second, any_ports=any_ports)
+            _send(near, pair.second.unread)
+            _send(far, pair.first.unread)
+            for sock, what in zip((near, far), pair.shut, strict=True):
                 if what:
                     sock.shutdown(what - 1)
-            if any(shut):
+            if any(pair.shut):
                 _settle([near, far])
     finally:
         borrowed.give_back()
 
 
-def _connected(borrowed: Borrowed, *ends: list[Any], any_ports: bool = False) -> list[_socket.socket]:
+def _connected(borrowed: Borrowed, *ends: End, any_ports: bool = False) -> list[_socket.socket]:
     """Connect two sockets at their old addresses, or with `any_ports` at free ports of their old hosts.
 
     connect() gives one port to many connections with different peers, and bind() refuses such a port.  So that end
@@ -215,49 +253,49 @@ def _connected(borrowed: Borrowed, *ends: list[Any], any_ports: bool = False) ->
     sockets, taken = [], None
     for end in ends:
         try:
-            sockets.append(_bound(borrowed, *end, any_port=any_ports))
+            sockets.append(_bound(borrowed, end, any_port=any_ports))
         except _PortTaken as error:
-            if any_ports or taken or not _pin_port(borrowed, *end[:4]):
+            if any_ports or taken or not _pin_port(borrowed, end):
                 raise
-            sockets.append(borrowed.take(*end[:2]))
+            sockets.append(borrowed.take(end.pid, end.fd))
             taken = error
     try:
         _join(*sorted(sockets, key=lambda sock: bool(sock.getsockname()[1])))
     except InFlux as error:
         raise taken or error from None
-    if taken and [sock.getsockname()[1] for sock in sockets] != [end[3] for end in ends]:
+    if taken and [sock.getsockname()[1] for sock in sockets] != [end.port for end in ends]:
         raise taken  # the kernel ignores a range outside of its own
     return sockets
 
 
-def _pin_port(borrowed: Borrowed, pid: int, fd: int, host: str, port: int) -> bool:
+def _pin_port(borrowed: Borrowed, end: End) -> bool:
     """Force connect() to use this local address and port; return False before Linux 6.3."""
-    sock = borrowed.take(pid, fd)
+    sock = borrowed.take(end.pid, end.fd)
     try:
-        borrowed.change(sock, _PORT_RANGE, *struct.unpack("i", struct.pack("HH", port, port)))
+        borrowed.change(sock, _PORT_RANGE, *struct.unpack("i", struct.pack("HH", end.port, end.port)))
         borrowed.change(sock, _BIND_NO_PORT, 1)
-        sock.bind(_address(sock, host, 0))
+        sock.bind(_address(sock, end.host, 0))
     except OSError:
         return False
     return True
 
 
-def _finish(borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares: int, reuses: int, data: bytes) -> None:
-    """Give a socket a finished connection with `data` unread.  The socket keeps its address if that is free."""
-    here = host if is_loopback(host) else "::1" if ":" in host else "127.0.0.1"
+def _finish(borrowed: Borrowed, end: End) -> None:
+    """Give a socket a finished connection with its unread data.  The socket keeps its address if that is free."""
+    here = end.host if is_loopback(end.host) else "::1" if ":" in end.host else "127.0.0.1"
     try:
-        sock = _bound(borrowed, pid, fd, host=here, port=port, shares=shares, reuses=reuses)
+        sock = _bound(borrowed, msgspec.structs.replace(end, host=here))
     except ValueError:
-        sock = borrowed.take(pid, fd)
+        sock = borrowed.take(end.pid, end.fd)
     peer = _socket.socket(_socket.AF_INET6 if ":" in here else _socket.AF_INET)
     try:
-        if tcp.plain(sock.getsockname()) != (here, port):
+        if tcp.plain(sock.getsockname()) != (here, end.port):
             sock.bind(_address(sock, here, 0))
         peer.setblocking(False)
         peer.setsockopt(*_REUSEPORT, 1)
         peer.bind(_address(peer, here, 0))
         _join(sock, peer)
-        _send(peer, data)
+        _send(peer, end.unread)
         peer.shutdown(_socket.SHUT_WR)
         _until(lambda: bool(_events(sock, select.POLLRDHUP)), _FULL)
         sock.shutdown(_socket.SHUT_WR)  # last, so that TIME_WAIT keeps our port and not the job's
@@ -288,21 +326,19 @@ def _reset(borrowed: Borrowed, pid: int, fd: int) -> None:
     _until(lambda: bool(_events(sock, select.POLLERR)), _CHANGING)
 
 
-def _bound(
-    borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares: int, reuses: int, *, any_port: bool = False
-) -> _socket.socket:
-    if not isinstance(host, str) or not is_loopback(host) or not 0 < port < 1 << 16:
+def _bound(borrowed: Borrowed, end: End, any_port: bool = False) -> _socket.socket:
+    if not is_loopback(end.host) or not 0 < end.port < 1 << 16:
         raise ValueError("a TCP connection in the image leads out of the job")
-    sock = borrowed.take(pid, fd)
+    sock = borrowed.take(end.pid, end.fd)
     os.set_blocking(sock.fileno(), False)
     syscalls.disconnect(sock.fileno())  # CRIU has shut it down, and set these two options
-    sock.setsockopt(*_REUSEPORT, bool(shares))
-    sock.setsockopt(_socket.SOL_SOCKET, _socket.SO_REUSEADDR, bool(reuses))
+    sock.setsockopt(*_REUSEPORT, bool(end.shares_port))
+    sock.setsockopt(_socket.SOL_SOCKET, _socket.SO_REUSEADDR, bool(end.reuses_address))
     borrowed.change(sock, _REUSEPORT, 1)
     try:
-        sock.bind(_address(sock, host, 0 if any_port else port))
+        sock.bind(_address(sock, end.host, 0 if any_port else end.port))
     except OSError as error:
-        raise _PortTaken(f"port {port} of a TCP connection inside it: {error.strerror}") from error
+        raise _PortTaken(f"port {end.port} of a TCP connection inside it: {error.strerror}") from error
     return sock
 
 

@@ -22,10 +22,15 @@ from collections.abc import Callable, Iterator
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import UNIX_SOCKET, FileEntry
 from omcore.capture.kind import Kind, Tree
+from omcore.capture.stored import RelayEntry
 from omcore.host.linux import procfs
 
 Names = dict[str, int]
 """The inode number of each socket file, by its path."""
+
+
+ENTRY = RelayEntry("socket_names", Names)
+TIMES = RelayEntry("socket_times", dict[str, int])
 
 
 class NameTaken(ValueError):
@@ -42,14 +47,15 @@ class SocketNames(Kind):
 
     def save(self, tree: Tree) -> None:
         """Save the path and identity of each socket file."""
-        tree.saved["socket_names"] = self._names = look(tree.images, tree.living)
-        tree.saved["socket_times"] = change_times(self._names)
+        self._names = look(tree.images, tree.living)
+        ENTRY.write(tree.saved, self._names)
+        TIMES.write(tree.saved, change_times(self._names))
 
     def before_restore(self, tree: Tree) -> None:
         """Set aside the files that CRIU would delete."""
-        self._names = load(tree.saved["socket_names"])
+        self._names = ENTRY.read(tree.saved)
         if not tree.last_copy:
-            check_numbers(self._names, load(tree.saved["socket_times"]))
+            check_numbers(self._names, TIMES.read(tree.saved))
         files = in_the_way(tree.images, self._names)
         in_use = used_by_others(self._names) | files
         self._names, self._forbidden = self._names | in_use, [] if tree.last_copy else list(in_use)
@@ -83,13 +89,6 @@ def _paths(images: int) -> Iterator[tuple[str, bool]]:
     for file in image_entries.read(images, FileEntry):
         if file.kind == UNIX_SOCKET and (path := file.unix_socket.path):
             yield path, bool(file.unix_socket.is_deleted)
-
-
-def load(saved: object) -> Names:
-    """Validate the unix socket names from relay.img; raises ValueError."""
-    if not isinstance(saved, dict) or not all(type(inode) is int for inode in saved.values()):
-        raise ValueError("the names of its sockets are damaged")
-    return saved
 
 
 def change_times(names: Names) -> dict[str, int]:

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import _socket  # `socket` would load much more into every pod
 import sys
-from typing import Any
 
 from omcore.capture import pod_processes
+from omcore.capture.stored import FileRow, RelayEntry
 from omcore.host.linux import procfs
 
 Values = dict[str, bytes]
@@ -65,6 +65,15 @@ _NEVER_GIVEN = ("SO_ZEROCOPY",)
 """The kernel would number the copy's sends from 0 again.  Preflight refuses it, or else the comparison does."""
 
 
+class ChosenOptions(FileRow):
+    """The options that a program has changed on a socket."""
+
+    values: Values
+
+
+ENTRY = RelayEntry("socket_options", list[ChosenOptions])
+
+
 class Reader:
     """Reads the options of sockets, and remembers those of a new socket of each kind."""
 
@@ -95,19 +104,22 @@ class Reader:
         return {name: _text(value) for name, value in values.items() if name in _COMPARED}
 
 
-def look(pids: list[int]) -> list[list[Any]]:
-    """Return PID, descriptor and changed options for the sockets of a stopped tree; raises OSError."""
+def look(pids: list[int]) -> list[ChosenOptions]:
+    """Return the changed options of the sockets of a stopped tree; raises OSError."""
     reader = Reader()
-    rows = ([pid, fd, reader.chosen(sock)] for pid, fd, sock in pod_processes.borrow_sockets(procfs.sockets(pids)))
-    return [row for row in rows if row[2]]
+    rows = (
+        ChosenOptions(pid, fd, reader.chosen(sock))
+        for pid, fd, sock in pod_processes.borrow_sockets(procfs.sockets(pids))
+    )
+    return [row for row in rows if row.values]
 
 
-def give(rows: list[list[Any]]) -> None:
-    """Apply the saved socket options to a restored job; raises ValueError or TypeError for a damaged image.
+def give(rows: list[ChosenOptions]) -> None:
+    """Apply the saved socket options to a restored job.
 
     An option that cannot be set is left for the comparison with the original: the images may be the job's last copy.
     """
-    wanted = {(pid, fd): dict(values) for pid, fd, values in rows}
+    wanted = {(row.pid, row.fd): row.values for row in rows}
     for pid, fd, sock in pod_processes.borrow_sockets(wanted):
         _write(sock, wanted[pid, fd])
 

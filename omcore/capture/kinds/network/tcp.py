@@ -12,8 +12,12 @@ import os
 from collections.abc import Iterable
 from typing import Any
 
-from omcore.capture.open_files import Duplicate, borrow_each
+import msgspec
+
+from omcore.capture import stored
+from omcore.capture.open_files import Duplicate, borrow_each, borrow_rows
 from omcore.capture.pod_processes import Task
+from omcore.capture.stored import FileRow, RelayEntry, Unsigned
 from omcore.host.linux import procfs, syscalls
 
 Address = tuple[str, int]
@@ -25,19 +29,27 @@ _CONNECTED = (1, 2, 4, 5, 8, 9, 11)  # TCP_ESTABLISHED and the states of a conne
 ANY_STATE = tuple(range(1, 12))
 
 
-class Connection:
+class Connection(msgspec.Struct, frozen=True):
     """A connected TCP socket: its process and descriptor, its state, and its SO_REUSEADDR value.
 
     `ends`: its own address and its peer's; None while it has no peer.
     """
 
-    __slots__ = ("ends", "fd", "inode", "pid", "reuse", "state")
+    pid: int
+    fd: int
+    state: int
+    reuse: int
+    inode: int
+    ends: tuple[Address, Address] | None
 
-    def __init__(self, pid: int, fd: int, state: int, borrowed: int) -> None:
-        self.pid, self.fd, self.state = pid, fd, state
-        self.reuse = syscalls.get_option(borrowed, _SOL_SOCKET, _SO_REUSEADDR)
-        self.inode = os.fstat(borrowed).st_ino
-        self.ends = _ends(borrowed)
+
+class KeptConnection(FileRow):
+    """A connection that CRIU has saved."""
+
+    state: Unsigned
+
+
+KEPT = RelayEntry("connections", list[KeptConnection])
 
 
 def connections(tasks: Iterable[Task], states: tuple[int, ...] = _CONNECTED) -> list[Connection]:
@@ -47,7 +59,8 @@ def connections(tasks: Iterable[Task], states: tuple[int, ...] = _CONNECTED) -> 
         try:
             state = syscalls.get_option(borrowed, _IPPROTO_TCP, _TCP_INFO) & 0xFF
             if state in states:
-                found.append(Connection(pid, fd, state, borrowed))
+                reuse = syscalls.get_option(borrowed, _SOL_SOCKET, _SO_REUSEADDR)
+                found.append(Connection(pid, fd, state, reuse, os.fstat(borrowed).st_ino, _ends(borrowed)))
         except OSError:
             continue  # a socket of another kind
     return found
@@ -103,12 +116,12 @@ def mend(tasks: Iterable[Task], before: list[Connection]) -> None:
             continue  # a socket of another kind
 
 
-def broken(before: list[list[int]]) -> int:
-    """Count the dumped TCP connections [pid, fd, state] that are gone or in a different state now."""
+def broken(before: list[KeptConnection]) -> int:
+    """Count the dumped TCP connections that are gone or in a different state now."""
     intact = 0
-    for (_, _, state), borrowed in borrow_each(before):
+    for one, borrowed in borrow_rows(stored.typed(before, list[KeptConnection], "a connection")):
         try:
-            intact += syscalls.get_option(borrowed, _IPPROTO_TCP, _TCP_INFO) & 0xFF == state
+            intact += syscalls.get_option(borrowed, _IPPROTO_TCP, _TCP_INFO) & 0xFF == one.state
         except OSError:
             continue
     return len(before) - intact

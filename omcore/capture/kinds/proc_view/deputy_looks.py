@@ -79,7 +79,7 @@ def among(pids: list[int]) -> dict[int, str]:
 def prepare(root: int, pids: list[int]) -> None:
     """Get ready to `show` these processes of the job at `root`.  Only PID 1 can do that."""
     try:
-        for pid, start in start_times.as_seen(root, pids)["starts"]:
+        for pid, start in start_times.as_seen(root, pids).starts:
             if pid in pids:
                 stat_files.edit(pid, _Looks(pid, start).edited)
     except OSError as error:  # leases may be switched off

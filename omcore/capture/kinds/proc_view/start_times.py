@@ -15,9 +15,12 @@ import sys
 import time
 from typing import Any
 
-from omcore.capture import clocks, criu_images
+import msgspec
+
+from omcore.capture import clocks, stored
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.kinds.proc_view import stat_files
+from omcore.capture.stored import OptionalEntry, Unsigned
 from omcore.capture.tracing import in_child
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
@@ -28,27 +31,36 @@ _READERS = (b"/libjava.so", b"/_psutil_linux", b"/libcoreclr.so")
 _SECOND = 1_000_000_000
 
 
+class Starts(msgspec.Struct):
+    """When the machine and some processes were started, by a job's clocks."""
+
+    boot: Unsigned  # seconds since 1970
+    starts: list[tuple[Unsigned, Unsigned]]  # PID, and ticks since the boot
+
+
+ENTRY = OptionalEntry("starts", Starts)
+
+
 class StartTimes(Kind):
     """The start times of a tree's processes."""
 
     def __init__(self) -> None:
-        self._saved: Any = {}
+        self._saved: Starts | None = None
 
     def save(self, tree: Tree) -> None:
         """Add the start times of the processes to relay.img, if the job is known to read them or asks for that."""
-        tree.saved["starts"] = look(tree.root, [task.pid for task in tree.tasks])
+        ENTRY.write(tree.saved, look(tree.root, [task.pid for task in tree.tasks]))
 
     def load(self, tree: Tree) -> None:
         """Load the start times of the processes from relay.img."""
-        self._saved = tree.saved["starts"]
+        self._saved = ENTRY.read(tree.saved)
 
     def give(self, tree: Tree) -> None:
-        """Show old start times in each /proc/PID/stat opened from now on; raises ValueError, KeyError, TypeError."""
+        """Show old start times in each /proc/PID/stat opened from now on."""
         if not self._saved:
             return
-        starts = {row[0]: row[1] for row in criu_images.rows(self._saved["starts"], 2)}
         try:
-            stat_files.cover(starts)
+            stat_files.cover(dict(self._saved.starts))
         except OSError as error:  # leases may be switched off; that is no reason to lose a checkpoint
             print(f"its start times cannot be kept: {error}", file=sys.stderr, flush=True)
 
@@ -78,35 +90,34 @@ def kept(pids: list[int]) -> bool:
     return found
 
 
-def look(root: int, pids: list[int]) -> dict[str, Any]:
+def look(root: int, pids: list[int]) -> Starts | None:
     """Return the start times as these stopped processes see them, for relay.img.  Raises OSError."""
-    return as_seen(root, pids) if kept(pids) else {}
+    return as_seen(root, pids) if kept(pids) else None
 
 
-def as_seen(root: int, pids: list[int]) -> dict[str, Any]:
+def as_seen(root: int, pids: list[int]) -> Starts:
     """Return the boot time and these processes' start times, by the clocks of the process `root`.  Raises OSError."""
 
-    def read() -> dict[str, Any]:
+    def read() -> Starts:
         with open("/proc/stat", "rb") as file:
             boot = next(int(line.split()[1]) for line in file if line.startswith(b"btime "))
-        return {"boot": boot, "starts": [[task.pid, task.start] for task in procfs.stats([1, *pids])]}
+        return Starts(boot, [(task.pid, task.start) for task in procfs.stats([1, *pids])])
 
-    def read_inside() -> dict[str, Any]:  # to add the offset ourselves could be wrong by a tick
+    def read_inside() -> object:  # to add the offset ourselves could be wrong by a tick
         syscalls.enter_namespace(os.open(f"/proc/{root}/ns/time", os.O_RDONLY))
-        return read()
+        return stored.plain(read())
 
     same = not os.path.exists("/proc/self/ns/time") or os.path.samefile("/proc/self/ns/time", f"/proc/{root}/ns/time")
-    return read() if same else dict(in_child.run(read_inside))
+    return read() if same else stored.typed(in_child.run(read_inside), Starts, "a start time")
 
 
-def prepare(images: int, saved: Any) -> None:
-    """Prepare to keep start times, before the restore; raises OSError, ValueError, KeyError or TypeError.
+def prepare(images: int, saved: dict[str, Any]) -> None:
+    """Prepare to keep start times, before the restore; raises OSError, ValueError or KeyError.
 
     psutil adds the boot time, which is the wall clock minus the boot clock.  So the job's boot clock advances over the
     freeze, as it does over a suspend.  We aim inside the right second, because the restore takes time.
     """
-    if not saved:
+    if not (starts := ENTRY.read(saved)):
         return
-    ((boot,),) = criu_images.rows([[saved["boot"]]], 1)
-    clocks.advance_boot_clock(images, time.time_ns() - boot * _SECOND - _SECOND // 10)
+    clocks.advance_boot_clock(images, time.time_ns() - starts.boot * _SECOND - _SECOND // 10)
     stat_files.start()

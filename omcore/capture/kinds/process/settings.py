@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
-from typing import Any
 
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import Core
 from omcore.capture.kind import Kind, Tree
+from omcore.capture.stored import RelayEntry
 from omcore.capture.tracing.agent import Agent
 from omcore.capture.tracing.holding import have_it_call
 from omcore.host.linux import procfs, ptrace, syscalls
@@ -31,9 +31,12 @@ from omcore.host.linux.thread_settings import (
     usual,
 )
 
-__all__ = ["CPUS", "IO", "OOM", "SCHEDULER", "Missing", "Settings", "give", "load", "look", "of_tree", "usual"]
+__all__ = ["CPUS", "IO", "OOM", "SCHEDULER", "Missing", "Settings", "give", "look", "of_tree", "usual"]
 
 _PR_GET_TIMERSLACK = 30
+
+
+ENTRY = RelayEntry("settings", dict[int, Settings])
 
 
 class ThreadSettings(Kind):
@@ -49,11 +52,11 @@ class ThreadSettings(Kind):
 
     def save(self, tree: Tree) -> None:
         """Add each thread's affinity, priorities and similar settings to relay.img."""
-        tree.saved["settings"] = {str(thread): values for thread, values in self.wanted.items()}
+        ENTRY.write(tree.saved, self.wanted)
 
     def load(self, tree: Tree) -> None:
         """Load each thread's affinity, priorities and similar settings from relay.img."""
-        self.wanted = load(tree.saved["settings"])
+        self.wanted = ENTRY.read(tree.saved)
 
 
 def of_tree(pids: Iterable[int], usual: Settings) -> dict[int, Settings]:
@@ -108,16 +111,6 @@ class Missing:
             now = look(thread)
             if again := {name: value for name, value in wanted.items() if now.get(name) == instead[name]}:
                 found[thread] = found.get(thread, {}) | again
-
-
-def load(saved: Any) -> dict[int, Settings]:
-    """Parse the settings in a relay state; raises ValueError if they are malformed."""
-    if not isinstance(saved, dict):
-        raise ValueError("settings: not a table")
-    for own in saved.values():
-        if not isinstance(own, dict) or not all(isinstance(value, str) for value in own.values()):
-            raise ValueError("settings: a value is not a string")
-    return {int(thread): own for thread, own in saved.items()}
 
 
 def give(thread: int, wanted: Settings) -> Settings:

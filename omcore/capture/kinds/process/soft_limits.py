@@ -4,20 +4,30 @@ from __future__ import annotations
 
 import resource
 
+from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.host.linux import procfs
 
-SAVED = 3
+
+class SoftLimit(Row):
+    """The soft limit of a process on one resource."""
+
+    pid: Unsigned
+    resource: Unsigned
+    value: Unsigned
 
 
-def look(pids: list[int]) -> list[list[int]]:
-    """Return rows of PID, resource and soft limit; raises OSError."""
-    return [[pid, number, soft % 2**64] for pid in pids for number, soft, _ in procfs.limits(pid)]
+ENTRY = RelayEntry("limits", list[SoftLimit])
 
 
-def give(rows: list[list[int]]) -> None:
+def look(pids: list[int]) -> list[SoftLimit]:
+    """Return the soft limits of these processes; raises OSError."""
+    return [SoftLimit(pid, number, soft % 2**64) for pid in pids for number, soft, _ in procfs.limits(pid)]
+
+
+def give(limits: list[SoftLimit]) -> None:
     """Restore soft resource limits as far as possible; they are compared with the original's later.  Raises OSError."""
-    now = {(pid, number): pair for pid in {row[0] for row in rows} for number, *pair in procfs.limits(pid)}
-    for pid, number, wanted in rows:
-        soft, hard = now.get((pid, number), (0, 0))
-        if hard >= 0 and soft != min(wanted, hard):
-            resource.prlimit(pid, number, (min(wanted, hard), hard))
+    now = {(pid, number): pair for pid in {one.pid for one in limits} for number, *pair in procfs.limits(pid)}
+    for limit in limits:
+        soft, hard = now.get((limit.pid, limit.resource), (0, 0))
+        if hard >= 0 and soft != min(limit.value, hard):
+            resource.prlimit(limit.pid, limit.resource, (min(limit.value, hard), hard))

@@ -11,14 +11,23 @@ from __future__ import annotations
 from omcore.capture import image_entries, pod_processes
 from omcore.capture.criu_fields import Core
 from omcore.capture.kind import Kind, Tree
+from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, ptrace, syscalls
 from omcore.host.linux.thread_hold import ThreadHold
 
-SAVED = 3
-Mask = list[int]
-"""A process, one of its threads, and the signals that this thread blocks."""
 _HELD = ptrace.ALL_SIGNALS & ~(1 << pod_processes.SIGCONT - 1)  # CRIU cannot restore a blocked SIGCONT that is pending
+
+
+class Mask(Row):
+    """The signals that a thread blocks."""
+
+    pid: Unsigned
+    thread: Unsigned
+    blocked: Unsigned
+
+
+ENTRY = RelayEntry("masks", list[Mask])
 
 
 class SignalMasks(Kind):
@@ -29,15 +38,15 @@ class SignalMasks(Kind):
 
     def save(self, tree: Tree) -> None:
         """Save the signal masks of the threads that will be restored with their signals blocked."""
-        tree.saved["masks"] = look(tree.images, tree.tasks)
+        ENTRY.write(tree.saved, look(tree.images, tree.tasks))
 
     def before_restore(self, tree: Tree) -> None:
         """Edit the images so that threads which may get a signal early are restored with their signals blocked."""
         self._masks = []
-        for pid, thread, noted in tree.rows("masks", SAVED):
+        for noted in ENTRY.read(tree.saved):
             # An older file may have noted the mask of a handler.  An earlier restore has edited the image.
-            saved = _saved_mask(tree.images, pid, thread)
-            self._masks.append([pid, thread, noted if saved & _HELD == _HELD else saved])
+            saved = _saved_mask(tree.images, noted.pid, noted.thread)
+            self._masks.append(noted if saved & _HELD == _HELD else Mask(noted.pid, noted.thread, saved))
         block(tree.images, self._masks)
 
     def give(self, tree: Tree) -> None:
@@ -52,7 +61,7 @@ def look(images: int, found: list[pod_processes.Task]) -> list[Mask]:
     """
     parents = {task.ppid for task in found if not task.ended}
     return [
-        [pid, thread, _saved_mask(images, pid, thread)]
+        Mask(pid, thread, _saved_mask(images, pid, thread))
         for pid in sorted(task.pid for task in found if not task.ended)
         if pod_processes.expects_signal(pid) or (pid in parents and pod_processes.catches(pid, pod_processes.SIGCHLD))
         for thread in procfs.threads(pid)
@@ -82,8 +91,8 @@ def stop_first(pids: list[int]) -> None:
 
 def block(images: int, masks: list[Mask]) -> None:
     """Have CRIU restore these threads with their signals blocked; raises OSError or ValueError."""
-    for _, thread, _ in masks:
-        with image_entries.editing(images, Core, thread) as (core,):
+    for mask in masks:
+        with image_entries.editing(images, Core, mask.thread) as (core,):
             for part in (core.process, core.thread):
                 if part.blocked is not None:
                     part.blocked |= _HELD
@@ -91,13 +100,13 @@ def block(images: int, masks: list[Mask]) -> None:
 
 def unblock(masks: list[Mask]) -> None:
     """Give the restored threads their original signal masks; raises ValueError."""
-    pids = sorted({pid for pid, *_ in masks})
+    pids = sorted({mask.pid for mask in masks})
     try:
         with ThreadHold() as hold:
             # A tracer could swallow a SIGSTOP that is still on its way.
             hold.take_stopped([pid for pid in pids if stops.wait_until_stopped(pid)])
-            for _, thread, mask in masks:
-                ptrace.mask(thread, mask)
+            for mask in masks:
+                ptrace.mask(mask.thread, mask.blocked)
     except ptrace.SeizeError as error:
         raise ValueError(f"its signals cannot be unblocked: {error}") from error
     for pid in pids:

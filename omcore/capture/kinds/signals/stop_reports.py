@@ -10,12 +10,16 @@ from __future__ import annotations
 import _thread
 import os
 import time
+from typing import NamedTuple
 
-from omcore.capture import criu_images, image_entries, pod_processes
+import msgspec
+
+from omcore.capture import image_entries, pod_processes
 from omcore.capture.criu_fields import Core, ProcessCore
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.kinds.memory import calls_inside
 from omcore.capture.pod_processes import SIGCHLD, SIGSTOP
+from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.capture.tracing import holding, stops
 from omcore.host.linux import kernel, procfs, ptrace
 from omcore.host.linux.kernel import thread_starter
@@ -27,14 +31,43 @@ _EXIT_CODE = 52  # field of /proc/PID/stat: the stop signal, until the parent ha
 _SHOWN_SINCE = (5, 17)
 
 
+class StoppedChild(Row):
+    """A stopped process, as its parent knows it."""
+
+    pid: Unsigned
+    signal: Unsigned  # to report; 0 if the parent has collected that
+    told: Unsigned  # whether SIGCHLD was pending
+
+
+class PendingStop(NamedTuple):
+    """A stop signal that a process has not taken yet."""
+
+    pid: Unsigned
+    signal: Unsigned
+
+
+class SavedReports(msgspec.Struct):
+    """`StopReports` in relay.img."""
+
+    stopped: list[StoppedChild]
+    pending: list[PendingStop]
+    continued: list[tuple[Unsigned]]
+    heard: list[tuple[Unsigned]]
+    unread: list[tuple[Unsigned]]
+
+
+_REPORTS = RelayEntry("reports", SavedReports)
+_ASLEEP = RelayEntry("asleep", list[int])
+
+
 class StopReports(Kind):
     """The pending wait() reports of a process tree.  None is kept for its root, whose parent will be the next shim."""
 
     def __init__(self) -> None:
         self.continued: list[int] = []  # children whose parent has not collected that they were continued
-        self.pending: list[list[int]] = []  # PID and a stop signal that it has not taken yet
+        self.pending: list[PendingStop] = []
         self.news = stops.ChildNews()
-        self._stopped: list[list[int]] = []  # PID; the signal to report, 0 if collected; whether SIGCHLD was pending
+        self._stopped: list[StoppedChild] = []
         self._told: dict[int, bool] = {}
 
     def collect(self, tree: Tree) -> None:
@@ -54,41 +87,49 @@ class StopReports(Kind):
         self.continued = [task.pid for task in found if task.pid in maybe and task.state not in "TZX"]
         self._told = {task.pid: pod_processes.pending(task.ppid, SIGCHLD) for task in children if task.state == "T"}
         self.news = stops.ChildNews(found)
-        self.pending = [[pid, number] for pid in tree.living for number in pod_processes.waiting(pid, _FROM_TERMINAL)]
+        self.pending = [
+            PendingStop(pid, number) for pid in tree.living for number in pod_processes.waiting(pid, _FROM_TERMINAL)
+        ]
 
     def save(self, tree: Tree) -> None:
         """Save the wait() reports; a dump does not change the report of a stopped child."""
         stopped = [
-            [task.pid, _report(task, tree.frozen), int(self._told[task.pid])] for task in procfs.stats(self._told)
+            StoppedChild(task.pid, _report(task, tree.frozen), int(self._told[task.pid]))
+            for task in procfs.stats(self._told)
         ]
-        listed = {"continued": self.continued, "heard": self.news.heard, "unread": self.news.unread}
-        rows = {name: [[pid] for pid in pids] for name, pids in listed.items()}
-        tree.saved["reports"] = {"stopped": stopped, "pending": self.pending, **rows}
+        saved = SavedReports(
+            stopped=stopped,
+            pending=self.pending,
+            continued=[(pid,) for pid in self.continued],
+            heard=[(pid,) for pid in self.news.heard],
+            unread=[(pid,) for pid in self.news.unread],
+        )
+        _REPORTS.write(tree.saved, saved)
 
     def load(self, tree: Tree) -> None:
         """Load the wait() reports from relay.img; raises ValueError."""
-        saved = tree.saved["reports"]
-        self._stopped = criu_images.rows(saved["stopped"], 3)
-        self.continued, self.news.heard, self.news.unread = (
-            [pid for (pid,) in criu_images.rows(saved[name], 1)] for name in ("continued", "heard", "unread")
-        )
-        self.pending = criu_images.rows(saved["pending"], 2)
-        if any(not 1 < pid < 1 << 31 or number not in _FROM_TERMINAL for pid, number in self.pending):
+        saved = _REPORTS.read(tree.saved)
+        self._stopped, self.pending = saved.stopped, saved.pending
+        self.continued = [pid for (pid,) in saved.continued]
+        self.news.heard = [pid for (pid,) in saved.heard]
+        self.news.unread = [pid for (pid,) in saved.unread]
+        if any(not 1 < one.pid < 1 << 31 or one.signal not in _FROM_TERMINAL for one in self.pending):
             raise ValueError("the stop reports are damaged")
 
     def give(self, tree: Tree) -> None:
         """Correct the wait() reports of a restored, stopped tree; raises OSError or ValueError."""
         untold = set()
         try:
-            for pid, number, told in self._stopped:
+            for child in self._stopped:
+                pid = child.pid
                 parent = procfs.stat(pid).ppid
                 if not (stops.wait_until_stopped(pid) and stops.wait_until_stopped(parent)):
                     raise SeizeError(f"process {pid} does not stop")
-                if number in _FROM_TERMINAL:
-                    _stop_again(pid, number)
-                elif not number:
+                if child.signal in _FROM_TERMINAL:
+                    _stop_again(pid, child.signal)
+                elif not child.signal:
                     holding.have_it_call(parent, "waitid", os.P_PID, pid, 0, os.WSTOPPED | os.WNOHANG | ptrace.WALL, 0)
-                if not told:
+                if not child.told:
                     untold.add(parent)
             for parent in untold:
                 with ThreadHold() as hold:
@@ -115,11 +156,11 @@ class UserStops(Kind):
 
     def save(self, tree: Tree) -> None:
         """Add the PIDs of the processes that the user had stopped to relay.img."""
-        tree.saved["asleep"] = self.pids
+        _ASLEEP.write(tree.saved, self.pids)
 
     def load(self, tree: Tree) -> None:
         """Load the PIDs of the processes that the user had stopped from relay.img."""
-        self.pids = tree.saved["asleep"]
+        self.pids = _ASLEEP.read(tree.saved)
 
 
 def as_saved(images: int, found: list[pod_processes.Task]) -> list[pod_processes.Task]:

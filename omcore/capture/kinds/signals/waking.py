@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable
 
 from omcore.capture import pod_processes
-from omcore.capture.kinds.signals.stop_reports import StopReports
+from omcore.capture.kinds.signals.stop_reports import PendingStop, StopReports
 from omcore.capture.pod_processes import SIGCHLD, SIGCONT, SIGSTOP
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.interrupted_calls import Waits
@@ -67,7 +67,7 @@ def go_on(
             faults.point(half)
         if pid not in asleep and (pid in owed or not (pid in held or pid in never_stopped)):
             _continue(pid)
-        send_again([row for row in reports.pending if row[0] == pid])
+        send_again([row for row in reports.pending if row.pid == pid])
         (tracer or release_process)(pid, held.get(pid, []))
 
 
@@ -89,11 +89,11 @@ def _hold(pid: int) -> list[int]:
     return threads
 
 
-def send_again(pending: list[list[int]]) -> None:
-    """Send the pending stop signals that a SIGCONT has discarded; each row is a PID and a signal."""
-    for pid, number in pending:
+def send_again(pending: list[PendingStop]) -> None:
+    """Send the pending stop signals that a SIGCONT has discarded."""
+    for stop in pending:
         try:
-            os.kill(pid, number)
+            os.kill(stop.pid, stop.signal)
         except ProcessLookupError:
             continue
 

@@ -18,12 +18,15 @@ import errno
 import struct
 import time
 from itertools import groupby
-from typing import Any
+from typing import Annotated
 
-from omcore.capture import clocks, criu_images
+import msgspec
+
+from omcore.capture import clocks, criu_images, stored
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.kinds.time import alarms
+from omcore.capture.stored import OptionalEntry, Row, Unsigned
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import Agent, CallFailed
 from omcore.host.linux import procfs, ptrace
@@ -46,16 +49,19 @@ One that expires exactly on a full second of the calendar was set to a date, and
 _DATE_READINGS = 16  # the shortest decides how near to a full second a length must end to be taken for a date
 
 
-class Timer:
+class Timer(Row):
     """A timer.  `due`: by the job's clock, its first expiry whose signal the program has not taken."""
 
-    def __init__(self, pid: int, name: int, clock: int, due: int, every: int) -> None:
-        self.pid, self.name, self.clock, self.due, self.every = pid, name, clock, due, every
-        self.thread = pid
+    pid: int
+    name: int
+    clock: int
+    due: int
+    every: Unsigned
 
-    def row(self) -> list[object]:
-        """Return the timer as a row of relay.img."""
-        return [self.pid, self.name, self.clock, self.due, self.every]
+    @property
+    def thread(self) -> int:
+        """The thread that sets it."""
+        return self.pid
 
     def give(self, agent: Agent, clock: clocks.Clock) -> None:
         """Have the process set the timer."""
@@ -94,16 +100,17 @@ class Timer:
         agent.call("timer_settime", self.name, _ABSOLUTE, agent.argument(_times(self.every, due + ahead)), 0)
 
 
-class Signal:
+class Signal(Row):
     """A pending signal that has the same number as a timer's, and must keep its place.  `owner`: a thread, or 0."""
 
-    def __init__(self, pid: int, owner: int, info: bytes) -> None:
-        self.pid, self.owner, self.info = pid, owner, info
-        self.thread = owner or pid  # only the receiver itself may name any sender
+    pid: int
+    owner: int
+    info: Annotated[bytes, msgspec.Meta(min_length=_INFO_BYTES, max_length=_INFO_BYTES)]
 
-    def row(self) -> list[object]:
-        """Return the signal as a row of relay.img."""
-        return [self.pid, self.owner, self.info]
+    @property
+    def thread(self) -> int:
+        """The thread that sends it: only the receiver itself may name any sender."""
+        return self.owner or self.pid
 
     def give(self, agent: Agent, clock: clocks.Clock) -> None:
         """Have the receiver send itself the signal."""
@@ -114,6 +121,19 @@ class Signal:
             agent.call("rt_sigqueueinfo", self.pid, number, info)
 
 
+class SavedTimers(msgspec.Struct):
+    """`SignalTimers` in relay.img."""
+
+    rows: list[list[int | bytes]]  # each a `Timer` or a `Signal`, which only their lengths tell apart
+    taken: list[tuple[Unsigned, Unsigned]]  # see `_Reader`
+    calendar: int
+    dated: list[tuple[Unsigned, Unsigned]]
+
+
+ENTRY = OptionalEntry("alarms", SavedTimers)
+stored.prepare(tuple[Timer, Signal])
+
+
 class SignalTimers(Kind):
     """The timers of a tree that send signals, and the pending signals that are carried with them."""
 
@@ -122,13 +142,13 @@ class SignalTimers(Kind):
         self._clock: clocks.Clock | None = None
         self._reader: _Reader | None = None  # the latest, which may have failed to give back what it took
         self._calendar = 0  # by how much it was ahead of the job's clock at the dump
-        self._dated: list[list[int]] = []  # the PID and name of each timer that was set to a date
+        self._dated: list[tuple[int, int]] = []  # the PID and name of each timer that was set to a date
 
     def save(self, tree: Tree) -> None:
         """Have each process that has a running timer read its timers."""
         found: list[Timer | Signal] = []
-        taken: list[list[int]] = []
-        dated: list[list[int]] = []
+        taken: list[tuple[int, int]] = []
+        dated: list[tuple[int, int]] = []
         for pid in () if tree.frozen else tree.living:
             saved = [one for one in alarms.saved_timers(tree.images, pid) if _carried(one)]
             if any(one.left or one.every for one in saved):
@@ -141,8 +161,7 @@ class SignalTimers(Kind):
                 dated += reader.dated
         if found or taken:
             calendar = time.time_ns() - tree.clock.now()
-            rows = [one.row() for one in found]
-            tree.saved["alarms"] = {"rows": rows, "taken": taken, "calendar": calendar, "dated": dated}
+            ENTRY.write(tree.saved, SavedTimers(stored.plain(found), taken, calendar, dated))
 
     def roll_back(self, tree: Tree) -> None:
         """Give the original the timers and signals that a failed `save` still has."""
@@ -151,13 +170,13 @@ class SignalTimers(Kind):
 
     def before_restore(self, tree: Tree) -> None:
         """Take the timers and their signals out of the images."""
-        if not (saved := tree.saved.get("alarms")):
+        if not (saved := ENTRY.read(tree.saved)):
             return
-        self._found, self._calendar = [_from_row(row) for row in saved["rows"]], int(saved["calendar"])
-        self._dated = criu_images.rows(saved["dated"], 2)
+        self._found = [_from_row(row) for row in saved.rows]
+        self._calendar, self._dated = saved.calendar, saved.dated
         for pid, timers in groupby((one for one in self._found if isinstance(one, Timer)), key=lambda one: one.pid):
             alarms.disarm(tree.images, pid, {timer.name for timer in timers})
-        for thread, number in criu_images.rows(saved["taken"], 2):
+        for thread, number in saved.taken:
             stops.drop_saved(tree.images, thread, number)
 
     def load(self, tree: Tree) -> None:
@@ -165,7 +184,7 @@ class SignalTimers(Kind):
         self._clock = tree.clock
         gap = time.time_ns() - tree.clock.now() - self._calendar
         for one in (one for one in self._found if isinstance(one, Timer) and one.clock in _OF_CALENDAR):
-            if one.due != _LONG_AGO and (abs(gap) <= _MOST_GAP or [one.pid, one.name] in self._dated):
+            if one.due != _LONG_AGO and (abs(gap) <= _MOST_GAP or (one.pid, one.name) in self._dated):
                 # A signal that was pending must stay so, also if this node's calendar is behind.
                 one.due -= gap if one.due > tree.clock.now() else max(0, gap)
 
@@ -189,8 +208,8 @@ class _Reader:
         self._given = 0  # of the queue
         self._fired: dict[int, tuple[Timer, list[tuple[int, range]]]] = {}  # with each signal's periods, and when taken
         self._disarmed: set[int] = set()
-        self.taken: list[list[int]] = []  # each thread, with the number of each signal that `read` has for it
-        self.dated: list[list[int]] = []  # the PID and name of each timer that was set to a date
+        self.taken: list[tuple[int, int]] = []  # each thread, with the number of each signal that `read` has for it
+        self.dated: list[tuple[int, int]] = []  # the PID and name of each timer that was set to a date
 
     def read(self) -> list[Timer | Signal]:
         """Return the timers and signals in the order in which the copy must get them."""
@@ -202,7 +221,7 @@ class _Reader:
         numbers = {one.signal for one in self._saved.values() if one.every} & set().union(*pending.values())
         infos = [info for thread in pending for info in stops.saved_infos(self._images, thread)] if numbers else []
         numbers = {number for number in numbers if _count(infos, number) <= _MOST_SIGNALS}
-        self.taken = [[thread, number] for thread in pending for number in numbers]
+        self.taken = [(thread, number) for thread in pending for number in numbers]
         for thread in (thread for thread, its in pending.items() if its & numbers):
             with Inside(thread) as agent:
                 for number in sorted(numbers):
@@ -225,7 +244,7 @@ class _Reader:
         if due or not every:  # else it goes on only when its signal is taken
             self._ahead[timer.name] = Timer(self._pid, timer.name, timer.clock, due or _LONG_AGO, every)
         if due and timer.clock in _OF_CALENDAR and _is_on_full_second(agent, timer.name):
-            self.dated.append([self._pid, timer.name])
+            self.dated.append((self._pid, timer.name))
 
     def _take_all(self, agent: Agent, thread: int, number: int) -> None:
         """Take the signals of one number that wait for a thread, and in the main thread those of the process."""
@@ -306,14 +325,12 @@ def _give(found: list[Timer | Signal], clock: clocks.Clock) -> None:
                 one.give(agent, clock)
 
 
-def _from_row(row: list[Any]) -> Timer | Signal:
+def _from_row(row: list[int | bytes]) -> Timer | Signal:
     """Check and convert a row of relay.img; raises ValueError."""
-    types = [type(one) for one in row]
-    if types == [int, int, bytes] and len(row[2]) == _INFO_BYTES:
-        return Signal(*row)
-    if types == [int] * 5 and row[4] >= 0:
-        return Timer(*row)
-    raise ValueError(f"{criu_images.RELAY} has a damaged timer")
+    what = f"a timer in {criu_images.RELAY}"
+    return (
+        stored.typed(row, Signal, what) if len(row) == len(Signal.__struct_fields__) else stored.typed(row, Timer, what)
+    )
 
 
 def _pending(pid: int, thread: int) -> set[int]:

@@ -98,7 +98,7 @@ def spend(watcher, file):
     """Return whether a one-shot entry that CRIU has added again is spent afterwards."""
     watcher.add(file, EPOLLONESHOT)
     pid = watcher.job()
-    epoll_sets.give([[pid, watcher.fd, file, file, EPOLLONESHOT, 7, 0, 0]])
+    epoll_sets.give([epoll_sets.SetEntry(pid, watcher.fd, file, file, EPOLLONESHOT, data=7, kinds=0, level=0)])
     (entry,) = epoll.entries(pid, watcher.fd)
     assert not entry.events & (EPOLLIN | EPOLLOUT)
     return entry.spent
@@ -120,4 +120,4 @@ def test_the_entry_of_an_idle_listener_cannot_be_spent_and_fails_nothing(watcher
 @pytest.mark.parametrize(("number", "events"), [(1 << 31, 0), (3, 1 << 32)])
 def test_an_entry_that_is_out_of_range_is_refused(watcher, number, events):
     with pytest.raises(ValueError, match="out of range"):
-        epoll_sets.give([[watcher.job(), watcher.fd, number, 3, events, 7, 0, 0]])
+        epoll_sets.give([epoll_sets.SetEntry(watcher.job(), watcher.fd, number, 3, events, data=7, kinds=0, level=0)])

@@ -48,7 +48,8 @@ def test_nothing_is_sent_to_a_port_that_two_sockets_share(udp, children, keep):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     original.bind(copy.getsockname())
     pid = children.holding(sender, copy).pid
-    datagrams.give([[pid, copy.fileno(), [[*sender.getsockname(), [pid, sender.fileno()], b"saved"]]]])
+    saved = datagrams.Datagram(*sender.getsockname(), [pid, sender.fileno()], b"saved")
+    datagrams.give([datagrams.UnreadDatagrams(pid, copy.fileno(), [saved])])
     sender.sendto(b"later", copy.getsockname())
     assert select.select([copy, original], [], [], 20)[0][0].recv(9) == b"later"
 
@@ -56,4 +57,4 @@ def test_nothing_is_sent_to_a_port_that_two_sockets_share(udp, children, keep):
 def test_datagrams_for_another_kind_of_socket_are_damage(children, keep):
     stream = keep(socket.socket())
     with pytest.raises(ValueError, match="damaged"):
-        datagrams.give([[children.holding(stream).pid, stream.fileno(), []]])
+        datagrams.give([datagrams.UnreadDatagrams(children.holding(stream).pid, stream.fileno(), [])])

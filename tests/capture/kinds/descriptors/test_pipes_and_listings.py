@@ -5,8 +5,12 @@ import fcntl
 import os
 
 import pytest
+from msgspec.structs import astuple
 
 from omcore.capture.kinds.descriptors import eventfds, listings, named_pipes, unread_pipes
+from omcore.capture.kinds.descriptors.listings import Listing
+from omcore.capture.kinds.descriptors.named_pipes import PipeEnd
+from omcore.capture.kinds.descriptors.unread_pipes import UnreadPipe
 from omcore.common.libc import libc
 from tests.support.capturekit import PAGE, encoded, regular
 
@@ -17,7 +21,7 @@ def test_only_a_reader_that_awaits_its_first_writer_is_noted(images, children, f
     images.put("files.img", FIFO)
     reader = fifo(os.O_RDONLY)
     pid = children.holding(reader).pid
-    assert named_pipes.look(images.fd, [pid]) == [[pid, reader, 0, fcntl.fcntl(reader, fcntl.F_GETPIPE_SZ)]]
+    assert named_pipes.look(images.fd, [pid]) == [PipeEnd(pid, reader, 0, fcntl.fcntl(reader, fcntl.F_GETPIPE_SZ))]
     keep.close(fifo(os.O_WRONLY))
     assert named_pipes.look(images.fd, [pid]) == []
 
@@ -32,14 +36,14 @@ def test_a_waiting_reader_is_opened_like_a_regular_file(images):
     images.put("files.img", FIFO, regular(8, "/tmp/fifo"))
     images.put("ids-2.img", {2: 4})
     images.put("fdinfo-4.img", {1: 7, 3: 3, 4: 5})
-    named_pipes.prepare(images.fd, [[2, 5, 1, PAGE]])
+    named_pipes.prepare(images.fd, [PipeEnd(2, 5, 1, PAGE)])
     assert images.get("files.img") == encoded(regular(8, "/tmp/fifo", os.O_NONBLOCK, position=2**64 - 1))
     assert images.get("fdinfo-4.img") == encoded({1: 8, 3: 1, 4: 5})
 
 
 def test_a_pipe_gets_its_size_and_mode_and_its_proxy_is_left_alone(fifo, keep):
     reader, proxy = fifo(os.O_RDONLY), keep(os.open(os.devnull, os.O_RDONLY | os.O_NONBLOCK))
-    named_pipes.give([[os.getpid(), fd, 1, PAGE] for fd in (reader, proxy)])
+    named_pipes.give([PipeEnd(os.getpid(), fd, 1, PAGE) for fd in (reader, proxy)])
     assert fcntl.fcntl(reader, fcntl.F_GETPIPE_SZ) == PAGE
     assert (os.get_blocking(reader), os.get_blocking(proxy)) == (True, False)
 
@@ -62,7 +66,7 @@ def test_the_bytes_of_a_named_pipe_without_a_reader_are_saved_once_and_stay(writ
     named, (gone, plain) = writer(b"abc"), keep(os.pipe())
     keep.close(gone)
     first, second = children.holding(named, plain), children.holding(named)
-    assert unread_pipes.look([first.pid, second.pid]) == [[first.pid, named, 2 * PAGE, b"abc"]]
+    assert unread_pipes.look([first.pid, second.pid]) == [UnreadPipe(first.pid, named, 2 * PAGE, b"abc")]
     assert os.read(fifo(os.O_RDONLY), 9) == b"abc"
 
 
@@ -78,13 +82,13 @@ def test_packets_in_a_named_pipe_are_refused(children, fifo, keep):
 
 @pytest.mark.parametrize(("there", "after"), [(b"", b"saved"), (b"own", b"own")])
 def test_only_an_empty_pipe_is_refilled(writer, fifo, there, after):
-    unread_pipes.give([[os.getpid(), writer(there), PAGE, b"saved"]])
+    unread_pipes.give([UnreadPipe(os.getpid(), writer(there), PAGE, b"saved")])
     assert os.read(fifo(os.O_RDONLY), 99) == after
 
 
 def test_bytes_that_do_not_fit_into_their_pipe_are_refused(writer):
     with pytest.raises(ValueError, match="does not fit"):
-        unread_pipes.give([[os.getpid(), writer(), PAGE, bytes(2 * PAGE)]])
+        unread_pipes.give([UnreadPipe(os.getpid(), writer(), PAGE, bytes(2 * PAGE))])
 
 
 @pytest.fixture
@@ -97,7 +101,7 @@ def directory(tmp_path, keep):
 def begun(children, directory):
     assert libc.getdents64(directory, ctypes.create_string_buffer(100), 100) > 0
     (row,) = listings.look([children.holding(directory).pid])
-    return row
+    return astuple(row)
 
 
 def test_a_directory_that_is_only_open_is_no_listing(children, directory):
@@ -106,15 +110,15 @@ def test_a_directory_that_is_only_open_is_no_listing(children, directory):
 
 def test_a_listing_goes_on_in_the_same_directory_or_with_the_same_names(children, directory):
     pid, fd, which, names = begun(children, directory)
-    listings.go_on([[pid, fd, which, names + 1], [pid, fd, which + 1, names]])
+    listings.go_on([Listing(pid, fd, which, names + 1), Listing(pid, fd, which + 1, names)])
     assert listings.under_way(pid, fd)
     with pytest.raises(listings.ListingMismatch, match="in the middle of listing"):
-        listings.go_on([[pid, fd, which + 1, names + 1]])
+        listings.go_on([Listing(pid, fd, which + 1, names + 1)])
 
 
 def test_a_listing_that_had_ended_is_at_the_end_of_the_copy(children, directory):
     pid, fd, which, _ = begun(children, directory)
-    listings.go_on([[pid, fd, which + 1, 0]])
+    listings.go_on([Listing(pid, fd, which + 1, 0)])
     assert not listings.under_way(pid, fd)
 
 

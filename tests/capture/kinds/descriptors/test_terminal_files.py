@@ -95,7 +95,7 @@ def test_a_terminal_that_was_made_on_the_way_to_the_dump_is_a_change(children, k
 
 @pytest.mark.parametrize("row", [[2, 3, b""], [2, 3, "text", b""]])
 def test_a_damaged_row_of_unread_bytes_is_refused(row):
-    with pytest.raises(ValueError, match="malformed row"):
+    with pytest.raises(ValueError, match="damaged"):
         InnerTerminals().load(tree(saved={"terminals": [row]}))
 
 

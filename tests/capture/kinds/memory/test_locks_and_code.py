@@ -7,6 +7,7 @@ import platform
 import struct
 
 import pytest
+from msgspec.structs import replace
 
 from omcore.capture import pod_processes
 from omcore.capture.kinds.memory import library_numbers, record_locks, vdso
@@ -66,7 +67,7 @@ def test_the_loader_learns_the_new_numbers_of_a_library(children):
     pod_processes.poke(child.pid, place, old := struct.pack("2Q", 1, 2))
     library_numbers.give(library_numbers.look(mapped), mapped)
     assert pod_processes.peek(child.pid, place, 16) == old
-    library_numbers.give([[child.pid, 0]], mapped)
+    library_numbers.give([library_numbers.MappedFiles(child.pid, 0)], mapped)
     assert pod_processes.peek(child.pid, place, 16) == numbers
 
 
@@ -83,14 +84,13 @@ def row(children):
 
 
 def test_a_thread_may_be_inside_a_vdso_that_is_the_same_or_in_the_last_copy(row):
-    pid, total, inside, *functions = row
-    assert not inside
-    vdso.give([[pid, total, 1, *functions]], last_copy=False)
-    vdso.give([[pid, total + 1, 1, 1, 1]], last_copy=True)
+    assert not row.is_inside
+    vdso.give([replace(row, is_inside=1)], last_copy=False)
+    vdso.give([vdso.SavedVdso(row.pid, row.sum + 1, 1, 1, 1)], last_copy=True)
 
 
 @pytest.mark.parametrize(("inside", "function", "transient"), [(1, 0, True), (0, 1, False)])
 def test_another_vdso_is_refused_to_a_process_that_depends_on_the_old_one(row, inside, function, transient):
     with pytest.raises(Unfit, match="vDSO") as caught:
-        vdso.give([[row[0], row[1] + 1, inside, function, 0]], last_copy=False)
+        vdso.give([vdso.SavedVdso(row.pid, row.sum + 1, inside, function, 0)], last_copy=False)
     assert caught.value.transient == transient

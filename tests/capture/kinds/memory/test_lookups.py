@@ -111,7 +111,7 @@ def test_code_that_was_mapped_too_late_to_be_hidden_fails_the_dump(child, memfd,
     assert first_code.save(images.fd, {}, {child.pid: procfs.smaps(child.pid)}, frozen=False) == ""
     map_file(child, memfd, code=True)
     with pytest.raises(stand_ins.Unanswered, match="writing into its mapping of /memfd:data"):
-        Memory(rootless=False).save(images.fd, {child.pid: procfs.smaps(child.stop().pid)}, frozen=False)
+        Memory(rootless=False).save(images.fd, {}, {child.pid: procfs.smaps(child.stop().pid)}, frozen=False)
 
 
 def test_a_process_with_a_seccomp_filter_is_noticed(children):

@@ -43,7 +43,7 @@ def saved(images, pid, mappings, frozen):
 )
 def test_a_frozen_process_locks_its_future_memory_if_all_its_present_is_locked(images, flags, future):
     found = saved(images, os.getpid(), [mapping(flags=words) for words in flags], frozen=True)
-    assert found.get("process") == ([[0, 0, future]] if future else None)
+    assert (found and found.process) == ((attributes.ProcessRules(0, 0, future),) if future else None)
 
 
 @pytest.mark.parametrize("future", [0, FUTURE, FUTURE | ON_FAULT])
@@ -54,12 +54,14 @@ def test_a_stopped_process_is_asked_whether_it_locks_its_future_memory(images, c
         if future:
             agent.call("mlockall", future)
     found = saved(images, pid, procfs.smaps(pid), frozen=False)
-    assert found.get("process") == ([[0, 0, future]] if future else None)
+    assert (found and found.process) == ((attributes.ProcessRules(0, 0, future),) if future else None)
 
 
 def test_a_lock_that_the_copy_cannot_get_is_logged(children, capsys):
-    wrapping = [2**64 - PAGE, 2 * PAGE, 3, 0, 4]
-    attributes.give(children.holding().stop().pid, {"mappings": [wrapping], "process": [[0, 0, 0]], "names": []})
+    wrapping = attributes.Marked(2**64 - PAGE, 2 * PAGE, 3, 0, 4)
+    attributes.give(
+        children.holding().stop().pid, attributes.Attributes([wrapping], [], (attributes.ProcessRules(0, 0, 0),))
+    )
     assert "locks of memory are missing" in capsys.readouterr().err
 
 
@@ -138,7 +140,7 @@ def test_such_a_page_needs_crius_calls_trapped_and_refuses_a_frozen_dump(sealed,
     memory.lookups(child.pid, child.tasks, thorough=False).__self__.disguised[child.pid] = {page}
     images.put(f"mm-{child.pid}.img", {14: {START: page, STATUS: 4}})
     with pytest.raises(ValueError, match="cannot read itself"):
-        memory.save(images.fd, {child.pid: procfs.smaps(child.pid)}, frozen=True)
+        memory.save(images.fd, {}, {child.pid: procfs.smaps(child.pid)}, frozen=True)
 
 
 @pytest.mark.parametrize(("stored", "known", "why"), [(PAGE, False, "not the job's"), (10, True, "too short")])
@@ -147,7 +149,7 @@ def test_damaged_unreadable_pages_are_refused(images, children, stored, known, w
     start = next(one.start for one in procfs.maps(pid) if one.path == "[stack]")
     (images.path / "unreadable-pages.img").write_bytes(bytes(stored))
     with pytest.raises(ValueError, match=why):
-        unreadable.restore(images.fd, [[pid, start, PAGE]], [pid] if known else [])
+        unreadable.restore(images.fd, [unreadable.Run(pid, start, PAGE)], [pid] if known else [])
 
 
 def test_attributes_for_a_process_outside_the_job_are_refused(images, children):

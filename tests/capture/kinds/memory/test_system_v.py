@@ -66,5 +66,6 @@ def test_a_segment_that_gets_another_number_is_an_error(segment):
 
 @pytest.mark.usefixtures("_deaf_kernel")
 def test_no_segment_is_made_for_processes_that_were_not_restored(segment, images):
-    system_v.restore(images.fd, ([[KEY, segment, PAGE, 0o600]], [[9, 0x10000, PAGE, segment, 1]]), pids=[2])
+    saved = system_v.ENTRY.read({"system_v": [[[KEY, segment, PAGE, 0o600]], [[9, 0x10000, PAGE, segment, 1]]]})
+    system_v.restore(images.fd, saved, pids=[2])
     assert libc.shmget(KEY, 0, 0) < 0

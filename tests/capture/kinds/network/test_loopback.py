@@ -12,6 +12,7 @@ import pytest
 from omcore.capture import state
 from omcore.capture.kinds.network import both_ends, loopback, tcp
 from omcore.capture.kinds.network.loopback import InFlux
+from omcore.protocol.frames import pack
 
 HOST = f"127.77.{os.getpid() >> 8 & 255}.{os.getpid() & 255}"  # so that other workers do not take its ports
 
@@ -60,7 +61,7 @@ def test_both_ends_are_saved_with_their_unread_bytes_which_stay(connect, save):
     near, far = connect()
     far.send(b"unread")
     (pair,) = save(near, far)
-    assert {end[1]: end[-1] for end in pair[:2]} == {near.fileno(): b"unread", far.fileno(): b""}
+    assert {end.fd: end.unread for end in (pair.first, pair.second)} == {near.fileno(): b"unread", far.fileno(): b""}
     assert near.recv(9) == b"unread"
 
 
@@ -162,7 +163,10 @@ class Copy:
 
     def restore(self, *pairs):
         """Restore finished connections, and pairs of which no end is shut down."""
-        loopback.restore(self.child.tasks, [[*pair, [0, 0]] if pair[1:] else pair for pair in pairs])
+        saved = {"loopback": [[*pair, [0, 0]] if pair[1:] else pair for pair in pairs]}
+        connections = loopback.ENTRY.read(saved)
+        assert pack(loopback.as_stored(connections)) == pack(saved["loopback"])
+        loopback.restore(self.child.tasks, connections)
 
 
 @pytest.fixture

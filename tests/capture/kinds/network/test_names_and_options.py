@@ -4,6 +4,7 @@ import os
 import socket
 
 import pytest
+from msgspec.structs import replace
 
 from omcore.capture.kinds.network import round_trips, socket_names, socket_options
 from omcore.capture.kinds.network.socket_names import NameTaken, SocketNames
@@ -62,7 +63,7 @@ def test_the_originals_file_under_another_inode_number_is_refused(saved, tmp_pat
 @pytest.mark.parametrize("names", [["/run/a"], {"/run/a": "7"}])
 def test_damaged_names_are_refused(names):
     with pytest.raises(ValueError, match="damaged"):
-        socket_names.load(names)
+        socket_names.ENTRY.read({"socket_names": names})
 
 
 @pytest.mark.parametrize(
@@ -71,8 +72,8 @@ def test_damaged_names_are_refused(names):
 def test_a_chosen_option_is_carried(children, keep, kind, option):
     original, untouched, copy = (keep(socket.socket(type=kind)) for _ in range(3))
     original.setsockopt(socket.IPPROTO_IP, option, 9)
-    ((_, _, chosen),) = socket_options.look([children.holding(original, untouched).pid])
-    socket_options.give([[os.getpid(), copy.fileno(), chosen]])
+    (chosen,) = socket_options.look([children.holding(original, untouched).pid])
+    socket_options.give([replace(chosen, pid=os.getpid(), fd=copy.fileno())])
     assert copy.getsockopt(socket.IPPROTO_IP, option) == 9
 
 

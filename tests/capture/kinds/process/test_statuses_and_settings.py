@@ -60,8 +60,8 @@ def test_the_priority_of_a_main_thread_is_held_back(images):
 
 @pytest.mark.parametrize("saved", [[], {"2": []}, {"2": {settings.CPUS: 1}}])
 def test_damaged_settings_are_refused(saved):
-    with pytest.raises(ValueError, match="settings: "):
-        settings.load(saved)
+    with pytest.raises(ValueError, match="damaged"):
+        settings.ENTRY.read({"settings": saved})
 
 
 def test_a_thread_gets_those_of_its_processors_that_exist_and_the_wish_is_remembered(children):

@@ -15,7 +15,7 @@ from tests.support.capturekit import encoded, tree, until
 
 def test_a_thread_is_restored_with_all_signals_blocked_but_sigcont(images):
     images.put("core-2.img", {1: 1, 3: {1: 1, 5: 2}, 5: {5: 0, 6: 2}})
-    early_signals.block(images.fd, [[2, 2, 2]])
+    early_signals.block(images.fd, [early_signals.Mask(2, 2, 2)])
     held = 2**64 - 1 - (1 << signal.SIGCONT - 1)
     assert images.get("core-2.img") == encoded({1: 1, 3: {1: 1, 5: held}, 5: {5: 0, 6: held}})
 

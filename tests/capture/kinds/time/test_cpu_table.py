@@ -2,6 +2,7 @@
 
 import pytest
 
+from omcore.capture import stored
 from omcore.capture.kinds.time.cpu import earlier_times, sites
 from omcore.capture.kinds.time.cpu.earlier_times import CHILD, OWN, REAPED, THREAD, Times, key
 from omcore.migrations import relay
@@ -43,14 +44,14 @@ def test_the_earlier_time_of_a_child_that_is_gone_is_its_parents(kind):
 
 def test_a_time_that_would_overflow_is_refused():
     with pytest.raises(ValueError, match="too long"):
-        earlier_times.load([[7, key(OWN), 2**63, 0, 0, 0, 0, 0]])
+        earlier_times.load(earlier_times.save(7, {key(OWN): Times(user=2**63)}))
 
 
 def test_a_worker_of_an_earlier_release_keeps_its_times():
     trapped = {"times": [[7, 1, 2, 10, 20, 100, 200], [8, 3, 4, 10, 20, 100, 200]], "clocks": [4096]}
     state = relay.upgrade({"papers": {"7/7": [], "7/8": []}, "worker": {"trapped": trapped}})
     own = {key(OWN): exactly(10, 20), key(REAPED): exactly(100, 200)}
-    assert earlier_times.load(state["cpu_times"]) == {
+    assert earlier_times.load(stored.typed(state["cpu_times"], list[earlier_times.SavedTimes], "it")) == {
         7: own | {key(THREAD, 7): exactly(1, 2), key(THREAD, 8): exactly(3, 4)}
     }
     assert state["clock_functions"] == [[4096]]

@@ -100,7 +100,7 @@ def test_carried_timers_and_their_signals_are_taken_out_of_the_image(images):
 
 @pytest.mark.parametrize("row", [[2, 0, b"short"], [2, 0, 1, 10**9, -1], [2, 0, 1, "soon", 0]])
 def test_a_damaged_timer_is_refused(images, row):
-    with pytest.raises(ValueError, match="damaged timer"):
+    with pytest.raises(ValueError, match="is damaged"):
         restored(images, rows=[row])
 
 
@@ -110,7 +110,7 @@ def test_a_timer_that_expires_on_a_full_second_was_set_to_a_date(images, childre
     child = with_timer(children, signal.SIGUSR1, when, time.CLOCK_REALTIME, flags=1).stop()
     images.put(f"core-{child.pid}.img", core(posix(left_s=3600, clock=time.CLOCK_REALTIME)))
     SignalTimers().save(job := tree(child, images=images.fd, saved={}, clock=clocks.Clock(clocks.offset(), child.pid)))
-    assert job.saved["alarms"]["dated"] == [[child.pid, 0]] * dated
+    assert job.saved["alarms"]["dated"] == [(child.pid, 0)] * dated
 
 
 class Process:

@@ -9,10 +9,15 @@ from functools import partial
 from omcore.capture import pod_processes
 from omcore.capture.kind import Kind, Tree
 from omcore.capture.kinds.time.cpu import counted, earlier_times, in_process, patch
+from omcore.capture.stored import RelayEntry, Unsigned
 
 Ticks = Callable[[], list[int]]
 
 _IS_X86 = os.uname().machine == "x86_64"
+
+
+_TIMES = RelayEntry("cpu_times", list[earlier_times.SavedTimes])
+_FORMER = RelayEntry("clock_functions", list[tuple[Unsigned]])
 
 
 class CpuClocks(Kind):
@@ -29,12 +34,12 @@ class CpuClocks(Kind):
         """Add what each process has used on all nodes to relay.img."""
         found = counted.of_tree(tree.tasks, can_call=not tree.frozen, stat=self._stat) if _IS_X86 else {}
         totals = ((pid, earlier_times.totals(rows, in_process.Table(pid).rows)) for pid, rows in found.items())
-        tree.saved["cpu_times"] = [row for pid, total in totals for row in earlier_times.save(pid, total)]
+        _TIMES.write(tree.saved, [row for pid, total in totals for row in earlier_times.save(pid, total)])
 
     def load(self, tree: Tree) -> None:
         """Load the times from relay.img."""
-        self._totals = earlier_times.load(tree.rows("cpu_times", earlier_times.SAVED))
-        self._former = [address for (address,) in tree.rows("clock_functions", 1)]
+        self._totals = earlier_times.load(_TIMES.read(tree.saved))
+        self._former = [address for (address,) in _FORMER.read(tree.saved)]
 
     def go_on(self, found: list[pod_processes.Task]) -> None:
         """Let the clocks of the stopped copy continue; raises OSError.

@@ -10,14 +10,14 @@ import struct
 
 import msgspec
 
+from omcore.capture.stored import Row, Unsigned
+
 OWN, THREAD, REAPED, CHILD = range(4)
 """Whose time a row has.  That of a child includes all below it.  `clocks.c` gives a reaped child a higher kind."""
 KINDS = 8
 BYTES = 256 << 10
 HEAD, ROW = struct.Struct("3q40x"), struct.Struct("q8x6q")  # moves, owner, further rows; key, `Times`
 MOST_ROWS = (BYTES - HEAD.size) // ROW.size
-SAVED = 8
-"""A row of relay.img has a PID, a key and `Times`."""
 _LONGEST = 1 << 61  # two of them must fit into a long
 
 
@@ -61,6 +61,19 @@ Rows = dict[int, Times]
 """The rows of one process, by `key`."""
 
 
+class SavedTimes(Row):
+    """The `Times` with one key in one process, in relay.img."""
+
+    pid: Unsigned
+    key: Unsigned
+    user: Unsigned
+    system: Unsigned
+    exact: Unsigned
+    peak: Unsigned
+    least_user: Unsigned
+    least_system: Unsigned
+
+
 def key(kind: int, number: int = 0) -> int:
     """Return the key of a row.  `number`: the ID of a thread or a child."""
     return KINDS * number + kind
@@ -81,15 +94,18 @@ def following(total: Rows, counted: Rows) -> Rows:
     return {which: total[which].without(times) for which, times in counted.items() if which in total}
 
 
-def save(pid: int, total: Rows) -> list[list[int]]:
+def save(pid: int, total: Rows) -> list[SavedTimes]:
     """Return the totals of a process as rows of relay.img."""
-    return [[pid, which, *(max(0, one) for one in msgspec.structs.astuple(times))] for which, times in total.items()]
+    return [
+        SavedTimes(pid, which, *(max(0, one) for one in msgspec.structs.astuple(times)))
+        for which, times in total.items()
+    ]
 
 
-def load(saved: list[list[int]]) -> dict[int, Rows]:
+def load(saved: list[SavedTimes]) -> dict[int, Rows]:
     """Return the totals of each process; raises ValueError."""
     found: dict[int, Rows] = {}
-    for pid, which, *numbers in saved:
+    for pid, which, *numbers in map(msgspec.structs.astuple, saved):
         if max(numbers) > _LONGEST:
             raise ValueError("a saved CPU time is too long")
         found.setdefault(pid, {})[which] = Times(*numbers)
