@@ -4,9 +4,9 @@ import os
 
 import pytest
 
-from omcore.capture import criu_images
+from omcore.capture import image_entries
+from omcore.capture.criu_fields import FileEntry, RegularFile
 from omcore.checkpoints.recovery.files import image_files, saved_files
-from omcore.checkpoints.recovery.files.image_files import AS_REGULAR, BUILD_ID, NAME, SIZE
 from omcore.checkpoints.recovery.files.inodes import stamp_of
 from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, tail_of
 from omcore.checkpoints.recovery.files.spares import Spares
@@ -76,21 +76,19 @@ def test_a_summary_is_shortened_to_fit_a_message_or_left_out(monkeypatch):
     assert saved_files.summary(SavedFiles((), {"/" + "x" * 1000: 0})) == b""
 
 
-def regular(path, *more):
-    return criu_images.message([(1, 1), (AS_REGULAR, criu_images.message([(NAME, path), *more]))])
+def regular(path, **more):
+    return FileEntry.of(RegularFile(id=1, name=path, **more))
 
 
 def test_criu_stops_insisting_on_the_size_only_of_inputs_and_logs_that_are_no_programs(files):
-    pipe = criu_images.message([(1, 2), (2, 7)])
-    unchanged = [pipe, regular(b"/db", (SIZE, 5)), regular(b"/program", (SIZE, 5), (BUILD_ID, 9))]
+    pipe = FileEntry(kind=2, id=7)
+    unchanged = [pipe, regular(b"/db", size=5), regular(b"/program", size=5, build_id=[9])]
     (files.images / "files.img").write_bytes(bytes(8))
     opened = [Saved("/in", "reads"), Saved("/log", "appends"), Saved("/db", "writes"), Saved("/program", "reads")]
     with files.opened_images() as images:
-        criu_images.write_entries(
-            images, "files.img", [regular(b"/in", (SIZE, 5)), regular(b"/log", (SIZE, 5)), *unchanged]
-        )
+        image_entries.write(images, FileEntry, [regular(b"/in", size=5), regular(b"/log", size=5), *unchanged])
         image_files.let_grow(files.images, opened)
-        assert criu_images.entries(images, "files.img") == [regular(b"/in"), regular(b"/log"), *unchanged]
+        assert image_entries.read(images, FileEntry) == [regular(b"/in"), regular(b"/log"), *unchanged]
 
 
 def test_a_damaged_image_of_files_is_an_error_of_the_disk(files):
