@@ -65,13 +65,34 @@ def go_on(images: int) -> None:
         file.write("".join(lines))
 
 
+def advance_to(images: int, moment: int) -> None:
+    """Set both clocks of a dumped job forward, so that the monotonic one shows `moment`; raises OSError, ValueError.
+
+    CRIU reads the clocks during its dump, and we read the timers afterwards.  A copy that went on from CRIU's reading
+    would have the expirations between the two a second time.
+    """
+    for name in _images_of_clocks(images):
+        with image_entries.editing(images, Clocks, name) as (saved,):
+            if (gap := moment - _nanoseconds(saved.monotonic)) > 0:
+                saved.monotonic = _timespec(moment)
+                saved.boottime = _timespec(_nanoseconds(saved.boottime) + gap)
+
+
 def advance_boot_clock(images: int, moment: int) -> None:
     """Set the boot clock of a dumped job forward to this nanosecond, and never back; raises OSError, ValueError."""
-    seconds, nanoseconds = divmod(moment, _SECOND)
-    for name in (name for name in os.listdir(images) if name.startswith("timens-")):
+    for name in _images_of_clocks(images):
         with image_entries.editing(images, Clocks, name) as (saved,):
             if _nanoseconds(saved.boottime) < moment:
-                saved.boottime = Timespec(seconds=seconds, nanoseconds=nanoseconds)
+                saved.boottime = _timespec(moment)
+
+
+def _images_of_clocks(images: int) -> list[str]:
+    return [name for name in os.listdir(images) if name.startswith("timens-")]
+
+
+def _timespec(moment: int) -> Timespec:
+    seconds, nanoseconds = divmod(moment, _SECOND)
+    return Timespec(seconds=seconds, nanoseconds=nanoseconds)
 
 
 def _nanoseconds(moment: Timespec) -> int:

@@ -128,6 +128,7 @@ class CarriedState:
             UndoneValueKind(reuse.ENTRY, lambda tree: reuse.look(tree.living), reuse.give),
             timers.Timers(),
             signal_timers.SignalTimers(),
+            Step(Kind.save, lambda tree: clocks.advance_to(tree.images, tree.clock.now())),  # after all timers
             self._asleep,
             self._owed,
             self.reports,

@@ -1,14 +1,18 @@
 """Image files are foreign bytes, and an edit changes nothing but its own field."""
 
 import os
+from types import SimpleNamespace
 
 import pytest
 
 from omcore.capture import clocks, criu_images, image_entries, outsider, protobuf
 from omcore.capture.criu_fields import Core, FileEntry, LockEntry, RegularFile
+from omcore.capture.kinds.descriptors.timers import Timers
+from omcore.capture.kinds.time.signal_timers import SignalTimers
+from omcore.capture.state import CarriedState
 from omcore.capture.stored import FileRow, RelayEntry
 from omcore.protocol.frames import pack
-from tests.support.capturekit import encoded
+from tests.support.capturekit import encoded, tree
 
 
 @pytest.mark.parametrize("value", [0, 127, 128, 300, 2**64 - 1, b"", b"x" * 200])
@@ -98,6 +102,17 @@ def test_the_boot_clock_alone_is_advanced_and_never_set_back(images, moment, boo
     images.put("timens-0.img", {1: {1: 10, 2: 0}, 2: {1: 20, 2: 0}})
     clocks.advance_boot_clock(images.fd, moment)
     assert images.get("timens-0.img") == encoded({1: {1: 10, 2: 0}, 2: boot})
+
+
+@pytest.mark.parametrize(("now_s", "monotonic_s", "boot_s"), [(13, 13, 23), (9, 10, 20)])
+def test_the_clocks_go_on_from_when_the_timers_were_read_however_long_after_the_dump(
+    images, now_s, monotonic_s, boot_s
+):
+    images.put("timens-0.img", {1: {1: 10, 2: 0}, 2: {1: 20, 2: 0}})
+    kinds = CarriedState()._kinds
+    after_timers = kinds[1 + max(at for at, kind in enumerate(kinds) if isinstance(kind, Timers | SignalTimers))]
+    after_timers.save(tree(images=images.fd, clock=SimpleNamespace(now=lambda: now_s * 10**9)))
+    assert images.get("timens-0.img") == encoded({1: {1: monotonic_s, 2: 0}, 2: {1: boot_s, 2: 0}})
 
 
 def test_a_clock_that_is_no_number_is_refused(images):
