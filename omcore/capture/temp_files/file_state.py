@@ -10,6 +10,10 @@ import zlib
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+import msgspec
+
+from omcore.capture import stored
+
 BLOCK = 1 << 16
 ACLS = ("system.posix_acl_access", "system.posix_acl_default")
 UNKNOWN = -1
@@ -17,23 +21,22 @@ _CARRIED = ("user.", "trusted.", *ACLS)
 """Extended attributes that belong to the file.  Those in security.* belong to the machine, or grant privileges."""
 _ACL_ENTRY = struct.Struct("<HHI")
 _NAMED_IN_ACL, _NO_ID, _NO_GROUP = (2, 8), 0xFFFFFFFF, 65534
-_TYPES: tuple[type | tuple[type, ...], ...] = (int, int, int, int, int, int, (str, type(None)), dict)
 
 
-class State:
+class State(msgspec.Struct, array_like=True):
     """A file's content and metadata.  Past states in an older image have `content` None and `mode` `UNKNOWN`.
 
     `content`: the checksum of a file, the target of a link, otherwise "".  `uid`, `gid`: `UNKNOWN` if not ours to set.
     """
 
-    _FIELDS = ("kind", "size", "mtime", "mode", "uid", "gid", "content", "attributes")
-    __slots__ = _FIELDS
-
-    def __init__(self, kind: int, size: int, mtime: int) -> None:
-        self.kind, self.size, self.mtime = kind, size, mtime
-        self.mode = self.uid = self.gid = UNKNOWN
-        self.content: str | None = None
-        self.attributes: dict[str, bytes] = {}
+    kind: int
+    size: int
+    mtime: int
+    mode: int = UNKNOWN
+    uid: int = UNKNOWN
+    gid: int = UNKNOWN
+    content: str | None = None
+    attributes: dict[str, bytes] = {}
 
     @classmethod
     def of(cls, mode: int, size: int, mtime: int, uid: int, gid: int) -> State:
@@ -79,28 +82,24 @@ class State:
 
     def copy(self) -> State:
         """Return an equal state that may be changed."""
-        other = State(self.kind, self.size, self.mtime)
-        other.mode, other.uid, other.gid, other.content = self.mode, self.uid, self.gid, self.content
-        other.attributes = dict(self.attributes)
-        return other
+        return msgspec.structs.replace(self, attributes=dict(self.attributes))
 
     def pack(self) -> list[Any]:
         """Return the state as a list of plain values."""
-        return [getattr(self, name) for name in self._FIELDS]
+        return list(msgspec.structs.astuple(self))
 
     @classmethod
     def unpack(cls, values: list[Any]) -> State:
         """Return the state of these values; raises ValueError."""
-        state = cls.__new__(cls)
-        for name, kind, value in zip(cls._FIELDS, _TYPES, values[: len(_TYPES)], strict=True):
-            if not isinstance(value, kind):
-                raise ValueError(f"the {name} of a file is damaged")
-            setattr(state, name, value)
-        state.attributes = dict(state.attributes)
-        for name, value in state.attributes.items():
-            if not (isinstance(name, str) and name.startswith(_CARRIED) and isinstance(value, bytes)):
-                raise ValueError("an attribute of a file is damaged")
+        state = stored.typed(values, cls, "the state of a file")
+        if len(values) < len(cls.__struct_fields__):
+            raise ValueError("the state of a file is damaged: it is cut off")
+        if not all(name.startswith(_CARRIED) for name in state.attributes):
+            raise ValueError("an attribute of a file is damaged")
         return state
+
+
+stored.prepare(State)
 
 
 def attributes_of(path: str | int) -> dict[str, bytes]:
