@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import os
 import stat
+import sys
 
 import pytest
 
 from omcore.capture import criu_images
 from omcore.capture.compare import fingerprint
+from omcore.capture.state import CarriedState
+from omcore.capture.stored import RelayEntry
 from omcore.capture.temp_files import image
 from omcore.capture.temp_files.file_state import UNKNOWN, checksum
 from omcore.checkpoints.recovery import archive, store
@@ -48,6 +51,20 @@ def test_an_upgrade_keeps_what_was_stored_and_changes_nothing_the_second_time(im
     assert [name for name in old.keys() - {"sleeps", "reports"} if new[name] != old[name]] == []
     criu_images.write_relay(images, new)
     assert criu_images.read_relay(images) == new
+
+
+@of(*WITH_CHECKPOINTS)
+def test_each_entry_of_a_release_has_its_declared_type_and_is_written_with_the_same_bytes(images):
+    owners = [module for name, module in sys.modules.items() if name.startswith("omcore.capture.")]
+    owners += CarriedState()._kinds
+    entries = [one for owner in owners for one in vars(owner).values() if isinstance(one, RelayEntry)]
+    old, again = stored(images), {}
+    upgraded = criu_images.read_relay(images)
+    for entry in entries:
+        entry.write(again, entry.read(upgraded))
+    same = {name for name in old.keys() & again.keys() if old[name] == upgraded[name]}
+    assert {"waits", "timers"} <= same
+    assert {name: frames.pack(again[name]) for name in same} == {name: frames.pack(old[name]) for name in same}
 
 
 @pytest.mark.parametrize(
