@@ -28,17 +28,6 @@ def read_relay(images: int) -> dict[str, Any]:
     return relay.upgrade(state)
 
 
-def rows(value: Any, length: int) -> list[list[int]]:
-    """Check that a value from relay.img is a list of rows of `length` unsigned 64-bit numbers; raises ValueError."""
-    good = isinstance(value, list) and all(
-        isinstance(row, list) and len(row) == length and all(type(one) is int and 0 <= one < 1 << 64 for one in row)
-        for row in value
-    )
-    if not good:
-        raise ValueError(f"{RELAY} has a damaged row")
-    return value  # type: ignore[no-any-return]
-
-
 def sum_of_images(images: int) -> int:
     """Return the total size of all image files."""
     with os.scandir(images) as entries:

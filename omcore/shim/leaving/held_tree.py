@@ -295,7 +295,7 @@ class HeldTree:
     def _send_signals_again(self) -> None:
         held = self._held.threads
         pod_processes.resume([pid for pid in self.carried.owed if pid in held])
-        waking.send_again([row for row in self.carried.reports.pending if row[0] in held])
+        waking.send_again([row for row in self.carried.reports.pending if row.pid in held])
 
     def _continue_unheld(self) -> None:
         if self._stopping:

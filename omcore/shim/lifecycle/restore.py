@@ -321,7 +321,7 @@ class Restorer:
         found = self._job.tasks()
         if doctored := self._tampering(saved, found):
             raise Refused(f"the image was tampered with: {doctored}", doctored=True)
-        if lost := tcp.broken(saved.get("connections", [])):
+        if lost := tcp.broken(tcp.KEPT.read(saved)):
             raise Refused(f"{lost} of its TCP connections did not survive the restore", "Try again when they are idle.")
         if beside := pod_processes.strays(found, saved["root"]):
             text = f"its daemon {beside[0].name} came back outside of the job's tree"
@@ -370,9 +370,9 @@ class Restorer:
             self._told.append(NOT_COMPARED)
         if comparison.has_all_memory:
             confirm(call, "verify")
-        vdso.give(criu_images.rows(saved.get("vdso", []), vdso.SAVED), call.last_copy)
+        vdso.give(vdso.ENTRY.read(saved), call.last_copy)
         mapped = comparison.mappings or fingerprint.mappings_of(found)
-        library_numbers.give(criu_images.rows(saved.get("libraries", []), library_numbers.SAVED), mapped)
+        library_numbers.give(library_numbers.ENTRY.read(saved), mapped)
         if arrival := self._arrival(saved):
             job.tracer.begin(arrival.fit(work.images, found, call.verify))
             if kind_of(call.destination):

@@ -50,7 +50,7 @@ class Use:
 
     def load(self, saved: dict[str, Any], found: list[pod_processes.Task]) -> None:
         """Continue from relay.img, without the cost of the restore; raises ValueError or TypeError."""
-        clocks = earlier_times.load(saved.get("cpu_times", []))
+        clocks = earlier_times.load(earlier_times.ENTRY.read(saved))
         rows = [
             one.get(earlier_times.key(kind), earlier_times.Times())
             for one in clocks.values()

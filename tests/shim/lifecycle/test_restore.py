@@ -11,6 +11,7 @@ from omcore.capture.state import CarriedState
 from omcore.host.linux import ptrace
 from omcore.host.processor.kind import ProcessorKind
 from omcore.host.processor.past_processors import History
+from omcore.migrations import relay
 from omcore.shim.lifecycle import restore
 from omcore.shim.protocol import RestoreCall
 from tests.shim.kit import echoes, is_traced, raising, stop
@@ -23,7 +24,7 @@ class Copy:
         rig.job.phase = "restoring"
         papers = pod_processes.credentials(pod_processes.tasks())
         self.saved = {"processor": "", "root": self.pid, "pids": [self.pid], "stopped": 0, "papers": papers}
-        self.saved["file_locks"] = {}
+        self.saved = relay.upgrade(self.saved)
         self.differences, self.original = "", "its fingerprint"
         self._images = images
 

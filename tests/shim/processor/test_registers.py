@@ -86,9 +86,9 @@ def arrival(dest, **saved):
 
 
 def test_protection_keys_need_a_processor_that_has_them(image_dir):
-    arrival(PLAIN, memory={"7": {"process": [[0, 0, 0]]}}).check_images(image_dir)
+    arrival(PLAIN, memory={"7": {"mappings": [], "names": [], "process": [[0, 0, 0]]}}).check_images(image_dir)
     with pytest.raises(Unfit, match="protection keys"):
-        arrival(PLAIN, memory={"7": {"process": [[2, 0, 0]]}}).check_images(image_dir)
+        arrival(PLAIN, memory={"7": {"mappings": [], "names": [], "process": [[2, 0, 0]]}}).check_images(image_dir)
 
 
 @pytest.fixture

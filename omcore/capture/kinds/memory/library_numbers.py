@@ -17,7 +17,7 @@ import struct
 import zlib
 from collections.abc import Iterator
 
-from omcore.capture import elf, stored
+from omcore.capture import elf
 from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.host.linux import procfs, syscalls
 
@@ -34,7 +34,6 @@ class MappedFiles(Row):
 
 
 ENTRY = RelayEntry("libraries", list[MappedFiles])
-SAVED = len(MappedFiles.__struct_fields__)
 
 
 def look(mapped: dict[int, list[procfs.Mapping]]) -> list[MappedFiles]:
@@ -42,11 +41,9 @@ def look(mapped: dict[int, list[procfs.Mapping]]) -> list[MappedFiles]:
     return [MappedFiles(pid, _sum(mappings)) for pid, mappings in mapped.items()]
 
 
-def give(rows: object, mapped: dict[int, list[procfs.Mapping]]) -> None:
+def give(rows: list[MappedFiles], mapped: dict[int, list[procfs.Mapping]]) -> None:
     """Correct the loader's numbers in the restored processes whose files have other ones now; raises OSError."""
-    before = {
-        row.pid: row.sum for row in stored.typed(rows, list[MappedFiles], "a checksum")
-    }  # empty for an older file
+    before = {row.pid: row.sum for row in rows}  # empty for an older file
     for pid, mappings in mapped.items():
         if _sum(mappings) != before.get(pid):
             _correct(pid, mappings)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import time
 
-from omcore.capture import pod_processes, stored
+from omcore.capture import pod_processes
 from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.capture.tracing import holding, stops
 from omcore.capture.vdso import Vdso
@@ -33,7 +33,6 @@ class SavedVdso(Row):
 
 
 ENTRY = RelayEntry("vdso", list[SavedVdso])
-SAVED = len(SavedVdso.__struct_fields__)
 
 
 def _inside(vdso: Vdso) -> list[int]:
@@ -53,9 +52,9 @@ def look(mapped: dict[int, list[procfs.Mapping]]) -> list[SavedVdso]:
     return [SavedVdso(one.pid, one.sum(), int(bool(_inside(one))), *one.functions()) for one in every]
 
 
-def give(rows: object, last_copy: bool) -> None:
+def give(rows: list[SavedVdso], last_copy: bool) -> None:
     """Check and patch the vDSO of the restored processes; raises Unfit or OSError.  `last_copy`: never refuse."""
-    for before in stored.typed(rows, list[SavedVdso], "its vDSO"):
+    for before in rows:
         pid, functions = before.pid, (before.getres, before.getrandom)
         if (now := Vdso(pid, procfs.maps(pid))).sum() == before.sum:
             continue

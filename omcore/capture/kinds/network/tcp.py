@@ -14,7 +14,6 @@ from typing import Any
 
 import msgspec
 
-from omcore.capture import stored
 from omcore.capture.open_files import Duplicate, borrow_each, borrow_rows
 from omcore.capture.pod_processes import Task
 from omcore.capture.stored import FileRow, RelayEntry, Unsigned
@@ -119,7 +118,7 @@ def mend(tasks: Iterable[Task], before: list[Connection]) -> None:
 def broken(before: list[KeptConnection]) -> int:
     """Count the dumped TCP connections that are gone or in a different state now."""
     intact = 0
-    for one, borrowed in borrow_rows(stored.typed(before, list[KeptConnection], "a connection")):
+    for one, borrowed in borrow_rows(before):
         try:
             intact += syscalls.get_option(borrowed, _IPPROTO_TCP, _TCP_INFO) & 0xFF == one.state
         except OSError:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import _thread
 import os
 import time
-from typing import NamedTuple
 
 import msgspec
 
@@ -39,7 +38,7 @@ class StoppedChild(Row):
     told: Unsigned  # whether SIGCHLD was pending
 
 
-class PendingStop(NamedTuple):
+class PendingStop(Row):
     """A stop signal that a process has not taken yet."""
 
     pid: Unsigned

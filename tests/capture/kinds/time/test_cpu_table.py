@@ -2,7 +2,6 @@
 
 import pytest
 
-from omcore.capture import stored
 from omcore.capture.kinds.time.cpu import earlier_times, sites
 from omcore.capture.kinds.time.cpu.earlier_times import CHILD, OWN, REAPED, THREAD, Times, key
 from omcore.migrations import relay
@@ -51,7 +50,7 @@ def test_a_worker_of_an_earlier_release_keeps_its_times():
     trapped = {"times": [[7, 1, 2, 10, 20, 100, 200], [8, 3, 4, 10, 20, 100, 200]], "clocks": [4096]}
     state = relay.upgrade({"papers": {"7/7": [], "7/8": []}, "worker": {"trapped": trapped}})
     own = {key(OWN): exactly(10, 20), key(REAPED): exactly(100, 200)}
-    assert earlier_times.load(stored.typed(state["cpu_times"], list[earlier_times.SavedTimes], "it")) == {
+    assert earlier_times.load(earlier_times.ENTRY.read(state)) == {
         7: own | {key(THREAD, 7): exactly(1, 2), key(THREAD, 8): exactly(3, 4)}
     }
     assert state["clock_functions"] == [[4096]]

@@ -16,7 +16,6 @@ Ticks = Callable[[], list[int]]
 _IS_X86 = os.uname().machine == "x86_64"
 
 
-_TIMES = RelayEntry("cpu_times", list[earlier_times.SavedTimes])
 _FORMER = RelayEntry("clock_functions", list[tuple[Unsigned]])
 
 
@@ -34,11 +33,11 @@ class CpuClocks(Kind):
         """Add what each process has used on all nodes to relay.img."""
         found = counted.of_tree(tree.tasks, can_call=not tree.frozen, stat=self._stat) if _IS_X86 else {}
         totals = ((pid, earlier_times.totals(rows, in_process.Table(pid).rows)) for pid, rows in found.items())
-        _TIMES.write(tree.saved, [row for pid, total in totals for row in earlier_times.save(pid, total)])
+        earlier_times.ENTRY.write(tree.saved, [row for pid, total in totals for row in earlier_times.save(pid, total)])
 
     def load(self, tree: Tree) -> None:
         """Load the times from relay.img."""
-        self._totals = earlier_times.load(_TIMES.read(tree.saved))
+        self._totals = earlier_times.load(earlier_times.ENTRY.read(tree.saved))
         self._former = [address for (address,) in _FORMER.read(tree.saved)]
 
     def go_on(self, found: list[pod_processes.Task]) -> None:

@@ -10,7 +10,7 @@ import struct
 
 import msgspec
 
-from omcore.capture.stored import Row, Unsigned
+from omcore.capture.stored import RelayEntry, Row, Unsigned
 
 OWN, THREAD, REAPED, CHILD = range(4)
 """Whose time a row has.  That of a child includes all below it.  `clocks.c` gives a reaped child a higher kind."""
@@ -72,6 +72,9 @@ class SavedTimes(Row):
     peak: Unsigned
     least_user: Unsigned
     least_system: Unsigned
+
+
+ENTRY = RelayEntry("cpu_times", list[SavedTimes])
 
 
 def key(kind: int, number: int = 0) -> int:
