@@ -27,7 +27,7 @@ def convert(value: object, kind: type[T]) -> T:
         raise frames.FrameError(str(error)) from error
 
 
-def prepare(kind: type) -> None:
+def prepare(kind: type[msgspec.Struct]) -> None:
     """Have msgspec work out the types of a record and of its subclasses, which it would do at their first use."""
     msgspec.msgpack.Decoder(kind)
     for other in kind.__subclasses__():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from omcore.capture.kinds.memory import attributes
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, ptrace
@@ -11,10 +13,6 @@ from omcore.host.processor.allowed_processors import Unfit
 from omcore.host.processor.kind import PKRU, ProcessorKind
 from omcore.host.processor.past_processors import History
 from omcore.shim.processor import debuggers, loader, registers, signal_frames
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _X86 = ptrace.MACHINES["x86_64"]
 
