@@ -33,7 +33,6 @@ from omcore.shim.departure import IDLE, InCall, Shared
 from omcore.shim.leaving import verdict
 from omcore.shim.leaving.held_tree import STOPS_S, HeldTree, serve
 from omcore.shim.leaving.scripted_criu import ScriptedCriu
-from omcore.shim.lifecycle.engine import micro
 from omcore.shim.namespaces import Hardening, Host
 from omcore.shim.protocol import ReplacePartCall, SavePartCall
 from omcore.shim.safeguards import confirm
@@ -165,8 +164,8 @@ class Departure:
                 try:
                     held_s = self._dump_at_work(call, images, parent)
                     size = self._finish(call, images)
-                    took = micro(time.monotonic() - began)
-                    return answers.PartSaved(size, len(self.tree.pids), parent=micro(held_s), took=took)
+                    took = int((time.monotonic() - began) * 1e6)
+                    return answers.PartSaved(size, len(self.tree.pids), parent=int(held_s * 1e6), took=took)
                 except (InCall, Passing) as error:
                     raise Refused.for_now(str(error)) from error
                 except (ValueError, SeizeError) as error:
