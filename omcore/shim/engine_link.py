@@ -9,6 +9,7 @@ from omcore.common import bulk
 from omcore.host.processor.past_processors import History
 from omcore.protocol import frames, records
 from omcore.shim import answers
+from omcore.shim.job_input import Input
 from omcore.shim.stdio import Relay
 
 
@@ -142,7 +143,7 @@ class EngineConnection:
         return not self._waiting
 
     def _tell(self, relay: Relay | None, stopped: int) -> None:
-        if relay and relay.input.taken != self._told_taken:
+        if relay and self._is_worth_telling(relay.input):
             self._told_taken = relay.input.taken
             self._waiting += frames.frame(frames.K_TAKEN, frames.IN.pack(self._told_taken))
         if relay and relay.signals_taken != self._told_signals:
@@ -169,6 +170,12 @@ class EngineConnection:
         if stopped != self._told_stop:
             self._told_stop = stopped
             self._waiting += frames.frame(frames.K_STOPPED, bytes((stopped,)))
+
+    def _is_worth_telling(self, entry: Input) -> bool:
+        """Return whether to tell what the job has taken.  While it has more to read, once for each piece is enough."""
+        if entry.queue and not entry.is_pty and 0 <= self._told_taken <= entry.taken:
+            return entry.taken - self._told_taken >= frames.BULK
+        return entry.taken != self._told_taken
 
     def _send_output(self, relay: Relay) -> bool:
         """Send the next piece of each stream; False when there was none (or the socket is full)."""

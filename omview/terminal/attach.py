@@ -15,6 +15,7 @@ import stat
 from collections.abc import Callable, Iterable
 
 from omcore.client import SocketClient, Stream
+from omcore.common import bulk
 from omcore.errors import EngineUnreachable, OmError
 from omcore.host.linux.raw_terminal import RawTerminal, foreground
 from omcore.protocol import requests
@@ -148,6 +149,7 @@ class Attachment:
         return await self._live(client, replace(request, first_end=self._rest is not None))
 
     async def _live(self, client: SocketClient, request: requests.Run | requests.Attach) -> int:
+        bulk.keep_heap()
         loop = asyncio.get_running_loop()
         self._watched = (*not_ignored(FORWARDED), signal.SIGWINCH, signal.SIGCONT)
         self._witness = Witness() if self._own else None

@@ -69,7 +69,7 @@ class SharedPipe:
         sent, unread = offset - self._taken, int.from_bytes(fcntl.ioctl(0, termios.FIONREAD, bytes(4)), sys.byteorder)
         if sent and unread <= sent:
             return b"" if has_ended else None
-        if sent >= BULK and (sent >= WIDE_PIPE or unread - sent < BULK // 2):  # it has enough until more has gathered
+        if sent >= BULK and (sent >= WIDE_PIPE or unread - sent < BULK):  # it has enough until more has gathered
             return None
         try:
             if self._socket is None:

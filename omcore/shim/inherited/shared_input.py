@@ -53,7 +53,7 @@ class CountedInput(Input):
 
     def look(self, now: float, ended: bool, send: Callable[[bytes], None]) -> float:
         """Send what is due, and return when to look again."""
-        is_worth_it = not self.queue or self.position - self._reported >= BULK // 2
+        is_worth_it = not self.queue or self.position - self._reported >= BULK - MAX_DATA
         if ended or (self._reports_progress and self._reported == self.confirmed and is_worth_it):
             self.report_now()
         due = NEVER
