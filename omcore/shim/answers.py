@@ -85,7 +85,7 @@ class Reply(msgspec.Struct, frozen=True):
 
     ok: bool
     id: int = 0
-    state: PodState | None = None  # None from the holder of a part or an adopted program
+    state: PodState | None = None  # None from the holder of a part or an adopted program, or for an exited task
     confirmed: list[str] | None = None  # None from a shim of 0.2.0
 
 

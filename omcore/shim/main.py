@@ -303,7 +303,11 @@ class Loop:
         self._blocked = False
         if job.tracer.trapped and job.tracer.trapped.network:
             job.tracer.trapped.network.hold_output(job.phase == "running")
-        if (result := series.advance()) and self._engine.link:
+        result = series.advance()
+        if series.is_silent:
+            return
+        self._engine.release(has_exited=result is not None)
+        if result and self._engine.link:
             self._engine.link.tell_result(result)
         if self._engine.link:
             try:

@@ -132,7 +132,10 @@ class PodConnection:
             self._on_event(Output(stream, offset, data))
         elif kind == frames.K_REPLY:
             answer = frames.unpack(payload)
-            self._learn(records.convert(answer["state"], PodState))
+            if answer["state"] is None:  # a task has started and exited
+                self.root_pid = 0
+            else:
+                self._learn(records.convert(answer["state"], PodState))
             self.link.replied(answer)
         elif kind == frames.K_STATE:
             self.output_waits = False

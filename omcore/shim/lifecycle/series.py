@@ -25,6 +25,7 @@ from omcore.shim.protocol import JobStart, NextCall
 HARMLESS_CALLS = ("start", "next", "system_v", "memory")
 """The engine's calls that leave a series open."""
 _ANSWER_S = 1.0
+_BRIEF_S = 0.05  # a task that ends as quickly wakes the engine only once, for its start and its result together
 
 
 class Series:
@@ -34,7 +35,7 @@ class Series:
         self._job, self._private = job, [*private, RUN]
         self.run = JobStart(command=(), cwd="", env=())  # how the first task was started
         self.task = 0  # the number of the last task that has started here; 0: the job is no series
-        self._ends_at = self._until = 0.0
+        self._ends_at = self._until = self._silent_until = 0.0
         self._reported = False
         self._found: object = None
 
@@ -60,6 +61,7 @@ class Series:
 
     def started(self, task: int) -> None:
         """Note that this task runs now."""
+        self._silent_until = time.monotonic() + _BRIEF_S if self.task else 0.0
         self.task, self._reported, self._until = task, False, self._ends_at
         self._job.use = Use(task)
 
@@ -72,9 +74,15 @@ class Series:
         """Whether the job's output and end are held back."""
         return bool(self._until)
 
+    @property
+    def is_silent(self) -> bool:
+        """Whether all messages to the engine are held back, because the task's result may follow in a moment."""
+        return self.is_open and bool(self._silent_until)
+
     def left_ms(self) -> int | None:
-        """Return the time until `advance` closes the series, or None if it is closed."""
-        return max(0, int((self._until - time.monotonic()) * 1000) + 1) if self.is_open else None
+        """Return the time until `advance` ends the silence or closes the series, or None if it is closed."""
+        due = min(self._silent_until or self._until, self._until)
+        return max(0, int((due - time.monotonic()) * 1000) + 1) if self.is_open else None
 
     def awaits_task_after(self, task: int) -> bool:
         """Return whether this task has been reported, and another may follow it."""
@@ -85,6 +93,8 @@ class Series:
         job, now = self._job, time.monotonic()
         if not self.is_open or job.relay is None:
             return None
+        if now >= self._silent_until:
+            self._silent_until = 0.0
         streams = job.relay.streams.values()
         is_killed = not 0 <= (job.status or 0) <= MOST_TASK_STATUS
         unusual = is_killed or job.stopped or job.tracer.wanted or job.relay.pty or job.relay.channels.open
@@ -94,7 +104,7 @@ class Series:
         elif job.status is not None and not self._reported and all(stream.fd < 0 for stream in streams):
             first_process.remove_script(self.run.descriptors)  # the next task gets one that this has not changed
             if self._found is not None and self._contents() == self._found:
-                self._reported, self._until = True, now + _ANSWER_S
+                self._reported, self._until, self._silent_until = True, now + _ANSWER_S, 0.0
                 output = {stream.name: bytes(stream.kept) for stream in streams}
                 return answers.TaskResult(self.task, output["out"], output["err"], job.status, job.use.report())
             self.close()

@@ -50,7 +50,24 @@ def first_task(rig, clock, monkeypatch):
 def test_a_task_that_leaves_nothing_is_reported_once_and_followed(rig):
     assert rig.pod.series.advance() == TaskResult(task=1, status=0, use=rig.pod.job.use.report(), out=b"one\n", err=b"")
     assert rig.pod.series.advance() is None
-    assert rig.call("next", after=1, task=2, command=["true"], programs=[], variables=[], outputs=[])["ok"]
+    assert rig.call("next", after=1, task=2, command=["true"], programs=[], variables=[], outputs=[]) is None
+    rig.pod.engine.release(has_exited=True)
+    reply = rig.reply()
+    assert (reply["ok"], reply["state"]) == (True, None)
+
+
+@pytest.mark.usefixtures("first_task")
+def test_the_engine_hears_of_a_further_task_after_a_moment_at_the_latest(rig, clock):
+    assert rig.pod.series.advance()
+    rig.call("next", after=1, task=2, command=["cat", "/dev/zero"], programs=[], variables=[], outputs=[])
+    assert rig.pod.series.is_silent
+    assert rig.pod.series.left_ms() < 100
+    clock.sleep(0.1)
+    assert rig.pod.series.advance() is None
+    assert (rig.pod.series.is_silent, rig.pod.series.is_open) == (False, True)
+    assert rig.pod.series.left_ms() > 1000
+    rig.pod.engine.release()
+    assert rig.reply()["state"]["root"] == rig.job.root
 
 
 @pytest.mark.usefixtures("first_task")
