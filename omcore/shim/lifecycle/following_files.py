@@ -22,9 +22,7 @@ from omcore.shim.namespaces import Hardening, Host
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
-    from omcore.shim.protocol import ImagesCall, Selection
+    from omcore.shim.protocol import ImagesCall, JobStart, Selection
 
 
 class UsedFiles:
@@ -45,12 +43,13 @@ class UsedFiles:
         """Open the host's directory of images that a call names."""
         return self._host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
 
-    def before_start(self, run: dict[str, Any]) -> None:
+    def before_start(self, run: JobStart) -> None:
         """Refresh cached attributes of the paths on network file systems in a command submitted on another node."""
         if self.scratch.apart:
             if (table := procfs.read("self", "mountinfo")) != self._table:
                 self._table, self._mounts = table, NetworkMounts(procfs.parse_mounts(table))
-            refresh(named := used.by_command(run["cwd"], run["command"], self._mounts))
+            outputs = (one.path for one in run.descriptors if one.kind == "output")
+            refresh(named := used.by_command(run.cwd, [*run.command, *outputs], self._mounts))
             self._named = list(dict.fromkeys((*self._named, *named)))
 
     def watch_directories(self) -> None:

@@ -177,7 +177,7 @@ class Pod:
         self.freezer.lease.wait()
         if self.freezer.lease.guarded:
             confirm(call, "leased")
-        self.files.before_start({"cwd": run.cwd, "command": run.command})
+        self.files.before_start(run)
         run = exec.without_line(run)
         relay = Relay(list(run.tty))
         if relay.pty:
@@ -190,7 +190,7 @@ class Pod:
             pod_processes.count_from(run.first - 1)
         if self._kind and not self.series.task:
             self.job.tracer.begin(history_of(run.processor) or History(self._kind))
-        if self._kind and history_of(run.processor):
+        if self._kind and not self.series.task and history_of(run.processor):
             confirm(call, "run.processor")
         since_ns = run.remains_since_ns
         stopped = self.job.tracer.wanted or run.checkpoints or bool(since_ns or relay.redirections.needs_trap)
