@@ -211,7 +211,9 @@ async def test_a_lease_follows_a_move_and_needs_a_checkpoint(three, work, monkey
         before = lines(work / "log")
         with pytest.raises(AssertionError, match="did not come true"):
             await until(lambda: procfs.state(pid) in "XZ" or lines(work / "log") != before, 1)
-    await counts(work)
+    await counts(work)  # a grant resumes it, and its home hears of that a moment later
+    await ash.names("ash", "birch", "cedar")
+    await until(lambda: not row(ash, job).doubt)
     await ash.client.migrate(job, "home")
     assert not (work / "noticed").exists()
 

@@ -7,6 +7,7 @@ import functools
 import os
 import shutil
 import signal
+import subprocess
 import sys
 import tempfile
 import time
@@ -15,13 +16,13 @@ from pathlib import Path
 
 from omcore.capture.temp_files.home_search import PLACES
 from omcore.errors import CheckpointFailed, ImageRefused
-from omcore.files.scratch import settle
+from omcore.files.scratch import Settled, settle
 from omcore.host.linux import procfs
 from omcore.pods.control.part import Departure
 from omcore.protocol import frames
 from omcore.shim.protocol import Scratch
 from omcore.types import RunSpec
-from tests.support.pods.kit import SYSTEM_V, Job, Sink, home
+from tests.support.pods.kit import LIMIT_S, SYSTEM_V, Job, Sink, home
 
 PRIVILEGES = "grep -E '^(Cap|NoNew)' /proc/self/status; echo listed"
 
@@ -138,7 +139,7 @@ async def scratched() -> None:
         assert await job.sink.status() == 3
         last = here.images()
         assert await other.bring(last) > 0
-        assert settle(str(last)) == ()
+        assert settle(str(last)) == Settled()
         assert sorted(os.listdir(place)) == ["open", "result"]
         assert (place / "result").read_text() == "result\n"
     shutil.rmtree(place)
@@ -366,6 +367,10 @@ def _said(job: Job, times: int) -> bool:
     return job.sink.out().count(b"done\n") == times
 
 
+def _is_locked(path: Path, patience_s: float = 0) -> bool:
+    return subprocess.run(["flock", "--wait", str(patience_s), path, "true"], check=False).returncode == 1
+
+
 async def homes_files() -> None:
     place = Path(tempfile.mkdtemp(dir="/var/tmp"))
     try:
@@ -400,12 +405,16 @@ async def homes_files() -> None:
             await here.start_file_server()
             job = await here.start(["flock", str(place / "lock"), "sh", "-c", "echo done; read x"])
             await job.sink.until(functools.partial(_said, job, 1))
-            refused = ""
-            try:
-                await job.hop()
-            except Exception as error:
-                refused = str(error)
-            assert "holds a lock" in refused, refused
+            other, images = await here.pod(job.sink), here.images()
+            await job.pod.dump(images, 20, hand_over=True, moves=True)
+            await other.restore(images, 20)
+            await job.pod.retire()
+            assert _is_locked(place / "lock")
+            await job.go_on(other)
+            assert _is_locked(place / "lock")
+            job.type(b"\n")
+            assert await job.sink.status() == 0
+            assert not _is_locked(place / "lock", patience_s=LIMIT_S)
     finally:
         shutil.rmtree(place)
 
@@ -443,8 +452,10 @@ libc.shmctl(gone, 0, None)  # it goes with its last user
 heard, told = os.pipe()
 answered, answer = os.pipe()
 if os.fork() == 0:
+    os.close(told)
     while os.read(heard, 1):
         os.write(answer, ctypes.string_at(place))  # what the parent has written there
+    os._exit(0)
 packets = os.pipe2(os.O_DIRECT)  # keeps it here until it is closed
 print("up", flush=True)
 for line in sys.stdin:
