@@ -51,7 +51,7 @@ def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: 
     own["is_adopted"] = True
     living = [task.pid for task in found if not task.ended]
     own[listed.ENTRY] = listed.describe(listed.stamped(listed.held_by(living)), late=True)
-    own["queues"] = queues.describe(system_v.idle_queues(living, os.getuid(), root.start))
+    queues.ENTRY.write(own, queues.describe(system_v.idle_queues(living, os.getuid(), root.start)))
     if seekable := tree.seekable:
         own[deputy_files.ENTRY] = {"files": seekable}
     if root.pid in carried.asleep:

@@ -359,7 +359,7 @@ def _prepare_deleted_files(tree: Tree) -> None:
     tree.until_restored.on_rollback("the parents of deleted directories", lambda: deleted_files.remove_parents(parents))
 
 
-def _queues_of_pod(tree: Tree) -> Any:
+def _queues_of_pod(tree: Tree) -> list[queues.Queue]:
     return queues.describe(queues.table()) if tree.rootless else []  # root's CRIU saves them
 
 

@@ -5,9 +5,7 @@ from __future__ import annotations
 import ctypes
 import os
 import struct
-from typing import Any
 
-from omcore.capture import stored
 from omcore.capture.kinds.memory import segment_numbers
 from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.common.libc import checked, libc
@@ -44,13 +42,11 @@ def filled() -> int:
     return sum(1 for queue in table() if queue["qnum"])
 
 
-def describe(found: list[dict[str, int]]) -> Any:
+def describe(found: list[dict[str, int]]) -> list[Queue]:
     """Return the rows of relay.img for these queues of `table`; raises ValueError if one holds a message."""
     if any(queue["qnum"] for queue in found):
         raise ValueError("it has just put a message into a System V queue")
-    return stored.plain(
-        [Queue(one["key"], one["msqid"], one["perms"] & 0o777, _capacity(one["msqid"])) for one in found]
-    )
+    return [Queue(one["key"], one["msqid"], one["perms"] & 0o777, _capacity(one["msqid"])) for one in found]
 
 
 def _capacity(number: int) -> int:
