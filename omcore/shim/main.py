@@ -199,8 +199,6 @@ class Loop:
             return self._hear_children, None
         if fd == self._listener:
             return self._accept, self._hang_up
-        if fd in job.daemons.outputs:
-            return lambda: job.daemons.discard(fd), None
         if fd == job.family.fd:
             return lambda: job.family.hear(job.root), None
         if job.tracer.trap and fd == job.tracer.trap.ready.fileno():
@@ -264,7 +262,6 @@ class Loop:
         """Poll only the descriptors that can be served now, or poll() would spin on hang-ups."""
         pod, job = self._pod, self._job
         wanted = {self._children: select.POLLIN, self._listener: select.POLLIN}
-        wanted |= dict.fromkeys(job.daemons.outputs, select.POLLIN)
         if job.family.fd >= 0:
             wanted[job.family.fd] = select.POLLIN
         if job.tracer.trap:

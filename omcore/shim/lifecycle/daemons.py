@@ -18,7 +18,6 @@ from omcore.capture import pod_processes
 from omcore.capture.open_files import Duplicate
 from omcore.capture.temp_files.home_search import PLACES, place_of
 from omcore.host.linux import procfs, syscalls
-from omcore.protocol.frames import MAX_DATA
 from omcore.shim.inherited.channels import Output
 from omcore.shim.stdio import Relay
 
@@ -33,36 +32,6 @@ class Daemons:
 
     def __init__(self, lock: int = -1) -> None:
         self._lock = lock
-        self.outputs: set[int] = set()  # what they still write to; closing these would kill them
-
-    def take_outputs(self, relay: Relay) -> None:
-        """End the job's output with what it has written so far."""
-        for stream in relay.streams.values():
-            if stream.fd >= 0:
-                self.outputs.add(os.dup(stream.fd))
-                until = stream.made + stream.unread()
-                while stream.read(_MOST_BYTES) and stream.made < until:
-                    pass
-                stream.close()
-        for channel in relay.channels.all():
-            if isinstance(channel, Output) and channel.fd >= 0:
-                self.outputs.add(os.dup(channel.fd))
-                until = len(channel.kept) + _MOST_IN_A_PIPE
-                while channel.serve() and len(channel.kept) < until:
-                    pass
-                channel.close()
-
-    def discard(self, fd: int) -> None:
-        """Read and drop what a daemon has written to one of `outputs`."""
-        try:
-            if os.read(fd, MAX_DATA):
-                return
-        except BlockingIOError:
-            return
-        except OSError:  # EIO: the last slave end of the pty is closed
-            pass
-        self.outputs.remove(fd)
-        os.close(fd)
 
     def are_over(self) -> bool:
         """Return whether the engine has let go of the pod, and its last process has ended."""
@@ -99,6 +68,22 @@ class Detached:
             return not (is_idle and _serves(pid, links)) or _writes(pid, links, None if is_worker else served)
 
         return {one.pid for one in detached if works(one.pid)}
+
+
+def end_outputs(relay: Relay) -> None:
+    """End the job's output with what it has written so far.  A daemon that has hidden one gets an error for more."""
+    for stream in relay.streams.values():
+        if stream.fd >= 0:
+            until = stream.made + stream.unread()
+            while stream.read(_MOST_BYTES) and stream.made < until:
+                pass
+            stream.close()
+    for channel in relay.channels.all():
+        if isinstance(channel, Output) and channel.fd >= 0:
+            until = len(channel.kept) + _MOST_IN_A_PIPE
+            while channel.serve() and len(channel.kept) < until:
+                pass
+            channel.close()
 
 
 def _outputs(relay: Relay) -> set[str]:

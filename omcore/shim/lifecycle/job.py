@@ -9,7 +9,7 @@ from omcore.forwarding.forwarder import Forwarder
 from omcore.protocol import frames, pieces
 from omcore.shim import answers
 from omcore.shim.lazy_pages import Pages
-from omcore.shim.lifecycle.daemons import Daemons
+from omcore.shim.lifecycle.daemons import Daemons, end_outputs
 from omcore.shim.lifecycle.family import Family
 from omcore.shim.lifecycle.leftovers import Leftovers
 from omcore.shim.lifecycle.other_groups import OtherGroups, signal_steps
@@ -195,7 +195,7 @@ class Job:
             self.phase = "ended"
         self.pages.lost = self.pages.lost or (self.pages.fetching and self.pages.failed())
         if self.leftovers.daemons and self.relay and not self.pages.lost:
-            self.daemons.take_outputs(self.relay)
+            end_outputs(self.relay)
         else:
             self.leftovers.daemons = ""
             kill_all()
