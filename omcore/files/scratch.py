@@ -40,7 +40,7 @@ from omcore.users import cgroups
 MOST_OTHERS = 2000
 _PER_FILE, _SPARE = 4096, 8 << 20  # bytes of memory beside the files' content
 MOST_CLOSED = 1000
-SURVEY_S, _TURN_S = 10.0, 2.0
+SURVEY_S = 5.0
 _BOOT = Path("/proc/sys/kernel/random/boot_id")
 
 
@@ -81,33 +81,40 @@ class Keeping(msgspec.Struct, frozen=True):
 
 
 class _Survey:
-    """What the questions about all jobs have in common, kept for `SURVEY_S`, so that it serves the plan of a drain."""
+    """What the questions about all jobs have in common, so that one survey serves the plan of a drain.
+
+    It is forgotten when nobody has used it for one to two times `SURVEY_S`.
+    """
 
     def __init__(self, remembers: bool) -> None:
         self.listings = Listings(remembers)  # always up to date
-        self._used: dict[int, set[str]] = {}  # as each process was when it was first looked at
+        self._used: dict[int, set[str]] = {}  # as each process was at most `SURVEY_S` ago
         self._lock = threading.Lock()
-        self._is_kept = False
+        self._remembers = remembers
+        self._is_timed = self._was_taken = False
 
     @contextlib.contextmanager
     def taken(self) -> Iterator[_Survey]:
-        """Yield this survey, or a new one if its last user hangs, as in the /tmp of a home that is silent."""
-        if not self._lock.acquire(timeout=_TURN_S):
-            yield _Survey(remembers=False)
-            return
-        try:
-            if not self._is_kept:
-                timer = threading.Timer(SURVEY_S, self._forget)
-                timer.daemon = self._is_kept = True
-                timer.start()
-            yield self
-        finally:
-            self._lock.release()
-
-    def _forget(self) -> None:
+        """Yield the survey to one thread at a time."""
         with self._lock:
-            self.listings.close()
-            self._used, self._is_kept = {}, False
+            self._was_taken = True
+            if self._remembers and not self._is_timed:
+                self._age_later()
+            yield self
+
+    def _age_later(self) -> None:
+        timer = threading.Timer(SURVEY_S, self._age)
+        timer.daemon = self._is_timed = True
+        timer.start()
+
+    def _age(self) -> None:
+        with self._lock:
+            self._used, self._is_timed = {}, False
+            if self._was_taken:
+                self._was_taken = False
+                self._age_later()
+            else:
+                self.listings.close()
 
     def used_by(self, pids: set[int], anew: bool) -> set[str]:
         """Return the scratch paths that these processes use, or have as TMPDIR."""
@@ -174,13 +181,23 @@ def files_of(question: Question) -> tuple[tuple[str, ...], Iterable[TempFile]]:
     beside = set(procfs.pids()).difference(pids, *map(tree, question.parts))
     root = f"/proc/{question.pid}/root"
     shared = [place for place in PLACES if place not in question.apart]
-    with _SURVEY.taken() as known:
+    # In a /tmp that the job's home serves, a search may hang.  It must not keep other jobs waiting then.
+    are_ours = all(_is_ours(root, place) for place in shared)
+    with (_SURVEY if are_ours else _Survey(remembers=False)).taken() as known:
         closed = [path for place in shared for path in closed_to_us(root, place, known.listings)]
         others = (*sorted(known.used_by(beside, anew=not question.forecast)), *closed[:MOST_CLOSED])[:MOST_OTHERS]
         wanted = Wanted(PLACES, question.since, others)
         wanted.listings = known.listings
         wanted.look(pids, root)
         return others, list(survey(question.apart, wanted, root))
+
+
+def _is_ours(root: str, place: str) -> bool:
+    """Return whether a job sees this node's own scratch directory, or none."""
+    try:
+        return os.path.samefile(root + place, place)
+    except OSError:
+        return not os.path.lexists(root + place)
 
 
 def settle(directory: str) -> Settled:

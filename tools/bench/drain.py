@@ -24,7 +24,7 @@ from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, hosts, wait_for
 
 LAB, JOBS, JOB_MIB = "bench-drain", 10, 64
 TICKER = (str(JOB_MIB), "0.005")  # each rewrites up to 12 MiB a second, and all ten leave most of a core free
-CALM_S = 5.0  # twice between two plans of one host, which is longer than `omcore.files.scratch.SURVEY_S`
+CALM_S = 5.0  # twice between two plans of one host, so that it has forgotten its survey
 CROWD, CROWD_GOAL, SLEEPERS, CROWD_ROUNDS = 40_000, 1.5, 25, 5
 # Half are in /tmp itself, and half in directories of a hundred.
 MAKES_CROWD = f"""

@@ -338,7 +338,7 @@ def closed_to_us(root: str, place: str, known: Listings | None = None) -> list[s
             return None
         if not directory:
             return 1
-        found = listings.search(root, path, info.st_dev, NEVER)
+        found = listings.search(root, path, info, NEVER)
         if me in found.owners:
             return None
         names = 1 + found.left_out
@@ -348,10 +348,10 @@ def closed_to_us(root: str, place: str, known: Listings | None = None) -> list[s
             names += more
         return names
 
-    if (device := _device(root + place)) is None:
+    if (top := _look(root + place)) is None:
         return []
     listings.hear()
-    me, tops = os.geteuid(), listings.search(root, place, device, NEVER).entries
+    me, tops = os.geteuid(), listings.search(root, place, top, NEVER).entries
     counted = [(count(path, info, 0) or 0, path) for path, info in tops if path.isprintable()]
     return [path for names, path in sorted(counted, reverse=True) if names > 1]
 
@@ -363,8 +363,12 @@ def _all(root: str, place: str, used: Iterable[str] = ()) -> Iterator[TempFile]:
 
 
 def _device(path: str) -> int | None:
+    return info.st_dev if (info := _look(path)) else None
+
+
+def _look(path: str) -> os.stat_result | None:
     try:
-        return os.lstat(path).st_dev
+        return os.lstat(path)
     except OSError:
         return None
 
@@ -379,10 +383,10 @@ def _below(root: str, directory: str, device: int, used: Iterable[str]) -> Itera
                 waiting += reversed(entries_of(root, path, device))
 
 
-def _candidates(root: str, directory: str, device: int, wanted: Wanted) -> list[tuple[str, os.stat_result]]:
+def _candidates(root: str, directory: str, info: os.stat_result, wanted: Wanted) -> list[tuple[str, os.stat_result]]:
     """Return the names in a shared directory that may be the job's."""
     also = wanted.names_in.get(directory, set())
-    return wanted.listings.search(root, directory, device, wanted.since, also).entries
+    return wanted.listings.search(root, directory, info, wanted.since, also).entries
 
 
 def listing(directory: str) -> list[tuple[str, os.stat_result]]:
@@ -396,9 +400,10 @@ def _job_files(root: str, place: str, wanted: Wanted) -> Iterator[TempFile]:
 
     A subdirectory in which the job uses an older file moves whole, because the job works or runs there.
     """
-    if (device := _device(root + place)) is None:
+    if (top := _look(root + place)) is None:
         return
-    for path, info in _candidates(root, place, device, wanted):
+    device = top.st_dev
+    for path, info in _candidates(root, place, top, wanted):
         if is_login_file(path) and not wanted.uses(path):
             continue
         if stat.S_ISDIR(info.st_mode) and wanted.uses_older(root, path):
@@ -430,5 +435,5 @@ def _new(root: str, top: str, info: os.stat_result, device: int, wanted: Wanted)
             yield from _below(root, path, device, wanted.used)
         elif directory and (new or depth < 2 or wanted.uses(path)):
             inside = new and not info.st_mode & (0o002 if inside else 0o022)
-            found = _candidates(root, path, device, wanted)
+            found = _candidates(root, path, info, wanted)
             waiting += [(below, its, depth + 1, inside) for below, its in reversed(found)]

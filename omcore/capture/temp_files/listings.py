@@ -77,19 +77,25 @@ class Listings:
             os.close(self._fd)
         self._fd, self._names, self._by_inode, self._by_watch = -1, 0, {}, {}
 
-    def search(self, root: str, directory: str, device: int, since_ns: int, also: Set[str] = frozenset()) -> Found:
+    def search(
+        self, root: str, directory: str, info: os.stat_result, since_ns: int, also: Set[str] = frozenset()
+    ) -> Found:
         """Like `entries_of`, but it may leave out files that have not changed since then, unless `also` names them."""
+        if (known := self._known(info)) and not (also or known.since(since_ns)):
+            return Found([], len(known.changed_ns), known.owners)
         try:
             with _opened(root + directory) as fd:
                 known = self._listing_of(fd)
-                entries = _as_entries(directory, device, _look_at(fd, known.since(since_ns) | also))
+                entries = _as_entries(directory, info.st_dev, _look_at(fd, known.since(since_ns) | also))
         except OSError:
             return Found([])
         return Found(entries, max(0, len(known.changed_ns) - len(entries)), known.owners)
 
+    def _known(self, info: os.stat_result) -> _Listing | None:
+        return self._by_watch.get(self._by_inode.get((info.st_dev, info.st_ino), -1))
+
     def _listing_of(self, directory: int) -> _Listing:
-        info = os.fstat(directory)
-        if known := self._by_watch.get(self._by_inode.get((info.st_dev, info.st_ino), -1)):
+        if known := self._known(info := os.fstat(directory)):
             return known
         names: list[str] | None = None
         if self._names < LEAST_NAMES:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import itertools
 import os
 import pwd
 import shlex
 import stat
+import threading
+import time
 from collections.abc import Iterable, Iterator
 
 from omcore.capture.temp_files.home_search import is_login_file, paths_in
@@ -19,6 +22,8 @@ from omcore.language.appends import appended_by
 from omcore.types.places import is_within
 
 _MOST_ENTRIES, _MOST_FOUND = 2000, 64
+_SETTLED_NS = 10**9  # a change sooner after the one before may get the same time
+_LISTING = threading.Lock()
 _OF_EACH_POD = ("/run/lock/", "/var/lock/")
 _NO_DATA = (*(path for path in OF_SERVICES if path != "/var/lib"), *TEMPORARY, "/var/mail", "/var/metrics")
 
@@ -29,12 +34,28 @@ def with_lock_files(uid: int) -> tuple[str, ...]:
 
 
 def _lock_files(place: str, uid: int) -> Iterator[str]:
-    with contextlib.suppress(OSError), os.scandir(place) as entries:
-        for entry in (one for one in entries if is_lock_name(one.name) and not is_login_file(one.path)):
-            with contextlib.suppress(OSError):
-                info = entry.stat(follow_symlinks=False)
-                if info.st_uid == uid or info.st_mode & stat.S_IROTH:
-                    yield entry.path
+    for path in _named_like_locks(place):
+        with contextlib.suppress(OSError):
+            info = os.lstat(path)
+            if info.st_uid == uid or info.st_mode & stat.S_IROTH:
+                yield path
+
+
+def _named_like_locks(place: str) -> list[str]:
+    """A drain asks for each job, and the directory may be crowded.  So it is listed again only if it has changed."""
+    try:
+        with _LISTING:
+            info = os.stat(place)
+            is_settled = time.time_ns() - info.st_ctime_ns > _SETTLED_NS
+            return _list_locks(place, info.st_ino, info.st_ctime_ns if is_settled else time.time_ns())
+    except OSError:
+        return []
+
+
+@functools.lru_cache(maxsize=2 * len(TEMPORARY))
+def _list_locks(place: str, _inode: int, _changed_ns: int) -> list[str]:
+    paths = (f"{place}/{name}" for name in os.listdir(place) if is_lock_name(name))
+    return [path for path in paths if not is_login_file(path)]
 
 
 def private_lock(command: Iterable[str]) -> str:
