@@ -21,13 +21,6 @@ class Call(msgspec.Struct, kw_only=True):
     id: int = 0  # set by the connection, and repeated by the reply
     confirmed: list[str] = []  # filled in by the shim
 
-    def __getitem__(self, name: str) -> Any:
-        """Return a field for `lifecycle/dump.py` and `following_files.py`, as the call was sent."""
-        value = getattr(self, name)
-        return msgspec.structs.asdict(value) if isinstance(value, Scratch) else value
-
-    get = __getitem__
-
 
 class TapSpec(msgspec.Struct, frozen=True):
     """The settings of a pod whose network runs through its home: see `host/linux/net/tap.py`."""
@@ -166,9 +159,6 @@ class Scratch(msgspec.Struct, frozen=True):
     elsewhere: tuple[str, ...] = ()  # places that the destination does not share with home
     since: int = 0  # when the job began: nanoseconds since 1970 by the clock of its home
     others: tuple[str, ...] = ()  # paths there that other programs use
-
-
-Selection = dict[str, Any]
 
 
 class DumpCall(CriuCall):

@@ -44,13 +44,13 @@ class Engine:
         while failures.unsent and self.link and self.link.ready:
             self.link.tell_bug(failures.unsent.pop(0))
 
-    def succeed(self, call: Call, answer: Answer | None = None, **more: object) -> None:
+    def succeed(self, call: Call, answer: Answer | None = None) -> None:
         """Answer that a call has succeeded.  The answer to the start of a further task waits for `release`."""
         reply = Reply(ok=True, id=call.id, confirmed=call.confirmed)
         if isinstance(call, NextCall):
             self._held = replace(reply, state=self._state())
         else:
-            self._answer(reply, records.plain(answer or Answer()) | more)
+            self._answer(reply, records.plain(answer or Answer()))
 
     def release(self, has_exited: bool = False) -> None:
         """Send the answer that waits.  The state is costly to send, and of no use once the task `has_exited`."""

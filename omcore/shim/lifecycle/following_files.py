@@ -17,12 +17,10 @@ from omcore.capture.temp_files.listings import Listings
 from omcore.capture.temp_files.places import Scratch
 from omcore.capture.transaction import Transaction
 from omcore.host.linux import procfs
+from omcore.shim import answers, protocol
 from omcore.shim.lifecycle.engine import Engine
 from omcore.shim.namespaces import Hardening, Host
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from omcore.shim.protocol import ImagesCall, JobStart, Selection
+from omcore.shim.protocol import ImagesCall, JobStart
 
 
 class UsedFiles:
@@ -41,7 +39,7 @@ class UsedFiles:
 
     def open_images(self, call: ImagesCall) -> int:
         """Open the host's directory of images that a call names."""
-        return self._host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
+        return self._host.open(call.images, os.O_RDONLY | os.O_DIRECTORY)
 
     def before_start(self, run: JobStart) -> None:
         """Refresh cached attributes of the paths on network file systems in a command submitted on another node."""
@@ -62,17 +60,19 @@ class UsedFiles:
         self.watching = False
         self.watch.close()
 
-    def look_ahead(self, dump: Transaction, selection: Selection) -> None:
+    def look_ahead(self, dump: Transaction, selection: protocol.Scratch) -> None:
         """Look at the files in shared temporary directories before the job is frozen, and until it runs again."""
         dump.on_rollback("the watch of its temporary files", self._listings.close)
         look_ahead(self.scratch.apart, self._wanted(selection))
 
-    def _wanted(self, selection: Selection) -> Wanted:
-        wanted = Wanted(**selection)
+    def _wanted(self, selection: protocol.Scratch) -> Wanted:
+        wanted = Wanted(selection.elsewhere, selection.since, selection.others)
         wanted.listings = self._listings
         return wanted
 
-    def save(self, images: int, found: list[pod_processes.Task], selection: Selection | None, moves: bool) -> None:
+    def save(
+        self, images: int, found: list[pod_processes.Task], selection: protocol.Scratch | None, moves: bool
+    ) -> None:
         """Save the selected temporary files and the network paths of a stopped job.  `moves`: it is no checkpoint."""
         if selection:
             wanted = self._wanted(selection)
@@ -100,7 +100,7 @@ class UsedFiles:
             listed = network_paths.save(images, [], [*self._named, *self.changed, *self.watch.changed(self._made_at)])
             size = listed + self.scratch.save(images, Wanted(), ended=True)
             no_files = self.scratch.is_empty
-            self._engine.succeed(call, bytes=size, empty=no_files and not listed, no_files=no_files)
+            self._engine.succeed(call, answers.Brought(size, empty=no_files and not listed, no_files=no_files))
         finally:
             os.close(images)
 
@@ -110,7 +110,7 @@ class UsedFiles:
         try:
             self.watch.note(network_paths.load(images)[0], time.time())
             told, conflict = scratch.bring(images)
-            self._engine.succeed(call, told=told, conflict=conflict)
+            self._engine.succeed(call, answers.Merged(tuple(told), conflict))
         except (ValueError, KeyError, TypeError) as error:
             raise Refused(f"its files arrived damaged: {error}") from error
         finally:
