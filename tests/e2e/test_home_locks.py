@@ -268,6 +268,7 @@ def test_a_process_that_holds_a_lock_stays_in_its_job(hosts):
     job = Job(hosts, "parent", "node2")
     child = "flock(opened('flock'), LOCK_EX), open('pid', 'w').write(str(os.getpid())), print('done', flush=True)"
     job.do(f"import time; os.fork() or ({child}, time.sleep(600))")
+    assert job.process.stdout.readline() == b"done\n"  # parent and child both say so, in any order
     pid = job.at_home(COMMON + "print(open('pid').read())").stdout.strip()
     refused(hosts.omview("node1", "migrate", f"parent/{pid}", "node3"), "holds a lock on")
     assert job.rival("flock")() == ([], 0)
