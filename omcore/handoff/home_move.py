@@ -186,9 +186,9 @@ def begun(h: HomeCore, ok: bool) -> None:
     """Ask the destination to prepare, once the start of the move (J1) is on disk."""
     if ok:
         h.become(HomeState.PREPARING)
-        asked_s = h.request.max_freeze_s if h.request else None
+        request = h.request or MoveRequested(h.move.dest)
         # The job is not frozen yet.
-        h._arm(Timer.PREPARE, max(h.timing.prepare_s * h.patience, asked_s or 0.0))
+        h._arm(Timer.PREPARE, request.prefetch_s + max(h.timing.prepare_s * h.patience, request.max_freeze_s or 0.0))
         return
     h.journal = replace(h.book, last=h.book.last + 2)
     _close_request(h, Epoch(h.book.generation, h.book.last), False, h.disk_error, "look at home's disk")

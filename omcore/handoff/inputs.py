@@ -52,6 +52,7 @@ class MoveRequested(msgspec.Struct, frozen=True):
     forecast_s: float = 1.0
     max_freeze_s: float | None = None  # more than max(10 s, 3 x forecast)
     ahead_s: float = 0.0  # that the source may spend on copying ahead, before it stops the job
+    prefetch_s: float = 0.0  # that the destination may spend on fetching home's files, before it answers
 
 
 class CancelRequested(msgspec.Struct, frozen=True):

@@ -18,6 +18,8 @@ from omcore.types.losses import Accepted
 
 MOST_AHEAD_S = 86400.0
 LEAST_RATE, MOST_RATE = 64 * 1024, 1 << 50  # bytes a second
+PREFETCH_S = 4.0
+"""How long a move waits for the job's files.  The rest keeps arriving while it goes on."""
 
 
 class AheadTerms(msgspec.Struct, frozen=True):

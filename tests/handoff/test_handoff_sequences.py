@@ -117,11 +117,12 @@ def test_a_failed_sync_of_the_commit_takes_the_job_back() -> None:
     assert "EIO" in room.ended.reason
 
 
-def test_a_destination_that_does_not_answer_is_given_up() -> None:
+@pytest.mark.parametrize("prefetch_s", [0.0, 4.0])
+def test_a_destination_that_does_not_answer_is_given_up(prefetch_s) -> None:
     room = Room()
     room.cut = {(H, D)}
-    room.move()
-    room.wait(9.9)
+    room.move(prefetch_s=prefetch_s)
+    room.wait(9.9 + prefetch_s)
     assert room.home_is(HomeState.PREPARING)
     room.wait(0.2)
     assert room.home_is(HomeState.IDLE)

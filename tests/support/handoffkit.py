@@ -145,8 +145,8 @@ class Room:
     def home_is(self, state: HomeState) -> bool:
         return self.home.state is state
 
-    def move(self) -> None:
-        self.tell_home(MoveRequested(D, ticket="T"))
+    def move(self, **options) -> None:
+        self.tell_home(MoveRequested(D, ticket="T", **options))
         self.run()
 
     def reboot(self, node: NodeId) -> None:

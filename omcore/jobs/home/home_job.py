@@ -34,7 +34,7 @@ from omcore.jobs.home.streams import HomeStreams
 from omcore.jobs.home.use_record import UseRecord
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.move_log import MoveLog
-from omcore.jobs.move_terms import MoveTerms
+from omcore.jobs.move_terms import PREFETCH_S, MoveTerms
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
 from omcore.keys.vault import NEW
 from omcore.protocol import requests
@@ -487,7 +487,7 @@ class HomeJob:
         request = inputs.MoveRequested(
             progress.dest, progress.by, progress.ticket, rss_bytes, stdio="pty" if self.meta.tty else "pipes",
             uid=uid, forecast_s=forecast_s, max_freeze_s=max_freeze_s, spec=pack(terms),
-            ahead_s=terms.ahead.within_s if terms.ahead else 0.0,
+            ahead_s=terms.ahead.within_s if terms.ahead else 0.0, prefetch_s=PREFETCH_S if terms.home else 0.0,
         )  # fmt: skip
         self._tracks[progress.ticket] = progress
         progress.done.add_done_callback(lambda _: self._tracks.pop(progress.ticket))

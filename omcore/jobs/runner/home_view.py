@@ -18,13 +18,12 @@ from omcore.files.home_mount import view_of
 from omcore.files.service.control import NodeView
 from omcore.host.linux.proc import tree
 from omcore.jobs.context import JobContext
+from omcore.jobs.move_terms import PREFETCH_S
 from omcore.shim.view_calls import Standing
 from omcore.types import HomeDoor, JobId
 
 T = TypeVar("T")
 
-PREFETCH_S = 4.0
-"""How long a move waits for the job's files.  The rest keeps arriving while it goes on."""
 _KILLED_S = 2.0  # how long the end of a job waits for home after SIGKILL
 _DYING_MS, _LOOK_S = 2000, 0.02
 
