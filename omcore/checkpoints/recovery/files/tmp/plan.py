@@ -207,6 +207,14 @@ class TmpPlanner:
         """Return whether the job may meet a path by listing a directory of the image."""
         return any(self._was_directory(one) and one not in self._passed for one in way_to(path)[:-1])
 
+    def _is_in_their_tree(self, path: str) -> bool:
+        """Return whether a path is in a tree in which another program works, and for which the job has no record."""
+        return (top := way_to(path)[0]) in self._busy_tops and top not in self._known
+
+    @functools.cached_property
+    def _busy_tops(self) -> set[str]:
+        return {top for path in self._busy for top in way_to(path)[:1]}
+
     def _is_recorded(self, path: str) -> bool:
         """Return whether the job's undo log has answered for a path, so that what still differs is others' work."""
         return self.restart.recorded and (self._ran_here(path) or not self.restart.from_save)
@@ -232,7 +240,7 @@ class TmpPlanner:
             return "told"
         if own or path in self._written:
             return "job"
-        if self._is_recorded(path):
+        if self._is_recorded(path) or self._is_in_their_tree(path):
             return "told"
         if self._is_watched(path) and not (restart.rested or entry) and here.mtime >= restart.at_ns - _SLACK_NS:
             return "others"
@@ -263,7 +271,9 @@ class TmpPlanner:
         self._decide({path: self._judge(path, *found) for path, found in differing.items()}, plan)
         there = {*plan.same, *plan.put}
         for path in missing:
-            if (parent := os.path.dirname(path)) in there or parent not in self.entries:
+            if place_of(path) in self.restart.same_places and self._is_in_their_tree(path):
+                plan.left.append(path)
+            elif (parent := os.path.dirname(path)) in there or parent not in self.entries:
                 plan.put.append(path)
                 there.add(path)
                 if place_of(path) in self.restart.same_places and path not in self._known:

@@ -140,6 +140,18 @@ def test_a_new_file_beside_one_of_the_image_is_in_doubt_but_not_one_on_the_way_t
     assert tmp.refusal().startswith(f"/tmp/jobs/ours/part-2: {DOUBT}")
 
 
+@pytest.mark.parametrize("put_back", [False, True])
+def test_a_tree_in_which_another_program_works_is_named_and_never_put_back(tmp, put_back):
+    state, lock = tmp.write("server/state", "saved"), tmp.write("server/lock", "")
+    tmp.save()
+    tmp.ran_here()
+    state.write_text("later")
+    lock.unlink()
+    tmp.files.program(reads=tmp.write("server/log", ""))
+    assert tmp.check() == "Changed since, and left as it is: /tmp/server/state, /tmp/server/lock."
+    assert tmp.resumed(put_back=put_back) == {"server": None, "server/state": "later", "server/log": ""}
+
+
 def test_a_private_directory_that_the_job_is_not_on_record_for_is_in_doubt(tmp):
     tmp.private_directory("job")
     tmp.write("job/state", "saved")
