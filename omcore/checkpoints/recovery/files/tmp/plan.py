@@ -351,6 +351,6 @@ def _is_per_user(path: str) -> bool:
 def _has_only_grown(entry: TempFile, here: State) -> bool:
     if here.kind != stat.S_IFREG or here.size <= entry.size:
         return False
-    with contextlib.suppress(PermissionError), open(open_quietly(entry.path, os.O_NOFOLLOW), "rb") as file:
+    with contextlib.suppress(OSError), open(open_quietly(entry.path, os.O_NOFOLLOW), "rb") as file:
         return checksum(entry.size, [pieces(file.fileno(), 0, entry.size)]) == entry.checksum
     return False
