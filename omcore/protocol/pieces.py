@@ -45,7 +45,7 @@ HAS_INPUT, POSITIONS = 0xFFFFFFF4, 0xFFFFFFF5
 POSITION = struct.Struct("<QQ")
 """A descriptor of the caller, and where the job has left its file."""
 LOCK = 0xFFFFFFF6
-"""In place of a descriptor (`shim/trapped/stream_locks.py`): try the `LOCK_CALL` whose number is the offset.  The
+"""In place of a descriptor (`shim/inherited/stream_locks.py`): try the `LOCK_CALL` whose number is the offset.  The
 answer has its errno: 0 for success, and EINPROGRESS while earlier output is on its way."""
 LOCK_CALL = struct.Struct("<IIQ")
 """A descriptor, an operation of flock(), and the offset of the standard output or error that precedes it."""

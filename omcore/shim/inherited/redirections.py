@@ -18,9 +18,9 @@ from omcore.shim.inherited.file_output import FileOutput
 from omcore.shim.inherited.named_files import NamedFiles
 from omcore.shim.inherited.repetition import NEVER
 from omcore.shim.inherited.shared_input import CountedInput, FileInput
+from omcore.shim.inherited.stream_locks import StreamLocks
 from omcore.shim.job_input import Input
 from omcore.shim.job_output import Stream
-from omcore.shim.trapped.stream_locks import StreamLocks
 
 
 class Relay(Protocol):

@@ -25,8 +25,8 @@ import msgspec
 from omcore.capture.temp_files.file_state import State
 from omcore.capture.temp_files.home_search import place_of
 from omcore.capture.temp_files.safe_files import Spot
+from omcore.checkpoints.recovery.files import undo_progress
 from omcore.checkpoints.recovery.files.saved_files import Stamp, copy
-from omcore.checkpoints.recovery.files.undo import log
 from omcore.common.libc import checked, libc
 from omcore.protocol import frames
 from omcore.types import replace
@@ -66,7 +66,7 @@ class Done(msgspec.Struct, frozen=True):
     state: bytes = b""  # its former `State`, packed
     parked: bytes = b""  # where the removed file itself waits, if what is kept is a copy
     start: int = 0  # the offset from which it was rewritten
-    progress: log.Position | None = None  # of the log `name`, before
+    progress: undo_progress.Position | None = None  # of the log `name`, before
 
     @property
     def kept(self) -> str:
@@ -91,11 +91,11 @@ class Executor:
         """Write all changes so far to the disk."""
         _sync(self._unsynced)
 
-    def note_progress(self, directory: str, position: log.Position) -> None:
+    def note_progress(self, directory: str, position: undo_progress.Position) -> None:
         """Store that an undo log has been undone from this position on."""
         self.sync()
-        self.done.append(Done("progress", Name.of(directory), progress=log.progress(directory)))
-        log.note_progress(directory, position)
+        self.done.append(Done("progress", Name.of(directory), progress=undo_progress.read(directory)))
+        undo_progress.write(directory, position)
 
     # -- names
 
@@ -236,7 +236,7 @@ def take_back(changes: Sequence[Done]) -> None:
     for done in reversed(changes):
         if done.action == "progress":
             _sync(unsynced)
-            log.note_progress(done.name.path, done.progress)
+            undo_progress.write(done.name.path, done.progress)
             continue
         if _reverse(done):
             needless.append(done.kept)

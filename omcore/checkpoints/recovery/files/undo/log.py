@@ -1,29 +1,24 @@
-"""Reads an undo log, keeps track of how far it has been undone, and deletes what no checkpoint needs.  Blocking."""
+"""Reads an undo log, and deletes what no checkpoint needs.  Blocking."""
 
 from __future__ import annotations
 
 import contextlib
 import os
-import struct
 from typing import NamedTuple
 
 import msgspec
 
 from omcore.capture.nfs.network_mounts import refresh
-from omcore.common.writing import write_all
+from omcore.checkpoints.recovery.files import undo_progress
 from omcore.pods.control.pod import UndoLog
 from omcore.shim.undo_log import records
-from omcore.shim.undo_log.records import Record, Segment
-
-Position = tuple[Segment, int]
-"""A record's segment and its index there."""
-_POSITION = struct.Struct("<4Q")
+from omcore.shim.undo_log.records import Record
 
 
 class Entry(NamedTuple):
     """A record and its place in the log."""
 
-    position: Position
+    position: undo_progress.Position
     record: Record
 
 
@@ -68,29 +63,6 @@ def read(log: UndoLog) -> Contents | None:
     return Contents(entries, next(iter(gaps), ""), afters[0])
 
 
-def progress(directory: str) -> Position | None:
-    """Return the position from which an interrupted or finished restart has undone all records; raises OSError."""
-    try:
-        with open(f"{directory}/{records.PROGRESS}", "rb") as file:
-            generation, number, moves, index = _POSITION.unpack(file.read())
-    except (FileNotFoundError, struct.error):
-        return None
-    return (generation, number, moves), index
-
-
-def note_progress(directory: str, position: Position | None) -> None:
-    """Store `progress` on the disk; raises OSError."""
-    path = f"{directory}/{records.PROGRESS}"
-    if position is None:
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(path)
-    else:
-        with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "wb", buffering=0) as file:
-            write_all(file.fileno(), _POSITION.pack(*position[0], position[1]), 0)
-            os.fsync(file.fileno())
-    records.sync(directory)
-
-
 def prune(pruning: Pruning) -> None:
     """Delete the segments that no checkpoint needs, if the log is here.  Another node may be doing the same."""
     directory, oldest = os.fsdecode(pruning.directory), pruning.oldest
@@ -102,7 +74,7 @@ def prune(pruning: Pruning) -> None:
                 with contextlib.suppress(OSError):
                     records.remove(directory, segment)
         if not records.segments_in(directory):
-            note_progress(directory, None)
+            undo_progress.write(directory, None)
             records.remove_if_empty(directory)
 
 

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from omcore.capture.nfs.network_mounts import NetworkMounts, kind_of, refresh
 from omcore.capture.temp_files.home_search import place_of
 from omcore.capture.temp_files.safe_files import Spot
+from omcore.checkpoints.recovery.files import undo_progress
 from omcore.checkpoints.recovery.files.open_files import writers
 from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, above, check_not_leased, listed, tail_of
@@ -34,7 +35,7 @@ class UndoPlan:
         self._restart, self._saved = restart, saved
         self.contents = log.read(saved.undo_log) if saved.undo_log else None
         self.directory = os.fsdecode(saved.undo_log.directory) if saved.undo_log else ""
-        self.progress = log.progress(self.directory) if self.contents else None
+        self.progress = undo_progress.read(self.directory) if self.contents else None
         self.entries: list[Entry] = []  # to be undone, the last one first
         self.touched: frozenset[str] = frozenset()  # the names that the log answers for
         self.spared: frozenset[str] = frozenset()  # what the user wants to keep, since others have changed it too
@@ -175,7 +176,7 @@ class UndoPlan:
 class _History:
     """What a log says about who has written each of the files that the job has changed."""
 
-    def __init__(self, entries: list[Entry], changes: set[log.Position], logs: list[str]) -> None:
+    def __init__(self, entries: list[Entry], changes: set[undo_progress.Position], logs: list[str]) -> None:
         """`logs` were open for appending when the log began."""
         self.first = {path: Record(records.GROWN, path) for path in logs}
         self.shared = _grown_between_segments(entries)

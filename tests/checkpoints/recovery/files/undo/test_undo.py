@@ -9,7 +9,7 @@ import time
 import pytest
 
 from omcore.capture import criu_images
-from omcore.checkpoints.recovery.files import executor, rollback
+from omcore.checkpoints.recovery.files import executor, rollback, undo_progress
 from omcore.checkpoints.recovery.files.undo import log
 from omcore.common import faults
 from omcore.pods.control.pod import UndoLog
@@ -128,7 +128,7 @@ def test_the_jobs_work_is_undone_unasked_and_that_can_be_taken_back(files, job, 
     outcome = files.roll_back()
     assert tree(files.work) == job.before != later
     rollback.take_back(outcome)
-    assert (tree(files.work), log.progress(str(job.directory))) == (later, None)
+    assert (tree(files.work), undo_progress.read(str(job.directory))) == (later, None)
 
 
 @pytest.mark.parametrize("steps", range(1, 5))
@@ -242,7 +242,7 @@ def test_a_step_that_fails_undoes_the_restart_unless_the_user_accepts_that(files
 
 
 def test_a_log_that_was_undone_further_back_refuses_this_checkpoint(files, job):
-    log.note_progress(str(job.directory), ((0, 1, 0), 5))
+    undo_progress.write(str(job.directory), ((0, 1, 0), 5))
     assert "Resume it from checkpoint 1 or an older one" in files.refusal()
 
 
