@@ -38,7 +38,8 @@ def open_reply(handle: FuseHandle) -> bytes:
     if node.pipe or handle.in_turns:
         flags |= fuse.STREAM
     elif not handle.flags & os.O_ACCMODE:
-        before, node.cached = node.cached, (node.about[7], *node.about[-4:])
+        before, about = node.cached, node.about
+        node.cached = about.size, about.mtime, about.mtime_ns, about.ctime, about.ctime_ns
         flags = fuse.KEEP_CACHE if before == node.cached and _NEVER_CHANGED in node.shown() else 0
     return struct.pack("<QI4x", handle.fd, flags)
 

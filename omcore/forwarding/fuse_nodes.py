@@ -11,6 +11,7 @@ from collections.abc import Generator
 from omcore.capture.temp_files.home_search import LIVE
 from omcore.forwarding import fuse
 from omcore.forwarding.call_connection import DeputyCall
+from omcore.forwarding.worker_state import FileStat
 
 Steps = Generator[DeputyCall, tuple[int, bytes], bytes]
 """How a request is answered: yields calls, gets their results, and returns the reply or raises OSError."""
@@ -26,15 +27,24 @@ def top_name(place: str) -> str:
     return place[1:].replace("/", "-")
 
 
-def about(found: os.stat_result) -> list[int]:
-    """Convert a stat() result to the field list of `STAT`, with zeros for the timestamps."""
-    first = found.st_dev, found.st_ino, found.st_nlink, found.st_mode, found.st_uid, found.st_gid, 0
-    return [*first, found.st_size, found.st_blksize, found.st_blocks, *[0] * 6]
+def about(found: os.stat_result) -> FileStat:
+    """Convert a stat() result, with zeros for the timestamps."""
+    return FileStat(
+        device=found.st_dev,
+        inode=found.st_ino,
+        links=found.st_nlink,
+        mode=found.st_mode,
+        uid=found.st_uid,
+        gid=found.st_gid,
+        size=found.st_size,
+        block_size=found.st_blksize,
+        blocks=found.st_blocks,
+    )
 
 
-def inode_of(about: list[int]) -> int:
+def inode_of(about: FileStat) -> int:
     """Return the inode number shown to the worker.  It includes the device, as one mount covers several."""
-    return (about[1] ^ about[0] << 44) & (1 << 63) - 1
+    return (about.inode ^ about.device << 44) & (1 << 63) - 1
 
 
 class FuseNode:
@@ -47,17 +57,17 @@ class FuseNode:
         self.lookups = 0
         self.cached: tuple[int, ...] = ()  # its size and times when the kernel's cache was begun
         self.identity: tuple[int, ...] = ()
-        self.about = [0, number, 1, mode, os.getuid(), os.getgid(), 0, 0, 4096, 0, 0, 0, 0, 0, 0, 0]
+        self.about = FileStat(device=0, inode=number, links=1, mode=mode, uid=os.getuid(), gid=os.getgid())
 
     @property
     def mode(self) -> int:
         """The file's type and permissions in the job."""
-        return self.about[3]
+        return self.about.mode
 
     @property
     def owner(self) -> tuple[int, int]:
         """The file's user and group, as the job sees them."""
-        return self.about[4], self.about[5]
+        return self.about.uid, self.about.gid
 
     @property
     def pipe(self) -> bool:
@@ -71,7 +81,7 @@ class FuseNode:
 
     def note(self, data: bytes) -> None:
         """Update the node from the deputy's stat() result."""
-        self.about = list(STAT.unpack(data))
+        self.about = FileStat(*STAT.unpack(data))
         self.identity = identity_of(data)
 
     def attributes(self, true_owner: bool = False) -> bytes:

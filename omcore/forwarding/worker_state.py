@@ -5,18 +5,41 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import msgspec
 
 ENTRY = "worker"
 """The entry of relay.img that has the `WorkerState`."""
 
 
+class FileStat(NamedTuple):
+    """The result of stat() in the job, in the order of `fuse_nodes.STAT`."""
+
+    device: int
+    inode: int
+    links: int
+    mode: int
+    uid: int
+    gid: int
+    special_device: int = 0  # that a device file stands for
+    size: int = 0
+    block_size: int = 4096
+    blocks: int = 0
+    atime: int = 0
+    atime_ns: int = 0
+    mtime: int = 0
+    mtime_ns: int = 0
+    ctime: int = 0
+    ctime_ns: int = 0
+
+
 class OpenFile(msgspec.Struct, frozen=True, array_like=True):
-    """A file that the worker has open in its job.  `about` has the fields of `fuse_nodes.STAT`."""
+    """A file that the worker has open in its job."""
 
     kept: int
     flags: int
-    about: list[int]
+    about: FileStat
 
 
 class FileUse(msgspec.Struct, frozen=True, array_like=True):

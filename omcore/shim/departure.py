@@ -120,8 +120,8 @@ class Shared:
     def _keep_file(self, key: Hashable, fd: int) -> None:
         self._keep(key, fd)
         about = fuse_nodes.about(os.fstat(fd))
-        if stat.S_ISCHR(about[3]):  # the server treats a terminal as it does a pipe
-            about[3] = stat.S_IFIFO | 0o600
+        if stat.S_ISCHR(about.mode):  # the server treats a terminal as it does a pipe
+            about = about._replace(mode=stat.S_IFIFO | 0o600)
         self._files.append(OpenFile(self._numbers[key], fcntl.fcntl(fd, fcntl.F_GETFL), about))
 
     def _semaphores(self, pid: int) -> list[FarSemaphore]:

@@ -10,14 +10,17 @@ import os
 import socket
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import TypeVar
 
 from omcore.common import faults
+from omcore.protocol import records
 from omcore.shim.ahead import protocol
 from omcore.transfer import rounds
 from omcore.transfer.frames import CHUNK, PATCH, PLACE, STORED, TransferConnection
 from omcore.transfer.preallocation import Ballast
 from omcore.transfer.reports import PROGRESS_S, Say
+
+T = TypeVar("T")
 
 _FIRST_LOOK_S, _LOOK_S = 0.02, 0.25  # the time between looks doubles from one to the other
 _MOST_PAUSE_S = 1.0  # after which the destination hears of us again
@@ -82,41 +85,40 @@ class Ahead:
         speed = 0.0
         while True:
             began = time.monotonic()
-            answer, files = self._ask(op="round")
+            answer, files = self._ask(protocol.Question("round"), protocol.Round)
             try:
-                runs = protocol.unpack_runs(answer["runs"])
+                runs = protocol.unpack_runs(answer.runs)
                 if any(offset + length > most_bytes for _, _, length, offset in runs):
                     raise _GiveUp("its memory grows or moves too fast")
                 size = sum(run[2] for run in runs)
                 self._round, self._planned = self._round + 1, self._sent + size
-                unread = self._copy(runs, dict(zip(answer["pids"], files, strict=True)), store, until)
+                unread = self._copy(runs, dict(zip(answer.pids, files, strict=True)), store, until)
             finally:
                 for fd in files:
                     os.close(fd)
             now = time.monotonic()
             speed = speed or size / (now - began - self._paused_s)
-            self._look(
-                "the network is too slow" if now > until else _TOO_FAST, op="done", unread=protocol.pack_runs(unread)
-            )
+            why = "the network is too slow" if now > until else _TOO_FAST
+            self._look(why, protocol.Question("done", unread=protocol.pack_runs(unread)))
             if now > until or rounds.enough(self._round, size, self.left, speed * left_s):
                 return
 
-    def _ask(self, **question: Any) -> tuple[dict[str, Any], list[int]]:
+    def _ask(self, question: protocol.Question, kind: type[T]) -> tuple[T, list[int]]:
         try:
             protocol.tell(self._pod.fileno(), question)
             answer, files = protocol.hear(self._pod.fileno())
         except OSError as error:
             raise _GiveUp("its pod does not answer") from error
         if "no" in answer:
-            raise _GiveUp(answer["no"])
-        return answer, files
+            raise _GiveUp(records.convert(answer, protocol.Refusal).no)
+        return records.convert(answer, kind), files
 
-    def _look(self, why: str, **question: Any) -> None:
+    def _look(self, why: str, question: protocol.Question) -> None:
         """Ask the pod how much memory is left to copy, and stop copying ahead if that is too much."""
-        answer, _ = self._ask(**question)
-        self.left, self.spared = answer["left"], answer["all"] - answer["left"]
-        if rounds.hopeless(self.left, answer["all"]):
-            raise _GiveUp(why if answer["all"] else "it has no large private memory")
+        answer, _ = self._ask(question, protocol.Left)
+        self.left, self.spared = answer.left, answer.all - answer.left
+        if rounds.hopeless(self.left, answer.all):
+            raise _GiveUp(why if answer.all else "it has no large private memory")
 
     def _copy(self, runs: list[protocol.Run], memories: dict[int, int], store: int, until: float) -> list[protocol.Run]:
         """Copy one round's page ranges; return those that were unmapped meanwhile, or for which no time was left.
@@ -138,7 +140,7 @@ class Ahead:
                 self._report()
             if now >= looked + wait_s:
                 asked = time.monotonic()
-                self._look(_TOO_FAST, op="left")
+                self._look(_TOO_FAST, protocol.Question("left"))
                 wait_s = min(2 * wait_s, _LOOK_S)
                 if left is not None or self._round > 1:  # the rate of writing is not known before a second look
                     wait_s = max(wait_s, _LOOK_SHARE * (time.monotonic() - asked))

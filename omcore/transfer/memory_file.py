@@ -36,5 +36,6 @@ class MemoryFile:
     def hand_over(self, listener: socket.socket, sizes: dict[str, int]) -> None:
         """Wait for the shim, and give it the file."""
         with listener, listener.accept()[0] as shim:
-            protocol.tell(shim.fileno(), {"sizes": [[name, sizes.get(name, 0)] for name in self._names]}, [self._fd])
+            contents = protocol.MemoryFile([(name, sizes.get(name, 0)) for name in self._names])
+            protocol.tell(shim.fileno(), contents, [self._fd])
         os.close(self._fd)

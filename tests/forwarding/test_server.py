@@ -17,7 +17,7 @@ from omcore.forwarding.fuse_nodes import NO_HANDLE, STAT
 from omcore.forwarding.memory import direct_reads
 from omcore.forwarding.restarts import Restarts
 from omcore.forwarding.server import Server
-from omcore.forwarding.worker_state import OpenFile, SharedMemory, WorkerState
+from omcore.forwarding.worker_state import FileStat, OpenFile, SharedMemory, WorkerState
 from omcore.protocol import frames
 from tests.forwarding.bench import PATIENCE_S, Bench, calls_in, reply, request, stat_of, waiting
 
@@ -38,7 +38,7 @@ class Worker:
         self.bench, self.pid = bench, bench.child()
         (device, self.kernel), (orders, self.orders) = bench.pair(), bench.pair(socket.SOCK_STREAM)
         self.orders.setblocking(True)
-        files = [OpenFile(KEPT, os.O_RDONLY, list(STAT.unpack(stat_of(mode)[1])))]
+        files = [OpenFile(KEPT, os.O_RDONLY, FileStat(*STAT.unpack(stat_of(mode)[1])))]
         saved = WorkerState(files=files, directories=[], memory=SharedMemory(17, []))
         fds = [one.fileno() for one in (device, orders, bench.pair()[0], bench.pair()[0], *paging)]
         server = Server(saved, self.pid, fds, None)

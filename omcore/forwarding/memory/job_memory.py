@@ -6,7 +6,6 @@ import os
 import sys
 import time
 from collections.abc import Callable
-from typing import Any
 
 from omcore.capture import pod_processes
 from omcore.capture.clocks import Clock
@@ -20,7 +19,7 @@ from omcore.forwarding.memory.remap import CannotRemap, HalfDone, rehearse, rema
 from omcore.host.linux import syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.thread_hold import ThreadHold
-from omcore.protocol import frames
+from omcore.protocol import frames, records
 
 LOST = "some of its shared memory was lost with a worker, that worker's node, or one of omview's processes"
 APART = "its shared memory was opened by name, and its workers could not return to its node in time"
@@ -51,14 +50,14 @@ class JobMemory:
         """Whether the job's shared memory is served through FUSE, so that workers on other nodes can use it."""
         return self._orders >= 0
 
-    def ask(self, order: bytes = keeper.LOOK, *files: int) -> dict[str, Any]:
+    def ask(self, order: bytes = keeper.LOOK, *files: int) -> keeper.KeeperState:
         """Send a command to the shared memory keeper and return its state."""
         try:
             os.write(self._orders, order)
             if files:
                 syscalls.send_fds(self._orders, list(files))
             if answer := os.read(self._orders, frames.MAX_DATA):
-                return dict(frames.unpack(answer))
+                return records.unpack(answer, keeper.KeeperState)
         except ConnectionError as error:
             raise MemoryLost(LOST) from error
         raise MemoryLost(LOST)
@@ -70,7 +69,7 @@ class JobMemory:
 
         Returns the socket on which its deputy requests blocks.
         """
-        if self.paged and (why := self.ask()["gathers"]):
+        if self.paged and (why := self.ask().gathers):
             raise ValueError(f"another worker is returning for {why}")
         if fresh := regions.unpaged(tree, pod_processes.pids()):
             if self._lent():
@@ -137,8 +136,8 @@ class JobMemory:
         if broken and self.leases.run_out():
             raise MemoryLost(APART)
         state = self.ask(keeper.OPENED if broken else keeper.LOOK)
-        due = self._try_at if state["gathers"] else max(self._try_at, self._idle_until)
-        return state["workers"] == len(self._sharers()) and time.monotonic() > due
+        due = self._try_at if state.gathers else max(self._try_at, self._idle_until)
+        return state.workers == len(self._sharers()) and time.monotonic() > due
 
     def reunite(self, while_stopped: Callable[[Callable[[], None]], None]) -> None:
         """Switch the job and its workers back to the original shared memory files, if all can be stopped now.
@@ -156,7 +155,7 @@ class JobMemory:
             if answers <= {worker_memory.READY}:
                 while_stopped(lambda: self._switch(links))
         except CannotRemap:
-            if self.ask()["gathers"]:
+            if self.ask().gathers:
                 raise
             self._idle_until = time.monotonic() + _LATER_S
         finally:
@@ -170,7 +169,7 @@ class JobMemory:
         if not pod_processes.all_stopped() or real_files.passes_descriptors(pids):
             return
         rehearse(pids)
-        if self.ask()["workers"] != len(links) or not self.collect():
+        if self.ask().workers != len(links) or not self.collect():
             self.ask(keeper.REOPEN)
             return
         try:
@@ -190,7 +189,7 @@ class JobMemory:
     def collect(self) -> bool:
         """Write this pod's blocks back to the original shared memory files; True if those are then up to date."""
         until = time.monotonic() + _WHOLE_S
-        while not (whole := bool(self.ask(keeper.CLOSE)["whole"])) and time.monotonic() < until:
+        while not (whole := self.ask(keeper.CLOSE).whole) and time.monotonic() < until:
             time.sleep(0.002)
         return whole
 

@@ -10,13 +10,15 @@ import os
 import select
 import time
 
+import msgspec
+
 from omcore.forwarding.memory import directory
 from omcore.forwarding.memory.blocks import Blocks
 from omcore.forwarding.memory.directory import BLOCK, GATHER, GIVE, GRANT, RELEASE, WANT, Block, Directory, Order
 from omcore.forwarding.memory.pager import Pager, store_whole
 from omcore.forwarding.restarts import Restarts
 from omcore.host.linux import syscalls
-from omcore.protocol import frames
+from omcore.protocol import records
 
 REGION, WORKER, LOOK, OPENED, CLOSE, REOPEN = (bytes([letter]) for letter in b"rwlnco")
 """The shim's commands, all of which are answered.  A descriptor follows the first two."""
@@ -24,6 +26,17 @@ BY_NAME = "shared memory that was opened by its name"
 _HERE = -1
 _ZEROS = bytes(BLOCK)
 _REPEAT_S = 1.0  # a worker that moves forgets that it must return to the job's node
+
+
+class KeeperState(msgspec.Struct, frozen=True):
+    """The answer to each order."""
+
+    workers: int
+    gathers: str  # why the workers must return to the job; "": they need not
+    whole: bool  # no block is lent
+
+
+records.prepare(KeeperState)
 
 
 class Keeper:
@@ -72,8 +85,8 @@ class Keeper:
         elif order in (CLOSE, REOPEN):
             pager.closed = order == CLOSE
         if order:
-            state = {"workers": len(self._outgoing), "gathers": pager.gathers, "whole": self._directory.empty}
-            os.write(self._orders, frames.pack(state))
+            state = KeeperState(len(self._outgoing), pager.gathers, self._directory.empty)
+            os.write(self._orders, records.pack(state))
         return bool(order)
 
     def _receive(self, pod: int) -> None:

@@ -61,7 +61,8 @@ class Pager:
     def add(self, region: int, store: int) -> None:
         """Start serving a shared memory region, with the size of its backing file `store`."""
         node = self._nodes[_FIRST_NODE + region] = FuseNode(_FIRST_NODE + region, None, b"", stat.S_IFREG | 0o600, True)
-        node.about[7], self.stores[region] = os.fstat(store).st_size, store
+        node.about = node.about._replace(size=os.fstat(store).st_size)
+        self.stores[region] = store
 
     def serve(self, ready: dict[int, int]) -> None:
         """Handle one FUSE request and one reply about evicted pages, if the poll results `ready` show any."""

@@ -3,11 +3,11 @@
 The worker asks and the shim answers.  Each message is a memory file passed over the socket, so the shim never waits for
 the worker, however long a message is.
 
-    {"op": "round"}           {"runs", "pids"} and the memory of each PID: copy these runs
-    {"op": "left"}            {"left", "all"}: bytes that another round would copy, and that can be copied at all
-    {"op": "done", "unread"}  the same; all runs but these are in the store
+    "round"  a `Round`, and the memory of each of its PIDs
+    "left"   a `Left`
+    "done"   the same; all runs but those in `unread` are in the store
 
-The answer {"no": reason} ends the rounds, and so does hanging up.
+A `Refusal` ends the rounds, and so does hanging up.  A running job keeps its shim, so these messages only gain fields.
 """
 
 from __future__ import annotations
@@ -15,10 +15,12 @@ from __future__ import annotations
 import os
 import struct
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, Literal
+
+import msgspec
 
 from omcore.host.linux import syscalls
-from omcore.protocol.frames import pack, unpack
+from omcore.protocol import frames, records
 
 STORE = "ahead.img"
 ROUNDS_SOCKET = "ahead.sock"
@@ -30,6 +32,43 @@ _RUN = struct.Struct("<4Q")
 
 Run = tuple[int, int, int, int]
 """PID, address, length, and offset in the store."""
+
+
+class Question(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What the worker asks."""
+
+    op: Literal["round", "left", "done"]
+    unread: bytes | None = None  # packed runs
+
+
+class Round(msgspec.Struct, frozen=True):
+    """What to copy next."""
+
+    runs: bytes  # packed
+    pids: list[int]
+
+
+class Left(msgspec.Struct, frozen=True):
+    """The bytes that another round would copy, and those that can be copied at all."""
+
+    left: int
+    all: int
+
+
+class Refusal(msgspec.Struct, frozen=True):
+    """Why the job's memory cannot be copied ahead."""
+
+    no: str
+
+
+class MemoryFile(msgspec.Struct, frozen=True):
+    """Comes with the memory file of a streamed move: the names and sizes of the images in it, in their order."""
+
+    sizes: list[tuple[str, int]]
+
+
+records.prepare(Question)
+records.prepare(MemoryFile)
 
 
 def pack_runs(runs: Iterable[Run]) -> bytes:
@@ -60,19 +99,19 @@ def batches(runs: Iterable[Run], most: int) -> Iterator[list[Run]]:
         yield batch
 
 
-def tell(line: int, message: dict[str, Any], files: Iterable[int] = ()) -> None:
+def tell(line: int, message: msgspec.Struct, files: Iterable[int] = ()) -> None:
     """Send a message with descriptors; raises OSError."""
     with open(os.memfd_create("omview-ahead"), "wb") as file:
-        file.write(pack(message))
+        file.write(records.pack(message))
         file.flush()
         syscalls.send_fds(line, [file.fileno(), *files])
 
 
 def hear(line: int) -> tuple[dict[str, Any], list[int]]:
-    """Receive a message and its descriptors, which the caller closes; raises OSError or ValueError."""
+    """Receive the fields of a message and its descriptors, which the caller closes; raises OSError or ValueError."""
     files = syscalls.receive_fds(line, 1 + MOST_PROCESSES)
     if not files:
         raise ConnectionResetError("the other end has hung up")
     with open(files[0], "rb") as file:
         file.seek(0)
-        return unpack(file.read()), files[1:]
+        return frames.unpack(file.read()), files[1:]

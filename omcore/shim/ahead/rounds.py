@@ -7,7 +7,6 @@ could otherwise write to it after it was protected and copied.
 from __future__ import annotations
 
 import os
-from typing import Any
 
 from omcore.capture import pod_processes
 from omcore.capture.clocks import Clock
@@ -18,6 +17,7 @@ from omcore.common import faults
 from omcore.host.linux import kcmp, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.thread_hold import ThreadHold
+from omcore.protocol import records
 from omcore.shim.ahead import copyable_memory, protocol
 from omcore.shim.ahead.watch import Protected, Watch
 from omcore.shim.processor.tracer import Tracer
@@ -54,22 +54,20 @@ class Rounds:
             if self._listens:
                 listener, self.fd, self._listens = self.fd, syscalls.accept(self.fd), False
                 os.close(listener)
-            question, _ = protocol.hear(self.fd)
+            question = records.convert(protocol.hear(self.fd)[0], protocol.Question)
             try:
-                if question["op"] == "round":
-                    answer = self._round(Clock(own_time, root))
-                else:
-                    answer = self._left(question.get("unread"))
+                answer = self._round(Clock(own_time, root)) if question.op == "round" else self._left(question.unread)
             except (SeizeError, OSError) as error:
-                protocol.tell(self.fd, {"no": str(error)})
+                protocol.tell(self.fd, protocol.Refusal(str(error)))
                 raise
-            protocol.tell(self.fd, answer, [self.watches[pid].memory for pid in answer.get("pids", ())])
+            pids = answer.pids if isinstance(answer, protocol.Round) else []
+            protocol.tell(self.fd, answer, [self.watches[pid].memory for pid in pids])
         except BlockingIOError:
             return
         except (SeizeError, OSError, ValueError, LookupError, TypeError):  # the job would die with us
             self.end()
 
-    def _round(self, clock: Clock) -> dict[str, Any]:
+    def _round(self, clock: Clock) -> protocol.Round:
         found = self._tracer.as_untraced(pod_processes.tasks())
         if pod_processes.stopped_by_user(found):
             raise SeizeError("one of its processes is stopped")
@@ -91,7 +89,7 @@ class Rounds:
             needed, layout = self.watches[pid].begin_round(one), self.watches[pid].layout
             self._top = layout.extend(needed, self._top)
             runs += ((pid, *place) for place in layout.places(needed))
-        return {"runs": protocol.pack_runs(runs), "pids": list(protected)}
+        return protocol.Round(protocol.pack_runs(runs), list(protected))
 
     def _protect(self, wanted: list[int], held: set[int]) -> dict[int, Protected]:
         """Write-protect the memory of the held job, so that later writes can be detected."""
@@ -112,7 +110,7 @@ class Rounds:
             protected[pid] = self.watches[pid].protect(mappings)
         return protected
 
-    def _left(self, unread: bytes | None) -> dict[str, Any]:
+    def _left(self, unread: bytes | None) -> protocol.Left:
         runs = protocol.unpack_runs(unread or b"")
         left = whole = 0
         for pid, watch in self.watches.items():
@@ -123,4 +121,4 @@ class Rounds:
             except (FileNotFoundError, ProcessLookupError):
                 continue
             left, whole = left + some, whole + of
-        return {"left": left, "all": whole}
+        return protocol.Left(left, whole)

@@ -15,6 +15,7 @@ from omcore.capture.failures import Refused
 from omcore.capture.kinds.memory import page_images, spans
 from omcore.host.linux import quota, syscalls
 from omcore.host.linux.written_pages import PAGE
+from omcore.protocol import records
 from omcore.shim.ahead import protocol
 
 _READ_WRITE = 3
@@ -29,7 +30,7 @@ def take(images: int) -> tuple[int, dict[str, int]]:
             said, (memory,) = protocol.hear(worker.fileno())
     except OSError as error:
         raise Refused("the memory that was sent is gone", "Try again.") from error
-    return memory, dict(said["sizes"])
+    return memory, dict(records.convert(said, protocol.MemoryFile).sizes)
 
 
 class _Image:

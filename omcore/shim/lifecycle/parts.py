@@ -204,7 +204,7 @@ class Parts:
         if not self._memory.paged:
             return
         try:
-            away = self._memory.ask()["workers"]
+            away = self._memory.ask().workers
             if named := not away and self._memory.leases.names():
                 pod_processes.kill_job()
             self._end_paging(whole=bool(named) and self._memory.collect())

@@ -160,7 +160,7 @@ def test_a_job_ends_before_an_open_by_name_could_see_stale_bytes(bench):
     bench.patch(real_files.Leases, "broken", lambda _: True)
     bench.patch(real_files.Leases, "run_out", lambda _: False)
     assert job.memory.watch()
-    assert job.memory.ask()["gathers"] == keeper.BY_NAME
+    assert job.memory.ask().gathers == keeper.BY_NAME
     bench.patch(real_files.Leases, "run_out", lambda _: True)
     with pytest.raises(MemoryLost, match=job_memory.APART):
         job.memory.watch()
