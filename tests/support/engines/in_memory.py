@@ -56,6 +56,7 @@ class Pod:
     async def dump(self, images, *_, **__):
         self.phase = "frozen"
         (images / "pages-1.img").write_bytes(self.memory)
+        (images / "length.img").write_text(str(len(self.memory)))
         state = {"version": criu_images.RELAY_VERSION, "relay": self.relay}
         with contextlib.ExitStack() as stack:
             stack.callback(os.close, fd := os.open(images, os.O_DIRECTORY))
@@ -63,8 +64,8 @@ class Pod:
         await self.when_frozen(images)
 
     async def restore(self, images, *_, **__):
-        length = images / "pages-1.length"  # the image may be a link to a saved job's whole file
-        self.memory = (images / "pages-1.img").read_bytes()[: int(length.read_text()) if length.exists() else None]
+        length = int((images / "length.img").read_text())  # the pages may be a link to a saved job's whole file
+        self.memory = (images / "pages-1.img").read_bytes()[:length]
         self.phase = "restored"
 
     def kill(self):
