@@ -21,7 +21,7 @@ from pathlib import Path
 from tools.bench.cpu_clock import CpuClock
 from tools.bench.delay import Link, delayed
 from tools.bench.judge import Number
-from tools.bench.lab import OMVIEW, Hosts, Part, Unavailable, chosen, hosts, wait_for
+from tools.bench.lab import HAS_OWN_DISKS, OMVIEW, Hosts, Part, Unavailable, chosen, hosts, wait_for
 
 LAB = "bench-files"
 SYSTEM_PYTHON = "/usr/bin/python3"
@@ -110,7 +110,8 @@ def shell(lab: Hosts, place: Path) -> Iterator[Shell]:
 
 def leave_home(lab: Hosts, job: Shell, work: Work) -> None:
     """Move the shell, and make sure that it uses home's files."""
-    lab.on("node1", OMVIEW, "migrate", *["--files", "home"] * work.in_usr, "shell", "node2")
+    is_shared = work.in_usr or not HAS_OWN_DISKS
+    lab.on("node1", OMVIEW, "migrate", *["--files", "home"] * is_shared, "shell", "node2")
     kinds = f"$(stat -fc %t . {'/usr/lib' * work.in_usr} | uniq)"
     job.do(f'[ "$(uname -n)" = node2 ] && [ "{kinds}" = 65735546 ]')  # FUSE's magic number
 
@@ -168,8 +169,8 @@ def measure(title: str, work: Work, delay_ms: float, settle_s: float) -> Iterato
         raise Unavailable(f"{SYSTEM_PYTHON} lacks numpy, scipy or pandas")
     clock = CpuClock()
     with tempfile.TemporaryDirectory(prefix=".omview-bench-", dir=Path.home()) as top:
-        place = Path(top)
-        with hosts(f"{LAB}-{os.getpid()}", 2, own=[top]) as lab, delayed(lab.status, delay_ms / 1e3) as link:
+        place, own = Path(top), [top] if HAS_OWN_DISKS else []
+        with hosts(f"{LAB}-{os.getpid()}", 2, own=own) as lab, delayed(lab.status, delay_ms / 1e3) as link:
             at_home(lab, place, work.inputs)
             settled = time.monotonic() + (settle_s if work.inputs else 0)
             meter = Meter(work, partial(at_home, lab, place), link, clock)

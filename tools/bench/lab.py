@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 import signal
 import subprocess
@@ -11,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import psutil
 
@@ -24,6 +26,8 @@ OMVIEW = str(Path(PYTHON).parent / "omview")
 BARE_IMAGES = "/dev/shm/bare"
 FIRST_PID = 20_000
 """Programs for bare CRIU get numbers above this, which are free on the other host, too."""
+HAS_OWN_DISKS = "own" in inspect.signature(lab.up).parameters
+"""Whether a lab can give each host a directory of its own.  The last release, which also runs this, may not."""
 Part = Callable[[], Iterable[Number]]
 """What a benchmark measures in one go."""
 
@@ -117,7 +121,8 @@ def hosts(
 ) -> Iterator[Hosts]:
     """A lab for one measurement; the arguments are those of `lab.up`."""
     exit_on_sigterm()  # who ends a measurement that takes long ends its lab
-    made = Hosts(name, lab.up(name, count, cpu, settings=settings, memory_bytes=memory_bytes, cached=cached, own=own))
+    disks: dict[str, Any] = {"own": own} if own else {}
+    made = Hosts(name, lab.up(name, count, cpu, settings=settings, memory_bytes=memory_bytes, cached=cached, **disks))
     try:
         # joining is not measured
         wait_for(lambda: made.on("node1", OMVIEW, "nodes", "--json").count('"up"') == count)

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from tools.bench.cpu_clock import CpuClock
 from tools.bench.judge import Number
-from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, ROOT, Hosts, compile_all, hosts
+from tools.bench.lab import HAS_OWN_DISKS, OMVIEW, PROGRAMS, PYTHON, ROOT, Hosts, compile_all, hosts
 
 LAB = f"bench-lists-{os.getpid()}"
 TASKS, MANY = 2000, 20_000
@@ -101,7 +101,10 @@ def trivial(count: int = TASKS, kinds: Sequence[str] = (*KINDS,), places: Sequen
     clock = CpuClock()
     found: list[Number] = []
     for where in places:
-        with _lab(shares_disk=where != "on home's files") as (lab, place):
+        shares_disk = where != "on home's files"
+        if not (shares_disk or HAS_OWN_DISKS):
+            continue
+        with _lab(shares_disk) as (lab, place):
             for kind in kinds:
                 parallel = _theirs(clock, ["parallel", "-j6"], _lines(KINDS[kind][0], count))
                 ours = _ours(clock, lab, place, kind, PLACES[where], count)
