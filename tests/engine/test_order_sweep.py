@@ -25,7 +25,12 @@ from tests.support.scenes import orders
 from tests.support.scenes.orders import SCENES, Bug, World
 from tests.support.tiers import long_except
 
-pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
+pytestmark = [
+    pytest.mark.io,
+    pytest.mark.criu,
+    pytest.mark.skipif(CRIU is None, reason="no CRIU"),
+    pytest.mark.usefixtures("own_scratch"),
+]
 ALL = [
     pytest.param(scene, id=scene.__name__, marks=[may_adopt] if "adopt" in scene.__name__ else [])
     for row in requests.TABLE

@@ -16,7 +16,13 @@ from tests.support.engines.kit import attached, pair, spec, until
 from tests.support.fake_criu import fake_prefix, fake_program
 from tests.support.pods.kit import CRIU
 
-pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.slow, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
+pytestmark = [
+    pytest.mark.io,
+    pytest.mark.criu,
+    pytest.mark.slow,
+    pytest.mark.skipif(CRIU is None, reason="no CRIU"),
+    pytest.mark.usefixtures("own_scratch"),
+]
 
 
 @pytest.fixture(autouse=True)

@@ -11,7 +11,7 @@ from omcore.types import Resources, replace
 from tests.support.engines.kit import ended, pair, spec, until
 from tests.support.queuekit import free_memory, lines, nothing_is_reserved, queue, row, runs, submit, wait, waits
 
-pytestmark = pytest.mark.criu
+pytestmark = [pytest.mark.criu, pytest.mark.usefixtures("own_scratch")]
 long = pytest.mark.long
 
 
