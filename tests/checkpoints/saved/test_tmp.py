@@ -13,7 +13,7 @@ from omcore.errors import CheckpointFailed, Refused
 from omcore.protocol.requests import ResumeFile
 from tests.support.savedkit import contents, kill, resume, save, start
 
-# One at a time: their names begin alike, so `put_back` in one of them could set aside the files of another.
+# One at a time, for an ordinary user: their names begin alike, so `put_back` could set aside another's files.
 pytestmark = [pytest.mark.criu, pytest.mark.xdist_group("saved-tmp")]
 TOOLS = "put = lambda path, text: open(path, 'w').write(text)"
 
@@ -37,6 +37,10 @@ def remove(*paths):
 
 def copy(*paths):
     subprocess.run(["cp", "-a", *paths], check=True)
+
+
+def other_program(script):
+    subprocess.run(["sh", "-ec", script], check=True)
 
 
 def set_aside(work):
@@ -143,6 +147,17 @@ async def test_what_others_added_for_a_saved_job_stays(ash, work, name):
     assert await job.do("given.read()") == "1+"
     assert contents(top) == {"a": b"1+", "b": b"2+", "c": b"+"}
     assert f"{top}/c" in job.note
+
+
+async def test_another_program_may_make_change_and_delete_files_beside_a_saved_job(ash, work, name):
+    job = await with_directory(ash, work, top := name())
+    status, gone, build = name("/dev/shm"), name(), name()
+    other_program(f"echo 1 >{status}; echo 1 >{gone}; mkdir {build}; echo 1 >{build}/old")
+    await save(job, work / "job")
+    other_program(f"echo 2 >{status}; rm {gone}; echo 2 | tee {build}/old >{build}/new")
+    await resume(ash, work / "job")
+    assert (status.read_text(), contents(build)) == ("2\n", {"old": b"2\n", "new": b"2\n"})
+    assert (contents(top), set_aside(work)) == ({"a": b"1", "b": b"2"}, {})
 
 
 @pytest.mark.long

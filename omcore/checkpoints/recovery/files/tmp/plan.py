@@ -1,7 +1,8 @@
 """Decides which of this node's temporary files give way to those of an image.  It changes nothing.
 
 Linux does not record who wrote a file.  A file is the job's if the job had it open, has written it in a /tmp of its own
-or under the trap, has made its private directory, or left it here just so.  About others that differ, the user decides.
+or under the trap, has made its private directory, or left it here just so.  A change is another program's if the job
+has not run since, or if its undo log lacks it.  About other files that differ, the user decides.
 """
 
 from __future__ import annotations
@@ -126,6 +127,13 @@ class TmpPlanner:
         # A checkpoint at home has no entries, and does not identify its places.
         return restart.same_node and (place_of(path) in restart.same_places or rebooted or not self.entries)
 
+    def _is_in_same_place(self, path: str) -> bool:
+        return place_of(path) in self.restart.same_places
+
+    def may_be_theirs(self, path: str) -> bool:
+        """Return whether a path is in the very /tmp of the save, and the job is not on record for it."""
+        return self._is_in_same_place(path) and path not in self._known
+
     def _may_touch(self, path: str) -> bool:
         return place_of(path) in self.shared and not (path + "/").startswith(self._hidden)
 
@@ -226,12 +234,15 @@ class TmpPlanner:
             return "job"
         if path in self._busy:
             return "others"
-        if self._is_stale(path, here):
-            return "job"
         # Renaming a directory does not change the ctime of what is in it.
         known = entry or (os.path.basename(path), here.size, here.mtime) in self._versions
-        if not known and self._ran_here(path) and info.st_ctime_ns < restart.at_ns - _SLACK_NS:
-            return "others"  # it was there at the freeze, and was left out
+        left_out = not known and self._ran_here(path) and info.st_ctime_ns < restart.at_ns - _SLACK_NS
+        # An earlier save has other programs' files too, so an old state is no proof where the job cannot have left it.
+        is_cleared = self._is_in_same_place(path) and (left_out or restart.rested or restart.recorded)
+        if self._is_stale(path, here) and not is_cleared:
+            return "job"
+        if left_out:
+            return "others"  # it was there at the freeze
         own = self._in_own_directory(path)
         if not (own or entry or self._is_near(path)):
             return "others"
@@ -240,7 +251,7 @@ class TmpPlanner:
             return "told"
         if own or path in self._written:
             return "job"
-        if self._is_recorded(path) or self._is_in_their_tree(path):
+        if self._is_recorded(path) or self._is_in_their_tree(path) or (restart.rested and self.may_be_theirs(path)):
             return "told"
         if self._is_watched(path) and not (restart.rested or entry) and here.mtime >= restart.at_ns - _SLACK_NS:
             return "others"
@@ -271,12 +282,12 @@ class TmpPlanner:
         self._decide({path: self._judge(path, *found) for path, found in differing.items()}, plan)
         there = {*plan.same, *plan.put}
         for path in missing:
-            if place_of(path) in self.restart.same_places and self._is_in_their_tree(path):
+            if self._is_in_same_place(path) and self._is_in_their_tree(path):
                 plan.left.append(path)
             elif (parent := os.path.dirname(path)) in there or parent not in self.entries:
                 plan.put.append(path)
                 there.add(path)
-                if place_of(path) in self.restart.same_places and path not in self._known:
+                if self.may_be_theirs(path):
                     plan.revived.append(path)
         return plan
 
