@@ -29,7 +29,6 @@ from omcore.errors import (
 )
 from omcore.files import scratch
 from omcore.files.home_mount import check_door, mount_checks
-from omcore.files.places.in_use import private_lock
 from omcore.files.places.survey import needed_in_memory
 from omcore.files.places.table import IN_MEMORY
 from omcore.host.linux.user_name import user_name
@@ -169,9 +168,6 @@ class JobStarter:
             raise UsageError("There is no command to run.", "omview run -- COMMAND ARG...")
         if spec.output and (not spec.output.out or "\0" in spec.output.out + spec.output.err):
             raise UsageError("That is not the name of a file for the output.")
-        if lock := private_lock(spec.command):
-            text = f"A lock on {clean(lock, 200)} would keep nobody out, because each job has its own /run/lock."
-            raise Refused(text, "Lock a file in /tmp instead, or put flock before omview run.")
         if len(spec.script) > LONGEST_SCRIPT:
             raise UsageError(f"A script can have {LONGEST_SCRIPT >> 10} KiB.", "Move its data into another file.")
         together = ("together", "on") if spec.checkpoints or gpus else ()

@@ -12,9 +12,10 @@ from functools import cache
 from omcore.capture.kinds.process import landlock
 from omcore.capture.kinds.time.cpu import readers
 from omcore.capture.pod_processes import MOUNTS_NOTE, seccomp_mode
+from omcore.capture.temp_files import run_lock
 from omcore.forwarding.holdings import SERVER, is_worker
 from omcore.forwarding.memory.regions import is_mounted
-from omcore.host.linux import inherited_filter, proc, procfs
+from omcore.host.linux import file_calls, inherited_filter, proc, procfs
 from omcore.host.linux.net.sockets import Sock, SocketReader
 from omcore.host.linux.proc import PAGE_BYTES, control_groups, cpu_ns, read_bytes, task_ids, tree
 from omcore.host.linux.proc import stat as read_stat
@@ -233,6 +234,7 @@ class _Examination:
         self._descriptors.mount_ids = {line.split(b" ", 1)[0].decode() for line in mounts.splitlines() if line}
         self._cgroup = control_groups(root)
         if found.in_pod:
+            found.own_locks = run_lock.is_own(f"/proc/{root}/root")
             found.private = private_files(root, _name(root), mounts)
             if not found.rootless and b" omview-run " in mounts:
                 for path in losses.own_mounts(root, mounts):
@@ -379,7 +381,7 @@ def private_files(pid: int, who: str, mounts: bytes, most: int = 64) -> list[Hol
     top = f"/proc/{pid}/root/run"
     found: list[Holding] = []
     try:
-        device = os.stat(top).st_dev
+        device = file_calls.status(-1, os.fsencode(top)).identity[0]
         for place, folders, names in os.walk(top):
             for listed in (folders, names):  # what is mounted there is the node's
                 listed[:] = [name for name in listed if _is_on(device, f"{place}/{name}")]
@@ -394,8 +396,8 @@ def private_files(pid: int, who: str, mounts: bytes, most: int = 64) -> list[Hol
 
 def _is_on(device: int, path: str) -> bool:
     try:
-        return os.lstat(path).st_dev == device
-    except FileNotFoundError:
+        return file_calls.status(-1, os.fsencode(path), cached=True).identity[0] == device  # home may be away
+    except (FileNotFoundError, PermissionError):
         return False
 
 

@@ -18,6 +18,7 @@ import msgspec
 
 from omcore.capture.nfs.network_mounts import refresh
 from omcore.capture.temp_files.home_search import RUN, place_of
+from omcore.capture.temp_files.run_lock import LOCKS
 from omcore.common.text import clean
 from omcore.forwarding import fuse
 from omcore.forwarding.holdings import is_in_view
@@ -118,8 +119,12 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
             wanted[mapped.path] = NeededFile(
                 mapped.path, mapped.size, mapped.mode, mapped.build_id, mtime_ns=mapped.mtime_ns
             )
-    local = [path for path in findings.directories if not (findings.worker and is_in_view(path))]
-    wanted = {path: file for path, file in wanted.items() if not (findings.worker and is_in_view(path))}
+
+    def follows(path: str) -> bool:
+        return (findings.worker and is_in_view(path)) or (findings.own_locks and place_of(path) == LOCKS)
+
+    local = [path for path in findings.directories if not follows(path)]
+    wanted = {path: file for path, file in wanted.items() if not follows(path)}
     # Programs and libraries first: they are what differs between machines, and they fit.
     order = sorted(wanted.values(), key=lambda file: (not file.build_id, file.path))
     directories = tuple(sorted(set(local)))[:64]
@@ -172,6 +177,14 @@ def copied_locks(needs: Needs, apart: tuple[str, ...]) -> Iterator[Check]:
         if place_of(path) in apart:
             text = row.text.format(owner=needs.name, thing=clean(path, 200))
             yield Check.warning(row.code, text, row.hint, loss=True)
+
+
+def unserved_locks(needs: Needs) -> Iterator[Check]:
+    """Refuse a job that needs something in /run/lock of a node that is not its home."""
+    paths = (*(file.path for file in needs.files), *needs.directories)
+    if path := next((path for path in paths if place_of(path) == LOCKS), ""):
+        text = f"{needs.name} uses {clean(path, 200)}, and would not have its home's {LOCKS} there"
+        yield Check.refusal("locks", text, "To keep the file and its lock at home, add: --files home.")
 
 
 def copied_databases(needs: Needs, apart: tuple[str, ...]) -> Iterator[Check]:

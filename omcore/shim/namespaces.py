@@ -16,6 +16,8 @@ import msgspec
 
 from omcore.capture.pod_processes import MOUNTS_NOTE
 from omcore.capture.temp_files import places as scratch
+from omcore.capture.temp_files import run_lock
+from omcore.capture.temp_files.run_lock import LOCKS
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.net import tap
 from omcore.host.linux.removable import DISKS
@@ -141,8 +143,11 @@ def enter(config: PodConfig) -> tuple[Host, Hardening]:
     if config.in_slurm and "/tmp" in config.apart:
         own_root.replace_tmp()
     files = ShippedFiles(config.files)
-    _mounts(config.masks, uid, _shown_of_run(config.linked, at_home.names if at_home else None))
-    confirm(config, "masks")
+    shown = _shown_of_run(config.linked, at_home.names if at_home else None)
+    if not config.away and run_lock.identity():
+        shown.append(LOCKS)
+    _mounts(config.masks, uid, shown)
+    confirm(config, "masks", "away")
     if config.apart:
         scratch.give(config.apart, config.kept, config.disk_tag)
         confirm(config, "apart")
@@ -245,19 +250,20 @@ def _mounts(masks: list[str], uid: int, shown: list[str]) -> None:
     if DISKS not in shown:  # or results that are meant for a disk would end with the pod
         os.mkdir(DISKS)
         _mask(DISKS)
+    if LOCKS not in shown:
+        os.mkdir(LOCKS)
+        _mask(LOCKS, mode=0o111)  # whoever can open a directory can lock it
     os.umask(usual)
     os.makedirs(f"/run/user/{uid}", 0o755)
     os.chmod(f"/run/user/{uid}", 0o700)
-    os.mkdir("/run/lock")
-    os.chmod("/run/lock", 0o1777)
     flags = syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC
     syscalls.mount("proc", "/proc", "proc", flags)
     _terminals()
 
 
-def _mask(path: str) -> None:
+def _mask(path: str, mode: int = 0o555) -> None:
     flags = syscalls.MS_RDONLY | syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC
-    syscalls.mount("omview-mask", path, "tmpfs", flags, "size=4k,mode=555")
+    syscalls.mount("omview-mask", path, "tmpfs", flags, f"size=4k,mode={mode:o}")
 
 
 def note_mounts() -> None:

@@ -57,6 +57,7 @@ class PodConfig(Call, kw_only=True):
     processor: str
     spool: str
     disk_tag: str
+    away: bool = False
     # Only the helper of an engine for all users sets these descriptors.
     lock: int = -1
     maps: Sequence[int] = ()

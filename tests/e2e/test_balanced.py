@@ -1,5 +1,6 @@
 """Programs that judge their own results, in a terminal and under automatic balancing.  Nothing is moved manually."""
 
+import contextlib
 import json
 import math
 import os
@@ -11,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.lab.cluster import Screen
+from tests.support.lab.cluster import Screen, run_lock
 from tests.support.lab.making import lab_of_three
 from tests.support.workers.kit import needs_forwarding
 
@@ -93,7 +94,8 @@ def run(cluster, folder, name):
 
 @pytest.mark.parametrize("name", names("parts"))
 def test_a_part_behaves_as_if_it_had_stayed(cluster, name):
-    run(cluster, "parts", name)
+    with run_lock(cluster) if name == "var-lock.sh" else contextlib.nullcontext():
+        run(cluster, "parts", name)
 
 
 @pytest.mark.skipif(not os.environ.get("OMVIEW_TEST_WORKLOADS"), reason="they need all cores: make test-workloads")

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from omcore.host.linux import freezer
+from tests.support.lab.cluster import run_lock
 from tests.support.lab.making import lab_of_three
 from tests.support.lab.netkit import eventually
 
@@ -65,7 +66,8 @@ def site(shared):
     try:
         own, settings = (disk, fast, *filter(None, [system])), (f'own_paths = ["{fast}"]',)
         for cluster in lab_of_three(shared, own=own, settings=settings):
-            yield Site(cluster, disk, fast, system)
+            with run_lock(cluster):
+                yield Site(cluster, disk, fast, system)
     finally:
         if system:
             shutil.rmtree(system)

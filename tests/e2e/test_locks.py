@@ -69,11 +69,6 @@ def test_a_job_that_keeps_home_s_tmp_moves_with_a_nameless_file_there(cluster):
     assert finish(job)[:2] == (0, b"kept 1\n")
 
 
-def test_a_lock_that_only_its_job_would_see_is_refused(cluster):
-    answer = cluster.omview("node1", "run", "--", "sh", "-c", "exec 9>/var/lock/mine; flock 9")
-    assert (answer.returncode > 0, "/var/lock/mine would keep nobody out" in answer.stderr) == (True, True)
-
-
 def test_a_job_fails_whose_lock_file_home_has_made_too(cluster):
     job = started(cluster, "twice", "echo up; read line; flock /tmp/new.lock true")
     cluster.migrate("twice", "node2")

@@ -8,6 +8,7 @@ import secrets
 import select
 import socket
 import threading
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -158,6 +159,14 @@ def test_no_request_reaches_what_is_hidden(caller, tmp_path):
         wire.Make(around, b"later", 0o40700, 0),
     ):
         assert caller.ask(call, caller.door.grant).error == errno.EACCES
+
+
+@pytest.mark.skipif(not os.path.isdir("/run/lock"), reason="no /run/lock")
+def test_of_run_only_the_directory_for_locks_is_served(caller):
+    run = caller.place(Path("/run"))
+    assert [entry.name for entry in caller.ask(wire.List(run, ())).entries] == [b"lock"]
+    names = os.listdir(b"/run")
+    assert [name for name in names if caller.ask(wire.Look(run, name)).entries[0].facts] == [b"lock"]
 
 
 def test_odd_requests_are_answered_and_show_no_secret(caller, tmp_path):

@@ -42,6 +42,14 @@ def at_home(found, work, *paths, keys=()):
     return [path for path in paths if table and table.is_at_home(path)]
 
 
+def test_run_lock_is_home_s_without_making_a_job_depend_on_its_home():
+    found = begun(machine("a", NFS, locks=(5, 1)), machine("b", NFS, locks=(5, 1)))
+    assert at_home(found, Work(ANN), "/run", "/run/user/1", "/run/lock/x") == ["/run/lock/x"]
+    assert table_for(found, Work(ANN)).independent
+    assert not table_for(found, Work(ANN, named=("/run/lock",))).independent
+    assert not at_home(cluster(locks=(5, 1)), Work(ANN), "/run/lock")
+
+
 def test_equal_numbers_prove_a_disk_only_on_one_kernel():
     assert not laptop().is_shared(ANN)
     assert begun(machine("a"), machine("a")).is_shared(ANN)

@@ -69,6 +69,28 @@ def begin_work(site):
     return families, adopted
 
 
+@pytest.mark.long
+def test_a_job_keeps_its_own_run_lock_and_a_new_one_has_its_home_s_with_its_owner_s_rights(site):
+    for node in NODES:
+        site.lab.type("root", f"mkdir -m 1777 /run/lock; install -m 600 /dev/null /run/lock/root; {OPEN_FUSE}", node)
+    holder = shlex.join(("sh", "-c", f"exec 9>/run/lock/x; flock 9; exec {PROGRAM}"))
+    site.run("old", holder)
+    site.replace_files()
+    for node in NODES:
+        site.restart(node)
+    wait_for(lambda: site.needing_an_update() == [], 120)
+    site.move("old", "node2")
+    site.move("old", "home")
+    assert site.lab.type("ana", "ls /run/lock") == "root\n"
+    site.run("new", holder)
+    site.move("new", "node2")
+    site.lab.type("ana", "flock -n /run/lock/x true", fails=True)
+    for node in NODES:
+        assert "Permission denied" in site.omview(f"run --on {node} -- cat /run/lock/root", fails=True)
+    for program in site.programs.values():
+        assert (program.process.communicate(timeout=120)[0], program.process.returncode) == ("", 0)
+
+
 def test_all_work_survives_and_moves_afterwards(site):
     families, adopted = begin_work(site)
 

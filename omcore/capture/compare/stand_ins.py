@@ -13,7 +13,7 @@ from collections.abc import Collection
 
 from omcore.capture import criu_images, image_entries
 from omcore.capture.criu_fields import UNIX_SOCKET, FileEntry, RegularFile, Remap, UnixSocket
-from omcore.capture.temp_files.home_search import RUN, place_of
+from omcore.capture.temp_files.home_search import is_private
 
 PLACE = "/run/omview/stand-ins"
 
@@ -26,7 +26,7 @@ def put_in(images: int, apart: Collection[str], inherited: Collection[str]) -> N
 
     def is_shared(path: str) -> bool:
         of_kernel = f"{path}/".startswith(("/proc/", "/sys/"))
-        return path.startswith("/") and not (of_kernel or place_of(path) in (*apart, RUN))
+        return path.startswith("/") and not (of_kernel or is_private(path, apart))
 
     os.makedirs(PLACE, 0o755, exist_ok=True)
     deleted = _deleted(images)

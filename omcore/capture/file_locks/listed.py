@@ -16,7 +16,7 @@ from omcore.capture.compare.databases import LOCKED_BYTES, is_its_lock
 from omcore.capture.kinds.descriptors.home_locks import FLOCK, OFD, POSIX, Lock
 from omcore.capture.kinds.memory import record_locks
 from omcore.capture.stored import OptionalEntry
-from omcore.capture.temp_files.home_search import RUN, place_of
+from omcore.capture.temp_files.home_search import is_private
 from omcore.host.linux import procfs
 
 _STYLES = {"POSIX": POSIX, "FLOCK": FLOCK, "OFDLCK": OFD}
@@ -74,9 +74,9 @@ def held_by(pids: list[int], private: Iterable[str] = (), unseen: Iterable[Lock]
 
     Left out are those on deleted files and in the `private` directories, which a copy has to itself.
     """
-    found, hidden, more = [], (*private, RUN), list(unseen)
+    found, apart, more = [], tuple(private), list(unseen)
     for pid, fd, path in procfs.descriptors(pids):
-        if not path.startswith("/") or path.endswith(procfs.DELETED) or place_of(path) in hidden:
+        if not path.startswith("/") or path.endswith(procfs.DELETED) or is_private(path, apart):
             continue
         try:
             rows = procfs.fdinfo_rows(pid, fd)

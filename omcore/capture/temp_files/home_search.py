@@ -7,20 +7,22 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from typing import Any
 
 from omcore.capture import task_line
+from omcore.capture.temp_files import run_lock
 from omcore.capture.temp_files.file_state import State
 from omcore.capture.temp_files.listings import KINDS, LONG_PATH, NEVER, Listings, entries_of
+from omcore.capture.temp_files.run_lock import LOCKS
 from omcore.common.engine_socket import IN_JOB
 from omcore.host.linux import procfs
 from omcore.host.linux.removable import is_on_disks
 
 PLACES = ("/tmp", "/var/tmp", "/dev/shm")
 RUN = "/run"
-"""Each pod has a private /run, even at home."""
-LIVE = (*PLACES, "/run/lock", "/run/user")
+"""Each pod has a private /run, even at home.  For /run/lock see `run_lock.py`."""
+LIVE = (*PLACES, LOCKS, "/run/user")
 """The directories of its job that a worker sees live."""
 DEPUTY, DEPUTIES_SOCKET = "/run/omview-deputy", "/run/omview-deputies"
 """The program of a job's deputies, which goes along, and the socket by which they reach this node's engine."""
@@ -33,7 +35,7 @@ PAGED = "/run/omview/memory"
 """Has a file for each paged region of shared memory, named after its number."""
 IMAGES_PREFIX = ".omview-images-"
 """Begins the directory in which a save is being written, which may be in one of the job's."""
-_ALL_PLACES = (*PLACES, RUN)
+_ALL_PLACES = (*PLACES, LOCKS, RUN)
 _EXCLUDED = ("/run/criu.kdat", "/run/omview", DEPUTIES_SOCKET, CALLS, IN_JOB)
 _LOGIN_PREFIXES = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omview-", ".omview-undo")
 """Prefixes of keys and local sockets, which must not move to another machine unless the job uses them."""
@@ -99,15 +101,21 @@ class TempFile:
 
 def check(path: str) -> None:
     """Raise ValueError unless a path is normalised and below /tmp, /var/tmp, /dev/shm or /run."""
-    if os.path.normpath(path) != path or place_of(path) in ("", path) or "\0" in path:
+    if os.path.normpath(path) != path or (place_of(path) in ("", path) and path != LOCKS) or "\0" in path:
         raise ValueError(f"the image names {path!r}")
 
 
 def place_of(path: str) -> str:
-    """Return which of /tmp, /var/tmp, /dev/shm and /run contains a path, or ""."""
+    """Return which of /tmp, /var/tmp, /dev/shm, /run/lock and /run contains a path, or ""."""
     if not path.startswith(_ALL_PLACES) or is_on_disks(path):  # asked for each mapping of each process
         return ""
     return next((place for place in _ALL_PLACES if path == place or path.startswith(place + "/")), "")
+
+
+def is_private(path: str, apart: Iterable[str]) -> bool:
+    """In a pod, which has the directories `apart` to itself: return whether no other program sees this path."""
+    place = place_of(path)
+    return place in (*apart, RUN) or (place == LOCKS and run_lock.is_own())
 
 
 def used_by(pids: Iterable[int]) -> set[str]:
@@ -306,7 +314,8 @@ def survey(apart: Iterable[str], wanted: Wanted, root: str = "") -> Iterator[Tem
 
     `root`: put before each path.
     """
-    yield from _all(root, RUN)
+    # A look at home's /run/lock would make the job depend on its home.
+    yield from _all(root, RUN, but=() if run_lock.is_own(root) else (os.path.basename(LOCKS),))
     wanted.listings.hear()
     for place in PLACES:
         if place in apart:
@@ -356,10 +365,10 @@ def closed_to_us(root: str, place: str, known: Listings | None = None) -> list[s
     return [path for names, path in sorted(counted, reverse=True) if names > 1]
 
 
-def _all(root: str, place: str, used: Iterable[str] = ()) -> Iterator[TempFile]:
-    """Yield everything in a scratch directory, without crossing mount points."""
+def _all(root: str, place: str, used: Iterable[str] = (), but: Container[str] = ()) -> Iterator[TempFile]:
+    """Yield everything in a scratch directory `but` these of its names, without crossing mount points."""
     if (device := _device(root + place)) is not None:
-        yield from _below(root, place, device, used)
+        yield from _below(root, place, device, used, but)
 
 
 def _device(path: str) -> int | None:
@@ -373,8 +382,8 @@ def _look(path: str) -> os.stat_result | None:
         return None
 
 
-def _below(root: str, directory: str, device: int, used: Iterable[str]) -> Iterator[TempFile]:
-    waiting = entries_of(root, directory, device)[::-1]
+def _below(root: str, directory: str, device: int, used: Iterable[str], but: Container[str] = ()) -> Iterator[TempFile]:
+    waiting = entries_of(root, directory, device, but)[::-1]
     while waiting:
         path, info = waiting.pop()
         if path not in _EXCLUDED and not os.path.basename(path).startswith(IMAGES_PREFIX):

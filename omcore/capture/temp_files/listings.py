@@ -138,11 +138,11 @@ class Listings:
             return b""
 
 
-def entries_of(root: str, directory: str, device: int) -> Listed:
+def entries_of(root: str, directory: str, device: int, but: Container[str] = ()) -> Listed:
     """Return the paths in a directory, on its own file system; none where it has gone or may not be read."""
     try:
         with _opened(root + directory) as fd:
-            return _as_entries(directory, device, _look_at(fd, os.listdir(fd)))
+            return _as_entries(directory, device, _look_at(fd, (name for name in os.listdir(fd) if name not in but)))
     except OSError:
         return []
 

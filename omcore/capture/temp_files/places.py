@@ -12,9 +12,9 @@ import os
 import stat
 from collections.abc import Iterable
 
-from omcore.capture.temp_files import on_disk
+from omcore.capture.temp_files import on_disk, run_lock
 from omcore.capture.temp_files.file_state import State
-from omcore.capture.temp_files.home_search import PLACES, RUN, TempFile, Wanted, place_of, survey
+from omcore.capture.temp_files.home_search import PLACES, TempFile, Wanted, is_private, place_of, survey
 from omcore.capture.temp_files.image import FILE, History, add, read, read_with_earlier, write_list
 from omcore.capture.temp_files.merge import Merge
 from omcore.capture.temp_files.safe_files import Maker, Misplaced, Spot, attempt, difference
@@ -87,7 +87,7 @@ class Scratch:
             for entry in survey(self.apart, wanted):
                 if len(entries) >= MOST_ENTRIES and not ended:
                     raise OSError(errno.E2BIG, f"it has more than {MOST_ENTRIES} files in", place_of(entry.path))
-                if place_of(entry.path) not in (*self.apart, RUN) and wanted.is_leased_by_others(entry):
+                if not is_private(entry.path, self.apart) and wanted.is_leased_by_others(entry):
                     if entry.path in wanted.named:
                         raise OSError(errno.EBUSY, "a copy would break another program's lease on", entry.path)
                     continue
@@ -124,7 +124,9 @@ class Scratch:
             return []  # it comes from a node that saves none
         try:
             entries, self._history, self._earlier = read_with_earlier(fd)
-            own = [entry for entry in entries if place_of(entry.path) in (*self.apart, RUN)]
+            if any(place_of(entry.path) == run_lock.LOCKS for entry in entries):
+                run_lock.make_own()
+            own = [entry for entry in entries if is_private(entry.path, self.apart)]
             ours = {os.getegid(), *os.getgroups()}
             self._groups = {entry.path: entry.gid for entry in own if os.geteuid() and entry.gid not in ours}
             if problem := _lay_out(fd, own) or _compare(own):

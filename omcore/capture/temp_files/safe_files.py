@@ -139,7 +139,7 @@ class Spot:
         which is only for reading, or where nobody else can write.
         """
         self.path, self._trusts = path, trusts
-        top = top or place_of(path)
+        top = top or place_of(os.path.dirname(path)) or place_of(path)  # /run/lock itself is a name in /run
         way = top.rstrip("/")
         *above, self.name = path[len(way) + 1 :].split("/")
         self._directory = Handle(top, flags=os.O_DIRECTORY)

@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Iterable, Iterator
 
-from omcore.capture.temp_files.home_search import is_login_file, paths_in
+from omcore.capture.temp_files.home_search import is_login_file
 from omcore.capture.temp_files.lock_names import is_lock_name
 from omcore.files.places.proof import ONE_MACHINE
 from omcore.files.places.table import OF_SERVICES, TEMPORARY, WITH_DATA
@@ -24,7 +24,6 @@ from omcore.types.places import is_within
 _MOST_ENTRIES, _MOST_FOUND = 2000, 64
 _SETTLED_NS = 10**9  # a change sooner after the one before may get the same time
 _LISTING = threading.Lock()
-_OF_EACH_POD = ("/run/lock/", "/var/lock/")
 _NO_DATA = (*(path for path in OF_SERVICES if path != "/var/lib"), *TEMPORARY, "/var/mail", "/var/metrics")
 
 
@@ -56,14 +55,6 @@ def _named_like_locks(place: str) -> list[str]:
 def _list_locks(place: str, _inode: int, _changed_ns: int) -> list[str]:
     paths = (f"{place}/{name}" for name in os.listdir(place) if is_lock_name(name))
     return [path for path in paths if not is_login_file(path)]
-
-
-def private_lock(command: Iterable[str]) -> str:
-    """Return a file in /run/lock or /var/lock that a command line with flock(1) names, or "".  It does not block."""
-    pieces = [piece for word in command if "lock" in word for piece in paths_in(word)]
-    if "flock" not in map(os.path.basename, pieces):
-        return ""
-    return next((piece for piece in pieces if piece.startswith(_OF_EACH_POD) and " " not in piece), "")
 
 
 def appended_directories(command: Iterable[str], directory: str, variables: Iterable[str] = ()) -> tuple[str, ...]:

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import msgspec
 
+from omcore.capture.temp_files import run_lock
 from omcore.capture.temp_files.home_search import PLACES, is_login_file, paths_in, place_of
 from omcore.capture.temp_files.lock_names import is_lock_name
 from omcore.files.places import in_use
@@ -83,7 +84,7 @@ def home_directory(uid: int) -> str:
 
 
 def disks(own_paths: tuple[str, ...], for_root: bool) -> Disks:
-    """Describe this machine, without touching any file system but that of /."""
+    """Describe this machine, without touching any file system but those of / and /run/lock."""
     mounts = {one.point: one for one in procfs.mounts() if _counts(one)}
     nearest = sorted(mounts.values(), key=lambda one: (one.point.count("/"), one.point))[:MOST_MOUNTS]
     with os.scandir("/") as entries:
@@ -96,6 +97,7 @@ def disks(own_paths: tuple[str, ...], for_root: bool) -> Disks:
         tops=tops,
         mounts=tuple(Disk(one.point, one.kind, _export(one), "ro" in one.options) for one in nearest),
         own_paths=tuple(os.path.normpath(path) for path in own_paths),
+        locks=run_lock.identity(),
     )
     numbers = [(one.id, one.device, os.fsencode(one.root)) for one in nearest]
     return replace(found, stamp=_digest(msgspec.msgpack.encode((found, numbers))))

@@ -16,11 +16,13 @@ from omcore.capture import pod_processes
 from omcore.capture.compare.databases import LOCKED_BYTES
 from omcore.capture.kinds.descriptors import home_locks
 from omcore.capture.kinds.memory import record_locks
+from omcore.capture.temp_files.run_lock import LOCKS
 from omcore.errors import TRANSIENT, CheckpointFailed
 from omcore.files.service.control import deposit_locks
 from omcore.host.linux import proc, procfs
 from omcore.preflight.needs import Needs
 from omcore.types import Check, PlaceTable
+from omcore.types.places import is_within
 
 _OF_THE_NODE = ("/dev/", "/run/", "/proc/", "/sys/", "/memfd:")
 _DATABASE_LOCKED = (
@@ -69,7 +71,8 @@ def has_served_file(frozen: tuple[int, list[PlaceTable]]) -> bool:
 
 
 def _is_served(link: str, table: PlaceTable) -> bool:
-    return link.startswith("/") and not link.startswith(_OF_THE_NODE) and table.is_at_home(link)
+    may_be = is_within(link, LOCKS) or not link.startswith(_OF_THE_NODE)
+    return link.startswith("/") and may_be and table.is_at_home(link)
 
 
 def deposit(frozen: tuple[str, int, PlaceTable], server: int) -> None:

@@ -59,6 +59,7 @@ class PodOptions:
             call_back=(str(calls / CALLS), home is not None and self._jobs.ways.to(home).closed),
             apart=files.apart,
             disk_tag=self._disk_tag,
+            away=home != self._context.me,
             account=account,
             helper=self._jobs.permissions.helper,
             tap=tap,

@@ -29,7 +29,7 @@ from omcore.moves.driver.files.saved_copies import copies_of
 from omcore.moves.driver.reachability import Reachability
 from omcore.pods.home_network.requirements import tun_checks
 from omcore.preflight.file_numbers import changed_numbers
-from omcore.preflight.needs import Needs, copied_locks
+from omcore.preflight.needs import Needs, copied_locks, unserved_locks
 from omcore.preflight.obstacles import STAYS
 from omcore.preflight.room import SPARE_BYTES, to_arrive
 from omcore.preflight.steps import Compare, Look, Seen, compare, look
@@ -335,6 +335,8 @@ class Preflight:
             needs = scratch.on_node(needs, question.table)
         if question.files == "home":
             needs, no_view = replace(needs, files=(), directories=(), left_out=0), mount_checks(self._jobs.criu)
+        if sender != self._context.me:
+            lost_locks += tuple(unserved_locks(needs))
         checks, closed = await asyncio.gather(
             asyncio.to_thread(self._check_needs, needs, machine, question, account),
             self._reachability.why_no_stream(question.source or self._context.me),

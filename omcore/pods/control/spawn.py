@@ -64,6 +64,7 @@ class PodSpec(msgspec.Struct, frozen=True):
     processor: str = ""  # this node's, see `omcore.host.processor.kind`
     spool: str = ""  # the directory for output that the job's home does not take; "": the job waits
     disk_tag: str = ""  # names the directories of `apart` on the node's disk; "": they are in memory
+    away: bool = False  # this node is not the job's home, so its /run/lock is not the job's
 
 
 @contextlib.contextmanager
@@ -190,6 +191,7 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> PodConfig:
             processor=spec.processor,
             spool=spec.spool,
             disk_tag=spec.disk_tag,
+            away=spec.away,
         )
         with open(spec.directory / LOG, "ab") as log:
             sockets = (listener.fileno(), pages.fileno())

@@ -34,6 +34,7 @@ class Disks(msgspec.Struct, frozen=True):
     mounts: Annotated[tuple[Disk, ...], msgspec.Meta(max_length=MOST_MOUNTS)]
     own_paths: Annotated[tuple[PlacePath, ...], msgspec.Meta(max_length=MOST_OWN)] = ()
     stamp: str = ""
+    locks: Annotated[tuple[int, ...], msgspec.Meta(max_length=2)] = ()  # device and inode of /run/lock, if it exists
 
 
 class AskDisks(msgspec.Struct, frozen=True):

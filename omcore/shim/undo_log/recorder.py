@@ -14,7 +14,7 @@ from collections.abc import Callable
 from omcore.capture import failures, pod_processes
 from omcore.capture.kinds.descriptors import rings
 from omcore.capture.kinds.memory.calls_inside import Inside
-from omcore.capture.temp_files.home_search import RUN, place_of
+from omcore.capture.temp_files.home_search import is_private, place_of
 from omcore.host.linux import ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
 from omcore.shim.trapped import call_filter, file_calls, table
@@ -252,8 +252,8 @@ class Recorder:
         return None
 
     def _counts(self, path: str) -> bool:
-        if place := place_of(path):
-            return place not in (*self._apart, RUN) and f"/{records.PREFIX}" not in path
+        if place_of(path):
+            return not is_private(path, self._apart) and f"/{records.PREFIX}" not in path
         return path.startswith("/") and not path.startswith(_NO_FILES) and f"/{records.PREFIX}" not in path
 
     def _record(self, call: FileCall) -> tuple[list[Record], range]:

@@ -189,15 +189,27 @@ async def test_sockets_locks_and_its_own_run_go_along(place: Path) -> None:
         serve = (
             "import socket,sys; s=socket.socket(socket.AF_UNIX); s.bind(sys.argv[1]); s.listen()\nwhile 1: s.accept()"
         )
-        await trip.ask(f"echo kept > /run/lock/mine; exec 3>{place}/locked; flock 3")
+        await trip.ask(f"echo kept > /run/user/$UID/mine; exec 3>{place}/locked; flock 3")
         await trip.ask(f"python3 -c '{serve}' {place}/socket & until test -S {place}/socket; do :; done")
         call = "import socket,sys; s=socket.socket(socket.AF_UNIX); s.connect(sys.argv[1]); print(1)"
         for apart in (EVERYWHERE, ()):
             await trip.go(apart)
-            assert await trip.ask("cat /run/lock/mine") == "kept"
+            assert await trip.ask("cat /run/user/$UID/mine") == "kept"
             assert await trip.ask(f"flock -n {place}/locked true; echo $?") == "1"
             assert await trip.ask(f"python3 -c '{call}' {place}/socket") == "1"
         await trip.ask("kill %1")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root's job can uncover the /run/lock that jobs of 0.2.0 have")
+async def test_a_job_whose_image_has_a_run_lock_keeps_it_to_itself() -> None:
+    path = f"/run/lock/omview-test-{os.getpid()}"
+    async with home() as here:
+        trip = await setting_out(here)
+        await trip.ask(f"umount /run/lock && echo kept >{path} && exec 3<{path} && flock 3")
+        for apart in (EVERYWHERE, ()):
+            await trip.go(apart)
+            assert await trip.ask(f"echo $(cat {path}; flock -n {path} true; echo $?)") == "kept 1"
+            assert not await asyncio.to_thread(os.path.lexists, path)
 
 
 async def test_another_programs_tmpdir_is_its_own(place: Path) -> None:

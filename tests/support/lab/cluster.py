@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import json
 import os
@@ -175,6 +176,19 @@ def counted(out: bytes, least: int = 10) -> int:
         assert line == b"%d" % number, f"line {number} is {line!r}"
     assert len(lines) >= least
     return len(lines)
+
+
+@contextlib.contextmanager
+def run_lock(cluster):
+    """Gives each host a /run/lock, which a lab's hosts lack."""
+    nodes = "node1", "node2", "node3"
+    for node in nodes:
+        assert cluster.on(node, "mkdir", "-m", "1777", "/run/lock").returncode == 0
+    try:
+        yield
+    finally:
+        for node in nodes:
+            cluster.on(node, "rm", "-r", "/run/lock")
 
 
 class Screen:

@@ -131,12 +131,14 @@ class Operations:
         return Answer(facts=self._facts(loan.peer, directory), entries=tuple(entries))
 
     def _scan(self, directory: Handle, position: int) -> list[tuple[bytes, int, int, int]]:
-        if self._tree.is_hidden(directory):
+        hidden, shown = self._tree.is_hidden(directory), self._tree.shown_in(directory)
+        if hidden and shown is None:
             return []
         fd = os.open(directory.path, os.O_RDONLY | os.O_DIRECTORY)
         try:
             os.lseek(fd, position, os.SEEK_SET)
-            return list(itertools.islice(file_calls.names(fd), wire.MOST_NAMES))
+            names = (one for one in file_calls.names(fd) if not hidden or one[0] == shown)
+            return list(itertools.islice(names, wire.MOST_NAMES))
         finally:
             os.close(fd)
 
