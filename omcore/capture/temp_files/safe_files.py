@@ -306,15 +306,16 @@ def difference(spot: Spot, wanted: State, timed: bool = True) -> str:
 class Misplaced(OSError):
     """A job's temporary file could not be recreated with its original content and metadata."""
 
-    def __init__(self, path: str, why: str) -> None:
+    def __init__(self, path: str, why: str, cause: int | None = None) -> None:
+        """`cause`: the errno of the call that failed, if one did."""
         super().__init__(errno.EIO, f"{path} cannot be placed as it was: {why}")
-        self.path, self.why = path, why
+        self.path, self.why, self.cause = path, why, cause
 
 
 def attempt(path: str, work: Callable[[], str | None]) -> Misplaced | None:
     """Call `work` for the file `path`; return a `Misplaced` if it raises OSError or returns a problem's text."""
     try:
-        why = work()
+        why, cause = work(), None
     except OSError as error:
-        why = error.strerror
-    return Misplaced(path, why) if why else None
+        why, cause = error.strerror, error.errno
+    return Misplaced(path, why, cause) if why else None

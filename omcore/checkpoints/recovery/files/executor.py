@@ -115,13 +115,17 @@ class Executor:
         A file with further names is copied, since one of those may get its old content back.  Its own name then waits
         in the `store` of an undo log until the job runs, so that `take_back` can return the very same file.
         """
-        removals = [self._keep(name) for name in names]
+        removals: list[Done | None] = []
+        for name in names:
+            with _unless_gone(name):
+                removals.append(self._keep(name))
         if any(done and done.kept for done in removals):
             self.sync()
         for number, done in enumerate(removals):
             try:
                 if done:
-                    self._remove(done, store)
+                    with _unless_gone(done.name):
+                        self._remove(done, store)
             except OSError as error:
                 if error.errno != errno.ENOTEMPTY:
                     for left in removals[number:]:
@@ -351,6 +355,16 @@ def _reach(name: Name, write: bool = True, make: bool = False) -> Iterator[Spot]
         if not str(error.filename).startswith("/") or str(error.filename).startswith("/proc/"):
             error.filename = name.path
         raise
+
+
+@contextlib.contextmanager
+def _unless_gone(name: Name) -> Iterator[None]:
+    """Ignore that another program has deleted a name which was to be freed anyway."""
+    try:
+        yield
+    except FileNotFoundError:
+        if os.path.lexists(name.path):
+            raise
 
 
 def _own(path: str) -> Spot:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 
@@ -13,6 +14,8 @@ from omcore.checkpoints.recovery.files.tmp.plan import Plan, TmpPlanner, some_pa
 from omcore.common.text import clean
 
 _MOST_STATES, _MOST_DELETED = 16, 50_000  # that a job remembers of each file, and of files that it no longer has
+_OF_RACES = (None, errno.ENOENT, errno.ENOTDIR, errno.EEXIST)
+"""Why a file cannot be placed if another program writes, deletes or takes its name at that moment."""
 
 
 def carry_out(planner: TmpPlanner, plan: Plan, executor: Executor) -> str:
@@ -39,12 +42,17 @@ def _as_found(planner: TmpPlanner, path: str) -> Name:
 
 def _put(planner: TmpPlanner, plan: Plan, executor: Executor) -> list[str]:
     """Place the planned files, and return notices for the user."""
-    put, same = set(plan.put), set(plan.same)
+    put, same, revived = set(plan.put), set(plan.same), set(plan.revived)
     entries = [entry for path, entry in planner.entries.items() if path in put or path in same]
     # A merge applies what differs from its base.  So the base is the local state where the image is to win.
     bases: image.History = {}
     for entry in entries:
-        if base := entry.state() if entry.path in same else executor.expect_change(_as_found(planner, entry.path)):
+        if entry.path in revived:
+            bases[entry.path] = [entry.state(), None]  # it is made only if its name is still free
+            with contextlib.suppress(FileNotFoundError):
+                if not os.path.lexists(entry.path):
+                    executor.expect_change(_as_found(planner, entry.path))
+        elif base := entry.state() if entry.path in same else executor.expect_change(_as_found(planner, entry.path)):
             bases[entry.path] = [base]
     with open(planner.image, "rb") as file:
         merge = Merge(file.fileno(), entries, bases)
@@ -52,9 +60,11 @@ def _put(planner: TmpPlanner, plan: Plan, executor: Executor) -> list[str]:
             merge.run()
         except ValueError as error:
             raise OSError(errno.EIO, str(error)) from error
-    for _, problem in merge.failed:
-        raise problem
-    return merge.told
+    for entry, problem in merge.failed:
+        if not (planner.may_be_theirs(entry.path) and problem.cause in _OF_RACES):
+            raise problem
+    raced = [entry.path for entry, _ in merge.failed]
+    return [*merge.told, *([f"Changed during the resume, and left as it is: {some_paths(raced)}"] if raced else [])]
 
 
 def _hand_over(planner: TmpPlanner, plan: Plan) -> None:

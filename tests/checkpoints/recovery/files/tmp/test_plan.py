@@ -8,7 +8,9 @@ import pytest
 
 from omcore.capture.temp_files import image
 from omcore.capture.temp_files.home_search import TempFile
+from omcore.capture.temp_files.safe_files import Maker
 from omcore.checkpoints.recovery.files import rollback
+from omcore.checkpoints.recovery.files.tmp import steps
 from omcore.errors import ImageRefused
 from omcore.pods.control.pod import UndoLog
 from omcore.shim.undo_log import records
@@ -150,6 +152,88 @@ def test_a_tree_in_which_another_program_works_is_named_and_never_put_back(tmp, 
     tmp.files.program(reads=tmp.write("server/log", ""))
     assert tmp.check() == "Changed since, and left as it is: /tmp/server/state, /tmp/server/lock."
     assert tmp.resumed(put_back=put_back) == {"server": None, "server/state": "later", "server/log": ""}
+
+
+@pytest.mark.parametrize("put_back", [False, True])
+def test_what_others_did_beside_a_suspended_job_stays_and_nothing_is_asked(tmp, put_back):
+    for name in ("ours", "status", "cache/index"):
+        tmp.write(name, "saved")
+    tmp.save()
+    tmp.ran_here()
+    tmp.write("status", "later")
+    tmp.write("cache/index", "unpacked", age_s=500)
+    tmp.write("cache/new", "unpacked", age_s=500)
+    theirs = tree(tmp.top)
+    assert tmp.check(rested=True) == "Changed since, and left as it is: /tmp/cache/index, /tmp/cache/new, /tmp/status."
+    assert tmp.resumed(rested=True, put_back=put_back) == theirs
+
+
+def test_the_user_decides_if_others_rewrote_a_file_that_a_suspended_job_is_on_record_for(tmp):
+    tmp.write("state", "saved")
+    tmp.save(made=["state"])
+    tmp.ran_here()
+    tmp.write("state", "later")
+    assert tmp.refusal(rested=True).startswith(f"/tmp/state: {DOUBT}")
+
+
+@pytest.mark.parametrize("rested", [False, True])
+def test_another_programs_file_that_only_an_earlier_save_took_along_stays(tmp, rested):
+    tmp.write("theirs", "text")
+    tmp.save(without=["theirs"], earlier=tmp.state("theirs"))
+    tmp.ran_here()
+    assert tmp.resumed(rested=rested, at_ns=tmp.files.at_ns + SECOND) == {"theirs": "text"}
+
+
+def before(monkeypatch, owner, name, act):
+    """Have another program act just before each call of a function."""
+    real = getattr(owner, name)
+    monkeypatch.setattr(owner, name, lambda *given: (act(), real(*given))[1])
+
+
+def test_a_deleted_file_that_another_program_makes_again_during_the_resume_stays(tmp, monkeypatch):
+    path = tmp.write("status", "saved")
+    tmp.save()
+    tmp.ran_here()
+    path.unlink()
+    before(monkeypatch, steps, "carry_out", lambda: path.write_text("theirs"))
+    assert tmp.resumed(rested=True) == {"status": "theirs"}
+
+
+def test_a_file_that_goes_before_it_is_set_aside_does_not_fail_the_resume(tmp, monkeypatch):
+    tmp.private_directory("job")
+    tmp.save(made=["job"])
+    before(monkeypatch, steps, "carry_out", tmp.write("job/new", "later").unlink)
+    assert tmp.resumed() == {"job": None}
+
+
+@pytest.mark.parametrize("is_the_jobs", [False, True])
+def test_a_directory_that_goes_while_it_is_filled_fails_the_resume_only_if_it_is_the_jobs(
+    tmp, monkeypatch, is_the_jobs
+):
+    path = tmp.write("build/part", "saved")
+    tmp.save(made=["build/part"] if is_the_jobs else None)
+    tmp.ran_here()
+    path.unlink()
+    before(monkeypatch, Maker, "make", path.parent.rmdir)
+    if is_the_jobs:
+        with pytest.raises(OSError, match="cannot be placed"):
+            tmp.roll_back(rested=True)
+    else:
+        assert "Changed during the resume" in tmp.roll_back(rested=True).notes[-1]
+    assert tree(tmp.top) == {}
+
+
+def test_a_full_disk_fails_the_resume_whoever_the_file_belongs_to(tmp, monkeypatch):
+    def fail():
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    path = tmp.write("state", "saved")
+    tmp.save()
+    tmp.ran_here()
+    path.unlink()
+    before(monkeypatch, Maker, "make", fail)
+    with pytest.raises(OSError, match="No space left"):
+        tmp.roll_back(rested=True)
 
 
 def test_a_private_directory_that_the_job_is_not_on_record_for_is_in_doubt(tmp):
