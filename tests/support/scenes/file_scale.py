@@ -1,9 +1,11 @@
 """Scenes of the file service with many nodes, tasks and files.  They run like those of `file_service.py`."""
 
 import os
+import random
 import subprocess
 import sys
 
+from omcore.files.service import wire
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
 from omcore.shim import view_calls
@@ -47,6 +49,32 @@ def memory_stays_level_in_a_large_tree(home, a, b):
         sizes.append([procfs.bytes_in(procfs.status(pid), "RssAnon") for pid in (node.view.pid(), server_pid())])
     grown = [last - first for first, last in zip(sizes[0], sizes[-1], strict=True)]
     assert max(grown) < FILES * 100, sizes
+
+
+@scene
+def a_large_directory_costs_few_trips_in_any_order_and_little_for_few_files(home, a, b):
+    count = wire.MOST_NAMES + 500
+    for number in range(count):
+        (home / f"{number}.txt").write_text(f"{number}.txt")
+    age()
+    listed = os.listdir(home)
+    shuffled = random.Random(1).sample(listed, count)
+
+    def read(node, names):
+        node(home).stat()
+        before = node.view.counts()
+        assert [node(home / name).read_text() for name in names] == names
+        after = node.view.counts()
+        return after.trips - before.trips, after.files - before.files
+
+    assert read(Node("few"), shuffled[:50])[1] == 50
+    assert (trips := read(Node("in-order"), listed)[0]) < count / 10, trips
+    assert (trips := read(node := Node("shuffled"), shuffled[:1500])[0]) < 1200, trips
+    # The others have come ahead, and are recalled like any file.
+    changed, removed, *rest = shuffled[1500:]
+    (home / changed).write_text("new"), (home / removed).unlink(), node.barrier()
+    assert (node(home / changed).read_text(), node(home / removed).exists()) == ("new", False)
+    assert (trips := read(node, rest)[0]) < 20, trips
 
 
 @scene

@@ -17,6 +17,7 @@ from omcore.files.service.view.cache import PASSING, Cache
 from omcore.files.service.view.guests import Guest
 from omcore.files.service.view.kernel import KernelRequest, Mount, Notifier
 from omcore.files.service.view.loop import Future, Loop
+from omcore.files.service.view.names_ahead import NamesAhead
 from omcore.files.service.view.twin import Twin
 from omcore.files.service.wire import Entry, Facts, Key, Place, Stamp
 from omcore.forwarding import fuse
@@ -48,6 +49,8 @@ class Listing:
         self.asking: Future[None] | None = None
         self.tried = self.large = False
         self.misses = 0
+        self.listed_at = 0.0
+        self.ahead: NamesAhead | None = None  # of a large one
 
 
 class KnownFile:
@@ -337,6 +340,8 @@ class Nodes:
                     idle = [name for name in unused if name not in asked]
                     for name in idle:
                         self.unbind(node, name, tell=False)
+                    if listing.ahead:
+                        listing.ahead.unfetched.clear()
                     returned += [wire.Return(node.facts.key, names) for names in wire.batches(idle)]
             self.release(node)
         return returned

@@ -54,7 +54,7 @@ class View:
         self._mounts: list[Mount] = []
         self._points = points = MountPoints(loop, link, nodes, guests, self._mounts)
         self._names, self._locks = names, locks = (
-            NameRequests(loop, link, nodes, guests, points),
+            NameRequests(loop, link, nodes, guests, points, most_files=task.most_files),
             Locks(loop, link, nodes),
         )
         self._files = files = Files(loop, link, nodes, names=names, guests=guests, cache=cache, locks=locks)

@@ -7,6 +7,7 @@ import itertools
 import os
 import stat
 import struct
+import time
 
 import msgspec
 
@@ -18,6 +19,7 @@ from omcore.files.service.view.known_files import KnownFile, Listing, Nodes, ino
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.loop import Future, Loop, spawn
 from omcore.files.service.view.mount_points import MountPoints
+from omcore.files.service.view.names_ahead import NamesAhead
 from omcore.files.service.wire import failure
 from omcore.forwarding import fuse
 from omcore.host.linux import file_calls
@@ -27,13 +29,17 @@ _MODE, _UID, _GID, _SIZE, _ATIME, _MTIME, _HANDLE, _ATIME_NOW, _MTIME_NOW = (1 <
 _OF_OPEN_FILE, _EXCHANGE, _USUAL_NAME = 1, 2, 255
 _SETATTR, _DIRENT = struct.Struct("<I4xQq8xqq8xII4xI4xII"), struct.Struct("<QqII")
 _SERVED = (b"user.", b"system.")
+_MANY_NAMES, _FEW_NEW, _RELIST_S = 256, 1 / 8, 10.0
+"""A young directory with many names is only scanned if it was borrowed of late, and at most this share is new."""
 
 
 class NameRequests:
     """Answers from what is borrowed, and asks home for the rest."""
 
-    def __init__(self, loop: Loop, link: Link, nodes: Nodes, guests: Guests, points: MountPoints) -> None:
-        self.points = points
+    def __init__(
+        self, loop: Loop, link: Link, nodes: Nodes, guests: Guests, points: MountPoints, *, most_files: int
+    ) -> None:
+        self.points, self._most_files = points, most_files
         self._loop, self._link, self._nodes, self._guests = loop, link, nodes, guests
         self.retrying: set[int] = set()  # threads whose open() has met ESTALE; the kernel tries once more
         self._reading: dict[int, tuple[Entries, bool]] = {}  # of each open directory, and whether that is all
@@ -56,7 +62,7 @@ class NameRequests:
         """Take in home's listing of a directory."""
         directory = self._nodes.learn(answer.facts)
         listing = self._nodes.listing(directory)
-        listing.tried, listing.large = True, not answer.complete
+        listing.tried, listing.large, listing.listed_at = True, not answer.complete, time.monotonic()
         for entry in answer.entries:
             self._nodes.bind(directory, entry)
         if answer.complete:
@@ -75,16 +81,38 @@ class NameRequests:
             await self.borrow(directory)
         if node := listing.children.get(name):
             if node.is_directory or (node.sure and (node.facts.old or not hold)):
+                if listing.ahead:
+                    listing.ahead.used()
                 return node
         elif listing.entries is not None and (directory.facts.old or fresh) and name not in listing.undecided:
             has_other_error = len(name) > _USUAL_NAME or not directory.facts.may & os.X_OK
             if not has_other_error:
                 raise failure(errno.ENOENT)
+        is_new = node is None
         answer = await self._link.ask(directory.volume, wire.Look(directory.place(), name, hold))
         self._nodes.learn(answer.facts)
         if (node := self._nodes.bind(directory, answer.entries[0])) is None:
             raise failure(errno.ENOENT)
+        if is_new and listing.large and directory.facts.may & os.R_OK:
+            ahead = listing.ahead = listing.ahead or NamesAhead(most_unused=self._most_files // 2)
+            ahead.used()
+            if ahead.is_due:
+                spawn(self._borrow_ahead(directory, ahead))
         return node
+
+    async def _borrow_ahead(self, directory: KnownFile, ahead: NamesAhead) -> None:
+        ahead.is_busy = True
+        try:
+            if ahead.needs_names:
+                scan = wire.Scan(directory.place(), ahead.position)
+                ahead.read((await self._link.ask(directory.volume, scan)).entries)
+            if names := ahead.take(self._nodes.listing(directory).children):
+                self.listed(await self._link.ask(directory.volume, wire.List(directory.place(), names)))
+                ahead.borrowed(names)
+        except OSError:
+            ahead.start_again()
+        finally:
+            ahead.is_busy = False
 
     async def resolve(self, path: bytes) -> KnownFile:
         """Return the file of an absolute path that passes no symbolic link."""
@@ -298,6 +326,11 @@ class NameRequests:
         if not position:
             listing = self._nodes.listing(directory)
             is_young = not (directory.facts.old or self.points.is_preparing(thread))  # a root must not need home
+            is_known = len(listing.children) >= _MANY_NAMES and time.monotonic() < listing.listed_at + _RELIST_S
+            if is_young and is_known and directory.facts.watched and not listing.large:
+                entries = await self._scan(directory, handle, 0)
+                if sum(entry[0] not in listing.children for entry in entries) <= _FEW_NEW * len(entries):
+                    return entries
             if not listing.large and (listing.entries is None or is_young):
                 await self.borrow(directory, again=listing.tried)
             if listing.entries is not None:
@@ -308,6 +341,9 @@ class NameRequests:
         ):
             self._reading[handle] = entries[at - 1 :], whole
             return entries[at:]
+        return await self._scan(directory, handle, position)
+
+    async def _scan(self, directory: KnownFile, handle: int, position: int) -> Entries:
         answer = await self._link.ask(directory.volume, wire.Scan(directory.place(), position))
         entries = [(entry.name, entry.inode, entry.kind, entry.position) for entry in answer.entries]
         self._reading[handle] = entries, len(entries) < wire.MOST_NAMES

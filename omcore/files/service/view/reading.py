@@ -7,17 +7,30 @@ import itertools
 import os
 import stat
 from collections import OrderedDict
+from collections.abc import Iterator
 from functools import partial
 
 from omcore.files.service import wire
 from omcore.files.service.view.cache import Cache
-from omcore.files.service.view.known_files import Content, KnownFile, Nodes, OpenHandle
+from omcore.files.service.view.known_files import Content, KnownFile, Listing, Nodes, OpenHandle
 from omcore.files.service.view.link import Link
 from omcore.files.service.view.loop import Future, finished, spawn
 from omcore.files.service.wire import BLOCK, failure
 
 _MOST_AHEAD, _MOST_IN_MEMORY = 16, 48
 _MOST_CACHED = 256 << 20
+_MOST_SIBLINGS = 1024
+
+
+def _siblings(listing: Listing, kind: bytes) -> Iterator[tuple[bytes, KnownFile]]:
+    """Yield the files that may come along with one.  A large directory may exceed the cache, so it offers each once."""
+    if not listing.large:
+        yield from itertools.islice(listing.children.items(), wire.MOST_NAMES)
+        return
+    waiting = listing.ahead.unfetched.get(kind) if listing.ahead else None
+    while waiting:
+        if sibling := listing.children.get(name := waiting.popleft()):
+            yield name, sibling
 
 
 class BlockCache:
@@ -43,16 +56,19 @@ class BlockCache:
             return batch
         directory, own = node.names[-1]
         listing, kind = self._nodes.listing(directory), os.path.splitext(own)[1]
-        wanted, room = {name: own}, (wire.MOST_FETCHED - node.facts.size if listing.misses and kind else wire.SMALL)
+        wants_many = listing.misses and kind and not listing.large
+        wanted, room = {name: own}, (wire.MOST_FETCHED - node.facts.size if wants_many else wire.SMALL)
         listing.misses += 1
-        for other, sibling in itertools.islice(listing.children.items(), wire.MOST_NAMES):
+        for other, sibling in _siblings(listing, kind):
             facts = sibling.facts
-            small = stat.S_ISREG(facts.mode) and 0 < facts.size <= min(wire.SMALL, room)
+            small = stat.S_ISREG(facts.mode) and 0 < facts.size <= wire.SMALL
             alike = other.endswith(kind) if kind else b"." not in other and not facts.mode & stat.S_IXUSR
-            if small and alike and facts.old and sibling.sure and len(wanted) < 1024:
+            if small and alike and facts.old and sibling.sure and facts.size <= room:
                 content = self._nodes.content(sibling)
                 if content.name not in wanted and content.name not in self._batches and not self.is_cached(content):
                     wanted[content.name], room = other, room - facts.size
+            if len(wanted) == _MOST_SIBLINGS or (listing.large and small and facts.size > room):
+                break
         batch = spawn(self._fetch_batch(directory, tuple(wanted.values())))
         for name in wanted:
             self._batches[name] = batch
