@@ -7,6 +7,7 @@ Files are passed to it as descriptors over a socket.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import struct
@@ -28,6 +29,7 @@ _MAY_MOVE = 1
 _UNIX, _STREAM, _CLOSE_ON_EXEC = 1, 1, 0x40000000  # of socket() and recvmsg()
 _CONTROL = struct.Struct("Nii")
 _MOST_AT_ONCE = 250  # descriptors that the kernel passes with one message
+_last_vdso: dict[int, tuple[int, bytes]] = {}  # of one process
 
 
 class DescriptorPasser:
@@ -58,6 +60,26 @@ class CallFailed(SeizeError):
         self.errno = number
 
 
+def _vdso(process: int, thread: int) -> tuple[int, bytes]:
+    """Return the address and content of a process's vDSO, or no content.
+
+    Each thread adds mappings, so searching them again for each would take quadratic time.
+    """
+    if known := _last_vdso.get(process):
+        with contextlib.suppress(OSError):
+            if pod_processes.peek(thread, known[0], len(known[1])) == known[1]:
+                return known
+    _last_vdso.clear()
+    data = procfs.read(thread, "maps")
+    line = data[: data.find(b" [vdso]\n") + 1].rpartition(b"\n")[2]
+    if not line:
+        return 0, b""
+    start, end = (int(word, 16) for word in line.partition(b" ")[0].split(b"-"))
+    if code := pod_processes.peek(thread, start, end - start):
+        _last_vdso[process] = start, code
+    return start, code
+
+
 class Agent:
     """Runs system calls inside one held process; `leave`, or the end of a `with`, restores its state."""
 
@@ -70,7 +92,7 @@ class Agent:
         elif status.get("Seccomp", "0") != "0":  # omview's own filter lets a call run once it has stopped for us
             ptrace.set_options(tid, ptrace.O_TRACE_SECCOMP)
         self._before = ptrace.registers(tid, self._machine)
-        self._at = self._instruction()
+        self._at = self._instruction(int(status["Tgid"]))
         self._blocked = ptrace.mask(tid)
         # Running outside of a restartable sequence makes the kernel forget that the thread was inside one.
         area = ptrace.sequence_area(tid)
@@ -82,12 +104,9 @@ class Agent:
         self._opened: list[int] = []
         self._mapped: list[tuple[int, int]] = []
 
-    def _instruction(self) -> int:
-        data = procfs.read(self.pid, "maps")
-        lines = data[: data.find(b" [vdso]\n") + 1].rpartition(b"\n")[2]
-        start, end = (int(word, 16) for word in (lines.partition(b" ")[0] or b"0-0").split(b"-"))
-        found = self._machine.find_call(pod_processes.peek(self.pid, start, end - start)) if end else -1
-        if found < 0:
+    def _instruction(self, process: int) -> int:
+        start, code = _vdso(process, self.pid)
+        if (found := self._machine.find_call(code)) < 0:
             raise SeizeError("no system call instruction was found in its memory")
         return start + found
 

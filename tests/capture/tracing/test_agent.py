@@ -1,5 +1,6 @@
 """System calls that a held process makes for the shim, and the code space that it gets for detours."""
 
+import contextlib
 import errno
 import os
 import resource
@@ -43,6 +44,19 @@ def test_a_process_without_an_instruction_for_calls_is_refused(child, monkeypatc
     monkeypatch.setattr(ptrace.Architecture, "find_call", lambda self, code: -1)
     with pytest.raises(SeizeError, match="no system call instruction"), Inside(child.pid):
         pass
+
+
+def test_the_mappings_are_searched_once_for_many_agents_and_again_if_the_vdso_has_changed(child, monkeypatch):
+    read, names = procfs.read, []
+    monkeypatch.setattr(procfs, "read", lambda pid, name, *more: names.append(name) or read(pid, name, *more))
+    for _ in range(5):
+        with Inside(child.pid) as agent:
+            at = agent._at
+    assert names.count("maps") == 1
+    pod_processes.poke(child.pid, at, bytes(2))
+    with contextlib.suppress(SeizeError), Inside(child.pid) as agent:  # some kernels have no second instruction
+        assert agent._at != at
+    assert names.count("maps") == 2
 
 
 def test_a_call_that_faults_is_an_error_and_does_not_kill_the_process(child):
