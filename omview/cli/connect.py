@@ -27,7 +27,7 @@ def with_client(act: Callable[[Client], Awaitable[T]]) -> T:
         finally:
             await client.close()
 
-    return asyncio.run(session())
+    return _run(session)
 
 
 def patiently(ask: Callable[[Client], Awaitable[T]]) -> T:
@@ -40,7 +40,18 @@ def patiently(ask: Callable[[Client], Awaitable[T]]) -> T:
         async with await engine.connect() as client:
             return await ask(client)
 
-    return asyncio.run(session())
+    return _run(session)
+
+
+def _run(session: Callable[[], Awaitable[T]]) -> T:
+    """Keep the result out of the task: at its end, `asyncio.run` may take the repr() of that, and of all jobs in it."""
+    results: list[T] = []
+
+    async def keep() -> None:
+        results.append(await session())
+
+    asyncio.run(keep())
+    return results[0]
 
 
 async def first_view(client: Client) -> ClusterView:

@@ -6,6 +6,7 @@ import os
 import shutil
 import sys
 from collections.abc import Sequence
+from functools import cache, partial
 from typing import Literal
 
 import click
@@ -62,13 +63,18 @@ def table_lines(
     columns: Sequence[Column], rows: Sequence[Sequence[Cell | str]], width: int | None, colour: bool
 ) -> list[str]:
     """Return the lines of a table no wider than `width` cells; None means no limit."""
-    table = [[cell if isinstance(cell, Cell) else Cell(cell) for cell in row] for row in rows]
-    table = [[Cell(clean(cell.text, 4096) if cell.text else "", cell.style) for cell in row] for row in table]
-    widths = [max([cells(column.head), *(cells(row[at].text) for row in table)]) for at, column in enumerate(columns)]
+    cleaned = cache(_cleaned)  # most cells of a long table repeat
+    lines = [[Cell(column.head, "faint") for column in columns], *(list(map(cleaned, row)) for row in rows)]
+    widths = [max(map(cells, {line[at].text for line in lines})) for at in range(len(columns))]
     shown = _fit(columns, widths, width)
-    heads = [Cell(column.head, "faint") for column in columns]
-    lines = [line for row in [heads, *table] for line in _wrapped(row, columns, widths)]
-    return [_line(line, columns, widths, shown, colour) for line in lines]
+    if any(column.wrap for column in columns):
+        lines = [line for row in lines for line in _wrapped(row, columns, widths)]
+    fields = [(at, cache(partial(_field, columns[at], widths[at], at == shown[-1], colour))) for at in shown]
+    return [GAP.join([field(line[at]) for at, field in fields]).rstrip(" ") for line in lines]
+
+
+def _cleaned(cell: Cell | str) -> Cell:
+    return Cell(clean(cell.text, 4096), cell.style) if isinstance(cell, Cell) else Cell(clean(cell, 4096))
 
 
 def _wrapped(row: Sequence[Cell], columns: Sequence[Column], widths: Sequence[int]) -> list[list[Cell]]:
@@ -114,15 +120,7 @@ def _fit(columns: Sequence[Column], widths: list[int], width: int | None) -> lis
     return shown
 
 
-def _line(
-    row: Sequence[Cell], columns: Sequence[Column], widths: Sequence[int], shown: Sequence[int], colour: bool
-) -> str:
-    parts = []
-    for at in shown:
-        cell, column = row[at], columns[at]
-        text = cut_middle(cell.text, widths[at])
-        blank = " " * (widths[at] - cells(text))
-        painted = paint(text, cell.style, colour)
-        last = at == shown[-1] and column.align == "left"
-        parts.append(blank + painted if column.align == "right" else painted + ("" if last else blank))
-    return GAP.join(parts).rstrip(" ")
+def _field(column: Column, width: int, is_last: bool, colour: bool, cell: Cell) -> str:
+    text = cut_middle(cell.text, width)
+    blank, painted = " " * (width - cells(text)), paint(text, cell.style, colour)
+    return blank + painted if column.align == "right" else painted + ("" if is_last else blank)

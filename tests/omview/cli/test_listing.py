@@ -10,7 +10,18 @@ from collections.abc import AsyncIterator
 import pytest
 
 from omcore.language.signals import ending
-from omcore.types import AlertView, Gauges, GpuView, JobId, JobState, PastAlert, ProcDelta, RuleView, replace
+from omcore.types import (
+    AlertView,
+    ClusterView,
+    Gauges,
+    GpuView,
+    JobId,
+    JobState,
+    PastAlert,
+    ProcDelta,
+    RuleView,
+    replace,
+)
 from omview.cli import listing, output
 from omview.cli.listing import gather_processes
 from tests.omview.cli.fake import OVER, WORKER, FakeClient, Omview, proc
@@ -264,6 +275,21 @@ def night(client):
 )
 def test_jobs_are_chosen_by_state_and_end_and_come_in_the_order_of_time(night, omview, word, names):
     assert [row["name"] for row in json.loads(omview("jobs", "--json", word).out)] == names.split()
+
+
+def test_a_listing_takes_no_repr_of_its_jobs(night, omview, monkeypatch):
+    taken = []
+    monkeypatch.setattr(ClusterView, "__repr__", lambda view: taken.append(view) or "")
+    assert "badd" in omview("jobs", "-a").out
+    assert not taken
+
+
+def test_a_long_table_lays_out_each_different_cell_once(monkeypatch):
+    cut = []
+    monkeypatch.setattr(output, "cut_middle", lambda text, _: cut.append(text) or text)
+    rows = [["done", str(number % 2)] for number in range(100)]
+    lines = output.table_lines((output.Column("STATE"), output.Column("NR", "right")), rows, None, colour=False)
+    assert (lines[-2:], len(cut)) == (["done    0", "done    1"], 5)
 
 
 def test_an_ended_job_shows_its_use_and_its_reason(night, omview):
