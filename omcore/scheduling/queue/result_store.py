@@ -16,13 +16,17 @@ LEAST_BYTES = 16 << 10
 
 
 @transaction
-def keep(_: QueueStore, db: sqlite3.Connection, uid: int, view: JobView, output: Sequence[Chunk], most: int) -> None:
+def keep(
+    _: QueueStore, db: sqlite3.Connection, uid: int, view: JobView, output: Sequence[Chunk], most: int | None
+) -> None:
     """Store a result.  Beyond `most` bytes, delete the user's oldest ones: first those of jobs that have succeeded."""
     _delete(db, view.id)
     size = max(LEAST_BYTES, sum(len(data) for _, _, data in output))
     row = view.id, view.name, uid, view.status != 0, view.ended_at, size, pack(view)
     db.execute("insert into results values (?, ?, ?, ?, ?, ?, ?)", row)
     db.executemany("insert into result_output values (?, ?, ?, ?)", ((view.id, *one) for one in output))
+    if most is None:
+        return
     (total,) = db.execute("select total(size) from results where uid = ?", (uid,)).fetchone()
     while total > most:
         query = "select id, size from results where uid = ? order by id = ?, failed, ended limit 1"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import sys
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
@@ -74,7 +73,7 @@ class Results:
     async def keep(self, uid: int, view: JobView, output: Sequence[Chunk] = ()) -> None:
         """Store a result; raises `Refused`."""
         is_shared = self._jobs.permissions.system
-        await result_store.keep(self._store, uid, view, output, USER_BYTES if is_shared else sys.maxsize)
+        await result_store.keep(self._store, uid, view, output, USER_BYTES if is_shared else None)
 
     def remember(self, view: JobView) -> None:
         """Keep the last view of a list that is deleted at its end, for those who wait for it by its id."""

@@ -59,3 +59,16 @@ async def test_the_oldest_successes_make_room_and_other_users_lose_nothing(tmp_p
     await result_store.expire(store, now + 3.5)
     assert [job.id for job in await result_store.listed(store, "")] == ["e"]
     store.close()
+
+
+async def test_without_a_quota_a_result_costs_the_same_after_many(tmp_path):
+    store, steps = QueueStore(tmp_path), []
+    store.connection().set_progress_handler(lambda: steps.append(None), 1)
+    costs = []
+    for number in range(40):
+        view = JobView(f"{number:02}", "job", (), "", 1, 1, 0, JobState.ENDED, status=0, ended_at=1.0)
+        steps.clear()
+        await result_store.keep(store, 1, view, (), None)
+        costs.append(len(steps))
+    store.close()
+    assert costs[-1] == costs[5]
