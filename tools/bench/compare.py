@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -20,6 +21,17 @@ from tools.bench.lab import PYTHON, ROOT, compile_all, exit_on_sigterm
 WORSE, BROKE_OFF = 1, 2  # exit statuses
 Measure = Callable[[], tuple[Run, int]]
 """Measures a part once; returns its figures and its exit status."""
+_NAMES_IN_RELEASE = {
+    "GossipScenario": "Plan",
+    "LivenessReport": "Record",
+    "NodeSpec": "Machine",
+    "ProbeKind": "Kind",
+    "ProcessorKind": "Kind",
+    "SimulatedJob": "Job",
+    "guest_limits": "limits",
+    "past_processors": "history",
+}
+"""What the last release calls the classes and modules that benchmarks import.  A new release empties this."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +69,8 @@ def install_release(place: Path) -> Build | None:
         return None
     (packages,) = place.glob("lib/*/site-packages")
     shutil.copytree(ROOT / "tools/bench", packages / "tools/bench", ignore=shutil.ignore_patterns("__pycache__"))
+    for file in packages.glob("tools/bench/**/*.py"):
+        file.write_text(re.sub(r"\w+", lambda word: _NAMES_IN_RELEASE.get(word[0], word[0]), file.read_text()))
     shutil.copy(ROOT / "tests/support/covering.py", packages / "tests/support")  # keeps our libraries visible
     python, command = place / "bin/python", place / "bin/omview"
     command.write_text(f"#!{python}\nimport sys\nfrom omview.__main__ import main\nsys.exit(main())\n")
