@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from omcore.capture.saved_streams import SavedChannel
 from omcore.host.criu import COMMON, TCP, Criu
 from omcore.preflight.surroundings import StreamTarget, Surroundings
 from omcore.shim.protocol import AdoptedTree
@@ -20,8 +21,10 @@ def dump_argv(criu: Criu, surroundings: Surroundings, images: Path, rootless: bo
 
 def describe(surroundings: Surroundings, history: str) -> AdoptedTree:
     """Return what `pod_image.convert` must know of a tree."""
-    channels = [[one.fd, "in" if one.reads else "out", one.inode, 0, 0, b""] for one in surroundings.further_pipes]
-    relay = {"shared": surroundings.shares_pipe, "channels": channels}
+    channels = [
+        SavedChannel(one.fd, "in" if one.reads else "out", one.inode, offset=0, mark=0, kept=b"")
+        for one in surroundings.further_pipes
+    ]
     seekable = list(surroundings.seekable) if surroundings.traps_seeks else []
     return AdoptedTree(
         tty=list(surroundings.terminal_at),
@@ -29,7 +32,8 @@ def describe(surroundings: Surroundings, history: str) -> AdoptedTree:
         terminal=list(surroundings.tty_holder or ()),
         names=names(surroundings),
         history=history,
-        relay=relay,
+        shared=surroundings.shares_pipe,
+        channels=channels,
         seekable=seekable,
     )
 

@@ -11,13 +11,14 @@ import signal
 from random import Random
 
 from omcore.adoption import system_v
-from omcore.capture import clocks, image_entries, outsider, pod_processes
+from omcore.capture import clocks, image_entries, outsider, pod_processes, saved_streams
 from omcore.capture.criu_fields import Core
 from omcore.capture.file_locks import listed
 from omcore.capture.kinds.descriptors import fish_notifier, terminal_files
 from omcore.capture.kinds.memory import queues
 from omcore.capture.kinds.process import settings
 from omcore.capture.pod_terminal import in_line_mode
+from omcore.capture.saved_streams import SavedKeyboard, SavedStreams
 from omcore.capture.state import CarriedState
 from omcore.host.linux import procfs
 from omcore.host.linux.process_numbers import LOWEST, choose_first, limit
@@ -47,20 +48,20 @@ def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: 
         for row in credentials.values():
             row[_NO_NEW_PRIVS_COLUMN:] = ["1"] if row else []
     last = choose_first(procfs.pids(), (LOWEST, limit()), Random())  # the next ones here are for others
-    own = {"last": last, "papers": credentials, "relay": relay_state(found, tree), "processor": tree.history}
-    own["is_adopted"] = True
+    own = {"last": last, "papers": credentials, "processor": tree.history, "is_adopted": True}
+    saved_streams.ENTRY.write(own, relay_state(found, tree))
     living = [task.pid for task in found if not task.ended]
     own[listed.ENTRY] = listed.describe(listed.stamped(listed.held_by(living)), late=True)
     queues.ENTRY.write(own, queues.describe(system_v.idle_queues(living, os.getuid(), root.start)))
     if seekable := tree.seekable:
-        own[deputy_files.ENTRY] = {"files": seekable}
+        deputy_files.ENTRY.write(own, deputy_files.SavedCalls(seekable))
     if root.pid in carried.asleep:
         own["stopped"] = int(signal.SIGTSTP)
     carried.fix_images(images, found, settings.usual())
     return carried.save(images, found, clocks.Clock(clocks.offset(), root.pid), own)
 
 
-def relay_state(found: list[procfs.Stat], tree: AdoptedTree) -> dict[str, object]:
+def relay_state(found: list[procfs.Stat], tree: AdoptedTree) -> SavedStreams:
     """Describe the streams and the terminal for the shim.  A tree in the background gets the foreground in its pod."""
     tty, pty, keyboard = tree.tty, None, None
     if tty:
@@ -68,9 +69,11 @@ def relay_state(found: list[procfs.Stat], tree: AdoptedTree) -> dict[str, object
         pid, fd = tree.terminal
         pty = outsider.terminal(pid, fd, tree.key, root.pid if front in (0, root.pgid) else front)
         if not front:  # the terminal has the mode of the shell, or of another program
-            pty[1] = in_line_mode(pty[1])
-        keyboard = [0, pty[1]]
-    return outsider.streams_at_rest(tty, tree.names, pty) | tree.relay | {"keyboard": keyboard}
+            pty.mode = in_line_mode(pty.mode)
+        keyboard = SavedKeyboard(typed=0, first_mode=pty.mode)
+    streams = outsider.streams_at_rest(tty, tree.names, pty, tree.shared)
+    streams.channels, streams.keyboard = tree.channels, keyboard
+    return streams
 
 
 def front_group(found: list[procfs.Stat]) -> int:

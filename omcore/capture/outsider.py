@@ -9,12 +9,12 @@ import fcntl
 import os
 import struct
 import termios
-from typing import Any
 
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import TreeEntry
 from omcore.capture.kinds.descriptors import terminal_files
 from omcore.capture.pod_terminal import pack_terminal
+from omcore.capture.saved_streams import SavedStream, SavedStreams, SavedTerminal
 from omcore.host.linux import syscalls
 
 _SHIM_SESSION = 1
@@ -37,31 +37,33 @@ def join_pod(images: int, root: int, session: int, group: int, has_terminal: boo
     terminal_files.free_terminal(images, ended=session if joins else 0)
 
 
-def streams_at_rest(tty: list[int], names: list[int | str], pty: list[object] | None) -> dict[str, object]:
+def streams_at_rest(tty: list[int], names: list[int | str], pty: SavedTerminal | None, shared: bool) -> SavedStreams:
     """Return the stream state for relay.img with empty buffers; buffered data stays behind with the deputy.
 
     `tty`: the streams that are the terminal.  `names`: CRIU's names of those that pipes replace, otherwise 0.
+    `shared`: it shares its input with the programs that stay.
     """
-    streams: dict[str, list[object]] = {
-        name: [0, b"", not names[fd]] for fd, name in ((1, "out"), (2, "err")) if fd not in tty
+    streams = {
+        name: SavedStream(0, b"", at_end=not names[fd]) for fd, name in ((1, "out"), (2, "err")) if fd not in tty
     }
     if tty:
-        streams["tty"] = [0, b"", False]
-    return {
-        "tty": list(tty),
-        "inodes": names,
-        "capacity": [0, 0, 0],
-        "streams": streams,
-        "taken": 0,
-        "queue": b"",
-        "unread": b"",
-        "eof_at": -1 if 0 in tty or names[0] else 0,
-        "signals": 0,
-        "pty": pty,
-    }
+        streams["tty"] = SavedStream(0, b"", at_end=False)
+    return SavedStreams(
+        tty=list(tty),
+        inodes=names,
+        capacity=[0, 0, 0],
+        streams=streams,
+        taken=0,
+        queue=b"",
+        unread=b"",
+        shared=shared,
+        eof_at=-1 if 0 in tty or names[0] else 0,
+        signals=0,
+        pty=pty,
+    )
 
 
-def terminal(pid: int, number: int, key: str, front: int, raw: bool = False) -> list[Any]:
+def terminal(pid: int, number: int, key: str, front: int, raw: bool = False) -> SavedTerminal:
     """Return name, settings, size and foreground group of the terminal at a process's descriptor `number`.
 
     `raw`: turn off output processing, because the original terminal still does it.
@@ -78,4 +80,4 @@ def terminal(pid: int, number: int, key: str, front: int, raw: bool = False) -> 
         raise OSError(*error.args) from error
     finally:
         os.close(fd)
-    return [key, packed, rows or 24, cols or 80, front]
+    return SavedTerminal(key, packed, rows or 24, cols or 80, front)

@@ -1,4 +1,4 @@
-"""Converts between typed records and the plain values that `protocol/frames.py` packs into our own image files.
+"""The rows and entries of our own image files, as records that `protocol/records.py` converts.
 
 Checkpoints and saved files outlive releases, and a running job keeps the shim that started it.  So a record keeps the
 order and the types of its fields for good.  `omcore/migrations` fills in what an older file lacks.
@@ -10,6 +10,8 @@ from types import UnionType
 from typing import Annotated, Any, Generic, TypeVar
 
 import msgspec
+
+from omcore.protocol import frames, records
 
 T = TypeVar("T")
 
@@ -28,22 +30,12 @@ class FileRow(Row):
     fd: Unsigned
 
 
-def plain(value: object) -> Any:
-    """Return a value as `frames.pack` takes it."""
-    return msgspec.to_builtins(value, builtin_types=(bytes,), str_keys=True)
-
-
 def typed(value: object, kind: type[T], what: str) -> T:
     """Check and convert an unpacked value; raises ValueError, which says that `what` is damaged."""
     try:
-        return msgspec.convert(value, kind, builtin_types=(bytes,), str_keys=True)
-    except msgspec.ValidationError as error:
+        return records.convert(value, kind)
+    except frames.FrameError as error:
         raise ValueError(f"{what} is damaged: {error}") from error
-
-
-def prepare(kind: object) -> None:
-    """Have msgspec analyse a type now, before pods are forked, and not while a job is frozen."""
-    msgspec.msgpack.Decoder(kind)
 
 
 class RelayEntry(Generic[T]):
@@ -52,11 +44,11 @@ class RelayEntry(Generic[T]):
     def __init__(self, key: str, kind: type[T] | UnionType) -> None:
         self.key = key
         self._kind: Any = kind
-        prepare(kind)
+        records.prepare(kind)
 
     def write(self, saved: dict[str, Any], value: T) -> None:
         """Set this entry among those of relay.img."""
-        saved[self.key] = plain(value)
+        saved[self.key] = records.plain(value)
 
     def read(self, saved: dict[str, Any]) -> T:
         """Return this entry of relay.img; raises ValueError."""
@@ -75,7 +67,7 @@ class OptionalEntry(RelayEntry[T | None]):
 
     def write(self, saved: dict[str, Any], value: T | None) -> None:
         """Set this entry among those of relay.img."""
-        saved[self.key] = {} if value is None else plain(value)
+        saved[self.key] = {} if value is None else records.plain(value)
 
     def read(self, saved: dict[str, Any]) -> T | None:
         """Return this entry of relay.img; raises ValueError."""

@@ -7,9 +7,6 @@ import os
 import pwd
 import socket
 from pathlib import Path
-from typing import Any
-
-import msgspec
 
 from omcore.common.paths import Paths
 from omcore.errors import PodError, RemoteProtocolError
@@ -20,6 +17,7 @@ from omcore.files.service.process import ServerTask, ViewTask
 from omcore.forwarding import fuse
 from omcore.host.criu import Criu
 from omcore.runtime.user_shares import room_for
+from omcore.shim.protocol import HomeSpec
 from omcore.types import Account, Check, HomeDoor, replace
 
 LEASE = "door-"
@@ -113,7 +111,7 @@ def pass_to_door(door: bytes, connection: socket.socket) -> None:
         socket.send_fds(handover, [b"!"], [connection.fileno()])
 
 
-def root_of(endpoint: HomeDoor, view: NodeView | None, criu: Criu | None, engine: str, closed: bool) -> dict[str, Any]:
+def root_of(endpoint: HomeDoor, view: NodeView | None, criu: Criu | None, engine: str, closed: bool) -> HomeSpec:
     """Start the view, and return the parameters with which the shim mounts it as its root; raises `PodError`.
 
     `engine` is the socket on which the view can request a connection from the home.  It tries that first if the
@@ -130,8 +128,18 @@ def root_of(endpoint: HomeDoor, view: NodeView | None, criu: Criu | None, engine
         raise PodError(f"home's files cannot be mounted here: {error.strerror}", "Run there: omview doctor") from error
     etc = table.is_at_home("/etc")
     names = node_names(view.task.owner) if etc and not table.is_whole else {}
-    places = msgspec.structs.asdict(table)
-    return {"view": view.socket, "grant": endpoint.grant, "criu": prefix, "etc": etc, "names": names, **places}
+    return HomeSpec(
+        view=view.socket,
+        grant=endpoint.grant,
+        criu=prefix,
+        etc=etc,
+        names=names,
+        at_home=table.at_home,
+        on_node=table.on_node,
+        independent=table.independent,
+        mounts=table.mounts,
+        passages=table.passages,
+    )
 
 
 def prefix_of(criu: Criu) -> str:

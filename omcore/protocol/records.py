@@ -16,22 +16,23 @@ T = TypeVar("T")
 
 def plain(record: object) -> Any:
     """Return a record as the lists and dictionaries that `frames.pack` takes."""
-    return msgspec.to_builtins(record, builtin_types=(bytes,))
+    return msgspec.to_builtins(record, builtin_types=(bytes, bytearray, memoryview), str_keys=True)
 
 
 def convert(value: object, kind: type[T]) -> T:
     """Return the record for a value from `frames.unpack`; raises FrameError if it has another shape."""
     try:
-        return msgspec.convert(value, kind, builtin_types=(bytes,))
+        return msgspec.convert(value, kind, builtin_types=(bytes,), str_keys=True)
     except msgspec.ValidationError as error:
         raise frames.FrameError(str(error)) from error
 
 
-def prepare(kind: type[msgspec.Struct]) -> None:
-    """Have msgspec work out the types of a record and of its subclasses, which it would do at their first use."""
+def prepare(kind: object) -> None:
+    """Have msgspec analyse a type and a record's subclasses before pods are forked, and not while a job is frozen."""
     msgspec.msgpack.Decoder(kind)
-    for other in kind.__subclasses__():
-        prepare(other)
+    if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
+        for other in kind.__subclasses__():
+            prepare(other)
 
 
 def pack(record: object) -> bytes:

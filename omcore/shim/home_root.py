@@ -10,7 +10,6 @@ from __future__ import annotations
 import codecs
 import errno
 import os
-from typing import Any
 
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.descriptors import home_locks
@@ -20,6 +19,7 @@ from omcore.capture.transaction import Transaction
 from omcore.host.linux import syscalls
 from omcore.shim import held_locks, mixed_root, view_calls
 from omcore.shim.file_mounts import read_only
+from omcore.shim.protocol import HomeSpec
 
 CRIU = "/run/omview/criu"
 """Where the pod finds this node's CRIU."""
@@ -31,14 +31,15 @@ _RELEASED = "Try again when it has released the lock."
 class HomeRoot:
     """Mounts home's file system, by `PodConfig.home`, which `omcore.files.home_mount.root_of` makes."""
 
-    def __init__(self, home: dict[str, Any]) -> None:
+    def __init__(self, home: HomeSpec) -> None:
         """Call it before the pod's masks hide the view's socket."""
         codecs.lookup("ascii")  # a later import would read home's files, which may hold another Python
-        self._criu, self._grant = home["criu"], home["grant"]
-        self._at_home, self._on_node = home["at_home"] or ["/", LOCKS], home["on_node"] or _OWN
-        self._passages = home["passages"]
-        self._attach = view_calls.Attach(self._grant, home["independent"], home["mounts"])
-        self.view = os.open(home["view"], os.O_PATH | os.O_CLOEXEC)
+        self._criu, self._grant = home.criu, home.grant
+        self._at_home, self._on_node = home.at_home or ["/", LOCKS], home.on_node or _OWN
+        self._passages = list(home.passages)
+        self.names = home.names
+        self._attach = view_calls.Attach(self._grant, home.independent, home.mounts)
+        self.view = os.open(home.view, os.O_PATH | os.O_CLOEXEC)
 
     def become(self, private: list[str]) -> list[str]:
         """In the pod's first process: change to the new root; see `mixed_root.enter`."""

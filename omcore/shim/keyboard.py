@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from omcore.capture.pod_terminal import Pty, pack_terminal, retype
+from omcore.capture.saved_streams import SavedKeyboard
 from omcore.protocol import pieces
 
 
@@ -52,9 +53,9 @@ class Keyboard:
         self._give_up = float("inf")
         self.has_deputy = True
 
-    def save(self) -> list[object]:
+    def save(self) -> SavedKeyboard:
         """Return the state for relay.img."""
-        return [self.typed, self._first]
+        return SavedKeyboard(self.typed, self._first)
 
     def look(self, ended: bool, send: Callable[[bytes], None] | None) -> int | None:
         """Send the state if that is due; return the milliseconds until the next call, or None."""

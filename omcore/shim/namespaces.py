@@ -113,7 +113,7 @@ def enter(config: PodConfig) -> tuple[Host, Hardening]:
     core = resource.getrlimit(resource.RLIMIT_CORE)
     resource.setrlimit(resource.RLIMIT_CORE, (0, core[1]))
     userns = uid != 0
-    covers = ssh_config.included() if userns and not (config.home and config.home["etc"]) else {}
+    covers = ssh_config.included() if userns and not (config.home and config.home.etc) else {}
     if userns:
         syscalls.unshare(syscalls.CLONE_NEWUSER)
         if config.maps:
@@ -155,7 +155,7 @@ def enter(config: PodConfig) -> tuple[Host, Hardening]:
     if home:
         files.detach()
         points += home.become(config.apart)
-        covers |= config.home["names"]
+        covers |= home.names
         confirm(config, "home")
     points += files.mount()
     confirm(config, "files")

@@ -12,7 +12,7 @@ import os
 import time
 from collections.abc import Callable
 
-from omcore.capture import outsider, pod_processes
+from omcore.capture import outsider, pod_processes, saved_streams
 from omcore.capture.failures import Refused
 from omcore.capture.kind import Passing
 from omcore.capture.kinds.descriptors import inner_terminals, terminal_files
@@ -226,8 +226,8 @@ class Departure:
         wanted.look(self.tree.pids, locks=lambda: self.host.read("/proc/locks"))
         Scratch([]).save(images, Wanted() if self.shared else wanted)
         network_paths.save(images, [task.pid for task in found if not task.ended], self.watch.changed())
-        relay = {**outsider.streams_at_rest(tty, call.names, pty), "shared": call.shared}
-        own = {"last": call.first, "relay": relay, "processor": self.history}
+        own: dict[str, object] = {"last": call.first, "processor": self.history}
+        saved_streams.ENTRY.write(own, outsider.streams_at_rest(tty, call.names, pty, call.shared))
         if call.streamed:
             own |= {"streamed": True, "ahead": b""}
         size = self.tree.carried.save(images, found, self.tree.clock, own)

@@ -7,9 +7,11 @@ A new field must be confirmed: see `safeguards.py`.  The answers are in `answers
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Literal
+from typing import Literal
 
 import msgspec
+
+from omcore.capture.saved_streams import SavedChannel
 
 Phase = Literal["empty", "running", "dumping", "frozen", "restoring", "restored", "ended"]
 
@@ -38,6 +40,21 @@ class SavedCopies(msgspec.Struct, frozen=True):
     binds: Sequence[tuple[str, str]]
 
 
+class HomeSpec(msgspec.Struct, kw_only=True):
+    """How a pod mounts its home's files.  The fields from `at_home` on are those of a `types.PlaceTable`."""
+
+    view: str  # the socket of the node's view
+    grant: str
+    criu: str  # the directory with this node's CRIU; "": it is the system's
+    etc: bool  # /etc is home's
+    names: dict[str, bytes]  # the node's files that cover those in home's /etc
+    at_home: Sequence[str]
+    on_node: Sequence[str]
+    independent: bool
+    mounts: str
+    passages: Sequence[str]
+
+
 class PodConfig(Call, kw_only=True):
     """What a new shim reads first: see `control.spawn.PodSpec`.  Its state confirms the safeguards."""
 
@@ -53,7 +70,7 @@ class PodConfig(Call, kw_only=True):
     in_slurm: bool
     kept: list[str]  # what stays visible in the directories of `apart`
     files: SavedCopies
-    home: dict[str, Any]  # from `files.home_mount.root_of`
+    home: HomeSpec | None
     processor: str
     spool: str
     disk_tag: str
@@ -75,6 +92,48 @@ class StartFile(msgspec.Struct, frozen=True):
     tokens: bool = False
     append: bool = False  # to an output
     data: bytes = b""  # of a script
+
+
+class StartStreamFile(msgspec.Struct, frozen=True):
+    """A `types.RedirectedFile`."""
+
+    number: int
+    position: int
+    size: int
+    appends: bool = False
+    path: str = ""
+    inode: int = 0
+    is_near: bool = False
+
+
+class StartNamedFile(msgspec.Struct, frozen=True):
+    """A `types.NamedFile`."""
+
+    number: int
+    path: str
+    flags: int
+    position: int
+    inode: int
+    changed_ns: int
+
+
+class StartInput(msgspec.Struct, frozen=True):
+    """A `types.OwnInput`."""
+
+    path: str
+    offset: int
+    data: bytes
+
+
+class StartRedirections(msgspec.Struct, frozen=True):
+    """A `types.Redirections`.  The shim does not load `omcore.types`."""
+
+    joined: bool = False
+    shares_input: bool = False
+    files: Sequence[StartStreamFile] = ()
+    own_input: StartInput | None = None
+    named: Sequence[StartNamedFile] = ()
+    lockable: Sequence[int] = ()
 
 
 class JobStart(msgspec.Struct, frozen=True, kw_only=True):
@@ -101,7 +160,7 @@ class JobStart(msgspec.Struct, frozen=True, kw_only=True):
     blocked: Sequence[int] = ()
     settings: Sequence[tuple[str, str]] = ()
     descriptors: Sequence[StartFile] = ()
-    redirections: dict[str, Any] | None = None  # the shim does not load `omcore.types`
+    redirections: StartRedirections | None = None
 
 
 class StartCall(Call):
@@ -263,7 +322,8 @@ class AdoptedTree(msgspec.Struct, frozen=True):
     terminal: list[int]  # a process that has it open, and its descriptor
     names: list[int | str]
     history: str
-    relay: dict[str, Any]  # further entries for the state of its streams
+    shared: bool  # its input
+    channels: list[SavedChannel]
     seekable: list[int]  # the streams in which its deputy seeks for it
 
 

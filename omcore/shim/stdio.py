@@ -9,9 +9,9 @@ from __future__ import annotations
 import fcntl
 import os
 import time
-from typing import Any
 
 from omcore.capture.pod_terminal import Pty
+from omcore.capture.saved_streams import SavedStream, SavedStreams, SavedTerminal
 from omcore.shim.inherited.channels import Channels
 from omcore.shim.inherited.redirections import Redirections
 from omcore.shim.job_input import Input
@@ -131,54 +131,53 @@ class Relay:
             while stream.fd >= 0 and stream.read(1 << 30):
                 pass
 
-    def save(self) -> dict[str, Any]:
+    def save(self) -> SavedStreams:
         """Return the relay's part of relay.img; the job must be stopped, and its pipes and pty emptied."""
         pty = self.pty
         for fd, name in ((0, ""), (1, "out"), (2, "err")):
             ours = self.input.fd if fd == 0 else self.streams[name].fd if name in self.streams else -1
             if self.inodes[fd] and ours >= 0:
                 self.capacity[fd] = fcntl.fcntl(ours, F_GETPIPE_SZ)
-        return {
-            "tty": self.tty,
-            "inodes": self.inodes,
-            "capacity": self.capacity,
-            "streams": {s.name: [s.base, bytes(s.kept), s.fd < 0] for s in self.streams.values()},
-            "taken": self.input.taken,
-            "queue": bytes(self.input.queue),
-            "unread": self.input.unread,
-            "shared": self.input.shared,
-            "eof_at": self.input.eof_at,
-            "signals": self.signals_taken,
-            "channels": self.channels.save(),
-            "channel_failed": self.channels.failed,
-            "redirections": self.redirections.save(),
-            "keyboard": self.keyboard.save() if self.keyboard else None,
-            "pty": [pty.key, pty.pack(), *pty.size(), pty.foreground()] if pty else None,
-        }
+        return SavedStreams(
+            tty=self.tty,
+            inodes=[*self.inodes],
+            capacity=self.capacity,
+            streams={one.name: SavedStream(one.base, bytes(one.kept), one.fd < 0) for one in self.streams.values()},
+            taken=self.input.taken,
+            queue=bytes(self.input.queue),
+            unread=self.input.unread,
+            shared=self.input.shared,
+            eof_at=self.input.eof_at,
+            signals=self.signals_taken,
+            channels=self.channels.save(),
+            channel_failed=self.channels.failed,
+            redirections=self.redirections.save(),
+            keyboard=self.keyboard.save() if self.keyboard else None,
+            pty=SavedTerminal(pty.key, pty.pack(), *pty.size(), pty.foreground()) if pty else None,
+        )
 
     @classmethod
-    def load(cls, saved: dict[str, Any]) -> Relay:
+    def load(cls, saved: SavedStreams) -> Relay:
         """Return a relay with new pipes and a new pty that continues from a saved state."""
-        relay = cls(saved["tty"], saved["capacity"])
-        for name, (base, kept, at_end) in saved["streams"].items():
+        relay = cls(saved.tty, saved.capacity)
+        for name, one in saved.streams.items():
             stream = relay.streams[name]
-            stream.base = stream.sent = base
-            stream.kept += kept
-            if at_end:
+            stream.base = stream.sent = one.base
+            stream.kept += one.kept
+            if one.at_end:
                 stream.close()
-        if redirections := saved.get("redirections"):
-            relay.redirections.load(redirections)
+        if saved.redirections:
+            relay.redirections.load(saved.redirections)
         entry = relay.input
-        entry.taken, entry.eof_at, entry.unread = saved["taken"], saved["eof_at"], saved["unread"]
-        entry.shared = saved.get("shared") is True
-        entry.queue += saved["queue"]
-        relay.signals_taken = saved["signals"]
-        relay.channels.load(saved.get("channels", []))
-        relay.channels.failed = saved.get("channel_failed") is True
-        if relay.pty and saved["pty"]:
-            relay.pty.resize(saved["pty"][2], saved["pty"][3])
-            relay.pty.apply(saved["pty"][1])
-        if relay.pty and saved.get("keyboard"):
-            typed, first = saved["keyboard"]
-            relay.keyboard = Keyboard(relay.pty, relay.streams["tty"], int(typed), bytes(first))
+        entry.taken, entry.eof_at, entry.unread = saved.taken, saved.eof_at, saved.unread
+        entry.shared = bool(saved.shared)
+        entry.queue += saved.queue
+        relay.signals_taken = saved.signals
+        relay.channels.load(saved.channels or [])
+        relay.channels.failed = bool(saved.channel_failed)
+        if relay.pty and saved.pty:
+            relay.pty.resize(saved.pty.rows, saved.pty.cols)
+            relay.pty.apply(saved.pty.mode)
+        if relay.pty and saved.keyboard:
+            relay.keyboard = Keyboard(relay.pty, relay.streams["tty"], saved.keyboard.typed, saved.keyboard.first_mode)
         return relay

@@ -123,8 +123,8 @@ def _pod(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
     """Fork the first process of a pod; its descriptor 1 reports to the engine directly."""
     config = records.convert(task["pod"], PodConfig)
     listener, pages, held, log, *view, engine = descriptors
-    if view:
-        config.home["view"] = f"/proc/self/fd/{view[0]}"
+    if view and config.home:
+        config.home.view = f"/proc/self/fd/{view[0]}"
     shim_hears, we_say = os.pipe()
     we_hear, shim_says = os.pipe()
     pid = os.fork()

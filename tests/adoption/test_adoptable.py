@@ -14,6 +14,7 @@ from omcore.adoption.balancer_rules import why_not_adopted
 from omcore.adoption.image import describe
 from omcore.adoption.pod_image import relay_state
 from omcore.capture.outsider import join_pod
+from omcore.capture.saved_streams import SavedStream
 from omcore.config import Config
 from omcore.host.linux.net.sockets import Sock
 from omcore.preflight.file_positions import SharedPosition
@@ -222,17 +223,17 @@ def test_two_streams_of_one_pipe_are_one() -> None:
     both = surroundings(ends=(StreamTarget("null", "/dev/null"), PIPE, PIPE))
     assert both.pipe_fds == (1,)
     relay = relay_state([], describe(both, ""))
-    assert relay["inodes"] == [0, 50, 0]
-    assert relay["streams"] == {"out": [0, b"", False], "err": [0, b"", True]}
-    assert relay["eof_at"] == 0
-    assert relay["pty"] is None
+    assert relay.inodes == [0, 50, 0]
+    assert relay.streams == {"out": SavedStream(0, b"", False), "err": SavedStream(0, b"", True)}
+    assert relay.eof_at == 0
+    assert relay.pty is None
 
 
 def test_output_to_a_file_of_others_goes_through_a_pipe() -> None:
     log = StreamTarget("output", "/tmp/log", 60, "tmp/log")
     siblings = surroundings(ends=(StreamTarget("null", "/dev/null"), log, log))
     assert list(replaceable(siblings, Findings(4242))) == []
-    assert relay_state([], describe(siblings, ""))["inodes"] == [0, "tmp/log", 0]
+    assert relay_state([], describe(siblings, "")).inodes == [0, "tmp/log", 0]
 
 
 def entry(pid: int, group: int, session: int) -> bytes:

@@ -8,8 +8,9 @@ import sys
 
 import pytest
 
-from omcore.capture import criu_images
+from omcore.capture import criu_images, saved_streams
 from omcore.capture.compare import fingerprint
+from omcore.capture.saved_facts import SavedFacts
 from omcore.capture.state import CarriedState
 from omcore.capture.stored import RelayEntry
 from omcore.capture.temp_files import image
@@ -63,8 +64,15 @@ def test_each_entry_of_a_release_has_its_declared_type_and_is_written_with_the_s
     for entry in entries:
         entry.write(again, entry.read(upgraded))
     same = {name for name in old.keys() & again.keys() if old[name] == upgraded[name]}
-    assert {"waits", "timers"} <= same
+    assert {"waits", "timers", saved_streams.ENTRY.key} <= same
     assert {name: frames.pack(again[name]) for name in same} == {name: frames.pack(old[name]) for name in same}
+
+
+@of(*WITH_CHECKPOINTS)
+def test_the_facts_of_a_checkpoint_are_those_of_a_job_that_was_saved_in_its_pod(images):
+    facts = SavedFacts.of(criu_images.read_relay(images))
+    assert facts.last > 1
+    assert not any((facts.outsider, facts.lazy, facts.streamed, facts.family))
 
 
 @pytest.mark.parametrize(

@@ -6,10 +6,12 @@ import struct
 
 import pytest
 
+from omcore.capture.saved_streams import SavedStreams
 from omcore.jobs.home.descriptors import ABSENT_S
 from omcore.jobs.home.redirections import RedirectionRelay
-from omcore.protocol import pieces
+from omcore.protocol import pieces, records
 from omcore.shim.inherited.named_files import NamedFiles
+from omcore.shim.protocol import StartNamedFile, StartRedirections, StartStreamFile
 from omcore.shim.stdio import Relay
 from omcore.types.redirections import RedirectedFile
 from omview.terminal.delivery import Deliveries
@@ -17,17 +19,15 @@ from omview.terminal.steps import Steps
 
 
 def relay_with(number, position, size):
-    relay, file = Relay([]), {"number": number, "position": position, "size": size, "appends": False}
-    relay.redirections.begin(
-        {"joined": False, "shares_input": number == 0, "files": [file], "named": [], "lockable": []}
-    )
+    relay, file = Relay([]), StartStreamFile(number, position, size)
+    relay.redirections.begin(StartRedirections(shares_input=number == 0, files=[file]))
     return relay
 
 
 def moved(relay):
     relay.drain()
     relay.input.pull_back(None)
-    copy = Relay.load(relay.save())
+    copy = Relay.load(records.unpack(records.pack(relay.save()), SavedStreams))
     relay.close()
     copy.input.push_back(None)
     return copy
@@ -184,7 +184,8 @@ def test_an_input_file_reads_as_if_the_job_had_it_itself(seed, size):
 def offered(path, /, **changes):
     found = os.stat(path)
     file = {"number": 0, "path": str(path), "flags": os.O_RDONLY, "position": 2}
-    (named := NamedFiles()).open([file | {"inode": found.st_ino, "changed_ns": found.st_ctime_ns} | changes])
+    file |= {"inode": found.st_ino, "changed_ns": found.st_ctime_ns}
+    (named := NamedFiles()).open([StartNamedFile(**file | changes)])
     return named
 
 

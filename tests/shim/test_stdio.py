@@ -3,6 +3,7 @@
 import contextlib
 import os
 
+from omcore.capture import saved_streams
 from omcore.protocol import frames
 from omcore.shim import spool, stdio
 from tests.shim.kit import readable
@@ -27,7 +28,8 @@ def test_a_new_relay_continues_where_the_saved_one_was(relay):
     os.write(relay.job_fds[2], b"oops")
     relay.drain()
     relay.input.pull_back(None)
-    with contextlib.closing(stdio.Relay.load(frames.unpack(frames.pack(relay.save())))) as new:
+    saved_streams.ENTRY.write(saved := {}, relay.save())
+    with contextlib.closing(stdio.Relay.load(saved_streams.ENTRY.read(frames.unpack(frames.pack(saved))))) as new:
         new.input.push_back(None)
         new.input.accept(4, b"efgh")
         new.input.write()

@@ -15,6 +15,7 @@ from omcore.capture.kinds.descriptors.home_locks import Lock
 from omcore.capture.kinds.process import exit_statuses
 from omcore.capture.stored import FileRow, Row, Unsigned
 from omcore.host.linux import procfs
+from omcore.protocol import records
 from omcore.protocol.frames import pack, unpack
 
 FILE = "fingerprint.img"
@@ -106,7 +107,7 @@ class _Saved(msgspec.Struct):
     contents: Checksums
 
 
-stored.prepare(_Saved)
+records.prepare(_Saved)
 
 
 def mappings_of(found: list[procfs.Stat]) -> dict[int, list[procfs.Mapping]]:
@@ -213,7 +214,7 @@ def write(images: int, taken: Fingerprint) -> None:
             for fd, facts in process.descriptors.items()
         }
         rows[pid] = _SavedProcess(process.facts, process.threads, opened, "\0".join(process.mappings), files)
-    criu_images.write(images, FILE, zlib.compress(pack(stored.plain(_Saved(rows, taken.contents))), 1))
+    criu_images.write(images, FILE, zlib.compress(pack(records.plain(_Saved(rows, taken.contents))), 1))
 
 
 def read(images: int) -> Fingerprint | None:

@@ -25,6 +25,7 @@ from omcore.capture.kinds.descriptors.home_locks import FLOCK, OF_CRIU, POSIX
 from omcore.capture.kinds.memory import record_locks
 from omcore.capture.kinds.memory.calls_inside import Inside
 from omcore.capture.nfs.network_mounts import NetworkMounts
+from omcore.capture.saved_facts import SavedFacts
 from omcore.capture.temp_files.home_search import place_of
 from omcore.capture.tracing.agent import Agent, CallFailed
 from omcore.host.linux import procfs
@@ -94,7 +95,7 @@ class Handover:
         found = listed.read(saved)
         self.locks, self.is_late = found.locks, found.late
         self.problem = ""  # why the job must not continue
-        self._viewed, self._streamed = found.viewed, bool(saved.get("streamed"))
+        self._viewed, self._streamed = found.viewed, SavedFacts.of(saved).streamed
         self._pids = saved["pids"]
         self._open = {one.claim: one for one in self.locks if place_of(one.path) not in private}
         self._stamps = {claim: one.stamp for claim, one in self._open.items()}  # of those that may have a gap

@@ -11,13 +11,13 @@ from typing import Any
 
 import msgspec
 
-from omcore.capture import stored
 from omcore.capture.compare.databases import LOCKED_BYTES, is_its_lock
 from omcore.capture.kinds.descriptors.home_locks import FLOCK, OFD, POSIX, Lock
 from omcore.capture.kinds.memory import record_locks
 from omcore.capture.stored import OptionalEntry
 from omcore.capture.temp_files.home_search import is_private
 from omcore.host.linux import procfs
+from omcore.protocol import records
 
 _STYLES = {"POSIX": POSIX, "FLOCK": FLOCK, "OFDLCK": OFD}
 _MOST_SUMMED = 1 << 16
@@ -135,7 +135,7 @@ def stamped(locks: list[FileLock]) -> list[FileLock]:
 
 def describe(locks: list[FileLock], *, viewed: bool = False, late: bool = False) -> Any:
     """Return the entry of relay.img for stamped locks; see `SavedLocks`."""
-    return stored.plain(SavedLocks(locks, viewed, late)) if locks else {}
+    return records.plain(SavedLocks(locks, viewed, late)) if locks else {}
 
 
 def read(saved: dict[str, Any]) -> SavedLocks:

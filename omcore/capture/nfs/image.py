@@ -11,6 +11,7 @@ from omcore.capture import criu_images, stored
 from omcore.capture.nfs import used
 from omcore.capture.nfs.network_mounts import NetworkMounts, refresh
 from omcore.capture.stored import Row
+from omcore.protocol import records
 from omcore.protocol.frames import pack, unpack
 
 FILE = "network-paths.img"
@@ -36,7 +37,7 @@ class NetworkPaths(msgspec.Struct):
     inodes: list[NumberedFile]
 
 
-stored.prepare(NetworkPaths)
+records.prepare(NetworkPaths)
 
 
 def save(images: int, pids: list[int], changed: list[str], same_files: bool = True) -> int:
@@ -56,7 +57,7 @@ def save(images: int, pids: list[int], changed: list[str], same_files: bool = Tr
     )
     if not (saved.held or saved.used or saved.changed):
         return 0
-    criu_images.write(images, FILE, data := pack(stored.plain(saved)))
+    criu_images.write(images, FILE, data := pack(records.plain(saved)))
     return len(data)
 
 

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from omcore.capture import stored
+from omcore.protocol import records
 
 BLOCK = 1 << 16
 ACLS = ("system.posix_acl_access", "system.posix_acl_default")
@@ -99,7 +100,7 @@ class State(msgspec.Struct, array_like=True):
         return state
 
 
-stored.prepare(State)
+records.prepare(State)
 
 
 def attributes_of(path: str | int) -> dict[str, bytes]:

@@ -8,9 +8,9 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Callable, Container, Iterable, Iterator
-from typing import Any
 
 from omcore.capture import task_line
+from omcore.capture.stored import Row
 from omcore.capture.temp_files import run_lock
 from omcore.capture.temp_files.file_state import State
 from omcore.capture.temp_files.listings import KINDS, LONG_PATH, NEVER, Listings, entries_of
@@ -47,11 +47,26 @@ _MOST_WORDS = 20_000
 _MOST_STEPS = 200  # links may form a circle
 
 
+class ListedFile(Row):
+    """What every release lists of a `TempFile` in scratch.img."""
+
+    at: int
+    extents: list[tuple[int, int]]
+    gid: int
+    link: str
+    mode: int
+    mtime: int
+    path: str
+    size: int
+    target: str
+    uid: int
+    used: bool
+
+
 class TempFile:
     """One of a job's temporary files, directories or links, with its metadata, as listed in scratch.img."""
 
-    _SAVED = ("at", "extents", "gid", "link", "mode", "mtime", "path", "size", "target", "uid", "used")
-    __slots__ = (*_SAVED, "atime", "attributes", "checksum", "inode", "takes")
+    __slots__ = (*ListedFile.__struct_fields__, "atime", "attributes", "checksum", "inode", "takes")
 
     def __init__(self, path: str, info: os.stat_result, used: bool = False) -> None:
         self.path = path
@@ -62,7 +77,7 @@ class TempFile:
         self.mtime, self.atime = info.st_mtime_ns, info.st_atime_ns
         self.used = used
         self.at = 0  # where its content begins in the image
-        self.extents: list[list[int]] = []  # where there is any: a file may have holes
+        self.extents: list[tuple[int, int]] = []  # start and length where there is any: a file may have holes
         self.link = ""  # another name of the same file
         self.target = ""
         self.checksum = ""
@@ -81,16 +96,16 @@ class TempFile:
         state.attributes = self.attributes
         return state
 
-    def pack(self) -> list[Any]:
-        """Return the entry as a list of plain values."""
-        return [getattr(self, name) for name in self._SAVED]
+    def pack(self) -> ListedFile:
+        """Return the entry's row in the list."""
+        return ListedFile(*(getattr(self, name) for name in ListedFile.__struct_fields__))
 
     @classmethod
-    def unpack(cls, values: list[Any]) -> TempFile:
-        """Return the entry for packed values; raises ValueError for a path outside the scratch directories."""
+    def unpack(cls, row: ListedFile) -> TempFile:
+        """Return the entry of a row; raises ValueError for a path outside the scratch directories."""
         entry = cls.__new__(cls)
-        for name, value in zip(cls._SAVED, values, strict=True):
-            setattr(entry, name, value)
+        for name in ListedFile.__struct_fields__:
+            setattr(entry, name, getattr(row, name))
         entry.atime, entry.checksum, entry.attributes = entry.mtime, "", {}
         if stat.S_IFMT(entry.mode) not in KINDS:
             entry.mode = 0  # a device is never made, and an older file may list one

@@ -1,8 +1,6 @@
 """Scratch files in an image: a file of their own beside CRIU's, `scratch.img`.
 
-It has the content of the files, then a packed list of their names, then the length of that list.  In the list, "exact"
-adds checksums and the rest of the metadata to "entries".  "history" is a `History`, and "earlier" has the states in
-which a resumed job may have left its files on other nodes.
+It has the content of the files, then a packed `_List` of them, then the length of that.
 """
 
 from __future__ import annotations
@@ -15,7 +13,9 @@ import struct
 from collections.abc import Iterator
 from typing import Any
 
-from omcore.capture import pod_processes
+import msgspec
+
+from omcore.capture import pod_processes, stored
 from omcore.capture.temp_files.file_state import (
     Checksum,
     State,
@@ -25,17 +25,38 @@ from omcore.capture.temp_files.file_state import (
     open_quietly,
     pieces,
 )
-from omcore.capture.temp_files.home_search import TempFile, check
+from omcore.capture.temp_files.home_search import ListedFile, TempFile, check
 from omcore.capture.temp_files.listings import reach
 from omcore.common.writing import write_all
 from omcore.migrations import scratch
-from omcore.protocol import frames
+from omcore.protocol import frames, records
 
 FILE = "scratch.img"
 History = dict[str, list[State | None]]
 """By path: its state when it left home, then each state that may have been put there since.  None: no such name."""
 _LENGTH = struct.Struct("<Q")
 _PIECE = 1 << 26
+
+
+class _Exact(stored.Row):
+    """The rest of a `TempFile`, which the first release did not list."""
+
+    atime: int
+    checksum: str
+    attributes: dict[str, bytes]
+
+
+class _List(msgspec.Struct):
+    """The list in the image.  The last two are each a `History`, with the values of `State.pack`."""
+
+    version: int
+    entries: list[ListedFile]
+    exact: list[_Exact]  # one for each entry
+    history: dict[str, list[Any]]
+    earlier: dict[str, list[Any]]  # the states in which a resumed job may have left its files on other nodes
+
+
+records.prepare(_List)
 
 
 def add(
@@ -89,7 +110,7 @@ def _add_content(entry: TempFile, handle: int, out: int, lease: tuple[int, int] 
                 total.add(at, data)
                 write_all(out, data)
                 copied += len(data)
-            entry.extents.append([start, copied])
+            entry.extents.append((start, copied))
         entry.checksum = total.result()
         return True
     finally:
@@ -121,15 +142,14 @@ def fill(image: int, entry: TempFile, fd: int) -> None:
 
 def write_list(fd: int, entries: list[TempFile], history: History, earlier: History | None = None) -> int:
     """Append the list of entries to a scratch image; return the image's size."""
-    names = frames.pack(
-        {
-            "version": 1,
-            "entries": [entry.pack() for entry in entries],
-            "exact": [[entry.atime, entry.checksum, entry.attributes] for entry in entries],
-            "history": _pack(history),
-            "earlier": _pack(earlier or {}),
-        }
+    listed = _List(
+        version=1,
+        entries=[entry.pack() for entry in entries],
+        exact=[_Exact(entry.atime, entry.checksum, entry.attributes) for entry in entries],
+        history=_pack(history),
+        earlier=_pack(earlier or {}),
     )
+    names = records.pack(listed)
     os.lseek(fd, 0, os.SEEK_END)
     write_all(fd, names + _LENGTH.pack(len(names)))
     return os.fstat(fd).st_size
@@ -140,10 +160,10 @@ def _pack(history: History) -> dict[str, list[Any]]:
 
 
 def _unpack(packed: dict[str, list[Any]]) -> History:
-    return {path: [State.unpack(one) if one else None for one in seen] for path, seen in dict(packed).items()}
+    return {path: [State.unpack(one) if one else None for one in seen] for path, seen in packed.items()}
 
 
-def _read_list(fd: int) -> dict[str, Any]:
+def _read_list(fd: int) -> _List:
     size = os.fstat(fd).st_size
     (length,) = _LENGTH.unpack(os.pread(fd, _LENGTH.size, max(0, size - _LENGTH.size)).ljust(_LENGTH.size, b"\0"))
     if not 0 < length <= size - _LENGTH.size:
@@ -151,7 +171,7 @@ def _read_list(fd: int) -> dict[str, Any]:
     said: dict[str, Any] = frames.unpack(os.pread(fd, length, size - _LENGTH.size - length))
     if said["version"] != 1:
         raise ValueError(f"{FILE} is of another version")
-    return scratch.upgrade(said, lambda values: _state_in_image(fd, values))
+    return stored.typed(scratch.upgrade(said, lambda values: _state_in_image(fd, values)), _List, FILE)
 
 
 def read(fd: int) -> tuple[list[TempFile], History]:
@@ -161,10 +181,10 @@ def read(fd: int) -> tuple[list[TempFile], History]:
 
 def read_with_earlier(fd: int) -> tuple[list[TempFile], History, History]:
     """Like `read`, and also return the states that the files had in the images from which the job was resumed."""
-    said = _read_list(fd)
-    earlier = _unpack(said["earlier"])
-    entries = [TempFile.unpack(values) for values in said["entries"]]
-    history = _exact(said, entries)
+    listed = _read_list(fd)
+    earlier = _unpack(listed.earlier)
+    entries = [TempFile.unpack(row) for row in listed.entries]
+    history = _exact(listed, entries)
     entries = [entry for entry in entries if entry.mode]
     for path, seen in (*history.items(), *earlier.items()):
         check(path)
@@ -173,15 +193,15 @@ def read_with_earlier(fd: int) -> tuple[list[TempFile], History, History]:
     return entries, history, earlier
 
 
-def _exact(said: dict[str, Any], entries: list[TempFile]) -> History:
-    for entry, values in zip(entries, said["exact"], strict=True):
-        entry.atime, entry.checksum, entry.attributes = values
+def _exact(listed: _List, entries: list[TempFile]) -> History:
+    for entry, exact in zip(entries, listed.exact, strict=True):
+        entry.atime, entry.checksum, entry.attributes = exact.atime, exact.checksum, exact.attributes
         State.unpack(entry.state().pack())
-    return _unpack(said["history"])
+    return _unpack(listed.history)
 
 
 def _state_in_image(image: int, values: list[Any]) -> list[Any]:
-    entry = TempFile.unpack(values)
+    entry = TempFile.unpack(stored.typed(values, ListedFile, FILE))
     entry.checksum = checksum(entry.size, _stretches(image, entry))
     return entry.state().pack()
 

@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterable
 from pathlib import Path
 
-from omcore.capture import criu_images, image_entries
+from omcore.capture import criu_images, image_entries, saved_streams
 from omcore.capture.criu_fields import FileEntry, Remap
 from omcore.capture.temp_files.home_search import RUN, place_of
 from omcore.checkpoints.saved import workspace
@@ -35,7 +35,7 @@ _OUTPUT = "unread-{}.img"
 def describe(part: HomeJob, of: int, needs: bytes, apart: tuple[str, ...], images: Path) -> SavedPart:
     """Describe a part, and add unread output to its images.  The part and its deputy must both be frozen."""
     with workspace.opened(images) as fd:
-        signals = part.terminal.signals_after(criu_images.read_relay(fd)["relay"]["signals"])
+        signals = part.terminal.signals_after(saved_streams.ENTRY.read(criu_images.read_relay(fd)).signals)
     starts = []
     for stream in STREAMS:
         start, data = part.terminal.unread(stream)

@@ -11,6 +11,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+from omcore.capture import saved_streams
 from omcore.capture.criu_images import read_relay
 from omcore.capture.nfs import image as network_paths
 from omcore.capture.temp_files.home_search import PLACES, RUN
@@ -263,11 +264,11 @@ class FileSaver:
             raise NotMovable(text, "It keeps running. Try again when it no longer uses that.") from refusal
 
     def _label(self, order: Order, examined: Examined, files: open_files.Found, images: int) -> Label:
-        home, relay = order.home, read_relay(images)["relay"]
-        if served := [number for number, kind, *_ in relay.get("channels", ()) if kind != "broken"]:
+        home, relay = order.home, saved_streams.ENTRY.read(read_relay(images))
+        if served := [one.number for one in relay.channels or () if one.kind != "broken"]:
             text = f"{order.failure}: its descriptor {served[0]} leads to the command that started it."
             raise NotMovable(text, "Let the job open that file itself.")
-        written = {name: base + len(kept) for name, (base, kept, _) in relay["streams"].items()}
+        written = {name: one.base + len(one.kept) for name, one in relay.streams.items()}
         out, err, tty = (written.get(name, 0) for name in STREAMS)
         received = files.input_bytes
         return Label(
@@ -284,7 +285,7 @@ class FileSaver:
             apart=files.job.apart,
             places=scratch.places(),
             input_bytes=received,
-            input_ended=relay["eof_at"] == received,
+            input_ended=relay.eof_at == received,
             output_bytes=(out, err, tty),
         )
 

@@ -25,8 +25,10 @@ from typing import Self, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from omcore.capture import saved_streams
 from omcore.capture.criu_images import MAX_RELAY, RELAY
 from omcore.capture.file_locks import moments
+from omcore.capture.saved_facts import SavedFacts
 from omcore.capture.temp_files.home_search import LIVE
 from omcore.common.text import clean
 from omcore.errors import MAY_HAVE_STARTED, NEEDS_CRIU, CheckpointFailed, OmError, PodError
@@ -80,6 +82,7 @@ from omcore.shim.protocol import (
     Scratch,
     StartCall,
     StartFile,
+    StartRedirections,
     WaiveCall,
 )
 from omcore.shim.safeguards import unconfirmed
@@ -167,6 +170,7 @@ class Pod(PodConnection):
         numbers = {one.number for one in run.descriptors if 2 < one.number < 1 << 31}
         if len(numbers) != len(run.descriptors) or len(numbers) > pieces.MOST_DESCRIPTORS:
             raise PodError(f"a job can be given up to {pieces.MOST_DESCRIPTORS} different descriptors above 2")
+        redirections = msgspec.convert(run.redirections, StartRedirections | None, from_attributes=True)
         call = StartCall(
             op="start",
             leased=is_leased(self.directory),
@@ -191,7 +195,7 @@ class Pod(PodConnection):
                 blocked=run.blocked,
                 settings=run.settings,
                 descriptors=[*(StartFile(**msgspec.structs.asdict(one)) for one in run.descriptors), *_files_of(run)],
-                redirections=msgspec.to_builtins(run.redirections),
+                redirections=redirections,
             ),
         )
         try:
@@ -539,17 +543,17 @@ def read_stdio(images: Path) -> Stdio:
     if len(data) > MAX_RELAY:
         raise ValueError(f"{RELAY} is too large")
     state = frames.unpack(data)
-    relay = state["relay"]
-    at_end = tuple({"out": 1, "err": 2}.get(name, 0) for name, stream in relay["streams"].items() if stream[2])
-    key = str(relay["pty"][0]) if relay["pty"] else ""
+    if not isinstance(state, dict):
+        raise ValueError(f"{RELAY} is damaged")
+    relay = saved_streams.ENTRY.read(state)
+    at_end = tuple({"out": 1, "err": 2}.get(name, 0) for name, stream in relay.streams.items() if stream.at_end)
+    key = relay.pty.key if relay.pty else ""
     if not all(c in "0123456789abcdef:" for c in key):
         raise ValueError("the terminal's name is damaged")
     tcp = state.get("tcp", "")
     if tcp not in TCP:
         raise ValueError("its TCP mode is unknown")
-    # Paths only where the job has just left a process of this node.
-    inodes = tuple(name if isinstance(name, str) else int(name) for name in relay["inodes"])
-    return Stdio(tuple(relay["tty"]), inodes, key, at_end, tcp, state.get("lazy") is True)
+    return Stdio(tuple(relay.tty), tuple(relay.inodes), key, at_end, tcp, SavedFacts.of(state).lazy)
 
 
 def _seconds(timeout: float) -> int:

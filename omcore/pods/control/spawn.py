@@ -187,7 +187,7 @@ def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> PodConfig:
             in_slurm="SLURM_JOB_ID" in os.environ,
             kept=[prefix_of(spec.criu)] if spec.criu else [],
             files=SavedCopies(str(spec.store), list(spec.files.covers), spec.files.binds),
-            home=root_of(spec.home, spec.view, spec.criu, *spec.call_back) if spec.home else {},
+            home=root_of(spec.home, spec.view, spec.criu, *spec.call_back) if spec.home else None,
             processor=spec.processor,
             spool=spec.spool,
             disk_tag=spec.disk_tag,
@@ -233,7 +233,7 @@ def _become_user(spec: PodSpec, config: PodConfig, sockets: tuple[int, int], log
         opened.callback(os.close, held := os.open(spec.directory / LOCK, os.O_RDWR | os.O_CREAT, 0o600))
         passed = [*sockets, held, log]
         if config.home:  # no user can walk to the view's socket
-            opened.callback(os.close, view := os.open(config.home["view"], os.O_PATH | os.O_NOFOLLOW))
+            opened.callback(os.close, view := os.open(config.home.view, os.O_PATH | os.O_NOFOLLOW))
             passed.append(view)
         sock = spec.helper.begin(spec.account, "pod", passed, pod=records.plain(config))
     with sock:

@@ -13,8 +13,8 @@ import struct
 import termios
 import time
 from collections.abc import Callable
-from typing import Any
 
+from omcore.capture.saved_streams import SavedChannel
 from omcore.protocol import pieces
 from omcore.protocol.frames import CHANNEL_FDS, MAX_DATA
 
@@ -117,11 +117,11 @@ class Output(Channel):
             self.offset = offset
             self.hurry()
 
-    def save(self) -> list[Any]:
+    def save(self) -> SavedChannel:
         """Return the pipe's state for the image of the frozen job."""
         while self.fd >= 0 and self.serve():
             pass
-        return [self.number, "out", self.inode, self.offset, self.sent, bytes(self.kept)]
+        return SavedChannel(self.number, "out", self.inode, self.offset, mark=self.sent, kept=bytes(self.kept))
 
 
 class Input(Channel):
@@ -188,10 +188,10 @@ class Input(Channel):
                 self.serve()
                 self.hurry()
 
-    def save(self) -> list[Any]:
+    def save(self) -> SavedChannel:
         """Return the pipe's state for the image of the frozen job."""
         self.look(0.0, ended=True)
-        return [self.number, "in", self.inode, self.offset, self.confirmed, b""]
+        return SavedChannel(self.number, "in", self.inode, self.offset, mark=self.confirmed, kept=b"")
 
 
 class Channels:
@@ -292,26 +292,24 @@ class Channels:
         while self.open:
             self.open.popitem()[1].close()
 
-    def save(self) -> list[list[Any]]:
+    def save(self) -> list[SavedChannel]:
         """Return the state for relay.img; the job is frozen."""
-        broken = [[channel.number, "broken", channel.inode, 0, 0, b""] for channel in self._broken]
+        broken = [SavedChannel(one.number, "broken", one.inode, offset=0, mark=0, kept=b"") for one in self._broken]
         return [channel.save() for channel in self.open.values()] + broken
 
-    def load(self, saved: list[list[Any]]) -> None:
-        """Make new pipes that continue the saved ones; raises ValueError or TypeError if the state is damaged."""
-        for number, kind, inode, offset, mark, kept in saved:
-            if not all(type(one) is int and 0 <= one < 1 << 63 for one in (number, inode, offset, mark)):
-                raise ValueError("a descriptor's counters are not numbers")
-            channel = self.add(number, kind, offset)
-            self._saved_inodes[number] = inode
-            if kind == "broken":
-                self._broken.append(self.open.pop(number))
+    def load(self, saved: list[SavedChannel]) -> None:
+        """Make new pipes that continue the saved ones; raises ValueError if the state is damaged."""
+        for one in saved:
+            channel = self.add(one.number, one.kind, one.offset)
+            self._saved_inodes[one.number] = one.inode
+            if one.kind == "broken":
+                self._broken.append(self.open.pop(one.number))
                 channel.close()
             elif isinstance(channel, Output):
-                channel.sent = mark
-                channel.kept += kept
+                channel.sent = one.mark
+                channel.kept += one.kept
             else:
-                channel.confirmed = mark
+                channel.confirmed = one.mark
 
     def for_criu(self) -> tuple[dict[int, int], list[str]]:
         """Return the job's pipe ends by their descriptor numbers in `criu restore`, and its --inherit-fd options."""

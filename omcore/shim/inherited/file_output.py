@@ -7,8 +7,8 @@ output behind it is held back until `omview run` has that step (`omview/terminal
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
+from omcore.capture.saved_streams import SavedFileOutput
 from omcore.protocol import pieces
 from omcore.protocol.frames import WINDOW
 from omcore.shim.inherited.repetition import NEVER, Repetition
@@ -124,20 +124,27 @@ class FileOutput:
         """Return whether `omview run` has yet to get a step."""
         return bool(self._steps)
 
-    def save(self) -> list[Any]:
+    def save(self) -> SavedFileOutput:
         """Return the state for relay.img."""
-        place = self._position, self._size, self.appends, self._at
-        return [self.number, *place, self._serial, self.is_served, bytes(self._steps)]
+        return SavedFileOutput(
+            number=self.number,
+            position=self._position,
+            size=self._size,
+            appends=self.appends,
+            at=self._at,
+            serial=self._serial,
+            is_served=self.is_served,
+            steps=bytes(self._steps),
+        )
 
     @classmethod
-    def load(cls, stream: Stream, saved: list[Any]) -> FileOutput:
-        """Return an output that continues a saved one; raises ValueError or TypeError if that is damaged."""
-        number, position, size, appends, at, serial, is_served = map(int, saved[:-1])
-        if len(saved[-1]) % pieces.STEP.size:
+    def load(cls, stream: Stream, saved: SavedFileOutput) -> FileOutput:
+        """Return an output that continues a saved one; raises ValueError if that is damaged."""
+        if len(saved.steps) % pieces.STEP.size:
             raise ValueError("the steps of its output are cut")
-        output = cls(stream, number, position, size, appends=False, at=at)
-        output.appends, output._serial, output.is_served = bool(appends), serial, bool(is_served)
+        output = cls(stream, saved.number, saved.position, saved.size, appends=False, at=saved.at)
+        output.appends, output._serial, output.is_served = saved.appends, saved.serial, saved.is_served
         output._is_known = False
-        output._steps += saved[-1]
+        output._steps += saved.steps
         output._hold()
         return output

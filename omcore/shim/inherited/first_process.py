@@ -5,16 +5,14 @@ All but the script's functions run in the fork that becomes the job; see `omcore
 
 from __future__ import annotations
 
-import binascii
 import contextlib
 import os
 from collections.abc import Sequence
-from typing import Any
 
 from omcore.capture.tracing import in_child
 from omcore.common import batch_steps
 from omcore.host.linux import syscalls
-from omcore.shim.protocol import StartFile
+from omcore.shim.protocol import StartFile, StartInput
 
 _OPEN_FLAGS = os.O_ACCMODE | os.O_APPEND | os.O_SYNC | os.O_PATH
 _ABOVE_ALL = (1 << 31) - 1
@@ -54,19 +52,19 @@ def take_descriptors(descriptors: Sequence[StartFile], given: dict[int, int], ke
             os.write(2, os.fsencode(f"omview: descriptor {number} is not passed: {subject}{error.strerror}\n"))
 
 
-def path_of_input(wanted: dict[str, Any]) -> str:
+def path_of_input(wanted: StartInput) -> str:
     """Return the file that `take_input` opens."""
-    return str(wanted["path"] or _COPIED_INPUT)
+    return wanted.path or _COPIED_INPUT
 
 
-def take_input(wanted: dict[str, Any]) -> None:
-    """Open a `types.OwnInput` as standard input.  Raises OSError."""
+def take_input(wanted: StartInput) -> None:
+    """Open the job's own file as standard input.  Raises OSError."""
     path = path_of_input(wanted)
-    if not wanted["path"]:
+    if not wanted.path:
         with open(path, "xb") as file:
             os.fchmod(file.fileno(), 0o600)
-            file.write(binascii.a2b_base64(wanted["data"]))
-    _open(StartFile(0, "path", path=path, flags=os.O_RDONLY, offset=wanted["offset"]))
+            file.write(wanted.data)
+    _open(StartFile(0, "path", path=path, flags=os.O_RDONLY, offset=wanted.offset))
 
 
 def write_script(descriptors: Sequence[StartFile]) -> None:

@@ -9,25 +9,16 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-from collections.abc import Callable
-from typing import Any
-
-import msgspec
+from collections.abc import Callable, Sequence
 
 from omcore.capture import pod_processes
+from omcore.capture.saved_streams import SavedNamedFiles
 from omcore.host.linux import kcmp, procfs
 from omcore.protocol import pieces
 from omcore.shim.inherited.repetition import NEVER, Repetition
+from omcore.shim.protocol import StartNamedFile
 
 _KEPT_FLAGS = os.O_ACCMODE | os.O_APPEND | os.O_SYNC | os.O_NONBLOCK
-
-
-class _Saved(msgspec.Struct, frozen=True):
-    """The state in relay.img."""
-
-    positions: list[tuple[int, int]] = []  # by the caller's descriptors
-    holders: list[tuple[int, int, int]] = []  # the caller's descriptor, and a process and descriptor of the job
-    is_announced: bool = True
 
 
 class NamedFiles:
@@ -41,12 +32,12 @@ class NamedFiles:
         self._reported = self._confirmed = b""
         self._report = Repetition()
 
-    def open(self, wanted: list[dict[str, Any]]) -> None:
-        """Open each `types.NamedFile` that this node has."""
+    def open(self, wanted: Sequence[StartNamedFile]) -> None:
+        """Open each of these files that this node has."""
         for one in wanted:
             with contextlib.suppress(OSError):  # the job gets that one forwarded
-                self.fds[one["number"]] = _open_same(one)
-        self._is_announced = not any(one["number"] == 0 for one in wanted)
+                self.fds[one.number] = _open_same(one)
+        self._is_announced = not any(one.number == 0 for one in wanted)
         self._reported = self._confirmed = self._packed_positions()
 
     def _packed_positions(self) -> bytes:
@@ -86,7 +77,7 @@ class NamedFiles:
         """Return whether the job's home has yet to learn a position."""
         return self._packed_positions() != self._confirmed
 
-    def save(self) -> dict[str, Any]:
+    def save(self) -> SavedNamedFiles:
         """Return the state for relay.img; the job is frozen."""
         self._packed_positions()
         opened = list(procfs.descriptors(pod_processes.pids())) if self.fds else []
@@ -95,15 +86,13 @@ class NamedFiles:
             same = ((number, pid, fd) for pid, fd, _ in opened if kcmp.same_file(os.getpid(), ours, pid, fd))
             if holder := next(same, None):
                 holders.append(holder)
-        return msgspec.structs.asdict(_Saved(list(self._positions.items()), holders, self._is_announced))
+        return SavedNamedFiles(list(self._positions.items()), holders, self._is_announced)
 
-    def load(self, state: dict[str, Any]) -> None:
+    def load(self, saved: SavedNamedFiles) -> None:
         """Continue a saved state; raises ValueError if it is damaged."""
-        saved = msgspec.convert(state, _Saved)
         self._positions, self._holders, self._is_announced = dict(saved.positions), saved.holders, saved.is_announced
-        numbers = [*(one for row in (*saved.positions, *saved.holders) for one in row), 0]
-        if min(numbers) < 0 or max(numbers) >= 1 << 63 or len(saved.holders) > pieces.MOST_DESCRIPTORS + 1:
-            raise ValueError("the positions of its files are out of range")
+        if len(saved.holders) > pieces.MOST_DESCRIPTORS + 1:
+            raise ValueError("it has too many of its caller's files")
 
     def share_again(self) -> None:
         """Take copies from the restored job; raises ValueError.  A file that it has closed keeps its last position."""
@@ -119,23 +108,23 @@ class NamedFiles:
             os.close(self.fds.popitem()[1])
 
 
-def _open_same(wanted: dict[str, Any]) -> int:
-    """Open the file of a `types.NamedFile`; raises OSError, also if that name leads to another."""
-    name = os.open(wanted["path"], os.O_PATH | os.O_CLOEXEC)
+def _open_same(wanted: StartNamedFile) -> int:
+    """Open a file of the caller; raises OSError, also if its name leads to another."""
+    name = os.open(wanted.path, os.O_PATH | os.O_CLOEXEC)
     try:
         # A link in /proc could lead through one of our descriptors, and so out of the pod.
-        is_direct = os.readlink(link := f"/proc/self/fd/{name}") == wanted["path"]
+        is_direct = os.readlink(link := f"/proc/self/fd/{name}") == wanted.path
         if not (is_direct and stat.S_ISREG(os.fstat(name).st_mode)):
             raise FileNotFoundError
-        fd = os.open(link, wanted["flags"] & _KEPT_FLAGS | os.O_NONBLOCK | os.O_CLOEXEC)  # a lease must not stop us
+        fd = os.open(link, wanted.flags & _KEPT_FLAGS | os.O_NONBLOCK | os.O_CLOEXEC)  # a lease must not stop us
     finally:
         os.close(name)
     try:
         found = os.fstat(fd)  # only to open it makes NFS ask its server
-        if (found.st_ino, found.st_ctime_ns) != (wanted["inode"], wanted["changed_ns"]):
+        if (found.st_ino, found.st_ctime_ns) != (wanted.inode, wanted.changed_ns):
             raise FileNotFoundError
-        os.set_blocking(fd, not wanted["flags"] & os.O_NONBLOCK)
-        os.lseek(fd, wanted["position"], os.SEEK_SET)
+        os.set_blocking(fd, not wanted.flags & os.O_NONBLOCK)
+        os.lseek(fd, wanted.position, os.SEEK_SET)
     except OSError:
         os.close(fd)
         raise

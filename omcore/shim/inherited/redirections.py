@@ -9,10 +9,9 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Protocol
 
-import msgspec
-
+from omcore.capture.saved_streams import OutputName, SavedRedirections
 from omcore.protocol import pieces
 from omcore.shim.inherited.file_output import FileOutput
 from omcore.shim.inherited.named_files import NamedFiles
@@ -21,6 +20,7 @@ from omcore.shim.inherited.shared_input import CountedInput, FileInput
 from omcore.shim.inherited.stream_locks import StreamLocks
 from omcore.shim.job_input import Input
 from omcore.shim.job_output import Stream
+from omcore.shim.protocol import StartRedirections
 
 
 class Relay(Protocol):
@@ -38,15 +38,6 @@ _STREAMS = {1: "out", 2: "err"}
 _KILLED_S = 2.0  # then a killed job ends although nobody answers
 
 
-class OutputName(msgspec.Struct, frozen=True):
-    """The fields of a `types.RedirectedFile` that say which file it is."""
-
-    number: int
-    path: str = ""
-    inode: int = 0
-    is_near: bool = False
-
-
 class Redirections:
     """Those of one relay, usually none.  `joined`: the job's errors go into the pipe of its output."""
 
@@ -62,23 +53,23 @@ class Redirections:
         self._told: set[int] = set()
         self._give_up = NEVER
 
-    def begin(self, wanted: dict[str, Any]) -> None:
-        """Set up a `types.Redirections` before the job starts."""
-        relay, files = self._relay, {one["number"]: one for one in wanted["files"]}
-        if wanted["joined"] and {1, 2} <= relay.job_fds.keys():
+    def begin(self, wanted: StartRedirections) -> None:
+        """Set them up before the job starts."""
+        relay, files = self._relay, {one.number: one for one in wanted.files}
+        if wanted.joined and {1, 2} <= relay.job_fds.keys():
             self.joined = True
             os.dup2(relay.job_fds[1], relay.job_fds[2], inheritable=False)
-        self.named.open(wanted["named"])
-        self.lockable = [number for number in wanted["lockable"] if number not in self.named.fds]
+        self.named.open(wanted.named)
+        self.lockable = [number for number in wanted.lockable if number not in self.named.fds]
         if 0 in self.named.fds and 0 in relay.job_fds:
             os.dup2(self.named.fds[0], relay.job_fds[0], inheritable=False)
-        elif wanted["shares_input"] and not relay.input.is_pty:
+        elif wanted.shares_input and not relay.input.is_pty:
             file, fd = files.get(0), relay.input.fd
-            self._replace_input(FileInput(fd, file["position"], file["size"]) if file else CountedInput(fd))
+            self._replace_input(FileInput(fd, file.position, file.size) if file else CountedInput(fd))
         for number, name in _STREAMS.items():
             if (file := files.get(number)) and (stream := relay.streams.get(name)):
-                self._outputs.append(FileOutput(stream, number, file["position"], file["size"], file["appends"]))
-                self.names.append(msgspec.convert(file, OutputName))
+                self._outputs.append(FileOutput(stream, number, file.position, file.size, file.appends))
+                self.names.append(OutputName(file.number, file.path, file.inode, file.is_near))
 
     def _replace_input(self, entry: CountedInput) -> None:
         os.close(self._relay.input.handle)
@@ -139,21 +130,27 @@ class Redirections:
         """Return whether the end of the job may be reported."""
         return time.monotonic() >= self._give_up or not any(one.owes() for one in self._ends)
 
-    def save(self) -> list[Any]:
+    def save(self) -> SavedRedirections:
         """Return the state for relay.img."""
-        entry = self._input.save() if self._input else []
-        outputs = [one.save() for one in self._outputs]
-        names = msgspec.to_builtins(self.names)
-        return [self.joined, entry, outputs, sorted(self._told), self.named.save(), names, self.lockable]
+        return SavedRedirections(
+            joined=self.joined,
+            input=self._input.save() if self._input else None,
+            outputs=[one.save() for one in self._outputs],
+            told=sorted(self._told),
+            named=self.named.save(),
+            names=self.names,
+            lockable=self.lockable,
+        )
 
-    def load(self, saved: list[Any]) -> None:
-        """Continue a saved state with a new relay; raises ValueError, LookupError or TypeError if it is damaged."""
-        joined, entry, outputs, told, named, names, lockable = saved
-        self.lockable = msgspec.convert(lockable, list[int])[: pieces.MOST_DESCRIPTORS]
-        self.names = msgspec.convert(names, list[OutputName])
-        self.named.load(named)
-        self.joined, self._told = bool(joined), set(map(int, told))
-        if entry:
-            fd = self._relay.input.fd
-            self._replace_input(FileInput.load(fd, entry) if entry[1:] else CountedInput(fd, int(entry[0])))
-        self._outputs = [FileOutput.load(self._relay.streams[_STREAMS[one[0]]], one) for one in outputs]
+    def load(self, saved: SavedRedirections) -> None:
+        """Continue a saved state with a new relay; raises ValueError or LookupError if it is damaged."""
+        self.lockable = saved.lockable[: pieces.MOST_DESCRIPTORS]
+        self.names = saved.names
+        self.named.load(saved.named)
+        self.joined, self._told = saved.joined, set(saved.told)
+        if entry := saved.input:
+            fd, confirmed = self._relay.input.fd, entry.confirmed
+            self._replace_input(
+                FileInput.load(fd, confirmed, entry.file) if entry.file else CountedInput(fd, confirmed)
+            )
+        self._outputs = [FileOutput.load(self._relay.streams[_STREAMS[one.number]], one) for one in saved.outputs]

@@ -11,9 +11,9 @@ import select
 import struct
 import termios
 from collections.abc import Callable
-from typing import Any
 
 from omcore.capture.pod_terminal import Pty
+from omcore.capture.saved_streams import SavedFileInput, SavedInput
 from omcore.protocol import pieces
 from omcore.protocol.frames import BULK, MAX_DATA
 from omcore.shim.inherited.repetition import NEVER, Repetition
@@ -78,9 +78,9 @@ class CountedInput(Input):
         """Return whether the job's home has yet to learn how much the job has read."""
         return self.position != self.confirmed
 
-    def save(self) -> list[Any]:
+    def save(self) -> SavedInput:
         """Return what `load` needs beside the state of any input."""
-        return [self.confirmed]
+        return SavedInput(self.confirmed)
 
     def close(self) -> None:
         super().close()
@@ -204,15 +204,15 @@ class FileInput(CountedInput):
         self._question.hurry()
         self.write()
 
-    def save(self) -> list[Any]:
-        return [self.confirmed, self._start, self._size, self._at, self._known_from, self._asks, bytes(self._known)]
+    def save(self) -> SavedInput:
+        file = SavedFileInput(self._start, self._size, self._at, self._known_from, self._asks, bytes(self._known))
+        return SavedInput(self.confirmed, file)
 
     @classmethod
-    def load(cls, fd: int, saved: list[Any]) -> FileInput:
-        """Return an input that continues a saved one; raises ValueError or TypeError if that is damaged."""
-        confirmed, start, size, at, known_from, asks = map(int, saved[:-1])
-        entry = cls(fd, start, size)
+    def load(cls, fd: int, confirmed: int, saved: SavedFileInput) -> FileInput:
+        """Return an input that continues a saved one."""
+        entry = cls(fd, saved.start, saved.size)
         entry.confirmed = entry._reported = confirmed
-        entry._at, entry._known_from, entry._asks = at, known_from, bool(asks)
-        entry._known += saved[-1]
+        entry._at, entry._known_from, entry._asks = saved.at, saved.known_from, saved.asks
+        entry._known += saved.known
         return entry

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from omcore.capture import failures, pod_processes
+from omcore.capture import failures, pod_processes, saved_streams
 from omcore.capture.failures import Refused
 from omcore.capture.file_locks import listed, moments
 from omcore.capture.kind import Changed, Passing, WholeJob
@@ -28,6 +28,7 @@ from omcore.common import faults
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.call_trap import TrappedCall
 from omcore.host.linux.ptrace import SeizeError
+from omcore.protocol import records
 from omcore.protocol.frames import PAGES_FD
 from omcore.shim import answers, exec, part
 from omcore.shim.ahead import copyable_memory
@@ -385,15 +386,15 @@ class Dumper:
             "last": pod_processes.last_number(),
             "outsider": False,
             "stopped": job.stopped,
-            "family": job.family.save(job.root),
+            "family": records.plain(job.family.save(job.root)),
             "use": job.use.save(found),
             **job.leftovers.save(),
-            "relay": relay.save(),
+            saved_streams.ENTRY.key: records.plain(relay.save()),
             "lazy": call.lazy,
             listed.ENTRY: listed.describe(self._dump.stamped, viewed=bool(self._hardening.home)),
         }
         if job.tracer.deputy_files:
-            own[deputy_files.ENTRY] = job.tracer.deputy_files.save()
+            deputy_files.ENTRY.write(own, job.tracer.deputy_files.save())
         if not call.to_file:  # whoever resumes a file starts another job
             own |= self._recording.save(work.undo, _is_move(call))
         size = freezer.carried.save(work.images, found, job.clock(), own)

@@ -10,7 +10,10 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from omcore.capture import pod_processes
+from msgspec import UNSET
+
+from omcore.capture import pod_processes, saved_streams
+from omcore.capture.saved_facts import SavedFacts, SavedFamily
 from omcore.host.linux import syscalls
 from omcore.protocol import frames
 from omcore.shim.stdio import Relay
@@ -19,11 +22,13 @@ _LOOK_MS = 250  # nothing announces a fork
 _SETTLES_MS = 100  # close() does not wait for the deputy, which must make that call before it stops
 
 
-def saved_state(saved: dict[str, Any]) -> list[Any] | None:
+def saved_state(saved: dict[str, Any]) -> SavedFamily | None:
     """Return the family's state in relay.img; None unless that is a part's."""
-    just_left = saved.get("outsider") and "shared" in saved["relay"]  # only a process with a deputy has that key
-    state: list[Any] | None = saved.get("family", [False, 0, b""] if just_left else None)
-    return state
+    if (facts := SavedFacts.of(saved)).family is not UNSET:
+        return facts.family
+    # Only a process with a deputy says whether it shares its input.
+    just_left = facts.outsider and saved_streams.ENTRY.read(saved).shared is not UNSET
+    return SavedFamily(forked=False, count=0, signals=b"") if just_left else None
 
 
 class Family:
@@ -37,17 +42,16 @@ class Family:
         self._stop_seen, self._stop_due = (0, 0), 0.0
 
     def load(self, saved: dict[str, Any]) -> None:
-        """Continue from relay.img; raises ValueError or TypeError if it is damaged."""
+        """Continue from relay.img; raises ValueError if it is damaged."""
         if state := saved_state(saved):
-            forked, count, signals = state
-            self._forked, self._count = bool(forked), int(count) % (1 << 63)
-            self._signals = bytes(signals[-frames.PARENT_SIGNALS :])
+            self._forked, self._count = state.forked, state.count % (1 << 63)
+            self._signals = state.signals[-frames.PARENT_SIGNALS :]
             self.fd = self.fd if self.fd >= 0 else syscalls.watch_other_signals()
 
-    def save(self, root: int) -> list[Any] | None:
+    def save(self, root: int) -> SavedFamily | None:
         """Return the entry for relay.img; the part must be stopped."""
         self.hear(root)
-        return [self._forked, self._count, self._signals] if self.fd >= 0 else None
+        return SavedFamily(self._forked, self._count, self._signals) if self.fd >= 0 else None
 
     def report(self, killed: str) -> tuple[bool, int, bytes, str, list[Any] | None]:
         """Return the fields of the message `Family`."""

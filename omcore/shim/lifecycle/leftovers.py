@@ -23,6 +23,7 @@ from typing import Any
 from omcore.capture import pod_processes
 from omcore.capture.kinds.proc_view import deputy_looks
 from omcore.capture.pod_terminal import Pty
+from omcore.capture.saved_facts import SavedFacts
 from omcore.host.linux import procfs
 from omcore.protocol import frames
 from omcore.shim.inherited.channels import Output
@@ -205,14 +206,15 @@ class Leftovers:
         return {"is_task": self.awaits, "is_adopted": self.of_adopted, "told": [self.told, told_ms], "first": first}
 
     def load(self, saved: dict[str, Any]) -> None:
-        """Continue from relay.img; raises ValueError or TypeError if it is damaged."""
-        self.awaits, self.of_adopted = bool(saved.get("is_task")), bool(saved.get("is_adopted"))
+        """Continue from relay.img; raises ValueError if it is damaged."""
+        facts = SavedFacts.of(saved)
+        self.awaits, self.of_adopted = facts.is_task, facts.is_adopted
         self._is_worker = "worker" in saved
         is_plain_part = bool(family.saved_state(saved)) and not saved.get("worker", {}).get("trapped")
         self.awaits |= is_plain_part and not self.of_adopted
-        number, age_ms = map(int, saved.get("told", (0, 0)))
+        number, age_ms = facts.told
         self._told, self._told_at = number * (number in _ENDING), time.monotonic() - age_ms / 1000
-        first = [int(status) & 0xFFFF for status in saved.get("first", ())]
+        first = [status & 0xFFFF for status in facts.first]
         self.has_heir, self._first_at = bool(first), time.monotonic() - _GRACE_S if first else 0.0
         self._first, self._failure = first or (0, 0)
 

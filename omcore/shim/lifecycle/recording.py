@@ -5,8 +5,11 @@ from __future__ import annotations
 import os
 from typing import Any
 
+import msgspec
+
 from omcore.capture import failures, pod_processes
 from omcore.capture.nfs.network_mounts import refresh
+from omcore.capture.stored import OptionalEntry, Row
 from omcore.capture.temp_files.home_search import RUN, place_of
 from omcore.capture.temp_files.run_lock import LOCKS
 from omcore.capture.transaction import Transaction
@@ -20,11 +23,28 @@ from omcore.shim.trapped import deputy_files
 from omcore.shim.trapped.seeks import Seeks
 from omcore.shim.undo_log import recorder, records, segment_writer
 from omcore.shim.undo_log.recorder import Recorder
-from omcore.shim.undo_log.remains import Remains
+from omcore.shim.undo_log.remains import Remains, SavedRemains
 
-ENTRY = "undo_log"
-"""The entry of relay.img."""
-_REMAINS = "remains"
+
+class LogPlace(Row):
+    """Where the job's next pod continues its undo log."""
+
+    directory: str
+    segment: records.Segment
+    after: str  # the name of the segment before it
+    room: int
+
+
+class Recorded(msgspec.Struct):
+    """The entry of relay.img for a job whose file calls are trapped."""
+
+    temporary: list[str] = []  # what it has made in /tmp and the like
+    disks: list[str] = []
+    log: LogPlace | None = None
+
+
+ENTRY = OptionalEntry("undo_log", Recorded)
+_REMAINS = OptionalEntry("remains", SavedRemains)
 
 
 class Recording:
@@ -110,16 +130,20 @@ class Recording:
 
     def save(self, dump: Transaction, moves: bool) -> dict[str, Any]:
         """Return the entries of relay.img for the frozen job.  If it `moves`, its next pod continues the log."""
-        watched = {_REMAINS: self._remains.save()} if self._remains else {}
+        saved: dict[str, Any] = {}
+        if self._remains:
+            _REMAINS.write(saved, self._remains.save())
         if (found := self._job.tracer.recorder) is None:
-            return watched
-        entry: dict[str, Any] = {"temporary": found.existing_temporary(), "disks": [*found.disks.values()], "log": None}
+            return saved
+        entry = Recorded(found.existing_temporary(), [*found.disks.values()])
         if moves and (last := found.journal):
             dump.on_rollback("its undo log", lambda: found.note(records.STAYS))
             found.note(records.LEAVES)
             generation, number, count = last.segment
-            entry["log"] = [last.directory, [generation, number, count + 1], records.name_of(last.segment), self._room]
-        return {ENTRY: entry, **watched}
+            following = generation, number, count + 1
+            entry.log = LogPlace(last.directory, following, records.name_of(last.segment), self._room)
+        ENTRY.write(saved, entry)
+        return saved
 
     def load(self, restore: Transaction, saved: dict[str, Any]) -> None:
         """Trap the file calls of a restored copy if its original had the trap."""
@@ -127,12 +151,12 @@ class Recording:
         if self._job.relay:
             self._job.relay.redirections.named.share_again()
         self.trap_seeks()
-        if (files := saved.get(deputy_files.ENTRY)) and self._job.relay:
+        if (files := deputy_files.ENTRY.read(saved)) and self._job.relay:
             self._job.tracer.deputy_files = deputy_files.DeputyFiles(self._job.relay, files)
-        if ENTRY in saved or files:
-            self.trap(list(map(str, saved.get(ENTRY, {}).get("temporary", ()))))
-        if _REMAINS in saved:
-            self.watch(Remains.load(saved[_REMAINS]))
+        if (recorded := ENTRY.read(saved)) or files:
+            self.trap(recorded.temporary if recorded else [])
+        if remains := _REMAINS.read(saved):
+            self.watch(Remains.load(remains))
 
     def _forget(self) -> None:
         if self.seeks:
@@ -145,10 +169,10 @@ class Recording:
 
     def resume(self, saved: dict[str, Any]) -> None:
         """Continue the log of a copy that is about to run, if it is on a disk that this node sees."""
-        if not (log := saved.get(ENTRY, {}).get("log")):
+        if not ((recorded := ENTRY.read(saved)) and (log := recorded.log)):
             return
-        directory, (generation, number, moves), after, self._room = log
-        segment, found = (generation, number, moves), self._job.tracer.recorder
+        directory, segment, after, self._room = log.directory, log.segment, log.after, log.room
+        found = self._job.tracer.recorder
         try:
             refresh([directory])
             present = records.segments_in(directory)

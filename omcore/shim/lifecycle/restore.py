@@ -7,7 +7,7 @@ import sys
 import termios
 from typing import Any
 
-from omcore.capture import criu_images, failures, pod_processes
+from omcore.capture import criu_images, failures, pod_processes, saved_streams
 from omcore.capture.compare import fingerprint, rehearsal, stand_ins
 from omcore.capture.compare.check import Comparison
 from omcore.capture.failures import Refused
@@ -17,6 +17,7 @@ from omcore.capture.kinds.descriptors import inner_terminals, listings, proc_fil
 from omcore.capture.kinds.memory import inherited, library_numbers, vdso
 from omcore.capture.kinds.network import socket_names, tcp
 from omcore.capture.kinds.proc_view import deputy_looks
+from omcore.capture.saved_facts import SavedFacts
 from omcore.capture.transaction import Repair, Transaction, repair
 from omcore.common import faults
 from omcore.forwarding import worker_state
@@ -133,9 +134,10 @@ class Restorer:
         elif hardening.home:
             hardening.home.barrier(arriving=True)  # the job has run elsewhere since this pod was made
         saved = criu_images.read_relay(images)
+        facts = SavedFacts.of(saved)
         if arrival := self._arrival(saved):
             arrival.check_images(images)
-        if saved.get("streamed"):
+        if facts.streamed:
             self.store.streamed, sizes = streamed.take(images)
             saved["ahead"] = streamed.divide(images, self.store.streamed, sizes, saved["ahead"], call.free_bytes)
         confirm(call, "free_bytes")  # only a streamed job can exceed it
@@ -144,7 +146,7 @@ class Restorer:
         self._prepare_locks(restore, images, saved)
         restore.on_rollback("its server", job.forwarder.end)
         restore.on_rollback("the preparations for CRIU", self._until_restored.roll_back)
-        self._files.load_network_paths(images, not call.last_copy, bool(saved.get("outsider")))
+        self._files.load_network_paths(images, not call.last_copy, facts.outsider)
         self._criu.fetch_kdat()
         self._until_restored.on_rollback("the stand-in processes", self._stand_ins.end)
         self._stand_ins.begin(images, saved["pids"])
@@ -160,7 +162,7 @@ class Restorer:
         spare: list[int] = []
         self._until_restored.on_rollback("the spare terminals", lambda: _close_all(spare))
         with inner_terminals.numbers_reserved(terminal_files.numbers(images), spare):
-            job.relay = Relay.load(saved["relay"])
+            job.relay = Relay.load(saved_streams.ENTRY.read(saved))
         carried.before_restore(images, saved, call.last_copy, self._until_restored, self._stand_ins.hold)
         if call.tested_criu and not call.fetch and len(saved["pids"]) > 1:
             inherited.mark(images)
@@ -221,12 +223,13 @@ class Restorer:
         configuration from a pipe, whose end comes only then.
         """
         argv = [*self._criu.argv(self._call), "--config", f"/proc/self/fd/{GATE_FD}"]
+        has_orphans = SavedFacts.of(saved).orphans
         read, gate = os.pipe()
         try:
             pid = exec.start_criu(argv, images, self._job.relay, more={GATE_FD: read})
             faults.point("dest.restore.spawned")
             try:
-                ptrace.watch(pid, births=saved.get("orphans") is True)
+                ptrace.watch(pid, births=has_orphans)
             except ptrace.SeizeError:
                 os.kill(pid, KILL)
         finally:
@@ -339,7 +342,8 @@ class Restorer:
         streams = [*relay.job_fds.values(), *([relay.pty.slave] if relay.pty else [])]
         streams += [channel.job_end for channel in relay.channels.all()]
         original = work.original or fingerprint.read(work.images)
-        outsider = saved["root"] if saved.get("outsider") else 0
+        facts = SavedFacts.of(saved)
+        outsider = saved["root"] if facts.outsider else 0
         comparison = Comparison(original, streams, outsider, call.rehearsal)
         if saved.get("ahead"):
             mapped = comparison.read_mappings(found)
@@ -350,10 +354,10 @@ class Restorer:
             comparison.note_relayed((one.pid, one.fd) for one in worker.sockets)
         relay.close_job_ends()
         job.root, job.stopped = saved["root"], saved["stopped"]
-        pod_processes.count_from(saved.get("last") or max(saved["pids"]))  # for CRIU it was told to count elsewhere
-        if relay.pty and saved["relay"]["pty"]:
-            relay.pty.apply(saved["relay"]["pty"][1])
-            relay.pty.set_foreground(saved["relay"]["pty"][4])
+        pod_processes.count_from(facts.last or max(saved["pids"]))  # for CRIU it was told to count elsewhere
+        if relay.pty and (terminal := saved_streams.ENTRY.read(saved).pty):
+            relay.pty.apply(terminal.mode)
+            relay.pty.set_foreground(terminal.foreground)
         if call.fetch and not job.pages.begin():
             raise Refused("the transfer of its memory stalled", "Try again.")
         carried.load(work.images, saved, job.clock())

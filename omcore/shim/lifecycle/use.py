@@ -13,6 +13,7 @@ from typing import Any
 from omcore.capture import pod_processes
 from omcore.capture.kinds.proc_view import stat_files
 from omcore.capture.kinds.time.cpu import earlier_times
+from omcore.capture.saved_facts import SavedFacts
 from omcore.host.linux import procfs
 from omcore.shim import answers
 
@@ -49,15 +50,16 @@ class Use:
         return [max(self._began, self._settled + _counted(found)), self._peak_bytes]
 
     def load(self, saved: dict[str, Any], found: list[pod_processes.Task]) -> None:
-        """Continue from relay.img, without the cost of the restore; raises ValueError or TypeError."""
+        """Continue from relay.img, without the cost of the restore; raises ValueError."""
         clocks = earlier_times.load(earlier_times.ENTRY.read(saved))
         rows = [
             one.get(earlier_times.key(kind), earlier_times.Times())
             for one in clocks.values()
             for kind in (earlier_times.OWN, earlier_times.REAPED)
         ]
-        outside = sum(one.user + one.system for one in rows) // 1000 if saved.get("is_adopted") else 0
-        self._began, peak = (min(max(0, int(one)), _MOST) for one in saved.get("use", (outside, 0)))
+        facts = SavedFacts.of(saved)
+        outside = sum(one.user + one.system for one in rows) // 1000 if facts.is_adopted else 0
+        self._began, peak = (min(max(0, one), _MOST) for one in facts.use or (outside, 0))
         self._peak_bytes = max((peak, *(one.peak << 10 for one in rows)))
         self._settled = self._began - _counted(found)
 

@@ -122,7 +122,7 @@ def _files(run: JobStart, relay: Relay) -> Iterator[Step]:
             yield Step("output", output, [("dup2", 1, 2)])
         elif one.kind == "output":
             yield from _output(output := one.path, one.number, one.append, run.cwd)
-    if own_input := (run.redirections or {}).get("own_input"):
+    if run.redirections and (own_input := run.redirections.own_input):
         path = first_process.path_of_input(own_input)
         yield Step("input", path, in_python=lambda _: first_process.take_input(own_input))
 

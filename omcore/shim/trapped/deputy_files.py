@@ -10,9 +10,11 @@ import errno
 import struct
 import time
 from collections.abc import Callable
-from typing import Any
+
+import msgspec
 
 from omcore.capture import pod_processes
+from omcore.capture.stored import OptionalEntry
 from omcore.host.linux import procfs, ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
 from omcore.protocol import pieces
@@ -20,7 +22,6 @@ from omcore.shim.stdio import Relay
 from omcore.shim.trapped import call_filter, file_calls, table
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, WAITS, Caller
 
-ENTRY = "deputy_files"
 """The entry of relay.img."""
 _NAMES = {X86_64[name]: name for name, (kind, _) in table.TRAPPED.items() if kind == table.ON_OUTPUT}
 _CALL = struct.Struct("<IIQqq")  # its number, the descriptor, the output that comes before it, two arguments
@@ -29,23 +30,34 @@ _MOST_WRITTEN = 65536
 _REPEAT_S, _REPEAT_MOST_S = 0.2, 2.0
 
 
-class DeputyFiles:
-    """`saved` is what `save` has returned, or only the deputy's descriptors of such files, as "files"."""
+class SavedCalls(msgspec.Struct, frozen=True):
+    """The state in relay.img."""
 
-    def __init__(self, relay: Relay, saved: dict[str, Any]) -> None:
+    files: list[int]  # the deputy's descriptors of such files
+    serial: int = 0
+    last: bytes = b""
+
+
+ENTRY = OptionalEntry("deputy_files", SavedCalls)
+
+
+class DeputyFiles:
+    """The calls of one job that its deputy makes."""
+
+    def __init__(self, relay: Relay, saved: SavedCalls) -> None:
         self._relay = relay
-        self._files = [fd for fd in (1, 2) if fd in saved["files"]]
+        self._files: list[int] = [fd for fd in (1, 2) if fd in saved.files]
         self._links = {f"pipe:[{relay.inodes[fd]}]": fd for fd in self._files}
-        self._serial = int(saved.get("serial", 0))
-        self._last = bytes(saved.get("last", b""))  # the call with that serial, unless its caller has the result
+        self._serial = saved.serial
+        self._last = saved.last  # the call with that serial, unless its caller has the result
         self._waiting: list[tuple[Caller, bytes]] = []
         self._released: list[int] = []
         self._is_sent = False  # the first of those that wait
         self._due, self._pause = 0.0, _REPEAT_S
 
-    def save(self) -> dict[str, Any]:
+    def save(self) -> SavedCalls:
         """Return the state for relay.img."""
-        return {"files": self._files, "serial": self._serial, "last": self._last}
+        return SavedCalls(self._files, self._serial, self._last)
 
     def conditions(self) -> dict[str, seccomp.Condition]:
         """Return the calls to trap: those on the files' descriptors, and on 1 and 2, which a child may get."""

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import os
 import stat
-from typing import Any
 
+from omcore.capture.stored import Row
 from omcore.host.linux import syscalls
 from omcore.shim.trapped import file_calls
 from omcore.shim.trapped.file_calls import FileCall
@@ -17,6 +17,16 @@ from omcore.shim.trapped.file_calls import FileCall
 _CLOCKS_DIFFER_NS = 5 * 10**9
 _MOST_OWN = 100_000  # further files of this run count as remains
 _MOST_NAMED = 3
+
+
+class SavedRemains(Row):
+    """The state of a `Remains` in relay.img."""
+
+    since_ns: int
+    own: list[str]
+    kept: list[tuple[str, int, int]]
+    added: list[str]
+    gap: str
 
 
 class Remains:
@@ -95,18 +105,17 @@ class Remains:
         kept = {path: state for path, state in self._kept.items() if path != new}
         self._kept = {new + path[len(old) :] if _is_within(path, old) else path: one for path, one in kept.items()}
 
-    def save(self) -> list[Any]:
+    def save(self) -> SavedRemains:
         """Return the state for the run's next pod."""
-        kept = [[path, *state] for path, state in self._kept.items()]
-        return [self._since_ns, sorted(self._own), kept, self._added, self._gap]
+        kept = [(path, *state) for path, state in self._kept.items()]
+        return SavedRemains(self._since_ns, sorted(self._own), kept, self._added, self._gap)
 
     @classmethod
-    def load(cls, saved: list[Any]) -> Remains:
+    def load(cls, saved: SavedRemains) -> Remains:
         """Return the state that `save` has described."""
-        since_ns, own, kept, added, gap = saved
-        remains = cls(since_ns)
-        remains._own, remains._added, remains._gap = set(own), list(added), gap
-        remains._kept = {path: (size, mtime) for path, size, mtime in kept}
+        remains = cls(saved.since_ns)
+        remains._own, remains._added, remains._gap = set(saved.own), list(saved.added), saved.gap
+        remains._kept = {path: (size, mtime) for path, size, mtime in saved.kept}
         return remains
 
 

@@ -197,7 +197,10 @@ def _thaws(scene):
             lambda scene: setattr(scene.ash.context, "sample", LoadSample()),
             "is in memory, and too little of that is free",
         ),
-        (lambda scene: scene.pod.relay.update(channels=[[3, "pipe"]]), "its descriptor 3 leads to the command"),
+        (
+            lambda scene: scene.pod.relay.update(channels=[[3, "out", 1, 0, 0, b""]]),
+            "its descriptor 3 leads to the command",
+        ),
         (_thaws, "it did not stay frozen."),
     ],
 )

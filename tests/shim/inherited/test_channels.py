@@ -5,7 +5,8 @@ import os
 
 import pytest
 
-from omcore.protocol import pieces
+from omcore.capture.saved_streams import SavedChannel
+from omcore.protocol import pieces, records
 from omcore.shim.inherited import channels as module
 
 
@@ -56,10 +57,10 @@ def test_a_descriptor_that_cannot_go_back_fails_the_job(channels):
 @pytest.mark.parametrize("numbers", [[2], [1 << 31], [5, 5], range(3, 4 + pieces.MOST_DESCRIPTORS)])
 def test_impossible_descriptors_in_an_image_are_refused(channels, numbers):
     with pytest.raises(ValueError, match="one too many"):
-        channels.load([[number, "out", 1, 0, 0, b""] for number in numbers])
+        channels.load([SavedChannel(number, "out", 1, 0, 0, b"") for number in numbers])
 
 
 @pytest.mark.parametrize("offset", [-1, 1 << 63, "7", True])
-def test_damaged_counters_in_an_image_are_refused(channels, offset):
-    with pytest.raises(ValueError, match="not numbers"):
-        channels.load([[5, "out", 1, offset, 0, b""]])
+def test_damaged_counters_in_an_image_are_refused(offset):
+    with pytest.raises(ValueError, match="Expected `int`"):
+        records.convert([5, "out", 1, offset, 0, b""], SavedChannel)

@@ -44,5 +44,5 @@ def test_each_checkpoint_and_each_move_begins_a_segment(rig, recording, tmp_path
 @pytest.mark.usefixtures("trap")
 def test_a_directory_of_the_same_name_on_another_disk_is_left_alone(recording, tmp_path):
     (tmp_path / "log/0-9-0").mkdir(parents=True)
-    recording.resume({ENTRY: {"log": [str(tmp_path / "log"), [0, 1, 1], "0-1-0", 0]}})
+    recording.resume({ENTRY.key: {"log": [str(tmp_path / "log"), [0, 1, 1], "0-1-0", 0]}})
     assert records.segments_in(str(tmp_path / "log")) == [(0, 9, 0)]

@@ -8,7 +8,7 @@ import pytest
 from omcore.protocol import pieces
 from omcore.shim.trapped import outputs
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, WAITS
-from omcore.shim.trapped.deputy_files import DeputyFiles
+from omcore.shim.trapped.deputy_files import DeputyFiles, SavedCalls
 from tests.shim.kit import ON_X86
 from tests.shim.trapped.kit import Trap, opened
 
@@ -47,13 +47,13 @@ def test_a_kept_file_has_no_output_to_wait_for(space, relay, stack, tmp_path, mo
 
 @pytest.mark.parametrize(("call", "verdict"), [(("fchmod", 2), None), (("ftruncate", 0), None), (("lseek", 0), RUNS)])
 def test_other_calls_of_an_adopted_program_are_not_the_deputys(trap, relay, call, verdict):
-    files = DeputyFiles(relay, {"files": [2]})
+    files = DeputyFiles(relay, SavedCalls([2]))
     assert files.enters(trap.at(*call).thread, holding=False) == verdict
     assert sent_by(files) == []
 
 
 def test_an_adopted_program_gets_the_answer_to_its_own_call(trap, relay):
-    files = DeputyFiles(relay, {"files": [2]})
+    files = DeputyFiles(relay, SavedCalls([2]))
     assert files.enters(trap.at("lseek", 2).thread, holding=False) == WAITS
     (serial,) = sent_by(files)
     for answered, result in ((serial - 1, 11), (serial, 22)):
@@ -62,7 +62,7 @@ def test_an_adopted_program_gets_the_answer_to_its_own_call(trap, relay):
 
 
 def test_a_call_that_a_move_interrupts_keeps_its_serial(trap, relay):
-    files = DeputyFiles(relay, {"files": [2]})
+    files = DeputyFiles(relay, SavedCalls([2]))
     files.enters(trap.at("lseek", 2).thread, holding=False)
     before = sent_by(files)
     assert files.to_resume(holding=True) == [trap.pid]

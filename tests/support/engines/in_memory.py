@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 from omcore import FULL_VERSION
 from omcore.capture import criu_images
+from omcore.capture.outsider import streams_at_rest
 from omcore.common.paths import Paths
 from omcore.config import Config
 from omcore.errors import PeerUnreachable
@@ -21,6 +22,7 @@ from omcore.jobs.store import Meta, new_job_id
 from omcore.keys.passes import Role
 from omcore.pods.control.connection import Counters
 from omcore.pods.control.pod import Criu
+from omcore.protocol import records
 from omcore.protocol.codec import PROTO, pack, unpack
 from omcore.runtime.context import Context
 from omcore.runtime.handlers import Caller, HandlerTable
@@ -47,7 +49,7 @@ class Pod:
     def __init__(self, root_pid=0, phase="running"):
         self.root_pid, self.phase, self.counters = root_pid, phase, Counters()
         self.memory = b""
-        self.relay = {"taken": 0, "queue": b"", "streams": {}, "eof_at": None}
+        self.relay = records.plain(streams_at_rest([], [1, 2, 3], None, shared=False))
         self.when_frozen = self.when_rehearsed = _nothing
 
     async def quick_images(self):

@@ -7,6 +7,7 @@ import os
 from omcore.capture import pod_processes
 from omcore.capture.kind import Kind, Tree, WholeJob
 from omcore.capture.kinds.network import both_ends, loopback, round_trips, socket_options, tcp, tcp_windows
+from omcore.capture.saved_facts import SavedFacts
 from omcore.capture.stored import RelayEntry, Unsigned
 
 _PEERS = RelayEntry("peers", list[str])
@@ -97,7 +98,7 @@ class InnerConnections(Kind):
 
     def give(self, tree: Tree) -> None:
         """Connect the restored sockets again."""
-        is_beside, rows = tree.saved.get("beside_original") is True, loopback.ENTRY.read(tree.saved)
+        is_beside, rows = SavedFacts.of(tree.saved).beside_original, loopback.ENTRY.read(tree.saved)
         if tree.saved["tcp"] in ("inner", "close"):
             loopback.restore(tree.tasks, rows, any_ports=is_beside)
         self._tasks, self._displaced = tree.tasks, [row for row in rows if is_beside and row.second]

@@ -13,6 +13,7 @@ from typing import Any
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import Core
 from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.saved_facts import SavedFacts
 from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.host.linux import procfs, robust_lists
 from omcore.host.linux.ptrace import SeizeError
@@ -77,7 +78,7 @@ class Exits:
         threads = [one.thread for one in self._lists] + [one.thread for one in self._words]
         if any(thread < 2 or thread not in saved["pids"] for thread in threads):
             raise ValueError("it names a thread that is not the job's")
-        self._emptied = saved.get("lazy") is True  # its pages come from the disarmed original
+        self._emptied = SavedFacts.of(saved).lazy  # its pages come from the disarmed original
         for one in self._lists:
             with image_entries.editing(images, Core, one.thread) as (core,):
                 core.thread.robust_list_size = 0

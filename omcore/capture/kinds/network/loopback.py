@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 
-from omcore.capture import pod_processes, stored
+from omcore.capture import pod_processes
 from omcore.capture.kind import Passing
 from omcore.capture.kinds.network import tcp
 from omcore.capture.pod_processes import Task
@@ -28,6 +28,7 @@ from omcore.host.linux import syscalls
 from omcore.host.linux.net.tcp_queues import MOST_UNREAD, RESETTER, closed_by_move, is_loopback, unacknowledged, unread
 from omcore.host.linux.polling import events
 from omcore.host.linux.syscalls import PEEK_OFFSET
+from omcore.protocol import records
 
 _FIN_WAIT2, _CLOSE_WAIT, _LISTEN = 5, 8, 10
 _NO_READING, _NO_WRITING = 1, 2  # what an end has shut down; one more than the argument of shutdown()
@@ -65,7 +66,7 @@ ENTRY = RelayEntry("loopback", list[SavedConnection])
 
 def as_stored(connections: list[SavedConnection]) -> Any:
     """Return the value of `ENTRY`.  The row of a finished connection ends after its first field."""
-    return stored.plain([one if one.second else [one.first] for one in connections])
+    return records.plain([one if one.second else [one.first] for one in connections])
 
 
 class InFlux(Passing):

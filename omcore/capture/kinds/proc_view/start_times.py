@@ -24,6 +24,7 @@ from omcore.capture.stored import OptionalEntry, Unsigned
 from omcore.capture.tracing import in_child
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
+from omcore.protocol import records
 
 SWITCH = b"OMVIEW_START_TIMES"
 """In the environment of a process: 1 keeps the start times of its job, 0 does not."""
@@ -105,7 +106,7 @@ def as_seen(root: int, pids: list[int]) -> Starts:
 
     def read_inside() -> object:  # to add the offset ourselves could be wrong by a tick
         syscalls.enter_namespace(os.open(f"/proc/{root}/ns/time", os.O_RDONLY))
-        return stored.plain(read())
+        return records.plain(read())
 
     same = not os.path.exists("/proc/self/ns/time") or os.path.samefile("/proc/self/ns/time", f"/proc/{root}/ns/time")
     return read() if same else stored.typed(in_child.run(read_inside), Starts, "a start time")

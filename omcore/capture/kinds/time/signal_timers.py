@@ -30,6 +30,7 @@ from omcore.capture.stored import OptionalEntry, Row, Unsigned
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import Agent, CallFailed
 from omcore.host.linux import procfs, ptrace
+from omcore.protocol import records
 
 _REALTIME, _MONOTONIC, _BOOTTIME, _TAI = 0, 1, 7, 11
 _OF_CALENDAR = _REALTIME, _TAI
@@ -131,7 +132,7 @@ class SavedTimers(msgspec.Struct):
 
 
 ENTRY = OptionalEntry("alarms", SavedTimers)
-stored.prepare(tuple[Timer, Signal])
+records.prepare(tuple[Timer, Signal])
 
 
 class SignalTimers(Kind):
@@ -161,7 +162,7 @@ class SignalTimers(Kind):
                 dated += reader.dated
         if found or taken:
             calendar = time.time_ns() - tree.clock.now()
-            ENTRY.write(tree.saved, SavedTimers(stored.plain(found), taken, calendar, dated))
+            ENTRY.write(tree.saved, SavedTimers(records.plain(found), taken, calendar, dated))
 
     def roll_back(self, tree: Tree) -> None:
         """Give the original the timers and signals that a failed `save` still has."""

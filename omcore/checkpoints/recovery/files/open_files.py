@@ -11,6 +11,7 @@ from pathlib import Path
 
 import msgspec
 
+from omcore.capture import saved_streams
 from omcore.capture.criu_images import read_relay
 from omcore.capture.temp_files import run_lock
 from omcore.capture.temp_files.home_search import PLACES, RUN, leased_by, place_of
@@ -123,11 +124,12 @@ def elsewhere(volumes: Volumes) -> str:
 def save(job: Saving, images: int) -> Found:
     """Copy a job's open files while it is frozen; raises OSError or CheckpointFailed."""
     state = read_relay(images)
-    files = OpenFiles(job, path_of(images), state[ENTRY]["temporary"] if ENTRY in state else None)
+    recorded = ENTRY.read(state)
+    files = OpenFiles(job, path_of(images), recorded.temporary if recorded else None)
     files.save()
     files.note_sockets(state.get("socket_names", ()))
-    found = replace(files.found, disks=tuple(state[ENTRY]["disks"]) if ENTRY in state else ())
-    return replace(found, input_bytes=state["relay"]["taken"] + len(state["relay"]["queue"]))
+    found = replace(files.found, disks=tuple(recorded.disks) if recorded else ())
+    return replace(found, input_bytes=saved_streams.ENTRY.read(state).received)
 
 
 def finish(found: Found, images: int) -> bytes:

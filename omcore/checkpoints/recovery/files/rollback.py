@@ -29,7 +29,7 @@ from omcore.checkpoints.recovery.files.undo.plan import UndoPlan, covers
 from omcore.common.text import clean
 from omcore.errors import Refused
 from omcore.protocol.codec import unpack
-from omcore.shim.lifecycle.recording import ENTRY
+from omcore.shim.lifecycle.recording import ENTRY, LogPlace, Recorded
 from omcore.types import replace
 
 MOST_LOOKED_AT = 5000
@@ -156,11 +156,14 @@ def _continue_log(restart: Restart, saved: SavedFiles, undo: UndoPlan) -> None:
     """Tell the job's new pod to begin the log of this checkpoint again."""
     if not (restart.records and saved.undo_log):
         return
-    log = [undo.directory, saved.undo_log.segment, undo.contents.after, saved.undo_log.room] if undo.contents else None
+    log = None
+    if undo.contents:
+        log = LogPlace(undo.directory, saved.undo_log.segment, undo.contents.after, saved.undo_log.room)
     images = os.open(restart.images, os.O_RDONLY | os.O_DIRECTORY)
     try:
         state = criu_images.read_relay(images)
-        criu_images.write_relay(images, state | {ENTRY: state.get(ENTRY, {"temporary": []}) | {"log": log}})
+        ENTRY.write(state, replace(ENTRY.read(state) or Recorded(), log=log))
+        criu_images.write_relay(images, state)
     finally:
         os.close(images)
 

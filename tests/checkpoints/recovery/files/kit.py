@@ -11,12 +11,14 @@ from pathlib import Path
 import pytest
 
 from omcore.capture import criu_images
+from omcore.capture.outsider import streams_at_rest
 from omcore.checkpoints.recovery.files import open_files, rollback
 from omcore.checkpoints.recovery.files.inodes import born_ns
 from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.recovery.files.saved_files import LIST, SavedFiles
 from omcore.checkpoints.recovery.files.undo.plan import UndoPlan
 from omcore.errors import Refused
+from omcore.protocol import records
 from omcore.protocol.codec import pack, unpack
 from omcore.shim.lifecycle.recording import ENTRY
 from omcore.types import replace
@@ -99,10 +101,13 @@ class Files:
 
     def save(self, job, most_bytes=1 << 20, apart=(), sockets=(), temporary=None):
         """Save the files of a process.  `temporary`: what it has made in /tmp, if its calls are trapped."""
-        state = {"version": criu_images.RELAY_VERSION, "relay": {"taken": 0, "queue": b""}}
+        state = {
+            "version": criu_images.RELAY_VERSION,
+            "relay": records.plain(streams_at_rest([], [1, 2, 3], None, shared=False)),
+        }
         state["socket_names"] = [str(self.work / name) for name in sockets]
         if temporary is not None:
-            state[ENTRY] = {"temporary": list(map(str, temporary)), "disks": []}
+            state[ENTRY.key] = {"temporary": list(map(str, temporary)), "disks": []}
         with self.opened_images() as images:
             criu_images.write_relay(images, state)
             found = open_files.save(open_files.Saving(job.pid, apart, most_bytes, True, self.began_ns), images)

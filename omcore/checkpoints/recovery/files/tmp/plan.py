@@ -170,9 +170,10 @@ class TmpPlanner:
         """The paths that the job is on record for, and the directories above them."""
         images = os.open(self.restart.images, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            trapped = criu_images.read_relay(images).get(ENTRY, {}).get("temporary", ())
+            recorded = ENTRY.read(criu_images.read_relay(images))
         finally:
             os.close(images)
+        trapped = recorded.temporary if recorded else []
         used = (path for path, entry in self.entries.items() if entry.used)
         return {way for path in (*used, *trapped, *self._saved.sockets, *self._written) for way in way_to(path)}
 

@@ -276,7 +276,7 @@ def test_without_the_log_of_this_checkpoint_the_user_is_asked(files, job):
 def test_the_new_pod_is_told_to_continue_the_log_only_if_the_job_records(files, job, continues):
     files.roll_back(records=continues)
     with files.opened_images() as images:
-        told = criu_images.read_relay(images)[ENTRY].get("log")
+        told = criu_images.read_relay(images)[ENTRY.key].get("log")
     assert told == ([str(job.directory), list(SEGMENT), "", job.log.room] if continues else None)
 
 
