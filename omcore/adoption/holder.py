@@ -18,7 +18,7 @@ import msgspec
 from omcore.adoption import own_locks, pod_image, shared_ports
 from omcore.adoption.yama import permission
 from omcore.capture.failures import Refused
-from omcore.capture.kind import Passing
+from omcore.capture.kind import BadMoment
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.kernel import yama
@@ -97,7 +97,7 @@ class Holder:
 def _as_refusals() -> Iterator[None]:
     try:
         yield
-    except Passing as error:
+    except BadMoment as error:
         raise Refused.for_now(str(error)) from error
     except (ValueError, SeizeError) as error:
         raise Refused(str(error)) from error

@@ -15,11 +15,11 @@ from omcore.capture.transaction import Transaction
 T = TypeVar("T")
 
 
-class Passing(ValueError):
+class BadMoment(ValueError):
     """The tree was stopped at a bad moment; another try will probably save it."""
 
 
-class Changed(Passing):
+class Changed(BadMoment):
     """The tree changed while it was being stopped, so what was read of it before does not hold."""
 
 
@@ -34,8 +34,8 @@ class WholeJob(msgspec.Struct, frozen=True):
     tap: bool = False
 
 
-class Tree:
-    """The process tree, as passed to each method of a `Kind`.  `tasks` is empty in the steps without processes."""
+class ProcessTree:
+    """The process tree, as passed to each method of a `StateKind`.  `tasks` is empty in the steps without processes."""
 
     images: int  # the directory: from `prepare_images` to `save`, and from `before_restore` to `give`
     saved: dict[str, Any]  # the entries of relay.img: in `save`, and from `before_restore` to `give`
@@ -52,7 +52,7 @@ class Tree:
         vars(self).update(known)
 
 
-class Kind:
+class StateKind:
     """Hooks that carry one kind of process state, such as timers, through a dump or restore.  All default to no-ops."""
 
     @property
@@ -60,66 +60,66 @@ class Kind:
         """What messages call this state."""
         return type(self).__module__.rpartition(".")[2].replace("_", " ")
 
-    def has(self, step: Callable[[Kind, Tree], None]) -> bool:
+    def has(self, step: Callable[[StateKind, ProcessTree], None]) -> bool:
         """Return whether this kind does anything at a step."""
         action = getattr(self, step.__name__)
         return getattr(action, "__func__", action) is not step
 
-    def look_while_running(self, tree: Tree) -> None:
+    def look_while_running(self, tree: ProcessTree) -> None:
         """Record how the tree is before the freeze, for a comparison."""
 
-    def collect(self, tree: Tree) -> None:
+    def collect(self, tree: ProcessTree) -> None:
         """Record what SIGSTOP or CRIU would hide or change.  Unless the tree is held, `collect_again` follows."""
 
-    def collect_again(self, tree: Tree) -> None:
+    def collect_again(self, tree: ProcessTree) -> None:
         """Correct what `collect` has read of a running tree, now that CRIU has stopped it; may raise `Changed`."""
         self.collect(tree)
 
-    def prepare_images(self, tree: Tree) -> None:
+    def prepare_images(self, tree: ProcessTree) -> None:
         """Prepare the processes and the image directory, just before CRIU dumps."""
 
-    def look_at_original(self, tree: Tree) -> None:
+    def look_at_original(self, tree: ProcessTree) -> None:
         """Record what the dump may change in the stopped tree."""
 
-    def take_out(self, tree: Tree) -> None:
+    def take_out(self, tree: ProcessTree) -> None:
         """Remove or silence what CRIU cannot save of the stopped tree."""
 
-    def fix_images(self, tree: Tree) -> None:
+    def fix_images(self, tree: ProcessTree) -> None:
         """Correct the images that CRIU has written."""
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """After the dump, add this kind's state to `tree.saved`, which is written to relay.img."""
 
-    def roll_back(self, tree: Tree) -> None:
+    def roll_back(self, tree: ProcessTree) -> None:
         """Undo the changes to the original.  Any earlier step, and this one, may have failed or not have run."""
 
-    def before_restore(self, tree: Tree) -> None:
+    def before_restore(self, tree: ProcessTree) -> None:
         """Prepare the images and the destination for CRIU."""
 
-    def load(self, tree: Tree) -> None:
+    def load(self, tree: ProcessTree) -> None:
         """Read and check entries of `tree.saved`."""
 
-    def give(self, tree: Tree) -> None:
+    def give(self, tree: ProcessTree) -> None:
         """Give the state to the restored, stopped copy."""
 
-    def before_resume(self, tree: Tree) -> None:
+    def before_resume(self, tree: ProcessTree) -> None:
         """Apply the state that must be set immediately before the restored copy runs, such as timers."""
 
-    def drop_copy(self, tree: Tree) -> None:
+    def drop_copy(self, tree: ProcessTree) -> None:
         """Undo `before_restore`, after the copy has been killed."""
 
 
-class Step(Kind):
-    """A stateless `Kind` that calls `action` at one step of a dump or restore, such as `Kind.fix_images`."""
+class SingleAction(StateKind):
+    """A stateless `StateKind` that calls `action` at one step of a dump or restore, such as `StateKind.fix_images`."""
 
-    def __init__(self, step: Callable[[Kind, Tree], None], action: Callable[[Tree], None]) -> None:
+    def __init__(self, step: Callable[[StateKind, ProcessTree], None], action: Callable[[ProcessTree], None]) -> None:
         setattr(self, step.__name__, action)
 
 
-class ValueKind(Kind, Generic[T]):
+class ValueKind(StateKind, Generic[T]):
     """A kind that is one entry of relay.img: `look` reads it from the original, and `give` applies it to the copy."""
 
-    def __init__(self, entry: RelayEntry[T], look: Callable[[Tree], T], give: Callable[[T], None]) -> None:
+    def __init__(self, entry: RelayEntry[T], look: Callable[[ProcessTree], T], give: Callable[[T], None]) -> None:
         self._entry, self._look, self._give = entry, look, give
         self._value: T | None = None
 
@@ -128,15 +128,15 @@ class ValueKind(Kind, Generic[T]):
         """What messages call this state."""
         return self._entry.key.replace("_", " ")
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """Read the state of the stopped original."""
         self._entry.write(tree.saved, self._look(tree))
 
-    def load(self, tree: Tree) -> None:
+    def load(self, tree: ProcessTree) -> None:
         """Load this state's value from relay.img."""
         self._value = self._entry.read(tree.saved)
 
-    def give(self, tree: Tree) -> None:
+    def give(self, tree: ProcessTree) -> None:
         """Apply the loaded value to the restored, stopped copy."""
         if self._value is not None:
             self._give(self._value)
@@ -145,11 +145,11 @@ class ValueKind(Kind, Generic[T]):
 class UndoneValueKind(ValueKind[T]):
     """A `ValueKind` for state that a dump changes in the original: it is read early, and reapplied after a rollback."""
 
-    def look_at_original(self, tree: Tree) -> None:
+    def look_at_original(self, tree: ProcessTree) -> None:
         """Read this entry's value from the stopped original, before the dump changes it."""
         self._value = self._look(tree)
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """Add the value that was read from the unchanged original to relay.img."""
         assert self._value is not None
         self._entry.write(tree.saved, self._value)
@@ -157,32 +157,35 @@ class UndoneValueKind(ValueKind[T]):
     roll_back = ValueKind.give
 
 
-class Pids(Kind):
+class Pids(StateKind):
     """Carries a list of PIDs, selected by `find` before the tree is stopped, to the code that resumes the tree.
 
     `find_again` selects them once CRIU has stopped it; None if that cannot be done.
     """
 
     def __init__(
-        self, key: str, find: Callable[[Tree], list[int]], find_again: Callable[[Tree], list[int]] | None = None
+        self,
+        key: str,
+        find: Callable[[ProcessTree], list[int]],
+        find_again: Callable[[ProcessTree], list[int]] | None = None,
     ) -> None:
         self._entry = RelayEntry(key, list[tuple[Unsigned]])
         self._find, self._find_again = find, find_again
         self.pids: list[int] = []
 
-    def collect(self, tree: Tree) -> None:
+    def collect(self, tree: ProcessTree) -> None:
         """Select the PIDs to carry, by calling `find` on the tree."""
         self.pids = self._find(tree)
 
-    def collect_again(self, tree: Tree) -> None:
+    def collect_again(self, tree: ProcessTree) -> None:
         """Select the PIDs again, if that can be done."""
         if self._find_again:
             self.pids = self._find_again(tree)
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """Add the selected PIDs to relay.img."""
         self._entry.write(tree.saved, [(pid,) for pid in self.pids])
 
-    def load(self, tree: Tree) -> None:
+    def load(self, tree: ProcessTree) -> None:
         """Load the selected PIDs from relay.img."""
         self.pids = [pid for (pid,) in self._entry.read(tree.saved)]

@@ -1,6 +1,6 @@
 """What omview carries beside CRIU's images, in the same way for a whole job, a part and an adopted process.
 
-`CarriedState` lists the kinds of state, and takes each through the steps of `kind.Kind`:
+`CarriedState` lists the kinds of state, and takes each through the steps of `kind.StateKind`:
 
     at the source       `collect`, `prepare_images` and `take_out` before CRIU runs; `fix_images` and `save` after it
     at the destination  `before_restore`; `load` and `give` on the stopped copy; `before_resume` when it may run
@@ -18,7 +18,16 @@ from omcore.capture.clocks import Clock
 from omcore.capture.compare import clock_patch
 from omcore.capture.compare.check import Original
 from omcore.capture.criu_fields import Core
-from omcore.capture.kind import Changed, Kind, Pids, Step, Tree, UndoneValueKind, ValueKind, WholeJob
+from omcore.capture.kind import (
+    Changed,
+    Pids,
+    ProcessTree,
+    SingleAction,
+    StateKind,
+    UndoneValueKind,
+    ValueKind,
+    WholeJob,
+)
 from omcore.capture.kinds.descriptors import (
     connections,
     datagrams,
@@ -43,7 +52,7 @@ from omcore.capture.kinds.descriptors import (
     unread_pipes,
 )
 from omcore.capture.kinds.memory import library_numbers, queues
-from omcore.capture.kinds.memory.carried_memory import Memory
+from omcore.capture.kinds.memory.carried_memory import CarriedMemory
 from omcore.capture.kinds.network import loopback, socket_names, socket_options, tcp
 from omcore.capture.kinds.proc_view import start_times, stat_files
 from omcore.capture.kinds.process import exit_statuses, labels, landlock, settings, soft_limits
@@ -82,7 +91,7 @@ class CarriedState:
         self.root = root
         self.rootless = rootless
         self.frozen = frozen  # a cgroup holds the original, so that it cannot make calls for us
-        self.memory = Memory(rootless)
+        self.memory = CarriedMemory(rootless)
         self._original = Original(rootless, verify)
         self.reports = stop_reports.StopReports()
         self._asleep = stop_reports.UserStops()
@@ -97,29 +106,29 @@ class CarriedState:
         self.terminals = inner_terminals.InnerTerminals()
         self._kinds = self._list_kinds(whole)
 
-    def _list_kinds(self, whole: WholeJob | None) -> list[Kind]:
+    def _list_kinds(self, whole: WholeJob | None) -> list[StateKind]:
         """Return all kinds of state.  Every step takes them in this order."""
         memory, original = self.memory, self._original  # a closure over `self` would be a reference cycle
 
-        def save_memory(tree: Tree) -> None:
+        def save_memory(tree: ProcessTree) -> None:
             mapped = original.mappings(tree.tasks)
             memory.save(tree.images, tree.saved, mapped, tree.frozen)
             library_numbers.ENTRY.write(tree.saved, library_numbers.look(mapped))
 
         return [
-            Step(Kind.before_restore, _prepare_named_pipes),
-            Step(Kind.before_restore, _prepare_deleted_files),
-            Step(Kind.before_restore, lambda tree: unnamed_files.prepare(tree.images, tree.hold)),
-            Step(Kind.before_restore, lambda tree: start_times.prepare(tree.images, tree.saved)),
-            Step(Kind.before_restore, lambda tree: clocks.go_on(tree.images) if tree.rootless else None),
+            SingleAction(StateKind.before_restore, _prepare_named_pipes),
+            SingleAction(StateKind.before_restore, _prepare_deleted_files),
+            SingleAction(StateKind.before_restore, lambda tree: unnamed_files.prepare(tree.images, tree.hold)),
+            SingleAction(StateKind.before_restore, lambda tree: start_times.prepare(tree.images, tree.saved)),
+            SingleAction(StateKind.before_restore, lambda tree: clocks.go_on(tree.images) if tree.rootless else None),
             # Early: leaving repair mode resets SO_REUSEADDR.
             *(_kinds_of_a_whole_job(whole, self.terminals) if whole else ()),
             *((connections.InnerConnections("inner", adopted=True), self.terminals) if self.adopted else ()),
-            Step(Kind.give, lambda tree: memory.give(tree.images, tree.saved, tree.living)),
-            Step(Kind.fix_images, lambda tree: memory.correct_names(tree.images, tree.living)),
-            Step(Kind.before_restore, lambda tree: memory.before_restore(tree.images, tree.saved)),
-            Step(Kind.save, lambda tree: proc_files.correct_names(tree.images, tree.living)),
-            Step(Kind.save, _save_identities),
+            SingleAction(StateKind.give, lambda tree: memory.give(tree.images, tree.saved, tree.living)),
+            SingleAction(StateKind.fix_images, lambda tree: memory.correct_names(tree.images, tree.living)),
+            SingleAction(StateKind.before_restore, lambda tree: memory.before_restore(tree.images, tree.saved)),
+            SingleAction(StateKind.save, lambda tree: proc_files.correct_names(tree.images, tree.living)),
+            SingleAction(StateKind.save, _save_identities),
             early_signals.SignalMasks(),
             ValueKind(soft_limits.ENTRY, lambda tree: soft_limits.look(tree.living), soft_limits.give),
             ValueKind(listings.ENTRY, lambda tree: listings.look(tree.living), listings.go_on),
@@ -128,18 +137,20 @@ class CarriedState:
             UndoneValueKind(reuse.ENTRY, lambda tree: reuse.look(tree.living), reuse.give),
             timers.Timers(),
             signal_timers.SignalTimers(),
-            Step(Kind.save, lambda tree: clocks.advance_to(tree.images, tree.clock.now())),  # after all timers
+            SingleAction(
+                StateKind.save, lambda tree: clocks.advance_to(tree.images, tree.clock.now())
+            ),  # after all timers
             self._asleep,
             self._owed,
             self.reports,
             self._trapless,
             self._calls,
-            Step(Kind.prepare_images, inotify.prepare_images),
-            Step(Kind.fix_images, lambda tree: stops.drop_continue(tree.images)),
-            Step(Kind.fix_images, lambda tree: alarms.keep(tree.images, tree.living, tree.frozen)),
-            Step(Kind.fix_images, lambda tree: unix_connections.fix_images(tree.images)),
+            SingleAction(StateKind.prepare_images, inotify.prepare_images),
+            SingleAction(StateKind.fix_images, lambda tree: stops.drop_continue(tree.images)),
+            SingleAction(StateKind.fix_images, lambda tree: alarms.keep(tree.images, tree.living, tree.frozen)),
+            SingleAction(StateKind.fix_images, lambda tree: unix_connections.fix_images(tree.images)),
             self._settings,
-            Step(Kind.fix_images, lambda tree: labels.drop(tree.images, labels.own())),
+            SingleAction(StateKind.fix_images, lambda tree: labels.drop(tree.images, labels.own())),
             ValueKind(deleted_files.ENTRY, lambda tree: deleted_files.look(tree.living), deleted_files.give),
             ValueKind(file_leases.ENTRY, lambda tree: file_leases.take_out(tree.images), file_leases.break_again),
             named_pipes.PipeEnds(),
@@ -150,27 +161,29 @@ class CarriedState:
             ValueKind(epoll_sets.ENTRY, _epoll_sets, epoll_sets.give),
             ValueKind(queues.ENTRY, lambda tree: _queues_of_pod(tree) if whole else [], queues.give),
             start_times.StartTimes(),
-            Step(Kind.give, lambda tree: home_locks.give(tree.images, tree.living)),
-            Step(Kind.save, exit_statuses.correct),
-            Step(Kind.save, save_memory),
+            SingleAction(StateKind.give, lambda tree: home_locks.give(tree.images, tree.living)),
+            SingleAction(StateKind.save, exit_statuses.correct),
+            SingleAction(StateKind.save, save_memory),
             self.cpu_clocks,
             # Last: these may refuse, and the kinds above repair what CRIU did to the original.
-            Step(Kind.save, lambda tree: eventfds.refuse_semaphores(tree.living)),
+            SingleAction(StateKind.save, lambda tree: eventfds.refuse_semaphores(tree.living)),
             proc_reads.ProcReads(),
-            Step(Kind.save, landlock.refuse),
+            SingleAction(StateKind.save, landlock.refuse),
         ]
 
-    def _run(self, step: Callable[[Kind, Tree], None], **known: Any) -> None:
-        tree = Tree(self.root, self.rootless, self.frozen, **known)
+    def _run(self, step: Callable[[StateKind, ProcessTree], None], **known: Any) -> None:
+        tree = ProcessTree(self.root, self.rootless, self.frozen, **known)
         for kind in self._kinds:
             getattr(kind, step.__name__)(tree)
 
-    def _repairs(self, step: Callable[[Kind, Tree], None], clock: Callable[[], Clock] | None = None) -> list[Repair]:
+    def _repairs(
+        self, step: Callable[[StateKind, ProcessTree], None], clock: Callable[[], Clock] | None = None
+    ) -> list[Repair]:
         """Return a step as one action for each kind, so that a kind that fails does not skip the others."""
 
-        def of(kind: Kind) -> Repair:
+        def of(kind: StateKind) -> Repair:
             def action() -> None:
-                tree = Tree(self.root, self.rootless, self.frozen, clock=clock() if clock else None)
+                tree = ProcessTree(self.root, self.rootless, self.frozen, clock=clock() if clock else None)
                 getattr(kind, step.__name__)(tree)
 
             return f"its {kind.name}", action
@@ -181,17 +194,17 @@ class CarriedState:
 
     def on_rollback(self, dump: Transaction) -> None:
         """Register how each kind undoes what a dump, or the restore of a copy, changes for the original."""
-        for one in reversed(self._repairs(Kind.roll_back)):
+        for one in reversed(self._repairs(StateKind.roll_back)):
             dump.on_rollback(*one)
 
     def look_while_running(self, found: list[pod_processes.Task]) -> None:
         """Record how the tree is before the freeze, where that is compared with the frozen tree."""
-        self._run(Kind.look_while_running, tasks=found)
+        self._run(StateKind.look_while_running, tasks=found)
 
     def collect(self, found: list[pod_processes.Task], waits: Waits) -> None:
         """Record the state that SIGSTOP or CRIU would hide or change.  If the tree runs, call `collect_again` too."""
         self._calls.waits = waits
-        self._run(Kind.collect, tasks=found)
+        self._run(StateKind.collect, tasks=found)
 
     def collect_again(self, images: int, found: list[pod_processes.Task]) -> None:
         """Correct what was collected of a running tree, now that CRIU has saved it.
@@ -199,7 +212,7 @@ class CarriedState:
         Raises `Changed` if a process has stopped or continued meanwhile, since what wait() reports of it is unknown.
         """
         before = self.asleep
-        self._run(Kind.collect_again, tasks=stop_reports.as_saved(images, found), images=images)
+        self._run(StateKind.collect_again, tasks=stop_reports.as_saved(images, found), images=images)
         if self.asleep != before:
             raise Changed("one of its processes has just stopped or continued")
 
@@ -210,12 +223,12 @@ class CarriedState:
 
     def prepare_images(self, images: int, found: list[pod_processes.Task], running: bool) -> None:
         """Prepare the tree and the directory of images for CRIU.  `running`: CRIU will stop the tree."""
-        self._run(Kind.prepare_images, tasks=found, images=images, running=running)
+        self._run(StateKind.prepare_images, tasks=found, images=images, running=running)
 
     def take_out(self, found: list[pod_processes.Task]) -> None:
         """Look at the stopped tree, and then remove or silence what CRIU cannot save."""
         self.look_at_original(found, early=True)
-        self._run(Kind.take_out, tasks=found)
+        self._run(StateKind.take_out, tasks=found)
 
     def look_at_original(self, found: list[pod_processes.Task], early: bool = False) -> None:
         """Record the stopped tree's state, to compare the copy with.  Only the first call counts; `save` calls it.
@@ -224,9 +237,9 @@ class CarriedState:
         """
         if not self._original.seen:
             self._original.look(found, early)
-            self._run(Kind.look_at_original, tasks=found)
+            self._run(StateKind.look_at_original, tasks=found)
 
-    def add_locks(self, locks: list[home_locks.Lock]) -> None:
+    def add_locks(self, locks: list[home_locks.HomeLock]) -> None:
         """Add the locks that /proc does not show to what `look_at_original` has recorded."""
         self._original.home_locks = locks
 
@@ -244,7 +257,7 @@ class CarriedState:
         self._settings.wanted = settings.of_tree([task.pid for task in found], usual)
         if missing:
             missing.add(self._settings.wanted)
-        self._run(Kind.fix_images, tasks=found, images=images)
+        self._run(StateKind.fix_images, tasks=found, images=images)
 
     def save(self, images: int, found: list[pod_processes.Task], clock: Clock, own: dict[str, Any]) -> int:
         """Write the fingerprint and relay.img for the stopped tree, and return the size of all images.
@@ -262,7 +275,7 @@ class CarriedState:
             "lazy": False,
             "connections": [],
         }
-        self._run(Kind.save, tasks=found, images=images, clock=clock, saved=state)
+        self._run(StateKind.save, tasks=found, images=images, clock=clock, saved=state)
         state |= own
         state |= _finished_connections(found, state)
         state["version"] = criu_images.RELAY_VERSION
@@ -273,7 +286,7 @@ class CarriedState:
 
     def on_discard(self, restore: Transaction) -> None:
         """Register how each kind undoes `before_restore` once the copy has been killed."""
-        for one in reversed(self._repairs(Kind.drop_copy)):
+        for one in reversed(self._repairs(StateKind.drop_copy)):
             restore.on_rollback(*one)
 
     def before_restore(
@@ -284,9 +297,9 @@ class CarriedState:
         until_restored: Transaction,
         hold: Callable[[list[int]], int],
     ) -> None:
-        """Prepare the images, and set aside other programs' files that CRIU would delete.  See `Tree` for the rest."""
+        """Prepare the images, and set aside other programs' files that CRIU would delete.  See `ProcessTree`."""
         self._run(
-            Kind.before_restore,
+            StateKind.before_restore,
             images=images,
             saved=saved,
             last_copy=last_copy,
@@ -296,19 +309,19 @@ class CarriedState:
 
     def load(self, images: int, saved: dict[str, Any], clock: Clock) -> None:
         """Load the carried state from relay.img."""
-        self._run(Kind.load, images=images, saved=saved, clock=clock)
+        self._run(StateKind.load, images=images, saved=saved, clock=clock)
 
     def give(
         self, images: int, saved: dict[str, Any], found: list[pod_processes.Task], missing: settings.Missing
     ) -> None:
         """Give the restored copy what CRIU has left out; `missing` remembers what this node cannot give."""
-        self._run(Kind.give, tasks=found, images=images, saved=saved)
+        self._run(StateKind.give, tasks=found, images=images, saved=saved)
         for thread, wanted in self.settings.items():
             missing.note(thread, settings.give(thread, wanted))
 
     def before_resume(self, clock: Callable[[], Clock]) -> list[Repair]:
         """Return what must be done just before the copy resumes, such as refilling terminals and rearming timers."""
-        return self._repairs(Kind.before_resume, clock)
+        return self._repairs(StateKind.before_resume, clock)
 
     # -- for the code that stops and resumes the tree
 
@@ -338,28 +351,28 @@ class CarriedState:
         return self._settings.wanted
 
 
-def _kinds_of_a_whole_job(job: WholeJob, terminals: Kind) -> list[Kind]:
+def _kinds_of_a_whole_job(job: WholeJob, terminals: StateKind) -> list[StateKind]:
     """Return the kinds that a part cannot have, or for which `outsider.py` does otherwise."""
     return [
         connections.InnerConnections(job.tcp),
         connections.KeptConnections(job),
         rings.Rings(),
         terminals,
-        Step(Kind.fix_images, lambda tree: terminal_files.correct(tree.images, tree.living, job.terminal)),
-        Step(Kind.fix_images, lambda tree: terminal_files.free_terminal(tree.images)),
+        SingleAction(StateKind.fix_images, lambda tree: terminal_files.correct(tree.images, tree.living, job.terminal)),
+        SingleAction(StateKind.fix_images, lambda tree: terminal_files.free_terminal(tree.images)),
     ]
 
 
-def _prepare_named_pipes(tree: Tree) -> None:
+def _prepare_named_pipes(tree: ProcessTree) -> None:
     named_pipes.prepare(tree.images, named_pipes.READERS.read(tree.saved))
 
 
-def _prepare_deleted_files(tree: Tree) -> None:
+def _prepare_deleted_files(tree: ProcessTree) -> None:
     parents = deleted_files.prepare(tree.images)
     tree.until_restored.on_rollback("the parents of deleted directories", lambda: deleted_files.remove_parents(parents))
 
 
-def _queues_of_pod(tree: Tree) -> list[queues.Queue]:
+def _queues_of_pod(tree: ProcessTree) -> list[queues.Queue]:
     return queues.describe(queues.table()) if tree.rootless else []  # root's CRIU saves them
 
 
@@ -368,11 +381,11 @@ def _is_subreaper(images: int, pid: int) -> bool:
     return bool(image_entries.read_one(images, Core, pid).process.is_subreaper)
 
 
-def _save_identities(tree: Tree) -> None:
+def _save_identities(tree: ProcessTree) -> None:
     tree.saved.update(pids=pod_processes.numbers(tree.tasks), papers=pod_processes.credentials(tree.tasks))
 
 
-def _epoll_sets(tree: Tree) -> list[epoll_sets.SetEntry]:
+def _epoll_sets(tree: ProcessTree) -> list[epoll_sets.SetEntry]:
     return epoll_sets.look(tree.living, tree.images, lambda: _beside(tree.root))
 
 

@@ -21,7 +21,7 @@ from omcore.capture.temp_files import places as scratch
 from omcore.capture.temp_files.home_search import (
     PLACES,
     TempFile,
-    Wanted,
+    TempSelection,
     closed_to_us,
     place_of,
     survey,
@@ -186,7 +186,7 @@ def files_of(question: Question) -> tuple[tuple[str, ...], Iterable[TempFile]]:
     with (_SURVEY if are_ours else _Survey(remembers=False)).taken() as known:
         closed = [path for place in shared for path in closed_to_us(root, place, known.listings)]
         others = (*sorted(known.used_by(beside, anew=not question.forecast)), *closed[:MOST_CLOSED])[:MOST_OTHERS]
-        wanted = Wanted(PLACES, question.since, others)
+        wanted = TempSelection(PLACES, question.since, others)
         wanted.listings = known.listings
         wanted.look(pids, root)
         return others, list(survey(question.apart, wanted, root))

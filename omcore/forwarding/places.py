@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import select
 
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.temp_files.home_search import LIVE
 from omcore.forwarding import holdings
 from omcore.forwarding.memory import worker_memory
@@ -132,7 +132,7 @@ class Borrowed:
 
 def _change_directory(pid: int, path: str) -> None:
     try:
-        with Inside(pid) as agent:
+        with AgentSession(pid) as agent:
             agent.call("chdir", agent.argument(os.fsencode(path) + b"\0"))
     except SeizeError as error:
         raise ValueError(f"its working directory cannot be changed: {error}") from error

@@ -6,7 +6,7 @@ import fcntl
 import os
 
 from omcore.capture import pod_processes
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.temp_files.home_search import SERVED
 from omcore.capture.tracing.agent import DescriptorPasser
 from omcore.forwarding import commands, fuse_nodes, holdings
@@ -47,7 +47,7 @@ def _replace(holders: list[tuple[int, int]], path: bytes, inode: int) -> None:
             return
         os.lseek(real, int(info["pos"]), os.SEEK_SET)
         for pid, fd in holders:
-            with Inside(pid) as agent:
+            with AgentSession(pid) as agent:
                 agent.replace(agent.take(passer, [real])[0], fd, int(procfs.fdinfo(pid, fd)["flags"], 8))
     finally:
         passer.close()

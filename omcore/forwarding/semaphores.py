@@ -11,7 +11,7 @@ import struct
 import time
 
 from omcore.capture import elf, pod_processes
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS
 from omcore.forwarding import fuse
 from omcore.forwarding.call_connection import DeputyCall
@@ -158,7 +158,7 @@ def wrap(pid: int, code: bytes, far: list[FarSemaphore]) -> None:
     if len(code) > _PAGE or len(far) > MOST:
         raise ValueError(f"it has more than {MOST} semaphores")
     loaded = [one for one in procfs.smaps(pid) if one.inode and not one.shared and one.amount("Anonymous")]
-    with Inside(pid) as agent:
+    with AgentSession(pid) as agent:
         start = agent.map(0, 2 * _PAGE, _READ_WRITE, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
         pod_processes.poke(pid, start, code.ljust(_PAGE, b"\0") + struct.pack(f"<{len(table)}Q", *table))
         agent.call("mprotect", start, _PAGE, _READ_EXECUTE)

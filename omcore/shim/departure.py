@@ -9,7 +9,7 @@ from collections.abc import Hashable
 
 from omcore.capture import pod_processes
 from omcore.capture.kinds.memory import nameless
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.tracing.agent import DescriptorPasser
 from omcore.forwarding import fuse_nodes, holdings, images, kept_files, semaphores, sockets
 from omcore.forwarding.memory import regions
@@ -34,7 +34,7 @@ class InCall(ValueError):
     """The worker was stopped at a moment at which it cannot leave."""
 
 
-class Shared:
+class SharedWithJob:
     """The pipes, semaphores, files and sockets that a departing worker shares with its job.
 
     The shim holds a descriptor of each until it passes them to the deputy.  `keeper`: a socket to the process that
@@ -148,7 +148,7 @@ class Shared:
         """
         passer = DescriptorPasser()
         try:
-            with Inside(root) as agent:
+            with AgentSession(root) as agent:
                 for fd in agent.take(passer, self._kept):
                     self._given.append(agent.call("fcntl", fd, fcntl.F_DUPFD, 3))
         finally:
@@ -161,7 +161,7 @@ class Shared:
         given, self._given = self._given, []
         try:
             if given:
-                with Inside(root) as agent:
+                with AgentSession(root) as agent:
                     for fd in given:
                         agent.call("close", fd)
         except (SeizeError, OSError):

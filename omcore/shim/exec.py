@@ -17,7 +17,7 @@ from omcore.shim.inherited import first_process
 from omcore.shim.namespaces import Hardening
 from omcore.shim.protocol import JobStart
 from omcore.shim.starting import vfork
-from omcore.shim.starting.steps import OPTIONAL, Step, Steps, likely_path, paths_of
+from omcore.shim.starting.steps import OPTIONAL, StartStep, StartSteps, likely_path, paths_of
 from omcore.shim.stdio import Relay
 
 CRIU_ENVIRONMENT = {
@@ -53,7 +53,7 @@ class Starter:
     """Starts the job of a pod, or its tasks one after the other.  `run` describes the first."""
 
     def __init__(self, run: JobStart, hardening: Hardening) -> None:
-        self._steps = Steps(run, hardening)
+        self._steps = StartSteps(run, hardening)
         # A child of a vfork has the shim's peak of memory as its own.  Only tasks gain enough to accept that.
         self._vfork = vfork.Vfork() if vfork.IS_POSSIBLE and (run.batch or run.task) else None
 
@@ -77,7 +77,7 @@ class Starter:
         return _fork(run, steps, stopped)
 
 
-def _fork(run: JobStart, steps: list[Step], stopped: bool) -> tuple[int, int, str, str]:
+def _fork(run: JobStart, steps: list[StartStep], stopped: bool) -> tuple[int, int, str, str]:
     ours, theirs = os.pipe2(os.O_CLOEXEC)
     pid = os.fork()
     if pid == 0:
@@ -109,9 +109,9 @@ def _stop_after_exec(pid: int) -> None:
     ptrace.let_go(pid)
 
 
-def _become_job(run: JobStart, steps: list[Step], stopped: bool, report: int) -> None:
+def _become_job(run: JobStart, steps: list[StartStep], stopped: bool, report: int) -> None:
     """Take the steps in this fork and execute the job, or write to `report` which step has failed."""
-    step = Step("setup", "")
+    step = StartStep("setup", "")
     try:
         if stopped:
             ptrace.trace_me()
@@ -122,7 +122,7 @@ def _become_job(run: JobStart, steps: list[Step], stopped: bool, report: int) ->
                 step.in_python(report)
             else:
                 syscalls.make_calls(step.calls, optional=step.name == OPTIONAL)
-        step = Step("exec", run.command[0])
+        step = StartStep("exec", run.command[0])
         syscalls.block_signals(run.blocked)
         _exec(list(run.command), run.environment)
     except OSError as error:

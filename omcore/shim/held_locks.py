@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from omcore.capture import pod_processes
-from omcore.capture.kinds.descriptors.home_locks import FLOCK, OFD, POSIX, Lock
+from omcore.capture.kinds.descriptors.home_locks import FLOCK, OFD, POSIX, HomeLock
 from omcore.capture.kinds.memory import record_locks
 from omcore.host.linux import procfs
 from omcore.shim.view_calls import PROBE, HeldLock, owner_mark
@@ -22,7 +22,7 @@ from omcore.shim.view_calls import PROBE, HeldLock, owner_mark
 _NO_END = (1 << 63) - 1
 
 
-class Opened(msgspec.Struct, frozen=True):
+class HomeDescriptor(msgspec.Struct, frozen=True):
     """A descriptor of one of home's files."""
 
     pid: int
@@ -32,14 +32,14 @@ class Opened(msgspec.Struct, frozen=True):
     mark: int
 
 
-def place(held: Sequence[HeldLock], pids: list[int]) -> tuple[list[Lock], list[HeldLock]]:
+def place(held: Sequence[HeldLock], pids: list[int]) -> tuple[list[HomeLock], list[HeldLock]]:
     """Return the locks that these stopped processes have through descriptors, and the others; raises OSError."""
     opened = list(_open_files(pids, {one.inode for one in held})) if held else []
     found = [(one, locks_of(one, opened)) for one in held]
     return [lock for _, locks in found for lock in locks], [one for one, locks in found if not locks]
 
 
-def locks_of(held: HeldLock, opened: list[Opened]) -> list[Lock]:
+def locks_of(held: HeldLock, opened: list[HomeDescriptor]) -> list[HomeLock]:
     """Return a lock once for each descriptor that would show it on a local disk."""
     users = [one for one in opened if one.handle in held.handles]
     style = FLOCK if held.flock else OFD if any(one.mark == owner_mark(held.owner) for one in users) else POSIX
@@ -49,10 +49,10 @@ def locks_of(held: HeldLock, opened: list[Opened]) -> list[Lock]:
         users = [one for one in users if one.handle == users[0].handle]
     kind = fcntl.F_WRLCK if held.exclusive else fcntl.F_RDLCK
     length = 0 if held.end == _NO_END else held.end - held.start + 1
-    return [Lock(style, kind, one.pid, one.fd, held.start, length) for one in users]
+    return [HomeLock(style, kind, one.pid, one.fd, held.start, length) for one in users]
 
 
-def _open_files(pids: list[int], inodes: set[int]) -> Iterator[Opened]:
+def _open_files(pids: list[int], inodes: set[int]) -> Iterator[HomeDescriptor]:
     for pid, fd, link in procfs.descriptors(pids):
         if not link.startswith("/") or (flags := int((info := procfs.fdinfo(pid, fd))["flags"], 8)) & os.O_PATH:
             continue
@@ -66,4 +66,4 @@ def _open_files(pids: list[int], inodes: set[int]) -> Iterator[Opened]:
             os.close(ours)
         kind, start, length = struct.unpack_from("h6xqq", answer)
         if kind != fcntl.F_UNLCK and length and start + length <= PROBE:  # a real lock would cover the byte
-            yield Opened(pid, fd, flags & os.O_ACCMODE, start, start + length - 1)
+            yield HomeDescriptor(pid, fd, flags & os.O_ACCMODE, start, start + length - 1)

@@ -13,7 +13,7 @@ import os
 
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.descriptors import home_locks
-from omcore.capture.kinds.descriptors.home_locks import Lock
+from omcore.capture.kinds.descriptors.home_locks import HomeLock
 from omcore.capture.temp_files.run_lock import LOCKS
 from omcore.capture.transaction import Transaction
 from omcore.host.linux import syscalls
@@ -75,7 +75,7 @@ class HomeRoot:
             raise Refused(trouble, "Start the job again.")
         return standing
 
-    def save_locks(self, images: int, pids: list[int], hand_over: Transaction | None) -> list[Lock]:
+    def save_locks(self, images: int, pids: list[int], hand_over: Transaction | None) -> list[HomeLock]:
         """Make a barrier for a frozen job, add its locks to its images, and return them; raises `Refused`.
 
         With `hand_over`, home keeps them for a copy that uses its files too, until one resumes or that is rolled back.
@@ -105,7 +105,7 @@ class HomeRoot:
             text = "a program at its home waits for one of its locks, and would get that during the move"
             raise Refused(text, _RELEASED) from error
 
-    def locks_of(self, pids: list[int]) -> list[Lock]:
+    def locks_of(self, pids: list[int]) -> list[HomeLock]:
         """Return the locks that home holds for these stopped processes; raises OSError."""
         standing = view_calls.ask(self.view, view_calls.AskStanding(self._grant), _ANSWER_S)[0].standing
         return held_locks.place(standing.locks, pids)[0]

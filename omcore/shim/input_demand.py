@@ -35,7 +35,7 @@ _FIRST_S, _MOST_S = 0.001, 0.25  # between checks; a recent reader is likely to 
 _MOST_SHARE = 0.02  # of a core for looking at a job that prints all the time, or has very many threads
 
 
-class Demand:
+class InputDemand:
     """Polls whether a part is blocked reading its standard input, and records for how many bytes in `Input.wanted`."""
 
     def __init__(self) -> None:

@@ -23,7 +23,7 @@ from omcore.host.processor.kind import kind_of
 from omcore.protocol import frames, records
 from omcore.shim.engine_link import call_in
 from omcore.shim.inherited.channels import Channels
-from omcore.shim.input_demand import Demand, KeysDemand
+from omcore.shim.input_demand import InputDemand, KeysDemand
 from omcore.shim.keyboard import Keyboard
 from omcore.shim.lifecycle.job import KILL
 from omcore.shim.lifecycle.pod import Pod
@@ -49,7 +49,7 @@ class Loop:
         self._children = syscalls.watch_children()
         self._poll = select.poll()
         self._watched: dict[int, int] = {}
-        self._demand, self._keys_demand = Demand(), KeysDemand()
+        self._demand, self._keys_demand = InputDemand(), KeysDemand()
         self._blocked = False
         self._busy_pipes: set[int] = set()  # they have just moved much, and can move more
         self._told_rest = 0, ""  # the heir and the daemons, as the engine knows them

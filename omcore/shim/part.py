@@ -14,13 +14,13 @@ from collections.abc import Callable
 
 from omcore.capture import outsider, pod_processes, saved_streams
 from omcore.capture.failures import Refused
-from omcore.capture.kind import Passing
+from omcore.capture.kind import BadMoment
 from omcore.capture.kinds.descriptors import inner_terminals, terminal_files
 from omcore.capture.kinds.proc_view import deputy_looks
 from omcore.capture.kinds.process import settings
 from omcore.capture.nfs import image as network_paths
-from omcore.capture.nfs.watch import Watch
-from omcore.capture.temp_files.home_search import DEPUTY, Wanted
+from omcore.capture.nfs.watch import PathWatch
+from omcore.capture.temp_files.home_search import DEPUTY, TempSelection
 from omcore.capture.temp_files.places import Scratch
 from omcore.capture.tracing import stops
 from omcore.forwarding import sockets
@@ -29,7 +29,7 @@ from omcore.host.linux import syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.shim import answers
 from omcore.shim.ahead.protocol import MEMORY_SOCKET
-from omcore.shim.departure import IDLE, InCall, Shared
+from omcore.shim.departure import IDLE, InCall, SharedWithJob
 from omcore.shim.leaving import verdict
 from omcore.shim.leaving.held_tree import STOPS_S, HeldTree, serve
 from omcore.shim.leaving.scripted_criu import ScriptedCriu
@@ -50,9 +50,9 @@ def send_off(
     host: Host,
     hardening: Hardening,
     usual: settings.Settings,
-    watch: Watch,
+    watch: PathWatch,
     history: str,
-    shared: Shared | None,
+    shared: SharedWithJob | None,
 ) -> int:
     """Fork a process that saves the part at `root`, serving the engine's calls on the socket `line`; return its PID.
 
@@ -117,9 +117,9 @@ class Departure:
         host: Host,
         hardening: Hardening,
         usual: settings.Settings,
-        watch: Watch,
+        watch: PathWatch,
         history: str,
-        shared: Shared | None,
+        shared: SharedWithJob | None,
     ) -> None:
         self.shared = shared  # of a worker
         self.history = history  # of the job's processors
@@ -166,7 +166,7 @@ class Departure:
                     size = self._finish(call, images)
                     took = int((time.monotonic() - began) * 1e6)
                     return answers.PartSaved(size, len(self.tree.pids), parent=int(held_s * 1e6), took=took)
-                except (InCall, Passing) as error:
+                except (InCall, BadMoment) as error:
                     raise Refused.for_now(str(error)) from error
                 except (ValueError, SeizeError) as error:
                     raise Refused(str(error)) from error
@@ -222,9 +222,11 @@ class Departure:
         tty = call.tty
         pty = outsider.terminal(self.root, tty[0], call.key, self.root, raw=True) if tty else None
         # Places of the pod's own hold the job's files only, and home's clock says nothing of them.
-        wanted = Wanted(call.scratch.elsewhere, 0 if self.hardening.apart else call.scratch.since, call.scratch.others)
+        wanted = TempSelection(
+            call.scratch.elsewhere, 0 if self.hardening.apart else call.scratch.since, call.scratch.others
+        )
         wanted.look(self.tree.pids, locks=lambda: self.host.read("/proc/locks"))
-        Scratch([]).save(images, Wanted() if self.shared else wanted)
+        Scratch([]).save(images, TempSelection() if self.shared else wanted)
         network_paths.save(images, [task.pid for task in found if not task.ended], self.watch.changed())
         own: dict[str, object] = {"last": call.first, "processor": self.history}
         saved_streams.ENTRY.write(own, outsider.streams_at_rest(tty, call.names, pty, call.shared))

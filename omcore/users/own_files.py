@@ -6,7 +6,7 @@ import contextlib
 import os
 import stat
 
-from omcore.capture.temp_files.safe_files import Handle, Spot
+from omcore.capture.temp_files.safe_files import FileHandle, Spot
 
 
 def write_file(path: str, data: bytes, private: bool = False) -> None:
@@ -36,7 +36,7 @@ def _is_trusted(info: os.stat_result) -> bool:
     return stat.S_ISCHR(info.st_mode) or (info.st_uid in (0, os.geteuid()) and single)
 
 
-def _way_to(there: Handle, spot: Spot) -> str:
+def _way_to(there: FileHandle, spot: Spot) -> str:
     if not stat.S_ISLNK(there.info.st_mode):
         return there.path
     if spot.path.startswith("/proc/"):  # as for >(command): the text of such a link is no path

@@ -9,13 +9,13 @@ from omcore.capture.file_locks import listed
 from omcore.capture.file_locks.handover import Handover
 from omcore.capture.file_locks.listed import FileLock
 from omcore.capture.file_locks.moments import LASTING_S, LockAges
-from omcore.capture.kinds.descriptors.home_locks import FLOCK, POSIX, Lock
+from omcore.capture.kinds.descriptors.home_locks import FLOCK, POSIX, HomeLock
 
 SQLITE_RESERVED = 0x40000001
 
 
 def lock(path="/data", style=FLOCK, kind=fcntl.F_WRLCK, pid=7, start=0, length=0):
-    return FileLock.at(Lock(style, kind, pid, 3, start, length), str(path))
+    return FileLock.at(HomeLock(style, kind, pid, 3, start, length), str(path))
 
 
 def watched(ages, locks, begin=0.0):

@@ -8,7 +8,7 @@ import pytest
 
 from omcore.capture.nfs import image, network_mounts, used
 from omcore.capture.nfs.network_mounts import NetworkMounts
-from omcore.capture.nfs.watch import SKEW_S, Watch
+from omcore.capture.nfs.watch import SKEW_S, PathWatch
 from omcore.checkpoints.recovery.files.directories import Directories, is_shared
 from omcore.common.paths import find_paths
 from omcore.files import volumes
@@ -31,7 +31,7 @@ def share(tmp_path, monkeypatch):
 
 @pytest.fixture
 def watch(share):
-    made = Watch()
+    made = PathWatch()
     made.add([str(share)], NetworkMounts())
     yield made
     made.close()

@@ -11,7 +11,7 @@ from omcore.forwarding import holdings, images, semaphores
 from omcore.forwarding.memory import regions
 from omcore.host.linux import procfs
 from omcore.protocol import records
-from omcore.shim.departure import InCall, Shared
+from omcore.shim.departure import InCall, SharedWithJob
 from tests.shim.kit import ON_X86, hold
 
 
@@ -27,7 +27,7 @@ def save(space, monkeypatch):
         return []
 
     def run(worker, carried=(), keeper=-1):
-        with contextlib.closing(Shared({}, keeper)) as shared:
+        with contextlib.closing(SharedWithJob({}, keeper)) as shared:
             call = SimpleNamespace(names=[*carried], tty=[], wrappers=b"", relayed=[], in_turns=[])
             shared.save(-1, [worker.pid], call, group=None)
         return numbers, state

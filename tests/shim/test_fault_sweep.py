@@ -8,7 +8,7 @@ from io import FileIO
 
 import pytest
 
-from omcore.capture.kind import Kind, WholeJob
+from omcore.capture.kind import StateKind, WholeJob
 from omcore.capture.state import CarriedState
 from omcore.errors import BUG, CheckpointFailed, OmError
 from omcore.shim.protocol import Call
@@ -18,7 +18,7 @@ from tests.support.scenes.fault_sweep import LOSS, SCENES, Faults, PartSweep, Sw
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 
-STEPS = [step for step in vars(Kind).values() if callable(step) and step is not Kind.has]
+STEPS = [step for step in vars(StateKind).values() if callable(step) and step is not StateKind.has]
 SHARES = 4
 
 

@@ -5,7 +5,7 @@ import os
 import random
 
 from omcore.files.service.ranges import with_range
-from omcore.shim.held_locks import Opened, locks_of
+from omcore.shim.held_locks import HomeDescriptor, locks_of
 from omcore.shim.view_calls import HeldLock, owner_mark
 
 OWNER, NO_END = 0xFEDCBA9876543210, 2**63 - 1
@@ -17,7 +17,7 @@ def shown(opened, flock=False, exclusive=True, handles=(1,), start=0, end=NO_END
 
 
 def descriptor(pid, fd, handle=1, access=os.O_RDWR, owner=0):
-    return Opened(pid, fd, access, handle, owner_mark(owner))
+    return HomeDescriptor(pid, fd, access, handle, owner_mark(owner))
 
 
 def test_a_lock_of_an_open_file_shows_in_each_process_that_has_it():

@@ -14,7 +14,7 @@ def wanted(relay, clock):
     relay.input.shared = True
 
     def look():
-        demand = input_demand.Demand()
+        demand = input_demand.InputDemand()
         clock.sleep((demand.look(relay) or 0) / 1000)
         demand.look(relay)
         return relay.input.wanted[1]

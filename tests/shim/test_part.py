@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from omcore.capture.nfs.watch import Watch
+from omcore.capture.nfs.watch import PathWatch
 from omcore.protocol import frames, records
 from omcore.shim import part
 from omcore.shim.protocol import SavePartCall, Scratch
@@ -35,7 +35,7 @@ def save_call(images=""):
 
 
 def departure_of(root, host):
-    return part.Departure(root, host, hardening(), usual={}, watch=Watch(), history="", shared=None)
+    return part.Departure(root, host, hardening(), usual={}, watch=PathWatch(), history="", shared=None)
 
 
 @pytest.mark.parametrize(
@@ -79,7 +79,7 @@ def test_a_sender_serves_its_line_and_ends_with_it(space, pod_host, monkeypatch)
     with engine:
         engine.sendall(frames.frame(frames.K_CALL, records.pack(save_call())))
         engine.shutdown(socket.SHUT_WR)
-        sender = part.send_off(space.cat().pid, line.detach(), pod_host, hardening(), {}, Watch(), "", None)
+        sender = part.send_off(space.cat().pid, line.detach(), pod_host, hardening(), {}, PathWatch(), "", None)
         assert [kind for kind, _ in frames_on(engine)] == [frames.K_REPLY]
     assert exit_code(sender) == 0
 

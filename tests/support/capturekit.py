@@ -13,7 +13,7 @@ import pytest
 
 from omcore.capture import image_entries, protobuf
 from omcore.capture.criu_fields import FileEntry
-from omcore.capture.kind import Tree
+from omcore.capture.kind import ProcessTree
 from omcore.host.linux import procfs, ptrace
 
 PAGE = os.sysconf("SC_PAGE_SIZE")
@@ -69,7 +69,7 @@ def mapping(start=0x10000, size=PAGE, rights="rw-p", path="", flags="", inode=0,
 
 def tree(*children, frozen=False, **known):
     tasks = procfs.stats(child.pid for child in children)
-    return Tree(tasks[0].pid if tasks else 0, rootless=False, frozen=frozen, tasks=tasks, **known)
+    return ProcessTree(tasks[0].pid if tasks else 0, rootless=False, frozen=frozen, tasks=tasks, **known)
 
 
 def until(condition):

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from omcore.capture.compare import compare, contents, descriptors, expected, fingerprint
-from omcore.capture.kinds.descriptors.home_locks import Lock
+from omcore.capture.kinds.descriptors.home_locks import HomeLock
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
 
@@ -24,7 +24,7 @@ class Original:
         self._rootless, self._everything = rootless, everything
         self._taken: fingerprint.Fingerprint | None = None
         self._early = False
-        self.home_locks: list[Lock] = []
+        self.home_locks: list[HomeLock] = []
 
     @property
     def seen(self) -> bool:
@@ -67,8 +67,8 @@ class Comparison:
         self._around = expected.Surroundings(
             {descriptors.identity(os.fstat(fd)) for fd in streams}, outsider, rehearsal
         )
-        self.home_locks: list[Lock] = []  # of the copy
-        self.owed_locks: list[Lock] = []  # that it gets before it runs, if it ever does
+        self.home_locks: list[HomeLock] = []  # of the copy
+        self.owed_locks: list[HomeLock] = []  # that it gets before it runs, if it ever does
         self.momentary = False  # a signal's frame on a stack may explain the result, so another try may succeed
         self._mapped: dict[int, list[procfs.Mapping]] | None = None
         self.mappings: dict[int, list[procfs.Mapping]] = {}  # of the copy, if `result` has read them

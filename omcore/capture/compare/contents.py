@@ -51,7 +51,7 @@ def look(taken: Fingerprint, rootless: bool, everything: bool) -> Checksums:
     memory = []
     seen: dict[str, list[Span]] = {}  # the offsets of each shared file that some process has shown already
     for pid, mappings in taken.mapped.items():
-        with Memory(pid, everything) as its:
+        with StoppedMemory(pid, everything) as its:
             for one in mappings:
                 ours = rootless and one.deleted and descriptors.of_mapping(one) not in opened
                 if not (everything or ours or (one.deleted and one.size <= _SMALL)) or not _is_memory(one):
@@ -81,7 +81,7 @@ def differences(saved: Checksums, copy: Fingerprint) -> Iterator[tuple[int, str]
         spans.setdefault(row.pid, []).append(row)
     for pid, rows in spans.items():
         forwarded = {one.start for one in copy.mapped[pid] if one.path == SEMAPHORES}
-        with Memory(pid, everything) as its:
+        with StoppedMemory(pid, everything) as its:
             for row in rows:
                 if row.start not in forwarded and its.sum(row.start, row.end) != row.sum:
                     yield pid, f"the memory at {row.start:#x}"
@@ -134,7 +134,7 @@ def _of_file(pid: int, fd: int) -> int:
     return total + 1
 
 
-class Memory:
+class StoppedMemory:
     """The memory of one stopped process, opened on first use.  `masked`: checksums ignore the rseq areas."""
 
     def __init__(self, pid: int, masked: bool) -> None:
@@ -146,7 +146,7 @@ class Memory:
                 hold.take_stopped([pid])
                 self._masks = [area for thread in hold.threads if (area := ptrace.sequence_area(thread))]
 
-    def __enter__(self) -> Memory:
+    def __enter__(self) -> StoppedMemory:
         return self
 
     def __exit__(self, *_: object) -> None:

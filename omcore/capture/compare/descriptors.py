@@ -61,7 +61,7 @@ def look(mapped: dict[int, list[procfs.Mapping]], of_copy: bool) -> dict[int, di
     known = {(one.inode, one.path): of_mapping(one) for every in mapped.values() for one in every if one.deleted}
     found: dict[int, dict[str, Facts]] = {}
     seen: dict[str, list[tuple[int, int, Facts]]] = {}
-    options = socket_options.Reader(of_copy)
+    options = socket_options.OptionReader(of_copy)
     for pid in sorted(mapped):
         for fd in sorted(map(int, os.listdir(f"/proc/{pid}/fd"))):
             facts = found.setdefault(pid, {})[str(fd)] = _of_descriptor(pid, fd, known)
@@ -140,7 +140,7 @@ def _of_kernel_object(rows: list[tuple[str, str]]) -> Facts:
     return facts | {"entries": "; ".join(sorted(entries))}
 
 
-def _of_open_file(pid: int, fd: int, facts: Facts, options: socket_options.Reader) -> Facts:
+def _of_open_file(pid: int, fd: int, facts: Facts, options: socket_options.OptionReader) -> Facts:
     """Return the facts about a pipe, socket, terminal or memfd that need a call on the open file itself."""
     kind, master = facts.get("type"), facts["file"] in pod_terminal.MASTERS
     if not (kind in ("p", "s") or master or facts["file"].startswith("/memfd:")) or int(facts["flags"], 8) & os.O_PATH:

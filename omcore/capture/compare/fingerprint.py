@@ -11,7 +11,7 @@ from omcore.capture import criu_images, pod_processes, stored, vdso
 from omcore.capture.compare import descriptors
 from omcore.capture.compare.descriptors import Facts
 from omcore.capture.compare.expected import HIDDEN, STACK_POINTER
-from omcore.capture.kinds.descriptors.home_locks import Lock
+from omcore.capture.kinds.descriptors.home_locks import HomeLock
 from omcore.capture.kinds.process import exit_statuses
 from omcore.capture.stored import FileRow, Row, Unsigned
 from omcore.host.linux import procfs
@@ -138,14 +138,14 @@ def take(
     return taken
 
 
-def count_as_held(taken: Fingerprint, locks: list[Lock]) -> None:
+def count_as_held(taken: Fingerprint, locks: list[HomeLock]) -> None:
     """Make these the only locks of their descriptors."""
     for lock in locks:
         taken.processes[lock.pid].descriptors[str(lock.fd)]["locks"] = ""
     add_locks(taken, locks)
 
 
-def add_locks(taken: Fingerprint, locks: list[Lock]) -> None:
+def add_locks(taken: Fingerprint, locks: list[HomeLock]) -> None:
     """Add the locks that /proc does not show."""
     for lock in locks:
         descriptors.add_lock(taken.processes[lock.pid].descriptors[str(lock.fd)], lock.line)

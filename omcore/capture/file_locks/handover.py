@@ -23,7 +23,7 @@ from omcore.capture.file_locks import listed
 from omcore.capture.file_locks.listed import FileLock
 from omcore.capture.kinds.descriptors.home_locks import FLOCK, OF_CRIU, POSIX
 from omcore.capture.kinds.memory import record_locks
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.capture.saved_facts import SavedFacts
 from omcore.capture.temp_files.home_search import place_of
@@ -195,7 +195,7 @@ class Handover:
     def give(self) -> None:
         """Have the stopped copy take its locks, or note the `problem`.  Raises OSError or SeizeError."""
         for pid in dict.fromkeys(lock.pid for lock in self.locks):
-            with Inside(pid) as agent:
+            with AgentSession(pid) as agent:
                 for lock in self.locks:
                     if lock.pid == pid and not self.problem:
                         self._judge(lock, self._pass_on(agent, lock))

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from omcore.capture.compare.databases import LOCKED_BYTES, is_its_lock
-from omcore.capture.kinds.descriptors.home_locks import FLOCK, OFD, POSIX, Lock
+from omcore.capture.kinds.descriptors.home_locks import FLOCK, OFD, POSIX, HomeLock
 from omcore.capture.kinds.memory import record_locks
 from omcore.capture.stored import OptionalEntry
 from omcore.capture.temp_files.home_search import is_private
@@ -23,7 +23,7 @@ _STYLES = {"POSIX": POSIX, "FLOCK": FLOCK, "OFDLCK": OFD}
 _MOST_SUMMED = 1 << 16
 
 
-class FileLock(Lock):
+class FileLock(HomeLock):
     """A lock with the path of its file.  `writes`: its descriptor may write.  `stamp`: see `stamp_of`."""
 
     name: bytes
@@ -31,7 +31,7 @@ class FileLock(Lock):
     stamp: str = ""
 
     @classmethod
-    def at(cls, lock: Lock, path: str, writes: bool = True) -> FileLock:
+    def at(cls, lock: HomeLock, path: str, writes: bool = True) -> FileLock:
         """Return a lock on the file with this path."""
         return cls(**msgspec.structs.asdict(lock), name=os.fsencode(path), writes=writes)
 
@@ -69,7 +69,7 @@ ENTRY = "file_locks"
 _SAVED = OptionalEntry(ENTRY, SavedLocks)
 
 
-def held_by(pids: list[int], private: Iterable[str] = (), unseen: Iterable[Lock] = ()) -> list[FileLock]:
+def held_by(pids: list[int], private: Iterable[str] = (), unseen: Iterable[HomeLock] = ()) -> list[FileLock]:
     """Return the locks of these processes, which may be running, and those `unseen` by /proc.
 
     Left out are those on deleted files and in the `private` directories, which a copy has to itself.
@@ -89,9 +89,9 @@ def held_by(pids: list[int], private: Iterable[str] = (), unseen: Iterable[Lock]
     return found
 
 
-def _parsed(pid: int, fd: int, words: list[str]) -> Lock:
+def _parsed(pid: int, fd: int, words: list[str]) -> HomeLock:
     kind = fcntl.F_WRLCK if words[3] == "WRITE" else fcntl.F_RDLCK
-    return Lock(_STYLES[words[1]], kind, pid, fd, *record_locks.range_of(*words[-2:]))
+    return HomeLock(_STYLES[words[1]], kind, pid, fd, *record_locks.range_of(*words[-2:]))
 
 
 def stamp_of(lock: FileLock) -> str:

@@ -28,7 +28,7 @@ class NumberedFile(Row):
     inode_of_directory: str
 
 
-class NetworkPaths(msgspec.Struct):
+class SavedPaths(msgspec.Struct):
     """The content of `FILE`."""
 
     held: list[bytes]
@@ -37,7 +37,7 @@ class NetworkPaths(msgspec.Struct):
     inodes: list[NumberedFile]
 
 
-records.prepare(NetworkPaths)
+records.prepare(SavedPaths)
 
 
 def save(images: int, pids: list[int], changed: list[str], same_files: bool = True) -> int:
@@ -49,7 +49,7 @@ def save(images: int, pids: list[int], changed: list[str], same_files: bool = Tr
         return 0
     held = used.held(pids, mounts)
     numbered = [path for path in held if same_files and mounts.kind_at(path) in _ONE_NUMBERING]
-    saved = NetworkPaths(
+    saved = SavedPaths(
         held=list(map(os.fsencode, held)),
         used=list(map(os.fsencode, used.by_processes(pids, mounts))),
         changed=list(map(os.fsencode, changed)),
@@ -73,7 +73,7 @@ def load(images: int, same_files: bool = True) -> tuple[list[str], list[str]]:
     Raises OSError if a path now leads to another file than the job has open; or ValueError.
     """
     try:
-        saved = stored.typed(unpack(criu_images.read(images, FILE)), NetworkPaths, FILE)
+        saved = stored.typed(unpack(criu_images.read(images, FILE)), SavedPaths, FILE)
     except FileNotFoundError:
         return [], []
     mounts = NetworkMounts()

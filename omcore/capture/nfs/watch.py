@@ -25,7 +25,7 @@ _EVENTS = _ATTRIB | _CLOSE_WRITE | _MOVED_FROM | _MOVED_TO | _CREATE | _DELETE
 _EVENT = struct.Struct("iIII")
 
 
-class Watch:
+class PathWatch:
     """Tracks changed network paths for one pod.  It costs nothing until `add` is given a path."""
 
     def __init__(self) -> None:
@@ -96,9 +96,9 @@ class Watch:
         since = max(since, time.time() - self.mounts.trust_s) - SKEW_S
         return [path for path in self._latest() if self._changed[path] >= since]
 
-    def copy(self) -> Watch:
+    def copy(self) -> PathWatch:
         """Return a separate watch for a forked child, which would otherwise consume our events."""
-        other = Watch()
+        other = PathWatch()
         self.work(FINISH_S)
         for directory in self._listed:
             other._watch(directory)

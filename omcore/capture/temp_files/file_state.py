@@ -24,7 +24,7 @@ _ACL_ENTRY = struct.Struct("<HHI")
 _NAMED_IN_ACL, _NO_ID, _NO_GROUP = (2, 8), 0xFFFFFFFF, 65534
 
 
-class State(msgspec.Struct, array_like=True):
+class FileState(msgspec.Struct, array_like=True):
     """A file's content and metadata.  Past states in an older image have `content` None and `mode` `UNKNOWN`.
 
     `content`: the checksum of a file, the target of a link, otherwise "".  `uid`, `gid`: `UNKNOWN` if not ours to set.
@@ -40,7 +40,7 @@ class State(msgspec.Struct, array_like=True):
     attributes: dict[str, bytes] = {}
 
     @classmethod
-    def of(cls, mode: int, size: int, mtime: int, uid: int, gid: int) -> State:
+    def of(cls, mode: int, size: int, mtime: int, uid: int, gid: int) -> FileState:
         """Return the state with these values of `stat`, without content and attributes."""
         state = cls(stat.S_IFMT(mode), size if stat.S_ISREG(mode) else 0, mtime)
         state.mode = stat.S_IMODE(mode)
@@ -55,7 +55,7 @@ class State(msgspec.Struct, array_like=True):
         """The mode and the ACLs, which belong together because the kernel updates one when the other changes."""
         return self.mode, {name: value for name, value in self.attributes.items() if name in ACLS}
 
-    def same_content(self, other: State | None) -> bool:
+    def same_content(self, other: FileState | None) -> bool:
         """Return whether two states have the same kind and content; without a checksum, the time decides."""
         if other is None or (self.kind, self.size) != (other.kind, other.size):
             return False
@@ -65,13 +65,13 @@ class State(msgspec.Struct, array_like=True):
             return self.mtime == other.mtime
         return self.content == other.content
 
-    def same_writing(self, other: State | None) -> bool:
+    def same_writing(self, other: FileState | None) -> bool:
         """Return whether the file was not written between two states.  Directory entries have their own states."""
         return (
             other is not None and self.same_content(other) and (self.kind == stat.S_IFDIR or self.mtime == other.mtime)
         )
 
-    def same(self, other: State | None) -> bool:
+    def same(self, other: FileState | None) -> bool:
         """Return whether two states have the same content and metadata."""
         if other is None or not self.same_content(other):
             return False
@@ -81,7 +81,7 @@ class State(msgspec.Struct, array_like=True):
             other.mode == UNKNOWN or (self.mode, self.attributes) == (other.mode, other.attributes)
         )
 
-    def copy(self) -> State:
+    def copy(self) -> FileState:
         """Return an equal state that may be changed."""
         return msgspec.structs.replace(self, attributes=dict(self.attributes))
 
@@ -90,7 +90,7 @@ class State(msgspec.Struct, array_like=True):
         return list(msgspec.structs.astuple(self))
 
     @classmethod
-    def unpack(cls, values: list[Any]) -> State:
+    def unpack(cls, values: list[Any]) -> FileState:
         """Return the state of these values; raises ValueError."""
         state = stored.typed(values, cls, "the state of a file")
         if len(values) < len(cls.__struct_fields__):
@@ -100,7 +100,7 @@ class State(msgspec.Struct, array_like=True):
         return state
 
 
-records.prepare(State)
+records.prepare(FileState)
 
 
 def attributes_of(path: str | int) -> dict[str, bytes]:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Container, Iterable, Iterator
 from omcore.capture import task_line
 from omcore.capture.stored import Row
 from omcore.capture.temp_files import run_lock
-from omcore.capture.temp_files.file_state import State
+from omcore.capture.temp_files.file_state import FileState
 from omcore.capture.temp_files.listings import KINDS, LONG_PATH, NEVER, Listings, entries_of
 from omcore.capture.temp_files.run_lock import LOCKS
 from omcore.common.engine_socket import IN_JOB
@@ -89,9 +89,9 @@ class TempFile:
             setattr(self, name, getattr(first, name))
         self.link = first.path
 
-    def state(self) -> State:
+    def state(self) -> FileState:
         """Return the entry's content and metadata."""
-        state = State.of(self.mode, self.size, self.mtime, self.uid, self.gid)
+        state = FileState.of(self.mode, self.size, self.mtime, self.uid, self.gid)
         state.content = self.checksum if stat.S_ISREG(self.mode) else self.target
         state.attributes = self.attributes
         return state
@@ -221,7 +221,7 @@ def users_of(pids: Iterable[int]) -> set[int]:
     return found
 
 
-class Wanted:
+class TempSelection:
     """Selects the scratch files that move.  `elsewhere`: directories that the destination does not share with home.
 
     `since`: when the job began, nanoseconds since 1970 by the clock of this machine.  `others`: files and directories
@@ -324,7 +324,7 @@ class Wanted:
         return False
 
 
-def survey(apart: Iterable[str], wanted: Wanted, root: str = "") -> Iterator[TempFile]:
+def survey(apart: Iterable[str], wanted: TempSelection, root: str = "") -> Iterator[TempFile]:
     """Yield the files that move: everything in the pod's private directories, and the job's part of shared ones.
 
     `root`: put before each path.
@@ -339,7 +339,7 @@ def survey(apart: Iterable[str], wanted: Wanted, root: str = "") -> Iterator[Tem
             yield from _job_files(root, place, wanted)
 
 
-def look_ahead(apart: Iterable[str], wanted: Wanted) -> None:
+def look_ahead(apart: Iterable[str], wanted: TempSelection) -> None:
     """Have `wanted.listings` learn the shared directories while the job still runs, so that its freeze is short."""
     for place in wanted.elsewhere:
         if place in PLACES and place not in apart and os.path.realpath(place) == place:
@@ -407,7 +407,9 @@ def _below(root: str, directory: str, device: int, used: Iterable[str], but: Con
                 waiting += reversed(entries_of(root, path, device))
 
 
-def _candidates(root: str, directory: str, info: os.stat_result, wanted: Wanted) -> list[tuple[str, os.stat_result]]:
+def _candidates(
+    root: str, directory: str, info: os.stat_result, wanted: TempSelection
+) -> list[tuple[str, os.stat_result]]:
     """Return the names in a shared directory that may be the job's."""
     also = wanted.names_in.get(directory, set())
     return wanted.listings.search(root, directory, info, wanted.since, also).entries
@@ -419,7 +421,7 @@ def listing(directory: str) -> list[tuple[str, os.stat_result]]:
     return [] if device is None else [one for one in entries_of("", directory, device) if not is_login_file(one[0])]
 
 
-def _job_files(root: str, place: str, wanted: Wanted) -> Iterator[TempFile]:
+def _job_files(root: str, place: str, wanted: TempSelection) -> Iterator[TempFile]:
     """Yield the files in a shared directory that the job may have changed, uses, or names in its command.
 
     A subdirectory in which the job uses an older file moves whole, because the job works or runs there.
@@ -437,7 +439,7 @@ def _job_files(root: str, place: str, wanted: Wanted) -> Iterator[TempFile]:
             yield from _new(root, path, info, device, wanted)
 
 
-def _new(root: str, top: str, info: os.stat_result, device: int, wanted: Wanted) -> Iterator[TempFile]:
+def _new(root: str, top: str, info: os.stat_result, device: int, wanted: TempSelection) -> Iterator[TempFile]:
     """Yield the job's files at and below `top`.  Older directories are searched two levels deep."""
     waiting = [(top, info, 0, False)]
     above: list[

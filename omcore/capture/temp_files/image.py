@@ -18,7 +18,7 @@ import msgspec
 from omcore.capture import pod_processes, stored
 from omcore.capture.temp_files.file_state import (
     Checksum,
-    State,
+    FileState,
     attributes_of,
     checksum,
     extents_of,
@@ -32,7 +32,7 @@ from omcore.migrations import scratch
 from omcore.protocol import frames, records
 
 FILE = "scratch.img"
-History = dict[str, list[State | None]]
+History = dict[str, list[FileState | None]]
 """By path: its state when it left home, then each state that may have been put there since.  None: no such name."""
 _LENGTH = struct.Struct("<Q")
 _PIECE = 1 << 26
@@ -47,7 +47,7 @@ class _Exact(stored.Row):
 
 
 class _List(msgspec.Struct):
-    """The list in the image.  The last two are each a `History`, with the values of `State.pack`."""
+    """The list in the image.  The last two are each a `History`, with the values of `FileState.pack`."""
 
     version: int
     entries: list[ListedFile]
@@ -160,7 +160,7 @@ def _pack(history: History) -> dict[str, list[Any]]:
 
 
 def _unpack(packed: dict[str, list[Any]]) -> History:
-    return {path: [State.unpack(one) if one else None for one in seen] for path, seen in packed.items()}
+    return {path: [FileState.unpack(one) if one else None for one in seen] for path, seen in packed.items()}
 
 
 def _read_list(fd: int) -> _List:
@@ -196,7 +196,7 @@ def read_with_earlier(fd: int) -> tuple[list[TempFile], History, History]:
 def _exact(listed: _List, entries: list[TempFile]) -> History:
     for entry, exact in zip(entries, listed.exact, strict=True):
         entry.atime, entry.checksum, entry.attributes = exact.atime, exact.checksum, exact.attributes
-        State.unpack(entry.state().pack())
+        FileState.unpack(entry.state().pack())
     return _unpack(listed.history)
 
 

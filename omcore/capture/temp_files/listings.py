@@ -30,7 +30,7 @@ NEVER = _ALWAYS - 1
 Listed = list[tuple[str, os.stat_result]]
 
 
-class Found(NamedTuple):
+class FoundPaths(NamedTuple):
     """Some of the paths in a directory."""
 
     entries: Listed
@@ -79,17 +79,17 @@ class Listings:
 
     def search(
         self, root: str, directory: str, info: os.stat_result, since_ns: int, also: Set[str] = frozenset()
-    ) -> Found:
+    ) -> FoundPaths:
         """Like `entries_of`, but it may leave out files that have not changed since then, unless `also` names them."""
         if (known := self._known(info)) and not (also or known.since(since_ns)):
-            return Found([], len(known.changed_ns), known.owners)
+            return FoundPaths([], len(known.changed_ns), known.owners)
         try:
             with _opened(root + directory) as fd:
                 known = self._listing_of(fd)
                 entries = _as_entries(directory, info.st_dev, _look_at(fd, known.since(since_ns) | also))
         except OSError:
-            return Found([])
-        return Found(entries, max(0, len(known.changed_ns) - len(entries)), known.owners)
+            return FoundPaths([])
+        return FoundPaths(entries, max(0, len(known.changed_ns) - len(entries)), known.owners)
 
     def _known(self, info: os.stat_result) -> _Listing | None:
         return self._by_watch.get(self._by_inode.get((info.st_dev, info.st_ino), -1))

@@ -12,7 +12,7 @@ import errno
 import os
 import stat
 
-from omcore.capture.temp_files.file_state import ACLS, UNKNOWN, State
+from omcore.capture.temp_files.file_state import ACLS, UNKNOWN, FileState
 from omcore.capture.temp_files.home_search import TempFile
 from omcore.capture.temp_files.image import History
 from omcore.capture.temp_files.lock_names import is_lock_name
@@ -21,19 +21,19 @@ from omcore.capture.temp_files.safe_files import Maker, Misplaced, Spot, attempt
 _SET_ID = stat.S_ISUID | stat.S_ISGID
 
 
-class Name:
+class MergedPath:
     """One of the job's paths, and its state during a merge."""
 
-    def __init__(self, entry: TempFile, seen: list[State | None], parent: Name | None) -> None:
+    def __init__(self, entry: TempFile, seen: list[FileState | None], parent: MergedPath | None) -> None:
         self.entry, self.parent = entry, parent
         self.job = entry.state()
         self.seen = seen
         self.path = entry.path  # where it goes
-        self.here: State | None = None
+        self.here: FileState | None = None
         self.info: os.stat_result | None = None
         self.used = entry.used  # the job has it open, or something below it
         self.needed = False  # something below it has to be placed
-        self.target: State | None = None  # what it was made to be; None: it was left alone
+        self.target: FileState | None = None  # what it was made to be; None: it was left alone
         self.failed: Misplaced | None = None
 
     @property
@@ -42,7 +42,7 @@ class Name:
         return not self.job.same(self.seen[0])
 
     @property
-    def base(self) -> State | None:
+    def base(self) -> FileState | None:
         """The merge base: the file's state when it left, or as a rolled-back move placed it here."""
         if (here := self.here) is None:
             return None
@@ -78,11 +78,11 @@ class Merge:
     def __init__(self, image: int, entries: list[TempFile], history: History) -> None:
         self._history = history
         self._maker = Maker(image)
-        self._names: dict[str, Name] = {}
+        self._names: dict[str, MergedPath] = {}
         for entry in entries:
             parent = self._names.get(os.path.dirname(entry.path))
-            self._names[entry.path] = Name(entry, history.get(entry.path, [None]), parent)
-        self._placed: dict[str, Name] = {}  # by the paths that they have here
+            self._names[entry.path] = MergedPath(entry, history.get(entry.path, [None]), parent)
+        self._placed: dict[str, MergedPath] = {}  # by the paths that they have here
         self._linked = {path for entry in entries if entry.link for path in (entry.path, entry.link)}
         self._taken: set[tuple[int, int]] = set()  # files that were here, and are one of the job's now
         self.told: list[str] = []
@@ -114,7 +114,7 @@ class Merge:
         judged = name.info is not None and stat.S_ISDIR(name.info.st_mode) and name.path == name.entry.path
         return uid == name.job.uid or (judged and name.info is not None and uid == name.info.st_uid)
 
-    def _look(self, name: Name) -> None:
+    def _look(self, name: MergedPath) -> None:
         try:
             with Spot(name.path) as spot, spot.open() as handle:
                 info = name.info = handle.info
@@ -139,7 +139,7 @@ class Merge:
             return False
         return any(map(here.same_writing, seen))
 
-    def _place(self, name: Name) -> None:
+    def _place(self, name: MergedPath) -> None:
         parent = name.parent
         if parent is not None and parent.failed:
             name.failed = parent.failed if name.wanted else None
@@ -149,7 +149,7 @@ class Merge:
             name.here, name.info, name.needed = None, None, True
         name.failed = attempt(name.path, lambda: self._settle(name))
 
-    def _settle(self, name: Name) -> None:
+    def _settle(self, name: MergedPath) -> None:
         here, job = name.here, name.job
         if here is not None and name.base is None and job.kind == stat.S_IFREG and is_lock_name(name.path):
             self.told.append(f"the job had a {name.path} of its own while it was away, so that lock kept nobody out")
@@ -170,7 +170,7 @@ class Merge:
             with Spot(name.path, write=True, trusts=self._trusts) as spot:
                 self._replace(name, spot)
 
-    def _relinked(self, name: Name) -> bool:
+    def _relinked(self, name: MergedPath) -> bool:
         """Return whether the job has changed which paths are hard links to this file."""
         assert name.info is not None
         if name.foreign:
@@ -179,7 +179,7 @@ class Merge:
             return inode != name.info.st_ino
         return (name.info.st_dev, name.info.st_ino) in self._taken
 
-    def _adjust(self, name: Name) -> None:
+    def _adjust(self, name: MergedPath) -> None:
         """Keep the file that is here, with the job's changes to its metadata."""
         assert name.here is not None
         assert name.info is not None
@@ -197,7 +197,7 @@ class Merge:
         elif here.kind == stat.S_IFDIR and name.needed:
             name.target = target
 
-    def _merged(self, name: Name, content: State) -> State:
+    def _merged(self, name: MergedPath, content: FileState) -> FileState:
         """Return a state with the given content, local or the job's, and the metadata of the side that changed it."""
         job, here, base = name.job, name.here, name.base
         target = job.copy()
@@ -205,7 +205,7 @@ class Merge:
             return target
         if base is None or base.kind != job.kind:
             # Both sides made it.  `mkdir -p` would have left a directory as it is, but what is private stays private.
-            base = job if job.kind == stat.S_IFDIR and job.mode & 0o077 else State(job.kind, 0, UNKNOWN)
+            base = job if job.kind == stat.S_IFDIR and job.mode & 0o077 else FileState(job.kind, 0, UNKNOWN)
         target.size, target.content = content.size, content.content
         if not here.same_content(job):
             target.mtime = content.mtime
@@ -222,7 +222,7 @@ class Merge:
                 target.attributes[key] = side.attributes[key]
         return self._without_set_id(name, target, here.mode if content is here else 0)
 
-    def _without_set_id(self, name: Name, state: State, had: int = 0) -> State:
+    def _without_set_id(self, name: MergedPath, state: FileState, had: int = 0) -> FileState:
         """Return `state` without setuid or setgid bits that the local mode `had` lacks: other nodes may not set any."""
         if state.kind == stat.S_IFREG and (gained := state.mode & _SET_ID & ~had):
             state = state.copy()
@@ -230,12 +230,12 @@ class Merge:
             self.told.append(f"{name.path} has lost its setuid or setgid bit: chmod sets it again")
         return state
 
-    def _make(self, name: Name, state: State, spot: Spot) -> None:
+    def _make(self, name: MergedPath, state: FileState, spot: Spot) -> None:
         state = self._without_set_id(name, state)
         self._maker.note(name.entry, name.path, self._maker.make(name.entry, state, spot, os.path.basename(name.path)))
         name.target = state
 
-    def _replace(self, name: Name, spot: Spot) -> None:
+    def _replace(self, name: MergedPath, spot: Spot) -> None:
         """Replace the local file with the job's.  If others changed the local one, keep it under another name."""
         assert name.here is not None
         assert name.info is not None
@@ -257,7 +257,7 @@ class Merge:
             self.told.append(f"{name.path} was changed here while the job was away: that one is {spot.beside(old)} now")
             self.conflict = self.conflict or self.told[-1]
 
-    def _step_aside(self, name: Name, spot: Spot) -> None:
+    def _step_aside(self, name: MergedPath, spot: Spot) -> None:
         """Place the job's file or tree under a new name, because another user owns the original one."""
         if name.used:
             raise PermissionError(errno.EPERM, "another user has that name")
@@ -266,7 +266,7 @@ class Merge:
         self.told.append(f"{spot.path} is another user's: the job's is {name.path}")
 
 
-def _in_the_way(name: Name) -> bool:
+def _in_the_way(name: MergedPath) -> bool:
     """Return whether another user's directory at this path is closed to the job, or less private than the job's."""
     info, job = name.info, name.job
     if info is None or not stat.S_ISDIR(info.st_mode) or job.kind != stat.S_IFDIR or not (name.used or name.needed):
@@ -328,7 +328,7 @@ def _remove(path: str) -> None:
         return  # others have something in it, or it is theirs
 
 
-def _finish(name: Name) -> str:
+def _finish(name: MergedPath) -> str:
     """Set a filled directory's time, and return how a placed file differs from its intended state."""
     if (target := name.target) is None:
         return ""

@@ -13,8 +13,8 @@ import stat
 from collections.abc import Iterable
 
 from omcore.capture.temp_files import on_disk, run_lock
-from omcore.capture.temp_files.file_state import State
-from omcore.capture.temp_files.home_search import PLACES, TempFile, Wanted, is_private, place_of, survey
+from omcore.capture.temp_files.file_state import FileState
+from omcore.capture.temp_files.home_search import PLACES, TempFile, TempSelection, is_private, place_of, survey
 from omcore.capture.temp_files.image import FILE, History, add, read, read_with_earlier, write_list
 from omcore.capture.temp_files.merge import Merge
 from omcore.capture.temp_files.safe_files import Maker, Misplaced, Spot, attempt, difference
@@ -77,7 +77,7 @@ class Scratch:
         """Whether the last `save` found neither files nor deletions to send home."""
         return not self._history
 
-    def save(self, images: int, wanted: Wanted, ended: bool = False) -> int:
+    def save(self, images: int, wanted: TempSelection, ended: bool = False) -> int:
         """Write the scratch files into the image and return its size.  Raises OSError."""
         self._history = {path: seen for path, seen in self._history.items() if place_of(path) in self.apart}
         entries: list[TempFile] = []
@@ -104,7 +104,7 @@ class Scratch:
         finally:
             os.close(fd)
 
-    def _note(self, path: str, state: State | None, wanted: Wanted) -> None:
+    def _note(self, path: str, state: FileState | None, wanted: TempSelection) -> None:
         """Record a version of a file that the home has, or will have even after a rollback, as a base for merging."""
         if place_of(path) not in self.apart:
             self._history[path] = [state]

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from omcore.capture.temp_files.file_state import (
     ACLS,
     UNKNOWN,
-    State,
+    FileState,
     attributes_of,
     checksum,
     extents_of,
@@ -32,7 +32,7 @@ _LONGEST_NAME = 255
 _COARSEST_NS = 2 * 10**9
 
 
-class Handle:
+class FileHandle:
     """A file of any kind, held by a descriptor.  Its owner can access it regardless of its mode."""
 
     def __init__(self, name: str, directory: int | None = None, flags: int = 0) -> None:
@@ -41,7 +41,7 @@ class Handle:
         self.info = os.fstat(self.fd)
         self._unlocked = False
 
-    def __enter__(self) -> Handle:
+    def __enter__(self) -> FileHandle:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -71,10 +71,10 @@ class Handle:
             self._unlocked = False
             os.chmod(self.path, stat.S_IMODE(self.info.st_mode))
 
-    def state(self, read: bool = True) -> State:
+    def state(self, read: bool = True) -> FileState:
         """Return the file's state when it was opened; without a checksum if `read` is False or it is unreadable."""
         info = self.info
-        state = State.of(info.st_mode, info.st_size, info.st_mtime_ns, info.st_uid, info.st_gid)
+        state = FileState.of(info.st_mode, info.st_size, info.st_mtime_ns, info.st_uid, info.st_gid)
         state.attributes = attributes_of(self.path)
         try:
             self.unlock(stat.S_IRUSR)
@@ -99,7 +99,7 @@ class Handle:
         finally:
             os.close(fd)
 
-    def apply(self, state: State, atime: int | None = None) -> None:
+    def apply(self, state: FileState, atime: int | None = None) -> None:
         """Set the file's metadata; raises OSError.  `difference` finds attributes that could not be stored."""
         now = self.state(read=False)
         if state.uid not in (UNKNOWN, now.uid) or state.gid not in (UNKNOWN, now.gid):
@@ -142,14 +142,14 @@ class Spot:
         top = top or place_of(os.path.dirname(path)) or place_of(path)  # /run/lock itself is a name in /run
         way = top.rstrip("/")
         *above, self.name = path[len(way) + 1 :].split("/")
-        self._directory = Handle(top, flags=os.O_DIRECTORY)
+        self._directory = FileHandle(top, flags=os.O_DIRECTORY)
         try:
             for name in above:
                 self._directory.unlock(stat.S_IXUSR)
                 if make and self.info(name) is None:
                     self._directory.unlock(stat.S_IWUSR | stat.S_IXUSR)
                     os.mkdir(name, 0o700, dir_fd=self.directory)
-                left, self._directory = self._directory, Handle(name, self.directory, os.O_DIRECTORY)
+                left, self._directory = self._directory, FileHandle(name, self.directory, os.O_DIRECTORY)
                 left.close()
                 self._check_owner(way := f"{way}/{name}", self._directory)
             self._directory.unlock(stat.S_IXUSR | (stat.S_IWUSR if write or make else 0))
@@ -168,11 +168,11 @@ class Spot:
         """The descriptor of the parent directory."""
         return self._directory.fd
 
-    def open(self, name: str = "") -> Handle:
+    def open(self, name: str = "") -> FileHandle:
         """Open this file, or its sibling `name`; raises OSError."""
-        return Handle(name or self.name, self.directory)
+        return FileHandle(name or self.name, self.directory)
 
-    def trusted(self) -> Handle:
+    def trusted(self) -> FileHandle:
         """Open this file if its owner is trusted; raises OSError."""
         handle = self.open()
         try:
@@ -182,7 +182,7 @@ class Spot:
             raise
         return handle
 
-    def _check_owner(self, path: str, handle: Handle) -> None:
+    def _check_owner(self, path: str, handle: FileHandle) -> None:
         uid = handle.info.st_uid
         if self._trusts is not None and uid not in (0, os.geteuid()) and not self._trusts(path, uid):
             raise OSError(errno.EEXIST, "another user has taken that name", path)
@@ -241,7 +241,7 @@ class Maker:
         """Return the inode of the entry's file, if one of its names has been placed."""
         return self._made.get(entry.link or entry.path, ("", None))[1]
 
-    def make(self, entry: TempFile, state: State, spot: Spot, name: str) -> int:
+    def make(self, entry: TempFile, state: FileState, spot: Spot, name: str) -> int:
         """Create a new file and return its inode.  Raises OSError or ValueError, leaving nothing behind."""
         if (inode := self._link(entry, spot, name)) is not None:
             return inode
@@ -281,7 +281,7 @@ class Maker:
         return made[1]
 
 
-def difference(spot: Spot, wanted: State, timed: bool = True) -> str:
+def difference(spot: Spot, wanted: FileState, timed: bool = True) -> str:
     """Read a file back and describe how it differs from a state; "" if it does not."""
     with spot.open() as handle:
         found = handle.state(read=wanted.content is not None)

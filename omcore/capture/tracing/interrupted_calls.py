@@ -20,7 +20,7 @@ from collections.abc import Iterable
 from omcore.capture import image_entries, pod_processes
 from omcore.capture.clocks import Clock
 from omcore.capture.criu_fields import Core
-from omcore.capture.kind import Kind, Tree
+from omcore.capture.kind import ProcessTree, StateKind
 from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.capture.tracing import short_calls
 from omcore.capture.tracing.detours import CALL_BYTES, RESTARTS, Detours
@@ -93,22 +93,22 @@ class SavedWait(Row):
 ENTRY = RelayEntry("waits", list[SavedWait])
 
 
-class InterruptedCalls(Kind):
+class InterruptedCalls(StateKind):
     """Carries the system calls that a dump interrupted, so that they can be restarted when the tree resumes."""
 
     def __init__(self) -> None:
         self.waits = Waits()
         self._threads: list[int] = []
 
-    def fix_images(self, tree: Tree) -> None:
+    def fix_images(self, tree: ProcessTree) -> None:
         """Find the interrupted threads by their saved registers."""
         self._threads = note(tree.images, self.waits)
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """Save the call and the deadline of each interrupted thread."""
         ENTRY.write(tree.saved, self.waits.save(self._threads))
 
-    def load(self, tree: Tree) -> None:
+    def load(self, tree: ProcessTree) -> None:
         """Load the interrupted system calls and their deadlines from relay.img."""
         self.waits = Waits.load(ENTRY.read(tree.saved), tree.clock)
 

@@ -6,7 +6,7 @@ import os
 
 from omcore.capture import pod_processes
 from omcore.capture.kinds.memory.calls_inside import Helpers
-from omcore.capture.kinds.memory.contents import View
+from omcore.capture.kinds.memory.contents import MappedRange
 from omcore.capture.tracing.agent import Agent, DescriptorPasser
 from omcore.forwarding.memory import regions
 from omcore.forwarding.memory.regions import Region
@@ -94,7 +94,7 @@ class _Change:
 
     def copy_private_pages(self) -> None:
         for agent, new, old in self._mappings:
-            for start, end in View(agent.pid, old.start, old.size, 0, old.shared).own_pages(old.size):
+            for start, end in MappedRange(agent.pid, old.start, old.size, 0, old.shared).own_pages(old.size):
                 pod_processes.poke(
                     agent.pid, new + start, pod_processes.peek(agent.pid, old.start + start, end - start)
                 )

@@ -44,7 +44,7 @@ def check_transactions(images: str) -> None:
         raise CheckpointFailed(text, "Try again when the transaction has ended.", code=TRANSIENT)
 
 
-def _of_databases(images: str) -> list[home_locks.Lock]:
+def _of_databases(images: str) -> list[home_locks.HomeLock]:
     directory = os.open(images, os.O_RDONLY | os.O_DIRECTORY)
     try:
         locks = home_locks.read(directory, home_locks.OF_CRIU)

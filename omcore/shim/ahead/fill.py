@@ -27,7 +27,7 @@ _MOST_THREADS = 8
 _VECTOR = struct.Struct("2Q")
 
 
-class Store:
+class PageStore:
     """A mapping of a file of pages.  Only the kernel reads it, so truncation gives an error instead of SIGBUS."""
 
     def __init__(self) -> None:

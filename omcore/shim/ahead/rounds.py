@@ -19,7 +19,7 @@ from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.thread_hold import ThreadHold
 from omcore.protocol import records
 from omcore.shim.ahead import copyable_memory, protocol
-from omcore.shim.ahead.watch import Protected, Watch
+from omcore.shim.ahead.watch import Protected, WriteWatch
 from omcore.shim.processor.tracer import Tracer
 
 
@@ -29,7 +29,7 @@ class Rounds:
     def __init__(self, tracer: Tracer) -> None:
         self._tracer = tracer
         self.fd = -1
-        self.watches: dict[int, Watch] = {}
+        self.watches: dict[int, WriteWatch] = {}
         self.waits = Waits()  # that the last round interrupted
         self._listens = False
         self._top = 0  # of the store
@@ -106,7 +106,7 @@ class Rounds:
             if any(kcmp.shared(pid, other, kcmp.VM) for other in held - {pid}):
                 raise SeizeError("two of its processes have one address space")
             if pid not in self.watches:
-                self.watches[pid] = Watch(pid)
+                self.watches[pid] = WriteWatch(pid)
             protected[pid] = self.watches[pid].protect(mappings)
         return protected
 

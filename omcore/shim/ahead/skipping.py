@@ -14,7 +14,7 @@ from omcore.capture.kinds.memory import page_images, spans
 from omcore.host.linux import written_pages
 from omcore.host.linux.call_trap import TrappedCall
 from omcore.shim.ahead import protocol
-from omcore.shim.ahead.watch import Watch
+from omcore.shim.ahead.watch import WriteWatch
 
 _MASKS = struct.Struct("3Q")
 
@@ -22,9 +22,9 @@ _MASKS = struct.Struct("3Q")
 class Skipping:
     """One dump of a job whose memory was copied ahead."""
 
-    def __init__(self, watches: dict[int, Watch]) -> None:
+    def __init__(self, watches: dict[int, WriteWatch]) -> None:
         self._watches = {f"/proc/{pid}/pagemap": watch for pid, watch in watches.items()}
-        self._skipped: dict[Watch, spans.Spans] = {}
+        self._skipped: dict[WriteWatch, spans.Spans] = {}
 
     def serve(self, call: TrappedCall) -> None:
         """Restrict CRIU's PAGEMAP_SCAN query to pages that were written."""
@@ -36,7 +36,7 @@ class Skipping:
         except OSError as error:
             print(f"all pages of a process are saved: {error}", file=sys.stderr, flush=True)
 
-    def _narrow(self, watch: Watch, criu: int, masks_at: int) -> None:
+    def _narrow(self, watch: WriteWatch, criu: int, masks_at: int) -> None:
         with open(f"/proc/{criu}/mem", "r+b", buffering=0) as memory:
             if os.pread(memory.fileno(), _MASKS.size, masks_at) != _MASKS.pack(*written_pages.WITH_DATA):
                 return

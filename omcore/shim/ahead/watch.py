@@ -14,7 +14,7 @@ from omcore.host.linux.written_pages import PAGE, WATCHED, WRITTEN
 from omcore.shim.ahead.copyable_memory import Mappings
 
 Protected = tuple[list[tuple[int, int, int]], Spans]
-"""What a round found in the held process: its runs of pages, and `Watch._thread_areas`."""
+"""What a round found in the held process: its runs of pages, and `WriteWatch._thread_areas`."""
 
 
 def userfaultfd_of(pid: int) -> int:
@@ -26,7 +26,7 @@ def userfaultfd_of(pid: int) -> int:
     return faults
 
 
-class Watch:
+class WriteWatch:
     """Tracks writes to one address space.  Its descriptors do not follow the PID, so exec() leaves them empty."""
 
     def __init__(self, pid: int) -> None:

@@ -57,7 +57,7 @@ class Channel:
             self.fd = -1
 
 
-class Output(Channel):
+class OutputChannel(Channel):
     """A pipe that the job writes to."""
 
     def __init__(self, number: int, offset: int = 0) -> None:
@@ -124,7 +124,7 @@ class Output(Channel):
         return SavedChannel(self.number, "out", self.inode, self.offset, mark=self.sent, kept=bytes(self.kept))
 
 
-class Input(Channel):
+class InputChannel(Channel):
     """A pipe that the job reads from."""
 
     def __init__(self, number: int, offset: int = 0) -> None:
@@ -198,18 +198,18 @@ class Channels:
     """The pipes for a job's descriptors above 2, usually none.  `say` writes a line to its standard error."""
 
     def __init__(self, say: Callable[[str], None]) -> None:
-        self.open: dict[int, Input | Output] = {}
+        self.open: dict[int, InputChannel | OutputChannel] = {}
         self.failed = False  # input or output was lost, so the job must not end with status 0
         self._say = say
         self._saved_inodes: dict[int, int] = {}
         self._give_up = _NEVER
         self._broken: list[Channel] = []  # their reader has left; what is still in them need not come along
 
-    def add(self, number: int, kind: str, offset: int = 0) -> Input | Output:
+    def add(self, number: int, kind: str, offset: int = 0) -> InputChannel | OutputChannel:
         """Make the pipe for a descriptor of the kind "in" or "out"; raises ValueError or OSError."""
         if len(self.all()) >= pieces.MOST_DESCRIPTORS or number in self.open or not 2 < number < 1 << 31:
             raise ValueError(f"descriptor {number} is one too many")
-        channel = self.open[number] = Input(number, offset) if kind == "in" else Output(number, offset)
+        channel = self.open[number] = InputChannel(number, offset) if kind == "in" else OutputChannel(number, offset)
         return channel
 
     def all(self) -> list[Channel]:
@@ -254,7 +254,7 @@ class Channels:
                 channel.hurry()
             elif fd == pieces.ALL:
                 channel.over = True
-                if channel.kept if isinstance(channel, Output) else channel.offset:
+                if channel.kept if isinstance(channel, OutputChannel) else channel.offset:
                     self._cut_off(channel, "the omview run that served it has ended")
             elif fd == channel.number and channel.lost:
                 channel.over = flag == pieces.LOST
@@ -264,7 +264,7 @@ class Channels:
                     channel.hurry()
                     self._cut_off(channel, "it cannot go back to where the job was restarted")
             if channel.over:
-                if isinstance(channel, Output) and channel.fd >= 0:
+                if isinstance(channel, OutputChannel) and channel.fd >= 0:
                     channel.kept.clear()
                     self._broken.append(channel)
                 self.open.pop(channel.number).close()
@@ -305,7 +305,7 @@ class Channels:
             if one.kind == "broken":
                 self._broken.append(self.open.pop(one.number))
                 channel.close()
-            elif isinstance(channel, Output):
+            elif isinstance(channel, OutputChannel):
                 channel.sent = one.mark
                 channel.kept += one.kept
             else:

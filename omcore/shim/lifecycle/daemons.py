@@ -18,7 +18,7 @@ from omcore.capture import pod_processes
 from omcore.capture.open_files import Duplicate
 from omcore.capture.temp_files.home_search import PLACES, place_of
 from omcore.host.linux import procfs, syscalls
-from omcore.shim.inherited.channels import Output
+from omcore.shim.inherited.channels import OutputChannel
 from omcore.shim.stdio import Relay
 
 _MOST_BYTES = 1 << 30
@@ -79,7 +79,7 @@ def end_outputs(relay: Relay) -> None:
                 pass
             stream.close()
     for channel in relay.channels.all():
-        if isinstance(channel, Output) and channel.fd >= 0:
+        if isinstance(channel, OutputChannel) and channel.fd >= 0:
             until = len(channel.kept) + _MOST_IN_A_PIPE
             while channel.serve() and len(channel.kept) < until:
                 pass
@@ -88,7 +88,7 @@ def end_outputs(relay: Relay) -> None:
 
 def _outputs(relay: Relay) -> set[str]:
     """Return what /proc shows for the descriptors through which a process writes to the job's caller."""
-    pipes = [*relay.inodes[1:], *(one.inode for one in relay.channels.all() if isinstance(one, Output))]
+    pipes = [*relay.inodes[1:], *(one.inode for one in relay.channels.all() if isinstance(one, OutputChannel))]
     return {*(f"pipe:[{inode}]" for inode in pipes), *([relay.pty.path] if relay.pty else [])}
 
 

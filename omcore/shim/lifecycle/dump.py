@@ -13,9 +13,9 @@ import msgspec
 from omcore.capture import failures, pod_processes, saved_streams
 from omcore.capture.failures import Refused
 from omcore.capture.file_locks import listed, moments
-from omcore.capture.kind import Changed, Passing, WholeJob
+from omcore.capture.kind import BadMoment, Changed, WholeJob
 from omcore.capture.kinds.descriptors import inner_terminals, rings
-from omcore.capture.kinds.descriptors.home_locks import Lock
+from omcore.capture.kinds.descriptors.home_locks import HomeLock
 from omcore.capture.kinds.memory import criu_calls, queues, system_v
 from omcore.capture.kinds.proc_view import deputy_looks, stat_files
 from omcore.capture.kinds.process import landlock
@@ -63,7 +63,7 @@ class _Dump(msgspec.Struct, eq=False):
     criu: int = 0  # its PID, once it was started
     status: int | None = None  # of CRIU, once it has ended
     locks: ReleasedLocks | None = None
-    home_locks: list[Lock] = []  # those that the copy cannot take while the original has them
+    home_locks: list[HomeLock] = []  # those that the copy cannot take while the original has them
     stamped: list[listed.FileLock] = []  # those that other programs could take meanwhile
 
 
@@ -335,7 +335,7 @@ class Dumper:
         job.phase = "frozen"
         try:
             size = self._complete_images(work, job.relay)
-        except Passing as error:
+        except BadMoment as error:
             raise Refused.for_now(f"its image cannot be finished: {error}") from error
         except (OSError, ValueError, termios.error) as error:
             raise Refused(f"its image cannot be finished: {error}") from error

@@ -10,9 +10,9 @@ from omcore.capture.failures import Refused
 from omcore.capture.nfs import image as network_paths
 from omcore.capture.nfs import used
 from omcore.capture.nfs.network_mounts import NetworkMounts, refresh
-from omcore.capture.nfs.watch import SKEW_S, Watch
+from omcore.capture.nfs.watch import SKEW_S, PathWatch
 from omcore.capture.temp_files import places as scratch
-from omcore.capture.temp_files.home_search import Wanted, look_ahead
+from omcore.capture.temp_files.home_search import TempSelection, look_ahead
 from omcore.capture.temp_files.listings import Listings
 from omcore.capture.temp_files.places import Scratch
 from omcore.capture.transaction import Transaction
@@ -30,7 +30,7 @@ class UsedFiles:
         self._engine, self._host = engine, host
         self.scratch = Scratch(hardening.apart)
         self._listings = Listings()
-        self.watch = Watch()
+        self.watch = PathWatch()
         self.watching = True  # False: the watch has failed, and lists its directories only when it is asked
         self._named: list[str] = []  # paths on network file systems that the job is known to have used here
         self.changed: dict[str, None] = {}  # paths there that a worker's trapped calls have changed
@@ -65,8 +65,8 @@ class UsedFiles:
         dump.on_rollback("the watch of its temporary files", self._listings.close)
         look_ahead(self.scratch.apart, self._wanted(selection))
 
-    def _wanted(self, selection: protocol.Scratch) -> Wanted:
-        wanted = Wanted(selection.elsewhere, selection.since, selection.others)
+    def _wanted(self, selection: protocol.Scratch) -> TempSelection:
+        wanted = TempSelection(selection.elsewhere, selection.since, selection.others)
         wanted.listings = self._listings
         return wanted
 
@@ -98,7 +98,7 @@ class UsedFiles:
         images = self.open_images(call)
         try:
             listed = network_paths.save(images, [], [*self._named, *self.changed, *self.watch.changed(self._made_at)])
-            size = listed + self.scratch.save(images, Wanted(), ended=True)
+            size = listed + self.scratch.save(images, TempSelection(), ended=True)
             no_files = self.scratch.is_empty
             self._engine.succeed(call, answers.Brought(size, empty=no_files and not listed, no_files=no_files))
         finally:

@@ -13,7 +13,7 @@ from omcore.shim.lifecycle.daemons import Daemons, end_outputs
 from omcore.shim.lifecycle.family import Family
 from omcore.shim.lifecycle.leftovers import Leftovers
 from omcore.shim.lifecycle.other_groups import OtherGroups, signal_steps
-from omcore.shim.lifecycle.use import Use
+from omcore.shim.lifecycle.use import UseCounter
 from omcore.shim.processor.tracer import Tracer
 from omcore.shim.protocol import Phase
 from omcore.shim.stdio import Relay
@@ -31,7 +31,7 @@ class Job:
         self.family = Family()
         self.leftovers = Leftovers()
         self.daemons = Daemons()
-        self.use = Use()
+        self.use = UseCounter()
         self.phase: Phase = "empty"
         self.root = 0
         self.stopped = 0  # signal that stopped the root; 0: it runs

@@ -26,7 +26,7 @@ from omcore.capture.pod_terminal import Pty
 from omcore.capture.saved_facts import SavedFacts
 from omcore.host.linux import procfs
 from omcore.protocol import frames
-from omcore.shim.inherited.channels import Output
+from omcore.shim.inherited.channels import OutputChannel
 from omcore.shim.lifecycle import family
 from omcore.shim.lifecycle.daemons import Detached
 from omcore.shim.stdio import Relay
@@ -184,7 +184,7 @@ class Leftovers:
 
     def _has_delivered(self, relay: Relay) -> bool:
         """Return whether the caller has what the first process wrote to further descriptors, or has had time for it."""
-        pending = any(isinstance(one, Output) and one.kept for one in relay.channels.all())
+        pending = any(isinstance(one, OutputChannel) and one.kept for one in relay.channels.all())
         return (relay.redirections.settled() and not pending) or time.monotonic() > self._first_at + _GRACE_S
 
     def _holds_input(self, relay: Relay) -> bool:

@@ -20,7 +20,7 @@ from omcore.forwarding.semaphore_files import SemaphoreFiles
 from omcore.host.linux import procfs, ptrace
 from omcore.host.processor.allowed_processors import TRACED_JOB, TRACED_WORKER
 from omcore.shim import part
-from omcore.shim.departure import Shared
+from omcore.shim.departure import SharedWithJob
 from omcore.shim.lifecycle.criu import Criu
 from omcore.shim.lifecycle.engine import Engine
 from omcore.shim.lifecycle.following_files import UsedFiles
@@ -117,7 +117,7 @@ class Parts:
         self._semaphores.close_named()
         self._engine.succeed(call)
 
-    def _shared_by(self, root: int, memory: bool) -> Shared:
+    def _shared_by(self, root: int, memory: bool) -> SharedWithJob:
         tree = [root]
         for pid in tree:  # grows
             tree += procfs.children(pid)
@@ -125,7 +125,7 @@ class Parts:
         try:
             self._semaphores.find(tree, self._job.clock())
             what = "memory"
-            return Shared(self._semaphores.open, self._memory.admit(tree, self._job.clock()) if memory else -1)
+            return SharedWithJob(self._semaphores.open, self._memory.admit(tree, self._job.clock()) if memory else -1)
         except (OSError, ValueError, ptrace.SeizeError) as error:
             raise Refused.for_now(f"its {what} cannot be shared: {error}") from error
         except MemoryLost as lost:

@@ -8,9 +8,9 @@ import time
 
 from omcore.capture.failures import Refused
 from omcore.capture.file_locks import handover, listed
-from omcore.capture.kinds.descriptors.home_locks import Lock
+from omcore.capture.kinds.descriptors.home_locks import HomeLock
 from omcore.capture.kinds.memory import record_locks
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.tracing.agent import CallFailed
 from omcore.host.linux import procfs
 
@@ -30,7 +30,7 @@ class _Lock:
 
     def set(self, held: bool) -> None:
         """Take or release the lock without waiting; raises CallFailed if it is somebody else's."""
-        with Inside(self.pid) as agent:
+        with AgentSession(self.pid) as agent:
             if self._kind == "FLOCK":
                 how = fcntl.LOCK_EX if self._exclusive else fcntl.LOCK_SH
                 agent.call("flock", self.fd, (how if held else fcntl.LOCK_UN) | fcntl.LOCK_NB)
@@ -46,7 +46,7 @@ class ReleasedLocks:
     `stamped`: those that other programs could take.
     """
 
-    def __init__(self, pids: list[int], at_home: list[Lock], stamped: list[listed.FileLock]) -> None:
+    def __init__(self, pids: list[int], at_home: list[HomeLock], stamped: list[listed.FileLock]) -> None:
         self._stamped = stamped
         self._patience_s = handover.dying_s(sum(procfs.bytes_in(procfs.status(pid), "VmRSS") for pid in pids))
         self._until = 0.0

@@ -34,7 +34,7 @@ from omcore.protocol import records
 from omcore.protocol.frames import GATE_FD
 from omcore.shim import answers, exec
 from omcore.shim.ahead import streamed
-from omcore.shim.ahead.fill import Store
+from omcore.shim.ahead.fill import PageStore
 from omcore.shim.lifecycle import groups
 from omcore.shim.lifecycle.criu import Criu, CriuRun
 from omcore.shim.lifecycle.engine import Engine, micro
@@ -43,7 +43,7 @@ from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import KILL, Job, kill_all
 from omcore.shim.lifecycle.recording import Recording
 from omcore.shim.namespaces import Hardening, note_mounts
-from omcore.shim.processor.arrival import Arrival
+from omcore.shim.processor.arrival import ProcessorArrival
 from omcore.shim.protocol import Call, ImagesCall, RestoreCall
 from omcore.shim.safeguards import confirm
 from omcore.shim.stdio import Relay
@@ -72,7 +72,7 @@ class Restorer:
         self._job, self._engine, self._criu, self._freezer, self._files = job, engine, criu, freezer, files
         self._recording, self._hardening = recording, hardening
         self._kind = kind  # of this node's processor
-        self.store = Store()
+        self.store = PageStore()
         self._told: list[str] = []  # notices for the user from placing the job's files
         self._stand_ins = proc_files.StandIns()
         self._until_restored = Transaction()  # what is needed only while CRIU restores
@@ -209,12 +209,12 @@ class Restorer:
         if not self._hardening.userns:
             note_mounts()
 
-    def _arrival(self, saved: dict[str, Any]) -> Arrival | None:
+    def _arrival(self, saved: dict[str, Any]) -> ProcessorArrival | None:
         kind = kind_of(self._call.destination) or self._kind
         history = None if kind else history_of(saved["processor"])
         if history and history.lacking(history.last):
             raise Unfit("it must be traced, and the other node cannot tell which processor it has")
-        return Arrival(saved, kind) if kind else None
+        return ProcessorArrival(saved, kind) if kind else None
 
     def _start_restore(self, saved: dict[str, Any], images: int) -> int:
         """Start criu under ptrace: if it dies before it has stopped the job, the job must be killed, not run.

@@ -19,7 +19,7 @@ from omcore.protocol.frames import MAX_TASK_OUTPUT, MOST_TASK_STATUS, SERIES_S
 from omcore.shim import answers
 from omcore.shim.inherited import first_process
 from omcore.shim.lifecycle.job import Job
-from omcore.shim.lifecycle.use import Use
+from omcore.shim.lifecycle.use import UseCounter
 from omcore.shim.protocol import JobStart, NextCall
 
 HARMLESS_CALLS = ("start", "next", "system_v", "memory")
@@ -63,7 +63,7 @@ class Series:
         """Note that this task runs now."""
         self._silent_until = time.monotonic() + _BRIEF_S if self.task else 0.0
         self.task, self._reported, self._until = task, False, self._ends_at
-        self._job.use = Use(task)
+        self._job.use = UseCounter(task)
 
     def close(self) -> None:
         """Release the output and the end of the latest task, and take no other."""

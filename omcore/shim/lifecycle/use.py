@@ -22,7 +22,7 @@ _TIMES = range(14, 18)  # fields of proc_pid_stat(5)
 _MOST = 1 << 60
 
 
-class Use:
+class UseCounter:
     """What one job, or one task of a series, has used.  Times are in microseconds."""
 
     def __init__(self, task: int = 0) -> None:

@@ -18,7 +18,7 @@ from omcore.shim.processor import debuggers, loader, registers, signal_frames
 _X86 = ptrace.MACHINES["x86_64"]
 
 
-class Arrival:
+class ProcessorArrival:
     """The processor checks for one restore.  The methods raise Unfit, OSError or ValueError.
 
     For a trial restore (a rehearsal), `dest` is the real destination's processor, so that any refusal comes while the

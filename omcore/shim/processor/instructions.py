@@ -45,7 +45,7 @@ def may_run_elsewhere(number: int, opcode: bytes) -> bool:
     return opcode.startswith(_XGETBV) or (opcode.startswith(_XSAVE_GROUP) and operand >> 3 & 7 == _XRSTOR)
 
 
-class Answers:
+class CpuidAnswers:
     """Emulates CPUID for a job, with the feature bits in `hidden` cleared."""
 
     def __init__(self, hidden: int) -> None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator
 
-from omcore.capture.compare.contents import Memory
+from omcore.capture.compare.contents import StoppedMemory
 from omcore.capture.pod_processes import poke
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.host.linux import procfs
@@ -35,7 +35,7 @@ def convert(pid: int, source: ProcessorKind, dest: ProcessorKind) -> list[int]:
     Returns the address at which each frame resumes.  Raises Unfit, OSError or SeizeError.
     """
     frames, free, places = [], [], []
-    with Memory(pid, masked=False) as memory:
+    with StoppedMemory(pid, masked=False) as memory:
         for area in _areas(pid, memory):
             mark, slot, pointer = _SLOT.unpack(memory.padded(area - _SLOT.size, _SLOT.size))
             if (mark, slot) != (_MARK, area - _SLOT.size):
@@ -73,7 +73,7 @@ def in_layout(old: bytes, source: ProcessorKind, dest: ProcessorKind) -> bytes:
     return bytes(new)
 
 
-def _areas(pid: int, memory: Memory) -> Iterator[int]:
+def _areas(pid: int, memory: StoppedMemory) -> Iterator[int]:
     """Yield the addresses that have the magic number where an xsave area would have it."""
     for mapping in procfs.smaps(pid):
         for start, end in memory.worth_reading(mapping) if "w" in mapping.permissions and not mapping.shared else ():
@@ -84,7 +84,7 @@ def _areas(pid: int, memory: Memory) -> Iterator[int]:
                     yield start + (at // 4 - _ABOUT_AT // _ALIGNED) * _ALIGNED
 
 
-def _intact(memory: Memory, area: int) -> bytes:
+def _intact(memory: StoppedMemory, area: int) -> bytes:
     """Return an xsave area, or b"" if it is so damaged that no kernel would accept it."""
     _, _, components, size = _ABOUT.unpack(memory.padded(area + _ABOUT_AT, _ABOUT.size))
     data = memory.padded(area, min(size, _LARGEST) + len(_ENDS))
@@ -92,7 +92,7 @@ def _intact(memory: Memory, area: int) -> bytes:
     return data[:size] if size == LEGACY_BYTES or (data[size:] == _ENDS and not header & ~components) else b""
 
 
-def _word(memory: Memory, address: int) -> int:
+def _word(memory: StoppedMemory, address: int) -> int:
     return int.from_bytes(memory.padded(address, 8), "little")
 
 

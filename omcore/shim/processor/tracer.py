@@ -55,7 +55,7 @@ class Tracer:
         self.threads: dict[int, int] = {}  # the process of each held thread
         self.stopped: dict[int, int] = {}  # the signal that has stopped a thread
         self._reap = reap
-        self._answers: instructions.Answers | None = None
+        self._answers: instructions.CpuidAnswers | None = None
         self._actions, self._calls = Actions(), WokenCalls()
         self._new: dict[int, str] = {}  # threads that `_prepare` has yet to see
         self._vforks: dict[int, int] = {}  # the child for whose exec() a thread waits
@@ -67,7 +67,7 @@ class Tracer:
         """Decide from the processors that a job has run on whether to catch missing instructions and emulate CPUID."""
         self.history, self.catches = history, bool(history.lacking(history.last))
         hidden = history.hidden(history.last)
-        self._answers = instructions.Answers(hidden) if hidden and cpuid.can_fault() else None
+        self._answers = instructions.CpuidAnswers(hidden) if hidden and cpuid.can_fault() else None
 
     @property
     def wanted(self) -> bool:

@@ -29,7 +29,7 @@ _F_SETFL, _IOPRIO_OF_PROCESS, _LAST_DESCRIPTOR = 4, 1, (1 << 31) - 1
 _MASK_BYTES = 1024  # for 8,192 processors
 
 
-class Step(msgspec.Struct, frozen=True):
+class StartStep(msgspec.Struct, frozen=True):
     """One step of a start.  Its name and subject say in an error what has failed.
 
     A call may be made although an earlier one of its step has failed, so that must do no harm.
@@ -41,7 +41,7 @@ class Step(msgspec.Struct, frozen=True):
     in_python: Callable[[int], None] | None = None  # a fork runs this instead; it gets a descriptor that must stay open
 
 
-class Steps:
+class StartSteps:
     """The table of one pod.  Its tasks differ in their programs and streams only, so the rest is worked out once."""
 
     def __init__(self, run: JobStart, hardening: Hardening) -> None:
@@ -51,20 +51,20 @@ class Steps:
         self._before_files = [
             *(step for number, limit in limits.items() for step in _limit(number, *limit)),
             *_priorities(settings),
-            Step("cwd", run.cwd, [("chdir", _path(run.cwd))]),
-            Step("setup", "", [("umask", run.umask), syscalls.BECOME_SUBREAPER]),
-            *([Step("setup", "", syscalls.calls_without_privileges())] if hardening.userns else ()),
+            StartStep("cwd", run.cwd, [("chdir", _path(run.cwd))]),
+            StartStep("setup", "", [("umask", run.umask), syscalls.BECOME_SUBREAPER]),
+            *([StartStep("setup", "", syscalls.calls_without_privileges())] if hardening.userns else ()),
         ]
         self._after_files = [
             *_settings_in_proc(settings),
             *(_limit(resource.RLIMIT_NOFILE, *files) if files else ()),  # only now: a descriptor may be above it
-            Step(OPTIONAL, "", syscalls.calls_for_signals(run.ignored)),
+            StartStep(OPTIONAL, "", syscalls.calls_for_signals(run.ignored)),
         ]
 
-    def of(self, run: JobStart, relay: Relay) -> list[Step]:
+    def of(self, run: JobStart, relay: Relay) -> list[StartStep]:
         """Return all that lies between the creation of a process and the execution of this job's command."""
         return [
-            Step("setup", "", [("setpgid", 0, 0)]),
+            StartStep("setup", "", [("setpgid", 0, 0)]),
             *_streams(relay),
             *self._before_files,
             *_files(run, relay),
@@ -95,49 +95,49 @@ def _path(text: str) -> bytes:
     return b"" if "\0" in text else os.fsencode(text)
 
 
-def _required(name: str, run: JobStart) -> Iterator[Step]:
+def _required(name: str, run: JobStart) -> Iterator[StartStep]:
     """Fail unless a shell would find this program, or has inherited a function of that name."""
     if b"BASH_FUNC_%s%%%%" % os.fsencode(name) not in run.environment:
-        yield Step("exec", name, [("access", likely_path(name, run), os.X_OK)])
+        yield StartStep("exec", name, [("access", likely_path(name, run), os.X_OK)])
 
 
-def _streams(relay: Relay) -> Iterator[Step]:
+def _streams(relay: Relay) -> Iterator[StartStep]:
     if pty := relay.pty:
-        yield Step("setup", "", in_python=lambda _: os.tcsetpgrp(pty.slave, os.getpid()))
+        yield StartStep("setup", "", in_python=lambda _: os.tcsetpgrp(pty.slave, os.getpid()))
     ends = (pty.slave if pty and fd in relay.tty else relay.job_fds[fd] for fd in (0, 1, 2))
-    yield Step("setup", "", [("dup2", end, fd) for fd, end in enumerate(ends)])
+    yield StartStep("setup", "", [("dup2", end, fd) for fd, end in enumerate(ends)])
 
 
-def _files(run: JobStart, relay: Relay) -> Iterator[Step]:
+def _files(run: JobStart, relay: Relay) -> Iterator[StartStep]:
     """Close the shim's descriptors, so that no path can lead through one, and open the job's."""
     descriptors, output = run.descriptors, ""
     close_all: LibraryCall = ("syscall", NATIVE["close_range"], 3, _LAST_DESCRIPTOR, 0)
     calls = [] if any(one.number > 2 for one in descriptors) else [close_all]
     ends = {number: channel.job_end for number, channel in relay.channels.open.items()} | relay.redirections.named.fds
-    yield Step("setup", "", calls, partial(first_process.take_descriptors, descriptors, ends))
+    yield StartStep("setup", "", calls, partial(first_process.take_descriptors, descriptors, ends))
     for one in descriptors:
         if one.kind == "no input":  # some programs would take an empty pipe for their input
-            yield Step("setup", "", [("open", b"/dev/null", os.O_RDONLY), ("dup2", OPENED, 0), ("close", OPENED)])
+            yield StartStep("setup", "", [("open", b"/dev/null", os.O_RDONLY), ("dup2", OPENED, 0), ("close", OPENED)])
         elif one.kind == "output" and one.path == output:
-            yield Step("output", output, [("dup2", 1, 2)])
+            yield StartStep("output", output, [("dup2", 1, 2)])
         elif one.kind == "output":
             yield from _output(output := one.path, one.number, one.append, run.cwd)
     if run.redirections and (own_input := run.redirections.own_input):
         path = first_process.path_of_input(own_input)
-        yield Step("input", path, in_python=lambda _: first_process.take_input(own_input))
+        yield StartStep("input", path, in_python=lambda _: first_process.take_input(own_input))
 
 
-def _output(path: str, number: int, append: bool, cwd: str) -> Iterator[Step]:
+def _output(path: str, number: int, append: bool, cwd: str) -> Iterator[StartStep]:
     """Open a file as a shell's redirection does.  Both streams append, so they may share it under any names."""
     if (directory := os.path.dirname(path)) and not os.path.isdir(os.path.join(cwd, directory)):
-        yield Step("output", path, in_python=lambda _: os.makedirs(directory, exist_ok=True))
+        yield StartStep("output", path, in_python=lambda _: os.makedirs(directory, exist_ok=True))
     flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOCTTY | (0 if append else os.O_TRUNC)
     opening = ("open", _path(path), flags | os.O_NONBLOCK, 0o666)  # the shim must not wait for a named pipe's reader
     blocking = ("fcntl", OPENED, _F_SETFL, os.O_APPEND)
-    yield Step("output", path, [opening, blocking, ("dup2", OPENED, number), ("close", OPENED)])
+    yield StartStep("output", path, [opening, blocking, ("dup2", OPENED, number), ("close", OPENED)])
 
 
-def _limit(number: int, soft: int, hard: int) -> Iterator[Step]:
+def _limit(number: int, soft: int, hard: int) -> Iterator[StartStep]:
     """Set a resource limit, capped at our own hard limit if that cannot be raised."""
 
     def setting(*limit: int) -> list[LibraryCall]:
@@ -149,9 +149,9 @@ def _limit(number: int, soft: int, hard: int) -> Iterator[Step]:
         own = (0, 0)
     if (soft, hard) != own:
         ceiling = hard if own[1] == resource.RLIM_INFINITY else own[1]
-        yield Step("limit", str(number), setting(soft if 0 <= soft < ceiling % (1 << 64) else ceiling, ceiling))
+        yield StartStep("limit", str(number), setting(soft if 0 <= soft < ceiling % (1 << 64) else ceiling, ceiling))
         if ceiling != hard:
-            yield Step(OPTIONAL, "", setting(soft, hard))
+            yield StartStep(OPTIONAL, "", setting(soft, hard))
 
 
 def _differing(wanted: Settings) -> Settings:
@@ -159,11 +159,11 @@ def _differing(wanted: Settings) -> Settings:
     return {name: value for name, value in wanted.items() if value != own.get(name)}
 
 
-def _priorities(settings: Settings) -> Iterator[Step]:
+def _priorities(settings: Settings) -> Iterator[StartStep]:
     for name, value in settings.items():
         try:
             if calls := _calls_for_setting(name, value):
-                yield Step(OPTIONAL, "", calls)
+                yield StartStep(OPTIONAL, "", calls)
         except (ValueError, struct.error):  # a value that this node does not understand
             continue
 
@@ -186,7 +186,7 @@ def _calls_for_setting(name: str, value: str) -> list[LibraryCall]:
     return [("personality", int(value, 16))] if name == PERSONALITY else []
 
 
-def _settings_in_proc(settings: Settings) -> Iterator[Step]:
+def _settings_in_proc(settings: Settings) -> Iterator[StartStep]:
     """Only a dumpable process owns its files in /proc.  Nothing of the job is in this pod yet."""
     for name in (one for one in (OOM, DUMP) if one in settings):
         text = os.fsencode("0x" * (name == DUMP) + settings[name])
@@ -198,9 +198,9 @@ def _settings_in_proc(settings: Settings) -> Iterator[Step]:
             ("close", OPENED),
         ]
         if name == DUMP:  # it belongs to the memory, which a vfork shares with the shim
-            yield Step(OPTIONAL, "", in_python=partial(_make_optional_calls, calls))
+            yield StartStep(OPTIONAL, "", in_python=partial(_make_optional_calls, calls))
         else:
-            yield Step(OPTIONAL, "", calls)
+            yield StartStep(OPTIONAL, "", calls)
 
 
 def _make_optional_calls(calls: list[LibraryCall], _: int) -> None:

@@ -18,7 +18,7 @@ from collections.abc import Iterable, Sequence
 from omcore.common.libc import libc
 from omcore.host.linux import syscalls
 from omcore.host.linux.syscalls import OPENED, SIGCHLD, LibraryCall
-from omcore.shim.starting.steps import OPTIONAL, Step
+from omcore.shim.starting.steps import OPTIONAL, StartStep
 
 IS_POSSIBLE = os.uname().machine == "x86_64" and hasattr(libc, "gnu_get_libc_version")
 """The layout of a context below is that of glibc on x86-64."""
@@ -49,7 +49,12 @@ class Vfork:
         ]
 
     def start(
-        self, steps: Sequence[Step], path: bytes, words: list[bytes], variables: list[bytes], blocked: Iterable[int]
+        self,
+        steps: Sequence[StartStep],
+        path: bytes,
+        words: list[bytes],
+        variables: list[bytes],
+        blocked: Iterable[int],
     ) -> int:
         """Take these steps and execute `path`.  Return the PID, or 0 if nothing of the job has run."""
         if not all(step.calls for step in steps) or b"\0" in b"".join(words + variables):

@@ -21,7 +21,7 @@ DeputyCall = list[str | int | bytes]
 """The name of a call in `forwarding/call_connection.py`, and its arguments."""
 
 
-class Caller:
+class TrappedThread:
     """Reads and changes a trapped call.  The methods raise SeizeError or OSError if the thread has been killed."""
 
     def __init__(self, thread: int, names: dict[int, str]) -> None:

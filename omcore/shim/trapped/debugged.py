@@ -13,7 +13,7 @@ from omcore.capture import pod_processes
 from omcore.capture.tracing.agent import Agent
 from omcore.host.linux import call_trap, procfs, ptrace
 from omcore.shim.trapped import call_filter
-from omcore.shim.trapped.caller import Caller
+from omcore.shim.trapped.caller import TrappedThread
 
 _TRACE_ME, _ATTACH = 0, 16
 
@@ -26,7 +26,7 @@ class Debugged:
         self._filtered: dict[int, bool] = {}  # by process: whether it has the second filter yet
         self._failed: set[int] = set()
 
-    def in_the_way(self, caller: Caller) -> list[int]:
+    def in_the_way(self, caller: TrappedThread) -> list[int]:
         """Return the threads that the shim must stop tracing before this call."""
         request = caller.arguments[0] if caller.name == "ptrace" else _TRACE_ME
         if request not in (_TRACE_ME, _ATTACH, ptrace.SEIZE):

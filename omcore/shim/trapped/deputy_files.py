@@ -20,7 +20,7 @@ from omcore.host.linux.call_numbers import X86_64
 from omcore.protocol import pieces
 from omcore.shim.stdio import Relay
 from omcore.shim.trapped import call_filter, file_calls, table
-from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, WAITS, Caller
+from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, WAITS, TrappedThread
 
 """The entry of relay.img."""
 _NAMES = {X86_64[name]: name for name, (kind, _) in table.TRAPPED.items() if kind == table.ON_OUTPUT}
@@ -50,7 +50,7 @@ class DeputyFiles:
         self._links = {f"pipe:[{relay.inodes[fd]}]": fd for fd in self._files}
         self._serial = saved.serial
         self._last = saved.last  # the call with that serial, unless its caller has the result
-        self._waiting: list[tuple[Caller, bytes]] = []
+        self._waiting: list[tuple[TrappedThread, bytes]] = []
         self._released: list[int] = []
         self._is_sent = False  # the first of those that wait
         self._due, self._pause = 0.0, _REPEAT_S
@@ -66,7 +66,7 @@ class DeputyFiles:
 
     def enters(self, thread: int, holding: bool) -> int | None:
         """Handle a thread in front of a trapped call; None if that is the undo log's business."""
-        caller = Caller(thread, _NAMES)
+        caller = TrappedThread(thread, _NAMES)
         if not caller.name:
             return None
         if (fd := self._links.get(caller.file(0))) is None:
@@ -125,7 +125,7 @@ class DeputyFiles:
         released, self._released = self._released, []
         return released
 
-    def _release(self, caller: Caller, change: Callable[[], None]) -> None:
+    def _release(self, caller: TrappedThread, change: Callable[[], None]) -> None:
         try:
             change()
         except ptrace.SeizeError:

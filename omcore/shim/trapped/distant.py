@@ -20,7 +20,7 @@ from omcore.forwarding.call_connection import HERE
 from omcore.forwarding.holdings import is_forwarded, is_in_view
 from omcore.host.linux import procfs
 from omcore.host.linux.removable import is_on_disks
-from omcore.shim.trapped.caller import Caller
+from omcore.shim.trapped.caller import TrappedThread
 from omcore.shim.trapped.table import NEW_NAMESPACES
 
 _DNS, _LONGEST_ADDRESS = 53, 128
@@ -35,7 +35,7 @@ class Distant:
     def __init__(self) -> None:
         self._mounts = CurrentMounts()
 
-    def need(self, caller: Caller) -> str:
+    def need(self, caller: TrappedThread) -> str:
         """Return the file or port for which the worker must return before this call, or ""."""
         if not caller.name:
             return f"system call {caller.number}"
@@ -52,7 +52,7 @@ class Distant:
         """Return a path without symbolic links if it is on a network file system, or else ""."""
         return path if path.startswith("/") and self._mounts.now().kind_at(path) else ""
 
-    def _of_file(self, caller: Caller) -> str:
+    def _of_file(self, caller: TrappedThread) -> str:
         name = caller.name
         if name in ("fcntl", "pwritev2"):
             return self.on_network(caller.file(0))
@@ -75,14 +75,14 @@ class Distant:
         return path if flags & os.O_APPEND or (flags & os.O_RDWR and _needs_one_kernel(path)) else ""
 
 
-def _of_namespaces(caller: Caller) -> str:
+def _of_namespaces(caller: TrappedThread) -> str:
     flags = caller.arguments[0]
     if caller.name == "clone3":
         flags = int.from_bytes(caller.memory(flags, 8), "little") if flags else 0
     return "a container" if caller.name == "setns" or flags & NEW_NAMESPACES else ""
 
 
-def _open_and_mappable(caller: Caller, name: str) -> str:
+def _open_and_mappable(caller: TrappedThread, name: str) -> str:
     """Return a temporary file of this name that the caller may still map.  Once that is deleted, it cannot return."""
     for thread, fd, path in procfs.descriptors([caller.thread]):
         if path.endswith(f"/{name}") and is_forwarded(path) and int(procfs.fdinfo(thread, fd)["flags"], 8) & os.O_RDWR:
@@ -99,7 +99,7 @@ def _needs_one_kernel(path: str) -> bool:
         return False
 
 
-def _of_socket(caller: Caller) -> str:
+def _of_socket(caller: TrappedThread) -> str:
     if caller.name == "listen":
         sockets = pod_processes.borrow_sockets([(caller.pid, caller.signed(0))])
         return "a port" if [sock for _, _, sock in sockets if sock.family in _HOSTS] else ""
@@ -120,7 +120,7 @@ def _of_socket(caller: Caller) -> str:
     return f"port {port} of {host}" if binds or (port not in (0, _DNS) and _is_own(family, host)) else ""
 
 
-def _of_name(caller: Caller, name: str) -> str:
+def _of_name(caller: TrappedThread, name: str) -> str:
     if name[:1] in ("", "\0"):
         return "the socket @" + name.strip("\0")
     path = resolved(caller, name.partition("\0")[0])
@@ -140,7 +140,7 @@ def _is_own(family: int, host: str) -> bool:
 
 
 def resolved(
-    caller: Caller,
+    caller: TrappedThread,
     path: str,
     directory: str = "",
     visit: Callable[[str], None] | None = None,

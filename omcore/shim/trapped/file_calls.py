@@ -12,7 +12,7 @@ import struct
 from omcore.host.linux import procfs
 from omcore.host.linux.seccomp import ALL_BITS, ALWAYS, Condition, Test, bits, within
 from omcore.shim.trapped import table
-from omcore.shim.trapped.caller import Caller
+from omcore.shim.trapped.caller import TrappedThread
 
 WRITES, APPENDS, MAKES, LINKS, REMOVES = "writes", "appends", "makes", "links", "removes"
 RENAMES, SWAPS, SETS_MODE = "renames", "swaps", "sets the mode"
@@ -140,7 +140,7 @@ class FileCall:
         self.inode: tuple[int, int] | None = None  # once its content is recorded
 
 
-def decode(caller: Caller) -> FileCall | None:
+def decode(caller: TrappedThread) -> FileCall | None:
     """Return what a call of `TRAPPED` would do to a file, if anything; raises OSError or `NotUnderstood`."""
     action, _, names = _ROWS[caller.name]
     argument, known = _KNOWN_FLAGS.get(caller.name, (0, ALL_BITS))
@@ -163,13 +163,13 @@ def decode(caller: Caller) -> FileCall | None:
     return call
 
 
-def _path(caller: Caller, name: Name, follows: bool) -> str:
+def _path(caller: TrappedThread, name: Name, follows: bool) -> str:
     descriptor, text = name
     start = "" if descriptor is None or caller.signed(descriptor) == _HERE else caller.file(descriptor)
     return start if text is None else caller.resolved(caller.text(text), start, follows)
 
 
-def _open(caller: Caller, name: Name) -> FileCall | None:
+def _open(caller: TrappedThread, name: Name) -> FileCall | None:
     flags, resolve = caller.arguments[1 if caller.name == "open" else 2], 0
     if caller.name == "creat":
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
@@ -189,7 +189,7 @@ def _open(caller: Caller, name: Name) -> FileCall | None:
     return call
 
 
-def _reshape(caller: Caller, argument: int) -> FileCall | None:
+def _reshape(caller: TrappedThread, argument: int) -> FileCall | None:
     path, fd = caller.file(argument), caller.signed(argument)
     if not path.startswith("/") or (caller.name == "pwritev2" and not caller.arguments[5] & _NO_APPEND):
         return None
@@ -206,7 +206,7 @@ def _reshape(caller: Caller, argument: int) -> FileCall | None:
     return call
 
 
-def _bind(caller: Caller) -> FileCall | None:
+def _bind(caller: TrappedThread) -> FileCall | None:
     address = caller.memory(caller.arguments[1], min(caller.arguments[2] & ALL_BITS, 110))
     name = os.fsdecode(address[2:].partition(b"\0")[0])
     if int.from_bytes(address[:2], "little") != _AF_UNIX or not name:

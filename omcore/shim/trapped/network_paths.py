@@ -21,14 +21,14 @@ from omcore.forwarding.forwarder import Forwarder
 from omcore.host.linux import syscalls
 from omcore.shim.stdio import Relay
 from omcore.shim.trapped import table
-from omcore.shim.trapped.caller import Caller
+from omcore.shim.trapped.caller import TrappedThread
 from omcore.shim.trapped.distant import Distant, resolved
 
 _TRUST_S = 1.0  # without any message; a worker may poll for a file
 _CHANGING = os.O_ACCMODE | os.O_CREAT | os.O_TRUNC
 
 
-class Use(msgspec.Struct, eq=False):
+class NetworkUse(msgspec.Struct, eq=False):
     """What one call does on network file systems.  `period` tells whether a message has come since."""
 
     period: float
@@ -51,10 +51,10 @@ class NetworkPaths:
         self._asked: dict[str, int] | None = None  # how much output there was then, until it has answered
         self.note([(network_files.CHANGED, path) for path in network_files.open_files(writing=True)])
 
-    def enters(self, caller: Caller) -> Use:
+    def enters(self, caller: TrappedThread) -> NetworkUse:
         """Look up again the paths of a call that is about to be made."""
         self._forget_after_a_message()
-        use = Use(self._trusted_until)
+        use = NetworkUse(self._trusted_until)
         if self._forwarder.places.lender:  # it is on its job's node
             return use
         kind, places, _ = table.ON_PATHS[caller.name]
@@ -77,7 +77,7 @@ class NetworkPaths:
         use.notes = [(kind, path) for kind, path in use.notes if self._distant.on_network(path)]
         return use
 
-    def fetched(self, use: Use) -> None:
+    def fetched(self, use: NetworkUse) -> None:
         """Note that the server has dealt with the stale files of a call."""
         if use.period == self._trusted_until:
             self._fetched.update(use.stale)
@@ -135,7 +135,7 @@ class NetworkPaths:
         self._asked, self._unshared = None, self._unshared or bool(still_open)
 
 
-def _open_flags(caller: Caller, name_at: int) -> int:
+def _open_flags(caller: TrappedThread, name_at: int) -> int:
     if caller.name == "creat":
         return os.O_WRONLY | os.O_CREAT
     flags = caller.arguments[name_at + 1]

@@ -7,7 +7,7 @@ from omcore.forwarding import fuse
 from omcore.host.linux import procfs
 from omcore.protocol import frames
 from omcore.shim.stdio import Relay
-from omcore.shim.trapped.caller import Caller, DeputyCall
+from omcore.shim.trapped.caller import DeputyCall, TrappedThread
 from omcore.shim.trapped.table import FOR_WORKER
 
 _ARGUMENTS = 6
@@ -35,7 +35,7 @@ class Outputs:
         streams = [self._relay.streams.get(name) for name in frames.STREAMS]
         return ["written", *(one.made + one.unread() if one else 0 for one in streams)]
 
-    def for_deputy(self, caller: Caller) -> list[DeputyCall]:
+    def for_deputy(self, caller: TrappedThread) -> list[DeputyCall]:
         """Return the calls that the deputy makes instead, or none; raises OSError."""
         if (fd := self._by_link.get(caller.file(0))) is None:
             return []

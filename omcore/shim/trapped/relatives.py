@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from omcore.capture import pod_processes
-from omcore.shim.trapped.caller import Caller, DeputyCall
+from omcore.shim.trapped.caller import DeputyCall, TrappedThread
 
 _SIGINFO_BYTES = 128
 
@@ -17,7 +17,7 @@ class Relatives:
         self._root = root
         self.group = group
 
-    def for_deputy(self, caller: Caller) -> list[DeputyCall]:
+    def for_deputy(self, caller: TrappedThread) -> list[DeputyCall]:
         """Return the call that the deputy makes instead, or none; raises OSError."""
         name, (first, second, third) = caller.name, map(caller.signed, range(3))
         if name == "getppid":
@@ -35,7 +35,7 @@ class Relatives:
             return [[name, first, second, caller.memory(caller.arguments[2], _SIGINFO_BYTES)]]
         return [[name, first, second, third]]
 
-    def _is_group_in_job(self, caller: Caller, group: int) -> bool:
+    def _is_group_in_job(self, caller: TrappedThread, group: int) -> bool:
         if group == 0:  # the deputy gets the signal too, and passes it on
             return self.group != self._root and os.getpgid(caller.thread) == self._root
         try:

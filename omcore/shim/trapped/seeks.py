@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 
 from omcore.capture import failures, pod_processes
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.temp_files.home_search import DEPUTY
 from omcore.capture.tracing.agent import OWN_CALL
 from omcore.host.linux import call_trap, ptrace, seccomp
@@ -65,7 +65,7 @@ class Seeks:
                 os.makedirs(f"{pod_processes.SEEKS_NOTE}/{link}", exist_ok=True)
         try:
             for pid in pids:
-                with Inside(pid) as agent:
+                with AgentSession(pid) as agent:
                     listener = pod_processes.borrow(pid, call_filter.install(agent, code, listens=True))
                 self.ready.register(listener, select.POLLIN)
                 self._listeners.add(listener)

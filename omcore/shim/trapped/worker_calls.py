@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 
 from omcore.capture import pod_processes
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.kinds.proc_view import deputy_looks, stat_files
 from omcore.capture.temp_files.home_search import SERVED
 from omcore.forwarding import errands, fuse_files, restarts
@@ -22,10 +22,10 @@ from omcore.host.linux import ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
 from omcore.shim.stdio import Relay
 from omcore.shim.trapped import call_filter, table
-from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, WAITS, Caller, DeputyCall
+from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, WAITS, DeputyCall, TrappedThread
 from omcore.shim.trapped.debugged import Debugged
 from omcore.shim.trapped.distant import Distant
-from omcore.shim.trapped.network_paths import NetworkPaths, Use
+from omcore.shim.trapped.network_paths import NetworkPaths, NetworkUse
 from omcore.shim.trapped.outputs import Outputs
 from omcore.shim.trapped.relatives import Relatives
 
@@ -55,9 +55,9 @@ class TrappedCalls:
         self._usage, self._usage_at = b"", 0.0
         self._daemons: str | None = None  # as in `outlive`; None: the root runs
         self._serial = 0
-        self._waiting: dict[int, Caller] = {}  # for the deputy, by serial
+        self._waiting: dict[int, TrappedThread] = {}  # for the deputy, by serial
         # By thread:
-        self._fetching: dict[int, Use] = {}
+        self._fetching: dict[int, NetworkUse] = {}
         self._at_end: dict[int, Callable[[], None]] = {}
         self._restarts: dict[int, int] = {}
         self._given_up: set[int] = set()  # to a debugger
@@ -72,7 +72,7 @@ class TrappedCalls:
         code = self._filter(seccomp.TRACE)
         os.mkdir(pod_processes.TRAP_NOTE)
         for pid in pids:
-            with Inside(pid) as agent:
+            with AgentSession(pid) as agent:
                 call_filter.install(agent, code)
 
     def close(self) -> None:
@@ -89,7 +89,7 @@ class TrappedCalls:
 
     def enters(self, thread: int, holding: bool) -> int:
         """Handle a thread in front of a trapped call.  `holding`: the tracer is stopping the worker."""
-        caller = Caller(thread, self._names)
+        caller = TrappedThread(thread, self._names)
         if caller.name and caller.name not in table.TRAPPED:
             return self._use_paths(caller)
         kind = table.TRAPPED[caller.name][0] if caller.name else table.RETURNS
@@ -182,11 +182,11 @@ class TrappedCalls:
 
     # -- the kinds of calls
 
-    def _must_return(self, caller: Caller) -> bool:
+    def _must_return(self, caller: TrappedThread) -> bool:
         need = "" if self._forwarder.places.lender else self._distant.need(caller)
         return bool(need) and self.recall.wants(os.fsencode(need), vital=not caller.name.startswith("unlink"))
 
-    def _use_paths(self, caller: Caller) -> int:
+    def _use_paths(self, caller: TrappedThread) -> int:
         if (network := self.network) is None or caller.name not in table.ON_PATHS:
             return RUNS
         use = network.enters(caller)
@@ -197,12 +197,12 @@ class TrappedCalls:
         self._fetching[caller.thread] = use
         return self._ask(caller, errands.FETCH, list(map(os.fsencode, use.stale)))
 
-    def _makes_way(self, caller: Caller) -> bool:
+    def _makes_way(self, caller: TrappedThread) -> bool:
         threads = self._debugged.in_the_way(caller)
         self._given_up.update(filter(ptrace.try_interrupt, threads))
         return bool(threads)
 
-    def _lock(self, caller: Caller) -> int:
+    def _lock(self, caller: TrappedThread) -> int:
         """FUSE would lock a directory only in this kernel, so that call becomes an ioctl() for the server."""
         operation, opened = caller.signed(1), f"/proc/{caller.thread}/fd/{caller.signed(0)}"
         is_directory = is_in_view(caller.file(0)) and os.path.isdir(opened)
@@ -217,7 +217,7 @@ class TrappedCalls:
         # close() does not wait until the deputy has closed a locked file.  Any later call of the deputy does.
         return self._forward(caller, [["getppid"]] if self._has_kept_locks else [])
 
-    def _forward(self, caller: Caller, calls: list[DeputyCall]) -> int:
+    def _forward(self, caller: TrappedThread, calls: list[DeputyCall]) -> int:
         if not calls:
             return RUNS
         if caller.name == "getppid" and time.monotonic() < self._parent_until:
@@ -225,20 +225,20 @@ class TrappedCalls:
             return RUNS
         return self._ask(caller, errands.CALLS, calls)
 
-    def _ask(self, caller: Caller, errand: int, details: object) -> int:
+    def _ask(self, caller: TrappedThread, errand: int, details: object) -> int:
         self._serial += 1
         self._waiting[self._serial] = caller
         errands.send(self._forwarder.errands, errand, self._serial, details)
         return WAITS
 
-    def _continue(self, caller: Caller, result: int) -> int:
+    def _continue(self, caller: TrappedThread, result: int) -> int:
         if self.network and (use := self._fetching.pop(caller.thread, None)):
             self.network.fetched(use)
             return RUNS_TO_ITS_END if use.notes else RUNS
         self._answer(caller, result)
         return RUNS
 
-    def _answer(self, caller: Caller, result: int) -> None:
+    def _answer(self, caller: TrappedThread, result: int) -> None:
         if caller.name == "getppid":
             self._parent, self._parent_until = result, time.monotonic() + _SAME_PARENT_S
         try:

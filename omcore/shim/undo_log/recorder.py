@@ -13,12 +13,12 @@ from collections.abc import Callable
 
 from omcore.capture import failures, pod_processes
 from omcore.capture.kinds.descriptors import rings
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.temp_files.home_search import is_private, place_of
 from omcore.host.linux import ptrace, seccomp
 from omcore.host.linux.call_numbers import X86_64
 from omcore.shim.trapped import call_filter, file_calls, table
-from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, Caller
+from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, TrappedThread
 from omcore.shim.trapped.debugged import Debugged
 from omcore.shim.trapped.file_calls import FileCall
 from omcore.shim.undo_log import holders, records
@@ -79,7 +79,7 @@ class Recorder:
         self._apart = apart
         self._mounts = os.readlink("/proc/self/ns/mnt")
         self._given_up: set[int] = set()  # to a debugger
-        self._running: dict[int, tuple[Caller, FileCall, list[Record], range]] = {}  # by thread
+        self._running: dict[int, tuple[TrappedThread, FileCall, list[Record], range]] = {}  # by thread
         self._open: _Open | None = None
         self._is_everywhere = False
 
@@ -92,7 +92,7 @@ class Recorder:
         os.makedirs(pod_processes.TRAP_NOTE, exist_ok=True)
         try:
             for pid in pids:
-                with Inside(pid) as agent:
+                with AgentSession(pid) as agent:
                     call_filter.install(agent, code)
         except (ptrace.SeizeError, OSError) as error:
             failures.log(f"its file calls cannot be trapped: {error}")
@@ -149,7 +149,7 @@ class Recorder:
     def intercepts(self, thread: int) -> int | None:
         """Handle a trapped call that nobody may decode or run, like `enters`; None for any other."""
         if self._must_wait():
-            Caller(thread, {}).postpone()
+            TrappedThread(thread, {}).postpone()
             return IS_POSTPONED
         if ptrace.message(thread) == call_filter.OF_I386:
             self._note_gap("it has made a system call of 32-bit programs")
@@ -158,7 +158,7 @@ class Recorder:
 
     def enters(self, thread: int) -> int:
         """Handle a thread in front of a trapped call; raises SeizeError or OSError if it has been killed."""
-        caller = Caller(thread, _NAMES)
+        caller = TrappedThread(thread, _NAMES)
         action = file_calls.TRAPPED[caller.name][0] if caller.name else file_calls.ESCAPES
         if action == table.DEBUGS:
             return self._make_way(caller)
@@ -240,7 +240,7 @@ class Recorder:
 
     # -- recording
 
-    def _decode(self, caller: Caller) -> FileCall | None:
+    def _decode(self, caller: TrappedThread) -> FileCall | None:
         try:
             if os.readlink(f"/proc/{caller.thread}/ns/mnt") == self._mounts:
                 return file_calls.decode(caller)
@@ -293,7 +293,7 @@ class Recorder:
         """Return what is left of the files and directories that the job has made in /tmp and the like."""
         return list(filter(os.path.lexists, self.temporary))[:MOST_TEMPORARY]
 
-    def _make_way(self, caller: Caller) -> int:
+    def _make_way(self, caller: TrappedThread) -> int:
         if not (threads := self._debugged.in_the_way(caller)):
             return RUNS
         self._given_up.update(filter(ptrace.try_interrupt, threads))

@@ -141,12 +141,12 @@ def test_an_impossible_range_of_memory_is_refused(start, end):
         list(contents.differences(Checksums(memory=[MemorySum(2, start, end, 0)]), job()))
 
 
-@pytest.mark.parametrize("read", [contents.Memory.sum, contents.Memory.padded])
+@pytest.mark.parametrize("read", [contents.StoppedMemory.sum, contents.StoppedMemory.padded])
 def test_a_process_that_has_gone_is_not_taken_for_unreadable_memory(children, read):
     child = children.holding()
-    with contents.Memory(child.pid, masked=False) as memory:
+    with contents.StoppedMemory(child.pid, masked=False) as memory:
         assert memory.padded(0, 4) == bytes(4)
-    with contents.Memory(child.end().pid, masked=False) as memory, pytest.raises(FileNotFoundError):
+    with contents.StoppedMemory(child.end().pid, masked=False) as memory, pytest.raises(FileNotFoundError):
         read(memory, 0, PAGE)
 
 

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from omcore.capture.failures import Refused
-from omcore.capture.kind import Tree
+from omcore.capture.kind import ProcessTree
 from omcore.capture.kinds.process import landlock
 from omcore.errors import OmError
 from omcore.host.linux import procfs
@@ -62,7 +62,7 @@ def test_root_tells_another_users_confined_process_from_a_free_one():
             child.send_signal(signal.SIGSTOP)
             try:
                 with expectation:
-                    landlock.refuse(Tree(child.pid, False, False, procfs.stats([child.pid])))
+                    landlock.refuse(ProcessTree(child.pid, False, False, procfs.stats([child.pid])))
             finally:
                 child.send_signal(signal.SIGCONT)
             child.stdin.write(b"\n")

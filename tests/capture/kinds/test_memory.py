@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from omcore.capture.kinds.memory import contents, nameless
-from omcore.capture.kinds.memory.calls_inside import Helpers, Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession, Helpers
 from omcore.host.linux import procfs
 from tests.support.adoptkit import CAN_ADOPT, adopted
 from tests.support.engines.kit import pair, until
@@ -134,12 +134,12 @@ def test_the_file_of_a_frozen_process_is_read_from_its_mappings():
     with stopped(f"{program}; os.close(fd); signal.raise_signal(signal.SIGSTOP)") as pid:
         (file,) = nameless.find({pid: procfs.smaps(pid)}).values()
         pages = {}
-        reading = contents.Reading(True, lambda at, data: pages.update(enumerate(data[::4096], at // 4096)))
+        reading = contents.PageReader(True, lambda at, data: pages.update(enumerate(data[::4096], at // 4096)))
         reading.read(file, Helpers(frozen=True))
     assert (reading.size, pages) == (4 * 4096, {0: 1, 2: 3, 3: 4})
 
 
 def test_an_injected_call_leaves_an_ignored_sigtrap_ignored():
     program = "signal.signal(5, signal.SIG_IGN); signal.raise_signal(signal.SIGSTOP); signal.raise_signal(5)"
-    with stopped(program) as pid, Inside(pid) as agent:
+    with stopped(program) as pid, AgentSession(pid) as agent:
         agent.call("personality", 2**32 - 1)

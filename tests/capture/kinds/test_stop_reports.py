@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from omcore.capture.kind import Tree
+from omcore.capture.kind import ProcessTree
 from omcore.capture.kinds.signals.stop_reports import StopReports
 from omcore.host.linux import procfs
 from tests.support.engines.kit import until
@@ -45,7 +45,7 @@ async def test_a_child_that_runs_again_at_the_second_look_is_reported(family, be
     parent, child = family
     reports = StopReports()
     await send(child, before)
-    reports.collect(Tree(parent, rootless=False, frozen=False, tasks=procfs.stats(family)))
+    reports.collect(ProcessTree(parent, rootless=False, frozen=False, tasks=procfs.stats(family)))
     await send(child, between)
-    reports.collect_again(Tree(parent, rootless=False, frozen=False, tasks=procfs.stats(family)))
+    reports.collect_again(ProcessTree(parent, rootless=False, frozen=False, tasks=procfs.stats(family)))
     assert reports.continued == [child] * continued

@@ -8,8 +8,8 @@ import struct
 import pytest
 
 from omcore.capture.temp_files import image, places, safe_files
-from omcore.capture.temp_files.file_state import State, extents_of
-from omcore.capture.temp_files.home_search import TempFile, Wanted
+from omcore.capture.temp_files.file_state import FileState, extents_of
+from omcore.capture.temp_files.home_search import TempFile, TempSelection
 from omcore.capture.temp_files.safe_files import Maker, Spot
 from omcore.host.linux import procfs
 from omcore.protocol import frames
@@ -96,7 +96,7 @@ def changed(state, **values):
 )
 def test_a_state_of_other_types_or_with_privileges_is_damage(file, damage):
     with pytest.raises(ValueError, match="of a file is damaged"):
-        State.unpack(changed(entry_of(file).state(), **damage).pack())
+        FileState.unpack(changed(entry_of(file).state(), **damage).pack())
 
 
 def test_a_new_owner_is_a_change_only_if_both_are_known(file):
@@ -132,7 +132,7 @@ def test_a_file_that_reads_back_otherwise_is_described(file, out, tmp_path, want
 
 @pytest.mark.parametrize(("kind", "inode"), [(stat.S_IFDIR, None), (stat.S_IFREG, 0)])
 def test_a_file_that_somebody_has_swapped_is_not_touched(file, kind, inode):
-    with safe_files.Handle(str(file)) as handle, pytest.raises(OSError, match="just replaced it"):
+    with safe_files.FileHandle(str(file)) as handle, pytest.raises(OSError, match="just replaced it"):
         handle.insist(kind, inode)
 
 
@@ -173,13 +173,13 @@ def save(file, images, monkeypatch):
 
 def test_too_many_files_refuse_a_move_but_not_the_end_of_a_job(save, monkeypatch):
     monkeypatch.setattr(places, "MOST_ENTRIES", 0)
-    assert save(Wanted(), ended=True)
+    assert save(TempSelection(), ended=True)
     with pytest.raises(OSError, match="more than 0 files"):
-        save(Wanted())
+        save(TempSelection())
 
 
 def test_a_file_under_another_programs_lease_stays_and_refuses_a_job_that_names_it(save, file):
-    wanted, name = Wanted(), procfs.lock_name(*entry_of(file).inode)
+    wanted, name = TempSelection(), procfs.lock_name(*entry_of(file).inode)
     wanted.look([], locks=lambda: f"1: LEASE ACTIVE WRITE 7 {name} 0 EOF".encode())
     assert not save(wanted)
     wanted.named = {str(file)}

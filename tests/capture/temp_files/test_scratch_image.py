@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.capture.temp_files.file_state import State
+from omcore.capture.temp_files.file_state import FileState
 from omcore.capture.temp_files.home_search import TempFile
 from omcore.capture.temp_files.image import FILE, add, read, write_list
 from omcore.capture.temp_files.places import bring
@@ -28,7 +28,7 @@ OUTSIDE = (
 
 def written(path: Path, entry: TempFile, known: str) -> int:
     fd = os.open(path, os.O_RDWR | os.O_CREAT)
-    write_list(fd, [entry], {known: [State(1, 2, 3)]})
+    write_list(fd, [entry], {known: [FileState(1, 2, 3)]})
     return fd
 
 
@@ -63,7 +63,7 @@ def test_what_was_written_through_a_mapping_comes_home(tmp_path: Path) -> None:
         path.write_text("new")
         entry = TempFile(str(path), path.stat(), used=True)
         add(entry, image.fileno(), {})
-        write_list(image.fileno(), [entry], {entry.path: [State(*entry.state().pack()[:3])]})
+        write_list(image.fileno(), [entry], {entry.path: [FileState(*entry.state().pack()[:3])]})
         path.write_text("old")
         os.utime(path, ns=(entry.mtime, entry.mtime))
         assert bring(os.open(tmp_path, os.O_RDONLY)) == ([], "")

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from omcore.capture.temp_files import home_search, listings
-from omcore.capture.temp_files.home_search import TempFile, Wanted
+from omcore.capture.temp_files.home_search import TempFile, TempSelection
 from omcore.capture.temp_files.listings import Listings
 from omcore.host.linux import procfs
 from tests.checkpoints.recovery.files.kit import moment
@@ -27,7 +27,7 @@ def moving(tmp_path, children, monkeypatch):
             (tmp_path / name[1:]).touch()
         monkeypatch.setattr(home_search, "used_by", lambda pids: set(used))
         monkeypatch.setattr(home_search, "named_by", lambda pids: set(named))
-        wanted = wanted or Wanted(["/tmp"], since)
+        wanted = wanted or TempSelection(["/tmp"], since)
         wanted.look([children.holding().pid], str(tmp_path))
         return [entry.path for entry in home_search.survey([], wanted, str(tmp_path))]
 
@@ -47,7 +47,7 @@ def test_a_directory_moves_whole_if_the_job_uses_an_older_file_in_it(moving):
 def test_a_directory_that_other_programs_use_stays_however_new_its_files_are(moving, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(os.path, "isdir", lambda path: True)
-        wanted = Wanted(["/tmp"], BEFORE, others=["/tmp/theirs"])
+        wanted = TempSelection(["/tmp"], BEFORE, others=["/tmp/theirs"])
     assert moving(["/tmp/ours", "/tmp/theirs/new"], BEFORE, wanted=wanted) == ["/tmp/ours"]
 
 
@@ -68,7 +68,7 @@ def crowded(moving, tmp_path, monkeypatch):
         looked = []
 
         def search(since, **more):
-            wanted = Wanted(["/tmp"], since + 20_000_000)  # which allows for a coarse clock
+            wanted = TempSelection(["/tmp"], since + 20_000_000)  # which allows for a coarse clock
             wanted.listings = known
             looked.clear()
             return moving([], since, wanted=wanted, **more)
@@ -118,7 +118,7 @@ def test_a_named_link_brings_its_target_unless_that_is_a_key_or_elsewhere(moving
 @pytest.mark.parametrize(("used", "broken"), [(False, True), (True, False)])
 def test_the_lease_on_a_file_that_the_job_uses_is_not_another_programs(tmp_path, used, broken):
     (tmp_path / "file").touch()
-    entry, wanted = TempFile("/tmp/file", (tmp_path / "file").stat(), used), Wanted()
+    entry, wanted = TempFile("/tmp/file", (tmp_path / "file").stat(), used), TempSelection()
     wanted.look([], locks=lambda: f"1: LEASE ACTIVE WRITE 7 {procfs.lock_name(*entry.inode)} 0 EOF".encode())
     assert wanted.is_leased_by_others(entry) == broken
 

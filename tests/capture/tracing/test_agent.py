@@ -9,7 +9,7 @@ import signal
 import pytest
 
 from omcore.capture import pod_processes
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.tracing import detours, in_child
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, CallFailed, DescriptorPasser
 from omcore.host.linux import procfs, ptrace, syscalls
@@ -30,7 +30,7 @@ def page_in(agent, protection=3):
 
 def test_a_process_makes_calls_and_then_goes_on_as_it_was(child):
     before = procfs.read(child.pid, "maps"), os.listdir(f"/proc/{child.pid}/fd")
-    with Inside(child.pid) as agent:
+    with AgentSession(child.pid) as agent:
         agent.open("socket", 1, 1, 0)
         assert agent.read(agent.argument(b"data"), 4) == b"data"
         with pytest.raises(CallFailed) as caught:
@@ -42,7 +42,7 @@ def test_a_process_makes_calls_and_then_goes_on_as_it_was(child):
 
 def test_a_process_without_an_instruction_for_calls_is_refused(child, monkeypatch):
     monkeypatch.setattr(ptrace.Architecture, "find_call", lambda self, code: -1)
-    with pytest.raises(SeizeError, match="no system call instruction"), Inside(child.pid):
+    with pytest.raises(SeizeError, match="no system call instruction"), AgentSession(child.pid):
         pass
 
 
@@ -50,17 +50,17 @@ def test_the_mappings_are_searched_once_for_many_agents_and_again_if_the_vdso_ha
     read, names = procfs.read, []
     monkeypatch.setattr(procfs, "read", lambda pid, name, *more: names.append(name) or read(pid, name, *more))
     for _ in range(5):
-        with Inside(child.pid) as agent:
+        with AgentSession(child.pid) as agent:
             at = agent._at
     assert names.count("maps") == 1
     pod_processes.poke(child.pid, at, bytes(2))
-    with contextlib.suppress(SeizeError), Inside(child.pid) as agent:  # some kernels have no second instruction
+    with contextlib.suppress(SeizeError), AgentSession(child.pid) as agent:  # some kernels have no second instruction
         assert agent._at != at
     assert names.count("maps") == 2
 
 
 def test_a_call_that_faults_is_an_error_and_does_not_kill_the_process(child):
-    with Inside(child.pid) as agent:
+    with AgentSession(child.pid) as agent:
         agent._at = 0
         with pytest.raises(SeizeError, match=f"cannot make a call: signal {signal.SIGSEGV}"):
             agent.call("close", CLOSED)
@@ -75,12 +75,12 @@ REPLACEMENTS = {
 
 @pytest.mark.parametrize("replace", REPLACEMENTS.values(), ids=REPLACEMENTS)
 def test_a_replacement_that_fails_is_an_error(child, replace):
-    with Inside(child.pid) as agent, pytest.raises(CallFailed):
+    with AgentSession(child.pid) as agent, pytest.raises(CallFailed):
         replace(agent, page_in(agent))
 
 
 def test_a_process_that_cannot_be_left_as_it_was_is_an_error(child):
-    with pytest.raises(CallFailed, match="Bad file descriptor"), Inside(child.pid) as agent:
+    with pytest.raises(CallFailed, match="Bad file descriptor"), AgentSession(child.pid) as agent:
         agent.call("close", agent.open("socket", 1, 1, 0))
 
 
@@ -96,7 +96,7 @@ def test_descriptors_are_passed_until_the_process_has_no_room(monkeypatch, child
     monkeypatch.chdir(tmp_path)
     pid, passer, file = children.holding().stop().pid, keep(Passer()), keep(os.memfd_create("passed"))
     resource.prlimit(pid, resource.RLIMIT_NOFILE, (8, 8))
-    with Inside(pid) as agent:
+    with AgentSession(pid) as agent:
         (number,) = agent.take(passer, [file])
         assert os.readlink(f"/proc/{pid}/fd/{number}").startswith("/memfd:passed")
         with pytest.raises(SeizeError, match="Too many open files"):
@@ -112,13 +112,13 @@ def test_the_error_of_a_short_lived_child_is_the_callers():
 def test_code_space_is_mapped_once_and_never_while_the_process_is_frozen(child):
     with pytest.raises(SeizeError, match="frozen cgroup"):
         detours.take_room(child.pid, 10, frozen=True)
-    with Inside(child.pid):
+    with AgentSession(child.pid):
         first = detours.take_room(child.pid, 10)
     assert detours.take_room(child.pid, 10, frozen=True) == first + 10
 
 
 def test_the_programs_own_anonymous_code_is_no_room_for_detours(child):
-    with Inside(child.pid) as agent:
+    with AgentSession(child.pid) as agent:
         page = page_in(agent, protection=5)
         with pytest.raises(SeizeError, match="frozen cgroup"):
             detours.take_room(child.pid, 10, frozen=True)
@@ -128,7 +128,7 @@ def test_the_programs_own_anonymous_code_is_no_room_for_detours(child):
 @x86_only
 def test_a_loop_that_is_interrupted_again_uses_the_same_detour(child):
     machine, places = ptrace.MACHINES["x86_64"], []
-    with Inside(child.pid):
+    with AgentSession(child.pid):
         inline = machine.put(ptrace.registers(child.pid, machine), pc=0x1000)
         for _ in range(2):
             detours.Detours().restart(child.pid, inline, 7, (7, [0, 0, 5, 0]))

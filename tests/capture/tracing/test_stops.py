@@ -7,7 +7,7 @@ import time
 import pytest
 
 from omcore.capture import pod_processes
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.interrupted_calls import Waits
 from omcore.host.linux import procfs, ptrace, syscalls
@@ -58,7 +58,7 @@ def test_a_process_that_the_pod_holds_for_a_moment_is_stopped_and_a_debuggers_is
 
 
 def test_no_call_is_restarted_on_a_processor_that_does_so_itself(children, monkeypatch):
-    with Inside(pid := children.holding().stop().pid), monkeypatch.context() as patch:
+    with AgentSession(pid := children.holding().stop().pid), monkeypatch.context() as patch:
         machine = ptrace.MACHINES[os.uname().machine]
         before = ptrace.registers(pid, machine)
         patch.setattr(os, "uname", lambda: os.uname_result(["Linux", "", "", "", "aarch64"]))

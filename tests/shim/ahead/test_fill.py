@@ -19,7 +19,7 @@ CONTENT = b"a" * PAGE + b"b" * PAGE
 @pytest.fixture
 def store(image_dir, stack):
     criu_images.write(image_dir, protocol.STORE, CONTENT)
-    stack.callback((store := fill.Store()).close)
+    stack.callback((store := fill.PageStore()).close)
     return lambda *runs: store.fill(image_dir, protocol.pack_runs(runs), {os.getpid(): []})
 
 

@@ -90,7 +90,7 @@ def test_a_process_that_keeps_its_descriptor_cannot_be_watched(space, monkeypatc
     agent = contextlib.nullcontext(SimpleNamespace(open=lambda *_: 99))
     monkeypatch.setattr(watch, "Agent", lambda *_: agent)
     with pytest.raises(ptrace.SeizeError, match="does not hand over its descriptor"):
-        watch.Watch(space.cat().pid)
+        watch.WriteWatch(space.cat().pid)
 
 
 def test_nothing_is_skipped_if_a_page_without_a_copy_stays_protected(space, monkeypatch):
@@ -98,5 +98,8 @@ def test_nothing_is_skipped_if_a_page_without_a_copy_stays_protected(space, monk
     for name in ("enable", "unprotect"):
         monkeypatch.setattr(written_pages, name, lambda *_: None)
     monkeypatch.setattr(written_pages, "scan", lambda *_: [(PAGE, 2 * PAGE, written_pages.WATCHED)])
-    with contextlib.closing(watch.Watch(space.cat().pid)) as watched, pytest.raises(OSError, match="stay protected"):
+    with (
+        contextlib.closing(watch.WriteWatch(space.cat().pid)) as watched,
+        pytest.raises(OSError, match="stay protected"),
+    ):
         watched.settle()

@@ -11,7 +11,7 @@ from omcore.capture.kinds.memory import spans
 from omcore.host.linux import written_pages
 from omcore.host.linux.thread_hold import ThreadHold
 from omcore.shim.ahead.copyable_memory import Mappings
-from omcore.shim.ahead.watch import Watch
+from omcore.shim.ahead.watch import WriteWatch
 from tests.support.engines.copy_ahead import MIB, REMAPS
 
 pytestmark = [pytest.mark.io, pytest.mark.skipif(not written_pages.available(), reason="writes cannot be watched")]
@@ -38,7 +38,7 @@ def test_no_write_is_missed_after_mremap(remap, afterwards):
     with subprocess.Popen([sys.executable, "-c", REMAPS, "16"], stdin=-1, stdout=-1, bufsize=0) as job:
         assert job.stdout.readline() == b"exec\n"
         with held(job.pid):
-            watch, copy = Watch(job.pid), {}
+            watch, copy = WriteWatch(job.pid), {}
         with contextlib.closing(watch):
             for step in ("round", remap, *afterwards.split()):
                 if step == "round":

@@ -12,7 +12,7 @@ from omcore.host.processor.features import BITS
 from omcore.host.processor.kind import PKRU, ProcessorKind
 from omcore.host.processor.past_processors import History
 from omcore.shim.processor import debuggers, registers, signal_frames
-from omcore.shim.processor.arrival import Arrival
+from omcore.shim.processor.arrival import ProcessorArrival
 from tests.shim.kit import ON_X86, hold, write_image
 
 PLAIN = ProcessorKind(0, {2: (576, 256)})
@@ -82,7 +82,7 @@ def test_a_process_without_signal_frames_is_not_touched(space):
 
 
 def arrival(dest, **saved):
-    return Arrival({"processor": str(History(RICH)), **saved}, dest)
+    return ProcessorArrival({"processor": str(History(RICH)), **saved}, dest)
 
 
 def test_protection_keys_need_a_processor_that_has_them(image_dir):

@@ -102,8 +102,8 @@ def test_a_thread_that_executes_a_debugger_is_let_go(thread, monkeypatch, is_deb
 
 
 def test_a_loader_that_is_spared_cpuid_is_followed_call_by_call(thread, monkeypatch):
-    monkeypatch.setattr(instructions.Answers, "spare_loader", lambda *_: True)
-    thread.tracer._answers = instructions.Answers(1)
+    monkeypatch.setattr(instructions.CpuidAnswers, "spare_loader", lambda *_: True)
+    thread.tracer._answers = instructions.CpuidAnswers(1)
     assert thread.after(EXECUTED) == "steps"
 
 

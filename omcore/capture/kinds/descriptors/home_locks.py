@@ -12,7 +12,7 @@ import os
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import LockEntry
 from omcore.capture.kinds.memory import record_locks
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.stored import Row
 from omcore.capture.tracing.agent import CallFailed
 from omcore.host.linux.ptrace import SeizeError
@@ -22,7 +22,7 @@ POSIX, FLOCK, OFD = LockEntry.POSIX, LockEntry.FLOCK, LockEntry.OFD
 _NAMES = {POSIX: "POSIX", FLOCK: "FLOCK", OFD: "OFDLCK"}
 
 
-class Lock(Row):
+class HomeLock(Row):
     """A lock, as one descriptor of one process has it.  `kind` is F_RDLCK or F_WRLCK; a `length` of 0 has no end."""
 
     style: int
@@ -40,7 +40,7 @@ class Lock(Row):
         return f"1: {_NAMES[self.style]} ADVISORY {mode} {self.pid} 00:00:0 {self.start} {last}"
 
 
-def add(images: int, name: str, locks: list[Lock]) -> None:
+def add(images: int, name: str, locks: list[HomeLock]) -> None:
     """Add locks to `IMAGE` or to `OF_CRIU`; raises OSError or ValueError."""
     with image_entries.editing(images, LockEntry, name) as saved:
         saved += (
@@ -49,22 +49,22 @@ def add(images: int, name: str, locks: list[Lock]) -> None:
         )
 
 
-def read(images: int, name: str) -> list[Lock]:
+def read(images: int, name: str) -> list[HomeLock]:
     """Return the locks in `IMAGE` or in `OF_CRIU`; raises OSError, KeyError or ValueError."""
     saved = image_entries.read(images, LockEntry, name)
-    return [Lock(one.style, one.kind, one.pid, one.fd, one.start, one.length) for one in saved]
+    return [HomeLock(one.style, one.kind, one.pid, one.fd, one.start, one.length) for one in saved]
 
 
 def give(images: int, pids: list[int]) -> None:
     """Have the restored, stopped processes take the locks in `IMAGE`; raises OSError, KeyError or ValueError."""
-    by_process: dict[int, list[Lock]] = {}
+    by_process: dict[int, list[HomeLock]] = {}
     for lock in read(images, IMAGE):
         if lock.pid not in pids or lock.style not in _NAMES or max(lock.kind, lock.fd >> 31, lock.start >> 63) > 1:
             raise ValueError(f"{IMAGE} is damaged")
         by_process.setdefault(lock.pid, []).append(lock)
     try:
         for pid, locks in by_process.items():
-            with Inside(pid) as agent:
+            with AgentSession(pid) as agent:
                 for lock in locks:
                     if lock.style == FLOCK:
                         how = fcntl.LOCK_EX if lock.kind == fcntl.F_WRLCK else fcntl.LOCK_SH

@@ -17,7 +17,7 @@ import termios
 from collections.abc import Callable, Container, Iterable, Iterator
 
 from omcore.capture import pod_processes, pod_terminal
-from omcore.capture.kind import Changed, Kind, Tree
+from omcore.capture.kind import Changed, ProcessTree, StateKind
 from omcore.capture.stored import FileRow, RelayEntry
 from omcore.host.linux import procfs
 from omcore.host.linux.polling import events
@@ -38,14 +38,14 @@ class Unread(FileRow):
 ENTRY = RelayEntry("terminals", list[Unread])
 
 
-class InnerTerminals(Kind):
+class InnerTerminals(StateKind):
     """The unread bytes that are out of their terminals while the job is frozen."""
 
     def __init__(self) -> None:
         self._unread: list[Unread] = []
         self._taken: list[Unread] | None = None  # the same, also after a refill; None: we have not looked
 
-    def prepare_images(self, tree: Tree) -> None:
+    def prepare_images(self, tree: ProcessTree) -> None:
         """Empty the terminals."""
         if not tree.running:
             self.empty(tree.living)
@@ -56,22 +56,22 @@ class InnerTerminals(Kind):
             _empty(pids, self._unread, foreign)
             self._taken = list(self._unread)
 
-    def collect_again(self, tree: Tree) -> None:
+    def collect_again(self, tree: ProcessTree) -> None:
         """Refuse a job that had no terminal when it was left running."""
         if self._taken is not None:
             self.refill()
         elif masters(tree.living):
             raise Changed("it has just made a terminal")
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """Add the unread bytes to relay.img."""
         ENTRY.write(tree.saved, self._taken or [])
 
-    def load(self, tree: Tree) -> None:
+    def load(self, tree: ProcessTree) -> None:
         """Load the unread bytes; raises ValueError."""
         self._unread = ENTRY.read(tree.saved)
 
-    def give(self, tree: Tree) -> None:
+    def give(self, tree: ProcessTree) -> None:
         """Open and close the slaves, so that a restored master sees a hangup if nobody else has its slave open.
 
         CRIU leaves such a slave unopened, and the master's reader would wait for ever.
@@ -80,7 +80,7 @@ class InnerTerminals(Kind):
             with _Borrowed(unread.pid, unread.fd) as pty:
                 pty.slave()
 
-    def roll_back(self, tree: Tree) -> None:
+    def roll_back(self, tree: ProcessTree) -> None:
         """Refill the terminals."""
         self.refill()
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 
 from omcore.capture import criu_images, image_entries
 from omcore.capture.criu_fields import WatchedPath
-from omcore.capture.kind import Tree
+from omcore.capture.kind import ProcessTree
 from omcore.host.linux import procfs
 
 Key = tuple[int, int]  # device as the kernel counts it, inode
@@ -19,7 +19,7 @@ Key = tuple[int, int]  # device as the kernel counts it, inode
 _MOST_ENTRIES = 30_000  # looked at for names: some 30 ms, while the job runs
 
 
-def prepare_images(tree: Tree) -> None:
+def prepare_images(tree: ProcessTree) -> None:
     """Give an ordinary user's CRIU the paths of the files that a tree watches."""
     if tree.rootless and (wanted := watched(tree.living)):
         write(tree.images, names(wanted, tree.living))

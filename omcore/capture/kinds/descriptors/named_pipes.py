@@ -13,7 +13,7 @@ import stat
 
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import FIFO, NO_POSITION, REGULAR, Descriptor, FileEntry
-from omcore.capture.kind import Kind, Tree
+from omcore.capture.kind import ProcessTree, StateKind
 from omcore.capture.open_files import Duplicate, borrow_each
 from omcore.capture.stored import FileRow, RelayEntry, Unsigned
 from omcore.host.linux import procfs
@@ -32,22 +32,22 @@ class PipeEnd(FileRow):
 READERS, WRITERS = RelayEntry("readers", list[PipeEnd]), RelayEntry("writers", list[PipeEnd])
 
 
-class PipeEnds(Kind):
+class PipeEnds(StateKind):
     """Carries the pipe ends that have no peer: readers that await their first writer, and writers without a reader."""
 
     def __init__(self) -> None:
         self._ends: list[PipeEnd] = []
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """Save the blocking mode and pipe size of each pipe end that has no peer."""
         READERS.write(tree.saved, look(tree.images, tree.living))
         WRITERS.write(tree.saved, without_reader(tree.living))
 
-    def load(self, tree: Tree) -> None:
+    def load(self, tree: ProcessTree) -> None:
         """Load the saved read ends and write ends from relay.img."""
         self._ends = READERS.read(tree.saved) + WRITERS.read(tree.saved)
 
-    def give(self, tree: Tree) -> None:
+    def give(self, tree: ProcessTree) -> None:
         """Restore blocking modes and pipe sizes."""
         give(self._ends)
 

@@ -10,25 +10,25 @@ import os
 
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import FileEntry, Remap
-from omcore.capture.kind import Kind, Tree
+from omcore.capture.kind import ProcessTree, StateKind
 from omcore.capture.kinds.memory.nameless import is_kept_by_nfs
 
 
-class NfsLinks(Kind):
+class NfsLinks(StateKind):
     """The hard links to deleted, open NFS files that one dump or restore has created."""
 
     def __init__(self) -> None:
         self._links: list[bytes] = []
 
-    def fix_images(self, tree: Tree) -> None:
+    def fix_images(self, tree: ProcessTree) -> None:
         """Give the hard links that CRIU has made to deleted NFS files names that no other dump uses."""
         self._links = make_unique(tree.images)
 
-    def before_restore(self, tree: Tree) -> None:
+    def before_restore(self, tree: ProcessTree) -> None:
         """Recreate the hard links to deleted NFS files that the images name and that no longer exist."""
         self._links = prepare(tree.images)
 
-    def roll_back(self, tree: Tree) -> None:
+    def roll_back(self, tree: ProcessTree) -> None:
         """Delete the hard links to deleted NFS files that this dump or restore has created."""
         remove(self._links)
 

@@ -6,28 +6,28 @@ open and rewind them for each read, so a position counts only if it has changed 
 
 from __future__ import annotations
 
-from omcore.capture.kind import Kind, Passing, Tree
+from omcore.capture.kind import BadMoment, ProcessTree, StateKind
 from omcore.host.linux import procfs
 
 Positions = set[tuple[int, int, str, str]]
 _LONG = ("/maps", "/smaps")  # on a busy node a reader may get no further between our two looks
 
 
-class HalfRead(Passing):
+class HalfRead(BadMoment):
     """The tree cannot move right now, because a process is partway through reading a /proc file."""
 
 
-class ProcReads(Kind):
+class ProcReads(StateKind):
     """The positions of a tree's open /proc files."""
 
     def __init__(self) -> None:
         self._before: Positions = set()
 
-    def look_while_running(self, tree: Tree) -> None:
+    def look_while_running(self, tree: ProcessTree) -> None:
         """Record the offsets of the open /proc files before the freeze."""
         self._before = at_rest(tree.tasks)
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """Refuse the dump if the offset of an open /proc file has changed since just before the freeze."""
         check(tree.tasks, self._before)
 

@@ -14,7 +14,7 @@ import msgspec
 
 from omcore.capture import pod_processes
 from omcore.capture.failures import Refused
-from omcore.capture.kind import Kind, Tree
+from omcore.capture.kind import ProcessTree, StateKind
 from omcore.capture.stored import FileRow, RelayEntry, Row, Unsigned
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent
@@ -34,7 +34,7 @@ class RingFile(FileRow):
     flags: Unsigned
 
 
-class Place(Row):
+class RingMapping(Row):
     """A mapping of an io_uring."""
 
     start: Unsigned
@@ -48,7 +48,7 @@ class Ring(msgspec.Struct):
 
     state: io_uring.State
     file: RingFile
-    places: list[Place]
+    places: list[RingMapping]
 
 
 class SavedRing(Row):
@@ -58,7 +58,7 @@ class SavedRing(Row):
     counters: bytes
     requests: bytes
     file: RingFile
-    places: list[Place]
+    places: list[RingMapping]
 
 
 ENTRY = RelayEntry("rings", list[SavedRing])
@@ -69,13 +69,13 @@ def used(pids: Iterable[int]) -> list[tuple[int, int]]:
     return [(pid, number) for pid, number, link in procfs.descriptors(pids) if link == io_uring.LINK]
 
 
-class Rings(Kind):
+class Rings(StateKind):
     """The io_uring rings that are out of the stopped job."""
 
     def __init__(self) -> None:
         self._lacking: list[Ring] = []
 
-    def take_out(self, tree: Tree) -> None:
+    def take_out(self, tree: ProcessTree) -> None:
         """Remove the job's rings, unless a cgroup holds it so that it can make no calls.  Raises Refused."""
         found = [] if tree.frozen else used(tree.living)
         inodes = {os.stat(f"/proc/{pid}/fd/{number}").st_ino: (pid, number) for pid, number in found}
@@ -88,7 +88,7 @@ class Rings(Kind):
         except ValueError as error:
             raise Refused.for_now(str(error)) from error
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """Add the removed rings to relay.img."""
         rings = [
             SavedRing(one.state.shape.layout, one.state.counters, one.state.requests, one.file, one.places)
@@ -96,14 +96,14 @@ class Rings(Kind):
         ]
         ENTRY.write(tree.saved, rings)
 
-    def load(self, tree: Tree) -> None:
+    def load(self, tree: ProcessTree) -> None:
         """Load the rings from relay.img."""
         self._lacking = [
             Ring(io_uring.State.load(one.layout, one.counters, one.requests), one.file, one.places)
             for one in ENTRY.read(tree.saved)
         ]
 
-    def give(self, tree: Tree) -> None:
+    def give(self, tree: ProcessTree) -> None:
         """Recreate the rings; the job must not be held by ptrace."""
         rings, self._lacking = self._lacking, []
         try:
@@ -139,7 +139,7 @@ def _look(pid: int, number: int, inode: int) -> Ring:
     finally:
         os.close(fd)
     places = [one for one in procfs.maps(pid) if (one.inode, one.path) == (inode, io_uring.LINK)]
-    rows = [Place(place.start, place.size, place.protection, place.offset) for place in places]
+    rows = [RingMapping(place.start, place.size, place.protection, place.offset) for place in places]
     return Ring(state, RingFile(pid, number, int(procfs.fdinfo(pid, number)["flags"], 8)), rows)
 
 
@@ -238,7 +238,7 @@ def _fill_gaps(agent: Agent) -> None:
         free = max(free, mapping.end)
 
 
-def _map_at(agent: Agent, place: Place, fd: int) -> None:
+def _map_at(agent: Agent, place: RingMapping, fd: int) -> None:
     """Map an io_uring at its place.  The kernel accepts no address for a ring, so that is made the only free range."""
     agent.call("munmap", place.start, place.size)
     for _ in range(_LOWEST // place.size + 1):

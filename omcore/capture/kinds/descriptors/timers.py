@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterable
 
 from omcore.capture.clocks import Clock
-from omcore.capture.kind import Kind, Tree
+from omcore.capture.kind import ProcessTree, StateKind
 from omcore.capture.open_files import borrow_each, borrow_rows
 from omcore.capture.stored import FileRow, RelayEntry, Unsigned
 from omcore.host.linux import procfs, syscalls
@@ -35,26 +35,26 @@ class Timer(FileRow):
 ENTRY = RelayEntry("timers", list[Timer])
 
 
-class Timers(Kind):
+class Timers(StateKind):
     """The timerfd timers of a tree."""
 
     def __init__(self) -> None:
         self._fds: list[tuple[int, int]] = []
         self._timers: list[Timer] = []
 
-    def collect(self, tree: Tree) -> None:
+    def collect(self, tree: ProcessTree) -> None:
         """Find the timerfd descriptors of the tree."""
         self._fds = find(tree.living)
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """Save when each timer expires."""
         ENTRY.write(tree.saved, look(self._fds, tree.clock))
 
-    def load(self, tree: Tree) -> None:
+    def load(self, tree: ProcessTree) -> None:
         """Load the state of each timerfd from relay.img."""
         self._timers = ENTRY.read(tree.saved)
 
-    def before_resume(self, tree: Tree) -> None:
+    def before_resume(self, tree: ProcessTree) -> None:
         """Rearm the timers."""
         set_again(self._timers, tree.clock)
 

@@ -18,7 +18,7 @@ import msgspec
 from omcore.capture import mapping_images
 from omcore.capture.criu_fields import MappingEntry
 from omcore.capture.kinds.memory import keys
-from omcore.capture.kinds.memory.calls_inside import Helpers, Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession, Helpers
 from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent, CallFailed
 from omcore.host.linux.procfs import Mapping
@@ -181,7 +181,7 @@ def give(pid: int, saved: Attributes) -> None:
     (rules,) = saved.process
     keyed = [(one.start, one.size, one.protection, one.key) for one in saved.mappings if one.key]
     try:
-        with Inside(pid) as agent:
+        with AgentSession(pid) as agent:
             for rights in saved.rights:
                 agent.call("mprotect", rights.start, rights.size, rights.protection)
             keys.give(agent, rules.allocated_keys, rules.key_rights, keyed)

@@ -13,7 +13,7 @@ from omcore.host.linux.ptrace import SeizeError
 _SIGINFO = struct.Struct("8xi12xi100x")  # si_code and si_status
 
 
-class Inside:
+class AgentSession:
     """Context manager for an `Agent` in one thread, which must not be frozen; raises SeizeError or OSError."""
 
     def __init__(self, thread: int) -> None:
@@ -51,7 +51,7 @@ class Helpers:
     def __init__(self, frozen: bool) -> None:
         self._frozen = frozen
         self._agents: dict[int, Agent | None] = {}
-        self._entered: list[Inside] = []
+        self._entered: list[AgentSession] = []
 
     def __enter__(self) -> Helpers:
         return self
@@ -66,7 +66,7 @@ class Helpers:
     def agent(self, pid: int) -> Agent | None:
         """Return the agent in a process; None if it cannot have one."""
         if pid not in self._agents and not self._frozen:
-            self._agents[pid], inside = None, Inside(pid)
+            self._agents[pid], inside = None, AgentSession(pid)
             try:
                 self._agents[pid] = inside.__enter__()
             except SeizeError:
@@ -81,7 +81,7 @@ def pending_report(child: procfs.Stat, kind: int) -> tuple[int, int]:
     `kind` is WEXITED or WSTOPPED.  The report stays.  Raises OSError or ValueError.
     """
     try:
-        with Inside(child.ppid) as agent:
+        with AgentSession(child.ppid) as agent:
             info = agent.argument(bytes(_SIGINFO.size))
             agent.call("waitid", os.P_PID, child.pid, info, kind | os.WNOHANG | os.WNOWAIT | ptrace.WALL, 0)
             code, status = _SIGINFO.unpack(agent.read(info, _SIGINFO.size))

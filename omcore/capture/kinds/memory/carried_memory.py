@@ -27,7 +27,7 @@ from omcore.host.linux.call_trap import TrappedCall
 from omcore.host.linux.ptrace import SeizeError
 
 
-class Memory:
+class CarriedMemory:
     """Saves and restores the memory state that CRIU misses.  `rootless`: CRIU runs in a user namespace."""
 
     def __init__(self, rootless: bool) -> None:

@@ -33,7 +33,7 @@ _OF_DEVICES = {"io", "pf"}  # words of VmFlags
 _LOWEST_BIT = bytes(number & 1 for number in range(256))
 
 
-class View(msgspec.Struct):
+class MappedRange(msgspec.Struct):
     """A range of a process's memory that shows a file from `offset` on."""
 
     pid: int
@@ -72,7 +72,7 @@ class View(msgspec.Struct):
         return struct.unpack(f"{size // PAGE}Q", data)
 
 
-class Reading:
+class PageReader:
     """Passes the data of one file to `write`, each page once and in no order; zeros may be left out."""
 
     def __init__(self, in_memory: bool, write: Write) -> None:
@@ -88,7 +88,7 @@ class Reading:
         if file.system_v:
             self._of_segment(file.inode)
             return
-        views = [View(pid, one.start, one.size, one.offset, one.shared) for pid, one in file.mappings]
+        views = [MappedRange(pid, one.start, one.size, one.offset, one.shared) for pid, one in file.mappings]
         for view in sorted(views, key=lambda view: (not view.shared, view.offset)):
             if not spans.without([(view.offset, view.offset + view.size)], self._done):
                 continue
@@ -104,13 +104,13 @@ class Reading:
         """Read a System V segment by attaching it ourselves, which needs no help from the job."""
         with system_v.Attached(number) as segment:
             self.size = -(-segment.size // PAGE) * PAGE
-            view = View(os.getpid(), segment.start, self.size, 0)
+            view = MappedRange(os.getpid(), segment.start, self.size, 0)
             data = _with_data(view, self.size, _own_vector) if self._in_memory else None
             for start, end in [(0, self.size)] if data is None else data:
                 for at in range(start, end, _CHUNK):
                     self._write(at, ctypes.string_at(segment.start + at, min(_CHUNK, end - at)))
 
-    def _with_help(self, view: View, agent: Agent) -> None:
+    def _with_help(self, view: MappedRange, agent: Agent) -> None:
         buffers: list[int] = []
 
         def vector(start: int, size: int) -> bytes:
@@ -130,7 +130,7 @@ class Reading:
         for buffer in buffers:
             agent.unmap(buffer, _VECTOR)
 
-    def _through(self, view: View, vector: Callable[[int, int], bytes] | None) -> None:
+    def _through(self, view: MappedRange, vector: Callable[[int, int], bytes] | None) -> None:
         size = view.extent()
         if not size:
             return
@@ -157,9 +157,9 @@ class Reading:
         self._done = spans.joined(self._done + spans.without(shown, spans.joined(guarded)))
 
 
-def _to_the_end(view: View, agent: Agent) -> View:
+def _to_the_end(view: MappedRange, agent: Agent) -> MappedRange:
     """Have the process map the file once more, from the start of a shared mapping to beyond the file's end."""
-    whole = View(view.pid, agent.remap(view.start, 0, PAGE), PAGE, view.offset)
+    whole = MappedRange(view.pid, agent.remap(view.start, 0, PAGE), PAGE, view.offset)
     agent.call("munlock", whole.start, PAGE)  # or growing would fill it
     size = view.size + PAGE
     while True:
@@ -169,7 +169,7 @@ def _to_the_end(view: View, agent: Agent) -> View:
         size *= 2
 
 
-def _with_data(view: View, size: int, vector: Callable[[int, int], bytes]) -> spans.Spans | None:
+def _with_data(view: MappedRange, size: int, vector: Callable[[int, int], bytes]) -> spans.Spans | None:
     """Return the file ranges that hold data; None if some are swapped out, which mincore() reports as holes."""
     if _swapped(view):
         return None
@@ -187,7 +187,7 @@ def _runs(vector: bytes) -> Iterator[tuple[int, int]]:
         yield start, end
 
 
-def _swapped(view: View) -> bool:
+def _swapped(view: MappedRange) -> bool:
     with open("/proc/meminfo", "rb") as file:
         sizes = procfs.parse_table(file.read())
     if sizes.get("SwapTotal") == sizes.get("SwapFree"):

@@ -12,7 +12,7 @@ from typing import Any
 
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import Core
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.saved_facts import SavedFacts
 from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.host.linux import procfs, robust_lists
@@ -104,7 +104,7 @@ class Exits:
 
 def _call(thread: int, name: str, arguments: tuple[int, ...]) -> None:
     try:
-        with Inside(thread) as agent:
+        with AgentSession(thread) as agent:
             agent.call(name, *arguments)
     except (SeizeError, OSError) as error:  # it was killed
         print(f"{name} in thread {thread}: {error}", file=sys.stderr, flush=True)
@@ -112,7 +112,7 @@ def _call(thread: int, name: str, arguments: tuple[int, ...]) -> None:
 
 def _asked_word(thread: int) -> int:
     try:
-        with Inside(thread) as agent:
+        with AgentSession(thread) as agent:
             place = agent.argument(bytes(8))
             agent.call("prctl", _GET_TID_ADDRESS, place)
             return int.from_bytes(agent.read(place, 8), sys.byteorder)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 
 from omcore.capture import mapping_images, pod_processes
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.kinds.memory.contents import PAGE
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
@@ -62,7 +62,7 @@ def _follow_the_file(pid: int, start: int) -> None:
     """Drop the private page copy that CRIU's write caused, unless the process had modified the page itself."""
     before = pod_processes.peek(pid, start, PAGE)
     try:
-        with Inside(pid) as agent:
+        with AgentSession(pid) as agent:
             agent.call("madvise", start, PAGE, _DONT_NEED)
     except SeizeError:
         return  # it is locked or sealed

@@ -17,7 +17,7 @@ def last_number(images: int) -> int:
     return sum(name.startswith("pagemap-") for name in os.listdir(images))
 
 
-class Writer:
+class PageWriter:
     """Context manager that adds a memory file's pages to finished images; raises OSError."""
 
     def __init__(self, images: int, shmid: int, number: int) -> None:
@@ -35,7 +35,7 @@ class Writer:
         else:
             self._runs.append([offset, len(data)])
 
-    def __enter__(self) -> Writer:
+    def __enter__(self) -> PageWriter:
         return self
 
     def __exit__(self, *_: object) -> None:

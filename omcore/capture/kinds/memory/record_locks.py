@@ -15,7 +15,7 @@ import time
 
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import LockEntry
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.tracing.agent import Agent, CallFailed
 from omcore.host.linux import procfs
 
@@ -64,7 +64,7 @@ def take_again(images: int, pids: list[int]) -> None:
             lost.setdefault(lock.pid, []).append(lock)
     until = time.monotonic() + _WAIT_S
     for pid, locks in lost.items():
-        with Inside(pid) as agent:
+        with AgentSession(pid) as agent:
             for lock in locks:
                 _take(agent, lock.fd, packed(lock.kind & 3, lock.start, lock.length), until)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import FileEntry, MemfdInode
-from omcore.capture.kind import Passing
+from omcore.capture.kind import BadMoment
 from omcore.capture.kinds.memory import contents, nameless, page_images
 from omcore.capture.kinds.memory.calls_inside import Helpers
 from omcore.capture.kinds.memory.lookups import Lookups
@@ -35,8 +35,8 @@ def fill(images: int, mappings: dict[int, list[procfs.Mapping]], lookups: Lookup
             saved = inodes.get(file.inode & _SHMID_BITS) if file.device == memory and not file.system_v else None
             if saved is None:
                 saved, number = entries.pop(), number + 1
-                with page_images.Writer(images, saved.shmid, number) as writer:
-                    reading = contents.Reading(file.device in in_memory, writer.write)
+                with page_images.PageWriter(images, saved.shmid, number) as writer:
+                    reading = contents.PageReader(file.device in in_memory, writer.write)
                     reading.read(file, helpers)
                 saved.size = reading.size
             same |= {entry.id: saved.id for entry in entries}
@@ -47,7 +47,7 @@ def fill(images: int, mappings: dict[int, list[procfs.Mapping]], lookups: Lookup
                 memfd.inode_id = same.get(memfd.inode_id, memfd.inode_id)
 
 
-class Unanswered(Passing):
+class Unanswered(BadMoment):
     """The job mapped a file without a path after the shim had decided not to intercept CRIU's file lookups."""
 
 

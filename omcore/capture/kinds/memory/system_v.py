@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from omcore.capture import image_entries, mapping_images
 from omcore.capture.criu_fields import FileEntry, MappingEntry, MemfdInode
 from omcore.capture.kinds.memory import nameless, page_images, segment_numbers
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.capture.tracing.agent import Agent
 from omcore.common.libc import libc
@@ -123,7 +123,7 @@ def restore(images: int, saved: SavedSegments, pids: list[int]) -> None:
         for place in (place for place in places if place.pid == pid):
             for piece in (one for one in its if place.start <= one.start < place.start + place.size):
                 attachments.setdefault((place.id, place.writes, piece.start - piece.offset), []).append(piece)
-        with Inside(pid) as agent:
+        with AgentSession(pid) as agent:
             for (number, writes, _), pieces in attachments.items():
                 _attach(agent, number, 0 if writes else _READ_ONLY, sizes[number], pieces)
     for segment in saved.segments:

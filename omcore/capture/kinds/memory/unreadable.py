@@ -11,7 +11,7 @@ import os
 
 from omcore.capture import criu_images, mapping_images
 from omcore.capture.criu_fields import MappingEntry
-from omcore.capture.kinds.memory.contents import PAGE, View
+from omcore.capture.kinds.memory.contents import PAGE, MappedRange
 from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.host.linux import procfs
 
@@ -20,7 +20,7 @@ _PAGES = "unreadable-pages.img"
 _KEY = b"\nProtectionKey:"
 
 
-class Run(Row):
+class UnreadableRun(Row):
     """Pages that follow each other in a process, and in our image."""
 
     pid: Unsigned
@@ -28,7 +28,7 @@ class Run(Row):
     size: Unsigned
 
 
-ENTRY = RelayEntry("unreadable", list[Run])
+ENTRY = RelayEntry("unreadable", list[UnreadableRun])
 
 
 def find(smaps: bytes, every_key: bool) -> set[int]:
@@ -58,15 +58,15 @@ def any_in(pids: list[int], every_key: bool) -> bool:
     return False
 
 
-def save(images: int, disguised: dict[int, set[int]], mappings: dict[int, list[procfs.Mapping]]) -> list[Run]:
+def save(images: int, disguised: dict[int, set[int]], mappings: dict[int, list[procfs.Mapping]]) -> list[UnreadableRun]:
     """Add unreadable pages to the images, and return where they belong; raises OSError or ValueError."""
-    runs: list[Run] = []
+    runs: list[UnreadableRun] = []
     for pid, starts in disguised.items():
         _unmask(images, pid, starts)
         for one in mappings[pid]:
             if one.start in starts and (one.amount("Anonymous") or one.amount("Swap")):
-                own = View(pid, one.start, one.size, one.start, shared=False).own_pages(one.size)
-                runs += (Run(pid, start, end - start) for start, end in own)
+                own = MappedRange(pid, one.start, one.size, one.start, shared=False).own_pages(one.size)
+                runs += (UnreadableRun(pid, start, end - start) for start, end in own)
     if runs:
         criu_images.write(images, _PAGES, b"")
         with open(os.open(_PAGES, os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images), "wb") as pages:
@@ -77,7 +77,7 @@ def save(images: int, disguised: dict[int, set[int]], mappings: dict[int, list[p
     return runs
 
 
-def restore(images: int, runs: list[Run], pids: list[int]) -> None:
+def restore(images: int, runs: list[UnreadableRun], pids: list[int]) -> None:
     """Write the saved unreadable pages into the restored processes; raises OSError or ValueError."""
     if not runs:
         return

@@ -20,7 +20,7 @@ from typing import Any
 import msgspec
 
 from omcore.capture import pod_processes
-from omcore.capture.kind import Passing
+from omcore.capture.kind import BadMoment
 from omcore.capture.kinds.network import tcp
 from omcore.capture.pod_processes import Task
 from omcore.capture.stored import FileRow, RelayEntry, Row, Unsigned
@@ -69,7 +69,7 @@ def as_stored(connections: list[SavedConnection]) -> Any:
     return records.plain([one if one.second else [one.first] for one in connections])
 
 
-class InFlux(Passing):
+class InFlux(BadMoment):
     """A TCP connection is in a transient state and cannot be moved right now."""
 
 

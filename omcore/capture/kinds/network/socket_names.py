@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator
 
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import UNIX_SOCKET, FileEntry
-from omcore.capture.kind import Kind, Tree
+from omcore.capture.kind import ProcessTree, StateKind
 from omcore.capture.stored import RelayEntry
 from omcore.host.linux import procfs
 
@@ -37,7 +37,7 @@ class NameTaken(ValueError):
     """The copy needs a name that another program uses."""
 
 
-class SocketNames(Kind):
+class SocketNames(StateKind):
     """Keeps a restore from destroying the files at the paths of a tree's unix sockets."""
 
     def __init__(self) -> None:
@@ -45,13 +45,13 @@ class SocketNames(Kind):
         self._namesakes: dict[str, int] = {}
         self._forbidden: list[str] = []
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """Save the path and identity of each socket file."""
         self._names = look(tree.images, tree.living)
         ENTRY.write(tree.saved, self._names)
         TIMES.write(tree.saved, change_times(self._names))
 
-    def before_restore(self, tree: Tree) -> None:
+    def before_restore(self, tree: ProcessTree) -> None:
         """Set aside the files that CRIU would delete."""
         self._names = ENTRY.read(tree.saved)
         if not tree.last_copy:
@@ -61,16 +61,16 @@ class SocketNames(Kind):
         self._names, self._forbidden = self._names | in_use, [] if tree.last_copy else list(in_use)
         self._namesakes = keep(self._names, files)
 
-    def give(self, tree: Tree) -> None:
+    def give(self, tree: ProcessTree) -> None:
         """Refuse a copy that has taken another program's name, and put back the files that it has not replaced."""
         check_unbound(self._forbidden, self._names)
         make_again(self._names, self._namesakes)
 
-    def before_resume(self, tree: Tree) -> None:
+    def before_resume(self, tree: ProcessTree) -> None:
         """Delete the old socket files that were set aside, now that the copy has bound new ones."""
         forget(self._names)
 
-    def roll_back(self, tree: Tree) -> None:
+    def roll_back(self, tree: ProcessTree) -> None:
         """Rename the socket files that were set aside for the restore back to their paths."""
         put_back(self._names)
 

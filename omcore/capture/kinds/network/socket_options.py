@@ -74,7 +74,7 @@ class ChosenOptions(FileRow):
 ENTRY = RelayEntry("socket_options", list[ChosenOptions])
 
 
-class Reader:
+class OptionReader:
     """Reads the options of sockets, and remembers those of a new socket of each kind."""
 
     def __init__(self, of_copy: bool = False) -> None:
@@ -106,7 +106,7 @@ class Reader:
 
 def look(pids: list[int]) -> list[ChosenOptions]:
     """Return the changed options of the sockets of a stopped tree; raises OSError."""
-    reader = Reader()
+    reader = OptionReader()
     rows = (
         ChosenOptions(pid, fd, reader.chosen(sock))
         for pid, fd, sock in pod_processes.borrow_sockets(procfs.sockets(pids))

@@ -18,7 +18,7 @@ from typing import Any
 import msgspec
 
 from omcore.capture import clocks, stored
-from omcore.capture.kind import Kind, Tree
+from omcore.capture.kind import ProcessTree, StateKind
 from omcore.capture.kinds.proc_view import stat_files
 from omcore.capture.stored import OptionalEntry, Unsigned
 from omcore.capture.tracing import in_child
@@ -42,21 +42,21 @@ class Starts(msgspec.Struct):
 ENTRY = OptionalEntry("starts", Starts)
 
 
-class StartTimes(Kind):
+class StartTimes(StateKind):
     """The start times of a tree's processes."""
 
     def __init__(self) -> None:
         self._saved: Starts | None = None
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """Add the start times of the processes to relay.img, if the job is known to read them or asks for that."""
         ENTRY.write(tree.saved, look(tree.root, [task.pid for task in tree.tasks]))
 
-    def load(self, tree: Tree) -> None:
+    def load(self, tree: ProcessTree) -> None:
         """Load the start times of the processes from relay.img."""
         self._saved = ENTRY.read(tree.saved)
 
-    def give(self, tree: Tree) -> None:
+    def give(self, tree: ProcessTree) -> None:
         """Show old start times in each /proc/PID/stat opened from now on."""
         if not self._saved:
             return
@@ -65,7 +65,7 @@ class StartTimes(Kind):
         except OSError as error:  # leases may be switched off; that is no reason to lose a checkpoint
             print(f"its start times cannot be kept: {error}", file=sys.stderr, flush=True)
 
-    def before_resume(self, tree: Tree) -> None:
+    def before_resume(self, tree: ProcessTree) -> None:
         """Take over the job's open /proc/PID/stat files: a reader may have been frozen between open() and read()."""
         if not self._saved:
             return

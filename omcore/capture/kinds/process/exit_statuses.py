@@ -10,7 +10,7 @@ import os
 
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import Core
-from omcore.capture.kind import Tree
+from omcore.capture.kind import ProcessTree
 from omcore.capture.kinds.memory import calls_inside
 from omcore.host.linux import procfs
 
@@ -36,7 +36,7 @@ def inexact(status: int) -> str:
     return f"exit status {os.WEXITSTATUS(status)}" if os.WEXITSTATUS(status) > _HIGHEST_STATUS else ""
 
 
-def correct(tree: Tree) -> None:
+def correct(tree: ProcessTree) -> None:
     """Write the hidden statuses into the images; raises OSError or ValueError."""
     for task in tree.tasks:
         if task.ended and task.ppid in tree.living and is_hidden(task.pid):

@@ -13,7 +13,7 @@ import select
 import struct
 
 from omcore.capture import failures, pod_processes
-from omcore.capture.kind import Tree
+from omcore.capture.kind import ProcessTree
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import Agent, CallFailed
 from omcore.common import credentials
@@ -36,7 +36,7 @@ Identity = tuple[int, int]
 """A real user and group."""
 
 
-def refuse(tree: Tree) -> None:
+def refuse(tree: ProcessTree) -> None:
     """Raise `Refused` if a thread of the stopped tree is confined, or ValueError if one may be and cannot be asked."""
     for who, status in _ask(tree.tasks, can_call=not tree.frozen):
         if status["NoNewPrivs"] != "0" and not _inherits_switch(tree):  # Landlock requires that switch
@@ -105,7 +105,7 @@ def _note(thread: int) -> None:
         os.makedirs(f"{NOTES}/{thread}", exist_ok=True)
 
 
-def _inherits_switch(tree: Tree) -> bool:
+def _inherits_switch(tree: ProcessTree) -> bool:
     """Return whether all of a tree has `no_new_privs` from its parent, so that it is no evidence."""
     parent = procfs.stat(tree.root).ppid
     return (tree.rootless and parent == 1) or procfs.status_or_empty(parent).get("NoNewPrivs") == "1"

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import Core
-from omcore.capture.kind import Kind, Tree
+from omcore.capture.kind import ProcessTree, StateKind
 from omcore.capture.stored import RelayEntry
 from omcore.capture.tracing.agent import Agent
 from omcore.capture.tracing.holding import have_it_call
@@ -39,22 +39,22 @@ _PR_GET_TIMERSLACK = 30
 ENTRY = RelayEntry("settings", dict[int, Settings])
 
 
-class ThreadSettings(Kind):
+class ThreadSettings(StateKind):
     """The settings of a tree's threads.  `CarriedState` reads them before `fix_images`, and applies them last."""
 
     def __init__(self) -> None:
         self.wanted: dict[int, Settings] = {}
 
-    def fix_images(self, tree: Tree) -> None:
+    def fix_images(self, tree: ProcessTree) -> None:
         """Keep an ordinary user's CRIU from setting priorities too early."""
         if tree.rootless:
             hold_back_priorities(tree.images, self.wanted, tree.tasks)
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """Add each thread's affinity, priorities and similar settings to relay.img."""
         ENTRY.write(tree.saved, self.wanted)
 
-    def load(self, tree: Tree) -> None:
+    def load(self, tree: ProcessTree) -> None:
         """Load each thread's affinity, priorities and similar settings from relay.img."""
         self.wanted = ENTRY.read(tree.saved)
 

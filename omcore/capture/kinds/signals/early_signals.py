@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from omcore.capture import image_entries, pod_processes
 from omcore.capture.criu_fields import Core
-from omcore.capture.kind import Kind, Tree
+from omcore.capture.kind import ProcessTree, StateKind
 from omcore.capture.stored import RelayEntry, Row, Unsigned
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, ptrace, syscalls
@@ -30,17 +30,17 @@ class Mask(Row):
 ENTRY = RelayEntry("masks", list[Mask])
 
 
-class SignalMasks(Kind):
+class SignalMasks(StateKind):
     """The signal masks of the threads that are restored with their signals blocked."""
 
     def __init__(self) -> None:
         self._masks: list[Mask] = []
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """Save the signal masks of the threads that will be restored with their signals blocked."""
         ENTRY.write(tree.saved, look(tree.images, tree.tasks))
 
-    def before_restore(self, tree: Tree) -> None:
+    def before_restore(self, tree: ProcessTree) -> None:
         """Edit the images so that threads which may get a signal early are restored with their signals blocked."""
         self._masks = []
         for noted in ENTRY.read(tree.saved):
@@ -49,7 +49,7 @@ class SignalMasks(Kind):
             self._masks.append(noted if saved & _HELD == _HELD else Mask(noted.pid, noted.thread, saved))
         block(tree.images, self._masks)
 
-    def give(self, tree: Tree) -> None:
+    def give(self, tree: ProcessTree) -> None:
         """Give the restored threads the signal masks that they had before the dump."""
         unblock(self._masks)
 

@@ -15,7 +15,7 @@ import msgspec
 
 from omcore.capture import image_entries, pod_processes
 from omcore.capture.criu_fields import Core, ProcessCore
-from omcore.capture.kind import Kind, Tree
+from omcore.capture.kind import ProcessTree, StateKind
 from omcore.capture.kinds.memory import calls_inside
 from omcore.capture.pod_processes import SIGCHLD, SIGSTOP
 from omcore.capture.stored import RelayEntry, Row, Unsigned
@@ -59,7 +59,7 @@ _REPORTS = RelayEntry("reports", SavedReports)
 _ASLEEP = RelayEntry("asleep", list[int])
 
 
-class StopReports(Kind):
+class StopReports(StateKind):
     """The pending wait() reports of a process tree.  None is kept for its root, whose parent will be the next shim."""
 
     def __init__(self) -> None:
@@ -69,13 +69,13 @@ class StopReports(Kind):
         self._stopped: list[StoppedChild] = []
         self._told: dict[int, bool] = {}
 
-    def collect(self, tree: Tree) -> None:
+    def collect(self, tree: ProcessTree) -> None:
         """Record a tree's pending wait() reports and stop signals, before it is stopped."""
         self.continued = _continued([task.pid for task in tree.tasks if task.ppid > 1 and task.state not in "TZX"])
         self._told = {}
         self.collect_again(tree)
 
-    def collect_again(self, tree: Tree) -> None:
+    def collect_again(self, tree: ProcessTree) -> None:
         """Record all but the reports of continued children, for which we cannot ask while CRIU traces them.
 
         A child that was stopped at the last look gets a report.  A second one does less harm than a missing one.
@@ -90,7 +90,7 @@ class StopReports(Kind):
             PendingStop(pid, number) for pid in tree.living for number in pod_processes.waiting(pid, _FROM_TERMINAL)
         ]
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """Save the wait() reports; a dump does not change the report of a stopped child."""
         stopped = [
             StoppedChild(task.pid, _report(task, tree.frozen), int(self._told[task.pid]))
@@ -105,7 +105,7 @@ class StopReports(Kind):
         )
         _REPORTS.write(tree.saved, saved)
 
-    def load(self, tree: Tree) -> None:
+    def load(self, tree: ProcessTree) -> None:
         """Load the wait() reports from relay.img; raises ValueError."""
         saved = _REPORTS.read(tree.saved)
         self._stopped, self.pending = saved.stopped, saved.pending
@@ -115,7 +115,7 @@ class StopReports(Kind):
         if any(not 1 < one.pid < 1 << 31 or one.signal not in _FROM_TERMINAL for one in self.pending):
             raise ValueError("the stop reports are damaged")
 
-    def give(self, tree: Tree) -> None:
+    def give(self, tree: ProcessTree) -> None:
         """Correct the wait() reports of a restored, stopped tree; raises OSError or ValueError."""
         untold = set()
         try:
@@ -139,25 +139,25 @@ class StopReports(Kind):
             raise ValueError(f"a stopped child cannot be restored: {error}") from error
 
 
-class UserStops(Kind):
+class UserStops(StateKind):
     """The processes that the user had stopped, and that stay stopped after the move."""
 
     def __init__(self) -> None:
         self.pids: list[int] = []
 
-    def collect(self, tree: Tree) -> None:
+    def collect(self, tree: ProcessTree) -> None:
         """Find the stopped processes."""
         self.pids = pod_processes.stopped_by_user(tree.tasks)
 
-    def prepare_images(self, tree: Tree) -> None:
+    def prepare_images(self, tree: ProcessTree) -> None:
         """Make stops by SIGTTIN or SIGTTOU, which CRIU refuses, look like SIGSTOP; not possible in a frozen cgroup."""
         make_plain([] if tree.frozen else self.pids)
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """Add the PIDs of the processes that the user had stopped to relay.img."""
         _ASLEEP.write(tree.saved, self.pids)
 
-    def load(self, tree: Tree) -> None:
+    def load(self, tree: ProcessTree) -> None:
         """Load the PIDs of the processes that the user had stopped from relay.img."""
         self.pids = _ASLEEP.read(tree.saved)
 

@@ -16,7 +16,7 @@ import msgspec
 
 from omcore.capture import image_entries
 from omcore.capture.criu_fields import Core, IntervalTimer, PosixTimer, ProcessTimers
-from omcore.capture.kind import Passing
+from omcore.capture.kind import BadMoment
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
@@ -28,11 +28,11 @@ ALARM = 2**32
 _INFO, _BY_TIMER = struct.Struct("i4xi4xi"), -2  # signal, code and timer of a siginfo; SI_TIMER
 
 
-class JustRanOut(Passing):
+class JustRanOut(BadMoment):
     """A timer may have expired during the dump, and a process in a frozen cgroup cannot be inspected."""
 
 
-class Saved(msgspec.Struct, frozen=True):
+class SavedAlarm(msgspec.Struct, frozen=True):
     """A timer as an image has it.  `left` and its period `every` are in nanoseconds."""
 
     name: int
@@ -42,11 +42,11 @@ class Saved(msgspec.Struct, frozen=True):
     left: int
 
 
-def saved_timers(images: int, pid: int) -> list[Saved]:
+def saved_timers(images: int, pid: int) -> list[SavedAlarm]:
     """Return ITIMER_REAL and the POSIX timers in the image of a process; raises OSError, ValueError or KeyError."""
     timers = image_entries.read_one(images, Core, pid).process.timers
-    found = [Saved(ALARM, time.CLOCK_MONOTONIC, _SIGALRM, *_times(timers.real))] if timers.real else []
-    return found + [Saved(timer.id, timer.clock, timer.signal, *_times(timer)) for timer in timers.posix]
+    found = [SavedAlarm(ALARM, time.CLOCK_MONOTONIC, _SIGALRM, *_times(timers.real))] if timers.real else []
+    return found + [SavedAlarm(timer.id, timer.clock, timer.signal, *_times(timer)) for timer in timers.posix]
 
 
 def _times(timer: IntervalTimer | PosixTimer) -> tuple[int, int]:

@@ -23,8 +23,8 @@ from typing import Annotated
 import msgspec
 
 from omcore.capture import clocks, criu_images, stored
-from omcore.capture.kind import Kind, Tree
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kind import ProcessTree, StateKind
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.kinds.time import alarms
 from omcore.capture.stored import OptionalEntry, Row, Unsigned
 from omcore.capture.tracing import stops
@@ -135,7 +135,7 @@ ENTRY = OptionalEntry("alarms", SavedTimers)
 records.prepare(tuple[Timer, Signal])
 
 
-class SignalTimers(Kind):
+class SignalTimers(StateKind):
     """The timers of a tree that send signals, and the pending signals that are carried with them."""
 
     def __init__(self) -> None:
@@ -145,7 +145,7 @@ class SignalTimers(Kind):
         self._calendar = 0  # by how much it was ahead of the job's clock at the dump
         self._dated: list[tuple[int, int]] = []  # the PID and name of each timer that was set to a date
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """Have each process that has a running timer read its timers."""
         found: list[Timer | Signal] = []
         taken: list[tuple[int, int]] = []
@@ -164,12 +164,12 @@ class SignalTimers(Kind):
             calendar = time.time_ns() - tree.clock.now()
             ENTRY.write(tree.saved, SavedTimers(records.plain(found), taken, calendar, dated))
 
-    def roll_back(self, tree: Tree) -> None:
+    def roll_back(self, tree: ProcessTree) -> None:
         """Give the original the timers and signals that a failed `save` still has."""
         if self._reader:
             self._reader.give_back()
 
-    def before_restore(self, tree: Tree) -> None:
+    def before_restore(self, tree: ProcessTree) -> None:
         """Take the timers and their signals out of the images."""
         if not (saved := ENTRY.read(tree.saved)):
             return
@@ -180,7 +180,7 @@ class SignalTimers(Kind):
         for thread, number in saved.taken:
             stops.drop_saved(tree.images, thread, number)
 
-    def load(self, tree: Tree) -> None:
+    def load(self, tree: ProcessTree) -> None:
         """Move the timers of the calendar by the time that has passed on it but not on the job's clock."""
         self._clock = tree.clock
         gap = time.time_ns() - tree.clock.now() - self._calendar
@@ -189,7 +189,7 @@ class SignalTimers(Kind):
                 # A signal that was pending must stay so, also if this node's calendar is behind.
                 one.due -= gap if one.due > tree.clock.now() else max(0, gap)
 
-    def give(self, tree: Tree) -> None:
+    def give(self, tree: ProcessTree) -> None:
         """Have the restored processes set their timers."""
         try:
             if self._clock:
@@ -201,7 +201,7 @@ class SignalTimers(Kind):
 class _Reader:
     """Reads the timers of one stopped process.  The methods raise SeizeError or OSError."""
 
-    def __init__(self, images: int, pid: int, clock: clocks.Clock, saved: list[alarms.Saved]) -> None:
+    def __init__(self, images: int, pid: int, clock: clocks.Clock, saved: list[alarms.SavedAlarm]) -> None:
         self._images, self._pid, self._clock = images, pid, clock
         self._saved = {one.name: one for one in sorted(saved, key=lambda one: one.left)}
         self._ahead: dict[int, Timer] = {}  # by name: the timers whose signal we have not taken
@@ -214,7 +214,7 @@ class _Reader:
 
     def read(self) -> list[Timer | Signal]:
         """Return the timers and signals in the order in which the copy must get them."""
-        with Inside(self._pid) as agent:
+        with AgentSession(self._pid) as agent:
             for timer in self._saved.values():
                 if timer.left or timer.every:
                     self._look(agent, timer)
@@ -224,7 +224,7 @@ class _Reader:
         numbers = {number for number in numbers if _count(infos, number) <= _MOST_SIGNALS}
         self.taken = [(thread, number) for thread in pending for number in numbers]
         for thread in (thread for thread, its in pending.items() if its & numbers):
-            with Inside(thread) as agent:
+            with AgentSession(thread) as agent:
                 for number in sorted(numbers):
                     self._take_all(agent, thread, number)
         self.give_back()
@@ -235,12 +235,12 @@ class _Reader:
     def give_back(self) -> None:
         """Return to the process what `read` has taken from it and not returned yet."""
         for thread, some in groupby(self._queue[self._given :], key=lambda one: one.thread):
-            with Inside(thread) as agent:
+            with AgentSession(thread) as agent:
                 for one in some:
                     one.give(agent, self._clock)
                     self._given += 1
 
-    def _look(self, agent: Agent, timer: alarms.Saved) -> None:
+    def _look(self, agent: Agent, timer: alarms.SavedAlarm) -> None:
         due, every = self._setting(agent, timer.name)
         if due or not every:  # else it goes on only when its signal is taken
             self._ahead[timer.name] = Timer(self._pid, timer.name, timer.clock, due or _LONG_AGO, every)
@@ -267,7 +267,7 @@ class _Reader:
             self._ahead.pop(alarm.name, None)
             self._look(agent, alarm)
 
-    def _trace_back(self, agent: Agent, thread: int, timer: alarms.Saved, overruns: int, when: range) -> None:
+    def _trace_back(self, agent: Agent, thread: int, timer: alarms.SavedAlarm, overruns: int, when: range) -> None:
         """Replace the signal that was just taken with its timer, at the moment when that sent it."""
         name, (due, every) = timer.name, self._setting(agent, timer.name)
         if name not in self._fired:
@@ -303,7 +303,7 @@ class _Reader:
         return now + left_s * _SECOND + left * unit if left_s or left else 0, every_s * _SECOND + every * unit
 
 
-def _carried(timer: alarms.Saved) -> bool:
+def _carried(timer: alarms.SavedAlarm) -> bool:
     return timer.clock in (_REALTIME, _MONOTONIC, _BOOTTIME, _TAI) and timer.signal not in _NEVER_WAIT
 
 
@@ -321,7 +321,7 @@ def _is_on_full_second(agent: Agent, name: int) -> bool:
 
 def _give(found: list[Timer | Signal], clock: clocks.Clock) -> None:
     for thread, some in groupby(found, key=lambda one: one.thread):
-        with Inside(thread) as agent:
+        with AgentSession(thread) as agent:
             for one in some:
                 one.give(agent, clock)
 

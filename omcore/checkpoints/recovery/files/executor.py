@@ -22,7 +22,7 @@ from typing import Literal
 
 import msgspec
 
-from omcore.capture.temp_files.file_state import State
+from omcore.capture.temp_files.file_state import FileState
 from omcore.capture.temp_files.home_search import place_of
 from omcore.capture.temp_files.safe_files import Spot
 from omcore.checkpoints.recovery.files import undo_progress
@@ -63,7 +63,7 @@ class Done(msgspec.Struct, frozen=True):
     action: Literal["made", "removed", "rewritten", "renamed", "swapped", "adjusted", "progress"]
     name: Name
     other: bytes = b""  # its second name, or where it is kept
-    state: bytes = b""  # its former `State`, packed
+    state: bytes = b""  # its former `FileState`, packed
     parked: bytes = b""  # where the removed file itself waits, if what is kept is a copy
     start: int = 0  # the offset from which it was rewritten
     progress: undo_progress.Position | None = None  # of the log `name`, before
@@ -222,7 +222,7 @@ class Executor:
                 if handle.info.st_mtime_ns != stamp.mtime_ns:
                     os.utime(handle.path, ns=(stamp.mtime_ns, stamp.mtime_ns))
 
-    def expect_change(self, name: Name) -> State | None:
+    def expect_change(self, name: Name) -> FileState | None:
         """Note that the caller is about to make a name or to change its metadata; return the state that it has."""
         if not os.path.lexists(name.path):
             self._did(Done("made", name))
@@ -230,7 +230,7 @@ class Executor:
         with _reach(name, write=False) as spot:
             _, state = _look(spot)
         self._did(Done("adjusted", name, state=state))
-        return State.unpack(frames.unpack(state))
+        return FileState.unpack(frames.unpack(state))
 
 
 def take_back(changes: Sequence[Done]) -> None:
@@ -279,7 +279,7 @@ def _return(done: Done) -> bool:
         if spot.info() is not None:
             return False
         if not done.kept:
-            _make(spot, State.unpack(frames.unpack(done.state)).kind | 0o700)
+            _make(spot, FileState.unpack(frames.unpack(done.state)).kind | 0o700)
         else:
             with _own(os.fsdecode(done.parked) or done.kept) as kept:
                 if not _moves(kept, spot):
@@ -290,7 +290,7 @@ def _return(done: Done) -> bool:
 
 def _restore_state(done: Done) -> None:
     with contextlib.suppress(OSError), _reach(done.name, write=False) as spot, spot.open() as handle:  # not ours to set
-        handle.insist((was := State.unpack(frames.unpack(done.state))).kind)
+        handle.insist((was := FileState.unpack(frames.unpack(done.state))).kind)
         handle.apply(was)
 
 

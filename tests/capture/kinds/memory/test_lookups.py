@@ -10,7 +10,7 @@ import pytest
 
 from omcore.capture import pod_processes
 from omcore.capture.kinds.memory import criu_calls, first_code, stand_ins
-from omcore.capture.kinds.memory.carried_memory import Memory
+from omcore.capture.kinds.memory.carried_memory import CarriedMemory
 from omcore.capture.kinds.memory.lookups import Lookups
 from omcore.host.linux import procfs, syscalls
 from tests.support.capturekit import PAGE
@@ -111,7 +111,7 @@ def test_code_that_was_mapped_too_late_to_be_hidden_fails_the_dump(child, memfd,
     assert first_code.save(images.fd, {}, {child.pid: procfs.smaps(child.pid)}, frozen=False) == ""
     map_file(child, memfd, code=True)
     with pytest.raises(stand_ins.Unanswered, match="writing into its mapping of /memfd:data"):
-        Memory(rootless=False).save(images.fd, {}, {child.pid: procfs.smaps(child.stop().pid)}, frozen=False)
+        CarriedMemory(rootless=False).save(images.fd, {}, {child.pid: procfs.smaps(child.stop().pid)}, frozen=False)
 
 
 def test_a_process_with_a_seccomp_filter_is_noticed(children):

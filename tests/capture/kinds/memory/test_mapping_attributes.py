@@ -7,8 +7,8 @@ import pytest
 
 from omcore.capture import mapping_images, pod_processes
 from omcore.capture.kinds.memory import attributes, inherited, keys, unreadable
-from omcore.capture.kinds.memory.calls_inside import Helpers, Inside
-from omcore.capture.kinds.memory.carried_memory import Memory
+from omcore.capture.kinds.memory.calls_inside import AgentSession, Helpers
+from omcore.capture.kinds.memory.carried_memory import CarriedMemory
 from omcore.capture.kinds.memory.exits import Exits
 from omcore.capture.tracing.agent import CallFailed
 from omcore.host.linux import procfs, syscalls
@@ -49,7 +49,7 @@ def test_a_frozen_process_locks_its_future_memory_if_all_its_present_is_locked(i
 @pytest.mark.parametrize("future", [0, FUTURE, FUTURE | ON_FAULT])
 def test_a_stopped_process_is_asked_whether_it_locks_its_future_memory(images, children, future):
     pid = children.holding().stop().pid
-    with Inside(pid) as agent:
+    with AgentSession(pid) as agent:
         agent.call("mlock2", procfs.maps(pid)[0].start, PAGE, 0)
         if future:
             agent.call("mlockall", future)
@@ -135,7 +135,7 @@ def test_such_a_page_needs_crius_calls_trapped_and_refuses_a_frozen_dump(sealed,
     child, page = sealed
     if pod_processes.filters_calls(child.pid):
         pytest.skip("the tests run under a seccomp filter")
-    plain, memory = children.holding(), Memory(rootless=False)
+    plain, memory = children.holding(), CarriedMemory(rootless=False)
     assert memory.lookups(plain.pid, plain.tasks, thorough=False) is None
     memory.lookups(child.pid, child.tasks, thorough=False).__self__.disguised[child.pid] = {page}
     images.put(f"mm-{child.pid}.img", {14: {START: page, STATUS: 4}})
@@ -149,14 +149,14 @@ def test_damaged_unreadable_pages_are_refused(images, children, stored, known, w
     start = next(one.start for one in procfs.maps(pid) if one.path == "[stack]")
     (images.path / "unreadable-pages.img").write_bytes(bytes(stored))
     with pytest.raises(ValueError, match=why):
-        unreadable.restore(images.fd, [unreadable.Run(pid, start, PAGE)], [pid] if known else [])
+        unreadable.restore(images.fd, [unreadable.UnreadableRun(pid, start, PAGE)], [pid] if known else [])
 
 
 def test_attributes_for_a_process_outside_the_job_are_refused(images, children):
     own = {str(children.holding().stop().pid): {"mappings": [], "process": [[0, 0, 0]], "names": []}}
     entries = {"memory": own, "robust_lists": [], "system_v": [[], []], "unreadable": []}
     with pytest.raises(ValueError, match="not the job's"):
-        Memory(rootless=False).give(images.fd, entries, [])
+        CarriedMemory(rootless=False).give(images.fd, entries, [])
 
 
 @pytest.mark.parametrize(("size", "marked"), [(16 << 20, True), (1 << 20, False)])

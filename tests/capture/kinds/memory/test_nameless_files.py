@@ -121,7 +121,7 @@ def read(pid, memfd, write=None, frozen=True):
     def collect(at, data):
         pages.update({(at + part) // PAGE: data[part : part + PAGE].strip(b"\0") for part in range(0, len(data), PAGE)})
 
-    reading = contents.Reading(in_memory=True, write=write or collect)
+    reading = contents.PageReader(in_memory=True, write=write or collect)
     with Helpers(frozen) as helpers:
         reading.read(file, helpers)
     return reading.size, {page: data for page, data in pages.items() if data}
@@ -160,7 +160,7 @@ def test_the_memory_of_a_device_is_not_read():
     one = mapping(rights="rw-s", path="/dev/card (deleted)", flags="rd wr io", inode=7)
     (file,) = nameless.find({os.getpid(): [one]}).values()
     with pytest.raises(ValueError, match="memory of a device"):
-        contents.Reading(in_memory=False, write=None).read(file, Helpers(frozen=True))
+        contents.PageReader(in_memory=False, write=None).read(file, Helpers(frozen=True))
 
 
 @pytest.mark.parametrize(
@@ -169,4 +169,4 @@ def test_the_memory_of_a_device_is_not_read():
 def test_holes_are_believed_only_if_nothing_was_swapped_out_before_or_after(monkeypatch, swapped, found):
     answers = iter(swapped)
     monkeypatch.setattr(contents, "_swapped", lambda view: next(answers))
-    assert contents._with_data(contents.View(2, 0, 2 * PAGE, 0), 2 * PAGE, lambda start, size: b"\0\1") == found
+    assert contents._with_data(contents.MappedRange(2, 0, 2 * PAGE, 0), 2 * PAGE, lambda start, size: b"\0\1") == found

@@ -35,7 +35,7 @@ def test_all_of_a_segment_is_read_however_little_is_mapped(segment):
         ctypes.memmove(attached.start + PAGE, b"data", 4)
     (file,) = nameless.find({os.getpid(): [mapping(path="/SYSV00000000 (deleted)", inode=segment)]}).values()
     written = {}
-    reading = contents.Reading(in_memory=True, write=written.__setitem__)
+    reading = contents.PageReader(in_memory=True, write=written.__setitem__)
     reading.read(file, Helpers(frozen=True))
     assert (reading.size, written[max(written)][-PAGE:]) == (2 * PAGE, b"data".ljust(PAGE, b"\0"))
 

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from omcore.capture.kind import Tree
+from omcore.capture.kind import ProcessTree
 from omcore.capture.kinds.process import exit_statuses, labels, settings
 from omcore.host.linux import procfs
 from tests.support.capturekit import encoded
@@ -28,7 +28,7 @@ def corrected(children, images, monkeypatch):
         pid = parent.ask("pid")
         images.put(f"core-{pid}.img", {3: {1: 2, 2: 0}})
         tasks = procfs.stats([parent.stop().pid, pid])
-        exit_statuses.correct(Tree(parent.pid, rootless=True, frozen=frozen, tasks=tasks, images=images.fd))
+        exit_statuses.correct(ProcessTree(parent.pid, rootless=True, frozen=frozen, tasks=tasks, images=images.fd))
         return images.get(f"core-{pid}.img")
 
     return correct

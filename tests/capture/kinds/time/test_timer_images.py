@@ -142,7 +142,7 @@ def test_an_alarm_that_was_set_slowly_is_set_again_unless_it_could_fire_twice(sl
 
 
 def test_a_timer_that_was_set_again_since_its_signal_is_not_disarmed():
-    process, timer = Process(left=60), alarms.Saved(0, time.CLOCK_MONOTONIC, signal.SIGUSR1, 0, 60 * 10**9)
+    process, timer = Process(left=60), alarms.SavedAlarm(0, time.CLOCK_MONOTONIC, signal.SIGUSR1, 0, 60 * 10**9)
     reader = signal_timers._Reader(-1, 2, process, [timer])
     reader._queue = [pending := signal_timers.Signal(2, 0, siginfo(signal.SIGUSR1, BY_TIMER))]
     reader._trace_back(process, 2, timer, overruns=0, when=range(1))

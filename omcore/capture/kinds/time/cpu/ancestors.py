@@ -56,7 +56,7 @@ class Ancestors:
 
 def _lacks_table(task: pod_processes.Task) -> bool:
     try:
-        return not task.ended and not in_process.Table(task.pid).rows
+        return not task.ended and not in_process.ClockTable(task.pid).rows
     except OSError:
         return False
 
@@ -64,7 +64,7 @@ def _lacks_table(task: pod_processes.Task) -> bool:
 def credit(deputy: procfs.Stat, ticks: list[int], peak_kib: int) -> None:
     """Let a deputy count with these four CPU times once it is reaped.  A second call adds nothing."""
     try:
-        tables = [(in_process.Table(task.pid), child) for task, child in _above(deputy.pid)]
+        tables = [(in_process.ClockTable(task.pid), child) for task, child in _above(deputy.pid)]
     except OSError as error:
         failures.log(f"the parent of part {deputy.pid} lacks its CPU time: {error}")
         return

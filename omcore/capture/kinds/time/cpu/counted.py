@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 
 from omcore.capture import pod_processes
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.kinds.time.cpu.earlier_times import CHILD, OWN, REAPED, THREAD, Rows, Times, key
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
@@ -57,7 +57,7 @@ def _of_process(task: pod_processes.Task, can_call: bool, stat: ReadStat) -> tup
 
 def _asked(pid: int) -> list[tuple[int, ...]]:
     answers = []
-    with Inside(pid) as agent:
+    with AgentSession(pid) as agent:
         room = agent.argument(bytes(_USAGE.size))
         for who in (_SELF, _CHILDREN):
             agent.call("getrusage", who, room)

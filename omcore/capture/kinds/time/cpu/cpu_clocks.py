@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 
 from omcore.capture import pod_processes
-from omcore.capture.kind import Kind, Tree
+from omcore.capture.kind import ProcessTree, StateKind
 from omcore.capture.kinds.time.cpu import counted, earlier_times, in_process, patch
 from omcore.capture.stored import RelayEntry, Unsigned
 
@@ -19,7 +19,7 @@ _IS_X86 = os.uname().machine == "x86_64"
 _FORMER = RelayEntry("clock_functions", list[tuple[Unsigned]])
 
 
-class CpuClocks(Kind):
+class CpuClocks(StateKind):
     """The CPU times and the peak memory of a tree's processes, of their threads and of their children."""
 
     def __init__(self, check: patch.Check, stat: counted.ReadStat, show: Callable[[int, Ticks], None]) -> None:
@@ -29,13 +29,13 @@ class CpuClocks(Kind):
         self._former: list[int] = []
         self._tables: dict[int, earlier_times.Rows] = {}
 
-    def save(self, tree: Tree) -> None:
+    def save(self, tree: ProcessTree) -> None:
         """Add what each process has used on all nodes to relay.img."""
         found = counted.of_tree(tree.tasks, can_call=not tree.frozen, stat=self._stat) if _IS_X86 else {}
-        totals = ((pid, earlier_times.totals(rows, in_process.Table(pid).rows)) for pid, rows in found.items())
+        totals = ((pid, earlier_times.totals(rows, in_process.ClockTable(pid).rows)) for pid, rows in found.items())
         earlier_times.ENTRY.write(tree.saved, [row for pid, total in totals for row in earlier_times.save(pid, total)])
 
-    def load(self, tree: Tree) -> None:
+    def load(self, tree: ProcessTree) -> None:
         """Load the times from relay.img."""
         self._totals = earlier_times.load(earlier_times.ENTRY.read(tree.saved))
         self._former = [address for (address,) in _FORMER.read(tree.saved)]

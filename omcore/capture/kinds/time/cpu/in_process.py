@@ -32,7 +32,7 @@ def _put(pid: int, address: int, data: bytes) -> bool:
     return syscalls.transfer_memory("process_vm_writev", pid, address, ctypes.create_string_buffer(data, len(data)))
 
 
-class Table:
+class ClockTable:
     """The table of a process.  It has no `rows` if it has no patch, or the table of the process that has forked it."""
 
     def __init__(self, pid: int) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from omcore.capture import elf, pod_processes
 from omcore.capture.kinds.memory import vdso
-from omcore.capture.kinds.memory.calls_inside import Inside
+from omcore.capture.kinds.memory.calls_inside import AgentSession
 from omcore.capture.kinds.time.cpu import earlier_times, sites
 from omcore.capture.tracing import holding, stops
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS
@@ -158,7 +158,7 @@ def _room(mappings: list[procfs.Mapping], text: procfs.Mapping) -> int:
 
 
 def _map(pid: int, place: int) -> int:
-    with Inside(pid) as agent:
+    with AgentSession(pid) as agent:
         parts = (place, PAGE, _READ_EXECUTE), (place + PAGE, earlier_times.BYTES, _READ_WRITE)
         for start, size, rights in parts:
             if agent.map(start, size, rights, PRIVATE_ANONYMOUS | _NO_REPLACE, 2**64 - 1, 0) != start:

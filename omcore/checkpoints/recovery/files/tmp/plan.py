@@ -22,7 +22,7 @@ import msgspec
 
 from omcore.capture import criu_images
 from omcore.capture.temp_files import image
-from omcore.capture.temp_files.file_state import State, checksum, open_quietly, pieces
+from omcore.capture.temp_files.file_state import FileState, checksum, open_quietly, pieces
 from omcore.capture.temp_files.home_search import PLACES, TempFile, listing, place_of, used_by
 from omcore.capture.temp_files.safe_files import Spot
 from omcore.checkpoints.recovery.files.inodes import born_ns
@@ -116,7 +116,7 @@ class TmpPlanner:
             found is not None and not self._is_stale(path, found[0]) and _has_only_grown(self.entries[path], found[0])
         )
 
-    def _is_stale(self, path: str, here: State) -> bool:
+    def _is_stale(self, path: str, here: FileState) -> bool:
         """Return whether a local file is just as the job had it at an earlier time."""
         return any(map(here.same_writing, self.earlier.get(path, ())))
 
@@ -228,7 +228,7 @@ class TmpPlanner:
         """Return whether the job's undo log has answered for a path, so that what still differs is others' work."""
         return self.restart.recorded and (self._ran_here(path) or not self.restart.from_save)
 
-    def _judge(self, path: str, here: State, info: os.stat_result) -> Verdict:
+    def _judge(self, path: str, here: FileState, info: os.stat_result) -> Verdict:
         """Decide about a local file that the image lacks, or has otherwise."""
         restart, entry = self.restart, self.entries.get(path)
         if entry and entry.used:
@@ -266,7 +266,7 @@ class TmpPlanner:
 
     def plan(self) -> Plan:
         """Compare the image with the files as they are now."""
-        plan, missing, differing = Plan(), list[str](), dict[str, tuple[State, os.stat_result]]()
+        plan, missing, differing = Plan(), list[str](), dict[str, tuple[FileState, os.stat_result]]()
         for path in sorted({*self.entries, *self.earlier, *self._unlisted()}):
             entry = self.entries.get(path)
             if path in self._opened or not self._may_touch(path):
@@ -292,7 +292,7 @@ class TmpPlanner:
                     plan.revived.append(path)
         return plan
 
-    def _gets_metadata(self, entry: TempFile, here: State) -> bool:
+    def _gets_metadata(self, entry: TempFile, here: FileState) -> bool:
         stale = any(map(here.same, self.earlier.get(entry.path, ())))
         return entry.used or stale or self._in_own_directory(entry.path)
 
@@ -312,7 +312,7 @@ class TmpPlanner:
                     yield path
                     waiting += [path] if stat.S_ISDIR(info.st_mode) else []
 
-    def _look(self, path: str) -> tuple[State, os.stat_result] | None:
+    def _look(self, path: str) -> tuple[FileState, os.stat_result] | None:
         entry = self.entries.get(path)
         sizes = {one.size for one in (entry, *self.earlier.get(path, ())) if one}
         try:
@@ -323,7 +323,7 @@ class TmpPlanner:
         except (FileNotFoundError, NotADirectoryError, PermissionError):
             return None
 
-    def _check_foreign(self, path: str, here: State, plan: Plan) -> None:
+    def _check_foreign(self, path: str, here: FileState, plan: Plan) -> None:
         """Refuse if another user has a name that the job may need: after a reboot, anybody can take it."""
         if (entry := self.entries.get(path)) is None:
             return
@@ -360,7 +360,7 @@ def _is_per_user(path: str) -> bool:
     return any(re.fullmatch(rf"(.*[-_.])?{re.escape(word)}", os.path.basename(path)) for word in words)
 
 
-def _has_only_grown(entry: TempFile, here: State) -> bool:
+def _has_only_grown(entry: TempFile, here: FileState) -> bool:
     if here.kind != stat.S_IFREG or here.size <= entry.size:
         return False
     with contextlib.suppress(OSError), open(open_quietly(entry.path, os.O_NOFOLLOW), "rb") as file:
