@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import math
 import os
 import struct
-from typing import Any, get_type_hints
+from typing import Any
 
 import msgspec
 import pytest
-from hypothesis import given, settings
+from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 from msgspec import inspect
 
@@ -21,116 +22,82 @@ from omcore.protocol.messages import PEER
 from omcore.protocol.requests import CONTROL
 from omcore.types import (
     ClusterView,
-    CopiedAhead,
     JobId,
     LoadSample,
     NodeId,
     NodeInfo,
     NodeState,
     NodeView,
-    QueueView,
-    Resources,
     RunSpec,
     Series,
-    use,
 )
-from omcore.types.balance import FileUse
-from omcore.types.input_mark import InputMark
-from omcore.types.leases import Lease
-from omcore.types.queue import NewRequest, TimeLimit
-from omcore.types.redirections import NamedFile, OwnInput, RedirectedFile
 
 CODECS = {"peer": PEER, "control": CONTROL}
 KINDS = [(name, kind) for name, codec in CODECS.items() for kind in codec.kinds.values()]
+LETTERS = st.characters(codec="utf-8")
 
 
 def bounded(kind: Any) -> st.SearchStrategy[Any]:
     """Values within what `msgspec.Meta` allows, of which Hypothesis knows nothing."""
     match kind:
         case inspect.StructType():
-            return st.builds(kind.cls, **{field.name: bounded(field.type) for field in kind.fields if field.required})
+            return st.deferred(lambda: samples(kind.cls))
+        case inspect.NamedTupleType():
+            return st.builds(kind.cls, *(bounded(field.type) for field in kind.fields))
+        case inspect.UnionType():
+            return st.one_of(*map(bounded, kind.types))
         case inspect.TupleType():
             return st.tuples(*map(bounded, kind.item_types))
         case inspect.VarTupleType():
-            return st.tuples(bounded(kind.item_type))
+            return st.lists(bounded(kind.item_type), **sizes(kind, 2)).map(tuple)
+        case inspect.ListType():
+            return st.lists(bounded(kind.item_type), **sizes(kind, 2))
+        case inspect.FrozenSetType():
+            return st.frozensets(bounded(kind.item_type), **sizes(kind, 2))
         case inspect.DictType():
-            return st.dictionaries(bounded(kind.key_type), bounded(kind.value_type), max_size=2)
-        case inspect.IntType() | inspect.FloatType():
-            return st.integers(int(kind.ge or 0), int(kind.le or kind.ge or 0))
+            return st.dictionaries(bounded(kind.key_type), bounded(kind.value_type), **sizes(kind, 2))
+        case inspect.IntType():
+            least = kind.ge if kind.gt is None else kind.gt + 1
+            most = kind.le if kind.lt is None else kind.lt - 1
+            return st.integers(-(2**63) if least is None else least, 2**63 - 1 if most is None else most)
+        case inspect.FloatType():
+            has_gt, has_lt = kind.gt is not None, kind.lt is not None
+            least, most = kind.gt if has_gt else kind.ge, kind.lt if has_lt else kind.le
+            return st.floats(least, most, exclude_min=has_gt, exclude_max=has_lt, allow_nan=False, allow_infinity=False)
         case inspect.LiteralType():
             return st.sampled_from(kind.values)
+        case inspect.EnumType():
+            return st.sampled_from(kind.cls)
         case inspect.BytesType():
-            return st.binary(min_size=kind.min_length or 0, max_size=kind.max_length)
+            return st.binary(**sizes(kind, 20))
+        case inspect.StrType() if kind.pattern:
+            return st.from_regex(kind.pattern, alphabet=LETTERS).filter(lambda text: fits(kind, text))
         case inspect.StrType():
-            return st.from_regex(kind.pattern) if kind.pattern else st.from_type(str)
-    return st.booleans()
+            return st.text(LETTERS, **sizes(kind, 20))
+        case inspect.BoolType():
+            return st.booleans()
+        case inspect.NoneType():
+            return st.none()
+    raise TypeError(f"no samples of {kind}")
 
 
-def samples(kind: Any) -> st.SearchStrategy[Any]:
-    if kind.__module__ == messages.Manifest.__module__ or kind is requests.SubmitBatch:
-        return bounded(inspect.type_info(kind))
-    fields = msgspec.structs.fields(kind)
-    if all(field.default_factory is msgspec.NODEFAULT for field in fields):
-        return st.from_type(kind)
-    hints = get_type_hints(kind)  # Hypothesis takes a factory for the default that it makes
-    return st.builds(kind, **{field.name: st.from_type(hints[field.name]) for field in fields})
+def sizes(kind: Any, usual: int) -> dict[str, int]:
+    least = kind.min_length or 0
+    return {"min_size": least, "max_size": min(max(least, usual), kind.max_length or math.inf)}
 
 
-def no_nan() -> None:
-    st.register_type_strategy(float, st.floats(allow_nan=False, allow_infinity=False))
-    st.register_type_strategy(int, st.integers(-(2**63), 2**63 - 1))
-    st.register_type_strategy(str, st.text(st.characters(codec="utf-8"), max_size=20))
-    for kind in (
-        CopiedAhead,
-        InputMark,
-        Lease,
-        NamedFile,
-        OwnInput,
-        RedirectedFile,
-        TimeLimit,
-        messages.Claim,
-        messages.FindResults,
-        messages.LeasesReleased,
-        messages.MemoryUse,
-        messages.RenewAtWitness,
-        messages.RevokeLeases,
-        requests.AskBatches,
-        requests.AskResults,
-        requests.FollowList,
-        requests.Input,
-        requests.SteerBatch,
-    ):
-        st.register_type_strategy(kind, bounded(inspect.type_info(kind)))
-    for kind in (
-        FileUse,
-        *(use.Reading, use.Point, use.Mark, use.Needs, NewRequest),
-        Resources,
-        QueueView,
-        messages.Reserve,
-        messages.NextTask,
-        messages.TaskDone,
-        requests.SubmitList,
-        requests.AskTasks,
-        requests.AskTaskOutput,
-        requests.AskLogs,
-        requests.ListState,
-        requests.TaskOutput,
-        requests.TaskRead,
-        requests.TaskRuns,
-        requests.AskAbout,
-        messages.AwaitEnds,
-    ):
-        fields, numbers = inspect.type_info(kind).fields, (inspect.IntType, inspect.FloatType, inspect.TupleType)
-        counts = {field.name: bounded(field.type) for field in fields if isinstance(field.type, numbers)}
-        st.register_type_strategy(kind, st.builds(kind, **counts))
+def fits(kind: Any, text: str) -> bool:
+    return (kind.min_length or 0) <= len(text) <= (kind.max_length or math.inf)
 
 
-no_nan()
+@functools.cache
+def samples(kind: type) -> st.SearchStrategy[Any]:
+    return st.builds(kind, **{field.name: bounded(field.type) for field in inspect.type_info(kind).fields})
 
 
 @pytest.mark.parametrize(("name", "kind"), KINDS, ids=lambda part: getattr(part, "__name__", part))
 def test_every_kind_comes_back_as_it_was(name: str, kind: type) -> None:
-    @settings(max_examples=3, deadline=None, database=None)
+    @settings(max_examples=3, deadline=None, database=None, phases=[Phase.generate])  # shrinking takes minutes
     @given(samples(kind))
     def there_and_back(message: object) -> None:
         assert CODECS[name].decode(CODECS[name].encode(message)) == message
