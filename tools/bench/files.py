@@ -29,6 +29,7 @@ IMPORT = f"{SYSTEM_PYTHON} -c 'import numpy, scipy, pandas'"
 SOURCE = '#include <math.h>\n#include <stdio.h>\n#include <stdlib.h>\nint f%d(int x) { return puts("a") + sqrt(x); }\n'
 SHELL = 'while read -r line; do eval "$line" </dev/null; echo $?; done'
 FIRST, AGAIN, NEW_MOUNT = "first", "again", "new mount"
+MANY_FILES = 8000  # more than home lends at once
 SETTLE_S = 61.0  # a file that has changed in the last minute is not cached
 CALM_S = 2.1  # longer than sshfs trusts its caches
 TODAY_ONLY: set[str] = set()
@@ -73,6 +74,12 @@ def works(megabytes: int, files: int) -> dict[str, Work]:
             {FIRST: 3},
             check="diff -r $out out/0",
             count=files,
+        ),
+        "directory": Work(
+            "cat many/* >/dev/null",
+            {FIRST: None},
+            inputs=f"mkdir many; for n in $(seq {MANY_FILES}); do echo $n >many/$n.txt; done",
+            count=MANY_FILES,
         ),
         "read": Work(f"{copy} if=big of=/dev/null", {FIRST: None}, inputs=f"{copy} if=/dev/urandom of=big", wish=tenth),
         "write": Work(f"{copy} if=/dev/zero of=$out/big", {FIRST: None}, check="cmp $out/big out/0/big", wish=tenth),
@@ -191,7 +198,7 @@ def measure(title: str, work: Work, delay_ms: float, settle_s: float) -> Iterato
 def parts() -> dict[str, Part]:
     """Return a part for each row and delay that the command line asks for."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("parts", nargs="*", metavar="PART", help="import, compile, create, read or write; else all")
+    parser.add_argument("parts", nargs="*", metavar="PART", help="import, compile, create, directory, read or write")
     parser.add_argument("--delays", nargs="+", type=float, default=[0.3, 20], metavar="MS", help="of a round trip")
     parser.add_argument("--megabytes", type=int, default=500, help="to read and to write")
     parser.add_argument("--files", type=int, default=1000, help="to create")
