@@ -81,6 +81,7 @@ class ListReader:
         """With `prints_once`, a task that runs again does not repeat its output, and fails if that differs."""
         self.tally = Tally(lines)
         self._prints_once = prints_once
+        self._is_data = not os.isatty(1)
         self._printed: dict[int, PrintedOnce] = {}
         self.stopping = False
         self._courier = courier
@@ -110,7 +111,7 @@ class ListReader:
             self.tally.bad.update(self._runs)
             with contextlib.suppress(BrokenPipeError):
                 for run in self._runs.values():
-                    run.lines.flush()
+                    run.lines.flush(is_cut_short=True)
             progress.show()
 
     async def _engine(self, connect: Connect) -> SocketClient:
@@ -177,13 +178,16 @@ class ListReader:
             printed = self._printed.setdefault(news.number, PrintedOnce()) if self._prints_once else None
             if printed:
                 printed.begin_run()
-            run = self._runs[news.number] = _Run(news.job, WholeLines(partial(self._pass_on, printed)))
+            lines = WholeLines(partial(self._pass_on, printed), self._is_data)
+            run = self._runs[news.number] = _Run(news.job, lines)
         return run
 
     def _give_up(self, run: _Run) -> None:
         """End a run that another follows.  Its last line may be cut short, and is dropped if it will come again."""
-        if not self._prints_once:
-            run.lines.flush()
+        if self._prints_once:
+            run.lines.discard()
+        else:
+            run.lines.flush(is_cut_short=True)
 
     def _finish(self, number: int, run: _Run | None) -> str:
         """Print the rest of a task's last run.  Return why it has failed here, whatever its status, or ""."""

@@ -29,14 +29,35 @@ async def test_all_run_their_lines_stay_whole_and_failures_are_named(
     ash: Engine, capfd: pytest.CaptureFixture[str]
 ) -> None:
     lines = [f"printf {n}; printf x; echo {n}" for n in range(8)]
-    work = each([*lines, "exit 3", "kill -9 $$", "printf half"], at_once=3)
+    work = each([*lines, "exit 3", "kill -9 $$", "printf half >&2"], at_once=3)
     await run(ash, work)
     out, err = capfd.readouterr()
-    assert sorted(out.split()) == sorted([*(f"{n}x{n}" for n in range(8)), "half"])
+    assert sorted(out.split()) == [f"{n}x{n}" for n in range(8)]
+    assert "half" in err.splitlines()
     assert (len(work.tally.done), work.tally.failed) == (9, ["exit 3", "kill -9 $$"])
     assert "omview: exit 3: exit status 3\n" in err
     assert "omview: kill -9 $$: ended by SIGKILL\n" in err
     assert "11 commands in " in work.tally.summary("")
+
+
+async def test_output_to_a_file_gets_no_newline_that_the_tasks_have_not_written(ash, capfd):
+    await run(ash, each(["printf 1", "printf 2"], at_once=1))
+    assert capfd.readouterr().out == "12"
+
+
+@pytest.mark.parametrize(
+    "start", ["head -c 3000000 /dev/zero | tr '\\0' a", "printf 'a\\0\\na'"], ids=["long", "binary"]
+)
+async def test_no_other_task_gets_into_a_long_line_or_into_binary_output(ash, work, capfd, start):
+    gate = "until test -e {}; do sleep 0.05; done".format
+    first = f"{start}; head -c 2000000 /dev/zero | tr '\\0' a; touch {work}/half; {gate(work / 'go')}; echo z"
+    running, printed = asyncio.create_task(run(ash, each([first, f"{gate(work / 'half')}; echo b"], at_once=2))), []
+    await until(lambda: printed.append(capfd.readouterr().out) or "b" in printed[-1])
+    (work / "go").touch()
+    await running
+    whole = await asyncio.to_thread(subprocess.check_output, ["bash", "-c", first], text=True)
+    is_whole = "".join(printed) + capfd.readouterr().out == f"b\n{whole}"  # pytest would take minutes to compare them
+    assert is_whole
 
 
 async def test_never_more_than_the_bound_run_and_input_is_empty(ash: Engine, tmp_path: Path) -> None:
