@@ -13,6 +13,9 @@ SLOT = "{}"
 _PLACEHOLDER = re.compile(r"\{\}|(?<!\$)\{(?:\.|/|//|/\.|#)\}")
 _UNSUPPORTED = re.compile(r"(?<!\$)\{(?:-?\d+(?:\.|/|//|/\.)?|%|=.{0,200}=)\}")
 _SHELL_TEXT = re.compile(r"""'[^']*'|"(?:[^"\\`(]|\\.)*"|\\.|<<|["'`\\]""", re.DOTALL)
+_NUMBER = re.compile(r"-?[0-9]+")
+_JOINS_BEFORE = re.compile(r"(?:[\w$~]|\$\{)\Z")
+_JOINS_AFTER = re.compile(r"[0-9]*[<>]")
 _BY_A_SHELL = """Pass the line to a shell as an argument: -- sh -c './solve "$1" >"$1.log"' sh {}"""
 
 
@@ -62,7 +65,7 @@ class Template:
             return str(number) if found[0] == "{#}" else _OF_A_LINE[found[0]](line)
 
         if self._is_shell_line:
-            return " ".join(_PLACEHOLDER.sub(lambda found: _in_quotes(value(found)), word) for word in self._words)
+            return " ".join(_PLACEHOLDER.sub(lambda found: _as_text(value(found), found), word) for word in self._words)
         return " ".join(_quoted(_PLACEHOLDER.sub(value, word)) for word in self._words)
 
 
@@ -88,8 +91,15 @@ def _refuse_quoted(line: str) -> None:
         raise UsageError("A shell would read ${} as a variable. Nothing was run.", _BY_A_SHELL)
 
 
-def _in_quotes(value: str) -> str:
-    """Quote even a plain value, which could join its neighbours to a name, a descriptor or a keyword."""
+def _as_text(value: str, slot: re.Match[str]) -> str:
+    """Quote even a plain value, which could join its neighbours to a name, a descriptor or a keyword.
+
+    A number that cannot do so stays bare, because `$(({} * 2))` and `{1..{}}` take no quotes.
+    """
+    line, start = slot.string, slot.start()
+    could_join = _JOINS_BEFORE.search(line[max(0, start - 2) : start]) or _JOINS_AFTER.match(line, slot.end())
+    if _NUMBER.fullmatch(value) and not could_join:
+        return value
     return "'" + value.replace("'", "'\\''") + "'"
 
 

@@ -54,3 +54,18 @@ def test_a_program_with_a_blank_in_its_name_is_no_line_for_the_shell(tmp_path):
     (program := tmp_path / "my sim").touch(0o755)
     (tmp_path / "lines").write_text("1\n")
     assert filled_in(str(tmp_path / "lines"), (str(program),), print) == [f"'{program}' 1"]
+
+
+@pytest.mark.io
+@pytest.mark.parametrize(
+    ("line", "printed"),
+    [
+        ("echo {1..{}} $(({} * 2 + {#}))", "1 2 5"),
+        ("a=(p q r); x=abcd; echo ${a[{}]} ${x:{}}", "r cd"),
+        ("x=a x2=b; echo $x{}", "a2"),
+        ("echo {}>f; cat f", "2"),
+    ],
+)
+def test_a_number_works_in_a_shells_arithmetic_and_joins_no_name_or_descriptor(tmp_path, line, printed):
+    command = Template((line,), is_shell_line=True).filled("2", 1)
+    assert subprocess.check_output(["bash", "-c", command], cwd=tmp_path, text=True) == f"{printed}\n"
