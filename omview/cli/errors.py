@@ -7,6 +7,7 @@ and 126 like a shell if the program is not found or cannot be executed.
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import sys
 import time
@@ -17,6 +18,7 @@ from typing import Any
 from omcore.errors import OmError
 
 INTERRUPTED = 130
+_NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 def run_reporting_errors(work: Callable[[], Any]) -> int:
@@ -34,9 +36,14 @@ def run_reporting_errors(work: Callable[[], Any]) -> int:
         return INTERRUPTED
     except BrokenPipeError:
         # The reader closed the pipe (`| head`). Exit quietly, and keep Python from flushing into it again.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        _drop_output()
         return 1
     except Exception as error:
+        if isinstance(error, OSError) and error.errno in _NO_ROOM:
+            return _no_room(error)
+        if isinstance(error, AttributeError) and sys.stdout is None and error.obj is None:
+            complain("The standard output is closed.", "To discard the output, use >/dev/null.")
+            return 1
         # Print one line for an unexpected error, and write the traceback to the crash log.
         return _crash(error)
     return result if isinstance(result, int) else 0
@@ -51,6 +58,22 @@ def complain(text: str, hint: str = "") -> None:
     print(f"omview: {text}{'' if text.endswith(('.', '?', '!')) else '.'}", file=sys.stderr)
     if hint:
         print(f"  hint: {clean(hint.strip(), 1000)}", file=sys.stderr)
+
+
+def _drop_output() -> None:
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def _no_room(error: OSError) -> int:
+    try:
+        if sys.stdout is not None:
+            sys.stdout.flush()
+    except OSError:
+        _drop_output()  # or Python tries again as it exits
+    what = error.filename or "The output, or another file,"
+    with contextlib.suppress(OSError):  # errors may go to the same disk
+        complain(f"{what} cannot be written: {error.strerror}.", "Make room, or write to another disk.")
+    return 1
 
 
 def _crash(error: Exception) -> int:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 import signal
+import subprocess
+import sys
 from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
@@ -220,6 +222,16 @@ def test_what_nobody_foresaw_is_one_line_and_a_crash_log(
     assert first == "omview: internal error: ZeroDivisionError: by \\x1b[31mzero."
     with open(second.split("the end of ")[1]) as log:
         assert "Traceback" in log.read()
+
+
+@pytest.mark.io
+@pytest.mark.parametrize(("redirection", "text"), [(">/dev/full", "No space left on device"), (">&-", "is closed")])
+def test_output_that_cannot_be_written_is_no_internal_error(tmp_path, redirection, text):
+    code = "from omview.cli.errors import *; sys.exit(run_reporting_errors(lambda: sys.stdout.write('x')))"
+    command = ["sh", "-c", f'"$@" {redirection}', "sh", sys.executable, "-c", code]
+    said = subprocess.run(command, capture_output=True, text=True, env={"HOME": tmp_path}, check=False)
+    first, _hint = said.stderr.splitlines()
+    assert (said.returncode, text in first, "internal" in first) == (1, True, False)
 
 
 def test_the_app_without_a_terminal_names_what_to_use_instead(omview: Omview) -> None:
