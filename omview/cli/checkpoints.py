@@ -65,7 +65,7 @@ def checkpoints(job: str | None, as_json: bool) -> None:
     if as_json:
         print_json([_fields(one) for one in found])
     elif not found:
-        click.echo("No checkpoints. To enable them: omview run --checkpoint 10m -- COMMAND")
+        click.echo("No checkpoints yet. A job gets its first within seconds of: omview run --checkpoint 10m -- COMMAND")
     else:
         print_table(COLUMNS, [_row(one) for one in found])
         for line in dict.fromkeys(f"{one.name} {one.why_not}" for one in found if one.why_not):

@@ -250,7 +250,7 @@ async def _check_files(owner: UserRunner, files: Restart) -> None:
 
 def report(outcome: rollback.Outcome, aside: str) -> str:
     """Describe what a rollback did to the files; `aside` says where the removed data is kept."""
-    kept = [f"What it had written since is kept {aside}."] if outcome.has_kept else []
+    kept = [f"What was written to its files since is kept {aside}."] if outcome.has_kept else []
     return " ".join((*kept, *outcome.notes))
 
 

@@ -87,7 +87,7 @@ def _ask_without_log(restart: Restart, undo: UndoPlan) -> None:
         return
     why = clean(undo.contents.gap, 100) if undo.contents else "it has no undo log here"
     text = f"omview cannot tell which files the job has changed since {restart.image}: {why}."
-    step = "Put back what it would add to a second time, except the files that it had open"
+    step = "It will repeat its work since then, so remove what it has added to files that it did not have open"
     raise Refused(text, f"{step}; then: {restart.with_option('--as-is')}")
 
 
