@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 import shlex
 import shutil
@@ -15,6 +16,7 @@ import click
 import msgspec
 
 from omcore.client import Client
+from omcore.host.linux.user_name import user_name
 from omcore.language.ends import job_reason
 from omcore.language.fields import NODES, PROCESSES, Seen, root_of
 from omcore.language.query import parse, split
@@ -135,10 +137,12 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
         say_doubts(chosen)
         if closed := ways_back(view, [job for job in without_terminal(view) if job in chosen]):
             click.echo("\n".join(("", *closed)))
-        for flow in (one for one in flows.values() if one.row in chosen):
+        reads_all, user = view.engine != "system" or os.getuid() == 0, user_name(os.getuid())
+        readable = [job for job in chosen if reads_all or job.user == user]  # the advice is to read their output
+        for flow in (one for one in flows.values() if one.row in readable):
             for line in failure_lines(flow):
                 click.echo(line, err=True)
-        if last := next((job for job in failed if job in chosen and job.id not in flows), None):
+        if last := next((job for job in failed if job in readable and job.id not in flows), None):
             command = (
                 f"tasks {last.name} --failed"
                 if last.queue and last.queue.is_list and not error_of(last)

@@ -140,9 +140,10 @@ def test_the_engine_does_not_wait_for_its_helper_to_kill_a_pod(lab, helper_dies)
     helper.suspend()
     try:
         program.kill()
-        wait_for(lambda: "buried" not in lab.type("ana", "timeout 30 omview jobs"))
+        wait_for(lambda: "SIGKILL" in lab.type("ana", "timeout 30 omview jobs | grep buried"))
         lab.type("ana", "for i in 1 2 3; do timeout 30 omview jobs; done")
         assert pod.is_running()
+        assert ["logs buried" in lab.type(user, "timeout 30 omview jobs") for user in ("bob", "ana")] == [True, False]
     finally:
         helper.kill() if helper_dies else helper.resume()
     wait_for(lambda: not pod.is_running(), 120)

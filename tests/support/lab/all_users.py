@@ -90,7 +90,7 @@ class SharedLab:
 
     def viewed(self, user, expression, node="node1"):
         """Something of the `view` that the app would show this user."""
-        return json.loads(self.type(user, f"python -c {shlex.quote(_VIEWED.format(expression))}", node))
+        return json.loads(self.type(user, shlex.join((sys.executable, "-c", _VIEWED.format(expression))), node))
 
     def engine(self, number=1):
         return psutil.Process(self.hosts.status.hosts[number - 1].engine_pid)
