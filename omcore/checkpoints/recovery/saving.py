@@ -28,6 +28,7 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.home_view import needs_home
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.runner.source import DUMP_S
+from omcore.moves.driver.node_checks import WALK_S
 from omcore.moves.driver.preflight import Preflight
 from omcore.pods.control.pod import Pod
 from omcore.preflight.needs import Needs, copied_databases
@@ -46,6 +47,7 @@ from omcore.users.run_as import UserRunner
 MOST_NEEDED = 500  # files that keepers compare; CRIU compares all at the restart
 AGE_SLACK_S = 1.0  # allows for the transit time of the request, which carries the job's age
 SLOWEST_DISK = 2 << 20  # bytes a second
+WALK_LOOK_S = 0.05
 WHOLE_EVERY = 6  # checkpoints per full archive, so that a corrupted one is not relied on for long
 
 
@@ -94,7 +96,7 @@ class Saver:
             return entry.manifest
         async with self._turns[uid], self._keeper.filling(job, serial) as place:
             archive.need_room(place, 0, await self._keeper.room(owner))
-            examined = await self._preflight.examine(Examine(job, "close"), home)
+            examined = await self._examine_between_walks(job, home)
             async with self._images(self._running(job, home)[1], owner, examined.rss_bytes) as images:
                 manifest, at = await self._save(home, order, examined, images, owner, since_ns)
                 about_of(manifest)
@@ -114,6 +116,20 @@ class Saver:
             )
             await self._keeper.finish(home, order.by, entry)
         return manifest
+
+    async def _examine_between_walks(self, job: JobId, home: NodeId) -> Examined:
+        """Give `tar`, `rm -r` and the like a moment to end.
+
+        They compare inode numbers, which a restart changes if it has to make their directories again.  Such a
+        checkpoint could not be restored without the user.
+        """
+        until = self._context.now() + WALK_S
+        while True:
+            examined = await self._preflight.examine(Examine(job, "close"), home)
+            compared = unpack(examined.needs, Needs).compared
+            if self._context.now() >= until or not any(file.passing and not file.faint for file in compared):
+                return examined
+            await asyncio.sleep(WALK_LOOK_S)
 
     @contextlib.asynccontextmanager
     async def _images(self, pod: Pod, owner: UserRunner, size: int) -> AsyncIterator[Images]:

@@ -8,10 +8,12 @@ import pytest
 from omcore.checkpoints.recovery import orders, saving, slow_requests, taking
 from omcore.common.file_server import Stalled
 from omcore.handoff.records import End, How
+from omcore.preflight.job_facts import ComparedFile
 from omcore.protocol import messages, requests
+from omcore.protocol.codec import pack
 from omcore.protocol.requests import CONTROL, Checkpoint, ListCheckpoints
 from omcore.types import Check, CheckpointPolicy, JobId, replace
-from tests.checkpoints.in_memory import refusal, scene_in
+from tests.checkpoints.in_memory import NEEDS, refusal, scene_in
 from tests.support.engines.in_memory import end
 
 
@@ -40,6 +42,24 @@ async def test_checkpoints_reach_three_nodes_and_only_the_newest_stay(scene):
     assert [one.input for one in scene.protected.ledger.counted] == [None, None]
     listed = (await scene.cedar.request(ListCheckpoints())).found
     assert {one.number: one.goes_on for one in listed} == dict.fromkeys((2, 3), ("ash", "birch", "cedar"))
+
+
+@pytest.mark.parametrize(("walking_looks", "looks"), [(0, 1), (2, 3), (100, 4)])
+async def test_a_checkpoint_waits_a_moment_for_the_end_of_a_walk(scene, monkeypatch, walking_looks, looks):
+    await scene.protect(scene.ash)
+    examine, phases = scene.ash.preflight.examine, []
+    walk = pack(replace(NEEDS, compared=(ComparedFile("rm 7", "/tmp/tree", 1, 2, passing=True),)))
+
+    async def examine_slowly(question, asker):
+        phases.append(scene.pod.phase)
+        scene.nodes.now += saving.WALK_S / 4
+        examined = await examine(question, asker)
+        return replace(examined, needs=walk) if len(phases) <= walking_looks else examined
+
+    monkeypatch.setattr(saving, "WALK_LOOK_S", 0)
+    monkeypatch.setattr(scene.ash.preflight, "examine", examine_slowly)
+    assert "was frozen" in await scene.checkpoint()
+    assert phases == ["running"] * looks
 
 
 async def test_a_checkpoint_is_taken_when_it_is_due(scene):
