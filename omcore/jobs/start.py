@@ -335,6 +335,8 @@ class JobStarter:
             self._jobs.homes_store.forget(home.id)
             raise
         home.launched()
+        if home.meta.clock and home.end is None:  # a slow start is not the job's time
+            home.write_down(replace(home.meta, clock=RunTime(home.meta.clock.limit, since=time.time())))
         self._context.audit.started(actor, home.id, home.meta.name, runner)
         if not home.meta.task_of:
             self._context.cluster.event("started", home.meta.name, f"on {self._context.cluster.name(runner)}")

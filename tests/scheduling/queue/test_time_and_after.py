@@ -7,6 +7,7 @@ import time
 import pytest
 
 from omcore.errors import CommandNotExecutable, UsageError
+from omcore.jobs.start import JobStarter
 from omcore.protocol.requests import Resume, Suspend
 from omcore.types import OutputFiles, Resources, TimeLimit, replace
 from tests.support.engines.kit import ended, pair, spec, until
@@ -60,6 +61,21 @@ async def test_the_limit_sends_sigterm_and_then_sigkill_also_across_a_restart(as
     view = await wait(ash, job)
     assert (view.status, view.timed_out, view.cancelled, lines(work / "log")) == (124, True, False, ["term"])
     assert (view.note, ash.node.jobs.homes[job].end.status) == ("it has reached its time limit", -signal.SIGKILL)
+
+
+async def test_the_time_that_a_task_takes_to_start_does_not_count(ash, work, monkeypatch):
+    start, started = JobStarter._start_here, {}
+
+    async def noting(self, job, *others):
+        await start(self, job, *others)
+        started[job] = time.time()
+
+    monkeypatch.setattr(JobStarter, "_start_here", noting)
+    await submit(ash, work, [GATE], time=TimeLimit(600))
+    await until(lambda: started)
+    ((job, at),) = started.items()
+    await until(lambda: not ash.node.jobs.homes[job].launching)
+    assert ash.node.jobs.homes[job].meta.clock.since >= at
 
 
 async def test_a_task_that_exits_with_0_at_its_limit_has_failed(ash, work):
