@@ -13,6 +13,7 @@ from omcore.capture.kinds.process import landlock
 from omcore.capture.kinds.time.cpu import readers
 from omcore.capture.pod_processes import MOUNTS_NOTE, seccomp_mode
 from omcore.capture.temp_files import run_lock
+from omcore.capture.temp_files.lock_names import is_lock_name
 from omcore.forwarding.holdings import SERVER, is_worker
 from omcore.forwarding.memory.regions import is_mounted
 from omcore.host.linux import file_calls, inherited_filter, proc, procfs
@@ -150,9 +151,12 @@ class _Examination:
 
     def _outsiders(self, root: int) -> None:
         held = self._descriptors
+        # Rivals and the file server have a lock file open too.  `lock_copied` names the loss, if a copy is made.
+        lock_files = set(filter(is_lock_name, held.locked.values()))
+        scratch = {(file, path) for file, path in held.scratch if path not in lock_files}
         for key, sharers in (
             ("deleted_shared", outsiders.of_deleted(held.deleted, root)),
-            ("scratch_shared", outsiders.of_scratch(held.scratch, root)),
+            ("scratch_shared", outsiders.of_scratch(scratch, root)),
             ("log_shared", outsiders.of_logs(held.logs, root)),
             ("lock_awaited", outsiders.of_locks(held.locked, root)),
         ):

@@ -115,6 +115,7 @@ class StartNamedFile(msgspec.Struct, frozen=True):
     position: int
     inode: int
     changed_ns: int
+    is_shared: bool = True
 
 
 class StartInput(msgspec.Struct, frozen=True):

@@ -84,6 +84,7 @@ class Relay:
             os.close(fd)
         self.job_fds.clear()
         self.channels.close_job_ends()
+        self.redirections.named.close_unshared()
 
     def close(self) -> None:
         """Close all pipes and the pty."""

@@ -35,7 +35,8 @@ class NamedFile(msgspec.Struct, frozen=True):
     flags: _Small  # of open(2)
     position: ByteCount
     inode: int
-    changed_ns: int
+    changed_ns: int  # 0 for any
+    is_shared: bool = True  # whether a program besides `omview run` may have this open file
 
 
 class OwnInput(msgspec.Struct, frozen=True):
@@ -54,4 +55,6 @@ class Redirections(msgspec.Struct, frozen=True):
     files: tuple[RedirectedFile, ...] = ()  # the job can seek in them
     own_input: OwnInput | None = None
     named: Annotated[tuple[NamedFile, ...], msgspec.Meta(max_length=64)] = ()  # in place of their pipes
-    lockable: Annotated[tuple[_Small, ...], msgspec.Meta(max_length=64)] = ()  # regular files above 2, and their copies
+    lockable: Annotated[
+        tuple[_Small, ...], msgspec.Meta(max_length=64)
+    ] = ()  # regular files above 2 that the caller locks

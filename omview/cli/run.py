@@ -36,7 +36,7 @@ from omview.model.terminals import without_terminal
 from omview.terminal import courier, descriptors
 from omview.terminal.attach import Attachment
 from omview.terminal.caller import Caller, fill_standard_fds, held_back_by, make_spec, window_size
-from omview.terminal.named_files import with_named_files
+from omview.terminal.named_files import release_reopened, with_named_files
 from omview.terminal.redirections import with_redirections
 from omview.terminal.rest import Rest, run_to_first_end
 from omview.terminal.user_shell import shell_for_lines
@@ -288,6 +288,7 @@ def run(
     spec = with_all(make_spec(command, name=name, on=on, detach=detach, tty=not (no_tty or output)))
     passing = descriptors.plan(spec, fds)
     spec = with_named_files(_with_descriptors(spec, without_pipes(passing) if queue and detach else passing))
+    release_reopened(spec)
     if queue and detach and not shutil.which(command[0]):
         hint = _start_hint(command) or "The job fails unless another node has it."
         _say(f"{command[0]} {'cannot be run' if os.path.exists(command[0]) else 'was not found'} here. {hint}")

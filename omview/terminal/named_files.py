@@ -11,11 +11,12 @@ import os
 import stat
 from collections.abc import Iterable
 
-from omcore.host.linux import procfs
+from omcore.host.linux import kcmp, procfs
 from omcore.host.linux.removable import is_on_disks
 from omcore.protocol import pieces
 from omcore.types import RunSpec, replace
 from omcore.types.redirections import NamedFile, Redirections
+from omview.terminal.rest import release
 
 _OF_EACH_NODE = ("/proc/", "/sys/", "/dev/", "/run/")
 
@@ -24,16 +25,19 @@ def with_named_files(spec: RunSpec) -> RunSpec:
     """Return the request with the files that the job reads, on standard input and above descriptor 2.
 
     A file that it only writes is left out: with a position of its own, it would overwrite the caller's other programs.
-    `omview run` takes the job's locks on such a file.
+    `omview run` takes the job's locks on such a file, and on one above 2 that the caller keeps open.
     """
     if spec.detach:
         return spec
-    numbers = [one.number for one in spec.descriptors if one.kind == "path"]
+    # These are opened by name in any case, and each rival's `9>lock` gives its file a new change time.
+    by_path = filter(None, (_named(one.number) for one in spec.descriptors if one.kind == "path"))
+    files = [replace(one, changed_ns=0) for one in by_path if not (spec.checkpoints and one.flags & os.O_WRONLY)]
+    lasting = [] if spec.checkpoints else [one.number for one in files if one.is_shared]  # a restart has no caller
     if spec.files != "check":  # or the job could not move to a node that lacks them
-        numbers += [0, *(one.number for one in spec.descriptors if one.kind == "in")]
-    named = tuple(filter(None, map(_named, numbers)))
+        inputs = filter(None, map(_named, [0, *(one.number for one in spec.descriptors if one.kind == "in")]))
+        files += [one for one in inputs if not one.flags & os.O_WRONLY]
     forwarded = (one.number for one in spec.descriptors if one.kind != "path")
-    lockable = tuple(fd for fd in forwarded if stat.S_ISREG(os.fstat(fd).st_mode))
+    named, lockable = tuple(files), (*lasting, *(fd for fd in forwarded if stat.S_ISREG(os.fstat(fd).st_mode)))
     if not (named or lockable):
         return spec
     return replace(spec, redirections=replace(spec.redirections or Redirections(), named=named, lockable=lockable))
@@ -41,14 +45,46 @@ def with_named_files(spec: RunSpec) -> RunSpec:
 
 def _named(fd: int) -> NamedFile | None:
     found, flags, path = os.fstat(fd), fcntl.fcntl(fd, fcntl.F_GETFL), os.readlink(f"/proc/self/fd/{fd}")
-    if not (stat.S_ISREG(found.st_mode) and found.st_nlink) or flags & (os.O_WRONLY | os.O_PATH):
+    if not (stat.S_ISREG(found.st_mode) and found.st_nlink) or flags & os.O_PATH:
         return None
     if not path.isprintable() or (path.startswith(_OF_EACH_NODE) and not is_on_disks(path)):
         return None
     if "lock" in procfs.fdinfo("self", fd):  # a job that asks for the caller's lock would wait for ever
         return None
     position = os.lseek(fd, 0, os.SEEK_CUR)
-    return NamedFile(fd, path, flags, position, inode=found.st_ino, changed_ns=found.st_ctime_ns)
+    return NamedFile(
+        fd, path, flags, position, inode=found.st_ino, changed_ns=found.st_ctime_ns, is_shared=_is_shared(fd)
+    )
+
+
+def _is_shared(fd: int) -> bool:
+    """Return whether an ancestor or a child has this open file too; True if our parent does not show its own."""
+    ours, pid = os.getpid(), os.getppid()
+
+    def has_it(other: int) -> bool:
+        numbers = map(int, os.listdir(f"/proc/{other}/fd"))
+        return any(kcmp.same_file(ours, fd, other, its, if_unavailable=True) for its in numbers)
+
+    try:
+        if any(map(has_it, (pid, *procfs.children(ours)))):
+            return True
+    except OSError:
+        return True
+    with contextlib.suppress(OSError):  # at the first process of another user
+        while pid := procfs.stat(pid).ppid:
+            if has_it(pid):
+                return True
+    return False
+
+
+def release_reopened(spec: RunSpec) -> None:
+    """Close the files that the job opens by name and that nobody else has, or we would count as a second writer."""
+    named = spec.redirections.named if spec.redirections else ()
+    by_path = {one.number for one in spec.descriptors if one.kind == "path"}
+    unneeded = {one.number for one in named if one.number in by_path and not one.is_shared}
+    for one in spec.descriptors:
+        if one.number in unneeded or (one.kind == "same" and one.same_as in unneeded):
+            release(one.number)
 
 
 class Positions:

@@ -55,6 +55,10 @@ SCRIPTS = {
     "cat out",
     "lock above 2": "cp large log; { $run sh -c 'seq 99999 >&3; flock 3; wc -l <log'\n"
     "flock -n log true; echo $?; } 3>>log",
+    "lasting lock": "exec 7>a.lock 8<>b.lock 9<large; $run sh -c 'exec 5>&7; flock 5; flock 8; flock -s 9'\n"
+    "for f in a.lock b.lock large; do flock -n $f true; echo $?; done; exec 7>&-; flock a.lock echo free",
+    "turns of callers": "echo 0 >n; for i in 1 2 3; do ( $run flock 9; n=$(cat n); sleep 0.3\n"
+    "echo $((n + 1)) >n ) 9>lock & done; wait; cat n",
     "locked turns": "echo 0 >n; for i in 1 2 3; do $run sh -c 'flock 1; n=$(cat n); seq 9999; sleep 0.1\n"
     "echo $((n + 1)) >n; flock -u 1' >>turns & done; wait; cat n; cksum <turns; rm turns",
     "end of a file": "$run python3 -c 'import os; os.lseek(0, -7, 2); print(os.read(0, 99), os.read(0, 9))' <large",
@@ -91,6 +95,7 @@ OWN_INPUTS = {
     "lock": ': >empty; for f in cases empty; do $run sh -c "flock 0; flock -n $f true; echo \\$?" <$f; done',
     "lock of the caller": "{ flock 0; $run sh -c 'flock 0; cat'; } <cases",
     "above 2": "{ $run sh -c 'read a <&3; tac /dev/fd/3; flock 3; flock -n cases true; echo $?'; cat <&3; } 3<cases",
+    "closed lock": "$run sh -c 'flock 0; flock 3; exec <&- 3<&-; flock cases flock large echo free' <cases 3<large",
     "both ways": "cp cases both; { $run sh -c 'read a <&3; echo x >&3'; echo y >&3; } 3<>both; cat both",
 }
 MOVER = """
@@ -142,7 +147,9 @@ def plain(place, script):
 
 def _case(name):
     marks = [seeks] * (name not in ("loops", "order", "rest of a pipe", "at once"))
-    return pytest.param(name, marks=marks + [LONG] * (name not in ("loops", "order", "rewind", "header")))
+    return pytest.param(
+        name, marks=marks + [LONG] * (name not in ("loops", "order", "rewind", "header", "lasting lock"))
+    )
 
 
 def compare(cluster, place, options, script, before=""):
@@ -217,6 +224,30 @@ def test_a_job_that_waits_for_a_lock_on_its_output_moves_once_it_has_that(cluste
     cluster.migrate("waits", "node2")
     (place / "go").touch()
     assert (finish(run)[0], (place / "out").read_text()) == (0, "node2\n")
+
+
+@LONG
+@pytest.mark.criu
+def test_a_lock_file_in_tmp_prevents_no_move(cluster, place):
+    def move_and_try(node):
+        order(cluster, "migrate", "mover", node)
+        assert cluster.on("node1", "flock", "-n", "/tmp/mover.lock", "true").returncode == 1
+
+    job = "flock 9; for g in one two three; do touch at-$g; until [ -e $g ]; do sleep 0.05; done; done; echo end"
+    around = f"$run sh -c '{job}' 9>/tmp/mover.lock >out; flock -n /tmp/mover.lock rm /tmp/mover.lock"
+    moves = (partial(move_and_try, node) for node in ("node2", "node3", "node1"))
+    with_gates(cluster, place, "", *moves, around=around)
+
+
+@seeks
+@LONG
+@pytest.mark.criu
+def test_a_lock_that_a_job_takes_after_a_move_lasts_with_the_callers_descriptor(cluster, place):
+    gates = "gate() { touch at-$1; until [ -e $1 ]; do sleep 0.05; done; }"
+    job = f"{gates}; gate one; flock -s 9; gate two; flock 9; gate three"
+    around = f"exec 9>lock; $run sh -c '{job}'; flock -n -s lock true; echo $? >out"
+    moves = (partial(cluster.migrate, "mover", node) for node in ("node2", "node3", "node1"))
+    with_gates(cluster, place, "", *moves, around=around)
 
 
 DETACHED = {

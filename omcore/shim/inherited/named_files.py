@@ -1,7 +1,7 @@
 """The caller's files that a job has itself, because its node could open the very same ones by name.
 
-To the job and to a move they are ordinary open files.  The shim shares each with the job, as the caller's shell would,
-and tells `omview run` where the job has left it.
+To the job and to a move they are ordinary open files.  Where the caller keeps one open, the shim shares it with the job
+in the same way, and tells `omview run` where the job has left it.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ class NamedFiles:
 
     def __init__(self) -> None:
         self.fds: dict[int, int] = {}
+        self.unshared: list[int] = []  # those that the caller has opened only for the job
         self._positions: dict[int, int] = {}  # at the last look
         self._holders: list[tuple[int, int, int]] = []  # until a restore has made them
         self._is_announced, self._announcement = True, Repetition()
@@ -37,8 +38,19 @@ class NamedFiles:
         for one in wanted:
             with contextlib.suppress(OSError):  # the job gets that one forwarded
                 self.fds[one.number] = _open_same(one)
+        self.unshared = [one.number for one in wanted if one.number in self.fds and not one.is_shared]
         self._is_announced = not any(one.number == 0 for one in wanted)
         self._reported = self._confirmed = self._packed_positions()
+
+    def close_unshared(self) -> None:
+        """Leave those files to the job, so that its close() releases their locks."""
+        while self.unshared:
+            if (fd := self.fds.pop(self.unshared.pop(), None)) is not None:
+                os.close(fd)
+
+    def number_of(self, pid: int, fd: int) -> int | None:
+        """Return the caller's descriptor for which this one of the job stands, if any."""
+        return next((number for number, ours in self.fds.items() if kcmp.same_file(os.getpid(), ours, pid, fd)), None)
 
     def _packed_positions(self) -> bytes:
         for number, fd in self.fds.items():
@@ -121,7 +133,7 @@ def _open_same(wanted: StartNamedFile) -> int:
         os.close(name)
     try:
         found = os.fstat(fd)  # only to open it makes NFS ask its server
-        if (found.st_ino, found.st_ctime_ns) != (wanted.inode, wanted.changed_ns):
+        if (found.st_ino, found.st_ctime_ns) != (wanted.inode, wanted.changed_ns or found.st_ctime_ns):
             raise FileNotFoundError
         os.set_blocking(fd, not wanted.flags & os.O_NONBLOCK)
         os.lseek(fd, wanted.position, os.SEEK_SET)

@@ -47,7 +47,7 @@ class Redirections:
         self.named = NamedFiles()
         self.locks = StreamLocks()
         self.names: list[OutputName] = []
-        self.lockable: list[int] = []  # the descriptors above 2 that are the caller's regular files
+        self.lockable: list[int] = []  # the descriptors above 2 whose locks `omview run` takes
         self._input: CountedInput | None = None
         self._outputs: list[FileOutput] = []
         self._told: set[int] = set()
@@ -60,7 +60,7 @@ class Redirections:
             self.joined = True
             os.dup2(relay.job_fds[1], relay.job_fds[2], inheritable=False)
         self.named.open(wanted.named)
-        self.lockable = [number for number in wanted.lockable if number not in self.named.fds]
+        self.lockable = [number for number in wanted.lockable if number not in self.named.unshared]
         if 0 in self.named.fds and 0 in relay.job_fds:
             os.dup2(self.named.fds[0], relay.job_fds[0], inheritable=False)
         elif wanted.shares_input and not relay.input.is_pty:
@@ -83,7 +83,7 @@ class Redirections:
 
     @property
     def needs_trap(self) -> bool:
-        """Whether any pipe of the job stands for a file."""
+        """Whether any pipe of the job stands for a file, or any lock is the caller's."""
         return bool(self.files or self.lockable)
 
     @property

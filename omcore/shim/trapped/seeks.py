@@ -43,6 +43,7 @@ class Seeks:
         self._files = {f"pipe:[{relay.inodes[fd]}]": file for fd, file in relay.redirections.files.items()}
         self._truncates = truncates
         self._locks, self._lockable = relay.redirections.locks, relay.redirections.lockable
+        self._named = relay.redirections.named
         self._channels = {f"pipe:[{one.inode}]": one for one in relay.channels.all() if one.number in self._lockable}
         self._identities = {
             name.number: stream_stats.of_output(name.path if name.is_near or not has_view else "", name.inode)
@@ -110,7 +111,11 @@ class Seeks:
             self._locks.add(call, file.number, file.written)
         elif file:
             self._locks.add(call, 0, 0)
-        return link in self._channels or link in self._files
+        elif link and (number := self._named.number_of(call.pid, _descriptor_of(call))) in self._lockable:
+            self._locks.add(call, number, 0)
+        else:
+            return False
+        return True
 
     def _answer(self, call: call_trap.TrappedCall) -> None:
         name, file = _NAMES.get(call.number), self._file_of(call)
@@ -161,14 +166,18 @@ def _rows(files: list[FileInput | FileOutput], lockable: list[int]) -> dict[str,
     on_any = call_filter.on_descriptors(inputs + outputs)
     rows = dict.fromkeys(_NAMES.values() if outputs else (), call_filter.on_descriptors(outputs)) | {"lseek": on_any}
     rows = {name: [*when, [seccomp.within(5, table.FOR_WORKER, table.FOR_WORKER)]] for name, when in rows.items()}
-    further = [[seccomp.within(0, min(lockable), max(lockable))]] if lockable else []
+    further: seccomp.Condition = [[]] if lockable else []  # a copy may have any number
     rows["flock"] = [[*tests, marker] for tests in on_any + further for marker in _NOT_OURS]
     shown = call_filter.on_descriptors(inputs if all(file.appends for file in written) else inputs + outputs)
     return rows | {name: [[*tests, *more] for tests in shown] for name, more in _STATS.items() if shown}
 
 
+def _descriptor_of(call: call_trap.TrappedCall) -> int:
+    return int(call.arguments[0]) & seccomp.ALL_BITS
+
+
 def _link_of(call: call_trap.TrappedCall) -> str:
-    return os.readlink(f"/proc/{call.pid}/fd/{call.arguments[0] & seccomp.ALL_BITS}")
+    return os.readlink(f"/proc/{call.pid}/fd/{_descriptor_of(call)}")
 
 
 def _signed(argument: int) -> int:
