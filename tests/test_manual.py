@@ -35,13 +35,15 @@ def test_every_quoted_message_is_in_the_source() -> None:
     assert [fragment for fragment in fragments if fragment not in source] == []
 
 
-@pytest.mark.parametrize(("files", "most"), [("README.md", 700), ("docs/guide/*.md", 11_000)])
+@pytest.mark.parametrize(("files", "most"), [("README.md", 700), ("docs/guide/*.md", 10_000)])
 def test_what_everybody_reads_stays_short(files, most):
     assert 0 < sum(len(path.read_text("utf-8").split()) for path in ROOT.glob(files)) <= most
 
 
 def test_the_changes_of_each_release_stay_short():
-    assert max(len(section.split()) for section in (ROOT / "CHANGELOG.md").read_text("utf-8").split("\n## ")) <= 900
+    _, newest, *older = (len(part.split()) for part in (ROOT / "CHANGELOG.md").read_text("utf-8").split("\n## "))
+    assert newest <= 700
+    assert max(older) <= 900
 
 
 @pytest.mark.parametrize("name", pages("guide"))
