@@ -21,7 +21,7 @@ COMPILERS := gcc /usr/include/stdio.h=libc6-dev $(CROSS_$(shell uname -m))
 # Snakemake, Toil, Parsl and other workflow tools, in an environment of their own.
 CLIENTS := build/clients/.installed
 
-.PHONY: help venv apt criu demo test-fast test test-rest test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-queue bench-shares bench-caches bench-files bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-files test-generated test-kinds test-workloads test-arm test-kernels test-machines test-processors test-slurm chaos deputy screenshots build clean
+.PHONY: help venv apt criu demo test-fast test test-rest test-all compile-tests check docs test-install test-newest format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-queue bench-shares bench-caches bench-files bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-files test-generated test-kinds test-workloads test-arm test-kernels test-machines test-processors test-slurm chaos deputy screenshots build clean
 
 help: ## List the everyday targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -78,6 +78,10 @@ docs: venv ## Write the reference pages and the man pages from the code
 test-install: venv apt criu
 	@INSTALL_WAYS="pipx uv wheel conda" $(BIN)/python -m pytest -rsP tests/e2e/test_install.py
 	@OMVIEW_TEST_WITHOUT_APT=1 $(BIN)/python -m pytest -rs tests/e2e/test_without_apt.py
+
+# Install the last commit on conda-forge's newest Python, open the app there, and move jobs
+test-newest: venv apt criu
+	@INSTALL_WAYS=conda INSTALL_CONDA=newest $(BIN)/python -m pytest -rs tests/e2e/test_install.py
 
 format: venv ## Rewrite the code in the house format
 	@$(BIN)/ruff format .
