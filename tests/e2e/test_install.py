@@ -147,10 +147,10 @@ def test_installed_it_works_and_removed_it_is_gone(shell: Shell, way: str) -> No
         # Every other descriptor is closed for a job that inherits one.
         assert shell(f"{on} sh -c 'timeout 60 omview run -- sh -c \"echo three >&3\" 3>&1'") == "three\n"
         if os.access("/dev/fuse", os.W_OK):
-            waits = "until [ $(uname -n) = node2 ]; do sleep 0.1; done; grep -c omview-home /proc/mounts"
+            waits = "until [ $(uname -n) = node2 ]; do sleep 0.1; done; findmnt -no SOURCE /"
             shell(f"{on} omview run -d --name rooted --files home -- sh -c '{waits}'")
             shell(f"{on} omview migrate rooted node2")
-            assert shell(f"{on} omview logs --follow rooted") == "1\n"
+            assert shell(f"{on} omview logs --follow rooted") == "omview-home\n"
     finally:
         shell(f"omview lab down {lab}")
     shell(f"omview serve --daemon; omview serve --stop; omview completion --remove; {uninstall}")

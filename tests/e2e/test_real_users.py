@@ -48,9 +48,12 @@ def lab(request):
 def started(lab, command, node="node1"):
     """Run a command as ana, and yield its process; it must end well when its input ends."""
     words = lab.words("ana", f"ulimit -Sn 1024; exec {command}", node)
-    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as job:
+    # pytest's standard error is a file, in which a part could seek only with /dev/fuse.
+    pipe = subprocess.PIPE
+    with subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as job:
         yield job
-    assert job.returncode in (0, os.EX_TEMPFAIL)
+        errors = job.communicate()[1]
+    assert job.returncode in (0, os.EX_TEMPFAIL), errors
 
 
 def runs_on(job, node):

@@ -38,6 +38,8 @@ def test_messages_have_only_gained_optional_fields() -> None:
     new_work = ("CheckNeeds", "MoveChoice", "RunSpec", "front end Adopt", "front end Migrate", "front end MovePart")
     policies = tuple(f"{record}.files:" for record in new_work)
     today = {line.replace("'auto' | ", "") if line.startswith(policies) else line for line in today}
+    # Only a job of today's release sends more, and only a home of today's release starts one.
+    today = {line.replace("=131072", "=32768") if line.startswith("TaskDone.") else line for line in today}
     assert sorted(released - today) == []
     records = {line.partition(".")[0] for line in released}
     assert [line for line in today - released if line.partition(".")[0] in records and line.endswith("required")] == []

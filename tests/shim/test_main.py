@@ -131,4 +131,4 @@ def test_a_helper_gets_what_comes_on_its_descriptor(rig, shim, place):
 
 
 def idle_recorder(fd):
-    return SimpleNamespace(ready=SimpleNamespace(fileno=lambda: fd), tick=lambda: None, unprotected="")
+    return SimpleNamespace(ready=SimpleNamespace(fileno=lambda: fd), tick=lambda: None, unprotected="", is_busy=False)
