@@ -14,8 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from omcore.adoption import deputy_frames, deputy_program, deputy_registry, image
+from omcore.adoption import deputy_frames, deputy_registry, image
 from omcore.errors import CheckpointFailed, NotMovable, Refused
+from omcore.host import injected
 from omcore.host.linux import procfs, ptrace, seizure, systemd
 from omcore.protocol import frames
 from omcore.types import JobState
@@ -430,7 +431,7 @@ async def test_without_a_deputy_in_its_place_it_goes_on(
     root: Path, ash: Engine, shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pid = await shell.run(asking(root))
-    monkeypatch.setattr(deputy_program, "code", lambda: b"no program")
+    monkeypatch.setattr(injected, "deputy", lambda: b"no program")
     before = os.listdir(f"/proc/{pid}/fd")
     with pytest.raises(CheckpointFailed, match="No deputy can be put in its place: .* Exec format error"):
         await ash.client.adopt(pid, "home")
@@ -581,7 +582,7 @@ async def test_standard_streams_that_close_on_exec_stay_open(root, ash, shell, m
     )
     pid = await shell.run(f"{sys.executable} like_node.py")
     with monkeypatch.context() as patch:
-        patch.setattr(deputy_program, "code", lambda: b"no program")
+        patch.setattr(injected, "deputy", lambda: b"no program")
         with pytest.raises(CheckpointFailed, match="Exec format error"):
             await ash.client.adopt(pid, "home")
     await adopted(ash, pid, "home")

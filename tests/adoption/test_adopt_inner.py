@@ -5,8 +5,9 @@ import os
 
 import pytest
 
-from omcore.adoption import deputy_program, image
+from omcore.adoption import image
 from omcore.errors import CheckpointFailed, NotMovable
+from omcore.host import injected
 from tests.support.adoptkit import CAN_ADOPT
 from tests.support.startkit import Row, go, judge, keys, play, play_plainly, prompt, see
 from tests.support.tiers import long_except
@@ -139,7 +140,7 @@ async def test_a_failed_adoption_leaves_the_unread_bytes(row, failing, work, ash
     if failing == "criu":
         monkeypatch.setattr(image, "dump_argv", with_unwritable_image)
     else:
-        monkeypatch.setattr(deputy_program, "code", lambda: b"no program")
+        monkeypatch.setattr(injected, "deputy", lambda: b"no program")
     assert await play(row, work / "moved", fail) == await play_plainly(row, work)
 
 

@@ -140,8 +140,8 @@ async def test_a_restore_that_fails_anywhere_leaves_an_empty_pod(monkeypatch, me
 @pytest.mark.parametrize(
     "order",
     [
-        "capture.nfs.watch:Watch.work",
-        "shim.input_demand:Demand.look",
+        "capture.nfs.watch:PathWatch.work",
+        "shim.input_demand:InputDemand.look",
         "shim.lifecycle.family:Family.look",
         "shim.lifecycle.series:Series.left_ms 3",
         "shim.job_output:Stream.read 3",

@@ -11,11 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from omcore.adoption import deputy_program, shared_ports
+from omcore.adoption import shared_ports
 from omcore.client import connect
 from omcore.decisions import explain
 from omcore.engine.node.node import Node
 from omcore.errors import Refused
+from omcore.host import injected
 from omcore.host.linux import procfs
 from omcore.protocol import messages, requests
 from omcore.scheduling.driver import busy_processes
@@ -134,7 +135,7 @@ async def root_adopts_for_its_owner() -> None:
         ana = await as_user(ash, ANA)
         pid = await shell.run("/usr/bin/python3 serving.py")
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(deputy_program, "code", lambda: b"no program")
+            patch.setattr(injected, "deputy", lambda: b"no program")
             await refused(ash.client.adopt(pid, "home"), "No deputy can be put in its place")
         shell.type("zero\n")
         await shell.see(rf"got zero {pid}")

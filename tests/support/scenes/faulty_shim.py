@@ -91,10 +91,10 @@ def break_method(name, times="-1"):
         owner = getattr(owner, one)
     real, left = getattr(owner, method), int(times)
 
-    def broken(*arguments):
+    def broken(*arguments, **named):
         nonlocal left
         if not left:
-            return real(*arguments)
+            return real(*arguments, **named)
         left -= 1
         write("failed", "!")
         raise Unforeseen(name)
