@@ -141,7 +141,7 @@ async def test_criu_killed_while_a_signal_stops_it_leaves_nothing_running(monkey
 async def test_criu_restores_nothing_until_a_slow_shim_traces_it(monkeypatch):
     """Else its death would go unnoticed, and so would the birth of the root, which must take in the daemon."""
     async with home() as here:
-        job = await here.start(["bash", "-c", "setsid -w sh -c 'sleep 1001 &'; echo up; read x; exit 7"])
+        job = await here.start(["bash", "-c", "setsid -w sh -c 'sleep 1001 &' &>/dev/null; echo up; read x; exit 7"])
         await job.sink.until(job.sink.out)
         waited = []
 

@@ -39,11 +39,16 @@ AS_USER = [
 ]
 
 
-@functools.cache
 def readable_copy() -> tuple[Path, str]:
-    """A copy of the sources that every user can read, made once for this process; and the CRIU for it."""
+    """A copy of the sources that every user can read, and the CRIU for it."""
+    return _copy_in(os.stat("/dev/shm").st_ino)
+
+
+@functools.cache
+def _copy_in(_inode: int) -> tuple[Path, str]:
+    """One for each /dev/shm: the fixture `own_scratch` gives a file of tests another, and deletes it afterwards."""
     place = Path(tempfile.mkdtemp(prefix="omview-rootless-", dir="/dev/shm"))
-    atexit.register(shutil.rmtree, place)
+    atexit.register(shutil.rmtree, place, ignore_errors=True)
     for origin, name in ((ROOT / "omcore", "omcore"), (Path(msgspec.__file__).parent, "msgspec")):
         shutil.copytree(origin, place / name)  # with the bytecode: compiling takes most of a shim's start
     shutil.copytree(ROOT / "tests", place / "tests", ignore=shutil.ignore_patterns("__pycache__", "__snapshots__"))
