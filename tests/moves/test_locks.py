@@ -114,12 +114,12 @@ async def test_programs_that_ask_for_a_lasting_lock_during_the_restore_wait_for_
     names, waiters = ("flock", "shared", "posix", "ofd"), []
     secured = Pod._restore
 
-    async def restore(pod, images, timeout, **how):
-        if not how.get("rehearsal"):
+    async def restore(pod, call):
+        if not call.rehearsal:
             for name in names:
                 waiters.append(await asyncio.create_subprocess_exec(sys.executable, "-Sc", WAITER, name, cwd=root))
             await until(lambda: all(is_awaited(root / name) for name in names))
-        return await secured(pod, images, timeout, **how)
+        return await secured(pod, call)
 
     monkeypatch.setattr(Pod, "_restore", restore)
     try:
