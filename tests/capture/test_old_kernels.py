@@ -88,7 +88,7 @@ from omcore.capture.kinds.memory import segment_numbers, system_v
 segment_numbers._ask_for = lambda *_: False
 wanted = [(1000 + at, int(word), 4096 * (1 + at), 0o640) for at, word in enumerate(sys.argv[1:])]
 segment_numbers.make(wanted)
-assert sorted(map(tuple, system_v.segments())) == wanted, system_v.segments()
+assert sorted((one.key, one.id, one.size, one.mode) for one in system_v.segments()) == wanted, system_v.segments()
 """
 ROUND = 32768
 

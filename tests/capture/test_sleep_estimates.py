@@ -22,8 +22,8 @@ async def test_a_sleep_whose_beginning_the_kernel_forgot_gets_all_its_time(monke
         await until(lambda: Path(f"/proc/{sleeper.pid}/syscall").read_text().startswith("7 "))
         clock = clocks.Clock(clocks.offset(), sleeper.pid)
         before = clock.now()
-        ((_, ends, *_),) = interrupted_calls.Waits([sleeper.pid], clock).save([sleeper.pid])
+        (wait,) = interrupted_calls.Waits([sleeper.pid], clock).save([sleeper.pid])
     finally:
         sleeper.kill()
         await sleeper.wait()
-    assert ends >= before + 1000 * 10**9
+    assert wait.ends_ns >= before + 1000 * 10**9

@@ -21,10 +21,10 @@ async def test_an_inspection_that_outlasts_a_departure_is_not_kept(root, ash, bi
     look, replace = preflight.look, Leaver.replace
     begun, traced, seen, left = (asyncio.Event() for _ in range(4))
 
-    async def slow_look(*words):
+    async def slow_look(*words, **named):
         begun.set()
         await traced.wait()
-        result = await look(*words)
+        result = await look(*words, **named)
         seen.set()
         await left.wait()
         return result

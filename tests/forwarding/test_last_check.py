@@ -68,10 +68,10 @@ async def test_a_process_that_has_become_another_program_stays(
     async with script(ash, root, line, first=CHANGES, second=second) as made:
         (one, _), save = await offered(ash, 2), Leaver.save
 
-        async def change(*words):
+        async def change(*words, **named):
             os.kill(one.unit.pid, signal.SIGUSR1)
             await until((made.place / "changed").exists)
-            return await save(*words) if words else None
+            return await save(*words, **named) if words else None
 
         if when == "before the move":
             await change()
