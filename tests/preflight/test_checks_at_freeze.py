@@ -219,10 +219,10 @@ def watches_before(monkeypatch, owner, method, pid, work):
     """Have `WATCHER` get an unread inotify event just before this method is called."""
     real = getattr(owner, method)
 
-    async def late(*arguments):
+    async def late(*arguments, **named):
         os.kill(pid, 10)
         await until((work / "late").exists)
-        return await real(*arguments)
+        return await real(*arguments, **named)
 
     monkeypatch.setattr(owner, method, late)
 

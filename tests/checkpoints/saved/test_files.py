@@ -108,14 +108,15 @@ async def test_files_in_tmp_come_back_after_it_was_emptied(ash, work):
 
 
 @pytest.mark.xdist_group("saved-tmp")
-async def test_a_neighbours_deleted_file_in_tmp_stays_deleted(ash, work):
+async def test_a_deleted_file_in_tmp_that_may_be_the_jobs_is_put_back_as_private_as_it_was_and_named(ash, work):
     job = await start(ash, work)
     with tempfile.NamedTemporaryFile(prefix="of-saved-", dir="/tmp", delete=False) as other:
         other.write(b"secret")
     await save(job, work / "job")
     os.unlink(other.name)
-    await resume(ash, work / "job")
-    assert not os.access(other.name, os.F_OK)
+    assert f"Deleted since, and put back: {other.name}." in (await resume(ash, work / "job")).note
+    assert (Path(other.name).read_bytes(), os.stat(other.name).st_mode & 0o777) == (b"secret", 0o600)
+    os.unlink(other.name)
 
 
 @pytest.mark.xdist_group("saved-tmp")

@@ -241,7 +241,7 @@ async def test_who_stays_was_not_touched(root: Path, ash: Engine, birch: Engine,
     async with job(ash, root) as made:
         pid = await made.works("bb")
 
-        async def fail(*_: object) -> None:
+        async def fail(*_: object, **__: object) -> None:
             raise CheckpointFailed("a test forbids it")
 
         for what, name in ((Departure, "save"), (Departure, "replace"), (Pod, "part")):
