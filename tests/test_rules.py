@@ -41,7 +41,7 @@ FRONT_END_MAY = tuple(
     for name in """__version__ FULL_VERSION client config errors language requests setup types protocol simulator
     common.audit common.paths common.releases common.remedies common.ssh common.startup common.stored common.text
     common.engine_socket engine.agentless engine.allocation_engine engine.launch engine.replace_engine
-    common.batch_steps common.bulk common.exit_status common.raw_text
+    common.batch_steps common.bulk common.exit_status common.fingerprint common.raw_text
     host.linux host.processor users adoption.yama""".split()
 )
 BANNED_MODULES = {"pickle", "marshal", "shelve", "dill", "cloudpickle"}

@@ -124,6 +124,8 @@ class StartInput(msgspec.Struct, frozen=True):
     path: str
     offset: int
     data: bytes
+    fingerprint: str = ""
+    has_copy: bool = False
 
 
 class StartRedirections(msgspec.Struct, frozen=True):

@@ -40,11 +40,16 @@ class NamedFile(msgspec.Struct, frozen=True):
 
 
 class OwnInput(msgspec.Struct, frozen=True):
-    """A standard input that the job's node opens in place of a pipe: `path` at `offset`, or else a file with `data`."""
+    """A standard input that the job's node opens in place of a pipe: `path` at `offset`, or else a file with `data`.
+
+    If `path` no longer has the `fingerprint`, the job gets `data` in its place, or without a copy does not start.
+    """
 
     path: _Path = ""
     offset: ByteCount = 0
     data: Annotated[bytes, msgspec.Meta(max_length=LONGEST_INPUT)] = b""
+    fingerprint: Annotated[str, msgspec.Meta(max_length=64)] = ""  # "" for any
+    has_copy: bool = False  # `data` is all of `path`
 
 
 class Redirections(msgspec.Struct, frozen=True):

@@ -243,13 +243,13 @@ def run(
     def with_all(spec: RunSpec) -> RunSpec:
         spec = replace(spec, output=files_out, time=TimeLimit(time_s) if time_s else None, after=awaited)
         spec = replace(spec, net=net or "host", net_chosen=bool(net), ports=ports, home_ports=home_ports)
-        spec = replace(spec, processor=processor or "", queue=request)
+        spec = replace(spec, processor=processor or "", queue=request, files=files)
         spec = replace(spec, restart=restart or (ALWAYS if each is not None else ""))
         spec = with_redirections(spec, is_list=each is not None)
         if share_memory:
             others = (one for one in spec.env if not one.startswith(f"{SHARE_MEMORY}="))
             spec = replace(spec, env=(*others, f"{SHARE_MEMORY}=1"))
-        return replace(spec, tcp=tcp, files=files, lazy=lazy, mem_bytes=mem, wishes=settings, checkpoints=policy)
+        return replace(spec, tcp=tcp, lazy=lazy, mem_bytes=mem, wishes=settings, checkpoints=policy)
 
     if each is not None:
         if ports:

@@ -10,6 +10,7 @@ import os
 import select
 import stat
 
+from omcore.common.fingerprint import fingerprint
 from omcore.errors import UsageError
 from omcore.host.linux import syscalls
 from omcore.host.linux.polling import events
@@ -23,13 +24,16 @@ _REDIRECT_IN_THEMSELVES = ("dash", "ash", "busybox")  # so their holding a pipe 
 _INSIDE = "Put the pipe inside the job: omview run -d -- sh -c 'A | B'. If it needs no input, add: </dev/null"
 
 
-def detached_input() -> OwnInput | None:
-    """Return the job's input, or None if it has none.  Raises UsageError if it cannot be given whole."""
+def detached_input(as_it_is_now: bool) -> OwnInput | None:
+    """Return the job's input, or None if it has none.  Raises UsageError if it cannot be given whole.
+
+    `as_it_is_now`: the job must not read what its file has become by the time that it starts.
+    """
     found = os.fstat(0)
     if fcntl.fcntl(0, fcntl.F_GETFL) & os.O_ACCMODE == os.O_WRONLY:
         return None
     if stat.S_ISREG(found.st_mode):
-        return _of_file(found)
+        return _of_file(found, as_it_is_now)
     return _of_stream(found) if stat.S_ISFIFO(found.st_mode) or stat.S_ISSOCK(found.st_mode) else None
 
 
@@ -43,16 +47,25 @@ def _parent_has(found: os.stat_result) -> bool | None:
         return None
 
 
-def _of_file(found: os.stat_result) -> OwnInput | None:
+def _of_file(found: os.stat_result, as_it_is_now: bool) -> OwnInput | None:
     position, path = os.lseek(0, 0, os.SEEK_CUR), os.readlink("/proc/self/fd/0")
     if position and _parent_has(found) is not False:
         return None
     if found.st_nlink and not (path.startswith(NOT_IN_A_JOB) and not is_on_disks(path)):
-        return OwnInput(path, position)
+        if not as_it_is_now:
+            return OwnInput(path, position)
+        version, whole = fingerprint(0), _read_from(0)
+        fits = len(whole) <= LONGEST_INPUT
+        return OwnInput(path, position, whole if fits else b"", fingerprint=version, has_copy=fits)
+    return _copy(_read_from(position))
+
+
+def _read_from(position: int) -> bytes:
+    """Return the rest of the input file, or enough of it to show that a request cannot carry it."""
     data = b""
     while len(data) <= LONGEST_INPUT and (more := os.pread(0, LONGEST_INPUT, position + len(data))):
         data += more
-    return _copy(data)
+    return data
 
 
 def _of_stream(found: os.stat_result) -> OwnInput | None:

@@ -29,7 +29,9 @@ _NO_INPUT = OwnInput(os.devnull)  # some programs would take an empty pipe for t
 def with_redirections(spec: RunSpec, is_list: bool = False) -> RunSpec:
     """Return the request with the caller's redirections.  Tasks have no input, and write whole lines in turns."""
     if spec.detach:
-        given = None if is_list else detached_input() or (None if spec.tty else _NO_INPUT)
+        # The job that it follows may write its input, and with `--files check` each node may have a copy of its own.
+        as_it_is_now = spec.queue is not None and not spec.after and spec.files != "check"
+        given = None if is_list else detached_input(as_it_is_now) or (None if spec.tty else _NO_INPUT)
         return replace(spec, redirections=Redirections(own_input=given)) if given else spec
     joined = not spec.output and _are_joined()
     numbers = () if is_list else (0,) if spec.output else (0, 1) if joined else (0, 1, 2)

@@ -272,6 +272,36 @@ def test_a_detached_job_gets_the_input_of_its_command(cluster, place, name, opti
     assert (done.returncode, done.stdout) == (0, plain(place, script)), done.stderr
 
 
+def while_queued(cluster, place, script):
+    """Run a script whose `$run` queues jobs that wait until its end, and return each one's status and output."""
+    hold = "omview run -d -q --on node2 --cores 2 -- sh -c 'touch at; until [ -e go ]; do sleep 0.05; done'"
+    start = f"hold=$({hold}); until [ -e at ]; do sleep 0.05; done; run='omview run -d -q --on node2'"
+    logs = "for id in $ids; do omview wait $id; echo $? $(omview logs $id); done"
+    return cluster.on("node1", "bash", "-c", f"cd {place}; exec </dev/null; {start}; ids=$({script}); touch go; {logs}")
+
+
+@pytest.mark.parametrize("directory", [".", pytest.param("$(mktemp -d)", marks=LONG)], ids=["shared", "home's disk"])
+def test_a_queued_job_reads_what_its_input_held_at_submission(cluster, place, directory):
+    script = f"""d={directory}; seq 400000 >$d/large; echo kept >$d/kept
+        $run -- wc -l <$d/large; $run -- readlink /proc/self/fd/0 <$d/kept
+        : >$d/in; $run -- cat <$d/in; echo a >$d/in; $run -- cat <$d/in; echo b >$d/in; $run -- cat <$d/in
+        echo c >$d/new; mv $d/new $d/in; $run -- cat <$d/in; rm $d/in"""
+    large, kept, *others = while_queued(cluster, place, script).stdout.splitlines()
+    assert (large, os.path.basename(kept), others) == ("0 400000", "kept", ["0", "0 a", "0 b", "0 c"])
+
+
+@LONG
+def test_a_queued_job_fails_if_an_input_without_a_copy_has_changed(cluster, place):
+    done = while_queued(cluster, place, "$run -- cksum <large; sed -i s/200000/200001/ large")
+    assert done.stdout.split()[0] == "126"
+    assert "has changed since the job was submitted" in " ".join(done.stderr.split())
+
+
+@LONG
+def test_a_job_reads_what_was_written_to_its_input_before_the_one_that_it_follows_ended(cluster, place):
+    assert while_queued(cluster, place, "$run --after $hold -- cat <cases; echo new >cases").stdout == "0 new\n"
+
+
 @LONG
 def test_a_detached_job_does_not_get_the_cases_of_its_loop(cluster, place):
     loop = "while read i; do omview run -d -- sh -c 'echo $0; cat' $i; done"

@@ -49,8 +49,9 @@ def start_error(failure: Failure) -> PodError:
         text = f"The output cannot be written to {subject}: {why}"
         return CommandNotExecutable(text, "Name a file that the job's node may write.", missing=subject)
     if step == "input":
+        why = "it has changed since the job was submitted" if failure.errno == errno.ESTALE else why
         text = f"The input cannot be read from {subject}: {why}"
-        return CommandNotExecutable(text, "Keep that file until the job has started.", missing=subject)
+        return CommandNotExecutable(text, "Keep that file as it is until the job has started.", missing=subject)
     if step == "cwd":
         hint = "The working directory must exist inside the pod; /run is empty there."
         return PodError(f"{subject}: {why}", hint, missing=subject)

@@ -6,11 +6,13 @@ All but the script's functions run in the fork that becomes the job; see `omcore
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 from collections.abc import Sequence
 
 from omcore.capture.tracing import in_child
 from omcore.common import batch_steps
+from omcore.common.fingerprint import fingerprint
 from omcore.host.linux import syscalls
 from omcore.shim.protocol import StartFile, StartInput
 
@@ -58,13 +60,20 @@ def path_of_input(wanted: StartInput) -> str:
 
 
 def take_input(wanted: StartInput) -> None:
-    """Open the job's own file as standard input.  Raises OSError."""
-    path = path_of_input(wanted)
-    if not wanted.path:
-        with open(path, "xb") as file:
-            os.fchmod(file.fileno(), 0o600)
-            file.write(wanted.data)
-    _open(StartFile(0, "path", path=path, flags=os.O_RDONLY, offset=wanted.offset))
+    """Open the job's own file as standard input.  Raises OSError; ESTALE if the file has changed."""
+    if wanted.path:
+        try:
+            _open(StartFile(0, "path", path=wanted.path, flags=os.O_RDONLY, offset=wanted.offset))
+            if wanted.fingerprint and fingerprint(0) != wanted.fingerprint:
+                raise OSError(errno.ESTALE, "it has changed")
+            return
+        except OSError:
+            if not wanted.has_copy:
+                raise
+    with open(_COPIED_INPUT, "xb") as file:
+        os.fchmod(file.fileno(), 0o600)
+        file.write(wanted.data)
+    _open(StartFile(0, "path", path=_COPIED_INPUT, flags=os.O_RDONLY, offset=wanted.offset))
 
 
 def write_script(descriptors: Sequence[StartFile]) -> None:
