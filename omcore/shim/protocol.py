@@ -116,6 +116,7 @@ class StartNamedFile(msgspec.Struct, frozen=True):
     inode: int
     changed_ns: int
     is_shared: bool = True
+    grows_since_ns: int = 0
 
 
 class StartInput(msgspec.Struct, frozen=True):

@@ -64,7 +64,7 @@ class Evidence:
     @cached_property
     def _text(self) -> str:
         variables = (f"fd={value}" for name, value in os.environ.items() if name.endswith("FD") or "/fd/" in value)
-        return "\n".join((self._command, *variables, *map(_script, self._scripts)))
+        return "\n".join((self._command, *variables, *map(script_text, self._scripts)))
 
     @cached_property
     def named(self) -> set[int]:
@@ -232,7 +232,7 @@ def _runs_a_script(shell: int) -> bool:
         return False
 
 
-def _script(path: str) -> str:
+def script_text(path: str) -> str:
     """Return the beginning of a script; "" for any other file."""
     with contextlib.suppress(OSError, ValueError):
         if os.path.isfile(path) and not path.startswith(("/dev/", "/proc/")):

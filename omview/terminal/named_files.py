@@ -8,21 +8,26 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import shlex
 import stat
-from collections.abc import Iterable
+import time
+from collections.abc import Iterable, Iterator
 
 from omcore.host.linux import kcmp, procfs
 from omcore.host.linux.removable import is_on_disks
+from omcore.language.appends import appended_by
 from omcore.protocol import pieces
 from omcore.types import RunSpec, replace
 from omcore.types.redirections import NamedFile, Redirections
+from omview.terminal.descriptors import script_text
 from omview.terminal.rest import release
 
 _OF_EACH_NODE = ("/proc/", "/sys/", "/dev/", "/run/")
+_COARSE_NS = 20_000_000  # a file's time may lag the clock by this much
 
 
 def with_named_files(spec: RunSpec) -> RunSpec:
-    """Return the request with the files that the job reads, on standard input and above descriptor 2.
+    """Return the request with the files that the job reads, on standard input and above descriptor 2, and its logs.
 
     A file that it only writes is left out: with a position of its own, it would overwrite the caller's other programs.
     `omview run` takes the job's locks on such a file, and on one above 2 that the caller keeps open.
@@ -36,11 +41,37 @@ def with_named_files(spec: RunSpec) -> RunSpec:
     if spec.files != "check":  # or the job could not move to a node that lacks them
         inputs = filter(None, map(_named, [0, *(one.number for one in spec.descriptors if one.kind == "in")]))
         files += [one for one in inputs if not one.flags & os.O_WRONLY]
+    if spec.files != "check" and not spec.checkpoints:  # a restart cuts back only what one side has written
+        files += _logs(spec)
     forwarded = (one.number for one in spec.descriptors if one.kind != "path")
     named, lockable = tuple(files), (*lasting, *(fd for fd in forwarded if stat.S_ISREG(os.fstat(fd).st_mode)))
     if not (named or lockable):
         return spec
     return replace(spec, redirections=replace(spec.redirections or Redirections(), named=named, lockable=lockable))
+
+
+def _logs(spec: RunSpec) -> list[NamedFile]:
+    """Return the outputs that append to a file which the job opens too.  Forwarded lines would come after its own."""
+    outputs = spec.redirections.files if spec.redirections else ()
+    logs = [log for one in outputs if one.number and one.appends and (log := _named(one.number))]
+    names = {os.path.basename(log.path) for log in logs}
+    opened = {_resolved(path) for path in _paths_in(spec, tuple(names))} if logs else set()
+    since_ns = time.time_ns() - _COARSE_NS
+    # The caller needs no position back, since it appends.
+    return [replace(log, is_shared=False, grows_since_ns=since_ns) for log in logs if log.path in opened]
+
+
+def _paths_in(spec: RunSpec, names: tuple[str, ...]) -> Iterator[str]:
+    """Yield the arguments that end in one of these names, and the files to which the command or its script appends."""
+    for word in (word for word in spec.command if word.endswith(names)):
+        yield from (word, word.partition("=")[2])
+    for text in (shlex.join(spec.command), *map(script_text, spec.command[:2])):
+        yield from appended_by(text, spec.cwd, spec.env)
+
+
+def _resolved(path: str) -> str:
+    """Return a path without symbolic links; "" for one such as /dev/stdout, which leads to the job's pipe."""
+    return "" if path.startswith(("/dev/", "/proc/")) else os.path.realpath(path)
 
 
 def _named(fd: int) -> NamedFile | None:

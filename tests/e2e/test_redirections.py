@@ -63,6 +63,16 @@ SCRIPTS = {
     "echo $((n + 1)) >n; flock -u 1' >>turns & done; wait; cat n; cksum <turns; rm turns",
     "end of a file": "$run python3 -c 'import os; os.lseek(0, -7, 2); print(os.read(0, 99), os.read(0, 9))' <large",
 }
+TURNS = "for i in $(seq 50); do echo a$i; echo b$i >>$LOG; echo c$i >&2; done"
+LOGS = "import os, sys; log = open(sys.argv[1][6:], 'ab', 0)\nfor _ in range(50): os.write(1, b'a'); log.write(b'b')"
+OWN_LOGS = {
+    "command": f"echo 0 >log; {{ $run sh -c 'LOG=log; {TURNS}'; echo end; }} >>log 2>&1; cat log",
+    "script": f"echo '{TURNS}; wc -l <log' >job; : >log; LOG=log $run sh job >>log 2>>log; cat log",
+    "errors": f": >log; $run sh -c 'LOG=log; {TURNS}' 2>>log; cat log",
+    "argument": f': >log; $run python3 -c "{LOGS}" --log=log >>log; cat log',
+    "busy": ": >log; rm -f end; until [ -e end ]; do echo other; sleep 0.01; done >>log &\n"
+    f"$run sh -c 'LOG=log; {TURNS}' >>log 2>&1; touch end; wait; grep -v other log",
+}
 MAPS = "import mmap, os; print(mmap.mmap(0, 0, prot=1)[-7:], os.pread(0, 4, 2), os.lseek(os.dup(0), 4, 0))"
 TWICE_IN_C = r"""
 #include <stdio.h>
@@ -176,6 +186,29 @@ def test_an_input_is_the_file_itself(cluster, place, name, where):
         pytest.skip("a program is missing")
     before = "cp -r . /tmp/$$; cd /tmp/$$" if where == "home's disk" else ""
     compare(cluster, place, "" if where == "home" else "--on node2", OWN_INPUTS[name], before)
+
+
+@pytest.mark.parametrize("where", ["shared disk", *(pytest.param(one, marks=LONG) for one in ("home", "home's disk"))])
+@pytest.mark.parametrize("name", [pytest.param(one, marks=[LONG] * (one != "command")) for one in OWN_LOGS])
+def test_output_keeps_its_place_among_a_jobs_own_appends(cluster, place, name, where):
+    before = "cp -r . /tmp/$$; cd /tmp/$$" if where == "home's disk" else ""
+    compare(cluster, place, "" if where == "home" else "--on node2", OWN_LOGS[name], before)
+
+
+@LONG
+@pytest.mark.criu
+def test_so_it_does_across_moves(cluster, place):
+    gate = "touch at-$g; until [ -e $g ]; do sleep 0.05; done"
+    around = f": >out; $run sh -c 'LOG=out; for g in one two three; do {gate}; {TURNS}; done' >>out 2>&1"
+    moves = (partial(cluster.migrate, "mover", node) for node in ("node2", "node3", "node1"))
+    with_gates(cluster, place, "", *moves, around=around)
+
+
+@LONG
+def test_a_log_that_the_job_does_not_open_is_forwarded(cluster, place):
+    job = "sh -c 'echo log >>other; echo a >>/dev/stdout' /dev/stdout"
+    script = f"cd {place}; omview run --name kept -- {job} >>stdout; omview logs kept"
+    assert cluster.on("node1", "bash", "-c", script).stdout == "a\n"
 
 
 @LONG

@@ -133,7 +133,8 @@ def _open_same(wanted: StartNamedFile) -> int:
         os.close(name)
     try:
         found = os.fstat(fd)  # only to open it makes NFS ask its server
-        if (found.st_ino, found.st_ctime_ns) != (wanted.inode, wanted.changed_ns or found.st_ctime_ns):
+        has_its_time = wanted.changed_ns in (0, found.st_ctime_ns) or 0 < wanted.grows_since_ns <= found.st_ctime_ns
+        if found.st_ino != wanted.inode or not has_its_time:
             raise FileNotFoundError
         os.set_blocking(fd, not wanted.flags & os.O_NONBLOCK)
         os.lseek(fd, wanted.position, os.SEEK_SET)

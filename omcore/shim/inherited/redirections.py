@@ -1,7 +1,8 @@
 """What the caller of `omview run` has redirected the job's standard streams to.
 
-The job has an input file itself if its node can open that (`named_files.py`).  All else is forwarded: the job has a
-pipe, and only `omview run` touches the caller's file.  `trapped/seeks.py` answers the calls that a pipe would refuse.
+The job has an input file itself if its node can open that (`named_files.py`), and so a log that it also opens by name.
+All else is forwarded: the job has a pipe, and only `omview run` touches the caller's file.  `trapped/seeks.py` answers
+the calls that a pipe would refuse.
 """
 
 from __future__ import annotations
@@ -56,10 +57,13 @@ class Redirections:
     def begin(self, wanted: StartRedirections) -> None:
         """Set them up before the job starts."""
         relay, files = self._relay, {one.number: one for one in wanted.files}
+        self.named.open(wanted.named)
+        for number in _STREAMS.keys() & self.named.fds.keys() & relay.job_fds.keys():
+            os.dup2(self.named.fds[number], relay.job_fds[number], inheritable=False)
+            files.pop(number, None)
         if wanted.joined and {1, 2} <= relay.job_fds.keys():
             self.joined = True
             os.dup2(relay.job_fds[1], relay.job_fds[2], inheritable=False)
-        self.named.open(wanted.named)
         self.lockable = [number for number in wanted.lockable if number not in self.named.unshared]
         if 0 in self.named.fds and 0 in relay.job_fds:
             os.dup2(self.named.fds[0], relay.job_fds[0], inheritable=False)
