@@ -103,6 +103,7 @@ class JobPort(msgspec.Struct, frozen=True):
         return f"{address}{self.home}" + (f":{self.job}" if self.job != self.home else "")
 
 
+_SIGPIPE = 13
 LEAVES = "it is about to leave"
 """The `Staying.why` of a process whose move has begun."""
 
@@ -173,6 +174,7 @@ class JobView(msgspec.Struct, frozen=True):
     cwd: str = ""
     limit_s: float = 0.0  # how long it, or each task, may run; 0: no limit
     batch: BatchView | None = None
+    reader_left: bool = False  # its output was closed, as by `| head`
 
     @property
     def state_word(self) -> str:
@@ -184,6 +186,11 @@ class JobView(msgspec.Struct, frozen=True):
         if self.frozen and self.state is JobState.RUNNING:
             return "frozen"
         return SUSPENDED if self.suspended else self.state.value
+
+    @property
+    def lost_its_reader(self) -> bool:
+        """Whether it has ended as the left side of `| head` does, of which no shell takes notice."""
+        return self.reader_left and self.status in (-_SIGPIPE, 128 + _SIGPIPE)
 
     @property
     def files_note(self) -> str:

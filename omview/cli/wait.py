@@ -84,7 +84,9 @@ def _name_earlier_failures(jobs: Iterable[JobView], awaited: Container[JobId]) -
     own = (job for job in jobs if job.user == user and not job.part_of and job.ended_at > since)
     newest = {job.name: job for job in sorted(own, key=lambda job: job.ended_at)}
     unattended = (job for job in newest.values() if job.request or job.timed_out or job.state is JobState.LOST)
-    if names := [job.name for job in unattended if job.status != 0 and job.id not in awaited]:
+    if names := [
+        job.name for job in unattended if job.status != 0 and job.id not in awaited and not job.lost_its_reader
+    ]:
         some = "…, " * (len(names) > 5) + ", ".join(names[-5:])
         click.echo(clean(f"omview: failed earlier, and not counted here: {some}. See: omview jobs -a", 1000), err=True)
 

@@ -105,7 +105,7 @@ def state_of(job: JobView) -> str:
         return "saved"
     if job.end == "dropped":
         return "cancelled"
-    if job.queue is None and (job.cancelled or -job.status in _SENT):
+    if job.queue is None and (job.cancelled or -job.status in _SENT or job.lost_its_reader):
         return "killed"
     return "cancelled" if job.queue is not None and not (job.queue.failed or job.end) else "failed"
 

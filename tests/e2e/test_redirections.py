@@ -494,6 +494,17 @@ def test_the_log_of_a_job_with_a_terminal_is_what_it_wrote(cluster):
 
 
 @LONG
+def test_a_job_has_not_failed_if_its_reader_leaves(cluster):
+    script = """omview run -q --name cut-direct -- yes | head -n 1; echo ${PIPESTATUS[0]}
+        omview run --name cut-below -- sh -c 'yes; exit $?' | head -n 1; echo ${PIPESTATUS[0]}
+        omview run --name broken-pipe -- sh -c 'kill -PIPE $$'"""
+    assert cluster.on("node1", "bash", "-c", script).stdout == "y\n141\n" * 2
+    listed = cluster.omview("node1", "jobs").stdout
+    assert ("broken-pipe" in listed, "cut-" in listed) == (True, False)
+    assert "cut-" not in cluster.omview("node1", "wait").stderr
+
+
+@LONG
 def test_a_list_ends_like_a_plain_command_when_its_reader_leaves(cluster, place):
     script = f"cd {place}; printf 'yes\\nyes\\n' >list; omview run --each list | head -n 1; echo ${{PIPESTATUS[0]}}"
     done = cluster.on("node1", "bash", "-c", script)

@@ -724,6 +724,8 @@ class HomeJob:
     def view(self) -> JobView:
         """Return the job as front ends show it."""
         view = job_view(self, self.state(), None if self.end else self.doubt_view(), self.use)
+        if self.streams.closed:
+            view = replace(view, reader_left=True)
         if self.disk_note and view.doubt is None:
             return replace(view, stalled=True, note=self.disk_note, note_about=STALLED)
         return view
