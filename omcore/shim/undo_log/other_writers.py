@@ -35,6 +35,7 @@ class OtherWriters:
         self._resting: dict[str, int] = {}  # the sizes that the log has
         self._wait_s = self._least_s = _SOON_S
         self._look_at = self._beat_at = time.monotonic() + BEAT_S
+        self._touched: set[str] = set()  # stores, since the last beat began
         self._logs, self._logs_at = OpenLogs(self._open), 0.0
         for path in self._logs.paths:
             journal.add(Record(records.STIRS, path, store=journal.store_of(path), size=self._logs.size_of(path)))
@@ -82,6 +83,8 @@ class OtherWriters:
         self._closed.pop(path, None)
         self._open.add(path)
         self._logs.opened(path)
+        if self._journal.store_of(path) not in self._touched:  # or this change would seem to follow the job's death
+            self._touch([path])
         self._wait_s = self._least_s
         self._look_at = min(self._look_at, time.monotonic() + self._wait_s)
 
@@ -124,6 +127,7 @@ class OtherWriters:
     def beat(self) -> None:
         """Record the files that are closed, and that the job is alive."""
         self._look_at_logs()
+        self._touched.clear()
         self._touch((*self._open, *self._closed))
         closed, self._closed = self._closed, {}
         self._journal.add(*closed.values())
@@ -137,6 +141,7 @@ class OtherWriters:
     def _touch(self, paths: Iterable[str]) -> None:
         for store in set(map(self._journal.store_of, paths)):
             os.utime(store)
+            self._touched.add(store)
 
     def _look_at_logs(self) -> None:
         began = time.monotonic()

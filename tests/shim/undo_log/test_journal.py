@@ -57,6 +57,16 @@ def rest(writers, clock, path):
     writers.tick()
 
 
+def test_a_disk_learns_at_once_that_a_job_is_alive_that_has_been_busy_on_another(writers, clock, log, work, tmp_path):
+    (tmp_path / "disk").mkdir(0o700)
+    rest(writers, clock, work / "old")
+    rest(writers, clock, tmp_path / "disk/file")
+    os.utime(store := log.store_of(str(work / "old")), (1, 1))
+    writers.after(str(work / "old"))
+    writers.tick()
+    assert os.stat(store).st_mtime > 1
+
+
 @pytest.mark.parametrize(("added", "signs"), [("", [records.STIRS]), ("more", [records.STIRS, records.SHARED])])
 def test_a_change_while_the_job_has_a_file_closed_is_noticed(writers, clock, log, work, added, signs):
     rest(writers, clock, work / "old")
