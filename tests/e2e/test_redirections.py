@@ -261,6 +261,19 @@ def test_a_job_that_waits_for_a_lock_on_its_output_moves_once_it_has_that(cluste
 
 @LONG
 @pytest.mark.criu
+@pytest.mark.parametrize(("reader", "status"), [("cat", 1), ("true", 0)])
+def test_a_job_fails_if_it_reads_a_copy_of_an_input_that_has_grown_at_home(cluster, place, reader, status):
+    job = f"touch at; until [ -e go ]; do sleep 0.05; done; {reader}"
+    script = f"""cd {place}; f=$(mktemp); echo 1 >$f; omview run --name grown -- sh -c '{job}' <$f >out &
+        until [ -e at ]; do sleep 0.05; done
+        omview migrate grown node2 >&2; echo 2 >>$f; touch go; wait $!; echo $?; cat $f; rm $f"""
+    done = cluster.on("node1", "bash", "-c", script)
+    assert done.stdout == f"{status}\n1\n2\n", done.stderr
+    assert ("lacked what was appended" in " ".join(done.stderr.split())) == bool(status)
+
+
+@LONG
+@pytest.mark.criu
 def test_a_lock_file_in_tmp_prevents_no_move(cluster, place):
     def move_and_try(node):
         order(cluster, "migrate", "mover", node)

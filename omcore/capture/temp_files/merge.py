@@ -12,7 +12,7 @@ import errno
 import os
 import stat
 
-from omcore.capture.temp_files.file_state import ACLS, UNKNOWN, FileState
+from omcore.capture.temp_files.file_state import ACLS, UNKNOWN, FileState, checksum, open_quietly, pieces
 from omcore.capture.temp_files.home_search import TempFile
 from omcore.capture.temp_files.image import History
 from omcore.capture.temp_files.lock_names import is_lock_name
@@ -164,6 +164,9 @@ class Merge:
         elif here.same_content(job) and not self._relinked(name):
             self._adjust(name)
         elif name.written_here and not name.wanted and not here.same_content(job):
+            if _has_missed_an_append(name):
+                self.told.append(f"the job has read its copy of {name.path}, which lacked what was appended here")
+                self.conflict = self.conflict or self.told[-1]
             if here.kind == job.kind:
                 self._adjust(name)
         else:
@@ -274,6 +277,25 @@ def _in_the_way(name: MergedPath) -> bool:
     if info.st_uid in (os.geteuid(), job.uid) or any(one and one.kind == stat.S_IFDIR for one in name.seen[:1]):
         return False
     return job.mode & 0o005 != 0o005 or not (name.used or os.access(name.path, os.W_OK | os.X_OK, effective_ids=True))
+
+
+def _has_missed_an_append(name: MergedPath) -> bool:
+    """Return whether the job has read its unchanged copy of a file after that has grown here.
+
+    Most mounts record only the first read of the copy, so a later one goes unnoticed.
+    """
+    entry, info = name.entry, name.info
+    if info is None or not (stat.S_ISREG(info.st_mode) and stat.S_ISREG(entry.mode)):
+        return False
+    if info.st_size <= entry.size or entry.atime <= info.st_ctime_ns:
+        return False
+    try:
+        with Spot(name.path) as spot, spot.open() as handle:
+            handle.insist(stat.S_IFREG, info.st_ino)
+            with open(open_quietly(handle.path), "rb") as file:
+                return checksum(entry.size, [pieces(file.fileno(), 0, entry.size)]) == entry.checksum
+    except OSError:
+        return False
 
 
 def _is_unbound(path: str) -> bool:
