@@ -21,6 +21,7 @@ from omcore.types import RunSpec, replace
 from omcore.types.redirections import NamedFile, Redirections
 from omview.terminal.descriptors import script_text
 from omview.terminal.rest import release
+from omview.terminal.shared_input import follow
 
 _OF_EACH_NODE = ("/proc/", "/sys/", "/dev/", "/run/")
 _COARSE_NS = 20_000_000  # a file's time may lag the clock by this much
@@ -128,6 +129,6 @@ class Positions:
         """Follow the job's report.  The caller may have read on since the same one."""
         for number, position in () if len(report) % pieces.POSITION.size else pieces.POSITION.iter_unpack(report):
             if self._told.get(number, position) != position:
-                self._told[number] = position
+                told, self._told[number] = self._told[number], position
                 with contextlib.suppress(OSError, OverflowError):
-                    os.lseek(number, position, os.SEEK_SET)
+                    follow(number, told, position)

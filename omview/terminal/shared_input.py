@@ -26,6 +26,16 @@ WIDE_PIPE = 512 << 10
 since all pipes of a user have one quota."""
 
 
+def follow(fd: int, earlier: int, position: int) -> None:
+    """Move the caller's file from the job's `earlier` position to its present one.  Raises OSError.
+
+    A caller that has read on by itself is not set back, or its loop would repeat those lines.
+    """
+    own = os.lseek(fd, 0, os.SEEK_CUR)
+    if own == earlier or position > own or position < earlier:
+        os.lseek(fd, position, os.SEEK_SET)
+
+
 class SharedFile:
     """A file whose byte `start` is the first of the job's input.  The methods raise OSError."""
 
@@ -39,7 +49,8 @@ class SharedFile:
     def take_until(self, position: int) -> None:
         """Leave the file at the position that the job has.  The caller may have read on since the same report."""
         if position != self._told:
-            self._told = os.lseek(0, position, os.SEEK_SET)
+            follow(0, self._told, position)
+            self._told = position
 
     def close(self) -> None:
         """Do nothing."""

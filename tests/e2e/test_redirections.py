@@ -296,6 +296,15 @@ def test_a_lock_that_a_job_takes_after_a_move_lasts_with_the_callers_descriptor(
     with_gates(cluster, place, "", *moves, around=around)
 
 
+@LONG
+@pytest.mark.parametrize(("way", "fd"), [("", 3), pytest.param(FORWARDED, 0, marks=seeks)])
+def test_a_reader_in_the_background_does_not_set_the_caller_back(cluster, place, way, fd):
+    job = f"exec 3<&{fd}; (until [ -e go ]; do sleep 0.05; done; read a <&3) >&- 2>&- &"
+    script = f"omview run --name behind {way} -- sh -c '{job}'; read a <&{fd}; read a <&{fd}; touch go"
+    script += f"; omview wait behind; cat <&{fd}"
+    assert cluster.on("node1", "bash", "-c", f"cd {place}; {{ {script}; }} {fd}<cases").stdout == "3\n"
+
+
 DETACHED = {
     "file": ("bash", "$run cksum <large"),
     "pipe": ("bash", "{ echo a; sleep 1; head -c 131070 large; } | $run cksum"),
