@@ -49,11 +49,11 @@ atexit.register(lambda: print("pulse", os.pread(fd, 9, 0), pulse.tell(), os.fsta
 RELOCKING_HOLDER = """
 import fcntl, os, sys
 from omcore.adoption import holder, own_locks
-from omcore.capture.file_locks.listed import FLOCK, FileLock, Lock
+from omcore.capture.file_locks.listed import FLOCK, FileLock, HomeLock
 def check(moment, real=own_locks.Moment.check):
     if races := os.path.getsize(sys.argv[1]):
         os.truncate(sys.argv[1], races - 1)
-        own_locks.listed.held_by = lambda pids: [FileLock.at(Lock(FLOCK, fcntl.F_WRLCK, pids[0], 3, 0, 0), "/lock")]
+        own_locks.listed.held_by = lambda pids: [FileLock.at(HomeLock(FLOCK, fcntl.F_WRLCK, pids[0], 3, 0, 0), "/lock")]
     real(moment)
 own_locks.Moment.check = check
 holder.main()

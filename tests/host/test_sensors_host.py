@@ -312,7 +312,7 @@ def test_a_host_of_a_lab_adds_up_its_own_processes_and_counts_shared_pages_once(
 @pytest.mark.slow
 def test_a_container_without_a_limit_has_the_memory_that_the_machine_has_left(tmp_path):
     (tmp_path / "meminfo").write_text("MemTotal: 8388608 kB\nMemAvailable: 3145728 kB\n")
-    code = "from omcore.host.sensors import limits; limits._groups = dict" + PROBE
+    code = "from omcore.host.sensors import node_limits; node_limits._groups = dict" + PROBE
     sample, limits = probe_in_container(f"mount --bind {tmp_path}/meminfo /proc/meminfo", code)
     assert (limits["cpu"], limits["memory"]) == ("namespace", "machine")
     assert (sample["mem_used_bytes"], sample["mem_total_bytes"]) == (5 << 30, 8 << 30)

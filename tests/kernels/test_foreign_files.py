@@ -132,7 +132,7 @@ def test_the_deputy_opens_a_foreign_file_as_the_part_has_asked(tmp_path, creates
         wait_for(lambda: Path(f"/proc/{thread.native_id}/syscall").read_text().startswith("257 "))
         tree = FuseNodes()
         node = tree.add(tree.root.children[b"tmp"], b"out", stat.S_IFREG | 0o666)
-        node.about[4] = os.getuid() + 1
+        node.about = node.about._replace(uid=os.getuid() + 1)
         request = fuse.Request(memoryview(struct.pack("<IIQQ8xI4x8x", 0, fuse.OPEN, 1, node.number, thread.native_id)))
         steps = FileRequests(tree, Recall()).handlers()[fuse.OPEN](request, node)
         call = next(steps)
