@@ -146,7 +146,8 @@ def _sockets(findings: Findings) -> _Holds:
             yield "unix_external", sock.owner, sock.peer
         if sock.state == "listen" and not sock.own_net:
             yield "tcp_listen", sock.owner, f"port {sock.port}"
-        if sock.kind in ("udp", "raw", "packet"):
+        # Nothing reaches a UDP socket before it has a port.
+        if sock.kind in ("raw", "packet") or (sock.kind == "udp" and not sock.local.endswith(":0")):
             yield "datagrams", sock.owner, sock.local or "no address yet"
         if sock.trouble:
             yield sock.trouble, sock.owner, sock.peer or sock.local or "no name"

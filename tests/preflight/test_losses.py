@@ -56,7 +56,7 @@ async def test_a_loss_is_named_from_the_moment_it_threatens(code: str, word: str
     async with home(own_net=True) as here:
         job = await here.start([PYTHON, "-c", PROGRAM, str(tmp_path), deed])
         await job.sink.until(lambda: b"before" in job.sink.out())
-        assert {check.code for check in judge(examine(job.pod.root_pid))[1] if check.loss} == {"datagrams"}
+        assert {check.code for check in judge(examine(job.pod.root_pid))[1] if check.loss} == set()
         job.type(b"\n")
         await job.sink.until(lambda: b"after" in job.sink.out() or job.sink.ended)
         if job.sink.ended:

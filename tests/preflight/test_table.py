@@ -89,7 +89,8 @@ async def test_an_unknown_stops_each_move_but_the_one_that_a_person_allows(ash, 
 
 async def test_balancing_leaves_a_job_that_would_lose_something(ash, birch, tmp_path):
     await pair(ash, birch)
-    job = await attached(ash.client.run(spec(*holder(tmp_path, "socket.socket(type=socket.SOCK_DGRAM)"), detach=True)))
+    bound = "(udp := socket.socket(type=socket.SOCK_DGRAM)).bind(('127.0.0.1', 0))"
+    job = await attached(ash.client.run(spec(*holder(tmp_path, bound), detach=True)))
     await ash.until(lambda view: any(one.id == job and one.movable is Movable.YES for one in view.jobs))
     (tmp_path / "now").touch()  # the balancer's last look is out of date from here on
     await until((tmp_path / "done").exists)
