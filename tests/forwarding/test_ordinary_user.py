@@ -10,7 +10,10 @@ from tests.support.userkit import as_nobody
 from tests.support.workers.kit import MARKS
 
 pytestmark = [*MARKS, pytest.mark.skipif(os.geteuid() != 0, reason="as an ordinary user all the other tests are this")]
-MORE = "job_move_on or executor-forkserver or same_results or moves_on_with_it or arrays or xdist or follows or no_byte"
+MORE = (
+    "job_move_on or executor-forkserver or same_results or moves_on_with_it or arrays or pytest_xdist or follows"
+    " or no_byte"
+)
 MEMORY = "(three_nodes and not spawn and not server) or (by_name and not read_) or keeps_private or an_outsider"
 
 

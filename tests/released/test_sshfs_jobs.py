@@ -25,7 +25,8 @@ pytestmark = [
 ]
 
 # Each host has a /var/tmp of its own.
-LOGS = "sh -c 'exec 3>>/var/tmp/$0; {} n=0; while read _; do n=$((n+1)); echo $n >&3; echo $n $(uname -n) $$; done' {}"
+COUNTS = "n=0; while read word; do n=$((n+1)); echo $n >&3; echo $n $(uname -n) $$ $word; done"
+LOGS = f"sh -c 'exec 3>>/var/tmp/$0; {{}} {COUNTS}' {{}}"
 JOBS = {"ends": "", "returns": "", "locks": "flock 3;"}
 
 
