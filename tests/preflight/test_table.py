@@ -89,14 +89,14 @@ async def test_an_unknown_stops_each_move_but_the_one_that_a_person_allows(ash, 
 
 async def test_balancing_leaves_a_job_that_would_lose_something(ash, birch, tmp_path):
     await pair(ash, birch)
-    bound = "(udp := socket.socket(type=socket.SOCK_DGRAM)).bind(('127.0.0.1', 0))"
-    job = await attached(ash.client.run(spec(*holder(tmp_path, bound), detach=True)))
+    unread_reset = "socket.socketpair(); held[0].send(b'x'); held[1].close()"
+    job = await attached(ash.client.run(spec(*holder(tmp_path, unread_reset), detach=True)))
     await ash.until(lambda view: any(one.id == job and one.movable is Movable.YES for one in view.jobs))
     (tmp_path / "now").touch()  # the balancer's last look is out of date from here on
     await until((tmp_path / "done").exists)
-    with pytest.raises(NotMovable, match="Datagrams"):
+    with pytest.raises(NotMovable, match="reset"):
         await ash.node.balancer._move_from_here(ash.node.me, messages.AskMove(job, "birch"))
-    await until(lambda: any("Datagrams" in one.pinned for one in ash.node.balancer._candidates(ash.node.context.now())))
+    await until(lambda: any("reset" in one.pinned for one in ash.node.balancer._candidates(ash.node.context.now())))
     assert (await ash.client.migrate(job, "birch")).ok
 
 
