@@ -157,7 +157,7 @@ class JobView(msgspec.Struct, frozen=True):
     # "exited" | "killed" | "saved" | "dropped" | "lost" | "superseded"; "": not ended, or a `queue` entry
     end: str = ""
     # "files" in /tmp, missing "input", what a suspended job is "waiting" for, killed "leftovers", why it or
-    # some of its tasks are "stalled", or ""
+    # some of its tasks are "stalled", the cause of a task's "end", or ""
     note_about: str = ""
     ended_at: float = 0.0  # seconds since 1970; 0: not ended
     staying: tuple[Staying, ...] = ()

@@ -22,6 +22,8 @@ LONGEST_COMMAND = (128 << 10) - 1
 
 STALLED = "stalled"
 """The word for work that waits for a silent node, for its home or for a disk, and the `note_about` of the reason."""
+ITS_END = "end"
+"""The `note_about` of a task whose note says why it has failed, since the program itself has not."""
 UNUSABLE = "The queue in"
 """How the warning about a queue that cannot be read begins."""
 

@@ -15,7 +15,8 @@ from omcore.types import ClusterView, JobView, TaskView
 from omview import format as fmt
 from omview.cli.find import SHORT_ID, node_name
 from omview.model.job_rows import is_sigkill
-from omview.model.use import needed, used
+from omview.model.use import asked, needed, used
+from omview.model.workflows import error_of
 
 MOST_CAUSES = 10
 MOST_READ = 5000  # failed tasks that `why` counts
@@ -75,6 +76,7 @@ async def story(client: Client, job: JobView, number: int | None) -> list[str]:
                 *filter(None, reasons),
                 *[SIGKILL_MEANS] * _was_killed(task),
                 *_use(task.cpu_s, task.peak_bytes),
+                *([f"It asked for {words}."] if task.runs and (words := asked(job)) else []),
             ]
             return [clean(line, 600) for line in lines] + [f"Its output: omview logs {job.name}.{number}"] * bool(
                 task.runs
@@ -98,6 +100,7 @@ async def end_of_batch_job(client: Client, job: JobView) -> list[str]:
     lines = []
     with contextlib.suppress(OmError):  # another user's job, its home is off, or only its result is left
         async for task in client.tasks(job.id):
-            lines += [f"It {outcome(task)}.", *[SIGKILL_MEANS] * _was_killed(task)]
+            note = [task.note] * (task.note not in error_of(job))
+            lines += [f"It {outcome(task)}.", *note, *[SIGKILL_MEANS] * _was_killed(task)]
     lines += [f"It {words}."] if (words := needed(job)) else []
     return [clean(line, 600) for line in (*lines, f"Its output: omview logs {job.id[:SHORT_ID]}")]

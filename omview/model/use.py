@@ -18,14 +18,18 @@ def used(cpu_s: float | None, peak_bytes: int | None) -> str:
     return ", ".join(filter(None, (cpu, f"at most {fmt.size(peak_bytes)}" if peak_bytes else "")))
 
 
+def asked(job: JobView) -> str:
+    """Return what each task of a list has asked for, such as "1 core and 8 GiB for 2 h"."""
+    return str(job.request) + f" for {fmt.age(job.limit_s)}" * bool(job.limit_s) if job.request else ""
+
+
 def needed(job: JobView) -> str:
     """Return what each task of a list has asked for, and the most that one has used; "" if none was measured."""
     if not (job.queue and job.request and (needs := job.queue.needs)):
         return ""
     cores = f"{max(needs.cores, _LEAST_CORES):.{2 if needs.cores < 0.95 else 1}f} cores"
     used_most = cores, fmt.size(needs.peak_bytes) * bool(needs.peak_bytes), fmt.gain(needs.took_s)
-    asked = str(job.request) + f" for {fmt.age(job.limit_s)}" * bool(job.limit_s)
-    return f"asked for {asked}, used at most {' and '.join(filter(None, used_most[:2]))} for {used_most[2]}"
+    return f"asked for {asked(job)}, used at most {' and '.join(filter(None, used_most[:2]))} for {used_most[2]}"
 
 
 def course(life: Life, span_s: float, count: int) -> tuple[tuple[float, ...], tuple[float, ...]]:

@@ -44,6 +44,7 @@ from omcore.types import (
     replace,
 )
 from omcore.types.leases import ALWAYS
+from omcore.types.queue import ITS_END
 
 log = logging.getLogger(__name__)
 
@@ -344,7 +345,9 @@ class StoredQueueEntry(TaskStates):
             await self._retry(lambda: self.change(lambda old: replace(old, killed=f"task {task.number}: {killed}")))
         earlier = task.note.partition("; ")[0]  # kept only after an interrupted run
         task = replace(task, status=home.status, node=self._context.cluster.name(home.runner), took_s=took_s, note=note)
-        task = replace(task, note_about="files" if home.end.of_files else "")
+        is_own_failure = outcome.kind == "failed" and home.end.status and not home.end.cause
+        is_explained = bool(outcome.reason) and not is_own_failure
+        task = replace(task, note_about="files" if home.end.of_files else ITS_END * is_explained)
         task = replace(task, cpu_s=home.use.cpu_s, peak_bytes=home.use.peak_bytes)
         is_cancelled = self.settings.cancelled or task.number in self._cancelled
         if outcome.kind in ("done", "failed") and not (is_cancelled or has_met):
@@ -366,7 +369,8 @@ class StoredQueueEntry(TaskStates):
         if self.keeps_output:
             output = await self._retry(lambda: large_output.keep(home, place, TAIL_BYTES))  # for its last error
         if (size := sum(len(data) for _, _, data in output)) and size > self._shared.room_bytes(self.uid):
-            task = replace(task, note="its output was not kept: your lists have used up their quota")
+            unkept = "its output was not kept: your lists have used up their quota"
+            task = replace(task, note=f"{task.note}; {unkept}" if task.note_about == ITS_END else unkept)
             last_bytes = {stream: (stream, offset + len(data) - 1, data[-1:]) for stream, offset, data in output}
             output, size = list(last_bytes.values()), 0  # by these, `omview logs` finds the gap
         self.size_bytes += size
