@@ -42,7 +42,7 @@ from omview.model.job_rows import row_label
 from omview.model.move_log import asked_by
 from omview.model.typed import moment
 from omview.model.use import needed
-from omview.model.workflows import error_of
+from omview.model.workflows import error_of, workflows
 
 SHOWN = 5
 FOLLOW_S, PLAN_S = 1.0, 10.0
@@ -168,16 +168,18 @@ async def _failures(client: Client, word: str) -> tuple[str, list[str]]:
         return word, await failures.story(client, job, number)
     if job.queue is None and job.doubt is not None and job.state not in _OVER:
         return "", doubt_lines(job, job.doubt)[2:]  # the choices; `_note` has the reason
+    flows = (one for one in workflows(view.jobs).values() if one.submitter and one.submitter.id == job.id)
+    steps = [line for one in flows for line in story_of(one, below_job=True)]
     if job.queue is None:
-        return "", await failures.end_of(client, view, job) if job.state in _OVER else []
+        return "", [*(await failures.end_of(client, view, job) if job.state in _OVER else []), *steps]
     if error := error_of(job):
         head = clean(f"{row_label(job)}: {error}", 1000)
-        return f"{job.name}.1", [head, *await failures.end_of_batch_job(client, job)]
+        return f"{job.name}.1", [head, *await failures.end_of_batch_job(client, job), *steps]
     lines = [f"Each task {words}."] if (words := needed(job)) else []
     with contextlib.suppress(OmError):  # another user's list, or its home is off
         if job.queue.is_list and job.queue.failed:
             lines += await failures.story(client, job, None)
-    return "", lines
+    return "", [*lines, *steps]
 
 
 def _why(job: str, age_s: float, as_json: bool, failed: list[str]) -> None:

@@ -19,6 +19,8 @@ from omview.cli.find import SHORT_ID, find_node, node_name
 from omview.cli.output import Cell, Column, paint, print_json, print_table, wants_colour
 from omview.cli.staying import sentence
 from omview.json_text import Json
+from omview.model.job_rows import row_label
+from omview.model.workflows import Folded
 
 WAITS_FOR = {
     "frozen": "being sent",
@@ -32,10 +34,14 @@ WAITS_FOR = {
 }
 
 
-def say_doubts(jobs: Iterable[JobView]) -> None:
-    """Print notes on the jobs that need attention, such as those in doubt, lost or suspended."""
+def say_doubts(jobs: Iterable[JobView], flows: Iterable[Folded] = ()) -> None:
+    """Print notes on the jobs that need attention, such as those in doubt, lost or suspended.
+
+    Where the row of one of `flows` is among the jobs, it speaks for its steps.
+    """
     jobs = tuple(jobs)
     stalled = {job.id for job in jobs if job.note_about == STALLED}
+    stalled |= {job.id for one in flows if one.row.id in stalled for job in one.members if job.note_about == STALLED}
     for job in jobs:
         if job.task_of in stalled and job.doubt and (job.doubt.runs or job.doubt.unheard_s is not None):
             continue  # its list speaks for all its tasks
@@ -60,7 +66,7 @@ def say_doubts(jobs: Iterable[JobView]) -> None:
 
 def stall_line(job: JobView) -> str:
     """Return the line that says what a stalled job or list waits for."""
-    head = f"! {job.name} is {STALLED}:" if job.stalled else f"! {job.name}:"
+    head = f"! {row_label(job)} is {STALLED}:" if job.stalled else f"! {row_label(job)}:"
     return f"{paint(head, 'busy', wants_colour())} {clean(job.note, 1000)}"
 
 

@@ -50,7 +50,7 @@ from omview.json_text import Json
 from omview.model.job_rows import JOBS, command_line, recent_failures, row_label
 from omview.model.parts import Families, is_deputy
 from omview.model.terminals import ways_back, without_terminal
-from omview.model.workflows import error_of, folded, workflows
+from omview.model.workflows import error_of, folded, titles, workflows
 
 PROCESSES_WITHIN_S = 4.0  # a node that has not answered by then is named as missing
 SILENT_S = 1.0
@@ -134,7 +134,7 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
     else:
         click.echo("No jobs. Start one: omview run -- COMMAND")
     if not as_json:
-        say_doubts(chosen)
+        say_doubts(chosen, flows.values())
         if closed := ways_back(view, [job for job in without_terminal(view) if job in chosen]):
             click.echo("\n".join(("", *closed)))
         reads_all, user = view.engine != "system" or os.getuid() == 0, user_name(os.getuid())
@@ -471,7 +471,9 @@ def _print_jobs(view: ClusterView, families: Families, chosen: Sequence[JobView]
         *([Column("PORTS", cut=True)] if with_ports else []),
         Column("COMMAND", cut=True, least=max(len(job.queue.words) if job.queue else 0 for job in chosen)),
     )
-    rows = [_job_row(view, families, job, members, with_ports, saved) for job in chosen]
+    of_steps = titles(view.jobs)
+    titled = [replace(job, name=of_steps.get(job.name, job.name)) if job.task_of else job for job in chosen]
+    rows = [_job_row(view, families, job, members, with_ports, saved) for job in titled]
     if not with_record:
         print_table(columns, rows)
         return

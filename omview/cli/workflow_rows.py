@@ -7,6 +7,7 @@ import shlex
 from omcore.common.text import clean
 from omcore.types import JobView
 from omview import format as fmt
+from omview.cli.find import SHORT_ID
 from omview.json_text import Json
 from omview.model.job_rows import row_label
 from omview.model.workflows import Folded, error_of, workflow_of
@@ -24,15 +25,17 @@ def batch_fields(job: JobView) -> dict[str, Json]:
     }
 
 
-def story_of(workflow: Folded) -> list[str]:
-    """Return what `why` says about a workflow."""
+def story_of(workflow: Folded, *, below_job: bool = False) -> list[str]:
+    """Return what `why` says about a workflow; with `below_job`, after the lines about the job that submits."""
     row, failed = workflow.row, workflow.failed
     name = shlex.quote(row.name)
+    of_logs = row.id[:SHORT_ID] if workflow.submitter else name  # else the name would mean the job that submits
+    head = "Its steps" if below_job else row.name
     lines = [
-        f"{row.name}: {'; '.join(filter(None, (row.queue.words if row.queue else '', row.note)))}.",
+        f"{head}: {'; '.join(filter(None, (row.queue.words if row.queue else '', row.note)))}.",
         *(f"{row_label(step)}: {error_of(step) or 'some of its tasks have failed'}" for step in failed[:MOST_TOLD]),
         *[f"and {fmt.count(len(failed) - MOST_TOLD, 'other step')}"] * (len(failed) > MOST_TOLD),
-        *[f"Their output: omview logs {name}"] * bool(failed),
+        *[f"Their output: omview logs {of_logs}"] * bool(failed),
         f"All steps, with what they have used: omview jobs -a {name}",
     ]
     return [clean(line, 600) for line in lines]

@@ -8,6 +8,7 @@ from collections.abc import Collection, Sequence
 import msgspec
 
 from omcore.types import JobId, JobState, JobView, Movable, replace
+from omcore.types.queue import STALLED
 from omcore.types.workflows import Workflow
 
 
@@ -87,6 +88,7 @@ def _folded(workflow: Workflow, submitter: JobView | None, steps: list[JobView])
     cancelled = submitter.cancelled if submitter else False
     ended_at = max(job.ended_at for job in members) if has_ended else 0.0
     submitted = min(job.queue.submitted for job in members if job.queue)
+    stall = next((job.note for job in members if job.note_about == STALLED), "")
     row = JobView(
         id=JobId(workflow.id),
         name=workflow.name,
@@ -98,7 +100,8 @@ def _folded(workflow: Workflow, submitter: JobView | None, steps: list[JobView])
         state=JobState.ENDED if has_ended else JobState.STARTING,
         age_s=ended_at - submitted if has_ended else max(job.age_s for job in members),
         status=int(gave_up or tasks.done < tasks.total) if has_ended else None,
-        note=f"{workflow.name} itself did not succeed" if gave_up and not tasks.failed else "",
+        note=stall or (f"{workflow.name} itself did not succeed" if gave_up and not tasks.failed else ""),
+        note_about=STALLED if stall else "",
         movable=Movable.NO,
         queue=replace(tasks, submitted=submitted),
         end="exited" if has_ended and gave_up and not cancelled else "",

@@ -3,7 +3,8 @@
 import pytest
 
 from omcore.protocol.requests import JobOutput
-from omcore.types import JobState, QueueView, TaskView, replace
+from omcore.types import DoubtView, JobState, QueueView, TaskView, replace
+from omcore.types.queue import STALLED
 from tests.omview.cli.fake import WORKER, job
 from tests.omview.steps import FLOW, STEPS, step
 
@@ -58,6 +59,33 @@ def test_why_names_the_failed_steps_and_takes_their_titles(flow, omview):
     said = omview("why", "rule_1").out
     assert said.startswith("rule_1: singular\nIt failed with exit status 137")
     assert "when memory runs out" in said
+
+
+def test_why_says_that_a_failed_step_has_run_before(flow, omview):
+    async def tasks(*_):
+        yield TaskView(1, "./work 1", "failed", status=1, runs=2, note="an earlier run on birch was interrupted")
+
+    flow.tasks = tasks
+    assert "\nan earlier run on birch was interrupted\n" in omview("why", "rule_1").out
+
+
+def test_why_of_the_job_that_submits_names_its_failed_steps_too(flow, omview):
+    head = job(WORKER, "snakemake-7", JobState.ENDED, status=1)
+    flow.view = replace(flow.view, jobs=(head, step(1, "failed", replace(OVER, job=head.id))))
+    said = omview("why", "snakemake-7").out
+    assert "Its steps: 1/2 done, 1 failed.\nrule_1: singular\nTheir output: omview logs ffffffff\n" in said
+    assert "==> rule_1" in omview("logs", "ffffffff").out
+
+
+def test_a_workflow_speaks_for_its_steps_on_a_silent_node_as_a_list_does(flow, omview):
+    waiting = replace(STEPS[2], stalled=True, note="it waits for birch", note_about=STALLED)
+    doubt = DoubtView("it ran on birch", (), None, 2, 2, waits=True, unheard_s=60.0)
+    task = job(WORKER, "uuid-3.1", JobState.DOUBT, task_of=waiting.id, doubt=doubt)
+    flow.view = replace(flow.view, jobs=(*STEPS[:2], waiting, task))
+    said = omview("jobs").out
+    assert "! snakemake-7 is stalled: it waits for birch" in said
+    assert "rule_3" in said
+    assert "uuid" not in said
 
 
 def test_a_command_for_one_job_says_how_to_list_the_steps(flow, omview):
