@@ -89,6 +89,7 @@ def _folded(workflow: Workflow, submitter: JobView | None, steps: list[JobView])
     ended_at = max(job.ended_at for job in members) if has_ended else 0.0
     submitted = min(job.queue.submitted for job in members if job.queue)
     stall = next((job.note for job in members if job.note_about == STALLED), "")
+    gets_on = any(step.state_word == "running" for step in steps)
     row = JobView(
         id=JobId(workflow.id),
         name=workflow.name,
@@ -107,7 +108,7 @@ def _folded(workflow: Workflow, submitter: JobView | None, steps: list[JobView])
         end="exited" if has_ended and gave_up and not cancelled else "",
         ended_at=ended_at,
         cancelled=cancelled,
-        stalled=any(job.stalled for job in members),
+        stalled=any(job.stalled for job in members) and not gets_on,
     )
     return Folded(row, submitter, tuple(steps))
 

@@ -86,6 +86,8 @@ def test_a_workflow_speaks_for_its_steps_on_a_silent_node_as_a_list_does(flow, o
     assert "! snakemake-7 is stalled: it waits for birch" in said
     assert "rule_3" in said
     assert "uuid" not in said
+    flow.view = replace(flow.view, jobs=(*flow.view.jobs, step(4, "running")))
+    assert "! snakemake-7: it waits for birch" in omview("jobs").out
 
 
 def test_a_command_for_one_job_says_how_to_list_the_steps(flow, omview):
