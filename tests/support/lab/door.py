@@ -77,6 +77,7 @@ class Door:
         """End the process in the host."""
         self._process.terminate()
         self._process.wait()
+        self._place.unlink(missing_ok=True)
 
 
 def serve(place: str) -> NoReturn:
