@@ -49,6 +49,16 @@ async def test_a_node_is_emptied_of_its_own_jobs_and_guests_and_gets_them_back(
     await ash.until(lambda view: not view.nodes[1].info.settings.drain)
 
 
+async def test_undrain_waits_for_a_job_that_has_not_reached_its_files_again(ash, birch):
+    await pair(ash, birch)
+    job = await started(ash)
+    await drained(ash, "ash", "drain")
+    home = ash.node.jobs.homes[job]
+    home.files_stall = True
+    asyncio.get_running_loop().call_later(2.0, setattr, home, "files_stall", False)
+    assert states((await drained(ash, "ash", "undrain"))[-1]) == {job: Leaving.LEFT}
+
+
 async def test_a_drain_waits_until_the_home_has_confirmed_the_end_of_a_job(ash, birch, root, monkeypatch):
     await pair(ash, birch)
     script = f"until [ -e {root}/end ]; do sleep 0.05; done"
