@@ -4,6 +4,7 @@ import os
 import random
 import signal
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -43,7 +44,10 @@ def test_all_of_it_works_without_a_privilege(which):
     ends += ["_terminals", "_without_root"]
     files = [f"{HERE}/test_adopt{end}.py" for end in ends] + [f"{HERE}/test_whole_terminal.py"]
     words = [sys.executable, "-m", "pytest", "-n0", "-q", "-p", "no:cacheprovider", "-m", which, *files]
-    done = as_nobody(words, HERE.parents[1], 1750)
+    # A move copies the files in /dev/shm, so a second writer of one would be a loss.
+    with tempfile.TemporaryDirectory(prefix="omview-home-", dir="/var/cache") as home:
+        os.chmod(home, 0o1777)
+        done = as_nobody(words, HERE.parents[1], 1750, home=home)
     assert done.returncode == 0, done.stdout[-8000:] + done.stderr[-2000:]
 
 

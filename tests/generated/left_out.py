@@ -45,7 +45,7 @@ def may_be_refused(steps):
 
 def object_came_after_the_check(reason, steps):
     """System V objects come and go in such a case, so one may be there at the freeze that no earlier check saw."""
-    return may_be_refused(steps) and "uses System V" in reason
+    return may_be_refused(steps) and ("uses System V" in reason or "has System V" in reason)
 
 
 def documented(name, expected, got, steps):

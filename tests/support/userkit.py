@@ -52,7 +52,7 @@ class HomeOfUser(Home):
 
 
 def as_nobody(
-    command: list[str], where: Path, timeout: float, fuse: bool = False, tun: bool = False
+    command: list[str], where: Path, timeout: float, fuse: bool = False, tun: bool = False, home: str = "/dev/shm"
 ) -> subprocess.CompletedProcess[str]:
     """Run a command of ours in `where`, as a user without any privilege who can read the clone, its Python and CRIU.
 
@@ -67,12 +67,12 @@ def as_nobody(
     devices = [OPEN_FUSE] * fuse + [_OPEN_TUN] * tun
     steps = [*devices, *(covering.cover(above) for above in closed if above)]
     script = " && ".join([*steps, f'exec {become} "$@"'])
-    home = {"HOME": "/dev/shm", "PYTHONDONTWRITEBYTECODE": "1", "OMVIEW_CRIU": str(find_paths().criu)}
-    home["PYTEST_ADDOPTS"] = ""  # they may name a report of the outer run
+    theirs = {"HOME": home, "PYTHONDONTWRITEBYTECODE": "1", "OMVIEW_CRIU": str(find_paths().criu)}
+    theirs["PYTEST_ADDOPTS"] = ""  # they may name a report of the outer run
     return subprocess.run(
         ["unshare", "-m", "sh", "-c", script, "as-nobody", *command],
         cwd=where,
-        env={**os.environ, **home},
+        env={**os.environ, **theirs},
         capture_output=True,
         text=True,
         timeout=timeout,
