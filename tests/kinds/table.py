@@ -570,7 +570,7 @@ if os.fork() == 0:
     if os.fork():
         os._exit(0)
     while os.getppid() != 1: time.sleep(0.001)
-    os.write(w, b"x"); time.sleep(1000)
+    os.close(1); os.close(2); os.write(w, b"x"); time.sleep(1000)
 os.wait(); os.read(r, 1); up(); print("on")
 """,
         "on\n",
