@@ -752,9 +752,7 @@ async def test_tab_goes_from_chart_to_chart_and_enter_zooms_the_chosen_one() -> 
             met.append(text(app).partition("   the last")[0].rpartition("▌")[2].strip())
             await pilot.press("escape")
         assert len(set(met)) == 11
-        assert {"Load per core", "CPU", "Memory", "Swap", "Disk read", "Waited for a core", "Temperature"} <= set(
-            met
-        )
+        assert {"Load per core", "CPU", "Memory", "Swap", "Disk read", "Waited for a core", "Temperature"} <= set(met)
 
 
 async def test_the_zoomed_cores_are_those_of_the_chosen_node() -> None:
