@@ -37,7 +37,6 @@ from omcore.types import replace
 Verdict = Literal["job", "doubt", "told", "others"]
 """Whose a differing file is.  "told": another program's, but the job may meet it."""
 _SLACK_NS = 20_000_000  # a file's time may lag the clock by this much
-_CLEANED_NS = 7 * 86_400 * 10**9  # from this age on, the system may have deleted a file because the job took so long
 
 
 class Plan(msgspec.Struct):
@@ -284,7 +283,7 @@ class TmpPlanner:
         self._decide({path: self._judge(path, *found) for path, found in differing.items()}, plan)
         there = {*plan.same, *plan.put}
         for path in missing:
-            if self._stays_deleted(path):
+            if self._is_in_same_place(path) and self._is_in_their_tree(path):
                 plan.left.append(path)
             elif (parent := os.path.dirname(path)) in there or parent not in self.entries:
                 plan.put.append(path)
@@ -292,16 +291,6 @@ class TmpPlanner:
                 if self.may_be_theirs(path):
                     plan.revived.append(path)
         return plan
-
-    def _stays_deleted(self, path: str) -> bool:
-        """Return whether a missing file of the image is left so: it may be another program's lock or finished work."""
-        restart = self.restart
-        if not self._is_in_same_place(path):
-            return False
-        # A stopped program would not get it back either.
-        has_paused = restart.suspended and restart.rested and not restart.put_back
-        is_young = time.time_ns() - self.entries[path].mtime < _CLEANED_NS
-        return self._is_in_their_tree(path) or (has_paused and is_young and way_to(path)[0] not in self._known)
 
     def _gets_metadata(self, entry: TempFile, here: FileState) -> bool:
         stale = any(map(here.same, self.earlier.get(entry.path, ())))
