@@ -315,7 +315,7 @@ def test_where_slurm_tracks_by_parents_no_process_escapes():
 @long
 def test_a_file_resumes_on_another_machine_with_the_rest_of_its_input(site):
     work = Work(site)
-    work.type(f"omview run --name sim -- {SIMULATE} >out 2>errors &")
+    work.type(f"omview run --name sim --files check -- {SIMULATE} >out 2>errors &")  # so its input is forwarded
     work.works().type("omview save sim sim.job; omview serve --stop; touch hurry")
     work.until(lambda: "saved in" in work.read("errors"))
     assert "It can resume here" in work.type("omview resume --dry-run sim.job", node="node2")
