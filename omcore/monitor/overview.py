@@ -153,7 +153,8 @@ class Overview:
     def jobs(self) -> tuple[JobView, ...]:
         """Return the jobs of all homes, with metrics from the nodes that run them."""
         now = self._context.now()
-        figures = {figure.job: figure for figure in self._preflight.figures()}
+        # By node too: the last report of a node that a job has just left has another PID.
+        figures = {(self._context.info.number, figure.job): figure for figure in self._preflight.figures()}
         found: dict[JobId, JobView] = {}
         orphans = list(self._takeovers.orphans())
         fresh: set[JobId] = set()
@@ -166,7 +167,8 @@ class Overview:
             if now - self._told_at[node] < HOME_SILENT_S:
                 fresh |= {view.id for view in answer.homes}
                 orphans += answer.orphans  # an unresponsive node may no longer have its orphans
-            figures.update((figure.job, figure) for figure in answer.held)
+            number = self._context.cluster.number(node)
+            figures.update(((number, figure.job), figure) for figure in answer.held)
         for view in orphans:
             known = found.get(view.id)
             # The runner may have lost contact with a home that we can still reach.
@@ -177,7 +179,7 @@ class Overview:
             found[job] = without_home(list_of(tasks), self._context.cluster.name(tasks[0].home))
         lost = self._context.gossip.lost(now)
         return without_departed(
-            merge_figures(seen, None if seen.state in NOWHERE or seen.suspended else figures.get(job.id))
+            merge_figures(seen, None if seen.state in NOWHERE or seen.suspended else figures.get((job.node, job.id)))
             for job in found.values()
             for seen in (self._without_home(job, lost, now),)
         )
