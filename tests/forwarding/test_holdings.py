@@ -96,7 +96,7 @@ def test_a_worker_in_a_deleted_directory_keeps_them_too(bench):
     (directory := bench.view / "gone").mkdir()
     pid = bench.child(cwd=directory)
     directory.rmdir()
-    bench.patch(places, "Inside", lambda pid: pytest.fail("it was changed"))
+    bench.patch(places, "AgentSession", lambda pid: pytest.fail("it was changed"))
     with pytest.raises(ValueError, match="works in a deleted directory"):
         places.Borrowed().give_back([pid])
 
@@ -114,7 +114,7 @@ class Entered(Exception):
 def test_a_descriptor_is_exchanged_only_for_the_same_file(bench):
     fd = os.open(path := bench.view / "file", os.O_RDWR | os.O_CREAT)
     holders, inode = [(bench.child(fd), fd)], fuse_nodes.inode_of(fuse_nodes.about(os.fstat(fd)))
-    bench.patch(real_descriptors, "Inside", Entered)
+    bench.patch(real_descriptors, "AgentSession", Entered)
     with pytest.raises(Entered):
         real_descriptors._replace(holders, path, inode)
     path.unlink()

@@ -36,7 +36,7 @@ def with_libc(bench, name="libc.so.6", has_functions=True):
         mapping("/bin/program", "r-xp", PROGRAM),
     )
     bench.patch(elf, "places", lambda _, names: dict.fromkeys(names if has_functions else (), [(0, FUNCTION - LIBC)]))
-    bench.patch(semaphores, "Inside", lambda pid: pytest.fail("it was changed"))
+    bench.patch(semaphores, "AgentSession", lambda pid: pytest.fail("it was changed"))
     return pid
 
 
