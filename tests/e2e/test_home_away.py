@@ -257,6 +257,8 @@ def test_a_task_that_waits_for_home_outlives_the_expiry_of_its_lease(site):
         eventually(lambda: site.sh("grep -Els '^(State:.T|ShdPnd:.*40000$)' /proc/[0-9]*/status || true", "node2"))
         site.cluster.restart("node1")
         site.writes("expired")
+    # A task that starts before its witness is back has none until a renewal, and would wait for the user.
+    eventually(lambda: {node["state"] for node in json.loads(site.sh("omview nodes --json"))} == {"up"})
     site.finishes("expired")
     assert [task["runs"] for task in json.loads(site.sh("omview tasks expired --json"))] == [1]
 
