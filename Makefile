@@ -74,7 +74,7 @@ check: venv ## Format, lint, types, import contracts, generated pages
 docs: venv ## Write the reference pages and the man pages from the code
 	@$(BIN)/python -m tools.docs.generate
 
-# Install the last commit by pipx, uv, a wheel and on conda's Python, and move jobs: INSTALL_PYTHON=/path/to/python INSTALL_CONDA="3.11 newest"
+# Install the last commit by pipx, uv, a wheel and on conda's Python, and move jobs: INSTALL_PYTHON=/path/to/python INSTALL_CONDA="3.15 newest"
 test-install: venv apt criu
 	@INSTALL_WAYS="pipx uv wheel conda" $(BIN)/python -m pytest -rsP tests/e2e/test_install.py
 	@OMVIEW_TEST_WITHOUT_APT=1 $(BIN)/python -m pytest -rs tests/e2e/test_without_apt.py

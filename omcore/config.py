@@ -138,7 +138,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     copy_ahead: bool = True
     """Copy a large job's memory to the destination while the job is still running."""
     compress: Compress = "off"
-    """Compress memory on its way; with `auto` while that is faster. Both nodes need the extra `zstd`."""
+    """Compress memory on its way; with `auto` while that is faster."""
     log_level: Level = "info"
     """How much goes into engine.log."""
     homes: Nodes = ()

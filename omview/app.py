@@ -161,7 +161,7 @@ class OmView(App[int]):
 
     def on_load(self) -> None:
         """Start the feed, so that the first snapshot arrives while the first screen is built."""
-        # From Python 3.12 on Textual starts tasks eagerly, so widgets would start before the app has a screen.
+        # Textual starts tasks eagerly, so widgets would start before the app has a screen.
         asyncio.get_running_loop().set_task_factory(None)
         start_worker(self, self.feed.follow, group="feed", exclusive=True)
 

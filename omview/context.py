@@ -6,7 +6,7 @@ Screens and dialogs call the app `om`.  `OmView` in `app.py` is the class behind
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from omview.time_travel import Travel
     from omview.widgets.draw_context import DrawContext, Toast
     from omview.widgets.sheet import Ink
-
-Answer = TypeVar("Answer")
 
 
 class Undo(msgspec.Struct, frozen=True):
@@ -77,7 +75,9 @@ class AppContext(Protocol):
     def go(self, screen: str) -> None:
         """Switch to another screen; `esc` there leads back."""
 
-    def push_screen(self, screen: Screen[Answer], callback: Callable[[Answer | None], None] | None = None) -> object:
+    def push_screen[Answer](
+        self, screen: Screen[Answer], callback: Callable[[Answer | None], None] | None = None
+    ) -> object:
         """Open a dialog; `callback` gets its answer."""
 
     def ask(self, work: Coroutine[Any, Any, None], name: str) -> None:

@@ -7,7 +7,7 @@ import itertools
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from textual.message import Message
 
@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from omcore.protocol.requests import SessionsSeen
 
 Connect = Callable[[], Awaitable["Client"]]
-T = TypeVar("T")
 POLL_S = 2.0
 SESSIONS_EVERY = 5  # polls; finding a node's sessions reads all of its processes
 MORE_S = 0.1  # between two pieces of output that is there already
@@ -149,7 +148,7 @@ class Feed:
                 return
             await asyncio.sleep(MORE_S if piece.more else pause_s)
 
-    async def poll(
+    async def poll[T](
         self, ask: Callable[[], Awaitable[T]], take: Callable[[T], None], failed: Callable[[str], None]
     ) -> None:
         """Call `ask` every two seconds and pass its result to `take`. On OmError, call `failed` and stop."""
@@ -162,7 +161,7 @@ class Feed:
             await asyncio.sleep(POLL_S)
 
 
-async def _or_none(ask: Callable[[int], Awaitable[T]], node: int) -> T | None:
+async def _or_none[T](ask: Callable[[int], Awaitable[T]], node: int) -> T | None:
     try:
         return await ask(node)
     except OmError:

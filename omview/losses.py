@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TypeVar
 
 from omcore.errors import LOSS, TRANSIENT, OmError
 from omcore.types import Check, DrainRow, DrainView
 from omcore.types.losses import Accepted, for_job, of_job, unaccepted, words_for
 
-T = TypeVar("T")
 
-
-async def with_consent(
+async def with_consent[T](
     attempt: Callable[[Accepted], Awaitable[T]],
     checks: Callable[[], Awaitable[Iterable[Check]]],
     agrees: Callable[[Sequence[Check]], Awaitable[bool]],

@@ -171,7 +171,7 @@ async def _send_seat(session: Session, data: bytes) -> str:
             session.process.stdin.write(data)
             await session.process.stdin.drain()
             line = await line_of(session, ANSWER_S)
-    except (TimeoutError, ValueError, OSError):
+    except TimeoutError, ValueError, OSError:
         line = ""
     verdict, _, text = line.strip().partition(" ")
     if verdict == "ok":
@@ -200,7 +200,7 @@ async def _wait_connected(client: SocketClient, session: Session, program: str |
                 break
             else:
                 break
-    except (TimeoutError, ValueError):
+    except TimeoutError, ValueError:
         pass
 
     def is_up(view: ClusterView) -> bool:

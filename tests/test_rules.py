@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import importlib
 import re
 import shutil
 import subprocess
@@ -187,25 +186,6 @@ def test_user_and_group_ids_are_changed_in_one_place() -> None:
         if isinstance(node, (ast.Attribute, ast.alias))
     }
     assert {path for path, name in names if changes.fullmatch(name)} == {"omcore/common/credentials.py"}
-
-
-def test_possessive_groups_are_atomic() -> None:
-    """Others match too much in Python before 3.11.5, which Debian 12 has."""
-
-    def faulty(part: object) -> bool:
-        if not isinstance(part, (list, tuple, re._parser.SubPattern)):
-            return False
-        if isinstance(part, tuple) and part[0] is re._parser.POSSESSIVE_REPEAT:
-            kinds = [str(kind) for kind, _ in part[1][2]]
-            if kinds not in (["ATOMIC_GROUP"], ["IN"], ["LITERAL"], ["NOT_LITERAL"], ["ANY"]):
-                return True
-        return any(map(faulty, part))
-
-    assert faulty(re._parser.parse("x((?:a*b)*+)"))
-    for path in (path for path in TREES if re.search(r"[)}][*+?]\+|\d}\+", (ROOT / path).read_text())):
-        for name, value in vars(importlib.import_module(path.removesuffix(".py").replace("/", "."))).items():
-            for one in value if isinstance(value, (list, tuple)) else [value]:
-                assert not (isinstance(one, re.Pattern) and faulty(re._parser.parse(one.pattern))), (path, name)
 
 
 def test_every_file_says_what_it_is_for() -> None:

@@ -6,7 +6,7 @@ import contextlib
 import os
 import struct
 from collections.abc import Iterable, Iterator
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 from omcore.capture import criu_images
 from omcore.capture.criu_fields import REGULAR, Core, FileEntry, ImageEntry, ProcessIds, RegularFile
@@ -16,11 +16,8 @@ HEADER_BYTES = 8  # two magic numbers
 OF_IMAGES, OF_SERVICE = 0x54564319, 0x55105940  # the first of those
 _MOST_ENTRY_BYTES = 1 << 16  # of an entry that is followed by other data
 
-E = TypeVar("E", bound=ImageEntry)
-M = TypeVar("M", bound=Message)
 
-
-def read(images: int, kind: type[E], which: int | str = 0) -> list[E]:
+def read[E: ImageEntry](images: int, kind: type[E], which: int | str = 0) -> list[E]:
     """Return the entries of an image file; raises OSError or ValueError.
 
     `which`: the number in its name, such as a PID, or a whole name in place of the usual one.
@@ -33,14 +30,14 @@ def read(images: int, kind: type[E], which: int | str = 0) -> list[E]:
         return []
 
 
-def read_one(images: int, kind: type[E], which: int | str = 0) -> E:
+def read_one[E: ImageEntry](images: int, kind: type[E], which: int | str = 0) -> E:
     """Return the only entry of an image file; raises OSError or ValueError."""
     (found,) = read(images, kind, which)
     return found
 
 
 @contextlib.contextmanager
-def editing(images: int, kind: type[E], which: int | str = 0) -> Iterator[list[E]]:
+def editing[E: ImageEntry](images: int, kind: type[E], which: int | str = 0) -> Iterator[list[E]]:
     """Give the entries of an image file, and write them back if they or their list are changed without an error."""
     found = read(images, kind, which)
     before = list(found)
@@ -49,7 +46,7 @@ def editing(images: int, kind: type[E], which: int | str = 0) -> Iterator[list[E
         write(images, kind, found, which)
 
 
-def write(images: int, kind: type[E], found: Iterable[Message], which: int | str = 0) -> None:
+def write[E: ImageEntry](images: int, kind: type[E], found: Iterable[Message], which: int | str = 0) -> None:
     """Replace the entries of an image file, or make the file; raises OSError."""
     name = _name(kind, which)
     try:
@@ -74,7 +71,7 @@ def framed(message: Message) -> bytes:
     return struct.pack("<I", len(data)) + data
 
 
-def read_next(file: BinaryIO, kind: type[M]) -> M | None:
+def read_next[M: Message](file: BinaryIO, kind: type[M]) -> M | None:
     """Read one entry of an open image file that has other data between its entries; None at its end."""
     data = file.read(min(int.from_bytes(file.read(4), "little"), _MOST_ENTRY_BYTES))
     return kind(data) if data else None

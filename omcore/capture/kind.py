@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -11,8 +11,6 @@ from omcore.capture.clocks import Clock
 from omcore.capture.pod_processes import Task
 from omcore.capture.stored import RelayEntry, Unsigned
 from omcore.capture.transaction import Transaction
-
-T = TypeVar("T")
 
 
 class BadMoment(ValueError):
@@ -116,7 +114,7 @@ class SingleAction(StateKind):
         setattr(self, step.__name__, action)
 
 
-class ValueKind(StateKind, Generic[T]):
+class ValueKind[T](StateKind):
     """A kind that is one entry of relay.img: `look` reads it from the original, and `give` applies it to the copy."""
 
     def __init__(self, entry: RelayEntry[T], look: Callable[[ProcessTree], T], give: Callable[[T], None]) -> None:
@@ -142,7 +140,7 @@ class ValueKind(StateKind, Generic[T]):
             self._give(self._value)
 
 
-class UndoneValueKind(ValueKind[T]):
+class UndoneValueKind[T](ValueKind[T]):
     """A `ValueKind` for state that a dump changes in the original: it is read early, and reapplied after a rollback."""
 
     def look_at_original(self, tree: ProcessTree) -> None:

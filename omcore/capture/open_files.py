@@ -5,12 +5,9 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Iterable, Iterator
-from typing import TypeVar
 
 from omcore.capture import pod_processes
 from omcore.capture.stored import FileRow
-
-R = TypeVar("R", bound=FileRow)
 
 
 class Duplicate:
@@ -48,7 +45,7 @@ def borrow_each(places: Iterable[tuple[int, int]]) -> Iterator[tuple[tuple[int, 
                 yield place, ours
 
 
-def borrow_rows(rows: Iterable[R]) -> Iterator[tuple[R, int]]:
+def borrow_rows[R: FileRow](rows: Iterable[R]) -> Iterator[tuple[R, int]]:
     """Do the same as `borrow_each` for the descriptor of each row."""
     for row in rows:
         for _, ours in borrow_each([(row.pid, row.fd)]):

@@ -125,7 +125,7 @@ def notices(pid: int, number: int) -> bool:
     """Return whether a process handles a signal or blocks it, as it does for signalfd(); False if it has ended."""
     try:
         fields = procfs.status(pid)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
     return bool((int(fields["SigCgt"], 16) | int(fields["SigBlk"], 16)) >> (number - 1) & 1)
 
@@ -137,7 +137,7 @@ def expects_signal(pid: int) -> bool:
         caught = int(fields["SigCgt"], 16)
         due = (int(fields["ShdPnd"], 16) | int(fields["SigPnd"], 16)) & ~int(fields["SigBlk"], 16)
         return bool(caught & (_OF_TIMERS | due) or (caught and procfs.read(pid, "timers")))
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 
@@ -209,7 +209,7 @@ def held_back(pid: int, numbers: tuple[int, ...]) -> list[int]:
 def _in_masks(pid: int, numbers: tuple[int, ...], masks: tuple[str, ...]) -> list[int]:
     try:
         fields = procfs.status(pid)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return []
     return [number for number in numbers if all(int(fields[mask], 16) >> number - 1 & 1 for mask in masks)]
 
@@ -224,7 +224,7 @@ def mostly_waits(pid: int) -> bool:
     now = time.clock_gettime(time.CLOCK_BOOTTIME) * _TICKS
     try:  # /proc/PID/stat may show the start on another node: see `capture/kinds/proc_view/start_times.py`
         return procfs.stat(pid).busy < (now - procfs.stat(f"{pid}/task/{pid}").start) / 2
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 
@@ -339,7 +339,7 @@ def borrow(pid: int, fd: int) -> int:
     """Duplicate a process's descriptor; -1 if it is closed, the process has ended, or we may not."""
     try:
         pidfd = os.pidfd_open(pid)
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         return -1
     try:
         return syscalls.pidfd_getfd(pidfd, fd)

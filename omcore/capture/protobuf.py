@@ -7,7 +7,7 @@ of any release of CRIU.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 Fields = list[tuple[int, int | bytes]]
 """The numbers and values of a message's fields, in the order of their encoding."""
@@ -73,9 +73,6 @@ def _varint(value: int) -> bytes:
     return bytes(out)
 
 
-T = TypeVar("T", bound="int | bytes | Message")
-
-
 class Message:
     """A message that is decoded from `data`, or made of named fields.  Its attributes may be set at any depth.
 
@@ -117,7 +114,7 @@ class Message:
         """Return an equal message that may be changed on its own."""
         return type(self)(self.encode())
 
-    def values(self, number: int, kind: type[T]) -> list[T]:
+    def values[T: int | bytes | Message](self, number: int, kind: type[T]) -> list[T]:
         """Return all values of the field with this number.  The list is not the caller's to change."""
         found = self._values.get(number, [])
         for at, value in enumerate(found):
@@ -129,20 +126,20 @@ class Message:
             self._inner.append(found[at])
         return found
 
-    def set_values(self, number: int, values: list[T]) -> None:
+    def set_values[T: int | bytes | Message](self, number: int, values: list[T]) -> None:
         """Replace all values of the field with this number."""
         self._is_edited = self._is_edited or values != self._values.get(number, [])
         self._values[number] = values
         self._inner += (value for value in values if isinstance(value, Message))
 
 
-class _Declared(Generic[T]):
+class _Declared[T: "int | bytes | Message"]:
     def __init__(self, number: int, kind: type[T]) -> None:
         self._number = number
         self._kind = kind
 
 
-class Required(_Declared[T]):
+class Required[T: int | bytes | Message](_Declared[T]):
     """A field whose absence raises KeyError."""
 
     def __get__(self, owner: Message, _: type) -> T:
@@ -154,7 +151,7 @@ class Required(_Declared[T]):
         owner.set_values(self._number, [value])
 
 
-class OrEmpty(Required[T]):
+class OrEmpty[T: int | bytes | Message](Required[T]):
     """A field that reads as 0, b"" or an empty message if it is absent.  A change of that message has no effect."""
 
     def __get__(self, owner: Message, _: type) -> T:
@@ -162,7 +159,7 @@ class OrEmpty(Required[T]):
         return found[-1] if found else self._kind()
 
 
-class OrNone(_Declared[T]):
+class OrNone[T: int | bytes | Message](_Declared[T]):
     """A field that is None if it is absent.  To set it to None removes it."""
 
     def __get__(self, owner: Message, _: type) -> T | None:
@@ -173,7 +170,7 @@ class OrNone(_Declared[T]):
         owner.set_values(self._number, [] if value is None else [value])
 
 
-class Repeated(_Declared[T]):
+class Repeated[T: int | bytes | Message](_Declared[T]):
     """A field with any number of values.  To add or remove one, set the whole field."""
 
     def __get__(self, owner: Message, _: type) -> tuple[T, ...]:

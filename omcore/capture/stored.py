@@ -7,13 +7,11 @@ order and the types of its fields for good.  `omcore/migrations` fills in what a
 from __future__ import annotations
 
 from types import UnionType
-from typing import Annotated, Any, Generic, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 
 from omcore.protocol import frames, records
-
-T = TypeVar("T")
 
 Unsigned = Annotated[int, msgspec.Meta(ge=0)]
 """Addresses and masks use all 64 bits.  msgspec cannot state that limit, so `RelayEntry` checks it."""
@@ -30,7 +28,7 @@ class FileRow(Row):
     fd: Unsigned
 
 
-def typed(value: object, kind: type[T], what: str) -> T:
+def typed[T](value: object, kind: type[T], what: str) -> T:
     """Check and convert an unpacked value; raises ValueError, which says that `what` is damaged."""
     try:
         return records.convert(value, kind)
@@ -38,7 +36,7 @@ def typed(value: object, kind: type[T], what: str) -> T:
         raise ValueError(f"{what} is damaged: {error}") from error
 
 
-class RelayEntry(Generic[T]):
+class RelayEntry[T]:
     """The key and the type of one entry of relay.img."""
 
     def __init__(self, key: str, kind: type[T] | UnionType) -> None:
@@ -59,7 +57,7 @@ class RelayEntry(Generic[T]):
         return found
 
 
-class OptionalEntry(RelayEntry[T | None]):
+class OptionalEntry[T](RelayEntry[T | None]):
     """An entry of relay.img that few jobs need.  For the others it is absent or an empty table, and reads as None."""
 
     def __init__(self, key: str, kind: type[T]) -> None:

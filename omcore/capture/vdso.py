@@ -51,7 +51,7 @@ class Vdso:
 
         try:
             found = elf.symbols(read)
-        except (ValueError, OSError):  # of a program of 32 bits
+        except ValueError, OSError:  # of a program of 32 bits
             found = {}
         return [start + found[name] if name in found else 0 for name in names]
 

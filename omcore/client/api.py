@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Set
-from typing import TypeVar
 
 from omcore.client.waiting import watch
 from omcore.errors import ProtocolError
@@ -50,8 +49,6 @@ from omcore.types import (
 from omcore.types.batches import BatchRow
 from omcore.types.losses import Accepted
 from omcore.types.queue import MOST_ASKED, MOST_RESULT_WORDS, MOST_TASKS, NewRequest
-
-T = TypeVar("T")
 
 
 class Client:
@@ -555,11 +552,11 @@ class Client:
     async def close(self) -> None:
         """Close the connection; the engine and its jobs keep running."""
 
-    def _items(self, request: object, kind: type[T]) -> AsyncIterator[T]:
+    def _items[T](self, request: object, kind: type[T]) -> AsyncIterator[T]:
         """Send a request and yield the replies of type `kind`."""
         raise NotImplementedError
 
-    async def _one(self, request: object, kind: type[T]) -> T:
+    async def _one[T](self, request: object, kind: type[T]) -> T:
         answer: T | None = None
         async for item in self._items(request, kind):
             answer = item

@@ -147,10 +147,10 @@ async def _connect_over(host: str) -> SocketClient:
                 raise _named(error_of(answer), host)
             if not isinstance(answer, requests.Hello):
                 raise RemoteProtocolError("no greeting")
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             failure = await session.failure()
             raise EngineUnreachable(failure.text, failure.hint) from None
-        except (RemoteProtocolError, TimeoutError, asyncio.LimitOverrunError):
+        except RemoteProtocolError, TimeoutError, asyncio.LimitOverrunError:
             hint = "Does its shell print something at login? Is omview there of the same version?"
             raise EngineUnreachable(f"{host} answered something that omview does not understand.", hint) from None
         unless_greeted.pop_all()

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Iterable, Iterator
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 from omcore import errors
 from omcore.client.api import Client
@@ -20,8 +20,6 @@ from omcore.types.queue import LONGEST_COMMAND
 
 if TYPE_CHECKING:
     from omcore.common.ssh import Session
-
-T = TypeVar("T")
 
 
 def error_of(failed: requests.Failed) -> OmError:
@@ -117,7 +115,7 @@ class SocketClient(Client):
                 stream = self._streams.get(number)
                 if stream is not None:
                     await stream.inbox.put(message)
-        except (asyncio.IncompleteReadError, ConnectionError, ProtocolError):
+        except asyncio.IncompleteReadError, ConnectionError, ProtocolError:
             pass
         finally:
             self._gone = True
@@ -157,7 +155,7 @@ class SocketClient(Client):
         self.write(number, message)
         return stream
 
-    async def _items(self, message: object, kind: type[T]) -> AsyncIterator[T]:
+    async def _items[T](self, message: object, kind: type[T]) -> AsyncIterator[T]:
         stream = self.open(message)
         try:
             async for item in stream:

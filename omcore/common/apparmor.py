@@ -54,7 +54,7 @@ def renew_copy() -> str:
         # Some builds find their library by their own path, so that a copy does not start.
         subprocess.run([fresh, "-I", "-c", "import ctypes"], capture_output=True, timeout=_TRY_S, check=True)
         fresh.replace(python)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         with contextlib.suppress(OSError):
             fresh.unlink()
         return ""

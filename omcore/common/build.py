@@ -7,12 +7,9 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import TypeVar
 
 import omcore
 from omcore.errors import TRANSIENT, OmError, Refused
-
-E = TypeVar("E", bound=OmError)
 
 _PACKAGE = os.path.abspath(f"{__file__}/../..")
 
@@ -23,7 +20,7 @@ def is_replaced() -> bool:
     return f"{version}+{build}" != omcore.FULL_VERSION
 
 
-def restart_error(kind: type[E]) -> E:
+def restart_error[E: OmError](kind: type[E]) -> E:
     """Return the error of an engine that cannot begin something, because its files were replaced."""
     return kind(restart_text(os.getpid()), code=TRANSIENT)
 

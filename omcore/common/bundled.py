@@ -1,6 +1,6 @@
 """What the offline wheel contains besides omview: CRIU, and the Python libraries.  Other installations lack it.
 
-The libraries have directories of their own, so that pip neither overwrites others with them nor counts on them.
+The libraries have a directory of their own, so that pip neither overwrites others with them nor counts on them.
 """
 
 from __future__ import annotations
@@ -9,10 +9,9 @@ import os
 import sys
 
 NAME = "omview_bundled"
-FOR_ALL = "libraries"
-"""The directory of those libraries that are the same for every Python.  The others are in one like "3.12"."""
-PYTHONS = ("3.11", "3.12", "3.13", "3.14")
-ONLY_LATER = f'; python_version > "{PYTHONS[-1]}"'
+PYTHON = "3.15"
+"""The version for which it has libraries, and the name of their directory."""
+ONLY_LATER = f'; python_version > "{PYTHON}"'
 """Ends each requirement of the offline wheel: pip fetches libraries only for a Python for which it has none."""
 _PACKAGES = os.path.abspath(f"{__file__}/../../..")
 FOLDER = f"{_PACKAGES}/{NAME}"
@@ -20,7 +19,7 @@ FOLDER = f"{_PACKAGES}/{NAME}"
 
 def libraries(python: str) -> list[str]:
     """Return the directories with the libraries for a version of Python; none if they did not come with omview."""
-    return [f"{FOLDER}/{python}", f"{FOLDER}/{FOR_ALL}"] if os.path.isdir(f"{FOLDER}/{python}") else []
+    return [f"{FOLDER}/{python}"] if os.path.isdir(f"{FOLDER}/{python}") else []
 
 
 def add_libraries() -> None:

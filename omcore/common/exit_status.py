@@ -15,13 +15,13 @@ def end_like(status: int) -> int:
     number = -status
     try:  # noqa: SIM105  # `contextlib` would add to every deputy's memory
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # the core file, if any, is the program's
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass
     try:
         if number not in (_signal.SIGKILL, _signal.SIGSTOP):
             _signal.signal(number, _signal.SIG_DFL)
             _signal.pthread_sigmask(_signal.SIG_UNBLOCK, {number})
         os.kill(os.getpid(), number)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass  # the C library reserves some signals
     return 128 + number

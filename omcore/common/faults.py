@@ -136,7 +136,7 @@ def _report(name: str) -> None:
             sock.connect(SOCKET_PATH)
             sock.sendall(f"{name} {os.uname().nodename}\n".encode())
             answer = sock.recv(64).decode().strip()
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             return
     if answer.isdigit():
         raise OSError(int(answer), os.strerror(int(answer)))

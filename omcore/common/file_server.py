@@ -19,12 +19,9 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, wait
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from omcore.types.nodes import TICKET_EXPIRED
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 WAIT_S = 2.0
 ASK_S = 5.0
@@ -57,7 +54,7 @@ class _Worker:
         """How many more seconds the event loop may wait for the file server."""
         return WAIT_S if self.last.done() else max(0.0, self.began + WAIT_S - time.monotonic())
 
-    def submit(self, work: Callable[[], T]) -> Future[T]:
+    def submit[T](self, work: Callable[[], T]) -> Future[T]:
         if self.last.done():
             self.began = time.monotonic()
         self.last = Future()
@@ -150,7 +147,7 @@ async def answers(within_s: float) -> None:
         await asyncio.sleep(pause := min(2 * pause, 0.5))
 
 
-def bounded(work: Callable[P, T]) -> Callable[P, T]:
+def bounded[**P, T](work: Callable[P, T]) -> Callable[P, T]:
     """Decorate a function so that it raises `Stalled` instead of blocking the event loop on a hung file server."""
 
     @functools.wraps(work)
@@ -166,7 +163,7 @@ def bounded(work: Callable[P, T]) -> Callable[P, T]:
     return call
 
 
-def deferred(work: Callable[P, object]) -> Callable[P, None]:
+def deferred[**P](work: Callable[P, object]) -> Callable[P, None]:
     """Decorate a function so that it is queued while the file server hangs.  Any error that it raises is then lost."""
 
     @functools.wraps(work)

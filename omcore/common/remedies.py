@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import platform
-import re
 import shutil
 from pathlib import Path
 
@@ -28,29 +27,6 @@ def install(*packages: str) -> str:
     manager = next((name for name in _INSTALL if shutil.which(name)), "")
     names = " ".join(_CALLED.get(package, {}).get(manager, package) for package in packages)
     return f"as root: {manager} {_INSTALL[manager]} {names}" if manager else f"install {names}"
-
-
-def newer_python(system: str) -> str:
-    """Return the ways to get Python 3.11 or newer; `system` is "ID:VERSION_ID:ID_LIKE" of os-release(5)."""
-    own = "without root: install uv (one file), and run uv python install 3.12"
-    return f"{own}; or {package}" if (package := _python_package(system)) else own
-
-
-def _python_package(system: str) -> str:
-    name, version, like, *_ = f"{system}::".split(":")
-    family = {name, *like.split()}
-    major = int(version[:4].partition(".")[0]) if re.match(r"[0-9]{1,4}(\.|$)", version) else None
-    if name == "ubuntu" and major == 22:
-        return "as root: apt-get install python3.11 python3.11-venv"
-    if (name == "debian" and (major or 12) >= 12) or (name == "ubuntu" and (major or 0) > 22):
-        return "as root: apt-get install python3 python3-venv"
-    if family & {"rhel", "fedora"} and (major or 0) >= 8:
-        return "as root: dnf install python3.12"
-    if "suse" in family and major == 15:
-        return "as root: zypper install python311"
-    if "arch" in family:
-        return "as root: pacman -S python"
-    return ""
 
 
 def criu_package() -> str:

@@ -183,7 +183,7 @@ class Session(msgspec.Struct):
 
 
 async def _closed(writer: asyncio.StreamWriter | None) -> None:
-    """Wait for ssh's stdin to close and discard any error, which Python 3.11.2 would print with a traceback."""
+    """Wait for ssh's stdin to close and discard any error."""
     if writer is not None:
         with contextlib.suppress(OSError):
             await writer.wait_closed()

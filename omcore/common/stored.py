@@ -6,7 +6,6 @@ import logging
 import os
 import time
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -14,7 +13,6 @@ from omcore.common import raw_text
 from omcore.errors import OmError
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 
 FORMAT = 1
 """The file format version.  Raise it only if an older omview would misread a file, not for a field with a default."""
@@ -41,7 +39,7 @@ def as_json(value: object) -> bytes:
     return msgspec.json.format(data, indent=1)
 
 
-def of_json(data: bytes, kind: type[T]) -> T:
+def of_json[T](data: bytes, kind: type[T]) -> T:
     """Parse what `as_json` has written; raises as `msgspec.json.decode` does."""
     if not raw_text.IN_UTF8.search(data):
         return msgspec.json.decode(data, type=kind)
@@ -53,7 +51,7 @@ def encode(value: object) -> bytes:
     return as_json({"format": FORMAT, **msgspec.to_builtins(value)})
 
 
-def decode(data: bytes, kind: type[T]) -> T:
+def decode[T](data: bytes, kind: type[T]) -> T:
     """Parse versioned JSON written by `encode`.  Raises Unreadable if it is damaged or too new."""
     try:
         if msgspec.json.decode(data, type=_Mark).format > FORMAT:
@@ -63,11 +61,11 @@ def decode(data: bytes, kind: type[T]) -> T:
         raise Unreadable(DAMAGED) from error
 
 
-def read(path: Path, kind: type[T]) -> T | None:
+def read[T](path: Path, kind: type[T]) -> T | None:
     """Read a versioned JSON file.  Return None if it is missing, or after renaming it if it is damaged or too new."""
     try:
         return decode(path.read_bytes(), kind)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         pass
     except (OSError, Unreadable) as error:
         put_aside(path, error.text if isinstance(error, Unreadable) else DAMAGED)

@@ -20,7 +20,7 @@ def identity(directory: str) -> str:
     """
     try:
         info = os.stat(directory)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
     kind = network_mounts.kind_of(info.st_dev, procfs.mounts())
     return f"{kind or f'{_BOOT.read_text().strip()} {info.st_dev}'} {info.st_ino}"

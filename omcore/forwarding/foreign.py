@@ -46,7 +46,7 @@ def _call_of(thread: int) -> Generator[DeputyCall, tuple[int, bytes], tuple[str,
     for _ in range(_LOOKS):
         try:
             number, *arguments = procfs.read(thread, "syscall").split()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         if arguments:
             return _NAMES.get(int(number), ""), [int(one, 16) for one in arguments]
@@ -75,7 +75,7 @@ def is_followed(request: Request) -> Question:
     return call is None or not call[0].startswith("readlink")
 
 
-def guard_link(request: Request, node: FuseNode, recall: Recall) -> Generator[DeputyCall, tuple[int, bytes], None]:
+def guard_link(request: Request, node: FuseNode, recall: Recall) -> Generator[DeputyCall, tuple[int, bytes]]:
     """Hold a request that would follow another user's link; raises PermissionError if the worker cannot return.
 
     Asking the deputy to try the link would not do: its owner could exchange it meanwhile.

@@ -62,7 +62,7 @@ class Device:
         """Return the next FUSE request, if there is one; raises OSError when the mount is gone."""
         try:
             return Request(self._buffer[: os.readv(self.fd, [self._buffer])])
-        except (BlockingIOError, FileNotFoundError):  # its caller was killed
+        except BlockingIOError, FileNotFoundError:  # its caller was killed
             return None
 
     def reply(self, unique: int, body: bytes = b"", error: int = 0) -> None:

@@ -58,7 +58,7 @@ def obstacles(pids: list[int], away: bool, paged: Container[str] = ()) -> Iterat
     for pid in pids:
         try:
             yield from ((pid, text) for text in (*_of_mappings(pid, away, paged), *_of_descriptors(pid, away)))
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue  # it has ended
     for pid, cwd in working_directories(pids).items():
         if cwd.endswith(procfs.DELETED):
@@ -72,7 +72,7 @@ def working_directories(pids: Iterable[int]) -> dict[int, str]:
         try:
             if is_in_view(path := os.readlink(f"/proc/{pid}/cwd")):
                 found[pid] = path
-        except (FileNotFoundError, ProcessLookupError, PermissionError):  # the last: an undumpable one that has ended
+        except FileNotFoundError, ProcessLookupError, PermissionError:  # the last: an undumpable one that has ended
             continue
     return found
 
@@ -82,7 +82,7 @@ def of_borrowed_places(pids: list[int]) -> Iterator[tuple[int, str]]:
     for pid in pids:
         try:
             yield from ((pid, f"uses {path} together with its job") for path in _borrowed(pid))
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue  # it has ended, or still runs and has closed that
 
 

@@ -28,7 +28,7 @@ def locked(pids: Iterable[int]) -> set[str]:
                 found.add(path)
             elif kinds or fd <= 2:
                 unfit.add(path)
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue  # it was closed
     return keepable(found - unfit, pids)
 
@@ -39,7 +39,7 @@ def keepable(paths: set[str], pids: Iterable[int]) -> set[str]:
     for pid in pids if paths else ():
         try:
             mapped.update(one.path for one in procfs.maps(pid))
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue  # it has ended
     return {path for path in paths - mapped if path.isprintable() and not path.endswith(procfs.DELETED)}
 

@@ -118,7 +118,7 @@ class NetworkFiles:
                     else:
                         self._read.pop(path := os.fsdecode(note[1:]), None)
                         self._read[path] = None
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             return
 
     # -- from the worker to its job

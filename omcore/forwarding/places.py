@@ -93,7 +93,7 @@ class Borrowed:
                 syscalls.attach_mounts(mount, place)
                 self._mounted.append(place)
             self.lender, self.link = lender, os.dup(link)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             self.drop()
             raise
         for pid, path in directories.items():

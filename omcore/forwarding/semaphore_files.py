@@ -31,7 +31,7 @@ def mapped(pids: Iterable[int]) -> dict[int, list[procfs.Mapping]]:
     for pid in pids:
         try:
             found[pid] = list(filter(is_semaphore, procfs.shared_for_writing(pid)))
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
         except PermissionError:
             if not pod_processes.is_fork_of_shim(pid):

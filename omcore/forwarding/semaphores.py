@@ -131,7 +131,7 @@ class SemaphoreWaits:
 def _calls(pid: int) -> list[list[bytes]]:
     try:
         return [procfs.read(f"{pid}/task/{thread}", "syscall").split() for thread in procfs.threads(pid)]
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return []
 
 

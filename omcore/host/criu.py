@@ -128,7 +128,7 @@ def check(criu: Criu) -> list[str]:
 def _userns_problems() -> list[str]:
     try:
         limit = int(Path("/proc/sys/user/max_user_namespaces").read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ["this kernel has no user namespaces"]
     return [] if limit else ["user namespaces are switched off (user.max_user_namespaces = 0)"]
 

@@ -57,7 +57,7 @@ def noted_wanted(prefix: Path) -> tuple[int, ...]:
     note = prefix.with_suffix(".wanted")
     try:
         return tuple(map(int, note.read_text().split("."))) if time.time() - note.stat().st_mtime < WANTED_S else ()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ()
 
 
@@ -86,7 +86,7 @@ def version(command: tuple[str, ...]) -> tuple[int, ...]:
         return ()
     try:
         done = subprocess.run([*command, "--version"], capture_output=True, text=True, timeout=20, check=False)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ()
     found = re.search(r"^Version: (\d+(?:\.\d+)*)", done.stdout, re.MULTILINE)
     return tuple(int(part) for part in found[1].split(".")) if found and done.returncode == 0 else ()

@@ -45,7 +45,7 @@ class Grants:
         try:
             granted = frozenset(_epoch(line) for line in lines if not line.endswith(PROMISE))
             return Notes(granted, frozenset(_epoch(line[:-1]) for line in lines if line.endswith(PROMISE)))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return Notes()
 
     def promise(self, job: JobId, epoch: Epoch) -> bool:

@@ -7,11 +7,9 @@ import os
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from omcore.common.file_server import bounded, deferred, stalled
 
-T = TypeVar("T")
 _FLAGS = os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW
 
 
@@ -32,7 +30,7 @@ class HeldFile:
             return self._opened()
 
     @bounded
-    def call(self, function: Callable[..., T], *arguments: object) -> T:
+    def call[T](self, function: Callable[..., T], *arguments: object) -> T:
         """Call a function whose first argument is the descriptor."""
         return function(self.fd, *arguments)
 

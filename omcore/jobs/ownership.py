@@ -64,7 +64,7 @@ def keep_cgroups(jobs: Jobs, job: JobId, account: Account | None) -> None:
 def _kept_cgroups(jobs: Jobs, job: JobId) -> tuple[str, ...]:
     try:
         return unpack((jobs.homes_store.root / job / CGROUPS).read_bytes(), tuple[str, ...])
-    except (FileNotFoundError, RemoteProtocolError):  # a power cut may leave it empty
+    except FileNotFoundError, RemoteProtocolError:  # a power cut may leave it empty
         return ()
 
 

@@ -14,7 +14,6 @@ import secrets
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -57,9 +56,6 @@ SHUTDOWN = "shutdown"
 INCARNATION = "incarnation"
 GONE = ".gone"
 _JOB_ID = re.compile("[0-9a-f]{32}")
-
-T = TypeVar("T")
-D = TypeVar("D")
 
 
 class RunTime(msgspec.Struct, frozen=True):
@@ -253,7 +249,7 @@ class HomeStore:
         """Return a job's metadata, or None if it cannot be read."""
         try:
             return stored.decode(upgrade((self.root / job / META).read_bytes(), lambda: self._own_status(job)), Meta)
-        except (OSError, stored.Unreadable):
+        except OSError, stored.Unreadable:
             return None
 
     def _own_status(self, job: JobId) -> int:
@@ -429,7 +425,7 @@ class RecordStore:
         """Return a guest's description; empty if it cannot be read."""
         try:
             return unpack((self.root / job / ABOUT).read_bytes(), About)
-        except (OSError, RemoteProtocolError):
+        except OSError, RemoteProtocolError:
             return About()
 
     def note_causes(self, job: JobId, causes: Causes | None) -> None:
@@ -478,7 +474,7 @@ def _write_packed(path: Path, value: object) -> None:
     replace_file(path, pack(value), sync=False)
 
 
-def _read_packed(path: Path, kind: type[T], if_missing: D) -> T | D:
+def _read_packed[T, D](path: Path, kind: type[T], if_missing: D) -> T | D:
     try:
         return unpack(path.read_bytes(), kind)
     except FileNotFoundError:

@@ -13,7 +13,6 @@ import operator
 import re
 from collections.abc import Callable, Mapping
 from functools import lru_cache
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -22,8 +21,7 @@ from omcore.language import units
 from omcore.language.hostlist import MOST
 from omcore.language.name_pattern import NamePattern
 
-T = TypeVar("T")
-Test = Callable[[T], bool]
+type Test[T] = Callable[[T], bool]
 
 MOST_CHARS = 1000
 _SIGNS: dict[str, Callable[[float, float], bool]] = {
@@ -40,14 +38,14 @@ _UNITS = {"": {"": 1}, "%": {"": 1, "%": 1}, "bytes": units.BYTES, "seconds": un
 _EXPECTED = {"": "5", "%": "50", "bytes": "2G", "seconds": "90s or 2h"}
 
 
-class Number(msgspec.Struct, Generic[T], frozen=True):
+class Number[T](msgspec.Struct, frozen=True):
     """A numeric field.  If `get` returns None the figure is unknown, and no comparison matches."""
 
     get: Callable[[T], float | None]
     unit: str = ""  # "", "%", "bytes" or "seconds"
 
 
-class Vocabulary(msgspec.Struct, Generic[T], frozen=True):
+class Vocabulary[T](msgspec.Struct, frozen=True):
     """The fields and flags for filtering nodes, jobs or processes.  A text field may have several values."""
 
     numbers: Mapping[str, Number[T]]
@@ -61,7 +59,7 @@ class Vocabulary(msgspec.Struct, Generic[T], frozen=True):
         return (*self.numbers, *self.texts)
 
 
-def parse(text: str, words: Vocabulary[T]) -> Test[T] | None:
+def parse[T](text: str, words: Vocabulary[T]) -> Test[T] | None:
     """Compile a filter expression into a predicate; None if it is empty.
 
     Raises `UsageError` that names the wrong word and says what is expected.
@@ -109,11 +107,11 @@ def _word(raw: str) -> Word:
     return Word(text, turned, quoted)
 
 
-def _not(test: Test[T]) -> Test[T]:
+def _not[T](test: Test[T]) -> Test[T]:
     return lambda thing: not test(thing)
 
 
-def _test(word: Word, words: Vocabulary[T]) -> Test[T]:
+def _test[T](word: Word, words: Vocabulary[T]) -> Test[T]:
     field = None if word.quoted else _FIELD.fullmatch(word.text)
     if field is None:
         needle = word.text.lower()
@@ -129,7 +127,7 @@ def _test(word: Word, words: Vocabulary[T]) -> Test[T]:
     raise UsageError(f"{word.text}: there is no field {name}; {meant}", "Quote text that contains <, > or =.")
 
 
-def _compared(word: str, field: Number[T], sign: str, value: str) -> Test[T]:
+def _compared[T](word: str, field: Number[T], sign: str, value: str) -> Test[T]:
     limit = units.parse(value, _UNITS[field.unit])
     if limit is None:
         example = _EXPECTED[field.unit]
@@ -143,7 +141,7 @@ def _compared(word: str, field: Number[T], sign: str, value: str) -> Test[T]:
     return test
 
 
-def _named(word: str, name: str, get: Callable[[T], str | tuple[str, ...]], sign: str, value: str) -> Test[T]:
+def _named[T](word: str, name: str, get: Callable[[T], str | tuple[str, ...]], sign: str, value: str) -> Test[T]:
     if sign not in {"=", "!="}:
         raise UsageError(f"{word}: {name} can be compared with = and != only")
     if not value:

@@ -9,7 +9,6 @@ import re
 from collections.abc import Iterator
 
 _RESERVED = r"(?:if|then|elif|else|fi|for|select|while|until|do|done|case|esac|function|time|[{}!])(?![^\s;&|<>])"
-# A group before *+ or ++ must be atomic: Python before 3.11.5 keeps what a failed repetition has consumed.
 _PLAIN = r"""(?>[^\n'"`\\()<;&|\#$]++|\$(?!\{)|\$\{\w++\}|<(?!<)|'[^'\n]*+'|"(?>[^"\n`\\$]|\$(?![({]))*+")"""
 _SIMPLE_COMMAND = rf"[ \t]*+(?!{_RESERVED}){_PLAIN}++"
 _SIMPLE_LINE = re.compile(rf"{_SIMPLE_COMMAND}(?>(?:&&|\|\||[;&|]){_SIMPLE_COMMAND})*+\n")

@@ -19,7 +19,7 @@ def upgrade(payload: bytes) -> bytes:
     """Return a packed `Journal` in today's form.  A damaged one is returned as it is, for its reader to refuse."""
     try:
         journal = msgspec.msgpack.decode(payload, type=dict[str, Any])
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return payload
     end = journal.get("end")
     if not isinstance(end, dict) or "signum" in end or not isinstance(text := end.get("text"), str):

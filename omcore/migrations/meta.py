@@ -25,6 +25,6 @@ def upgrade(data: bytes, own_status: Callable[[], int]) -> bytes:
         (signum, at), status = meta["cancelled"], own_status()
         if status and (status in (-signum, 128 + signum) or meta["ended"] - at < _SOON_S):
             return data
-    except (ValueError, TypeError, RecursionError, msgspec.DecodeError):
+    except ValueError, TypeError, RecursionError, msgspec.DecodeError:
         return data
     return msgspec.json.encode(meta | {"cancelled": None})

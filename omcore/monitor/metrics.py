@@ -76,7 +76,7 @@ class MetricsServer:
                 writer.write(head.encode() + b"\r\n\r\n" + body)
                 writer.close()
                 await writer.wait_closed()
-        except (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
+        except OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError:
             writer.transport.abort()
         finally:
             if writer in self._open:

@@ -141,7 +141,7 @@ class Sessions:
         try:
             async with asyncio.timeout(NAME_S):
                 name, _ = await loop.getnameinfo((address, 0), socket.NI_NAMEREQD)
-        except (OSError, TimeoutError, UnicodeError):
+        except OSError, TimeoutError, UnicodeError:
             return
         self._names[address] = clean(name, ORIGIN_CHARS)
 

@@ -217,7 +217,7 @@ def _run(criu: Criu, what: str, place: str) -> subprocess.CompletedProcess[str] 
         argv.append("--cpu-cap=fpu,ins")
     try:
         return subprocess.run(argv, capture_output=True, text=True, timeout=_SECONDS, check=False, cwd=place)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None
 
 
@@ -266,5 +266,5 @@ def _distro() -> str:
 def _libc() -> str:
     try:
         return clean(os.confstr("CS_GNU_LIBC_VERSION") or "", 32)
-    except (ValueError, OSError):
+    except ValueError, OSError:
         return "musl" if any(Path("/lib").glob("ld-musl-*")) else ""

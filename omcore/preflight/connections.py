@@ -208,7 +208,7 @@ def _holders(
                         turns[path, file.appends] = SharedPosition(
                             path, f"{name_of(pid)} {pid}", file.reads, file.appends
                         )
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
     return found, tuple(named.items()), tuple(turns.values())
 
@@ -247,7 +247,7 @@ def _unless_gone(pid: int) -> Iterator[None]:
     """Ignore errors from a closed descriptor or an exiting process, whose /proc entries belong to root."""
     try:
         yield
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return
     except PermissionError:
         if not process_state.ends(pid):

@@ -110,7 +110,7 @@ class _Examination:
         pids, found.rootless = list(self._pids), rootless
         try:
             self._examine_pod(root)
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             self._without_main_thread(root)
             return found
         except PermissionError:
@@ -118,7 +118,7 @@ class _Examination:
         for pid in pids:
             try:
                 self._process(pid)
-            except (FileNotFoundError, ProcessLookupError):
+            except FileNotFoundError, ProcessLookupError:
                 continue  # ended while we looked
         found.alive = any(task.pid == root for task in found.tasks)
         for ring, who in self._mappings.rings.items():
@@ -401,7 +401,7 @@ def private_files(pid: int, who: str, mounts: bytes, most: int = 64) -> list[Hol
 def _is_on(device: int, path: str) -> bool:
     try:
         return file_calls.status(-1, os.fsencode(path), cached=True).identity[0] == device  # home may be away
-    except (FileNotFoundError, PermissionError):
+    except FileNotFoundError, PermissionError:
         return False
 
 

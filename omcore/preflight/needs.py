@@ -338,7 +338,7 @@ def _link_differs(link: NeededFile, root: str) -> Check | None:
     name = f"The symbolic link {clean(link.path, 200)}"
     try:
         target = os.readlink(root + link.path) if link.path.startswith("/") else None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         target = None
     if target is None:
         return Check.refusal("file_missing", f"{name} is not here", _MAKE)
@@ -387,13 +387,13 @@ def _users(needs: Needs) -> Iterator[Check]:
     if needs.uid != 0:
         try:
             pwd.getpwuid(needs.uid)
-        except (KeyError, OverflowError):
+        except KeyError, OverflowError:
             text = f"User {name} (uid {needs.uid}) does not exist here"
             yield Check.refusal("user_missing", text, "Create the user with the same uid.")
     if needs.gid != 0:
         try:
             grp.getgrgid(needs.gid)
-        except (KeyError, OverflowError):
+        except KeyError, OverflowError:
             text = f"The group of user {name} (gid {needs.gid}) does not exist here"
             yield Check.refusal("group_missing", text, "Create the group with the same gid.")
 
@@ -514,7 +514,7 @@ def _stat(root: str, path: str) -> os.stat_result | None:
         return None
     try:
         return os.stat(root + path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -71,7 +71,7 @@ def missing(asked: Iterable[Asked]) -> Iterator[Check]:
     for who, name, value in asked:
         try:
             text = _lacks(name, value)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             continue  # another node or a file has given a malformed value
         if text:
             yield Check.warning("asked", f"{clean(who, 40)} {text}", loss=True)

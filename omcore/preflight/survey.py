@@ -54,7 +54,7 @@ def look_at(pid: int, machine: Mapping[str, str] | None = None, part: bool = Fal
                 _choose_terminal(found)
             read_connections(found, part)
             _read_behaviour(found)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         found.alive = False
     except PermissionError:
         found.unreadable = True

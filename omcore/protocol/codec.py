@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -28,8 +28,6 @@ MAX_PEER_BYTES = 256 * 1024
 MAX_CONTROL_BYTES = 4 * 1024 * 1024
 CHUNK = 64 * 1024
 """The piece in which kept output is stored and asked for.  A running job's streams travel in `frames.BULK`."""
-
-T = TypeVar("T")
 
 
 _MAYBE_NOT_FINITE = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]|\xca[\x7f\xff][\x80-\xff]")
@@ -54,7 +52,7 @@ def _finite(value: object) -> None:
             _finite(getattr(value, name))
 
 
-def _checked(value: T, data: bytes | memoryview) -> T:
+def _checked[T](value: T, data: bytes | memoryview) -> T:
     """Return a decoded value, checking it for NaN and infinity only if `data` may contain them."""
     carries_bytes = isinstance(getattr(value, "data", None), bytes)  # searching them costs far more than the check
     if carries_bytes or _MAYBE_NOT_FINITE.search(data):
@@ -123,7 +121,7 @@ def pack(value: object) -> bytes:
     )
 
 
-def unpack(data: bytes | memoryview, kind: type[T]) -> T:
+def unpack[T](data: bytes | memoryview, kind: type[T]) -> T:
     """Decode the output of `pack`; raises `RemoteProtocolError` if it is not a `kind`."""
     try:
         if not raw_text.IN_UTF8.search(data):
@@ -139,7 +137,7 @@ def to_json(value: object) -> bytes:
     return stored.as_json(value)
 
 
-def from_json(data: bytes, kind: type[T]) -> T:
+def from_json[T](data: bytes, kind: type[T]) -> T:
     """Decode the output of `to_json`; raises `RemoteProtocolError` if it is not a `kind`."""
     try:
         return stored.of_json(data, kind)

@@ -5,13 +5,11 @@ A reader ignores the fields that it does not know, and gives a missing one its d
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from omcore.protocol import frames
-
-T = TypeVar("T")
 
 
 def plain(record: object) -> Any:
@@ -19,7 +17,7 @@ def plain(record: object) -> Any:
     return msgspec.to_builtins(record, builtin_types=(bytes, bytearray, memoryview), str_keys=True)
 
 
-def convert(value: object, kind: type[T]) -> T:
+def convert[T](value: object, kind: type[T]) -> T:
     """Return the record for a value from `frames.unpack`; raises FrameError if it has another shape."""
     try:
         return msgspec.convert(value, kind, builtin_types=(bytes,), str_keys=True)
@@ -40,6 +38,6 @@ def pack(record: object) -> bytes:
     return frames.pack(plain(record))
 
 
-def unpack(data: bytes, kind: type[T]) -> T:
+def unpack[T](data: bytes, kind: type[T]) -> T:
     """Decode a record; raises FrameError."""
     return convert(frames.unpack(data), kind)

@@ -9,7 +9,7 @@ import asyncio
 import secrets
 import time
 from collections.abc import AsyncIterator, Callable, Iterable
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from omcore.common.paths import Paths
 from omcore.common.patience import patience
@@ -30,13 +30,12 @@ from omcore.runtime.tasks import Tasks
 from omcore.runtime.user_shares import Turns, asking
 from omcore.types import Gauges, LoadSample, NodeId, NodeInfo, NodeSettings, NodeState
 
-T = TypeVar("T")
 LOOK_ONLY = "Your node has a read-only pass. Leave, then join again with an invitation without --look."
 AT_ONCE = 16
 """How many nodes are queried at once.  More would be faster, but in a large cluster an answer is 200 KB."""
 
 
-class Answers(NamedTuple, Generic[T]):
+class Answers[T](NamedTuple):
     """The answers of several nodes to one question; `silent` lists those that failed or did not answer."""
 
     told: dict[NodeId, T]
@@ -123,7 +122,7 @@ class Context:
 
     # -- questions
 
-    async def ask(self, node: NodeId, question: object, answer: type[T], within_s: float) -> T:
+    async def ask[T](self, node: NodeId, question: object, answer: type[T], within_s: float) -> T:
         """Ask a node, possibly this one, and return its answer.  Raises its error, or `PeerUnreachable`."""
         name = self.cluster.name(node)
         if node == self.me:
@@ -163,7 +162,7 @@ class Context:
     def _lost_error(self, node: NodeId) -> PeerUnreachable:
         return PeerUnreachable(f"{self.cluster.name(node)} is lost: it is not responding.", "See: omview nodes")
 
-    async def ask_for_user(self, node: NodeId, question: object, answer: type[T], within_s: float) -> T:
+    async def ask_for_user[T](self, node: NodeId, question: object, answer: type[T], within_s: float) -> T:
         """Ask a node that a command names.  As `ask`, but a lost node is refused at once."""
         self.refuse_lost(node)
         return await self.ask(node, question, answer, within_s)
@@ -173,7 +172,7 @@ class Context:
         numbers = self.cluster.numbers
         return {numbers[number] for number in self.gossip.lost(self.now()) if number in numbers}
 
-    async def ask_each(
+    async def ask_each[T](
         self, nodes: Iterable[NodeId], question: object, answer: type[T], within_s: float
     ) -> AsyncIterator[tuple[NodeId, T | OmError]]:
         """Ask several nodes and yield each answer or error as it arrives.  Lost nodes fail at once."""
@@ -196,7 +195,9 @@ class Context:
             for left in tasks:
                 left.cancel()
 
-    async def ask_all(self, nodes: Iterable[NodeId], question: object, answer: type[T], within_s: float) -> Answers[T]:
+    async def ask_all[T](
+        self, nodes: Iterable[NodeId], question: object, answer: type[T], within_s: float
+    ) -> Answers[T]:
         """Ask several nodes and return their answers in order, once each has answered or timed out."""
         nodes = tuple(nodes)
         found = {node: told async for node, told in self.ask_each(nodes, question, answer, within_s)}

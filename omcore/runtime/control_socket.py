@@ -270,7 +270,7 @@ class ControlServer:
         try:
             talk = _Connection(reader, writer, uid, share, job).talk(self._handler)
             await self._cpu.run(share.user if share.limited else None, talk)
-        except (asyncio.IncompleteReadError, ConnectionError, TimeoutError):
+        except asyncio.IncompleteReadError, ConnectionError, TimeoutError:
             pass
         except RemoteProtocolError as error:
             self._hung_up(uid, error.text)

@@ -16,13 +16,11 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Hasha
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from contextvars import Context
-from typing import Any, TypeVar
+from typing import Any
 
 from omcore.runtime.threads import Threads
 from omcore.runtime.user_shares import Bucket, asking, working_for
 from omcore.users.rules import ROOT
-
-T = TypeVar("T")
 
 SHARE = 0.25
 """One user's fraction of the engine's time.  It is low because the loop's overhead is not timed."""
@@ -136,7 +134,7 @@ class CpuShare:
             self._plan()
 
     @types.coroutine
-    def run(self, work: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
         """Await a coroutine, throttling each step to the user's CPU share, except under `working_for(None)`."""
         thrown: BaseException | None = None
         while True:
@@ -181,7 +179,7 @@ class CpuShares(ThreadPoolExecutor):
         """Return a user's CPU share; None if they are not limited."""
         return self._shares[user] if self._divided and user is not None and user != ROOT else None
 
-    async def run(self, user: int | None, work: Coroutine[Any, Any, T]) -> T:
+    async def run[T](self, user: int | None, work: Coroutine[Any, Any, T]) -> T:
         """Await a coroutine within a user's share."""
         self._worked_for(share := self.of(user))
         with working_for(user):
@@ -214,7 +212,7 @@ class CpuShares(ThreadPoolExecutor):
         for share in self._shares.values():
             share.release(move)
 
-    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+    def submit[T](self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         if (user := asking.get()) and (share := self.of(user[0])):
             return share.threads.submit(share.timed()(fn), *args, **kwargs)
         if not self._lasting.full or len(self._passing) >= COMMON_THREADS:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
+from itertools import takewhile
+from operator import eq
 from pathlib import Path
 
 from omcore.common.file_server import deferred
@@ -35,7 +36,7 @@ def load_known(state: Path) -> tuple[NodeInfo, ...]:
     """Read what was known of nodes before a restart; a missing or damaged file counts as empty."""
     try:
         stored = from_json((state / KNOWN_FILE).read_bytes(), tuple[NodeInfo, ...])
-    except (OSError, RemoteProtocolError):
+    except OSError, RemoteProtocolError:
         return ()
     return tuple(map(known_nodes.upgrade, stored))
 
@@ -199,7 +200,7 @@ class Cluster:
         ours = [_host(address) for address in self.me.addresses]
         if not ours:
             raise Refused(f"{self.me.name} listens on no address.", "omview serve --listen ADDRESS")
-        return max(ours, key=lambda own: max((len(os.path.commonprefix([own, other])) for other in theirs), default=0))
+        return max(ours, key=lambda own: max((_same_start(own, other) for other in theirs), default=0))
 
     def opening(self, node: NodeId) -> str:
         """Return advice on opening a node's ports to the cluster; a shell command if its firewall is known."""
@@ -242,6 +243,10 @@ class Cluster:
     def events(self, now: float) -> tuple[EventView, ...]:
         """Return the events with their ages, newest first."""
         return tuple(replace(event, age_s=now - at) for at, event in list(reversed(self._events))[:50])
+
+
+def _same_start(one: str, other: str) -> int:
+    return sum(takewhile(bool, map(eq, one, other)))
 
 
 def _host(address: str) -> str:

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import re
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
 from omcore.protocol import messages
 from omcore.types import Check, DrainRow, DrainView, Forecast, JobView, MovePlan, MoveResult, MoveView
 from omcore.types.jobs import Staying
-
-T = TypeVar("T")
 
 _WITHIN: dict[type, tuple[str, ...]] = {
     messages.Jobs: ("homes", "moves", "orphans", "held"),
@@ -45,7 +43,7 @@ def plain_name(name: str) -> str:
     return re.sub(r"^-|[^\w.+@:/-]", "_", name)
 
 
-def marked(answer: T, speaker: str) -> T:
+def marked[T](answer: T, speaker: str) -> T:
     """Return another node's answer with its hints attributed to that node and its job names sanitised."""
     found: T = _marked(answer, speaker)
     return found

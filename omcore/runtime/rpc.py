@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from omcore import errors
 from omcore.errors import OmError, PeerUnreachable, RemoteProtocolError
@@ -21,7 +21,6 @@ from omcore.types import NodeId
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 AGAIN_S = 0.5
 """First pause before a question is repeated; doubles up to eight times this."""
 REMEMBERED = 256
@@ -48,7 +47,7 @@ class Calls:
         self._seen: dict[NodeId, OrderedDict[int, Answer | None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def ask(
+    async def ask[T](
         self, node: NodeId, question: object, kind: type[T], timeout: float, name: str = "", foreign: bool = False
     ) -> T:
         """Return a node's answer; raises its error, or `PeerUnreachable` after `timeout` seconds.
@@ -142,7 +141,7 @@ class Calls:
             task.cancel()
 
 
-def _open(answer: Answer, kind: type[T], speaker: str = "") -> T:
+def _open[T](answer: Answer, kind: type[T], speaker: str = "") -> T:
     if answer.error:
         error = getattr(errors, answer.error, OmError)
         known = isinstance(error, type) and issubclass(error, OmError)

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class Threads:
@@ -22,7 +20,7 @@ class Threads:
         """Whether all threads of the pool are busy, so that further work would be queued."""
         return len(self._pending) >= self._most
 
-    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+    def submit[T](self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         """Run a function in a thread of the pool."""
         self._pool = self._pool or ThreadPoolExecutor(self._most)
         work = self._pool.submit(fn, *args, **kwargs)

@@ -164,7 +164,7 @@ class SharedWithJob:
                 with AgentSession(root) as agent:
                     for fd in given:
                         agent.call("close", fd)
-        except (SeizeError, OSError):
+        except SeizeError, OSError:
             return  # it was killed
 
     def close(self) -> None:

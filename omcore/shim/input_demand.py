@@ -53,7 +53,7 @@ class InputDemand:
         if now >= self._due:
             try:
                 size = _waited_for(relay)
-            except (OSError, ValueError, termios.error):
+            except OSError, ValueError, termios.error:
                 size = 0  # its terminal has hung up
             entry.wanted = (entry.received, size) if size else (0, 0)
             self._pause = min(2 * self._pause, _MOST_S)
@@ -124,7 +124,7 @@ def _blocked_reader(names: set[str]) -> tuple[str, int]:
                 kind, fds, size = _blocked_on(thread)
                 if any(os.readlink(f"/proc/{thread}/fd/{one}") in names for one in fds):
                     return kind, min(size, MAX_DATA)
-            except (OSError, struct.error):
+            except OSError, struct.error:
                 continue  # it has gone on
     return "", 0
 

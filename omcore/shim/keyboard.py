@@ -95,7 +95,7 @@ class Keyboard:
         if offset == self.typed and not ended and (keys := data[_SERIAL.size :]):
             try:
                 self.typed += self._type(keys)
-            except (OSError, termios.error):
+            except OSError, termios.error:
                 return  # the terminal is full, and the keys will come again
             self.waits = 0
 

@@ -120,5 +120,5 @@ class Lease:
 def _signal_all(number: int) -> None:
     try:
         os.kill(-1, number)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return

@@ -336,7 +336,7 @@ class Loop:
                 self._pod.freezer.change_worker(lambda _: self._wait_paused())
             elif self._job.phase == "running" and self._pause.left_ms():
                 self._pod.freezer.while_stopped(self._wait_paused)
-        except (Refused, OSError, SeizeError):  # the engine asks again
+        except Refused, OSError, SeizeError:  # the engine asks again
             pass
         except Exception as bug:
             failures.report(bug)

@@ -10,7 +10,6 @@ import os
 import socket
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from omcore.common import faults
 from omcore.protocol import records
@@ -19,8 +18,6 @@ from omcore.transfer import rounds
 from omcore.transfer.frames import CHUNK, PATCH, PLACE, STORED, TransferConnection
 from omcore.transfer.preallocation import Ballast
 from omcore.transfer.reports import PROGRESS_S, Say
-
-T = TypeVar("T")
 
 _FIRST_LOOK_S, _LOOK_S = 0.02, 0.25  # the time between looks doubles from one to the other
 _MOST_PAUSE_S = 1.0  # after which the destination hears of us again
@@ -103,7 +100,7 @@ class Ahead:
             if now > until or rounds.enough(self._round, size, self.left, speed * left_s):
                 return
 
-    def _ask(self, question: protocol.Question, kind: type[T]) -> tuple[T, list[int]]:
+    def _ask[T](self, question: protocol.Question, kind: type[T]) -> tuple[T, list[int]]:
         try:
             protocol.tell(self._pod.fileno(), question)
             answer, files = protocol.hear(self._pod.fileno())

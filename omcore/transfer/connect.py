@@ -21,7 +21,6 @@ from omcore.transfer.frames import HEADER, HELLO, STREAM, TAG, TO_DEST, Frames, 
 from omcore.transfer.reports import Say
 
 Lines = queue.Queue[dict[str, Any]]
-"""Not `SimpleQueue`: in Python 3.11 its `get` can wait for ever if the timeout passes before it begins to sleep."""
 
 CONNECT_S = 3.5
 """The connect timeout.  Trying both directions must end before the destination gives up, so the source learns why."""

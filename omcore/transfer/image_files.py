@@ -29,7 +29,7 @@ def check_manifest(data: bytes, max_bytes: int) -> list[tuple[str, int]]:
     try:
         entries = json.loads(data)
         files = [(name, size) for name, size in entries]
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         raise TransferError("a manifest that cannot be read") from None
     if not isinstance(entries, list) or not 0 < len(files) <= MAX_FILES:
         raise TransferError(f"a manifest of more than {MAX_FILES} files, or of none")

@@ -53,7 +53,7 @@ def carry_pages(link: TransferConnection, pod: socket.socket | None, directory: 
         if out.is_alive():
             raise TransferError("the other pod has closed, and ours waits for more")
         status = 0
-    except (TransferError, OSError):
+    except TransferError, OSError:
         with contextlib.suppress(TransferError, OSError):
             if told := call_pod(directory):
                 told.settimeout(SILENT_S)
@@ -85,7 +85,7 @@ def _from_pod(link: TransferConnection, pod: socket.socket, rate: Rate) -> None:
                 time.sleep(wait)
             link.send(PAGES, data)
         link.send(CLOSE)
-    except (TransferError, OSError):
+    except TransferError, OSError:
         link.cut()  # makes the receiving loops on both nodes fail, and notify their pods
 
 

@@ -13,7 +13,6 @@ from typing import Any
 from omcore.common import faults
 from omcore.shim.ahead.protocol import STORE
 from omcore.transfer import compression
-from omcore.transfer.compression import Unpacker
 from omcore.transfer.connect import Lines, listen, listen_for_pod, wait_for_caller
 from omcore.transfer.frames import (
     DATA,
@@ -82,7 +81,6 @@ def _receive_files(
     link: TransferConnection, writer: Writer, task: dict[str, Any], say: Say
 ) -> tuple[int, bytes, bytes]:
     progress = Progress("dest.recv", task["room_bytes"], say)
-    unpack = compression.Unpacker()
     listed = False  # the manifest has come
     patient = True
     while True:
@@ -100,7 +98,7 @@ def _receive_files(
         if kind == DATA:
             writer.write(plain)
         elif kind == PACKED:
-            writer.write(unpack(plain))
+            writer.write(compression.unpack(plain))
         elif kind == PATCH:
             receive_store(link, writer, bytes(plain), task["max_bytes"])
         elif kind == GROWING:
@@ -127,14 +125,14 @@ def receive_store(link: TransferConnection, writer: Writer, first: bytes, max_by
 
     `first` is the PATCH frame that has already arrived.  Raises TransferError.
     """
-    store, unpack = writer.open_scattered(STORE), Unpacker()
+    store = writer.open_scattered(STORE)
     faults.point("dest.ahead.first")
     kind, said = PATCH, first
     while kind == PATCH:
         data = memoryview(b"")
         while not data:  # empty frames are keepalives
             kind, plain = link.receive(DATA, PACKED)
-            data = unpack(plain) if kind == PACKED else plain
+            data = compression.unpack(plain) if kind == PACKED else plain
         _patch(store, said, data, max_bytes)
         kind, plain = link.receive(PATCH, STORED)
         said = bytes(plain)

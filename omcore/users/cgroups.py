@@ -49,7 +49,7 @@ def memory_room() -> int | None:
 def _memberships(of: int | str) -> dict[str, str]:
     try:
         return cgroups.memberships(of)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return {}
 
 
@@ -107,5 +107,5 @@ def _read(path: str) -> str:
     try:
         with open(path, "rb") as file:
             return os.fsdecode(file.read())
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return ""

@@ -13,7 +13,7 @@ import signal
 from collections.abc import Callable
 from functools import cache, partial
 from pathlib import Path
-from typing import Any, TypeVar, get_type_hints
+from typing import Any, get_type_hints
 
 import msgspec
 
@@ -26,8 +26,6 @@ from omcore.protocol.codec import pack, unpack
 from omcore.types import Account
 from omcore.users import cgroups
 from omcore.users.helper import ACTION_S, Helper
-
-A = TypeVar("A")
 
 DUMP_S = 120.0
 _HOUR_S = 3600.0
@@ -101,12 +99,12 @@ class UserRunner:
         self._helper = helper
         self.account = account
 
-    async def do(self, step: Callable[..., A], question: object, *descriptors: int) -> A:
+    async def do[A](self, step: Callable[..., A], question: object, *descriptors: int) -> A:
         """Call a function of `STEPS` as the user without blocking the event loop, then close the descriptors."""
         work = asyncio.to_thread(self.call, step, question, *descriptors)
         return await (asyncio.shield(work) if STEPS[_name(step)].recovery else work)
 
-    def call(self, step: Callable[..., A], question: object, *descriptors: int) -> A:
+    def call[A](self, step: Callable[..., A], question: object, *descriptors: int) -> A:
         """Call a function of `STEPS` as the user, then close the descriptors.  Blocks, and raises its errors."""
         try:
             terms = STEPS[_name(step)]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 import msgspec
 
@@ -26,9 +25,6 @@ from omcore.types.workflows import BatchView
 
 Eye = Callable[[ProcView], ProcView | None]
 """A filter that returns a process row as a user may see it, or None to hide it."""
-
-
-Event = TypeVar("Event", EventView, PastEvent)
 
 
 class Sight(msgspec.Struct, frozen=True):
@@ -59,7 +55,7 @@ class Sight(msgspec.Struct, frozen=True):
             for move in moves
         )
 
-    def events(self, events: Iterable[Event]) -> tuple[Event, ...]:
+    def events[Event: (EventView, PastEvent)](self, events: Iterable[Event]) -> tuple[Event, ...]:
         """Filter events: hide alerts about jobs and processes, and anything that names a job's files."""
         if self.whole:
             return tuple(events)

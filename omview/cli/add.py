@@ -24,7 +24,7 @@ from omview.ssh_join import Say, bring_in
 def add(again: bool, look: bool, program: str | None, listed: BinaryIO | None, host: str | None) -> int | None:
     """Add HOST to this cluster, over ssh.
 
-    This version of omview and CRIU are installed in your home directory there if necessary. HOST needs Python 3.11 or
+    This version of omview and CRIU are installed in your home directory there if necessary. HOST needs Python 3.15 or
     newer. To retry after a failure, or to update HOST, run the same command again.
 
     --list adds hosts in parallel and never asks for a password. Hosts that could not be added are listed at the end,

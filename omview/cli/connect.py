@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import TypeVar
 
 from omcore import client as engine
 from omcore.client import Client
@@ -14,10 +13,8 @@ from omcore.errors import EngineUnreachable
 from omcore.types import ClusterView
 from omview.cli.find import is_known, names_live_job
 
-T = TypeVar("T")
 
-
-def with_client(act: Callable[[Client], Awaitable[T]]) -> T:
+def with_client[T](act: Callable[[Client], Awaitable[T]]) -> T:
     """Connect to the engine, call `act`, disconnect.  Raises EngineUnreachable if no engine answers."""
 
     async def session() -> T:
@@ -30,7 +27,7 @@ def with_client(act: Callable[[Client], Awaitable[T]]) -> T:
     return _run(session)
 
 
-def patiently(ask: Callable[[Client], Awaitable[T]]) -> T:
+def patiently[T](ask: Callable[[Client], Awaitable[T]]) -> T:
     """As `with_client`, for a question that changes and prints nothing.  It is repeated if the engine restarts."""
 
     async def session() -> T:
@@ -43,7 +40,7 @@ def patiently(ask: Callable[[Client], Awaitable[T]]) -> T:
     return _run(session)
 
 
-def _run(session: Callable[[], Awaitable[T]]) -> T:
+def _run[T](session: Callable[[], Awaitable[T]]) -> T:
     """Keep the result out of the task: at its end, `asyncio.run` may take the repr() of that, and of all jobs in it."""
     results: list[T] = []
 
@@ -91,7 +88,7 @@ async def view_of(client: Client, *words: str, by_name: bool = True) -> ClusterV
     return await view_with(client, *words)
 
 
-async def first(stream: AsyncIterator[T]) -> T:
+async def first[T](stream: AsyncIterator[T]) -> T:
     """Return the first item of a stream, and close it."""
     try:
         return await anext(stream)
@@ -101,7 +98,7 @@ async def first(stream: AsyncIterator[T]) -> T:
         await close_stream(stream)
 
 
-async def close_stream(stream: AsyncIterator[T]) -> None:
+async def close_stream[T](stream: AsyncIterator[T]) -> None:
     """Close a stream, so that the engine stops sending."""
     close = getattr(stream, "aclose", None)
     if close is not None:

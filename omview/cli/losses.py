@@ -7,7 +7,6 @@ import signal
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from typing import TypeVar
 
 import click
 
@@ -17,8 +16,6 @@ from omcore.types import Check, DrainView, replace
 from omcore.types.losses import ANY_LOSS, Accepted
 from omview.cli.connect import close_stream
 from omview.losses import consent_to, kept_by_losses, with_consent
-
-T = TypeVar("T")
 
 _LEAST_S = 0.001  # a deadline of 0 means none
 yes_option = click.option("--yes", is_flag=True, help="Accept any loss without a question.")
@@ -32,7 +29,7 @@ def can_ask() -> bool:
         return False
 
 
-async def asking(
+async def asking[T](
     attempt: Callable[[Accepted], Awaitable[T]],
     checks: Callable[[], Awaitable[Iterable[Check]]],
     *,

@@ -75,8 +75,7 @@ Attempt = Callable[[Accepted], Awaitable[MoveResult]]
 @click.option(
     "--compress",
     type=click.Choice(["off", "zstd", "auto"]),
-    help="Compress memory if both nodes have zstd; auto does so while that is faster. Default: the source node's "
-    "setting.",
+    help="Compress memory; auto does so while that is faster. Default: the source node's setting.",
 )
 @click.option(
     "--lazy/--plain",

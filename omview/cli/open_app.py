@@ -36,7 +36,7 @@ def open_app(
         code = asyncio.run(_open(slow, mosmon, plain, first, begin))
         if _has_terminal():
             return code
-    except (OSError, termios.error):
+    except OSError, termios.error:
         if _has_terminal():
             raise
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # the terminal is gone, and Python would fail to flush into it

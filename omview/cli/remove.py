@@ -124,7 +124,7 @@ async def _request_leave(session: Session, anyway: bool) -> str:
     try:
         session.process.stdin.write(f"{GO_ANYWAY if anyway else GO}\n".encode())
         line = await line_of(session, LEAVE_S)
-    except (TimeoutError, ValueError, OSError):
+    except TimeoutError, ValueError, OSError:
         line = ""
     verdict, _, text = line.strip().partition(" ")
     if verdict == "ok":

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import ClassVar, Generic, Protocol, TypeVar, cast
+from typing import ClassVar, Protocol, cast
 
 from textual import events, on
 from textual.app import ComposeResult
@@ -15,10 +15,6 @@ from omview import format as fmt
 from omview.context import AppContext
 from omview.widgets.canvas import Canvas
 from omview.widgets.sheet import Hit, Ink, Sheet
-
-Answer = TypeVar("Answer")
-Item = TypeVar("Item", bound="Doable")
-Figure = TypeVar("Figure", int, float)
 
 
 class Doable(Protocol):
@@ -32,7 +28,7 @@ class Doable(Protocol):
 LEAST_BESIDE = 8
 
 
-class Dialog(ModalScreen[Answer], Generic[Answer]):
+class Dialog[Answer](ModalScreen[Answer]):
     """A modal window with its own keys. Subclasses implement `draw` and return their result with `dismiss`."""
 
     AUTO_FOCUS = ""
@@ -125,7 +121,7 @@ class Dialog(ModalScreen[Answer], Generic[Answer]):
         event.stop()
 
 
-class Question(Dialog[Answer | None], Generic[Answer]):
+class Question[Answer](Dialog[Answer | None]):
     """A dialog with No and Yes buttons. No is selected initially, and closes the dialog with the result None.
 
     A dialog with rows to pick from starts with `on_no = None`: no button is chosen, and Enter takes the row and
@@ -225,7 +221,7 @@ class ConfirmLosses(Confirm):
         buttons(sheet, sheet.height - 3, "Cancel", f"Yes, {self.verb.lower()} it", on_no=self.on_no)
 
 
-class ListQuestion(Question[Answer], Generic[Answer, Item]):
+class ListQuestion[Answer, Item: "Doable"](Question[Answer]):
     """Asks for confirmation of an action on a list of items. `items` may change while the dialog is open."""
 
     WIDTH, HEIGHT = 92, 24
@@ -331,7 +327,7 @@ def buttons(sheet: Sheet, y: int, no: str, yes: str, *, on_no: bool | None) -> N
         end = start - 2
 
 
-def next_choice(choices: tuple[Figure, ...], now: Figure, step: int) -> Figure:
+def next_choice[Figure: (int, float)](choices: tuple[Figure, ...], now: Figure, step: int) -> Figure:
     """Return the next choice above `now`, or below it if `step` is negative, wrapping around at the ends."""
     if step > 0:
         return next((choice for choice in choices if choice > now), choices[0])

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import ClassVar, Generic
+from typing import ClassVar
 
 from textual.binding import Binding, BindingType
 
 from omcore.errors import UsageError
 from omview import format as fmt
-from omview.dialogs.base import Answer
 from omview.dialogs.text_input import TypedDialog, draw_keys
 from omview.widgets.sheet import Sheet
 
 
-class Prompt(TypedDialog[Answer], Generic[Answer]):
+class Prompt[Answer](TypedDialog[Answer]):
     """Asks for a line of text and returns it parsed by `read`. Stays open if `read` raises `UsageError`."""
 
     WIDTH, HEIGHT = 70, 10

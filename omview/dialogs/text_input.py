@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import ClassVar, Generic
+from typing import ClassVar
 
 from textual import events
 from textual.binding import Binding, BindingType
 
-from omview.dialogs.base import Answer, Dialog
+from omview.dialogs.base import Dialog
 from omview.widgets.sheet import Ink, Sheet
 
 END = 1_000_000  # more lines than any list has
 
 
-class TypedDialog(Dialog[Answer | None], Generic[Answer]):
+class TypedDialog[Answer](Dialog[Answer | None]):
     """A dialog that collects input in `text` and calls `typed` on each change. Esc clears the text, then closes."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
@@ -113,7 +113,7 @@ class ScrolledDialog(TypedDialog[None]):
             sheet.right(sheet.width - 3, sheet.height - 2, [(shown, "faint")])
 
 
-class ChosenDialog(TypedDialog[Answer], Generic[Answer]):
+class ChosenDialog[Answer](TypedDialog[Answer]):
     """A text input dialog with a selectable list. `at` is the index of the selected line."""
 
     BINDINGS: ClassVar[list[BindingType]] = [

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -23,7 +22,6 @@ EVERY_ORDER = (*ORDERS, "disk", "net", "gpu")  # the key `o` cycles through `ORD
 EXAMPLES = ("ffmpeg", "!kernel", "cpu>50", "mem>2G", "user=ana", "node=gpu[1-4]", "movable")
 
 Test = Callable[[Seen], bool]
-Item = TypeVar("Item")
 
 
 class ProcBook:
@@ -114,7 +112,7 @@ def doubtful(view: ClusterView, only: int | None) -> list[ProcView]:
 # ---- filter
 
 
-class Filter(msgspec.Struct, Generic[Item]):
+class Filter[Item](msgspec.Struct):
     """A filter that the user types. It either hides non-matching rows or, in find mode, jumps to matches."""
 
     words: Vocabulary[Item]
@@ -143,7 +141,7 @@ class Filter(msgspec.Struct, Generic[Item]):
         return self.test if self.finding else None
 
 
-def next_hit(rows: Sequence[Item], test: Callable[[Item], bool], start: int, step: int = 1) -> int | None:
+def next_hit[Item](rows: Sequence[Item], test: Callable[[Item], bool], start: int, step: int = 1) -> int | None:
     """Return the first matching row from `start` on, wrapping around; None if there is none."""
     count = len(rows)
     places = ((start + step * offset) % count for offset in range(count))

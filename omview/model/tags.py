@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Container, Mapping, Sequence
-from typing import TypeVar
-
-Key = TypeVar("Key")
-Thing = TypeVar("Thing")
 
 
-class Tags(dict[Key, Thing]):
+class Tags[Key, Thing](dict[Key, Thing]):
     """The tagged items by key.  `last` was tagged last; a range begins there."""
 
     last: Key | None = None

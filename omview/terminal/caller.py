@@ -152,7 +152,7 @@ def window_size(fd: int) -> tuple[int, int]:
     """Return rows and columns of the terminal at `fd`; (24, 80) if it does not know."""
     try:
         rows, cols = termios.tcgetwinsize(fd)
-    except (OSError, termios.error):
+    except OSError, termios.error:
         return 24, 80
     return (rows or 24), (cols or 80)
 

@@ -212,7 +212,7 @@ class Redirected:
         try:
             shift = 0 if self._is_own else _start_in_file(self._feed) - start
             return pieces.pack(pieces.INPUT_FROM, position, data=os.pread(0, pieces.MOST_DATA, position + shift))
-        except (OSError, OverflowError):
+        except OSError, OverflowError:
             return pieces.pack(pieces.INPUT_FROM, position, pieces.END)
 
     def saved(self) -> None:

@@ -12,10 +12,13 @@ from omcore.capture.compare.check import Comparison, Original
 from omcore.capture.tracing import stops
 from omcore.host.linux import procfs
 from omcore.host.linux.call_numbers import NATIVE
+from tests.support.python_builds import WITH_CALLS
 
 pytestmark = pytest.mark.io
 
-HOLDS = """
+HOLDS = (
+    WITH_CALLS
+    + """
 import ctypes, fcntl, mmap, os, resource, select, signal, socket, sys, threading
 libc = ctypes.CDLL(None)
 libc.mmap.restype = ctypes.c_void_p
@@ -56,6 +59,7 @@ exec(change)
 os.write(1, b"!")
 libc.read(0, byte, 1)
 """
+)
 CHANGES = {
     "os.pwrite(kept, b'y', 3 * PAGE)": "other content",
     "ctypes.memset(bare, 0, 1)": "other content",

@@ -17,7 +17,7 @@ import time
 import uuid
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import psutil
 
@@ -44,7 +44,6 @@ NODES = ("node1", "node2", "node3")
 HERE = Path(__file__).parent
 STILL_CLOCKS = HERE / "still_clocks.c"
 
-T = TypeVar("T")
 OnHit = Callable[[str, str], Awaitable[str]]
 
 
@@ -122,7 +121,7 @@ class Host:
                     return await self.client()
                 await asyncio.sleep(0.05)
 
-    async def ask(self, question: Callable[[SocketClient], Awaitable[T]]) -> T:
+    async def ask[T](self, question: Callable[[SocketClient], Awaitable[T]]) -> T:
         """Ask its engine; if a fault kills that one before it answers, ask the next."""
         async with asyncio.timeout(90):
             while True:

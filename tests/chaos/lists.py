@@ -104,7 +104,7 @@ async def main(seeds):
         for seed in seeds:
             try:
                 print(f"lists {seed}: {await play(lab, seed)}", flush=True)
-            except (AssertionError, OmError, TimeoutError):
+            except AssertionError, OmError, TimeoutError:
                 print(f"FAILED lists {seed}: {traceback.format_exc()}")
                 for host in lab.hosts.values():
                     log = "".join(path.read_text(errors="replace") for path in host.logs())

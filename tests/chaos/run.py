@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Coroutine
 from dataclasses import dataclass, field
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from omcore.client import SocketClient
 from omcore.errors import EngineUnreachable, OmError
@@ -774,9 +774,6 @@ class Run:
             await asyncio.sleep(0.05)
 
 
-S = TypeVar("S", bytes, list[bytes])
-
-
 def is_end(seen: bytes, said: bytes, again: bool) -> bool:
     """Whether a viewer saw all from some moment on.  With `again` the count may go back once, and then end lower."""
     numbers = [int(line) for line in seen.split()[1:]]  # the first may be half a line
@@ -785,7 +782,7 @@ def is_end(seen: bytes, said: bytes, again: bool) -> bool:
     return numbers[-1] == int(said.split()[-1]) if went_back_once else said.endswith(seen)
 
 
-def once(seen: S, wanted: S) -> S:
+def once[S: (bytes, list[bytes])](seen: S, wanted: S) -> S:
     """Without what was printed before a person had it happen again: the beginning, then all from some moment on."""
     common = next(
         (n for n, (a, b) in enumerate(zip(seen, wanted, strict=False)) if a != b), min(len(seen), len(wanted))

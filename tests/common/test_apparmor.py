@@ -8,12 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.pods.rootless import SYSTEM_PYTHON, system_python_is_ours
-
-pytestmark = [
-    pytest.mark.io,
-    pytest.mark.skipif(not (os.path.exists(SYSTEM_PYTHON) and system_python_is_ours()), reason="no such Python"),
-]
+pytestmark = pytest.mark.io
+PYTHON = os.path.realpath(sys.executable)
 
 
 class Home:
@@ -27,7 +23,7 @@ class Home:
 
     def install(self):
         """As `uv tool install --force` does."""
-        subprocess.run([SYSTEM_PYTHON, "-m", "venv", "--clear", "--without-pip", self.python.parents[1]], check=True)
+        subprocess.run([PYTHON, "-m", "venv", "--clear", "--without-pip", self.python.parents[1]], check=True)
 
     def ask(self, call, first="pass"):
         code = f"from omcore.common import apparmor as a; a.PROFILES = a.Path({str(self.profiles)!r})"
@@ -79,7 +75,7 @@ def test_the_copy_follows_an_update_of_the_systems_python(tmp_path):
     copy.write_bytes(copy.read_bytes() + b"an earlier build")
     os.utime(copy, (1, 1))
     assert home.ask("renew_copy()") == str(copy)
-    assert copy.read_bytes() == Path(SYSTEM_PYTHON).read_bytes()
+    assert copy.read_bytes() == Path(PYTHON).read_bytes()
 
 
 def test_a_copy_that_would_not_start_replaces_nothing(tmp_path):
@@ -89,7 +85,7 @@ def test_a_copy_that_would_not_start_replaces_nothing(tmp_path):
     before = sorted(home.real.iterdir())
     assert home.ask("renew_copy()", "a.shutil.copy = lambda _, to: to.symlink_to('/bin/false')") == ""
     assert sorted(home.real.iterdir()) == before
-    assert home.python.resolve() == Path(SYSTEM_PYTHON).resolve()
+    assert home.python.resolve() == Path(PYTHON).resolve()
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")

@@ -24,7 +24,8 @@ from omcore.host.private_criu import dotted, prefix_version
 from omcore.setup.local.criu.suite import KEYRINGS
 from omcore.setup.remote.install import bring, command
 from tests.support import covering
-from tests.support.addkit import MARKS, PRIVSEP, SSHD, fits
+from tests.support.addkit import MARKS, PRIVSEP, SSHD
+from tests.support.common_python import NEEDS_COMMON_PYTHON
 from tests.support.debian_mirror import gpg, publish
 from tests.support.sshkit import _wait_for
 from tests.support.transcript import BASHRC, Terminal, steps
@@ -37,7 +38,7 @@ pytestmark = [
     pytest.mark.criu,
     pytest.mark.lab,
     pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("gpg-agent"), reason="it takes root, and gpg"),
-    pytest.mark.skipif(not fits(), reason="the system's Python is of another kind than ours"),
+    NEEDS_COMMON_PYTHON,
 ]
 
 PROJECT = Path(__file__).parents[2]

@@ -31,7 +31,7 @@ WAYS = {
     ),
 }
 WAYS["conda"] = WAYS["pipx"]
-CONDA_PYTHONS = os.environ.get("INSTALL_CONDA", "3.11 newest").split()
+CONDA_PYTHONS = os.environ.get("INSTALL_CONDA", "newest").split()
 CASES = [
     pytest.param(way, version, id=f"{way}-{version}".rstrip("-"))
     for way in os.environ.get("INSTALL_WAYS", "pipx").split()
@@ -133,7 +133,6 @@ def test_installed_it_works_and_removed_it_is_gone(shell: Shell, way: str) -> No
         assert shell(f"head -n 1 < <({on} omview logs --follow pool 2>&1)") == "ready\n"
         shell(f"{on} omview migrate pool node2")
         assert shell(f"{on} omview logs --follow pool") == "ready\n2 2 2\n"
-        # Newer Pythons fork and start tasks in other ways.
         shell(f"{on} omview run -d --name old -- env OMVIEW_START_TIMES=1 sleep 999")
         shell(f"{on} sh -ec 'omview migrate old node2; omview migrate old home; omview kill old'")
         tmux = "tmux -S ~/run/tmux"

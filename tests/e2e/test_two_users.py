@@ -36,7 +36,7 @@ def group(lab):
     try:
         path = guest_limits._own("memory")[0] / f"omtest-{os.getpid()}"
         path.mkdir()
-    except (OSError, LookupError):
+    except OSError, LookupError:
         pytest.skip("no control group with a limit of memory can be made here")
     try:
         next(filter(Path.exists, (path / "memory.max", path / "memory.limit_in_bytes"))).write_text(str(200 * MIB))

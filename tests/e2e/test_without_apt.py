@@ -40,6 +40,7 @@ PROJECT = Path(__file__).parents[2]
 UID, HOME = 61238, "/home/newcomer"
 ACCOUNT = f"newcomer:*:{UID}:{UID}::{HOME}:/bin/bash\n"
 PROGRAMS = "base-files bash dash coreutils grep hostname libstdc++6 mount pipx openssh-client openssh-server".split()
+INSTALL = "pipx install --python python3.15 /srv/*.whl"
 HOSTS = ("desk", "ash", "birch")
 
 
@@ -60,6 +61,7 @@ def system():
         for package in sorted(suite.with_dependencies(*PROGRAMS), key=lambda one: one["Package"] != "base-files"):
             if package["Package"] not in ("apt", "dpkg"):
                 suite.unpack(package, root)
+        subprocess.run(["bash", PROJECT / "tools/setup/guest_python.sh", root], check=True)
         write(root / "etc/passwd", f"root:*:0:0::/:/bin/sh\nsshd:*:99:99::/:/bin/false\n{ACCOUNT}")
         write(root / "etc/group", f"root:x:0:\ntty:x:5:\nnewcomer:x:{UID}:\n")
         write(root / "etc/os-release", 'ID=rocky\nID_LIKE="rhel centos fedora"\nVERSION_ID=10.0\n')
@@ -118,7 +120,7 @@ def start(top, system, host, port, stack):
     write(
         top / f"{host}.sshd",
         f"ListenAddress 127.0.0.1:{port}\nHostKey /run/host\nPidFile none\nStrictModes no\nUsePAM no\n"
-        f"SetEnv PATH={HOME}/.local/bin:/usr/bin:/bin XDG_RUNTIME_DIR=/run/user/{UID} LANG=C.UTF-8"
+        f"SetEnv PATH={HOME}/.local/bin:/usr/local/bin:/usr/bin:/bin XDG_RUNTIME_DIR=/run/user/{UID} LANG=C.UTF-8"
         " PIP_CONFIG_FILE=/dev/null PIP_NO_INDEX=1 PIP_FIND_LINKS=/usr/share/python-wheels\n",
     )
     if host == "birch":
@@ -157,14 +159,16 @@ def test_the_first_example_works_offline(desk):
     blocks = (PROJECT / "README.md").read_text("utf-8").split("```")[1::2]
     *lines, kill = next(block for block in blocks if "omview add" in block).strip().splitlines()
     for line in lines:
-        typed(desk, line.replace("pipx install .", "pipx install /srv/*.whl"))
+        typed(desk, line.replace("python3.15 .", "python3.15 /srv/*.whl"))
     desk.expect(r"ash\r")
     typed(desk, kill)
 
 
 def test_the_home_of_pipx_also_serves_a_machine_with_another_python(desk):
-    typed(desk, "pipx install /srv/*.whl")
-    assert typed(desk, "python3 -V") != typed(desk, "ssh birch python3 -V")
+    typed(desk, INSTALL)
+    assert typed(desk, "realpath /usr/local/bin/python3.15") not in typed(
+        desk, "ssh birch realpath /usr/{local/,}bin/python3*"
+    )
     assert "now starts the right omview on each" in typed(desk, "omview add birch")
     assert "pipx" in typed(desk, "omview version")
     assert "releases" in typed(desk, "omview --host birch version")
@@ -173,7 +177,7 @@ def test_the_home_of_pipx_also_serves_a_machine_with_another_python(desk):
 
 
 def test_without_the_criu_of_the_wheel_the_doctor_asks_for_a_mirror_and_uses_it(desk, system):
-    typed(desk, "pipx install /srv/*.whl && rm $(pipx environment -V PIPX_HOME)/venvs/*/lib/*/*/omview_bundled/criu-*")
+    typed(desk, f"{INSTALL} && rm $(pipx environment -V PIPX_HOME)/venvs/*/lib/*/*/omview_bundled/criu-*")
     assert "OMVIEW_DEBIAN_MIRROR=" in typed(desk, "omview doctor --fix", status=1)
     for name in ("resolv.conf", "hosts"):
         shutil.copy(f"/etc/{name}", system / "etc")

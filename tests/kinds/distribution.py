@@ -6,10 +6,9 @@ It has its own Python; this project and the CRIU that omview got are mounted int
 from __future__ import annotations
 
 import os
+import platform
 import shutil
 import subprocess
-import sys
-from importlib import metadata
 from pathlib import Path
 
 from omcore.common.paths import find_paths
@@ -18,10 +17,8 @@ from omcore.setup.local.criu.mirror import find_mirror
 
 SUITES = ("trixie", "bookworm")
 PACKAGES = ("python3",)
-LIBRARIES = ("pyzmq", "psutil", "msgspec", "cryptography", "zeroconf")
-"""What an engine imports, in our own versions."""
 PROJECT = Path(__file__).parents[2]
-WORDS = ("/usr/bin/python3", "-P", "-B")
+WORDS = ("/usr/local/python/bin/python3", "-P", "-B")
 
 ENTER = """
 set -e; root=$1; project=$2; criu=$3; shift 3
@@ -69,7 +66,7 @@ def make() -> Path | None:
         _run("debootstrap", "--variant=minbase", suite, str(root), mirror)
         and _run(*get, "install", "--no-install-recommends", *PACKAGES)
         and _run(*get, "clean")
-        and _run(*_pip(root))
+        and _run("bash", str(PROJECT / "tools/setup/guest_python.sh"), str(root), platform.machine(), "msgspec")
     )
     if not done:
         return None
@@ -80,14 +77,6 @@ def make() -> Path | None:
 def _run(*words: str) -> bool:
     env = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
     return subprocess.run(words, env=env, stdout=subprocess.DEVNULL, check=False).returncode == 0
-
-
-def _pip(root: Path) -> list[str]:
-    """The pip command that installs the engine's libraries for the other distribution's Python."""
-    version = os.path.realpath(root / "usr/bin/python3").rpartition("python")[2]
-    wanted = [f"{name}=={metadata.version(name)}" for name in LIBRARIES]
-    words = [sys.executable, "-m", "pip", "install", "--quiet", "--only-binary=:all:", f"--python-version={version}"]
-    return [*words, f"--target={root}/usr/local/lib/python{version}/dist-packages", *wanted]
 
 
 def entered(root: Path, argv: list[str]) -> list[str]:

@@ -237,7 +237,7 @@ print(ctypes.string_at(place).decode(), got.kind, got.text.decode(), libc.semctl
         "a memory file, open and mapped",
         """
 import mmap
-fd = os.memfd_create("notes"); os.write(fd, b"kept " * 1000)
+fd = libc.memfd_create(b"notes", 1); os.write(fd, b"kept " * 1000)
 memory = mmap.mmap(fd, 5000)
 up(); memory[:5] = b"both "
 print(os.pread(fd, 5, 4995).decode(), os.pread(fd, 5, 0).decode(), os.fstat(fd).st_size)
@@ -514,7 +514,7 @@ print(number == signal.SIGUSR1, signal.SIGUSR2 in signal.sigpending(), *got)
 child = os.fork()
 if child == 0:
     signal.pause()
-fd = os.pidfd_open(child); up(); signal.pidfd_send_signal(fd, 9); print(os.waitpid(child, 0)[1])
+fd = libc.syscall(434, child, 0); up(); libc.syscall(424, fd, 9, None, 0); print(os.waitpid(child, 0)[1])
 """,
         "9\n",
     ),

@@ -14,6 +14,7 @@ from omcore.preflight.preflight import check_needs, examine, judge, needs_of
 from omcore.types import replace
 from tests.support.engines.kit import until
 from tests.support.pods.kit import CRIU, home
+from tests.support.python_builds import WITH_CALLS
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(not CRIU or not io_uring.layout(), reason="no CRIU or no io_uring")]
 
@@ -93,7 +94,9 @@ async def test_a_dump_that_fails_leaves_the_rings(obstacle: str, said: str) -> N
         assert await job.sink.status() == 0
 
 
-WRITES_LIKE_MARIADB = """
+WRITES_LIKE_MARIADB = (
+    WITH_CALLS
+    + """
 import ctypes, mmap, os, socket, struct, sys
 libc, params = ctypes.CDLL(None), ctypes.create_string_buffer(120)
 libc.prctl(15, b"mariadbd")
@@ -113,6 +116,7 @@ for count, _ in enumerate(sys.stdin, 1):
     struct.pack_into("I", counters, fields[20], count)
     os.write(1, b"%d" % os.fstat(file).st_size)
 """
+)
 
 
 async def test_the_kernels_workers_end_for_a_move() -> None:

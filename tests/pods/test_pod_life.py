@@ -132,7 +132,7 @@ async def test_errors_of_exec_are_told_in_words(tmp_path: Path) -> None:
 def comm(pid: int) -> str:
     try:
         return Path(f"/proc/{pid}/comm").read_text().strip()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return ""
 
 

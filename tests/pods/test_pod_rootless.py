@@ -2,24 +2,11 @@
 
 from __future__ import annotations
 
-import subprocess
-
 import pytest
 
-from tests.support.pods.rootless import (
-    AS_USER,
-    SYSTEM_PYTHON,
-    run_as_user,
-)
+from tests.support.pods.rootless import AS_USER, run_as_user
 from tests.support.tiers import long_except
 from tests.support.userkit import OPEN_FUSE
-
-
-def system_python_encrypts() -> bool:
-    return (
-        subprocess.run([SYSTEM_PYTHON, "-c", "import cryptography"], capture_output=True, check=False).returncode == 0
-    )
-
 
 pytestmark = [pytest.mark.io, *AS_USER]
 
@@ -49,6 +36,4 @@ ALWAYS = "terminal", "undone", "privileges", "doctored", "breaking_out", "own_ne
 
 @pytest.mark.parametrize("scenario", long_except(SCENARIOS, *ALWAYS))
 def test_an_ordinary_user_needs_no_privilege(scenario: str) -> None:
-    if scenario == "homes_files" and not system_python_encrypts():
-        pytest.skip("no cryptography for the system's Python")
     run_as_user("podrootless", scenario, machine=OPEN_FUSE if scenario == "homes_files" else "")

@@ -15,19 +15,23 @@ from omcore.transfer.image_files import MAX_FILES
 from tests.support.engines.kit import pair
 from tests.support.pods.kit import CRIU
 from tests.support.pods.rootless import AS_USER, run_as_user
+from tests.support.python_builds import WITH_CALLS
 from tests.support.recoverykit import Job
 from tests.support.scenes import memorykit
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 
 LINK = "os.symlink('nowhere', 'link'); link = os.open('link', os.O_PATH | os.O_NOFOLLOW)"
-MEMORY_FILES = """
+MEMORY_FILES = (
+    WITH_CALLS
+    + """
 import ctypes
 libc = ctypes.CDLL(None)
 def add(count):
     for _ in range(count):
         os.ftruncate(fd := os.memfd_create("piece"), 4096), libc.mmap(None, 4096, 1, 1, fd, 0), os.close(fd)
 """
+)
 ZOMBIE = """
 import resource
 if not (child := os.fork()):

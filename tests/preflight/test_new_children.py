@@ -15,10 +15,13 @@ from omcore.preflight import connections, findings, outsiders, relayed_sockets, 
 from omcore.preflight.job_facts import Findings
 from omcore.preflight.outsiders import Members
 from omcore.preflight.preflight import examine, judge
+from tests.support.python_builds import WITH_CALLS
 
 pytestmark = pytest.mark.io
 
-STEPS = """
+STEPS = (
+    WITH_CALLS
+    + """
 import ctypes, fcntl, mmap, os, signal, socket, sys
 children, kept = [], []
 def child(act=lambda: 0):
@@ -36,6 +39,7 @@ for line in sys.stdin:
     exec(line)
     print(flush=True)
 """
+)
 
 
 @contextmanager

@@ -15,10 +15,13 @@ import pytest
 from omcore.host.linux import kernel, procfs
 from omcore.host.linux.proc import tree
 from omcore.preflight.preflight import examine, judge
+from tests.support.python_builds import WITH_CALLS
 
 pytestmark = pytest.mark.io
 
-BEGIN = """
+BEGIN = (
+    WITH_CALLS
+    + """
 import ctypes, os, signal, socket, struct, sys, threading, time
 libc = ctypes.CDLL(None, use_errno=True)
 def up():
@@ -29,6 +32,7 @@ def child(act):
         act(); signal.pause()
     return pid
 """
+)
 
 REFUSED = {
     "main_thread": """

@@ -95,7 +95,7 @@ def _signature(name: str, thing: Any) -> Lines:
     """A line for each parameter, so that a new one with a default takes no line away."""
     try:
         signature = inspect.signature(thing)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         yield f"client {name}(...)"
         return
     yield f"client {name}() -> {signature.return_annotation}"

@@ -26,8 +26,9 @@ from omcore.setup.remote import installer as away
 from omcore.setup.remote import wheels
 from omview import ssh_join
 from omview.app import OmView
-from tests.support.addkit import MARKS, OMVIEW, PYTHON, There, admit, elsewhere, fits
+from tests.support.addkit import MARKS, OMVIEW, There, admit, elsewhere
 from tests.support.appkit import shows, until
+from tests.support.common_python import COMMON_PYTHON, NEEDS_COMMON_PYTHON
 from tests.support.engines.kit import Engine
 
 DONE = "cedar: it is now node 2 of this cluster."
@@ -37,7 +38,7 @@ pytestmark = [
     pytest.mark.io,
     pytest.mark.long,
     *MARKS,
-    pytest.mark.skipif(not fits(), reason="the system's Python is of another kind than ours"),
+    NEEDS_COMMON_PYTHON,
     pytest.mark.usefixtures("packed_once"),
 ]
 
@@ -104,7 +105,7 @@ async def test_without_a_registry_it_is_installed_from_here_and_once(
 async def test_with_a_registry_there_only_omview_crosses(
     mine: Engine, there: There, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    if not runs(PYTHON, "-c", "import ensurepip"):
+    if not runs(COMMON_PYTHON, "-c", "import ensurepip"):
         pytest.skip("the system's Python has no ensurepip: python3-venv")
     for wheel in wheels.own_dependencies():
         (there.place / "links" / wheel.name).write_bytes(wheel.data)
@@ -185,16 +186,16 @@ async def test_no_room_is_said_before_and_while_it_is_installed(
 
 async def test_a_python_that_is_too_old_is_named(mine: Engine, there: There) -> None:
     tools = there.place / "tools"
-    for number in range(11, 17):
-        (tools / f"python3.{number}").write_text("#!/bin/sh\nexit 1\n")
+    for name in talk.NEWER:
+        (tools / name).write_text("#!/bin/sh\nexit 1\n")
     (tools / "python3").write_text('#!/bin/sh\n[ "$1" = -V ] && echo Python 3.9.2\nexit 1\n')
     for program in tools.iterdir():
         program.chmod(0o755)
     with pytest.raises(
-        OmError, match=r"cedar has only Python 3\.9\.2, and omview needs Python 3\.11 or newer"
+        OmError, match=r"cedar has only Python 3\.9\.2, and omview needs Python 3\.15 or newer"
     ) as caught:
         await admit(program=None)
-    assert "apt-get install python3" in caught.value.hint
+    assert "uv python install 3.15" in caught.value.hint
     assert there.releases == []
 
 
@@ -271,7 +272,7 @@ def test_one_apparmor_profile_names_the_python_of_every_release(tmp_path, monkey
     asks = f"from omcore.common.remedies import *; print(user_namespaces(Path({str(tmp_path)!r}))[1])"
     for name in ("old", "new"):
         python = tmp_path / "omview/releases" / name / "bin/python"
-        assert runs(PYTHON, "-m", "venv", "--without-pip", python.parents[1])
+        assert runs(COMMON_PYTHON, "-m", "venv", "--without-pip", python.parents[1])
         away.copy_for_apparmor(python)
         assert python.resolve() == python
         remedy = subprocess.check_output([python, "-Bc", asks], cwd=Path(__file__).parents[2], text=True)

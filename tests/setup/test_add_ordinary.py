@@ -18,7 +18,8 @@ import pytest
 
 from omcore.common.ssh import Session
 from omcore.setup.remote.install import bring, command
-from tests.support.addkit import MARKS, PRIVSEP, SSHD, fits
+from tests.support.addkit import MARKS, PRIVSEP, SSHD
+from tests.support.common_python import NEEDS_COMMON_PYTHON
 from tests.support.userkit import criu_for_all
 
 pytestmark = [
@@ -27,7 +28,7 @@ pytestmark = [
     *MARKS,
     pytest.mark.criu,
     pytest.mark.skipif(os.geteuid() != 0 or shutil.which("useradd") is None, reason="only root makes users"),
-    pytest.mark.skipif(not fits(), reason="the system's Python is of another kind than ours"),
+    NEEDS_COMMON_PYTHON,
     pytest.mark.usefixtures("packed_once"),
 ]
 

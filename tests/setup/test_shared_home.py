@@ -19,10 +19,11 @@ from omcore.common.paths import find_paths
 from omcore.errors import OmError
 from omcore.setup.remote import install, installer, wheels
 from tests.released.unpack import LATEST, ROOT
-from tests.support.addkit import MARKS, OMVIEW, PYTHON, admit, fits
+from tests.support.addkit import MARKS, OMVIEW, admit
+from tests.support.common_python import COMMON_PYTHON, NEEDS_COMMON_PYTHON
 from tests.support.fake_criu import fake_program
 
-pytestmark = [pytest.mark.io, *MARKS, pytest.mark.skipif(not fits(), reason="the system's Python is of another kind")]
+pytestmark = [pytest.mark.io, *MARKS, NEEDS_COMMON_PYTHON]
 
 OURS = Path(installer.__file__).read_text()
 OLD, NEW = "a" * 32, "b" * 32
@@ -44,7 +45,7 @@ class Home:
     def machine(self, name, python):
         """Make a machine whose python3 is the file of this name."""
         (self.place / name).mkdir(exist_ok=True)
-        shutil.copy(PYTHON, self.place / name / python)
+        shutil.copy(COMMON_PYTHON, self.place / name / python)
         (self.place / name / "python3").unlink(missing_ok=True)
         (self.place / name / "python3").symlink_to(python)
 
@@ -183,7 +184,7 @@ async def test_an_old_kernel_is_named_before_an_old_python(mine, old_python):
         fake_program(old_python.place / "tools", "uname", f"echo {release}")
         with pytest.raises(OmError, match=r"only Python 3\.9\.2") as caught:
             await admit(program=None)
-    assert caught.value.hint.startswith("There, without root: install uv (one file), and run uv python install 3.12")
+    assert caught.value.hint.startswith("There, without root: install uv (one file), and run uv python install 3.15")
 
 
 @pytest.mark.long
@@ -197,10 +198,10 @@ async def test_an_omview_in_the_shared_home_serves_a_machine_whose_python_is_too
 
 
 def test_a_python_that_uv_installed_is_found(old_python):
-    (python := old_python.place / "data/uv/python/cpython-3.12.9-linux-x86_64-gnu/bin/python3").parent.mkdir(
+    (python := old_python.place / "data/uv/python/cpython-3.15.1-linux-x86_64-gnu/bin/python3").parent.mkdir(
         parents=True
     )
-    python.symlink_to(PYTHON)
+    python.symlink_to(COMMON_PYTHON)
     script = b"print(sys.executable)"
     said = subprocess.check_output(["sh", "-c", install.command()], input=b"21\n" + script, env=old_python.env)
     assert said.decode() == f"{python}\n"
@@ -209,7 +210,7 @@ def test_a_python_that_uv_installed_is_found(old_python):
 @pytest.mark.long
 @pytest.mark.parametrize("lacks", ["pip", "pip and ensurepip"])
 def test_without_pip_as_after_uv_the_wheels_for_another_python_are_fetched(tmp_path, monkeypatch, lacks):
-    subprocess.run([PYTHON, "-m", "venv", "--without-pip", tmp_path / "venv"], check=True)
+    subprocess.run([COMMON_PYTHON, "-m", "venv", "--without-pip", tmp_path / "venv"], check=True)
     if installer.pip_wheel() is None:
         pytest.skip("this Python has no ensurepip")
     (links := tmp_path / "links").mkdir()

@@ -13,6 +13,7 @@ from omcore.host.linux import procfs
 from omcore.protocol import records
 from omcore.shim.departure import InCall, SharedWithJob
 from tests.shim.kit import ON_X86, hold
+from tests.support.python_builds import WITH_CALLS
 
 
 @pytest.fixture
@@ -71,7 +72,7 @@ def test_a_worker_with_memory_that_is_not_paged_yet_stays(space, save, monkeypat
 @ON_X86
 def test_a_worker_with_a_new_semaphore_stays(space, save):
     code = "import mmap; fd = os.memfd_create('sem.new'); os.ftruncate(fd, mmap.PAGESIZE); m = mmap.mmap(fd, 0)"
-    hold((worker := space.python(code)).pid)
+    hold((worker := space.python(WITH_CALLS + code)).pid)
     with pytest.raises(InCall, match="just opened a semaphore"):
         save(worker)
 

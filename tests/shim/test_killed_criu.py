@@ -36,14 +36,14 @@ STEP_S = 0.0005
 def _children(pid: int) -> list[int]:
     try:
         return [int(word) for word in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
-    except (FileNotFoundError, ProcessLookupError):  # one that ended since it was seen: CRIU has helpers
+    except FileNotFoundError, ProcessLookupError:  # one that ended since it was seen: CRIU has helpers
         return []
 
 
 def _tracer(pid: int) -> int:
     try:
         return int(Path(f"/proc/{pid}/status").read_text().partition("TracerPid:")[2].split()[0])
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0
 
 

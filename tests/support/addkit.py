@@ -68,17 +68,3 @@ def elsewhere(env: dict[str, str]) -> dict[str, str]:
 
 async def admit(again: bool = False, program: str | None = OMVIEW, host: str = "cedar") -> str:
     return await add._add(host, again, False, program)
-
-
-PYTHON = "/usr/bin/python3"
-
-
-def fits() -> bool:
-    """Whether the system's Python, which the other machine has, runs the wheels of this one."""
-    code = "import sys, platform; print(*sys.version_info[:2], sys.implementation.name, platform.machine())"
-    said = {
-        subprocess.run([python, "-c", code], capture_output=True, check=False).stdout
-        for python in (PYTHON, Path(OMVIEW).parent / "python")
-        if Path(python).exists()
-    }
-    return Path(PYTHON).exists() and len(said) == 1

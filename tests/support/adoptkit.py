@@ -144,7 +144,7 @@ def children_of(pid: int) -> list[int]:
 def _has_parent(name: str, pid: int) -> bool:
     try:
         return parent_of(int(name)) == pid
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

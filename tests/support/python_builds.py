@@ -80,10 +80,24 @@ ALL_HAVE = {
         mktime sleep strftime strptime thread_time time time_ns
     """,
 }
-"""Add a name only if conda-forge's Python 3.11 has it, and glibc 2.19 and Linux 3.16 have what it stands for.
+"""Add a name only if conda-forge's Python has it, and glibc 2.19 and Linux 3.16 have what it stands for.
 
 `os.closerange` is left out on purpose: without glibc 2.34 it makes a call for each number.  Use `syscalls.close_range`.
 """
+
+WITH_CALLS = """
+import ctypes, fcntl, os, signal
+def _number(result):
+    if result < 0: raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
+_libc = ctypes.CDLL(None, use_errno=True)
+os.memfd_create = lambda name, flags=1: _number(_libc.memfd_create(name.encode(), flags))
+os.pidfd_open = lambda pid, flags=0: _number(_libc.syscall(434, pid, flags))
+signal.pidfd_send_signal = lambda fd, number: _number(_libc.syscall(424, fd, int(number), None, 0))
+os.MFD_ALLOW_SEALING, os.MFD_HUGETLB = 2, 4
+fcntl.F_ADD_SEALS, fcntl.F_GET_SEALS, fcntl.F_SEAL_SHRINK, fcntl.F_SEAL_GROW, fcntl.F_SEAL_WRITE = 1033, 1034, 2, 4, 8
+"""
+"""The beginning of a test's program that uses these names, whichever Python runs it."""
 
 
 def removal(*kept: str) -> str:

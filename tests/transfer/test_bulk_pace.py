@@ -4,13 +4,13 @@ import asyncio
 import os
 import random
 import time
+from compression import zstd
 from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
-import zstandard
 
-from omcore.transfer.compression import NAME, Packer, Unpacker
+from omcore.transfer.compression import NAME, Packer, unpack
 from omcore.transfer.frames import CHUNK, MAX_DATA, TransferError
 from omcore.transfer.stream import ImageReceiver, ImageSender, new_ticket
 from tests.support.bulkkit import FILES, ROOM
@@ -66,12 +66,12 @@ async def test_compressed_images_arrive_as_they_were(source: Path, dest: Path, m
 
 
 def packed(plain: bytes, announced: int | None = None, known: bool = True) -> memoryview:
-    frame = zstandard.ZstdCompressor(write_content_size=known).compress(plain)
+    frame = zstd.compress(plain, options={zstd.CompressionParameter.content_size_flag: known})
     return memoryview((len(plain) if announced is None else announced).to_bytes(4, "big") + frame)
 
 
 def test_frame_opens() -> None:
-    assert bytes(Unpacker()(packed(WORDS))) == WORDS
+    assert bytes(unpack(packed(WORDS))) == WORDS
 
 
 BOMBS = {
@@ -79,7 +79,7 @@ BOMBS = {
     "smaller than announced": packed(bytes(1000), announced=1 << 20),
     "a gigabyte, announced": packed(bytes(1000), announced=1 << 30),
     "more than a frame holds": packed(bytes(MAX_DATA + 1)),
-    "size not told": packed(bytes(1 << 20), known=False),
+    "larger, and its size not told": packed(bytes(1 << 20), announced=1000, known=False),
     "nothing": memoryview(b""),
     "only a size": memoryview(bytes(4)),
     "no frame": memoryview((8).to_bytes(4, "big") + b"nonsense"),
@@ -90,14 +90,14 @@ BOMBS = {
 @pytest.mark.parametrize("frame", BOMBS.values(), ids=BOMBS)
 def test_bomb_is_refused(frame: memoryview) -> None:
     with pytest.raises(TransferError):
-        Unpacker()(frame)
+        unpack(frame)
 
 
 def test_header_that_lies_makes_no_large_buffer() -> None:
     """A frame whose header promises 8 EiB, and says 1 MiB outside."""
     header = b"\x28\xb5\x2f\xfd" + bytes([0xE0]) + b"\xff" * 7 + b"\x0f" + b"\x01\x00\x00"
     with pytest.raises(TransferError):
-        Unpacker()(memoryview((1 << 20).to_bytes(4, "big") + header))
+        unpack(memoryview((1 << 20).to_bytes(4, "big") + header))
 
 
 class Clock:

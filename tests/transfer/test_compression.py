@@ -2,19 +2,19 @@
 
 import itertools
 import struct
+from compression import zstd
 
 import pytest
 
 from omcore.transfer import compression
-from omcore.transfer.compression import NAME, Packer, Unpacker
+from omcore.transfer.compression import NAME, Packer, unpack
 from omcore.transfer.frames import CHUNK, MAX_DATA, TransferError
 
-zstandard = pytest.importorskip("zstandard")
 ZEROS = memoryview(bytes(1000))
 
 
-def packed(announced, plain, **options):
-    return memoryview(struct.pack(">I", announced) + zstandard.ZstdCompressor(**options).compress(plain))
+def packed(announced, plain):
+    return memoryview(struct.pack(">I", announced) + zstd.compress(plain))
 
 
 def pack(packer):
@@ -22,7 +22,7 @@ def pack(packer):
 
 
 def test_a_chunk_comes_back_as_it_was():
-    assert Unpacker()(memoryview(pack(Packer("zstd", NAME)))) == ZEROS
+    assert unpack(memoryview(pack(Packer("zstd", NAME)))) == ZEROS
 
 
 @pytest.mark.parametrize(("mode", "other_end"), [("off", NAME), ("zstd", b"")])
@@ -38,22 +38,27 @@ def test_auto_tries_now_and_then_and_stays_with_it_on_a_slow_network(seconds, co
 
 
 @pytest.mark.parametrize(
-    ("frame", "words"),
+    "frame",
     [
-        (packed(999, ZEROS), "size that was announced"),
-        (packed(MAX_DATA + 1, bytes(MAX_DATA + 1)), "size that was announced"),
-        (packed(1000, ZEROS, write_content_size=False), "size that was announced"),
-        (packed(1000, ZEROS)[:-3], "cannot be opened"),
-        (memoryview(b"\0\0"), "size that was announced"),
+        packed(999, ZEROS),
+        packed(1001, ZEROS),
+        packed(MAX_DATA + 1, bytes(MAX_DATA + 1)),
+        packed(1000, ZEROS)[:-3],
+        memoryview(struct.pack(">I", 1000) + bytes.fromhex("28b52ffd 00 88 431f00 00")),
+        memoryview(b"\0\0"),
     ],
-    ids=["another size", "too large", "no size", "cut", "no header"],
+    ids=["longer", "shorter", "too large", "cut", "a window of 128 MiB", "no header"],
 )
-def test_a_wrong_frame_is_refused(frame, words):
-    with pytest.raises(TransferError, match=words):
-        Unpacker()(frame)
+def test_a_wrong_frame_is_refused(frame):
+    with pytest.raises(TransferError, match="size that was announced"):
+        unpack(frame)
+
+
+def test_the_frame_of_another_compressor_opens():
+    assert unpack(memoryview(struct.pack(">I", 1000) + bytes.fromhex("28b52ffd 00 00 431f00 00"))) == ZEROS
 
 
 def test_a_node_without_zstd_says_so(monkeypatch):
     monkeypatch.setattr(compression, "known", lambda: False)
     with pytest.raises(TransferError, match="no zstd here"):
-        Unpacker()(packed(1000, ZEROS))
+        unpack(packed(1000, ZEROS))

@@ -38,7 +38,7 @@ def test_a_job_stays_in_its_callers_cgroup(monkeypatch: pytest.MonkeyPatch) -> N
     try:
         group = guest_limits._own("pids")[0] / f"omtest-{os.getpid()}"
         group.mkdir()
-    except (OSError, LookupError):
+    except OSError, LookupError:
         pytest.skip("no control group with a limit of tasks can be made here")
     try:
         (group / "pids.max").write_text("25")

@@ -28,7 +28,7 @@ cd /omview
 export PYTHONPATH=/omview
 uname -srm
 criu --version | head -1
-eval "setsid python3 -m pytest -p no:cacheprovider --assert=plain --color=no $(cat arguments)" </dev/null 2>&1
+eval "setsid /usr/local/python/bin/python3 -m pytest -p no:cacheprovider --assert=plain --color=no $(cat arguments)" </dev/null 2>&1
 echo "omview-arm ends with $?"
 sync
 echo o >/proc/sysrq-trigger

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Run tests on a true aarch64 system, which QEMU plays on any processor: Debian's kernel, CRIU and Python, unpacked into
+# Run tests on a true aarch64 system, which QEMU plays on any processor: Debian's kernel and CRIU, and a Python, unpacked into
 # an archive that is the machine's memory disk. Nothing is installed there, and nothing of it here.
 # It has one processor, some ten times slower than this one; its clock counts instructions, so no test is late for that.
 # usage: run.sh [PYTEST ARGUMENT...]
@@ -29,30 +29,13 @@ get_system() {
         ! -regex '.*/(.*_diag|nf_tables|nfnetlink|nf_conntrack|nf_defrag_.*|nft_ct|libcrc32c|crc32c.*|veth)\.ko.*' -delete
 }
 
-get_packages() {
-    local version
-    version=$(basename "$root"/usr/lib/python3.*)
-    echo "getting the dependencies for its P${version#p} ..."
-    .venv/bin/python -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["dependencies"], sep="\n")' |
-        .venv/bin/python -m pip install -qq --disable-pip-version-check --no-compile --no-warn-conflicts \
-            --only-binary=:all: --implementation=cp --python-version="${version#python}" \
-            --platform=manylinux_2_{34,28,17}_aarch64 --platform=manylinux2014_aarch64 \
-            --target="$root/usr/lib/python3/dist-packages" -r /dev/stdin \
-            'pytest<9' pytest-asyncio pytest-timeout pytest-xdist hypothesis
-}
-
-compile() { # where that very version of Python is here, too: the machine needs minutes for it, at each start
-    "$(basename "$root"/usr/lib/python3.*)" -m compileall -qq --invalidation-mode unchecked-hash "$@" 2>/dev/null || true
-}
-
 pack() { # as the kernel wants its first file system: a tree's files, relative to it
     (cd "$1" && find . -print0 | cpio --quiet -0 -o -H newc -R 0:0)
 }
 
 if [ ! -e "$place/disk" ]; then
     get_system
-    get_packages
-    compile "$root"/usr/lib/python3*
+    bash tools/setup/guest_python.sh "$root" aarch64 pytest pytest-asyncio pytest-timeout pytest-xdist hypothesis
     pack "$root" >"$place/packed"
     mv "$place/packed" "$place/disk"
 fi
@@ -60,7 +43,7 @@ mkdir -p "$place/run/omview"
 install tools/arm/init.sh "$place/run/init"
 printf '%q ' "$@" >"$place/run/omview/arguments"
 cp -r --parents omcore omview tests tools pyproject.toml "$place/run/omview"
-compile "$place/run/omview"
+.venv/bin/python -m compileall -qq --invalidation-mode unchecked-hash "$place/run/omview" # the machine needs minutes for it
 { cat "$place/disk" && pack "$place/run"; } >"$place/initrd"
 rm -r "$place/run"
 qemu-system-aarch64 -M virt -cpu cortex-a72 -smp 1 -m 4096 -icount shift=0,sleep=off -nographic -no-reboot -nic none \

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Unpack what the machine of `make test-kernels` consists of. It needs no root.
-# usage: build.sh system FOLDER         Debian 12's programs, and omview's dependencies
+# usage: build.sh system FOLDER         Debian 12's programs, and omview's Python and dependencies
 #        build.sh kernel FOLDER SUITE SYSTEM    the kernel of a Debian release; SYSTEM is the FOLDER of the above
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -20,14 +20,9 @@ system() {
         dpkg-deb --fsys-tarfile "$package" | tar -x -C "$root" --keep-directory-symlink --exclude='./usr/share/'{doc,locale,man}
     done
     ln -s mawk "$root/usr/bin/awk"
-    .venv/bin/python -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["dependencies"], sep="\n")' |
-        .venv/bin/python -m pip install -qq --disable-pip-version-check --no-compile --no-warn-conflicts \
-            --only-binary=:all: --implementation=cp --python-version=3.11 \
-            --platform=manylinux_2_{34,28,17}_x86_64 --platform=manylinux2014_x86_64 \
-            --target="$root/usr/lib/python3/dist-packages" -r /dev/stdin \
-            'pytest<9' pytest-asyncio pytest-timeout pytest-xdist hypothesis uvloop
-    echo /omview >"$root/usr/lib/python3/dist-packages/omview.pth"
-    unshare --map-root-user chroot "$root" sh -c 'ldconfig; python3 -m compileall -qq /usr/lib/python3*'
+    bash tools/setup/guest_python.sh "$root" x86_64 pytest pytest-asyncio pytest-timeout pytest-xdist hypothesis uvloop
+    echo /omview >"$(echo "$root"/usr/local/python/lib/python3.??)/site-packages/omview.pth"
+    unshare --map-root-user chroot "$root" sh -c 'ldconfig; /usr/bin/python3 -m compileall -qq /usr/lib/python3*'
 }
 
 kernel() {

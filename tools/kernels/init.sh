@@ -38,8 +38,8 @@ ulimit -l 8192
 mkdir -p /home/ana/.local/share/omview/criu
 chown -R ana: /home/ana /omview
 mount --bind /omview/criu /home/ana/.local/share/omview/criu
-printf '%s\n' '#!/usr/bin/python3' 'import sys' 'from omview.__main__ import main' 'sys.exit(main())' >/usr/bin/omview
-chmod +x /usr/bin/omview
+printf '%s\n' '#!/usr/local/python/bin/python3' 'from omview.__main__ import main' 'main()' >/usr/local/python/bin/omview
+chmod +x /usr/local/python/bin/omview
 
 if grep -q test_large_jobs /share/command; then # swap, and a control group such as systemd delegates to a user
     modprobe zram && echo 1G >/sys/block/zram0/disksize && mkswap -q /dev/zram0 && swapon /dev/zram0
@@ -50,8 +50,8 @@ if grep -q test_large_jobs /share/command; then # swap, and a control group such
 fi
 
 cd /omview
-setpriv --reuid ana --regid ana --init-groups --reset-env env LANG=C.UTF-8 setsid bash /share/command </dev/null 2>&1 |
-    cat >>/share/output &
+setpriv --reuid ana --regid ana --init-groups --reset-env env LANG=C.UTF-8 PATH=/usr/local/python/bin:/usr/bin \
+    setsid bash /share/command </dev/null 2>&1 | cat >>/share/output &
 until [ -e /share/status ] || ! kill -0 $! 2>/dev/null; do sleep 1; done # bash reaps the orphans meanwhile
 sleep 1
 echo o >/proc/sysrq-trigger

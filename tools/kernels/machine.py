@@ -14,13 +14,13 @@ from pathlib import Path
 
 from omcore.common.paths import find_paths
 from tools.machines import qemu
-from tools.machines.installed import PROJECT
+from tools.machines.installed import PROJECT, PYTHON
 
 SUITES = {"5.10": "bullseye", "6.1": "bookworm", "6.12": "trixie"}
 PLACE = PROJECT / "build/kernels"
 SHARE = PLACE / "share"
 """/share in the machine.  It outlives a boot, so that the next kernel finds what this one has saved."""
-PROGRAMS = ("qemu-system-x86_64", "apt-get", "cpio", "depmod", "mke2fs")
+PROGRAMS = ("qemu-system-x86_64", "apt-get", "cpio", "depmod", "mke2fs", "micromamba")
 _SYSTEM = PLACE / "system"
 _BUILD = Path(__file__).with_name("build.sh")
 _AS_ROOT = ("unshare", "--map-root-user")  # so that the files of a disk belong to root, whoever builds it
@@ -29,7 +29,7 @@ _AS_ROOT = ("unshare", "--map-root-user")  # so that the files of a disk belong 
 def build(kernels: list[str]) -> None:
     """Fetch what is missing or outdated, and make the disk of this checkout."""
     dependencies = tomllib.loads((PROJECT / "pyproject.toml").read_text("utf-8"))["project"]["dependencies"]
-    recipe = hashlib.sha256(_BUILD.read_bytes() + repr(dependencies).encode()).hexdigest()
+    recipe = hashlib.sha256(_BUILD.read_bytes() + repr((PYTHON, dependencies)).encode()).hexdigest()
     if not (_SYSTEM / recipe).exists():
         print("getting Debian 12's programs, once ...", flush=True)
         subprocess.run(["bash", _BUILD, "system", _SYSTEM], check=True)
@@ -40,12 +40,11 @@ def build(kernels: list[str]) -> None:
             print(f"getting Debian's Linux {kernel}, once ...", flush=True)
             subprocess.run(["bash", _BUILD, "kernel", folder, SUITES[kernel], _SYSTEM], check=True)
             (folder / recipe).touch()
-    with tempfile.TemporaryDirectory(dir=_SYSTEM / "root/tmp") as tree:
+    with tempfile.TemporaryDirectory(dir=PLACE) as tree:
         wanted = ["omcore", "omview", "tests", "tools", "docs", "pyproject.toml"]
         subprocess.run(["cp", "-a", *wanted, tree], cwd=PROJECT, check=True)
         subprocess.run(["cp", "-a", find_paths().criu, f"{tree}/criu"], check=True)
-        compile_all = ["python3", "-m", "compileall", "-qq", "-d", "/omview", f"/tmp/{Path(tree).name}"]
-        subprocess.run([*_AS_ROOT, program("chroot"), _SYSTEM / "root", "env", "PATH=/bin", *compile_all], check=True)
+        subprocess.run([sys.executable, "-m", "compileall", "-qq", "-d", "/omview", tree], check=True)
         os.chmod(tree, 0o755)
         _make_disk(Path(tree), PLACE / "checkout")
 

@@ -38,7 +38,8 @@ boot_less() { # under emulation, what no scene uses would slow each boot
     printf '%s\n' virtio_pci virtio_blk ext4 >>"$root/etc/initramfs-tools/modules"
     chroot "$root" update-initramfs -u
     sed -i /pam_motd/d "$root/etc/pam.d/sshd"
-    chroot "$root" python3 -m venv /opt/pipx # or pipx would install and compile a pip for each user
+    bash "$(dirname "$0")/../setup/guest_python.sh" "$root"
+    chroot "$root" /usr/local/python/bin/python3 -m venv /opt/pipx # or pipx would install and compile a pip for each user
 }
 
 after_packages() { # two users, ana and root, who reach themselves and root on every machine

@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -14,7 +15,7 @@ from pathlib import Path
 from omcore.common.paths import find_paths
 from tools.machines.qemu import PLACE, SUITE, Failed, Machine
 
-PYTHON = "3.13"  # of Debian 13
+PYTHON = sysconfig.get_python_version()
 PROJECT = Path(__file__).resolve().parents[2]
 FOLDER, SUPPLIES = "/opt/omview", "/opt/supplies"
 PROGRAM = f"{FOLDER}/bin/omview"
@@ -61,7 +62,10 @@ def package() -> None:
 
 def _install(pip: list[str], dependencies: list[str]) -> None:
     """Install and compile here, where that is not emulated."""
-    python, site = ["chroot", str(ROOT), "/usr/bin/python3", "-Im"], f"{FOLDER}/lib/python{PYTHON}/site-packages"
+    python, site = (
+        ["chroot", str(ROOT), f"/usr/local/bin/python{PYTHON}", "-Im"],
+        f"{FOLDER}/lib/python{PYTHON}/site-packages",
+    )
     subprocess.run([*python, "venv", "--without-pip", FOLDER], check=True)
     for words in (dependencies, ["--no-deps", "--upgrade", str(PROJECT)]):
         subprocess.run([*pip, "install", "--no-compile", f"--target={ROOT}{site}", *words], check=True)
@@ -73,7 +77,7 @@ def _install(pip: list[str], dependencies: list[str]) -> None:
 
 def readme_commands(host: str = "m2") -> list[str]:
     """The README's first commands, for this second machine."""
-    (block,) = re.findall(r"^pipx install \..*?(?=^```)", (PROJECT / "README.md").read_text("utf-8"), re.M | re.S)
+    (block,) = re.findall(r"^pipx install .*?(?=^```)", (PROJECT / "README.md").read_text("utf-8"), re.M | re.S)
     return re.sub(r"\bash\b", host, block).splitlines()
 
 
@@ -85,7 +89,7 @@ def _install_as(user: str) -> None:
     mkdir -p .local/bin .local/share/omview; cp -a /etc/skel/.profile {SUPPLIES}/clone .
     cp -a {SUPPLIES}/criu .local/share/omview; chown -hR {uid}:{uid} .
     exec setpriv --reuid {uid} --regid {uid} --clear-groups bash -lc "$0" """
-    env = {"PATH": "/usr/sbin:/usr/bin", "HOME": home, "USER": user, "PIPX_SHARED_LIBS": "/opt/pipx"}
+    env = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin", "HOME": home, "USER": user, "PIPX_SHARED_LIBS": "/opt/pipx"}
     env |= {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": f"{SUPPLIES}/wheels"}
     words = ["unshare", "--mount", "chroot", str(ROOT), "sh", "-ec", script, line]
     if (done := subprocess.run(words, env=env, capture_output=True, text=True, check=False)).returncode:

@@ -208,7 +208,7 @@ def _lives(note: Path) -> bool:
         name, _, facts = (process / "stat").read_text().rpartition(")")
         ours = "(qemu-system" in name or b"tools.machines.cable" in (process / "cmdline").read_bytes()
         return ours and facts.split()[0] != "Z"
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

@@ -80,7 +80,7 @@ def _pack() -> None:
     """Compile on x, where that is not emulated."""
     digest = hashlib.sha256(b"".join(path.read_bytes() for path in sorted(SHARED.glob("source/**/*.py"))))
     (SHARED / "source/version").write_text(digest.hexdigest())
-    nodes.run("x", f"python3 -m compileall -q -j2 -d {SOURCE} /srv/source", "root")
+    nodes.run("x", f"/opt/venv/bin/python -m compileall -q -j2 -d {SOURCE} /srv/source", "root")
     nodes.run("x", "tar -c --mode=a+rX -f /srv/source.tar -C /srv/source .", "root")
 
 

@@ -47,11 +47,11 @@ def build(packages: Iterable[str]) -> None:
     shutil.copy("/etc/resolv.conf", ROOT / "etc")
     (ROOT / "etc/apt/apt.conf.d/way-out").write_bytes(subprocess.check_output(["apt-config", "dump", "Acquire::http"]))
     _inside(f"apt-get -q update; apt-get -qy install --no-install-recommends {' '.join(packages)}; apt-get clean")
-    _inside("python3 -m venv --without-pip /opt/venv; : >/etc/resolv.conf")
+    _inside("/usr/local/python/bin/python3 -m venv --without-pip /opt/venv; : >/etc/resolv.conf")
     pip = [sys.executable, "-m", "pip", "-qq", "--disable-pip-version-check", "install", "--no-compile"]
     subprocess.run([*pip, f"--target={ROOT / _SITE}", *installed.WHEEL_KIND, *_dependencies()], check=True)
     (ROOT / _SITE / "omview.pth").write_text(f"{SOURCE}\n")
-    _inside(f"python3 -m compileall -q /{_SITE}")
+    _inside(f"/opt/venv/bin/python -m compileall -q /{_SITE}")
     shutil.copytree(find_paths().criu, ROOT / "opt/criu", symlinks=True)
     _inside("chmod -R a+rX /opt")
     DISK.write_bytes(b"")

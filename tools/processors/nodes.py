@@ -90,7 +90,7 @@ def _init_pid() -> int:
         parent = int((RUNNING / "pid").read_text())
         pid = int(Path(f"/proc/{parent}/task/{parent}/children").read_text())
         return pid if bytes(_INIT) in Path(f"/proc/{pid}/cmdline").read_bytes() else 0
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
 
 

@@ -44,15 +44,9 @@ def files_below(folder: Path, name: str) -> Files:
 
 
 def libraries(scratch: Path) -> Files:
-    """Yield the files of omview's dependencies for each Python; those that all have in common come once."""
-    needed = {}
-    for python in bundled.PYTHONS:
-        print(f"getting the libraries for Python {python} ...", flush=True)
-        needed[python] = wheels.downloaded(wheels.WheelPlatform(python, "cpython", platform.machine(), "glibc", GLIBC))
-    for python, wanted in needed.items():
-        for wheel in wanted:
-            folder = bundled.FOR_ALL if all(wheel in others for others in needed.values()) else python
-            installer.unpack(scratch, scratch / bundled.NAME / folder, wheel.name, wheel.data)
+    """Yield the files of omview's dependencies."""
+    for wheel in wheels.downloaded(wheels.WheelPlatform(bundled.PYTHON, "cpython", platform.machine(), "glibc", GLIBC)):
+        installer.unpack(scratch, scratch / bundled.NAME / bundled.PYTHON, wheel.name, wheel.data)
     return files_below(scratch / bundled.NAME, bundled.NAME)
 
 

@@ -67,6 +67,6 @@ def _inject(task: procfs.Stat, tracer: int) -> bool:
                     agent.call("prctl", _PR_SET_PTRACER, tracer)
             finally:
                 stops.all_wait_on(hold.threads, waits)
-    except (OSError, SeizeError):
+    except OSError, SeizeError:
         return False
     return True

@@ -118,7 +118,7 @@ def _of_file(pid: int, fd: int) -> int:
     """Checksum an open file, treating holes and written zeros alike; return 0 if it is not readable."""
     try:
         ours = os.open(f"/proc/{pid}/fd/{fd}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-    except (PermissionError, BlockingIOError):
+    except PermissionError, BlockingIOError:
         return 0
     total = at = 0
     try:

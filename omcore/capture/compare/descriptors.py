@@ -102,7 +102,7 @@ def _of_descriptor(pid: int, fd: int, known: dict[tuple[int, str], str]) -> Fact
     }
     try:
         about = os.stat(path)
-    except (FileNotFoundError, ProcessLookupError):  # a file in /proc of a process that has ended
+    except FileNotFoundError, ProcessLookupError:  # a file in /proc of a process that has ended
         return facts | {"identity": link}
     facts["identity"] = known.get((about.st_ino, link)) or identity(about)
     if not link.startswith("anon_inode:"):

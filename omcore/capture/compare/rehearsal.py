@@ -36,7 +36,7 @@ def lay_out(images: int) -> int:
                 data = criu_images.read(images, name)
                 criu_images.write(place, name, data[: image_entries.HEADER_BYTES] if name in _LEFT_OUT else data)
         nfs_links.rename_in_images(place)  # a restore uses its links up, and the real one needs them
-    except (OSError, ValueError):
+    except OSError, ValueError:
         remove(place)
         os.close(place)
         raise

@@ -261,7 +261,7 @@ class Maker:
                 handle.insist(state.kind, os.fstat(fd).st_ino if fd >= 0 else None)
                 handle.apply(state, entry.atime)
                 return handle.info.st_ino
-        except (OSError, ValueError):
+        except OSError, ValueError:
             spot.remove(name)
             raise
         finally:

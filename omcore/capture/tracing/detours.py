@@ -50,7 +50,7 @@ class Detours:
             if instead[1] != own and not self._needs_none(thread, back):
                 detour = _place(thread, _X86.call + way_back(own, back), frozen)
                 changed["pc"] = changed["rcx"] = detour + CALL_BYTES
-        except (ptrace.SeizeError, OSError):
+        except ptrace.SeizeError, OSError:
             changed = {"asked": number}
         ptrace.set_registers(thread, _X86.put(registers, result=RESTARTS, **changed))
 

@@ -340,7 +340,7 @@ class _WaitStarts:
                 self._behind[processor] = self._clock.now() - mine
             ran = _ran(thread)  # 0 if a busy kernel has given the sleeping thread to another processor
             return min(now, self._behind[processor] + ran) if ran else now
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return now  # unavailable or not permitted, so the wait starts over
 
     def close(self) -> None:
@@ -446,7 +446,7 @@ def _put_below_stack(thread: int, data: bytes) -> int:
     try:
         address = int(procfs.read(thread, "syscall").split()[-2], 16) - _RED_ZONE - len(data)
         pod_processes.poke(thread, address, data)
-    except (OSError, IndexError, OverflowError):
+    except OSError, IndexError, OverflowError:
         return 0
     return address
 

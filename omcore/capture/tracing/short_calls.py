@@ -39,7 +39,7 @@ def is_short(thread: int, number: int, arguments: list[int], done: int, pc: int,
     """
     try:
         return pc == rcx and bool(_left(thread, number, arguments, done))
-    except (OSError, OverflowError, struct.error):
+    except OSError, OverflowError, struct.error:
         return False
 
 

@@ -146,7 +146,7 @@ def forget(
                         _drop_stop_report(thread, asleep, news)
                 finally:
                     ptrace.let_go(thread)
-            except (ptrace.SeizeError, OSError):
+            except ptrace.SeizeError, OSError:
                 continue  # it has ended
     return standing
 

@@ -11,7 +11,7 @@ import errno
 import os
 import zlib
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from importlib import import_module
 from itertools import chain, takewhile
 from pathlib import Path
@@ -59,7 +59,7 @@ def load_libraries() -> None:
     """Load what archives need, before this process becomes a user who may not be able to read it."""
     vault.unseal(vault.seal(b"", bytes(32)), bytes(32))
     if compression.known():
-        import_module("zstandard")
+        import_module("compression.zstd")
 
 
 def prepare_to_write() -> None:
@@ -104,7 +104,7 @@ def write(packing: Packing, directory: int, to: int, base: int = -1) -> Manifest
     else:
         head, manifest, sizes = digests, replace(manifest, base=None), [(_DIGESTS, len(digests)), *sizes]
     chunks = chain((head[at : at + CHUNK] for at in range(0, len(head), CHUNK)), body)
-    packed = _fitting(map(_compressor(manifest.zstd), chunks), to, packing.room_bytes)
+    packed = _fitting(map(compression.compressor() if manifest.zstd else _zlib, chunks), to, packing.room_bytes)
     with open(to, "wb", closefd=False) as file:
         return replace(manifest, size_bytes=vault.encrypt(file, sizes, packed, manifest.key, manifest.job))
 
@@ -146,7 +146,7 @@ def read(unpacking: Unpacking, archive: int, base: int = -1) -> str:
         else:
             plan = unpack(_first(_PLAN, own), changes.BlockMap)
             changes.assemble(plan, both(manifest.base), images, manifest.image_bytes)
-    except (NotTrusted, RemoteProtocolError):
+    except NotTrusted, RemoteProtocolError:
         return suspect
     _upgrade(images / RELAY)
     (images / RELAY).chmod(0o640)  # an engine for all users reads it by root's group
@@ -183,14 +183,6 @@ def _chunks(fd: int, job: str, of: Manifest | Base) -> Iterator[tuple[str, bytes
             yield name, chunk
 
 
-def _compressor(zstd: bool) -> Callable[[bytes], bytes]:
-    if not zstd:
-        return _zlib
-    import zstandard
-
-    return zstandard.ZstdCompressor(level=1).compress
-
-
 def _zlib(chunk: bytes) -> bytes:
     # zlib is slowest on what it cannot shrink, so a sample decides.
     sample = chunk[:2048]
@@ -205,9 +197,6 @@ def _unzlib(packed: bytes) -> bytes:
 
 
 def _unzstd(packed: bytes) -> bytes:
-    import zstandard
-
-    try:
-        return zstandard.ZstdDecompressor(max_window_size=2 * CHUNK).stream_reader(packed).read(CHUNK)
-    except zstandard.ZstdError as error:
-        raise NotTrusted("the archive cannot be unpacked") from error
+    if (chunk := compression.decompress(packed, CHUNK)) is None:
+        raise NotTrusted("the archive cannot be unpacked")
+    return chunk

@@ -88,7 +88,7 @@ class Prospects:
     ) -> None:
         """Raise `Refused` if this node lacks something that the job needs and that a restart does not restore."""
         if manifest.zstd and not compression.known():
-            raise Refused("it lacks the Python package zstandard.", "Install omview[zstd] there.")
+            raise Refused("its Python was built without zstd.", "Install omview there with another Python.")
         saved = list_of(manifest)
         volumes = open_files.Volumes(manifest.volumes | (manifest.working if unasked else {}), saved.nodes)
         if manifest.disk != self._context.me and (path := await owner.do(open_files.elsewhere, volumes)):

@@ -236,7 +236,7 @@ class Saver:
 async def _quick_images(pod: Pod, owner: UserRunner) -> int:
     try:
         fd = await pod.quick_images()
-    except (OmError, OSError):
+    except OmError, OSError:
         return -1
     if os.fstat(fd).st_gid == (owner.account.gid if owner.account else os.getegid()):
         return fd

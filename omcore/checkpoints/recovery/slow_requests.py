@@ -5,20 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Hashable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from omcore.common.text import clean
 from omcore.errors import PeerUnreachable, Refused
 from omcore.runtime.context import Context
 from omcore.types import NodeId
 
-T = TypeVar("T")
-
 ASK_S = 3.0
 LONGEST_S = 6 * 3600.0
 
 
-async def ask_long(context: Context, node: NodeId, question: object, answer: type[T]) -> T:
+async def ask_long[T](context: Context, node: NodeId, question: object, answer: type[T]) -> T:
     """Wait for a node's answer for as long as the node is responding; raises `OmError`."""
     asking = asyncio.create_task(context.ask(node, question, answer, LONGEST_S))
     try:
@@ -48,7 +46,7 @@ class Once:
         self._context = context
         self._tasks: dict[Hashable, asyncio.Task[Any]] = {}
 
-    async def __call__(self, key: Hashable, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def __call__[T](self, key: Hashable, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         if key not in self._tasks:
             task = self._tasks[key] = asyncio.create_task(work())
             task.add_done_callback(lambda _: self._tasks.pop(key).cancelled() or task.exception())

@@ -286,7 +286,7 @@ class ClusterSigner:
         """Merge pushed roster entries.  Invalid ones count against the sender, since honest nodes verify first."""
         try:
             await self._news.take(news)
-        except (NotTrusted, RemoteProtocolError):
+        except NotTrusted, RemoteProtocolError:
             self._guard.drop(sender, MessageVerdict.MALFORMED, self._context.now())
             raise
 

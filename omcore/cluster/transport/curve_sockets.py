@@ -11,7 +11,6 @@ import socket
 import struct
 import sys
 from collections.abc import Container
-from typing import TypeAlias
 
 import msgspec
 import zmq
@@ -23,8 +22,8 @@ from omcore.keys.keys import NodeKey
 from omcore.keys.tokens import join_address, split_address
 from omcore.types import NodeId
 
-Socket: TypeAlias = "zmq.Socket[bytes]"
-Context: TypeAlias = "zmq.Context[zmq.Socket[bytes]]"
+type Socket = zmq.Socket[bytes]
+type Context = zmq.Context[zmq.Socket[bytes]]
 
 CONNECT_MS = 3000
 _OPTIONS = {

@@ -230,7 +230,7 @@ class Dials:
     def _connect(self, address: str, key: NodeId) -> Dial | None:
         try:
             ipaddress.ip_address(split_address(address)[0])  # libzmq would resolve a name on its I/O thread
-        except (UsageError, ValueError):
+        except UsageError, ValueError:
             return None
         dealer = client_socket(self._context, self.key, key)
         dealer.setsockopt(zmq.ROUTING_ID, TWO_WAY + secrets.token_bytes(16))

@@ -57,7 +57,7 @@ class Zap:
             if (version, domain, mechanism) == (b"1.0", DOMAIN, b"CURVE") and key in self.keys:
                 return b"200", key.hex().encode()
             self.refusals.append(Refusal(NodeId(key.hex()[:64]), address.decode("ascii", "replace")))
-        except (ValueError, TypeError):  # another number of frames: no CURVE client
+        except ValueError, TypeError:  # another number of frames: no CURVE client
             pass
         self._stats.refused += 1
         return b"400", b""

@@ -163,7 +163,7 @@ class AgentlessEngine:
             try:
                 async with asyncio.timeout(ANSWER_S):
                     return await machine.sessions()
-            except (OmError, TimeoutError):
+            except OmError, TimeoutError:
                 return machine.number
 
         answers = await asyncio.gather(*(asked(machine) for machine in self._machines if only in {0, machine.number}))

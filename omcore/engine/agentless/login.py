@@ -90,7 +90,7 @@ class Login:
                         lines.append(line.rstrip(b"\n").decode(errors="surrogateescape"))
                     else:
                         return lines
-            except (TimeoutError, ValueError):
+            except TimeoutError, ValueError:
                 pass
             self._over = True
         raise self._cut()

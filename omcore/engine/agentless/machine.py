@@ -8,7 +8,6 @@ import random
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
-from typing import TypeVar
 
 from omcore.common.text import COMMAND_LIMIT, NODE_LIMIT, USER_LIMIT, clean
 from omcore.engine.agentless import parse
@@ -37,7 +36,6 @@ from omcore.types import (
     replace,
 )
 
-T = TypeVar("T")
 LOAD_S = 1.0
 SOON_S = 0.3  # delay of the second sample: percentages need two
 LIST_S = 2.0
@@ -193,7 +191,7 @@ class WatchedMachine:
         return views
 
 
-async def understood(login: Login, question: str, read: Callable[[list[str]], T]) -> T:
+async def understood[T](login: Login, question: str, read: Callable[[list[str]], T]) -> T:
     """Send a query to the remote script and parse its reply with `read`; raises PeerUnreachable if it is invalid."""
     lines = await login.ask(question)
     try:

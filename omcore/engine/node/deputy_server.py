@@ -183,7 +183,7 @@ def _serving(writer: asyncio.StreamWriter) -> Iterator[None]:
     """Close a deputy's connection when the block ends, for whatever reason."""
     try:
         yield
-    except (ConnectionError, TimeoutError, asyncio.CancelledError):
+    except ConnectionError, TimeoutError, asyncio.CancelledError:
         pass
     except (RemoteProtocolError, ValueError, KeyError, TypeError, IndexError, struct.error) as error:
         log.warning("deputy nonsense error=%s", error)

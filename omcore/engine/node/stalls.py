@@ -35,13 +35,13 @@ NEED_FILES = frozenset((
     requests.SubmitBatch, requests.AskBatches, requests.SteerBatch,
 ))  # fmt: skip
 _LOADED_LATE = (
+    "compression.zstd",
     "cryptography.exceptions",
     "cryptography.hazmat.backends.openssl.backend",
     "cryptography.hazmat.primitives.asymmetric.ed25519",
     "cryptography.hazmat.primitives.ciphers.aead",
     "encodings.idna",
     "psutil",
-    "zstandard",
 )
 
 

@@ -37,7 +37,7 @@ class _Guest:
     def standing(self) -> Standing:
         try:
             return self.view.standing(self.door.grant)
-        except (ConnectionRefusedError, ConnectionResetError):
+        except ConnectionRefusedError, ConnectionResetError:
             return Standing(lost="the service for its home's files has ended on its node")
 
     def use(self, root: int) -> str | None:

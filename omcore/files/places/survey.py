@@ -173,7 +173,7 @@ def marks(question: AskMarks) -> Marks:
             except PermissionError:
                 info = os.stat(path)
             found[path] = Mark(info.st_dev, info.st_ino, info.st_ctime_ns, stat.S_ISDIR(info.st_mode))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             del found[path]
 
     threads = [threading.Thread(target=look, args=(path,), daemon=True) for path in found]

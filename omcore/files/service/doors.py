@@ -54,7 +54,7 @@ def knock(connect: Callable[[], socket.socket], door: bytes, session: bytes, key
         sock.sendall(door + session + nonce)
         theirs = _receive(sock, 16, time.monotonic() + CALLER_S)
         return SealedConnection(sock, key, nonce + theirs, TO_HOME)
-    except (Broken, OSError):
+    except Broken, OSError:
         sock.close()
         return None
 

@@ -51,7 +51,7 @@ def passes_descriptors(pids: list[int]) -> bool:
         try:
             if procfs.fdinfo(pid, fd).get("scm_fds", "0") != "0":
                 return True
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
     return False
 

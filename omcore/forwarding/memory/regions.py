@@ -46,7 +46,7 @@ def mappings(pids: Iterable[int], flags: bool = False) -> Iterator[tuple[Region,
     for pid in pids:
         try:
             found = procfs.smaps(pid) if flags else procfs.maps(pid)
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
         except PermissionError:
             if pod_processes.is_fork_of_shim(pid):
@@ -69,7 +69,7 @@ def descriptors(pids: Iterable[int]) -> Iterator[tuple[Region, int, int]]:
         try:
             if link.startswith(_KINDS) and stat.S_ISREG((about := os.stat(f"/proc/{pid}/fd/{fd}")).st_mode):
                 yield region(link, about.st_ino), pid, fd
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
 
 

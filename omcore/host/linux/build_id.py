@@ -45,7 +45,7 @@ def _read(path: str) -> str:
             found = _build_id_in(os.pread(fd, min(size, _LARGEST_NOTE), offset))
             if found:
                 return found
-    except (struct.error, ValueError, OverflowError):  # a damaged or hostile file: it has no build-id
+    except struct.error, ValueError, OverflowError:  # a damaged or hostile file: it has no build-id
         return ""
     finally:
         os.close(fd)

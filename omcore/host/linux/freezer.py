@@ -125,7 +125,7 @@ def forget(job: JobId) -> None:
 def _place(shim: int, job: JobId) -> Path | None:
     try:
         return Path(cgroups.group_of(shim).directory, f"omview-{job[:16]}")
-    except (OSError, LookupError):
+    except OSError, LookupError:
         return None
 
 

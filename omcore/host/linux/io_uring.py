@@ -156,5 +156,5 @@ def _read(fd: int, size: int, offset: int) -> bytes:
 def _name(task: str) -> bytes:
     try:
         return procfs.read(task, "comm").rstrip(b"\n")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return b""

@@ -9,13 +9,10 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
 
 import msgspec
 
 from omcore.host.linux import kernel
-
-T = TypeVar("T")
 
 DELETED = " (deleted)"
 """What the kernel appends to the path of a file that has lost that name."""
@@ -148,7 +145,7 @@ def stats(pids: Iterable[int]) -> list[Stat]:
     for pid in pids:
         try:
             found.append(stat(pid))
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
     return found
 
@@ -165,7 +162,7 @@ def state(thread: int) -> str:
     """Return the state letter of a thread; X if it is gone."""
     try:
         return stat(f"{thread}/task/{thread}").state  # /proc/PID/stat would add up the times of all threads
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return "X"
 
 
@@ -285,7 +282,7 @@ class Mapping:
         return int(self._details[at + len(label) :].split(None, 1)[0]) << 10 if at >= 0 else 0
 
 
-def _keeping_last(parse: Callable[[bytes], list[T]]) -> Callable[[bytes], list[T]]:
+def _keeping_last[T](parse: Callable[[bytes], list[T]]) -> Callable[[bytes], list[T]]:
     """Make a parser keep its last result unless that is large.  The checks of a move read the same text many times."""
     last: tuple[bytes, list[T]] = b"", []
 
@@ -435,7 +432,7 @@ def threads(pid: int) -> list[int]:
     """Return the thread IDs of a process; empty if it is gone."""
     try:
         return [int(name) for name in os.listdir(f"/proc/{pid}/task")]
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return []
 
 
@@ -445,7 +442,7 @@ def children(pid: int) -> list[int]:
     for thread in threads(pid):
         try:
             found += map(int, read(pid, f"task/{thread}/children").split())
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
     return found
 

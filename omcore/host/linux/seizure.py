@@ -209,7 +209,7 @@ class Seizure:
             finally:
                 set_registers(root, before)
             pending = [_SIGNAL_AND_CODE.unpack_from(info) for info in waiting(root)]
-        except (SeizeError, OSError):
+        except SeizeError, OSError:
             return  # it was killed
         self.drop_signals([number for number in _OF_TIMERS if (number, _BY_KERNEL) in pending])
 
@@ -279,7 +279,7 @@ class Seizure:
                 if (stop_of(root) or 0) >> 8 == _SIGSTOP:
                     self.late.append(_SIGSTOP)
                 mask(root, ALL_SIGNALS)
-        except (SeizeError, OSError):
+        except SeizeError, OSError:
             return  # it was killed
 
     def kill_others(self) -> None:

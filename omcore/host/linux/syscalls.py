@@ -1,4 +1,4 @@
-"""ctypes wrappers for the Linux calls that the shim needs and Python 3.11 lacks.
+"""ctypes wrappers for the Linux calls that the shim needs and Python lacks.
 
 All functions raise OSError with the kernel's errno.
 """

@@ -60,6 +60,6 @@ def seconds(words: str) -> float | None:
 def _ask(*words: str) -> str:
     try:
         done = subprocess.run(["systemctl", *words], capture_output=True, text=True, timeout=ASK_S, check=False)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     return done.stdout.strip()

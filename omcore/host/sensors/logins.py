@@ -33,7 +33,7 @@ def _by_who(logins: tuple[str, ...]) -> dict[str, str]:
     """Return the remote host of each terminal according to who(1); `logins` serves only as the cache key."""
     try:
         return parse_who(subprocess.check_output(["who"], text=True, errors="replace", timeout=WHO_S))
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return {}
 
 
@@ -41,7 +41,7 @@ def _by_utmp() -> dict[str, str]:
     """Return the remote host of each terminal by the login records (utmp); nothing if a system keeps none."""
     try:
         users = psutil.users()
-    except (OSError, RuntimeError):
+    except OSError, RuntimeError:
         return {}
     return {
         user.terminal: clean(user.host, 64)

@@ -109,7 +109,7 @@ def desktop_is_used() -> bool:
         said = subprocess.check_output(
             ["loginctl", "show-session", seat["ACTIVE"]], text=True, errors="replace", timeout=5
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return True
     session = _fields(said)
     at_desktop = session.get("Class", "").startswith("user") and session.get("Type") != "tty"

@@ -48,7 +48,7 @@ def known_speed(state: Path) -> float:
         found = from_json(path.read_bytes(), Measured)
         if (found.cpu, found.yardstick) == (cpu, YARDSTICK) and _LEAST <= found.speed <= _MOST:
             return found.speed
-    except (OSError, RemoteProtocolError):
+    except OSError, RemoteProtocolError:
         pass  # the first time, or damaged: measured again
     speed = measure()
     try:

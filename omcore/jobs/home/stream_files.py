@@ -122,7 +122,7 @@ class SignalFile:
         try:
             words = [line.split() for line in self._path.read_text("ascii").splitlines()[:MOST_SIGNALS]]
             found = [(int(seq), int(signum)) for seq, signum in words]
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return []
         return [(seq, signum) for seq, signum in found if 0 <= seq < 1 << 62 and is_signal(signum)]
 

@@ -11,7 +11,6 @@ import socket
 import threading
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TypeVar
 
 from omcore.common.text import clean
 from omcore.files.home_mount import view_of
@@ -21,8 +20,6 @@ from omcore.jobs.context import JobContext
 from omcore.jobs.move_terms import PREFETCH_S
 from omcore.shim.view_calls import Standing
 from omcore.types import HomeDoor, JobId
-
-T = TypeVar("T")
 
 _KILLED_S = 2.0  # how long the end of a job waits for home after SIGKILL
 _DYING_MS, _LOOK_S = 2000, 0.02
@@ -135,7 +132,7 @@ def _await_exits(shim: int) -> None:
             poll.poll(_DYING_MS)
 
 
-async def _in_own_thread(call: Callable[[], T]) -> T:
+async def _in_own_thread[T](call: Callable[[], T]) -> T:
     """A wait for an absent home must neither use up the engine's pool of threads nor delay its exit."""
     result = concurrent.futures.Future[T]()
     result.set_running_or_notify_cancel()

@@ -174,7 +174,7 @@ class LocalCopy:
                 await self.network.join(pod, home)
                 self._jobs.records.write(record)
                 faults.point("start.recorded")
-            except (OmError, OSError):
+            except OmError, OSError:
                 await self.pods.forget(record.pod)
                 raise
         self.beginning = False
@@ -214,7 +214,7 @@ class LocalCopy:
         self._jobs.records.write_owner(self.id, account)
         try:
             await self.pods.create(record.pod)
-        except (OmError, OSError):
+        except OmError, OSError:
             await self.give_up(record)
             raise
 

@@ -125,7 +125,7 @@ class RunnerNetwork:
         first, second = (be_called, dial) if way.closed else (dial, be_called)
         try:
             await first()
-        except (Refused, PeerUnreachable):
+        except Refused, PeerUnreachable:
             await second()
 
     async def _be_called(self, pod: Pod, endpoint: HomeDoor, way: Way) -> None:

@@ -62,7 +62,7 @@ async def rehearse(
         images = images or records.images(copy.id, move)
         await pod.rehearse(images, REHEARSAL_S * context.patience(), dest.processor if dest else "")
         return
-    except (CopyDiffers, WrongProcessor):
+    except CopyDiffers, WrongProcessor:
         raise
     except (OmError, OSError) as error:
         if of_move and not copy.freezes(move):

@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Hashable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 WAIT_S = 5.0
 """How long a request waits for its task before the answer is "not yet"."""
@@ -14,7 +11,7 @@ FORGET_S = 300.0
 """How long a result waits for the other node, which may have given up."""
 
 
-class PolledTasks(Generic[T]):
+class PolledTasks[T]:
     """Keeps each task until its result is collected or has expired."""
 
     def __init__(self) -> None:

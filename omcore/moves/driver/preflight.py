@@ -236,7 +236,7 @@ class Preflight:
         try:
             async with asyncio.timeout(SYSTEM_V_S):
                 return await pod.system_v() if pod else (0, 0, 0)
-        except (PodError, TimeoutError):
+        except PodError, TimeoutError:
             return (0, 0, 0)
 
     def _look_again(self, jobs: Iterable[JobId], old_s: float = math.inf) -> None:

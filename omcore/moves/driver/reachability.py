@@ -81,7 +81,7 @@ class Reachability:
         else:
             try:
                 listener = listen_first(context.cluster.host_towards(node), move_ports(context.config), 64)
-            except (OmError, OSError):
+            except OmError, OSError:
                 return ""
         open_s = ASK_S * context.patience(node)
         self._open[node] = listener, asyncio.get_running_loop().call_later(open_s, self._close, node)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from omcore.errors import AFTER_ROUNDS, OTHER_FILES, MigrationError, PeerUnreachable
 from omcore.types import Check, Files, Pace, replace
@@ -15,14 +15,11 @@ class _HasChecks(Protocol):
     def checks(self) -> tuple[Check, ...]: ...
 
 
-T = TypeVar("T")
-Checked = TypeVar("Checked", bound=_HasChecks)
-
 MOST_TRIES = 4
 PAUSE_S = 0.15
 
 
-async def with_retries(move: Callable[[Pace], Awaitable[T]], files: Files, pace: Pace, tries: int = MOST_TRIES) -> T:
+async def with_retries[T](move: Callable[[Pace], Awaitable[T]], files: Files, pace: Pace, tries: int = MOST_TRIES) -> T:
     """Call `move` up to `tries` times, as long as it fails in a way that a retry may fix; raises OmError."""
     failures: list[MigrationError] = []
     while True:
@@ -40,7 +37,7 @@ async def with_retries(move: Callable[[Pace], Awaitable[T]], files: Files, pace:
         await asyncio.sleep(PAUSE_S)
 
 
-async def with_looks(look: Callable[[], Awaitable[Checked]]) -> Checked:
+async def with_looks[Checked: _HasChecks](look: Callable[[], Awaitable[Checked]]) -> Checked:
     """Repeat a preflight while all obstacles are temporary, as a move does, so that `can-move` agrees."""
     for _ in range(MOST_TRIES - 1):
         examined = await look()

@@ -54,7 +54,7 @@ class CallRelay:
                 thread = threading.Thread(target=self._run, args=(one_round, turns), name="calls", daemon=True)
                 thread.start()
                 self._threads[thread] = turns
-        except (Broken, OSError, RuntimeError):  # the last at a limit of tasks; the deputy dials again
+        except Broken, OSError, RuntimeError:  # the last at a limit of tasks; the deputy dials again
             self._loop.call_soon(self.close)
 
     def _run(self, one_round: Callable[[], None], turns: queue.SimpleQueue[None]) -> None:
@@ -66,7 +66,7 @@ class CallRelay:
                     if self._share:
                         self._loop.call_soon_threadsafe(_pay, self._share, time.thread_time() - began, turns)
                         turns.get()
-            except (Broken, OSError):
+            except Broken, OSError:
                 return
             finally:
                 self._loop.call_soon_threadsafe(self.close)

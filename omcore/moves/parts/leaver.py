@@ -160,7 +160,7 @@ class Leaver:
             faults.point("source.part.armed")
             try:
                 await self._line.replace(program, words)
-            except (CheckpointFailed, PodError):
+            except CheckpointFailed, PodError:
                 await self._line.close()  # rules out a late execve(), so the kernel's answer is final
                 self.over = not await asyncio.to_thread(is_deputy_in_place, self.pid, surroundings.start, self._job)
                 if self.over:

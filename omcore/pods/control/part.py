@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -21,8 +21,6 @@ from omcore.protocol import frames, records
 from omcore.shim import answers
 from omcore.shim.protocol import Call, ReplacePartCall, SavePartCall, Scratch
 from omcore.shim.safeguards import unconfirmed
-
-A = TypeVar("A", bound=answers.Answer)
 
 _REPLACE_S = 30.0
 _MOST_BUGS = 5
@@ -59,7 +57,7 @@ class HolderLine:
         self._state = state or answers.PodState()
         self._splitter = frames.Splitter()
 
-    async def ask(self, within_s: float, call: Call, kind: type[A]) -> A:
+    async def ask[A: answers.Answer](self, within_s: float, call: Call, kind: type[A]) -> A:
         """Make a call; raises CheckpointFailed, or PodError if there is no answer."""
         answer: dict[str, Any] = {}
         try:
@@ -73,7 +71,7 @@ class HolderLine:
                         answer = frames.unpack(payload)
             reply = records.convert(answer, answers.Reply)
             result = records.convert(answer, kind) if reply.ok else records.convert(answer, answers.Failure)
-        except (TimeoutError, OSError, ValueError):
+        except TimeoutError, OSError, ValueError:
             raise PodError("the process that sends it has ended or is not responding") from None
         if isinstance(result, answers.Failure):
             raise self._error(result)
@@ -100,7 +98,7 @@ class HolderLine:
             async with asyncio.timeout(_REPLACE_S):
                 while await self._reader.read(frames.MAX_DATA):
                     continue
-        except (TimeoutError, OSError):
+        except TimeoutError, OSError:
             pass
         self._writer.close()
 

@@ -20,7 +20,7 @@ import socket
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import Self
 
 import msgspec
 from msgspec.structs import replace
@@ -88,8 +88,6 @@ from omcore.shim.protocol import (
 from omcore.shim.safeguards import unconfirmed
 from omcore.types import OutputFiles, RunSpec
 from omcore.types.batches import SCRIPT
-
-A = TypeVar("A", bound=Answer)
 
 _PROBE_S = 60.0
 _LOCK_PAUSE_S = 0.01
@@ -480,7 +478,7 @@ class Pod(PodConnection):
         """Resume the restored job.  Raises CheckpointFailed if it is not restored."""
         await self._order(Call(op="resume"))
 
-    async def _call(self, call: Call, kind: type[A], error: type[OmError] = PodError) -> A | Failure:
+    async def _call[A: Answer](self, call: Call, kind: type[A], error: type[OmError] = PodError) -> A | Failure:
         """Return the answer to a call.  Raises `error` if it has succeeded without one of its safeguards."""
         fields = await self.link.call(call)
         try:
@@ -504,7 +502,7 @@ class Pod(PodConnection):
             await self.retire()
         raise unconfirmed_error(error, missing)
 
-    async def _ask(self, call: Call, kind: type[A]) -> A:
+    async def _ask[A: Answer](self, call: Call, kind: type[A]) -> A:
         """Return the answer to a call; raises CheckpointFailed."""
         if isinstance(answer := await self._call(call, kind, CheckpointFailed), Failure):
             raise checkpoint_error(answer)
@@ -513,7 +511,7 @@ class Pod(PodConnection):
     async def _order(self, call: Call) -> None:
         await self._ask(call, Answer)
 
-    async def _pod_call(self, call: Call, kind: type[A]) -> A:
+    async def _pod_call[A: Answer](self, call: Call, kind: type[A]) -> A:
         """Return the answer to a call that does not save or restore the job; raises PodError."""
         if isinstance(answer := await self._call(call, kind), Failure):
             raise pod_error(answer)

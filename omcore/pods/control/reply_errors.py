@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-from typing import TypeVar
 
 from omcore.common.text import clean
 from omcore.errors import (
@@ -25,8 +24,6 @@ from omcore.host.criu import (
     is_transient,
 )
 from omcore.shim.answers import Failure
-
-E = TypeVar("E", bound=OmError)
 
 
 def start_error(failure: Failure) -> PodError:
@@ -58,7 +55,7 @@ def start_error(failure: Failure) -> PodError:
     return PodError(f"cannot start the job ({step} {subject}): {why}")
 
 
-def unconfirmed_error(kind: type[E], fields: list[str]) -> E:
+def unconfirmed_error[E: OmError](kind: type[E], fields: list[str]) -> E:
     """Return the error for a call whose shim has not confirmed these safeguards."""
     text = f"its pod did not confirm a safeguard ({', '.join(fields)})"
     return kind(text, "Start the job again if that was before an update; otherwise report this as a bug.")

@@ -54,7 +54,7 @@ class _ShimProtocol(asyncio.Protocol):
         try:
             for kind, payload in self._splitter.feed(data):
                 self._link._on_frame(kind, payload)
-        except (ValueError, KeyError, struct.error):
+        except ValueError, KeyError, struct.error:
             if self.transport:
                 self.transport.abort()  # not our shim
 
@@ -133,7 +133,7 @@ class ShimLink:
             self._socket, self._greeted = _ShimProtocol(self), asyncio.get_running_loop().create_future()
             try:
                 await self._dial(FIND_S)
-            except (OSError, TimeoutError, PodError):
+            except OSError, TimeoutError, PodError:
                 if self._socket.transport:
                     self._socket.transport.abort()
                 continue

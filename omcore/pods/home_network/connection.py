@@ -149,7 +149,7 @@ class SealedConnection(GatewayConnection):
                 self._in.open(kind, data[at + HEADER.size : end], _PLAIN[:length])
                 self._heard(kind, _PLAIN[:length])
                 at = end
-        except (RemoteProtocolError, TransferError):
+        except RemoteProtocolError, TransferError:
             self.close()
         return at
 

@@ -67,7 +67,7 @@ class Relays:
                 socket.send_fds(sock, [msgspec.msgpack.encode(order)], descriptors)
                 async with asyncio.timeout(_ANSWER_S):
                     said = await asyncio.get_running_loop().sock_recv(sock, MOST_BYTES)
-        except (FileNotFoundError, ConnectionError):
+        except FileNotFoundError, ConnectionError:
             return None
         except OSError as error:
             raise PodError("the relay of the job's network does not answer", f"See {self._log}.") from error

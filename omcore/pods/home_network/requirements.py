@@ -52,7 +52,7 @@ def _version(command: tuple[str, ...]) -> str:
             with open(theirs, "wb") as output:
                 subprocess.run([*command, "--version"], stdout=output, stderr=subprocess.DEVNULL, timeout=20)
             said = terminal.readline()
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     found = re.search(rb"(20\d\d)[_.]?(\d\d)[_.]?(\d\d)", said)
     return b"-".join(found.groups()).decode() if found else ""

@@ -51,6 +51,6 @@ def check(arrival: Arrival) -> tuple[Check, ...]:
 def _is_same(file: ComparedFile) -> bool:
     try:
         info = os.stat(file.path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return (info.st_dev, info.st_ino) == (file.device, file.inode)

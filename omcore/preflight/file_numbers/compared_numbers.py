@@ -149,7 +149,7 @@ def _code(path: str) -> _Code:
                 _cache.clear()
             with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY), "rb", buffering=0) as file:
                 code = _cache[key] = _classify(file.fileno(), info.st_size)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return _Code.OTHER
     return code
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from itertools import count, islice
-from typing import Literal, NamedTuple, Protocol, TypeVar
+from typing import Literal, NamedTuple, Protocol
 
 from omcore.jobs.registry import Queued
 from omcore.types import JobId, TaskState
@@ -21,9 +21,6 @@ class _Entry(Queued, Protocol):
     def workflow(self) -> str: ...
 
 
-E = TypeVar("E", bound=_Entry)
-
-
 class _Noted(NamedTuple):
     turn: int  # in the order of submission
     phase: Literal["waiting", "running", "ended"]
@@ -31,7 +28,7 @@ class _Noted(NamedTuple):
     as_step: Counter[str] | None  # what it adds to the counts of its workflow
 
 
-class Entries(Mapping[JobId, E]):
+class Entries[E: _Entry](Mapping[JobId, E]):
     """The entries by id.  Call `update` after each change of an entry's counts."""
 
     def __init__(self) -> None:

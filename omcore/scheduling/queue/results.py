@@ -65,7 +65,7 @@ class Results:
                 await self.keep(home.meta.uid, home.view(), output)
             if home.ended.is_set() and not home.needed:
                 self._jobs.forget_home(home)
-        except (Refused, OSError):
+        except Refused, OSError:
             await asyncio.sleep(DISK_S)
         finally:
             self._taken.discard(home.id)

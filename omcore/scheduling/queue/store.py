@@ -9,7 +9,7 @@ import sqlite3
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 import msgspec
 
@@ -37,9 +37,6 @@ from omcore.types import (
 from omcore.types.queue import UNUSABLE
 from omcore.types.use import Needs
 from omcore.users.confinement import Confinement
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 FILE = "queue.db"
 ROW_BYTES = 300  # estimated size of a task's row, without command and output
@@ -153,7 +150,7 @@ Chunk = tuple[int, int, bytes]
 """A piece of a task's output: stream, offset and bytes."""
 
 
-def transaction(
+def transaction[**P, T](
     work: Callable[Concatenate[QueueStore, sqlite3.Connection, P], T],
 ) -> Callable[Concatenate[QueueStore, P], Coroutine[Any, Any, T]]:
     """Make a function run in the database's thread, as one transaction."""

@@ -7,7 +7,6 @@ import contextlib
 import time
 from collections.abc import Awaitable, Callable
 from itertools import chain
-from typing import TypeVar
 
 from omcore.common import faults
 from omcore.common.text import clean
@@ -31,8 +30,6 @@ from omcore.types import (
     replace,
 )
 from omcore.types.use import Needs
-
-T = TypeVar("T")
 
 DISK_S = 2.0
 
@@ -244,7 +241,7 @@ class TaskStates(Queued):
         self.counts[new] += 1
         self._shared.entries.update(self)
 
-    async def _retry(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def _retry[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Retry `work` until it succeeds, so that a full or unresponsive disk loses no result."""
         while True:
             try:

@@ -146,7 +146,7 @@ def read(directory: Path) -> LabStatus | None:
     """Return the lab status that the keeper last wrote; None if there is none yet."""
     try:
         raw = json.loads((directory / _RECORD).read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return msgspec.convert(raw, LabStatus)
 

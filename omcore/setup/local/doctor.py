@@ -351,7 +351,7 @@ def _try(command: list[str]) -> subprocess.CompletedProcess[str] | None:
             timeout=TRY_SECONDS,
             check=False,
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None
 
 

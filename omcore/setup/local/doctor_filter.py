@@ -29,5 +29,5 @@ async def _engine_has_one(paths: Paths) -> bool:
     try:
         async with asyncio.timeout(_ASK_S), await connect(paths.socket) as client:
             return inherited_filter.is_present(client.peer_pid())
-    except (OmError, TimeoutError):
+    except OmError, TimeoutError:
         return False

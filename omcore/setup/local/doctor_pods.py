@@ -42,7 +42,7 @@ def pod_lines(
         try:
             uid = os.stat(proc / str(pid)).st_uid if per_job else uid
             faults = _faults(proc / str(pid), places, uid, proc)
-        except (OSError, KeyError, IndexError):
+        except OSError, KeyError, IndexError:
             continue  # it ended, or it is not ours to look at
         looked += 1
         if faults:
@@ -87,7 +87,7 @@ def capability_lines(kind: str, pid: int, uid: int | None = None, proc: Path = P
     uid = os.geteuid() if uid is None else uid
     try:
         have = int(_status(proc / str(pid))["CapEff"], 16)
-    except (OSError, KeyError, ValueError):
+    except OSError, KeyError, ValueError:
         yield DoctorLine("warn", "privileges", "the engine's cannot be read", "run this as its owner")
         return
     if kind != "system" and uid == 0:

@@ -57,7 +57,7 @@ def lets_in(firewall: str, ports: str) -> bool:
     queries = [["firewall-cmd", f"--query-port={part}/tcp"] for part in ports.split(",")]
     try:
         return all(subprocess.run(query, capture_output=True, timeout=ASK_S).returncode == 0 for query in queries)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return False
 
 
@@ -69,5 +69,5 @@ async def _ask_engine(places: Paths) -> tuple[str, tuple[Check, ...]]:
             view = await client.snapshot()
             ports = next((node.info.ports for node in view.nodes if node.me), "")
             return ports, await client.ways()
-    except (OmError, TimeoutError):
+    except OmError, TimeoutError:
         return ports, ()

@@ -98,7 +98,7 @@ async def _ask_nodes(paths: Paths) -> tuple[MatrixView, int]:
     try:
         async with asyncio.timeout(_ASK_S), await connect(paths.socket) as client:
             return await client.matrix(), (await client.snapshot()).number
-    except (OmError, TimeoutError):
+    except OmError, TimeoutError:
         return MatrixView((), ()), 0
 
 

@@ -93,5 +93,5 @@ async def _look(places: Paths) -> tuple[ClusterView | None, bool]:
     try:
         async with asyncio.timeout(ASK_S), await connect(places.socket) as client:
             return await client.snapshot(), bool(client.other_version)
-    except (OmError, TimeoutError):
+    except OmError, TimeoutError:
         return None, False

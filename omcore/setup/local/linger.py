@@ -57,6 +57,6 @@ def _ask(*words: str) -> str | None:
     """Run a program of systemd; None if it refuses."""
     try:
         done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, timeout=ASK_S, check=False)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None
     return None if done.returncode else done.stdout.decode("utf-8", "replace").strip()

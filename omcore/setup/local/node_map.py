@@ -51,7 +51,7 @@ async def _in_use(places: Paths) -> tuple[NodeMap | None, tuple[NodeView, ...]]:
     try:
         async with asyncio.timeout(ASK_S), await connect(places.socket) as client:
             return await client.node_map(), (await client.local()).view.nodes
-    except (OmError, TimeoutError):
+    except OmError, TimeoutError:
         return None, ()
 
 

@@ -133,7 +133,7 @@ def pythons_of(unit: str) -> dict[str, str]:
             return dict.fromkeys(hosts_of(unit), words[0])
         pairs = words[len(_BY_HOST) + 1 : words.index("--")]
         return dict(zip(pairs[::2], pairs[1::2], strict=True))
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return {}
 
 

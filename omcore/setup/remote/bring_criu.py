@@ -66,7 +66,7 @@ async def _fetch(say: Say) -> None:
         if (target := await asyncio.to_thread(place)) and not await asyncio.to_thread(_usable, target):
             say("first getting CRIU for this machine")
             await asyncio.to_thread(get_criu, target)
-    except (OmError, OSError):
+    except OmError, OSError:
         say("this machine got no CRIU; omview doctor --fix says why")
 
 

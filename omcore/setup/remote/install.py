@@ -14,7 +14,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from omcore.common import remedies
 from omcore.common.ssh import FULL_PATH, LOGIN_S, Session, in_sh
 from omcore.common.text import clean
 from omcore.errors import OmError
@@ -22,8 +21,8 @@ from omcore.setup.remote import installer, wheels
 from omcore.setup.remote.wheels import Wheel, WheelPlatform
 
 KERNEL = (5, 10)  # as the doctor asks
-OLDEST = (3, 11)  # as pyproject asks
-NEWER = tuple(f"python3.{minor}" for minor in range(16, 10, -1))  # where `python3` itself is too old
+OLDEST = (3, 15)  # as pyproject asks
+NEWER = tuple(f"python3.{minor}" for minor in range(19, OLDEST[1] - 1, -1))  # where `python3` itself is too old
 INSTALL_S = 900.0
 PIECE = 1024 * 1024
 MAX_LINES = 200  # of login banners and notes
@@ -44,8 +43,7 @@ do
     "$p" -I -c 'import sys; sys.exit(sys.version_info < {OLDEST})' </dev/null >/dev/null 2>&1 &&
         exec "$p" -I -c "{_LOADER}"
 done
-[ -r /etc/os-release ] && . /etc/os-release
-printf '{installer.SAYS}{{"old": "%s", "system": "%s"}}\\n' "$(python3 -V 2>/dev/null)" "$ID:$VERSION_ID:$ID_LIKE"
+printf '{installer.SAYS}{{"old": "%s"}}\\n' "$(python3 -V 2>/dev/null)"
 """
 
 
@@ -70,7 +68,7 @@ async def bring(session: Session, words: tuple[str, ...], say: Say) -> None:
     if "kernel" in facts:
         raise _old_kernel(session.host, str(facts["kernel"]))
     if "old" in facts:
-        raise _old(session.host, str(facts["old"]), str(facts.get("system", "")))
+        raise _old(session.host, str(facts["old"]))
     if not facts.get("have"):
         await _install(talk, facts)
     await talk.order(do="become", words=words)
@@ -136,10 +134,10 @@ def _old_kernel(host: str, version: str) -> OmError:
     return OmError(text, f"Boot a newer kernel there. To watch it as it is: omview --agentless {host}")
 
 
-def _old(host: str, version: str, system: str) -> OmError:
+def _old(host: str, version: str) -> OmError:
     need = ".".join(map(str, OLDEST))
     has = f"only {clean(version, 40)}" if version.strip() else "no Python"
-    hint = f"There, {remedies.newer_python(system)}. Then: omview add {host}"
+    hint = f"There, without root: install uv (one file), and run uv python install {need}. Then: omview add {host}"
     return OmError(f"{host} has {has}, and omview needs Python {need} or newer.", hint)
 
 
@@ -170,7 +168,7 @@ class InstallerSession:
                 for start in range(0, len(data), PIECE):  # many machines at once would have much in memory
                     stdin.write(data[start : start + PIECE])
                     await stdin.drain()
-        except (ConnectionError, TimeoutError):
+        except ConnectionError, TimeoutError:
             pass  # `answer` reports the failure, with its reason
 
     async def install(self, given: list[Wheel], registry: bool) -> dict[str, Any] | None:

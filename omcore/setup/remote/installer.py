@@ -221,10 +221,12 @@ def copy_for_apparmor(python: Path) -> None:
         restricted = RESTRICTION.read_text().strip() == "1"
     except OSError:
         return
-    program = python.resolve()
-    if restricted and program.is_relative_to("/usr"):  # another Python may find its library by its own path
-        python.unlink()
-        shutil.copy(program, python)
+    if restricted:
+        copy = Path(shutil.copy(python, python.with_name(".copy")))
+        with contextlib.suppress(Fault):  # some builds find their library by their own path, so a copy does not start
+            asked(copy, "broken", "-I", "-c", "import ctypes")
+            copy.replace(python)
+        copy.unlink(missing_ok=True)
 
 
 def pip_wheel() -> Path | None:
@@ -342,7 +344,7 @@ def made_elsewhere(link: Path) -> Path | None:
         return None
     try:
         asked(environment / "bin/python", "broken", "-I", "-c", RUNS_HERE)
-    except (Fault, OSError):
+    except Fault, OSError:
         return environment
     return None
 

@@ -54,7 +54,7 @@ class Wheel(msgspec.Struct, frozen=True):
 class WheelPlatform(msgspec.Struct, frozen=True):
     """The platform facts that decide whether a binary wheel runs on a machine."""
 
-    python: str  # "3.11"
+    python: str  # "3.15"
     implementation: str  # "cpython"
     machine: str  # "x86_64"
     libc: str  # "glibc"; "" is musl

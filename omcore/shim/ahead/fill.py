@@ -125,7 +125,7 @@ def _expect_pages(pid: int, mappings: list[Mapping]) -> int:
             finally:
                 stops.wait_until_stopped(pid)
             written_pages.expect(faults, small)
-    except (ptrace.SeizeError, OSError):
+    except ptrace.SeizeError, OSError:
         return faults  # plain writes do as well
     return faults
 

@@ -64,7 +64,7 @@ class Rounds:
             protocol.tell(self.fd, answer, [self.watches[pid].memory for pid in pids])
         except BlockingIOError:
             return
-        except (SeizeError, OSError, ValueError, LookupError, TypeError):  # the job would die with us
+        except SeizeError, OSError, ValueError, LookupError, TypeError:  # the job would die with us
             self.end()
 
     def _round(self, clock: Clock) -> protocol.Round:
@@ -118,7 +118,7 @@ class Rounds:
                 watch.end_round(spans.joined([(at, at + length) for one, at, length, _ in runs if one == pid]))
             try:
                 some, of = watch.left()
-            except (FileNotFoundError, ProcessLookupError):
+            except FileNotFoundError, ProcessLookupError:
                 continue
             left, whole = left + some, whole + of
         return protocol.Left(left, whole)

@@ -40,7 +40,7 @@ class WriteWatch:
             self.memory, self._pagemap = self._open("mem"), self._open("pagemap")
             self._faults = userfaultfd_of(pid)
             written_pages.enable(self._faults)
-        except (OSError, ptrace.SeizeError):
+        except OSError, ptrace.SeizeError:
             self.close()
             raise
 

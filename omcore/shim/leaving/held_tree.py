@@ -58,7 +58,7 @@ def serve(line: int, handlers: dict[str, Handler], finish: Callable[[], object])
                     answer = failures.reply_to(error)
                     answer["bugs"] = failures.unsent
                 os.write(line, frames.frame(frames.K_REPLY, frames.pack(answer)))
-    except (ConnectionError, frames.FrameError):
+    except ConnectionError, frames.FrameError:
         return
     finally:
         finish()
@@ -75,7 +75,7 @@ def _forget_stops(hold: ThreadHold, asleep: list[int], waits: interrupted_calls.
     for tid, pid in hold.threads.items():
         try:
             stops.forget_held(tid, pid, asleep, waits, news)
-        except (SeizeError, OSError):
+        except SeizeError, OSError:
             continue  # it has ended
 
 
@@ -184,7 +184,7 @@ class HeldTree:
         try:
             hold.take(lambda: [task.pid for task in self.tasks()])
             landlock.explain_failure(self.tasks())
-        except (SeizeError, OSError):
+        except SeizeError, OSError:
             return  # CRIU's own words must do
         finally:
             try:

@@ -169,7 +169,7 @@ class Freezer:
         elif not self.lease.stopped_plainly:
             try:
                 self.while_stopped(lambda: None)  # resuming waits for the lease
-            except (Refused, OSError, SeizeError):
+            except Refused, OSError, SeizeError:
                 self.lease.stop_plainly()
         return int(LOOK_S * 1000)
 

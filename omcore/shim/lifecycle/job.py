@@ -133,7 +133,7 @@ class Job:
                 os.kill(self.root, number & ~frames.ALONE)
             else:
                 os.killpg(self._group_for(number), number)
-        except (ProcessLookupError, PermissionError):
+        except ProcessLookupError, PermissionError:
             return  # it ended
 
     def _group_for(self, number: int) -> int:

@@ -49,5 +49,5 @@ def _signal_groups(tasks: list[pod_processes.Task], number: int) -> None:
     for target in {task.pid if task.pgid in ours else -task.pgid for task in tasks}:
         try:
             os.kill(target, number)
-        except (ProcessLookupError, PermissionError):
+        except ProcessLookupError, PermissionError:
             continue  # it has ended

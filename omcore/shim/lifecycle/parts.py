@@ -190,7 +190,7 @@ class Parts:
                     f"the job is slow or waits, because its shared memory cannot be made local ({error}). "
                     "Raise that process's limits with prlimit, or start the job again with --together."
                 )
-        except (Refused, OSError, ptrace.SeizeError):  # the job tries again
+        except Refused, OSError, ptrace.SeizeError:  # the job tries again
             worker_memory.say(link, worker_memory.BUSY)
         except MemoryLost as lost:
             self._lose_memory(lost)

@@ -454,7 +454,7 @@ def _fingerprint_if_readable(images: int) -> fingerprint.Fingerprint | None:
     """Read the fingerprint while CRIU works.  A damaged one is refused later, after what CRIU has to say."""
     try:
         return fingerprint.read(images)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

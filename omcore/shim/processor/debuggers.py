@@ -28,7 +28,7 @@ def why_untraceable(pid: int) -> str:
         return _known.get(key, "")
     except PermissionError:
         return "is a program that may not be read"
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""  # it has ended, or its table of sections is damaged
 
 

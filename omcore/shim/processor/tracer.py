@@ -227,7 +227,7 @@ class Tracer:
                         time.sleep(_PAUSE_S)
                     elif self.hears(pid, status) and pid in self.stopped:
                         break
-                except (SeizeError, OSError):
+                except SeizeError, OSError:
                     break  # it was killed
 
     # -- serving
@@ -389,7 +389,7 @@ class Tracer:
             if arms:
                 _allow_cpuid(thread, False)
             return self._actions.note(thread, how == _ARRIVED) or arms
-        except (SeizeError, OSError):  # it was killed, or seccomp forbids our calls
+        except SeizeError, OSError:  # it was killed, or seccomp forbids our calls
             return True
 
     def _signal(self, thread: int, number: int) -> None:

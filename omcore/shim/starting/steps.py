@@ -145,7 +145,7 @@ def _limit(number: int, soft: int, hard: int) -> Iterator[StartStep]:
 
     try:
         own = resource.getrlimit(number)
-    except (ValueError, OverflowError):  # the kernel refuses it too, and that is reported
+    except ValueError, OverflowError:  # the kernel refuses it too, and that is reported
         own = (0, 0)
     if (soft, hard) != own:
         ceiling = hard if own[1] == resource.RLIM_INFINITY else own[1]
@@ -164,7 +164,7 @@ def _priorities(settings: Settings) -> Iterator[StartStep]:
         try:
             if calls := _calls_for_setting(name, value):
                 yield StartStep(OPTIONAL, "", calls)
-        except (ValueError, struct.error):  # a value that this node does not understand
+        except ValueError, struct.error:  # a value that this node does not understand
             continue
 
 

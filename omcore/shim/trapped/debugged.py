@@ -46,7 +46,7 @@ class Debugged:
                     fd = call_filter.install(agent, self._second_filter, listens=True)
                     self._ready.register(pod_processes.borrow(pid, fd), select.POLLIN)
                 self._filtered[pid] = True
-            except (ptrace.SeizeError, ValueError):  # the latter if it has just been killed
+            except ptrace.SeizeError, ValueError:  # the latter if it has just been killed
                 self._failed.add(pid)
         return pid not in self._failed
 

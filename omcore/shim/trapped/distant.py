@@ -45,7 +45,7 @@ class Distant:
             if caller.name in ("unshare", "setns", "clone", "clone3"):
                 return _of_namespaces(caller)
             return self._of_file(caller)
-        except (OSError, ValueError, struct.error):
+        except OSError, ValueError, struct.error:
             return f"a call of {caller.name}() whose arguments cannot be read"
 
     def on_network(self, path: str) -> str:

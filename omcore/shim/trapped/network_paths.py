@@ -72,7 +72,7 @@ class NetworkPaths:
                     use.stale.append(end)
                 if kind == table.OPENS and flags & os.O_ACCMODE != os.O_WRONLY and self._is_file(end):
                     use.notes.append((network_files.READ, end))
-        except (OSError, ValueError, struct.error):
+        except OSError, ValueError, struct.error:
             pass  # the kernel will not be able to read the path either
         use.notes = [(kind, path) for kind, path in use.notes if self._distant.on_network(path)]
         return use

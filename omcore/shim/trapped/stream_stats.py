@@ -34,7 +34,7 @@ def of_output(path: str, inode: int) -> Identity:
         found = os.lstat(path)
         if stat.S_ISREG(found.st_mode) and found.st_ino == inode:
             return Identity(found.st_dev, inode, found.st_mode)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass  # then the job cannot meet it under that name either
     return Identity(0, 0, stat.S_IFREG | 0o600)
 

@@ -161,7 +161,7 @@ class TrappedCalls:
             self._usage_at = now + _USAGE_S
             try:
                 usage = deputy_looks.usage(stat_files.unedited(self._root), self.earlier_ticks())
-            except (FileNotFoundError, ProcessLookupError):
+            except FileNotFoundError, ProcessLookupError:
                 usage = self._usage
             if self._daemons is not None:  # again and again, because the deputy drops it until it has forked
                 errands.send(self._forwarder.errands, errands.USAGE, deputy_looks.of_heir(self._root, self._daemons))

@@ -74,7 +74,7 @@ class ByteCount:
         for pid in sorted(pids):
             try:
                 total += _written_by(pid)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 if procfs.state(pid) != "Z" or len(procfs.threads(pid)) > 1:
                     return None
                 zombies.append(pid)

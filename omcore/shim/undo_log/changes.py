@@ -152,7 +152,7 @@ def _inode(info: os.stat_result) -> tuple[int, int]:
 def _look(path: str) -> os.stat_result | None:
     try:
         return os.lstat(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
 
 

@@ -58,7 +58,7 @@ def may_be_writing(holders: list[Holder], since_s: float) -> bool:
         for thread in procfs.threads(pid):
             try:
                 number, *arguments = procfs.read(thread, "syscall").split()
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 number, arguments = b"running", []
             if since_s < LONGEST_WRITE_S if number == b"running" else number in _WRITES and int(arguments[0], 16) == fd:
                 return True

@@ -106,7 +106,7 @@ def read(directory: str, segment: Segment) -> list[Record]:
             if tuple(map(type, fields)) != _TYPES:
                 raise frames.FrameError("not a record")
             found.append(Record(*fields))
-    except (struct.error, frames.FrameError, TypeError, KeyError):
+    except struct.error, frames.FrameError, TypeError, KeyError:
         return [*found, Record(GAP, other="its log is damaged")]
     return [*found, Record(GAP, other="its log could not be written")] if is_cut_short else found
 

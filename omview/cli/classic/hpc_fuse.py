@@ -12,15 +12,12 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TypeVar
 
 from omcore.client import Client, connect
 from omcore.errors import MigrationError, OmError, UsageError
 from omcore.protocol.requests import Local
 from omview.cli.classic import hpc_files as files
 from omview.cli.classic.arguments import Misuse, is_number
-
-T = TypeVar("T")
 
 ANSWER_S = 3.0
 """The engine is considered dead if it does not answer within this time."""
@@ -146,7 +143,7 @@ class HpcFileSystem:
             known = self._answers[jobs] = time.monotonic(), answer
         return known[1]
 
-    def _ask(self, act: Callable[[Client], Awaitable[T]]) -> T:
+    def _ask[T](self, act: Callable[[Client], Awaitable[T]]) -> T:
         try:
             return asyncio.run(_while_alive(self._socket, act))
         except (UsageError, Misuse) as error:
@@ -163,7 +160,7 @@ def _files_in(folder: str) -> dict[str, int]:
     return files.ADMIN_FILES if folder == "/admin" else files.PROCESS_FILES
 
 
-async def _while_alive(socket: Path, act: Callable[[Client], Awaitable[T]]) -> T:
+async def _while_alive[T](socket: Path, act: Callable[[Client], Awaitable[T]]) -> T:
     """Wait for `act`, which may be a long move, as long as the engine answers; raises TimeoutError."""
     async with asyncio.timeout(ANSWER_S):
         client = await connect(socket)

@@ -35,7 +35,7 @@ def _first_of_core(cpu: int) -> int:
     try:
         with open(f"/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list", encoding="ascii") as file:
             return int(file.read().replace("-", ",").partition(",")[0])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return cpu
 
 

@@ -11,7 +11,7 @@ from omview.cli import links
 from omview.own_slurm import COMMANDS
 
 _directory = click.argument("directory", metavar="[DIR]", required=False, type=click.Path())
-_NOT_INSTALLED = "Install omview first, in a clone: pipx install ."
+_NOT_INSTALLED = "Install omview first, in a clone: pipx install --python python3.15 ."
 
 
 @click.group()

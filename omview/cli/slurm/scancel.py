@@ -63,7 +63,7 @@ def _signal(targets: list[tuple[int, int | None]], signum: int, whom: str) -> bo
         }
         try:
             engine.ask("SteerBatch", request, may_repeat=False)
-        except (Refused, UsageError):  # it does not run any more
+        except Refused, UsageError:  # it does not run any more
             continue
         taken = True
     return taken

@@ -26,7 +26,7 @@ async def play(seeds: list[int], verbose: bool) -> int:
                 night, began = Night(lab, seed := seeds.pop(0), verbose), time.monotonic()
                 try:
                     await night.play()
-                except* (AssertionError, OmError, OSError, RuntimeError):
+                except* AssertionError, OmError, OSError, RuntimeError:
                     night.site.fault("not judged", traceback.format_exc())
                 report(night, seed, time.monotonic() - began, verbose)
                 if night.site.faults:

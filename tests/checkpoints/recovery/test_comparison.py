@@ -9,12 +9,15 @@ import pytest
 from omcore.checkpoints.recovery.restoring import Restorer
 from omcore.errors import CheckpointFailed
 from tests.checkpoints.recovery.kit import power_failure
+from tests.support.python_builds import WITH_CALLS
 from tests.support.recoverykit import Job
 from tests.support.scenes import proof
 
 pytestmark = [pytest.mark.slow, pytest.mark.criu]
 
-HOLDER = """
+HOLDER = (
+    WITH_CALLS
+    + """
 import ctypes, fcntl, hashlib, mmap, select, signal, socket, threading
 shared, nameless = mmap.mmap(-1, 8192), os.memfd_create("nameless")
 os.write(nameless, b"0123" * 4096)
@@ -43,6 +46,7 @@ def state():
         hashlib.sha256(shared[:] + part[:]).hexdigest(),
     )
 """
+)
 
 
 async def test_a_job_that_holds_many_things_is_left_as_it_was_and_restarts(ash, work):

@@ -136,7 +136,7 @@ async def test_memory_counts_only_once_the_job_is_lost(scene):
 @pytest.mark.parametrize(
     ("manifest", "said"),
     [
-        ({"zstd": True}, "it lacks the Python package zstandard."),
+        ({"zstd": True}, "its Python was built without zstd."),
         ({"zstd": False, "volumes": {"/local": "of birch"}}, "its files in /local are on a disk of birch."),
     ],
 )

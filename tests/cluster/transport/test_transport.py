@@ -43,7 +43,7 @@ async def room(request: pytest.FixtureRequest) -> AsyncIterator[Room]:
         await transport.close()
 
 
-def failures(transport: Transport) -> Callable[[], "asyncio.Future[Failure]"]:
+def failures(transport: Transport) -> Callable[[], asyncio.Future[Failure]]:
     """A function that gives the next failure."""
     queue: asyncio.Queue[Failure] = asyncio.Queue()
     transport.on_failed = queue.put_nowait

@@ -42,7 +42,7 @@ async def running(key: NodeKey, listen: list[str] | None = None) -> AsyncIterato
         await transport.close()
 
 
-def next_failure(transport: ZmqTransport) -> Callable[[], "asyncio.Future[Failure]"]:
+def next_failure(transport: ZmqTransport) -> Callable[[], asyncio.Future[Failure]]:
     queue: asyncio.Queue[Failure] = asyncio.Queue()
     transport.on_failed = queue.put_nowait
     return lambda: asyncio.ensure_future(queue.get())

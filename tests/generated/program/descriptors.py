@@ -28,6 +28,7 @@ from tests.generated.program.table import (
     text_of,
 )
 
+MFD_ALLOW_SEALING, F_ADD_SEALS = 2, 1033  # conda's Python lacks the names
 FDS = range(10, 18)
 INHERITED = 3
 ACCESS = {"r": os.O_RDONLY, "w": os.O_WRONLY, "rw": os.O_RDWR, "append": os.O_WRONLY | os.O_APPEND}
@@ -100,7 +101,7 @@ def open_input(fd, path):
 @operation("files mappings", Makes("fd", "file"), ("memfd", "memfd", *PLACE), SIZES, DATA, weight=4)
 def nameless(fd, where, size, data):
     if where == "memfd":
-        place(os.memfd_create("generated", os.MFD_ALLOW_SEALING), fd)
+        place(call("memfd_create", b"generated", MFD_ALLOW_SEALING), fd)
     else:
         path = located(f"{where}/nameless")
         place(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600), fd)
@@ -137,7 +138,7 @@ def fchmod(fd, mode):
 
 @operation("files mappings", FILE, (1, 2, 4, 8, 16), weight=1)
 def seal_file(fd, seals):
-    fcntl.fcntl(fd, fcntl.F_ADD_SEALS, seals)
+    fcntl.fcntl(fd, F_ADD_SEALS, seals)
 
 
 @operation(f"files terminal {STREAMS}", Uses("fd", "file writer socket event tty"), (1, 8, 700), DATA, weight=6)

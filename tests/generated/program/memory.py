@@ -187,7 +187,7 @@ def mutex(name, where):
         return "exists"
     fd, new = -1, True
     if where == "memfd":
-        fd = os.memfd_create("mutex")
+        fd = call("memfd_create", b"mutex", 1)
     elif where in PLACE:
         fd = os.open(located(f"{where}/{name}.mutex"), os.O_RDWR | os.O_CREAT, 0o600)
         new = not os.fstat(fd).st_size

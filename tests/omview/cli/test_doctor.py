@@ -195,23 +195,6 @@ def test_hints_speak_the_machines_package_manager(
     assert remedies.install("iproute2") == f"as root: {manager} {words}"
 
 
-@pytest.mark.parametrize(
-    ("system", "words"),
-    [
-        ("ubuntu:22.04:debian", "apt-get install python3.11 "),
-        ("ubuntu:24.04:debian", "apt-get install python3 "),
-        ("rocky:9.4:rhel centos fedora", "dnf install python3.12"),
-        ("opensuse-leap:15.6:suse opensuse", "zypper install python311"),
-        ("debian:11:", "uv python install"),
-        ("ubuntu:20.04:debian", "uv python install"),
-        ("centos:7:rhel fedora", "uv python install"),
-        ("", "uv python install"),
-    ],
-)
-def test_the_hint_for_an_old_python_fits_the_system(system, words):
-    assert words in remedies.newer_python(system)
-
-
 def test_the_first_error_under_ubuntus_restriction_names_the_remedy(tmp_path, monkeypatch):
     (tmp_path / "sys/kernel").mkdir(parents=True)
     (tmp_path / "sys/kernel/apparmor_restrict_unprivileged_userns").write_text("1\n")

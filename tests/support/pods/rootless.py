@@ -7,7 +7,6 @@ import functools
 import os
 import shutil
 import subprocess
-import sys
 import tempfile
 from pathlib import Path
 
@@ -16,26 +15,17 @@ import pytest
 
 from omcore.common.paths import find_paths
 from omcore.host.criu import find_criu
+from tests.support.common_python import COMMON_PYTHON, NEEDS_COMMON_PYTHON
 
 ROOT = Path(__file__).parents[3]
-SYSTEM_PYTHON = "/usr/bin/python3"
 UID = "61234"  # nobody's: a number is all that the kernel asks for
-
-
-def system_python_is_ours() -> bool:
-    """Whether it is of our version, so that it can use our msgspec, which is partly machine code."""
-    code = f"import sys; exit(sys.version_info[:2] != {tuple(sys.version_info[:2])})"
-    return subprocess.run([SYSTEM_PYTHON, "-c", code], check=False).returncode == 0
 
 
 AS_USER = [
     pytest.mark.criu,
     pytest.mark.skipif(os.geteuid() != 0, reason="as an ordinary user all the other tests are this"),
     pytest.mark.skipif(find_criu() is None, reason="no CRIU"),
-    pytest.mark.skipif(
-        not Path(SYSTEM_PYTHON).exists() or not system_python_is_ours(),
-        reason="no Python of this version that another user can run",
-    ),
+    NEEDS_COMMON_PYTHON,
 ]
 
 
@@ -49,8 +39,10 @@ def _copy_in(_inode: int) -> tuple[Path, str]:
     """One for each /dev/shm: the fixture `own_scratch` gives a file of tests another, and deletes it afterwards."""
     place = Path(tempfile.mkdtemp(prefix="omview-rootless-", dir="/dev/shm"))
     atexit.register(shutil.rmtree, place, ignore_errors=True)
-    for origin, name in ((ROOT / "omcore", "omcore"), (Path(msgspec.__file__).parent, "msgspec")):
-        shutil.copytree(origin, place / name)  # with the bytecode: compiling takes most of a shim's start
+    libraries = Path(msgspec.__file__).parents[1]
+    for origin in (ROOT / "omcore", libraries / "msgspec", libraries / "cryptography"):
+        shutil.copytree(origin, place / origin.name)  # with the bytecode: compiling takes most of a shim's start
+    shutil.copy(next(libraries.glob("_cffi_backend.*")), place)
     shutil.copytree(ROOT / "tests", place / "tests", ignore=shutil.ignore_patterns("__pycache__", "__snapshots__"))
     criu = os.environ.get("OMVIEW_CRIU", "")
     if not criu and find_paths().criu.is_dir():  # root's own, which nobody else can read
@@ -60,7 +52,7 @@ def _copy_in(_inode: int) -> tuple[Path, str]:
 
 
 def run_as_user(module: str, scenario: str, uid: str = UID, machine: str = "") -> None:
-    """Run a scenario of a module in `scenes/` as an ordinary user, with the system's Python.
+    """Run a scenario of a module in `scenes/` as an ordinary user.
 
     `machine` is a script that root runs first, in mount and PID namespaces that end with the scenario.
     """
@@ -71,7 +63,7 @@ def run_as_user(module: str, scenario: str, uid: str = UID, machine: str = "") -
         [
             *(apart if machine else []),
             *(become if int(uid) else []),
-            SYSTEM_PYTHON,
+            COMMON_PYTHON,
             "-m",
             f"tests.support.scenes.{module}",
             scenario,

@@ -15,8 +15,11 @@ from pathlib import Path
 
 from omcore.pods.control.spawn import PodForkServer
 from tests.support.pods.kit import Job, home, in_pods_only
+from tests.support.python_builds import WITH_CALLS
 
-SHARING = """
+SHARING = (
+    WITH_CALLS
+    + """
 import ctypes, mmap, os, sys, tempfile
 libc = ctypes.CDLL(None)
 libc.mmap.restype = ctypes.c_void_p
@@ -73,6 +76,7 @@ for number, _ in enumerate(sys.stdin, 1):
         broken.append("position")
     print("broken:", broken, flush=True)
 """
+)
 """Two processes that share memory in every way there is; each line typed makes them say which way is broken."""
 
 SLEEPING = """

@@ -17,9 +17,12 @@ from pathlib import Path
 
 from omcore.preflight import memory_files
 from tests.support.pods.kit import home, in_pods_only
+from tests.support.python_builds import WITH_CALLS
 from tests.support.scenes.carried import says
 
-TOOLS = """
+TOOLS = (
+    WITH_CALLS
+    + """
 import ctypes, errno, fcntl, os, signal, socket, struct, sys, threading
 libc = ctypes.CDLL(None, use_errno=True)
 libc.syscall.restype = ctypes.c_long
@@ -77,6 +80,7 @@ def serve():
     for turn, _ in enumerate(sys.stdin, 100):
         print([name for name, check in checks.items() if not check()], flush=True)
 """
+)
 
 FILES = """
 def add(kind, make):

@@ -14,9 +14,12 @@ from omcore.capture.compare import fingerprint
 from omcore.capture.criu_fields import Directories
 from omcore.errors import CheckpointFailed, CopyDiffers
 from tests.support.pods.kit import home
+from tests.support.python_builds import WITH_CALLS
 from tests.support.scenes.carried import says
 
-KEEPS = """
+KEEPS = (
+    WITH_CALLS
+    + """
 import ctypes, fcntl, os, signal, sys, threading, time
 os.umask(0o27)
 file = os.memfd_create("kept")
@@ -35,6 +38,7 @@ threading.Thread(target=time.sleep, args=(999,), daemon=True).start()
 while sys.stdin.readline():
     print(f"{os.umask(os.umask(0o27)):o}", os.pread(file, 5, 5).decode(), bytes(secret[8:]).decode(), flush=True)
 """
+)
 WHOLE = "27 MEMOR MEMORY"
 
 

@@ -142,7 +142,7 @@ def operate(top, chance):
     what = chance.choice(sorted(operations))
     try:
         operations[what]()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return f"{what} failed"
     return what
 

@@ -110,6 +110,6 @@ class InnerConnections(StateKind):
         for pair in pairs:
             try:
                 loopback.connect(self._tasks, [pair])
-            except (OSError, ValueError):  # another program has taken a port in that moment
+            except OSError, ValueError:  # another program has taken a port in that moment
                 loopback.connect(self._tasks, [pair], any_ports=True)
         socket_options.give(options)  # a disconnect resets SO_PEEK_OFF

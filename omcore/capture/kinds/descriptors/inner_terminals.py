@@ -181,7 +181,7 @@ def _empty(pids: list[int], found: list[Unread], foreign: Container[str]) -> Non
                     printed = pod_terminal.read_all(pty.master)
                     if hung_up or printed or typed:
                         found.append(Unread(pid, fd, printed, typed))
-        except (OSError, termios.error):
+        except OSError, termios.error:
             continue  # CRIU saves it in its own way
 
 

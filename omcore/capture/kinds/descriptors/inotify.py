@@ -130,7 +130,7 @@ def key_of(path: str) -> Key | None:
     """Return the device and inode of a path, or None if it cannot be examined."""
     try:
         status = os.lstat(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return os.major(status.st_dev) << 20 | os.minor(status.st_dev), status.st_ino
 

@@ -23,7 +23,7 @@ def correct_names(images: int, pids: list[int]) -> None:
     for pid in pids:
         try:
             links.add(os.readlink(f"/proc/{pid}/cwd"))
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue  # it was killed
     if not any(link.startswith("/proc/") and link[6:].isdigit() for link in links):
         return
@@ -67,7 +67,7 @@ class StandIns:
             try:
                 os.kill(pid, _KILL)
                 os.waitpid(pid, 0)
-            except (ProcessLookupError, ChildProcessError):
+            except ProcessLookupError, ChildProcessError:
                 continue  # a failed restore has emptied the pod
 
 

@@ -190,7 +190,7 @@ def _stop_again(worker: int) -> None:
     try:
         ptrace.interrupt(worker)
         os.waitpid(worker, ptrace.WALL)
-    except (ptrace.SeizeError, ChildProcessError):
+    except ptrace.SeizeError, ChildProcessError:
         return  # it has ended
     ptrace.let_go(worker)
 

@@ -70,7 +70,7 @@ def look(found: Iterable[tuple[int, int]], clock: Clock) -> list[Timer]:
     for (pid, number), fd in borrow_each(found):
         try:
             timers.append(_read(pid, number, fd, clock))
-        except (OSError, KeyError):
+        except OSError, KeyError:
             continue
     return timers
 

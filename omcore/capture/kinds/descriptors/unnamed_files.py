@@ -72,7 +72,7 @@ def _make(images: int, number: int, place: str) -> int:
         if _is_on_fuse(fd):
             return os.dup(fd)  # home keeps a file without a name only while it is open
         return os.open(f"/proc/self/fd/{fd}", os.O_PATH | os.O_CLOEXEC)  # a writer would hinder leases and execve()
-    except (OSError, ValueError, LookupError, OverflowError):
+    except OSError, ValueError, LookupError, OverflowError:
         return -1
     finally:
         if fd >= 0:

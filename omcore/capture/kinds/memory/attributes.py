@@ -149,7 +149,7 @@ def _denies_write_execute(pid: int, helpers: Helpers) -> int:
     """Return the flags of PR_SET_MDWE, which the kernel tells only to the process itself."""
     try:
         return agent.call("prctl", _GET_MDWE, 0, 0, 0, 0) if (agent := helpers.agent(pid)) else 0
-    except (SeizeError, OSError):  # also before Linux 6.3
+    except SeizeError, OSError:  # also before Linux 6.3
         return 0
 
 
@@ -163,7 +163,7 @@ def _future_locking(pid: int, mappings: list[Mapping], helpers: Helpers) -> int:
             vector = agent.argument(b"\0")
             agent.call("mincore", page, 1, vector)
             return _FUTURE if agent.read(vector, 1)[0] & 1 else _FUTURE_ON_FAULT
-    except (SeizeError, OSError):
+    except SeizeError, OSError:
         pass
     own = [one.flags for one in mappings if not one.path.startswith("[v")]
     if not all("lo" in flags for flags in own):

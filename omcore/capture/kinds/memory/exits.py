@@ -116,7 +116,7 @@ def _asked_word(thread: int) -> int:
             place = agent.argument(bytes(8))
             agent.call("prctl", _GET_TID_ADDRESS, place)
             return int.from_bytes(agent.read(place, 8), sys.byteorder)
-    except (SeizeError, OSError):
+    except SeizeError, OSError:
         return 0  # it may not make that call
 
 

@@ -36,7 +36,7 @@ def any_in(pids: list[int]) -> bool:
         try:
             if find(pid, procfs.maps(pid)):
                 return True
-        except (FileNotFoundError, ProcessLookupError, PermissionError):
+        except FileNotFoundError, ProcessLookupError, PermissionError:
             continue  # it has ended, or CRIU cannot look at it either
     return False
 

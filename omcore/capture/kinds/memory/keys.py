@@ -32,7 +32,7 @@ def allocated(images: int, pid: int, mappings: list[procfs.Mapping], helpers: He
             if not signs and not _has(agent, 1):  # the lowest free key is given out first
                 return 0
             return sum(1 << key for key in _KEYS if _has(agent, key))
-    except (SeizeError, OSError):
+    except SeizeError, OSError:
         pass
     for thread in procfs.threads(pid):
         signs |= _changed(rights(images, thread))

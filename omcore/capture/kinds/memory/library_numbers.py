@@ -102,7 +102,7 @@ def _debug_area(pid: int) -> int:
     try:  # it was started as "ld.so PROGRAM"
         with open(f"/proc/{pid}/exe", "rb") as file:
             symbol = elf.symbols(lambda at, size: os.pread(file.fileno(), size, at))[b"_r_debug"]
-    except (OSError, ValueError, KeyError):
+    except OSError, ValueError, KeyError:
         return 0
     return int(headers & -4096) + symbol
 

@@ -68,7 +68,7 @@ def any_in(pids: list[int]) -> bool:
     for pid in pids:
         try:
             data = procfs.read(pid, "maps")
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
         if any(mark.encode() in data for mark in (procfs.DELETED, _NAMED_ANONYMOUS, f"/{_NFS}")):
             return True

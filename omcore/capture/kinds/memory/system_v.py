@@ -69,7 +69,7 @@ def apart(pids: Iterable[int]) -> bool:
     for pid in pids if numbers else ():
         try:
             numbers -= {mapping.inode for mapping in procfs.maps(pid) if nameless.key(mapping)[2]}
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
     return bool(numbers)
 

@@ -53,7 +53,7 @@ def any_in(pids: list[int], every_key: bool) -> bool:
         try:
             if find(procfs.read(pid, "smaps"), every_key):
                 return True
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
     return False
 

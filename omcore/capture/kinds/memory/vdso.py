@@ -77,7 +77,7 @@ def step_out(pids: list[int]) -> None:
     for pid in pids if os.uname().machine == "x86_64" else ():
         try:
             _step_process(Vdso(pid, procfs.maps(pid)))
-        except (ptrace.SeizeError, OSError):
+        except ptrace.SeizeError, OSError:
             continue  # it has ended
         finally:
             stops.wait_until_stopped(pid)

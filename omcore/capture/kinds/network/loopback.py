@@ -319,7 +319,7 @@ def _reset(borrowed: Borrowed, pid: int, fd: int) -> None:
         listener.listen()
         sock.connect_ex(_address(sock, RESETTER, listener.getsockname()[1]))
         _until(lambda: bool(_events(listener, select.POLLIN)), _CHANGING)
-    except (OSError, InFlux):  # a firewall on loopback; unconnected, it fails each call with ENOTCONN
+    except OSError, InFlux:  # a firewall on loopback; unconnected, it fails each call with ENOTCONN
         syscalls.disconnect(sock.fileno())
         return
     finally:

@@ -172,7 +172,7 @@ def _aside(path: str, inode: int) -> str:
 def _file(path: str) -> os.stat_result | None:
     try:
         return os.lstat(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -45,7 +45,7 @@ def as_they_are(pids: list[int]) -> list[procfs.Stat]:
     for pid in pids:
         try:
             found.append(procfs.stat(f"{pid}/task/{pid}"))
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
     return found
 

@@ -66,7 +66,7 @@ def start() -> None:
 def _fork_without_own_lease() -> int:
     """Take the place of os.fork(), wherever the pod calls it.
 
-    From Python 3.12 on that opens /proc/self/stat while no other thread can run, so nobody would release the lease.
+    Python's own opens /proc/self/stat while no other thread can run, so nobody would release the lease.
     """
     with _lock:
         if (own := _leased.get((os.getpid(), "stat"))) is not None:
@@ -280,7 +280,7 @@ def _fill(file: int, which: File) -> None:
             text = with_fields(text, times | {START: _starts[pid]})
         if os.pread(file, len(text) + 1, 0) != text:
             os.ftruncate(file, os.pwrite(file, text, 0))
-    except (OSError, IndexError, ValueError):
+    except OSError, IndexError, ValueError:
         return
 
 

@@ -165,7 +165,7 @@ def _become_witness(uid: int, gid: int) -> None:
         program = os.memfd_create("omview-witness")
         os.write(program, _program_that_exits())
         os.execve(program, ["omview-witness"], {})
-    except (OSError, KeyError, NotImplementedError):  # vm.memfd_noexec forbids it
+    except OSError, KeyError, NotImplementedError:  # vm.memfd_noexec forbids it
         os.execve("/bin/sh", ["sh", "-c", ""], {})
 
 

@@ -120,7 +120,7 @@ def give(thread: int, wanted: Settings) -> Settings:
         try:
             if not _given(thread, name, value):
                 missing[name] = value
-        except (OSError, ptrace.SeizeError, ValueError, OverflowError):
+        except OSError, ptrace.SeizeError, ValueError, OverflowError:
             missing[name] = value
     return missing
 

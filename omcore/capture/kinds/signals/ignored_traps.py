@@ -29,14 +29,14 @@ def ignore_again(pids: list[int], held: Container[int] = ()) -> None:
                 _ignore(pid)
             else:
                 holding.while_held(pid, _ignore)
-        except (SeizeError, OSError):
+        except SeizeError, OSError:
             continue  # it has ended
 
 
 def _has(pid: int, field: str) -> bool:
     try:
         return bool(int(procfs.status(pid)[field], 16) >> _SIGTRAP - 1 & 1)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 

@@ -198,7 +198,7 @@ def _continued(pids: list[int]) -> list[int]:
                     if procfs.status_or_empty(pid).get("TracerPid") != str(os.getpid()):
                         ptrace.ptrace(ptrace.SEIZE, pid)
                     news = os.waitid(os.P_PID, pid, os.WCONTINUED | os.WNOHANG | os.WNOWAIT | ptrace.WALL)
-                except (SeizeError, ChildProcessError):
+                except SeizeError, ChildProcessError:
                     continue  # it has ended, or CRIU will not be able to trace it either
                 if news and news.si_code == os.CLD_CONTINUED:
                     found.append(pid)
@@ -265,5 +265,5 @@ def make_plain(asleep: list[int]) -> None:
                     hold.take_stopped([pid])
                     _take_stop(pid, SIGSTOP)
             stops.wait_until_stopped(pid)
-        except (SeizeError, OSError):
+        except SeizeError, OSError:
             continue  # it was killed, or CRIU will say why it cannot be traced

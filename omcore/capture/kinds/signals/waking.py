@@ -60,7 +60,7 @@ def go_on(
                 stops.continue_held(pid, reported=pid in reports.continued)
             if pid not in told and stops.origin(pid, SIGCHLD)[0] == _CONTINUED:
                 stops.drop_child_signal(pid, reports.news)
-        except (ptrace.SeizeError, OSError):
+        except ptrace.SeizeError, OSError:
             continue  # it was killed
     for pid in pids:
         if pid == pids[-1]:
@@ -82,7 +82,7 @@ def _hold(pid: int) -> list[int]:
         for thread in threads:
             ptrace.hold(thread)
             stops.arrive(thread)
-    except (ptrace.SeizeError, OSError):
+    except ptrace.SeizeError, OSError:
         for thread in threads:
             ptrace.let_go(thread)
         return []

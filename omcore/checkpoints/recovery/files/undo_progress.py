@@ -20,7 +20,7 @@ def read(directory: str) -> Position | None:
     try:
         with open(f"{directory}/{records.PROGRESS}", "rb") as file:
             generation, number, moves, index = _POSITION.unpack(file.read())
-    except (FileNotFoundError, struct.error):
+    except FileNotFoundError, struct.error:
         return None
     return (generation, number, moves), index
 

@@ -148,7 +148,7 @@ class Lane:
                 answer = msgspec.structs.replace(answer, needs_barrier=True)
         except OSError as error:
             answer = wire.Answer(error=error.errno or errno.EIO)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             answer = wire.Answer(error=errno.EINVAL)
         except Exception:
             traceback.print_exc()

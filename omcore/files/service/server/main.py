@@ -131,7 +131,7 @@ class Server:
                     peer = self._peers[door] = Peer(door, name)
                     in_thread(self._serve, peer)
             peer.attach(line)
-        except (Broken, OSError):
+        except Broken, OSError:
             caller.close()
         finally:
             self._callers.release()

@@ -93,7 +93,7 @@ class LaneHandles:
                     handle = self.enter(self._directories[place.parent], place.path[-1])
                 else:
                     handle = self._walk(place.path)
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 raise failure(errno.ESTALE) from None
             opened.callback(os.close, handle.fd)
             if handle.key != place.key:

@@ -18,7 +18,7 @@ async def _call_of(loop: Loop, thread: int) -> tuple[int, list[int]] | None:
     for _ in range(100):
         try:
             number, *arguments = procfs.read(thread, "syscall").split()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             break
         if arguments:
             return int(number), [int(argument, 16) for argument in arguments]

@@ -94,5 +94,5 @@ def is_killed(thread: int) -> bool:
         status = procfs.status(thread)
         pending = int(status["SigPnd"], 16) | int(status["ShdPnd"], 16)
         return bool(pending & 1 << signal.SIGKILL - 1 or procfs.stat(thread).flags & _SIGNALED)
-    except (OSError, KeyError, ValueError):
+    except OSError, KeyError, ValueError:
         return False

@@ -192,7 +192,7 @@ class Link:
         try:
             for body in wire.unframe(session.waiting):
                 guarded(partial(self._heard, _decode(body)))
-        except (ValueError, msgspec.DecodeError):
+        except ValueError, msgspec.DecodeError:
             session.waiting.clear()
             session.over = True
         if session.over and session.line is not None:  # else with the connection that is being made

@@ -12,14 +12,12 @@ import time
 import traceback
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Iterable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from omcore.files.service.process import in_thread
 
-T = TypeVar("T")
 
-
-class Future(Generic[T]):
+class Future[T]:
     """A result that comes later."""
 
     __slots__ = ("_callbacks", "_value", "awaited", "done", "error")
@@ -74,7 +72,7 @@ def guarded(work: Callable[[], object]) -> None:
         traceback.print_exc()
 
 
-def spawn(work: Coroutine[Any, Any, T]) -> Future[T]:
+def spawn[T](work: Coroutine[Any, Any, T]) -> Future[T]:
     """Run a coroutine until its first wait now, and the rest when it can continue.  A bug in it becomes EIO."""
     future: Future[T] = Future()
 
@@ -150,7 +148,7 @@ class Loop:
         self._posted.append(work)
         os.eventfd_write(self._wake, 1)
 
-    def blocking(self, work: Callable[[], T]) -> Future[T]:
+    def blocking[T](self, work: Callable[[], T]) -> Future[T]:
         """Do something that may block in a thread."""
         future: Future[T] = Future()
 

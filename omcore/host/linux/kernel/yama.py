@@ -10,5 +10,5 @@ def scope() -> int:
     try:
         with open("/proc/sys/kernel/yama/ptrace_scope", "rb") as file:
             return int(file.read())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0

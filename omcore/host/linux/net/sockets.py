@@ -81,7 +81,7 @@ class SocketReader:
             try:
                 own_net = os.readlink(f"/proc/{pid}/ns/net") != self._here
                 borrowed = _borrow(pid, fd)
-            except (ProcessLookupError, FileNotFoundError):
+            except ProcessLookupError, FileNotFoundError:
                 continue
             if borrowed is None:
                 sock = replace(self._from_tables(pid, inode, owner, own_net), sort=_sort_by_name(pid, fd))

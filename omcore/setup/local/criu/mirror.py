@@ -129,7 +129,7 @@ def _failed(url: str, reason: str, absent: bool = False) -> NoCriu:
 def _apt_text(*arguments: str) -> str:
     try:
         return _run(["apt-get", *arguments]).stdout
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
 
 

@@ -27,6 +27,4 @@ def unpack(data: bytes, prefix: Path) -> None:
     """Make the directory `prefix` of an archive from `packed`."""
     prefix.mkdir()
     with tarfile.open(fileobj=io.BytesIO(data), mode="r:gz") as archive:
-        # Nothing outside the directory; the first releases of Python 3.11 have no such filter.
-        archive.extraction_filter = getattr(tarfile, "tar_filter", None)
-        archive.extractall(prefix)
+        archive.extractall(prefix, filter="tar")

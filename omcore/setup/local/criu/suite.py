@@ -84,8 +84,7 @@ class Suite:
         data = self._checked(package["Filename"], int(package["Size"]), package["SHA256"])
         try:
             with tarfile.open(fileobj=io.BytesIO(_files_of(data))) as files:
-                files.extraction_filter = getattr(tarfile, "tar_filter", None)  # from Python 3.11.4 on
-                files.extractall(root, [member for member in files if member.name.startswith(f"./{only}")])
+                files.extractall(root, [one for one in files if one.name.startswith(f"./{only}")], filter="tar")
         except tarfile.TarError as error:
             raise NoCriu(f"Debian's package {package['Package']} has an unknown format", "update omview") from error
 

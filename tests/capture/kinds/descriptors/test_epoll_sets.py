@@ -3,13 +3,15 @@
 import os
 import select
 import socket
-from select import EPOLLET, EPOLLEXCLUSIVE, EPOLLIN, EPOLLONESHOT, EPOLLOUT, EPOLLPRI
+from select import EPOLLET, EPOLLIN, EPOLLONESHOT, EPOLLOUT, EPOLLPRI
 
 import pytest
 
 from omcore.capture.kinds.descriptors import epoll_sets
 from omcore.common.libc import libc
 from omcore.host.linux import epoll
+
+EPOLLEXCLUSIVE = 1 << 28  # the `select` of conda and uv lacks it
 
 
 class Watcher:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TypeVar
 
 import pytest
 from textual.pilot import Pilot
@@ -18,10 +17,8 @@ from omview.screens.filtered import FilteredScreen
 from tests.support import demo
 from tests.support.appkit import running, shows, text
 
-Item = TypeVar("Item")
 
-
-def found(words: Vocabulary[Item], filter_: str, things: Iterable[Item]) -> list[Item]:
+def found[Item](words: Vocabulary[Item], filter_: str, things: Iterable[Item]) -> list[Item]:
     test = parse(filter_, words)
     assert test is not None
     return [thing for thing in things if test(thing)]

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 
 import pytest
+from syrupy.assertion import SnapshotAssertion
+from syrupy.extensions.single_file import SingleFileSnapshotExtension, WriteMode
 from textual.pilot import Pilot
 
 from omcore.types import ClusterView, JobState, NodeState
@@ -73,8 +76,13 @@ CASES: dict[str, tuple[Callable[[], ClusterView], tuple[str, ...], tuple[int, in
 }
 
 
+class Picture(SingleFileSnapshotExtension):
+    file_extension = "svg"
+    _write_mode = WriteMode.TEXT
+
+
 @pytest.mark.parametrize("case", CASES)
-def test_picture(case: str, snap_compare: Callable[..., bool], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_picture(case: str, snapshot: SnapshotAssertion, monkeypatch: pytest.MonkeyPatch) -> None:
     if not case.endswith("_256"):
         monkeypatch.setenv("COLORTERM", "truecolor")
     view, keys, size, more = CASES[case]
@@ -125,8 +133,11 @@ def test_picture(case: str, snap_compare: Callable[..., bool], monkeypatch: pyte
             await pilot.pause()
         app.redraw()
         await pilot.pause()
+        await pilot.wait_for_scheduled_animations()
+        app.exit(app.export_screenshot(simplify=True))
 
-    assert snap_compare(app, terminal_size=size, run_before=press)
+    picture = app.run(headless=True, auto_pilot=press, size=size)
+    assert re.sub(r"\bterminal-\d+-", "terminal-", picture) == snapshot(extension_class=Picture)  # without its checksum
 
 
 def test_there_are_not_too_many_pictures() -> None:

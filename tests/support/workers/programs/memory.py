@@ -3,6 +3,7 @@
 A file `parent` or `worker` names a function that this process is then to call once.
 """
 
+import ctypes
 import fcntl
 import mmap
 import multiprocessing
@@ -24,7 +25,7 @@ def make(kind, context):
     if kind == "named":
         return (memory := SharedMemory(create=True, size=SIZE)), memory._fd
     if kind == "memfd":
-        os.ftruncate(fd := os.memfd_create("ours"), SIZE)
+        os.ftruncate(fd := ctypes.CDLL(None).memfd_create(b"ours", 1), SIZE)
     return mmap.mmap(fd := fd if kind == "memfd" else -1, SIZE), fd
 
 

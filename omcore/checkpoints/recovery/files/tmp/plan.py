@@ -320,7 +320,7 @@ class TmpPlanner:
                 info = handle.info
                 read = info.st_size in sizes and procfs.lock_name(info.st_dev, info.st_ino) not in self._leased
                 return handle.state(read), info
-        except (FileNotFoundError, NotADirectoryError, PermissionError):
+        except FileNotFoundError, NotADirectoryError, PermissionError:
             return None
 
     def _check_foreign(self, path: str, here: FileState, plan: Plan) -> None:

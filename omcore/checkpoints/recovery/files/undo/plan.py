@@ -272,5 +272,5 @@ def look(path: str) -> os.stat_result | None:
     try:
         with Spot(path, top="/") as spot:
             return spot.info()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None

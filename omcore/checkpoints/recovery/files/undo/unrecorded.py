@@ -59,6 +59,6 @@ def _listing(directory: str) -> list[tuple[str, bool]]:
     refresh([directory])
     try:
         paths = [f"{directory}/{name}" for name in sorted(os.listdir(directory))]
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
     return [(path, stat.S_ISDIR(os.lstat(path).st_mode)) for path in paths]
