@@ -57,6 +57,7 @@ from omview.widgets.canvas import Canvas, tightened
 from omview.widgets.draw_context import DrawContext, Toast
 from omview.widgets.frame import cluster_state
 from omview.widgets.sheet import Ink
+lazy from omview.dialogs.quit import QuitDialog
 
 if TYPE_CHECKING:
     from omcore.client import Client  # only needed for annotations
@@ -450,8 +451,6 @@ class OmView(App[int]):
         if not moving and not queued:
             self._leave(True)
             return
-        from omview.dialogs.quit import QuitDialog
-
         self.push_screen(QuitDialog(moving, embedded, self.engine_note, queued), self._leave)
 
     def _leave(self, yes: bool | None) -> None:

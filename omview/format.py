@@ -9,6 +9,8 @@ import time
 from collections.abc import Sequence
 from functools import lru_cache
 
+lazy from rich.cells import cell_len, set_cell_size  # 18 ms, which a listing in plain letters can do without
+
 from omcore.types import MoveView
 
 ZERO = "·"
@@ -192,8 +194,6 @@ def cells(text: str) -> int:
 def _cells(text: str) -> int:
     if max(text) < WIDE_FROM:
         return len(text)
-    from rich.cells import cell_len  # 18 ms to import, which a listing in plain letters can do without
-
     return cell_len(text)
 
 
@@ -205,8 +205,6 @@ def crop(text: str, width: int) -> str:
         return text[:width]
     if cells(text) <= width:
         return text
-    from rich.cells import set_cell_size
-
     return set_cell_size(text, width)
 
 

@@ -25,6 +25,9 @@ from omcore.errors import EngineUnreachable, OmError, UsageError
 from omcore.host.processor.allowed_processors import difference
 from omcore.host.processor.kind import kind_of
 from omcore.types import ClusterView, NodeState
+lazy from omcore.setup.remote.bring_criu import Supply, equip
+lazy from omcore.setup.remote.install import bring, command
+lazy from omcore.setup.remote.trial import result_of_trial
 
 if TYPE_CHECKING:
     from omcore.setup.remote.bring_criu import Supply
@@ -70,10 +73,6 @@ async def bring_in(
 
     Raises OmError that says what went wrong on that machine.  It is safe to try again.
     """
-    from omcore.setup.remote.bring_criu import Supply, equip
-    from omcore.setup.remote.install import bring, command
-    from omcore.setup.remote.trial import result_of_trial
-
     words = ("seat", *(["--again"] if again else []))
     start = remote_command(program, *words) if program else command(any_kernel=look or await _is_member(client, host))
     session = await Session.open(host, start, alone=alone)

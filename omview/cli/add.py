@@ -11,6 +11,7 @@ import click
 from omcore.common.ssh import check_host
 from omcore.engine.launch import connect_or_start
 from omview.ssh_join import Say, bring_in
+lazy from omview.cli.add_list import add_list, read_hosts
 
 
 @click.command()
@@ -35,8 +36,6 @@ def add(again: bool, look: bool, program: str | None, listed: BinaryIO | None, h
     if (host is None) is (listed is None):
         raise click.UsageError("Name one HOST, or a list of them with --list FILE.")
     if listed is not None:
-        from omview.cli.add_list import add_list, read_hosts
-
         return add_list(read_hosts(listed), again, look, program)
     assert host is not None
     check_host(host)

@@ -18,6 +18,8 @@ from omcore.errors import OmError, UsageError
 from omcore.setup.local.systemd import Service, misses_boot
 from omcore.types import ClusterView, NodeState
 from omview.ssh_join import GREETING, IDS, NO_CRIU, NOTE, Seat, closed_ways, hears
+lazy from omcore.setup.remote.bring_criu import be_equipped
+lazy from omcore.setup.remote.trial import make_trial
 
 MAX_SEAT_BYTES = 256 * 1024
 
@@ -29,9 +31,6 @@ def seat(again: bool, equip: bool) -> None:
     """Print this node's public key and read its admission from standard input. Run remotely by `omview add`."""
     equipped = False
     if equip:  # before the engine starts, which looks for CRIU then
-        from omcore.setup.remote.bring_criu import be_equipped
-        from omcore.setup.remote.trial import make_trial
-
         equipped = be_equipped(sys.stdin.buffer)
         make_trial()
         Service(system=False).follow_update()

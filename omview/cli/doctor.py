@@ -6,6 +6,9 @@ import click
 
 from omcore.errors import UsageError
 from omview.cli.output import as_json, paint, print_json, wants_colour
+lazy from omcore.client import Elsewhere
+lazy from omcore.setup.local.doctor import examine, mend
+lazy from omcore.setup.local.doctor_security import security_lines
 
 STYLES = {"ok": "good", "warn": "busy", "bad": "bad"}
 
@@ -21,19 +24,11 @@ def doctor(fix: bool, security: bool, as_json: bool) -> int:
 
     The exit status is 1 if a check is marked bad. Warnings do not affect it.
     """
-    from omcore.client import Elsewhere
-    from omcore.setup.local.doctor import examine, mend
-
     if fix and Elsewhere.looking:
         raise UsageError("This session is read-only.", "--fix changes something: leave --look out.")
     if fix:
         mend(lambda line: click.echo(line, err=True))
-    if security:
-        from omcore.setup.local.doctor_security import security_lines
-
-        lines = security_lines()
-    else:
-        lines = examine()
+    lines = security_lines() if security else examine()
     if as_json:
         print_json(
             [{"level": line.level, "subject": line.subject, "text": line.text, "fix": line.fix} for line in lines]

@@ -16,6 +16,8 @@ from collections.abc import Callable
 from typing import Any
 
 from omcore.errors import OmError
+lazy from omcore.common.paths import find_paths, make_private
+lazy from omcore.common.text import clean
 
 INTERRUPTED = 130
 _NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
@@ -51,8 +53,6 @@ def run_reporting_errors(work: Callable[[], Any]) -> int:
 
 def complain(text: str, hint: str = "") -> None:
     """Print an error to standard error, and below it the remedy."""
-    from omcore.common.text import clean
-
     text = clean(text.strip(), 1000)
     # Not capitalised: the first word may be the name of a job or a node, which has to be typed as it is shown.
     print(f"omview: {text}{'' if text.endswith(('.', '?', '!')) else '.'}", file=sys.stderr)
@@ -77,8 +77,6 @@ def _no_room(error: OSError) -> int:
 
 
 def _crash(error: Exception) -> int:
-    from omcore.common.paths import find_paths, make_private
-
     story = "".join(traceback.format_exception(error))
     where = ""
     with contextlib.suppress(OSError, OmError):

@@ -8,6 +8,9 @@ import sys
 from collections.abc import Sequence
 
 import click
+lazy from rich.console import Console
+lazy from rich.markdown import Markdown
+lazy from rich.theme import Theme
 
 from omcore.errors import UsageError
 from omview.cli.help_links import sections_on
@@ -73,10 +76,6 @@ def _show(text: str) -> None:
     if not sys.stdout.isatty():
         click.echo(text)
         return
-    from rich.console import Console
-    from rich.markdown import Markdown
-    from rich.theme import Theme
-
     size = shutil.get_terminal_size()
     console = Console(width=min(size.columns, WIDEST), theme=Theme({"markdown.code": "cyan"}))
     with console.capture() as rendered:

@@ -18,6 +18,10 @@ from omview.cli import progress
 from omview.cli.output import Cell, Column, as_json, print_json, print_table
 from omview.cli.sizes import mebibytes
 from omview.json_text import Json
+lazy from omcore.setup.lab.demo import start_jobs
+lazy from omcore.setup.lab.enter import enter
+lazy from omcore.setup.lab.power import power_off
+lazy from omview.cli.fetch_criu import fetch
 
 MIB = 2**20
 
@@ -80,8 +84,6 @@ def up(
     if settings and engine_command:
         raise click.UsageError("--set is for real engines; leave --engine-command out.")
     if not engine_command:
-        from omview.cli.fetch_criu import fetch  # imported late to keep `lab exec` fast
-
         fetch()
     share = _fair_share(hosts) if cpu is None else cpu or None
     made = make_lab(
@@ -98,8 +100,6 @@ def up(
     progress.show()
     started: Mapping[str, Sequence[str]] | None = None
     if jobs:
-        from omcore.setup.lab.demo import start_jobs
-
         progress.step("starting the jobs")
         try:
             started = start_jobs(made)
@@ -123,8 +123,6 @@ def exec_(name: str, node: str, command: tuple[str, ...]) -> None:
     Signals, exit status and death by a signal are the command's own. The host's CPU share limits its engine and
     its jobs only: to load a host, start a job there (omview run).
     """
-    from omcore.setup.lab.enter import enter
-
     words = command[1:] if command[0] == "--" else command
     if not words:
         raise click.UsageError("There is no command after --.")
@@ -141,8 +139,6 @@ def off(name: str, node: str) -> int:
 
     To boot it again: omview lab exec NODE -- omview serve --daemon
     """
-    from omcore.setup.lab.power import power_off
-
     return power_off(name, node)
 
 

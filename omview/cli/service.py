@@ -7,6 +7,12 @@ import os
 
 import click
 
+lazy from omcore.config import load_config
+lazy from omcore.engine.launch import places_of, shutdown_s
+lazy from omcore.errors import EngineUnreachable
+lazy from omcore.setup.local.systemd import Service, need_time
+lazy from omview.cli.drain import drain_here
+
 _WHOSE = click.option("--system/--user", default=None, help="The engine for all users (root's default), or your own.")
 
 
@@ -20,10 +26,6 @@ def service() -> None:
 @click.option("--print", "only_print", is_flag=True, help="Print the unit and do nothing.")
 def install(system: bool | None, only_print: bool) -> None:
     """Install the unit, and start it now and at every boot. Run this again after an update."""
-    from omcore.config import load_config
-    from omcore.engine.launch import places_of
-    from omcore.setup.local.systemd import Service
-
     found = Service(_which(system))
     if only_print:
         click.echo(found.text(), nl=False)
@@ -37,8 +39,6 @@ def install(system: bool | None, only_print: bool) -> None:
 @_WHOSE
 def status(system: bool | None) -> int:
     """Show whether the service is installed and running. The exit status is 0 if it runs, otherwise 1."""
-    from omcore.setup.local.systemd import Service
-
     found = Service(_which(system)).status()
     click.echo(found.text)
     if found.hint:
@@ -53,12 +53,6 @@ def drain(system: bool | None) -> None:
 
     The time limit is `shutdown_s` in config.toml. After the reboot `omview undrain NODE` brings them back.
     """
-    from omcore.config import load_config
-    from omcore.engine.launch import places_of, shutdown_s
-    from omcore.errors import EngineUnreachable
-    from omcore.setup.local.systemd import Service, need_time
-    from omview.cli.drain import drain_here
-
     which = _which(system)
     places, found = places_of(which), Service(which)
     config = load_config(places.config)
@@ -74,8 +68,6 @@ def drain(system: bool | None) -> None:
 @_WHOSE
 def remove(system: bool | None) -> None:
     """Stop the service and remove its unit. Keys, settings and running jobs are kept."""
-    from omcore.setup.local.systemd import Service
-
     for line in Service(_which(system)).remove():
         click.echo(line)
 

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import platform
 import sys
+lazy from importlib.metadata import PackageNotFoundError
+lazy from importlib.metadata import version as installed
 
 import click
 
 from omcore import FULL_VERSION
 from omcore.protocol.codec import PROTO
 from omview.cli.output import as_json, print_json
+lazy from omcore.setup.remote.wheels import imprint
 
 DEPENDENCIES = ("textual", "plotext", "pyzmq", "psutil", "msgspec", "cryptography", "zeroconf", "pysequoia")
 
@@ -18,11 +21,6 @@ DEPENDENCIES = ("textual", "plotext", "pyzmq", "psutil", "msgspec", "cryptograph
 @as_json
 def version(as_json: bool) -> None:
     """Print the versions of omview and of its dependencies."""
-    from importlib.metadata import PackageNotFoundError
-    from importlib.metadata import version as installed
-
-    from omcore.setup.remote.wheels import imprint
-
     found: dict[str, str | int] = {}
     for package in ("omview", *DEPENDENCIES):
         try:

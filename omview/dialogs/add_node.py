@@ -15,6 +15,9 @@ from omview.dialogs.base import Confirm, buttons
 from omview.dialogs.node_actions import node_at
 from omview.dialogs.text_input import TypedDialog, draw_keys
 from omview.widgets.sheet import Sheet
+lazy from omcore.common.ssh import check_host
+lazy from omcore.engine.launch import connect_or_start
+lazy from omview.ssh_join import bring_in
 
 TEXT = (
     "This installs the same omview in your home directory there, and starts its engine. Then programs can move "
@@ -56,8 +59,6 @@ class NameDialog(TypedDialog[str]):
 
     def action_take(self) -> None:
         """Accept the typed name, if it is valid."""
-        from omcore.common.ssh import check_host
-
         if host := self.text.strip():
             try:
                 self.dismiss(check_host(host))
@@ -96,9 +97,6 @@ async def _add(om: AppContext, host: str) -> None:
 
     Machines watched with --agentless form no cluster. In that mode, the new machine joins the local engine's cluster.
     """
-    from omcore.engine.launch import connect_or_start
-    from omview.ssh_join import bring_in
-
     if Elsewhere.looking:  # else it would be refused after the installation there
         raise Refused("This omview is read-only.", "It was started with --look.")
     name, key = host.rpartition("@")[2], f"add {host}"

@@ -33,6 +33,12 @@ from omview.losses import with_consent
 from omview.model import typed
 from omview.model.cluster import as_job, forbidden, job_label, move_share, node_name, running_moves
 from omview.widgets.sheet import Ink
+lazy from omview.dialogs.adopt import AdoptDialog
+lazy from omview.dialogs.base import ConfirmAction, ConfirmLosses
+lazy from omview.dialogs.migrate import MigrateDialog
+lazy from omview.dialogs.prompt import Prompt
+lazy from omview.dialogs.resolve import DecideDialog
+lazy from omview.dialogs.signals import SignalDialog
 
 if TYPE_CHECKING:
     from omview.dialogs.migrate import Offer
@@ -54,8 +60,6 @@ def ask_migrate(
 async def _ask_migrate(
     om: AppContext, job: JobView, to: int | None, child: ProcView | None, then: Offer | None
 ) -> None:
-    from omview.dialogs.migrate import MigrateDialog
-
     if om.view is None:
         return
 
@@ -91,8 +95,6 @@ def move(om: AppContext, job: JobView, number: int, choice: MoveChoice = NO_CHOI
 
 async def agrees_to(om: AppContext, verb: str, label: str, losses: Sequence[str]) -> bool:
     """Ask whether the user accepts these losses."""
-    from omview.dialogs.base import ConfirmLosses
-
     for first in range(0, len(losses), ConfirmLosses.MOST):
         answer: asyncio.Future[bool | None] = asyncio.get_running_loop().create_future()
         dialog = ConfirmLosses(verb, label, losses[first : first + ConfirmLosses.MOST])
@@ -180,8 +182,6 @@ def ask_adopt(om: AppContext, proc: ProcView, *, then: Offer | None = None) -> N
 
 def ask_make_job(om: AppContext, proc: ProcView) -> None:
     """Ask whether to adopt a process as a job without moving it."""
-    from omview.dialogs.adopt import AdoptDialog
-
     if om.view is not None and _can_adopt(om, proc):
         confirm(om, AdoptDialog(proc), lambda: _make_job(om, proc), "migrate")
 
@@ -208,8 +208,6 @@ async def _ask_adopt(
     om: AppContext, proc: ProcView, view: ClusterView, whole: JobView | None = None, then: Offer | None = None
 ) -> None:
     """Ask where to move a single process: either an ordinary one, or a member of the job `whole`."""
-    from omview.dialogs.migrate import MigrateDialog
-
     job, client = replace(as_job(proc), part_of=whole.id, home=whole.home) if whole else as_job(proc), om.feed.client
 
     def answered(answer: Answer) -> None:
@@ -252,8 +250,6 @@ async def _adopt(om: AppContext, job: JobView, proc: ProcView, number: int, acce
 
 def ask_decision(om: AppContext, job: JobView) -> None:
     """Open the dialog that resolves a job in doubt, and send the user's choice."""
-    from omview.dialogs.resolve import DecideDialog
-
     doubt = job.doubt
     if om.view is None or doubt is None:
         return
@@ -281,8 +277,6 @@ async def _lock(om: AppContext, job: JobView, locked: bool) -> None:
 
 def stop_or_continue(om: AppContext, job: JobView) -> None:
     """Send SIGCONT to a stopped job.  Ask before SIGSTOP: in other programs this key only changes the view."""
-    from omview.dialogs.base import ConfirmAction
-
     name, undo = job_label(job), f"Press {key_for('job.stop')} to continue it."
     if job.state is JobState.STOPPED:
         om.ask(_signal_job(om, job, int(signal.SIGCONT), f"{name} is running again."), "signal")
@@ -297,8 +291,6 @@ def stop_or_continue(om: AppContext, job: JobView) -> None:
 
 def ask_signal(om: AppContext, job: JobView | None, proc: ProcView | None, warning: str = "") -> None:
     """Choose a signal for a job, or for a process that is not a job; `warning` says what else would end."""
-    from omview.dialogs.signals import SignalDialog
-
     if om.view is None or (job is None and proc is None):
         return
 
@@ -318,8 +310,6 @@ def ask_signal(om: AppContext, job: JobView | None, proc: ProcView | None, warni
 
 def ask_renice(om: AppContext, proc: ProcView) -> None:
     """Ask for the new niceness of a process."""
-    from omview.dialogs.prompt import Prompt
-
     name = fmt.with_pid(proc.name, proc.key.pid)
 
     async def renice(nice: int) -> None:

@@ -18,6 +18,10 @@ from omview.dialogs.job_actions import agrees_to
 from omview.losses import consent_to, kept_by_losses
 from omview.model.terminals import way_back, without_terminal
 from omview.own_programs import Programs
+lazy from omview.dialogs.balance import BalanceDialog
+lazy from omview.dialogs.drain import DrainDialog, UndrainDialog, harm
+lazy from omview.dialogs.many_nodes import DONE, NodesDialog
+lazy from omview.dialogs.node_settings import SettingsDialog
 
 if TYPE_CHECKING:
     from omview.dialogs.many_nodes import Setting
@@ -47,8 +51,6 @@ def toggle(om: AppContext, name: Setting, tagged: Sequence[NodeView]) -> None:
 
 def ask_settings(om: AppContext, tagged: Sequence[NodeView]) -> None:
     """Open the settings dialog for the tagged nodes or the selected one, and send the changes."""
-    from omview.dialogs.node_settings import SettingsDialog
-
     node = node_at(om)
     nodes = tagged or ([node] if node is not None else [])
 
@@ -65,8 +67,6 @@ def ask_settings(om: AppContext, tagged: Sequence[NodeView]) -> None:
 
 def _ask_nodes(om: AppContext, name: Setting, tagged: Sequence[NodeView]) -> None:
     """Ask once for all tagged nodes: switch a setting off if all have it, else on."""
-    from omview.dialogs.many_nodes import DONE, NodesDialog
-
     on = not all(getattr(node.info.settings, name) for node in tagged)
 
     def answered(nodes: list[NodeView] | None) -> None:
@@ -90,8 +90,6 @@ async def _set(om: AppContext, node: NodeView, words: tuple[str, ...], text: str
 
 def ask_balance(om: AppContext) -> None:
     """After confirmation, turn automatic balancing on for all nodes, or off if it is already on everywhere."""
-    from omview.dialogs.balance import BalanceDialog
-
     nodes = [node for node in om.view.nodes if not node.view_only] if om.view is not None else []
     on = not all(node.info.settings.balance for node in nodes)
     text = "{} balance the load now." if on else "{} leave jobs where they are now."
@@ -126,8 +124,6 @@ def ask_drain(om: AppContext, tagged: Sequence[NodeView]) -> None:
 
 
 async def _plan(om: AppContext, node: NodeView) -> None:
-    from omview.dialogs.drain import DrainDialog
-
     dialog = DrainDialog(node)
     confirm(om, dialog, lambda: _drain(om, node, dialog.programs, dialog.adopts), "drain")
     try:
@@ -151,8 +147,6 @@ async def _drain(om: AppContext, node: NodeView, programs: Programs | None, adop
 
 
 async def _undrain(om: AppContext, node: NodeView) -> None:
-    from omview.dialogs.drain import UndrainDialog
-
     dialog = UndrainDialog(node)
     confirm(om, dialog, lambda: _follow(om, node, "undrain", Programs()), "drain")
     with suppress(OmError):  # then the jobs are not named
@@ -189,8 +183,6 @@ async def _follow(
 
 def ending(last: DrainView, what: str, programs: Programs) -> str:
     """Return how a drain ended, and how to undo it.  `programs` are not jobs, and have stayed."""
-    from omview.dialogs.drain import harm
-
     gone, name = sum(row.state is Leaving.LEFT for row in last.rows), last.name
     stay = len(last.staying)
     if stay:

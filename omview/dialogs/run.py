@@ -22,6 +22,7 @@ from omview.dialogs.text_input import ChosenDialog, draw_keys
 from omview.model import typed
 from omview.model.output_lines import Printed
 from omview.widgets.sheet import Hit, Sheet
+lazy from omview.terminal.caller import make_spec
 
 AT_ONCE_S = 2.0  # a job that ends within this time is reported with its last line of output
 NETS = {
@@ -280,6 +281,4 @@ def _why_not(node: NodeView) -> str:
 
 def _spec(words: tuple[str, ...], name: str, on: str) -> RunSpec:
     """Build the RunSpec of `omview run --detach --on`, with default terminal settings instead of the app's."""
-    from omview.terminal.caller import make_spec
-
     return replace(make_spec(words, name=name, on=on, detach=True, tty=True), term=b"", ignored=(), blocked=())

@@ -9,6 +9,8 @@ from omview.disconnecting import end_session
 from omview.model.cluster import live_job, node_name
 from omview.model.session_groups import to_move
 from omview.model.terminals import program_name, shells_of
+lazy from omview.dialogs.disconnect import DisconnectDialog
+lazy from omview.dialogs.tell import TellDialog
 
 
 def show(om: AppContext, session: SessionView, key: ProcKey) -> None:
@@ -58,8 +60,6 @@ def _label(proc: SessionProc) -> str:
 
 def ask_disconnect(om: AppContext, session: SessionView) -> None:
     """End a session after confirmation. The processes on its terminal receive a hangup."""
-    from omview.dialogs.disconnect import DisconnectDialog
-
     if om.view is not None:
         confirm(om, DisconnectDialog(session, om.view), lambda: _end(om, session), "disconnect")
 
@@ -72,7 +72,6 @@ async def _end(om: AppContext, session: SessionView) -> None:
 
 def ask_tell(om: AppContext, session: SessionView) -> None:
     """Ask for a message and write it to the session's terminal."""
-    from omview.dialogs.tell import TellDialog
 
     def answered(text: str | None) -> None:
         if text:

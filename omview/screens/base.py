@@ -35,6 +35,20 @@ from omview.widgets.canvas import Canvas
 from omview.widgets.draw_context import Carrying, DrawContext, Hint
 from omview.widgets.moves import event_line
 from omview.widgets.sheet import Hit, Sheet
+lazy from omview.dialogs.add_node import ask_add, ask_name
+lazy from omview.dialogs.alerts import AlertDialog
+lazy from omview.dialogs.help import HelpDialog
+lazy from omview.dialogs.job_settings import ask_job_settings
+lazy from omview.dialogs.jump import JumpScreen
+lazy from omview.dialogs.many_jobs import ask_all_home, ask_gather
+lazy from omview.dialogs.palette import Palette
+lazy from omview.dialogs.prompt import Prompt
+lazy from omview.dialogs.run import RunDialog
+lazy from omview.dialogs.saved_views import ViewsDialog
+lazy from omview.model import typed
+lazy from omview.screens import handover
+lazy from omview.screens.checkpoint_keys import ask_restore, show, suspend_or_resume, take
+lazy from omview.screens.output import OutputDialog
 
 if TYPE_CHECKING:
     from omview.model.palette import Offer
@@ -270,8 +284,6 @@ class OmScreen(Screen[None]):
 
     def action_jump(self) -> None:
         """Show a letter on each clickable area."""
-        from omview.dialogs.jump import JumpScreen
-
         if (body := self._body()) is not None:
             self.app.push_screen(JumpScreen(body.sheet), self._press)
 
@@ -340,8 +352,6 @@ class OmScreen(Screen[None]):
 
     def action_palette(self) -> None:
         """Show all commands by name."""
-        from omview.dialogs.palette import Palette
-
         self.app.push_screen(Palette(self.situation()), self._run_offer)
 
     def _run_offer(self, offer: Offer | None) -> None:
@@ -393,8 +403,6 @@ class OmScreen(Screen[None]):
 
     def action_go_to_time(self) -> None:
         """Ask for a time, and show what happened then."""
-        from omview.dialogs.prompt import Prompt
-        from omview.model import typed
 
         def go(at: float | None) -> None:
             if at is not None:
@@ -414,8 +422,6 @@ class OmScreen(Screen[None]):
 
     def action_suspend(self) -> None:
         """Go to the shell that started the app."""
-        from omview.screens import handover
-
         handover.suspend(self)
 
     def action_pause(self) -> None:
@@ -467,27 +473,19 @@ class OmScreen(Screen[None]):
 
     def action_help(self) -> None:
         """Show the keys and symbols of this screen."""
-        from omview.dialogs.help import HelpDialog  # imported late: the first frame does not need it
-
         self.app.push_screen(HelpDialog(self.NAME))
 
     def action_keys(self) -> None:
         """Show the keys with the ids by which config.toml names them."""
-        from omview.dialogs.help import HelpDialog
-
         self.app.push_screen(HelpDialog(self.NAME, ids=True))
 
     def action_saved(self) -> None:
         """Show the saved views, and offer to save this one."""
-        from omview.dialogs.saved_views import ViewsDialog
-
         self.app.push_screen(ViewsDialog(View(self.NAME, self.state())), self.om.show_saved)
 
     def action_alerts(self) -> None:
         """Open the dialog that lists the alert rules and tests new ones."""
         if self.may("alerts"):
-            from omview.dialogs.alerts import AlertDialog
-
             self.app.push_screen(AlertDialog())
 
     # ---- commands on a node
@@ -508,8 +506,6 @@ class OmScreen(Screen[None]):
 
     def action_shell(self) -> None:
         """Open a shell on the node."""
-        from omview.screens import handover
-
         if self._may_there("shell") and (node := node_actions.node_at(self.om)) is not None:
             handover.shell(self, node)
 
@@ -536,22 +532,16 @@ class OmScreen(Screen[None]):
     def action_all_home(self) -> None:
         """Bring all jobs of the node home that are away, after confirmation."""
         if self._may_there("all_home") and (node := node_actions.node_at(self.om)) is not None:
-            from omview.dialogs.many_jobs import ask_all_home
-
             ask_all_home(self.om, self.nodes_tagged() or [node])
 
     def action_add_machine(self) -> None:
         """Install omview on a machine watched without an engine and add it to the cluster, after confirmation."""
         if self.may("add_machine"):
-            from omview.dialogs.add_node import ask_add
-
             ask_add(self.om)
 
     def action_add_named(self) -> None:
         """Add any machine that ssh reaches, by its name, after confirmation."""
         if self.may("add_named"):
-            from omview.dialogs.add_node import ask_name
-
             ask_name(self.om)
 
     def action_best_move(self) -> None:
@@ -564,8 +554,6 @@ class OmScreen(Screen[None]):
     def action_run_new(self) -> None:
         """Start a new job: type its command, choose its node."""
         if self.may("run_new") and self.om.view is not None:
-            from omview.dialogs.run import RunDialog
-
             self.app.push_screen(RunDialog(self.om.view.nodes, self.om.view.number))
 
     # ---- commands on a job
@@ -583,8 +571,6 @@ class OmScreen(Screen[None]):
 
     def action_output(self) -> None:
         """Show the selected job's output, or that of a newly started job while its toast is visible."""
-        from omview.screens.output import OutputDialog
-
         job = self.job_at_cursor()
         run = self.just_run()
         wanted = run or (job and (job.id, job_label(job)))
@@ -598,8 +584,6 @@ class OmScreen(Screen[None]):
             self._attach_to(self.job_at_cursor())
 
     def _attach_to(self, job: JobView | None) -> None:
-        from omview.screens import handover
-
         if job is not None:
             handover.attach(self, job)
 
@@ -615,8 +599,6 @@ class OmScreen(Screen[None]):
         if not self.may("home") or job is None:
             return
         if self.om.view is not None and (parts := Families(self.om.view).parts_of(job)):
-            from omview.dialogs.many_jobs import ask_gather
-
             ask_gather(self.om, [job, *parts])
         else:
             job_actions.ask_migrate(self.om, job, to=job.home)
@@ -646,8 +628,6 @@ class OmScreen(Screen[None]):
         """Show the settings of the job, and change them."""
         job = self.job_at_cursor()
         if self.may("job_settings") and job is not None:
-            from omview.dialogs.job_settings import ask_job_settings
-
             ask_job_settings(self.om, job)
 
     def action_stop(self) -> None:
@@ -672,22 +652,16 @@ class OmScreen(Screen[None]):
     def action_checkpoint(self) -> None:
         """Take a checkpoint of the job."""
         if self.may("checkpoint") and (job := self.job_at_cursor()):
-            from omview.screens.checkpoint_keys import take
-
             self.om.ask(take(self.om, job), "checkpoint")
 
     def action_checkpoints(self) -> None:
         """List the checkpoints of the job."""
         if self.may("checkpoints") and (job := self.job_at_cursor()):
-            from omview.screens.checkpoint_keys import show
-
             self.om.ask(show(self.om, job), "checkpoints")
 
     def action_restore(self) -> None:
         """Restore the job under the cursor, or else the first one that is lost."""
         if self.may("restore") and self.om.view is not None:
-            from omview.screens.checkpoint_keys import ask_restore
-
             at = self.job_at_cursor()
             lost = restorable_jobs(self.om.view)
             self.om.ask(ask_restore(self.om, next((job for job in lost if at and job.id == at.id), lost[0])), "plan")
@@ -695,8 +669,6 @@ class OmScreen(Screen[None]):
     def action_suspend_job(self) -> None:
         """Suspend the job, or resume it."""
         if self.may("suspend_job") and (job := self.job_at_cursor()):
-            from omview.screens.checkpoint_keys import suspend_or_resume
-
             suspend_or_resume(self.om, job)
 
     def action_kill(self) -> None:

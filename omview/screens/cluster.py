@@ -14,6 +14,7 @@ from omview.screens.filtered import FilteredScreen
 from omview.widgets import heatmap
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Hit, Sheet
+lazy from omview.dialogs.zoom import ZoomDialog  # plotext: 130 ms to import
 
 
 class ClusterScreen(FilteredScreen):
@@ -199,8 +200,6 @@ class ClusterScreen(FilteredScreen):
 
     def action_zoom(self) -> None:
         """Show all nodes in one large chart."""
-        from omview.dialogs.zoom import ZoomDialog  # plotext: 130 ms to import
-
         self.app.push_screen(ZoomDialog())
 
     def action_layout(self, layout: str) -> None:

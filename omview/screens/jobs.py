@@ -28,6 +28,7 @@ from omview.screens.workflow_details import draw_workflow
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.process_table import scroll_bar
 from omview.widgets.sheet import Hit, Sheet
+lazy from omview.screens.output import OutputDialog
 
 EXAMPLES = ("sweep", "state=waiting", "user=ana", "list", "!task", "!ended")
 TWO_PANES_FROM = 110  # columns
@@ -270,8 +271,6 @@ class JobScreen(FilteredScreen):
 
     def action_output(self) -> None:
         """Show the output of the selected task of a list, or else that of the job."""
-        from omview.screens.output import OutputDialog
-
         job, task = self.job_at_cursor(), self._chosen_task()
         job = workflow.members[0] if (workflow := self._workflow_at_cursor()) else job
         if workflow and job and job.queue is None:

@@ -29,6 +29,7 @@ from omview.widgets.node_charts import charts, load_chart
 from omview.widgets.node_facts import machine
 from omview.widgets.node_rows import lost_words
 from omview.widgets.sheet import Hit, Sheet, ink_width
+lazy from omview.dialogs.zoom import ZoomDialog
 
 if TYPE_CHECKING:
     from omcore.protocol.requests import SessionsSeen
@@ -272,8 +273,6 @@ class NodeScreen(PollingScreen):
 
     def action_open(self) -> None:
         """Enlarge the chosen chart."""
-        from omview.dialogs.zoom import ZoomDialog
-
         self.app.push_screen(ZoomDialog(self.pane, self.window_s, self._look))
 
     def action_pane(self, step: int) -> None:

@@ -28,6 +28,7 @@ from omview.widgets import process_pane as drawing
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.filter_bar import draw_bar
 from omview.widgets.sheet import Hit, Ink, Sheet
+lazy from omview.dialogs.process_details import ProcessDetailsDialog
 
 SIDE_WIDTH = 54
 ORDERS_S = 4.0  # how long the empty filter bar lists the sort orders after `o`
@@ -303,8 +304,6 @@ class ProcessScreen(FilteredScreen):
         """Show files, sockets, limits and environment of the process."""
         proc = self.proc_at_cursor()
         if proc is not None and self.may("inside"):
-            from omview.dialogs.process_details import ProcessDetailsDialog
-
             self.app.push_screen(ProcessDetailsDialog(proc))
 
     def action_renice(self) -> None:

@@ -323,7 +323,7 @@ def terminal_lines() -> Lines:
         yield _warn("terminal", text, f"at least {SMALLEST[0]}x{SMALLEST[1]} shows the full screens")
     else:
         yield _ok("terminal", text)
-    if locale.getpreferredencoding(False).upper().replace("-", "") != "UTF8":
+    if locale.getencoding().upper().replace("-", "") != "UTF8":
         yield _warn("terminal", "the locale is not UTF-8: ASCII characters are used", "export LANG=C.UTF-8")
 
 

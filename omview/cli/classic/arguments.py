@@ -9,6 +9,7 @@ from omcore.errors import UsageError
 from omcore.protocol.requests import Local
 from omcore.types import ClusterView, NodeView
 from omview.cli.connect import with_client
+lazy from omview.cli.root import run_cli
 
 Misuse = getopt.GetoptError
 """Raised for invalid arguments. The command's usage line is then shown."""
@@ -16,8 +17,6 @@ Misuse = getopt.GetoptError
 
 def omview(*words: str) -> int:
     """Run an omview command in this process and return its exit code."""
-    from omview.cli.root import run_cli
-
     return run_cli(words)
 
 

@@ -10,6 +10,8 @@ from typing import Any
 from omview.cli.slurm import engine, values
 from omview.cli.slurm.layout import size
 from omview.cli.slurm.options import Given, unsupported
+lazy from omcore.common.text import clean
+lazy from omcore.language.placeholders import filled
 
 # A suspended job counts as running, because submitit and batchspawner take SUSPENDED for its end.
 _STATES = {
@@ -106,8 +108,6 @@ class BatchJob:
 
     def file(self, stream: str) -> str:
         """Return the path of its "out" or "err"."""
-        from omcore.language.placeholders import filled
-
         if not (pattern := self.details.get(stream) or self.details.get("out")):
             return "(null)"
         known = {"j": self.number, "J": self.own_number, "a": self.index, "N": self.node or "%N"}
@@ -117,8 +117,6 @@ class BatchJob:
 def _as_text(name: str) -> str:
     if name.isascii() and name.isprintable():
         return name
-    from omcore.common.text import clean  # late, because tools call these commands often
-
     return clean(name, 10 * len(name))
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+lazy import shlex
 
 from omcore.errors import UsageError
 
@@ -50,8 +51,6 @@ def _head(script: bytes) -> list[tuple[int, bytes]]:
 
 
 def _words(text: str, line: int) -> list[str]:
-    import shlex
-
     try:
         return shlex.split(text, comments=True)
     except ValueError as error:

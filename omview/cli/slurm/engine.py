@@ -10,12 +10,14 @@ import os
 import time
 from struct import Struct
 from typing import Any
+lazy import asyncio
 
 from msgspec import msgpack
 
 from omcore import __version__, errors
 from omcore.common import engine_socket, raw_text, releases
 from omcore.errors import EngineUnreachable, NotTrusted, OmError, Refused, UsageError
+lazy from omcore.engine.launch import connect_or_start
 
 KINDS = {"Hello": 1, "Done": 31, "Failed": 32, "SubmitBatch": 202, "AskBatches": 204, "SteerBatch": 206}
 LONGEST_REQUEST = 4 * 1024 * 1024
@@ -58,9 +60,6 @@ def ask(kind: str, request: dict[str, object], may_repeat: bool = True) -> list[
 
 def start() -> None:
     """Start an engine in the background, as `omview run` does."""
-    import asyncio
-
-    from omcore.engine.launch import connect_or_start
 
     async def connect() -> None:
         await (await connect_or_start()).close()

@@ -10,6 +10,7 @@ from omcore.errors import OmError, Refused
 from omview.cli import links
 from omview.cli.slurm import inherited
 from omview.own_slurm import in_own_job
+lazy from omview.cli.errors import run_reporting_errors
 
 SLURM_VERSION = "22.05.8"
 """The release whose formats these commands have."""
@@ -62,7 +63,6 @@ def _run(name: str, words: list[str]) -> int:
 
 def _report(error: BaseException) -> int:
     """Treat an interrupt, a closed pipe or a bug as every other command does."""
-    from omview.cli.errors import run_reporting_errors
 
     def fail() -> None:
         raise error

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import os
+lazy import signal
+lazy import subprocess
+lazy import tempfile
 
 from omcore.errors import OmError
+lazy from omcore.host.linux import procfs
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -24,8 +28,6 @@ def hidden_places() -> dict[str, str]:
     """Return the XDG variables that a caller has removed for this call, as Toil does.  They lead to the engine."""
     if any(name in os.environ for name in _PLACES):
         return {}
-    from omcore.host.linux import procfs
-
     for ancestor in procfs.lineage(os.getppid()):
         try:
             env, uid = procfs.environment(ancestor.pid), os.stat(f"/proc/{ancestor.pid}").st_uid
@@ -40,9 +42,6 @@ def hidden_places() -> dict[str, str]:
 
 def of_a_login(env: dict[str, str]) -> dict[str, str]:
     """Return the variables that the start-up files of the user's login shell set."""
-    import subprocess
-    import tempfile
-
     shell, mark = env.get("SHELL") or "/bin/sh", "OMVIEW_LOGIN"
     words = [f"-{os.path.basename(shell)}", "-c", f"echo {mark}; env -0"]
     fresh = {name: env[name] for name in ("HOME", "USER", "LOGNAME", "SHELL") if name in env} | {"PATH": os.defpath}
@@ -72,8 +71,6 @@ def _parsed(data: bytes) -> dict[str, str]:
 
 def become(command: list[str], env: dict[str, str]) -> NoReturn:
     """Replace this process with a program."""
-    import signal
-
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them
         signal.signal(number, signal.SIG_DFL)
     try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from omcore.errors import UsageError
 from omview.cli.slurm import values
 from omview.cli.slurm.options import Given, unsupported
+lazy from omcore.language.hostlist import expand
 
 OPTIONS = (
     "N,nodes= n,ntasks= ntasks-per-node= tasks-per-node= ntasks-per-gpu= c,cpus-per-task= cpus-per-gpu= mem= "
@@ -45,11 +46,9 @@ def _check_one_node(given: Given) -> None:
         raise _several(f"--nodes={given.get('nodes')}")
     if 0 < _count(given, "ntasks-per-node") < _count(given, "ntasks"):
         raise _several(f"--ntasks={given.get('ntasks')} with --ntasks-per-node={given.get('ntasks-per-node')}")
-    if given.get("nodelist") and "nodes" not in given and _count(given, "ntasks") != 1:
-        from omcore.language.hostlist import expand
-
-        if len(expand(given.get("nodelist"))) > 1:
-            raise _several(f"--nodelist={given.get('nodelist')}", "For any one of these nodes, add --nodes=1.")
+    named = given.get("nodelist")
+    if named and "nodes" not in given and _count(given, "ntasks") != 1 and len(expand(named)) > 1:
+        raise _several(f"--nodelist={named}", "For any one of these nodes, add --nodes=1.")
 
 
 def _several(options: str, hint: str = "Ask for one node, or submit a job for each.") -> UsageError:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+lazy import grp
 
 from omcore.errors import UsageError
 from omview.cli.slurm import batch_jobs, engine, values
@@ -10,6 +11,7 @@ from omview.cli.slurm.batch_jobs import BatchJob
 from omview.cli.slurm.layout import duration, moment, show, size
 from omview.cli.slurm.options import Options, listed, unsupported
 from omview.own_slurm import CLUSTER
+lazy from omcore.language.hostlist import expand
 
 USAGE = "scontrol requeue JOB[_INDEX]... | show job [JOB] | show config | show hostnames [LIST]"
 OPTIONS = Options("o,oneliner d,details a,all Q,quiet")
@@ -55,8 +57,6 @@ def _show_jobs(ids: dict[int, set[int] | None], on_one_line: bool) -> None:
 
 
 def _show_hosts(text: str) -> None:
-    from omcore.language.hostlist import expand
-
     if not text:
         raise UsageError("host list is empty", "scontrol show hostnames 'node[1-3]'")
     print(*expand(text), sep="\n")
@@ -95,8 +95,6 @@ def lines_of(job: BatchJob) -> list[str]:
 
 
 def _group() -> str:
-    import grp
-
     try:
         return grp.getgrgid(os.getgid()).gr_name
     except KeyError:

@@ -25,6 +25,7 @@ from omview.cli.slurm.options import Given, Options, unsupported
 from omview.cli.slurm.step_needs import SrunCall
 from omview.cli.slurm.step_table import StepShare
 from omview.own_slurm import in_own_job
+lazy from omview.cli.slurm.step import run_tasks
 
 USAGE = "srun [OPTIONS] COMMAND [ARGUMENT...]"
 WITHOUT_EFFECT = "J,job-name= p,partition= A,account= u,unbuffered"
@@ -58,8 +59,6 @@ def main(words: list[str]) -> int:
         # Nothing stays beside a single task, so the job has no more to move than without srun.
         step_table.note_tasks([os.getpid()])
         inherited.become_task(given.rest, envs[0], streams[0], cpus[0])
-    from omview.cli.slurm.step import run_tasks
-
     ends_together = given.get("kill-on-bad-exit", "0") != "0"
     return run_tasks(given.rest, envs, streams, cpus, labelled="label" in given, ends_together=ends_together)
 

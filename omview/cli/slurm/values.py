@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from omcore.errors import UsageError
+lazy from omcore.language.signals import parse_signal
 
 MOST_INDEX = 999_999
 _UNITS = "KMGT"
@@ -49,8 +50,6 @@ def size_bytes(option: str, text: str) -> int:
 
 def signal_number(text: str) -> int:
     """Read the name or number of a signal."""
-    from omcore.language.signals import parse_signal
-
     if (number := parse_signal(text)) is None:
         raise invalid("signal", text, "USR1")
     return number

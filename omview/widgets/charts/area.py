@@ -9,6 +9,7 @@ from textual.geometry import Region
 from omview.widgets.bars import row_spec, say_lost
 from omview.widgets.dots import ACROSS
 from omview.widgets.sheet import Sheet
+lazy from omview.widgets.charts.plot import filled  # plotext: 130 ms to import
 
 LEFT = 5
 """Cells left of the first value: a label and the axis."""
@@ -32,8 +33,6 @@ def area_chart(sheet: Sheet, area: Region, values: tuple[float | None, ...], axe
 
     `colour` is a token, or "load" for the bands of a load.
     """
-    from omview.widgets.charts.plot import filled  # plotext: 130 ms to import
-
     rows = rows_of(area.height) if axes.times else area.height
     top = axes.values[-1][0]
     labels = tuple((value, label.rjust(LEFT - 1)) for value, label in axes.values)
