@@ -43,7 +43,8 @@ def install(packages):
     for name in "__init__ errors standalone common/bundled common/build common/faults common/missing_calls".split():
         (packages / f"omcore/{name}.py").parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / f"omcore/{name}.py", packages / f"omcore/{name}.py")
-    shutil.copy(ROOT / "omcore/common/libc.py", packages / "omcore/common")
+    for name in ("libc", "startup"):
+        shutil.copy(ROOT / f"omcore/common/{name}.py", packages / "omcore/common")
     shutil.copytree(ROOT / "omcore/host/forking", packages / "omcore/host/forking")
     (packages / "omcore/shim").mkdir()
     (packages / "omcore/shim/main.py").write_text("import msgspec\ndef main(): print(msgspec.__path__[0])")

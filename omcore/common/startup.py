@@ -29,6 +29,17 @@ def own_libraries_first() -> None:
         sys.path.sort(key=lambda place: place in foreign)
 
 
+def isolated() -> tuple[str, ...]:
+    """Return the options with which `standalone.py` obeys no variable and no `.pth` file, yet has our libraries.
+
+    They may be in a virtual environment, in the place of `pip --user`, or in the offline wheel.
+    """
+    standard = os.path.dirname(io.__file__)
+    own = (standard, f"{standard}/lib-dynload")
+    places = [place for place in sys.path if os.path.isabs(place) and place not in own and os.path.isdir(place)]
+    return "-I", "-S", "-X", f"libraries={os.pathsep.join(places)}"
+
+
 def any_locale() -> None:
     """Print a similar character, or "?", for each one that the terminal's encoding lacks."""
     codecs.register_error("omview", _similar)

@@ -54,6 +54,11 @@ def sleeper(screen, words=""):
     return pid
 
 
+def test_the_ancestor_has_the_libraries_to_answer(screen):
+    with permission.await_turn(sleeper(screen)) as line:
+        assert line.getpeername()
+
+
 def test_job_control_privileges_and_the_status_are_as_usual(screen):
     assert value(screen, "$READ") == "x"
     assert permission.ancestor_of(pid := sleeper(screen))

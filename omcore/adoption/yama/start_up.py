@@ -9,6 +9,7 @@ import os
 import sys
 
 from omcore.adoption.yama import VARIABLE, ancestor
+from omcore.common import startup
 from omcore.host.linux import procfs
 from omcore.host.linux.kernel import yama
 
@@ -34,7 +35,8 @@ def code() -> str:
     order = ancestor.order(program, procfs.read(shell, "cmdline"), procfs.read(shell, "environ"))
     if len(order) > _MOST_BYTES:
         return ""
-    start = f"{VARIABLE}={order} exec {_quoted(sys.executable)} -I -S {_quoted(_STANDALONE)} adoption.ancestor"
+    words = sys.executable, *startup.isolated(), _STANDALONE, "adoption.ancestor"
+    start = f"{VARIABLE}={order} exec {' '.join(map(_quoted, words))}"
     return f'case $- in *c*) ;; *i*) [ "$(jobs)" ] || {start};; esac'
 
 

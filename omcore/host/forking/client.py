@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import socket
 import subprocess
 import sys
@@ -10,20 +9,13 @@ import threading
 from pathlib import Path
 
 from omcore import FULL_VERSION
-from omcore.common import faults
+from omcore.common import faults, startup
 
 STANDALONE = Path(__file__).parents[2] / "standalone.py"
 
 
-def _libraries() -> list[str]:
-    """Return where this Python finds what is not its own: a virtual environment, `pip --user`, the offline wheel."""
-    standard = os.path.dirname(threading.__file__)
-    own = (standard, f"{standard}/lib-dynload")
-    return [place for place in sys.path if os.path.isabs(place) and place not in own and os.path.isdir(place)]
-
-
-OPTIONS = ("-I", "-S", "-X", f"omview={FULL_VERSION}", "-X", f"libraries={os.pathsep.join(_libraries())}")
-"""For the Python that runs `standalone.py`.  It obeys no variable and no `.pth` file, yet has our libraries."""
+OPTIONS = (*startup.isolated(), "-X", f"omview={FULL_VERSION}")
+"""For the Python that runs `standalone.py`."""
 
 
 def standalone(program: str) -> tuple[str, ...]:
