@@ -18,6 +18,8 @@ if ! "$python" -c 'import ensurepip, venv' 2>/dev/null; then
         fail "apt-get could not install $package" "look at: apt-get install $package"
 fi
 
+# By its own path: a link to it, as pyenv makes, may be where the other accounts of some tests cannot look.
+python=$("$python" -c 'import os, sys; print(os.path.realpath(sys.executable))')
 pip() { .venv/bin/python -m pip "$@"; }
 pip --version >/dev/null 2>&1 || { rm -rf .venv; "$python" -m venv .venv; } # a half-made one is replaced
 echo "installing omview and its tools into .venv ..."

@@ -82,6 +82,7 @@ class Door:
 
 def serve(place: str) -> NoReturn:
     """The inner side: a process for each command, and one that waits for it and says how it ended."""
+    import_module("omcore")  # adds `os.pidfd_open` where Python lacks it
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as door:
         door.bind(place)
         door.listen(16)

@@ -200,7 +200,8 @@ async def pager() -> None:
 
 EPOLL = """
 import ctypes, os, select, signal, socket, struct
-from select import EPOLLET as EDGE, EPOLLEXCLUSIVE as ALONE, EPOLLIN as IN, EPOLLONESHOT as ONCE, EPOLLOUT as OUT
+from select import EPOLLET as EDGE, EPOLLIN as IN, EPOLLONESHOT as ONCE, EPOLLOUT as OUT
+ALONE = 1 << 28  # EPOLLEXCLUSIVE
 signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGUSR1})
 signals = ctypes.CDLL(None).signalfd(-1, struct.pack("Q120x", 1 << signal.SIGUSR1 - 1), 0)
 def scene():
