@@ -112,6 +112,50 @@ def a_barrier_shows_changes_of_old_files_also_through_a_later_link(home, a, b):
 
 
 @scene
+def an_open_file_is_read_to_its_new_end(home, a, b):
+    with open(home / "log", "ab", 0) as log, open(a(home / "log"), "rb", 0) as reader:
+        for line in (b"1", b"2\n", b"x" * 4093, b"y", b"z" * 70_000):
+            log.write(line)
+            a.barrier()
+            assert reader.read(99_999) == line
+
+
+@scene
+def so_it_is_while_it_goes_on_growing(home, a, b):
+    (home / "log").touch()
+    with (
+        open(a(home / "log"), "rb", 0) as reader,
+        subprocess.Popen(["sh", "-c", "while echo abcdef; do sleep 0.001; done >>log"], cwd=home) as writer,
+    ):
+        try:
+            got = b""
+            for _ in range(200):
+                size = (home / "log").stat().st_size
+                a.barrier()
+                got += reader.read(999_999)
+                assert len(got) >= size
+        finally:
+            writer.kill()
+    assert (home / "log").read_bytes().startswith(got)
+
+
+@scene
+def writers_that_seek_to_the_end_under_a_lock_lose_nothing(home, a, b):
+    for name, access in (("only written", os.O_WRONLY), ("also read", os.O_RDWR)):
+        (home / name).touch()
+        files = [os.open(node(home / name), access) for node in (a, b)]
+        for number in range(20):
+            fcntl.flock(fd := files[number % 2], fcntl.LOCK_EX)
+            os.lseek(fd, 0, os.SEEK_END)
+            os.write(fd, b"%d " % number)
+            fcntl.flock(fd, fcntl.LOCK_UN)
+        for fd in files:
+            os.close(fd)
+        b.barrier()
+        assert (home / name).read_text().split() == [str(number) for number in range(20)], name
+
+
+@scene
 def old_files_cost_no_trip_and_a_new_one_three(home, a, b):
     sh("for f in $(seq 40); do echo $f >$f.py; done", home)
     age()

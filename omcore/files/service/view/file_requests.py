@@ -265,6 +265,11 @@ class Files:
             raise failure(errno.EIO)
         return await reading.from_home(handle, self._nodes.content(node), offset, size)
 
+    async def read_at_home(self, handle: OpenHandle, offset: int, size: int) -> bytes:
+        """Return bytes of an open file, past all caches."""
+        await self._pin(handle)
+        return await self._reading.exactly(handle, offset, size)
+
     async def write(self, call: KernelRequest) -> bytes:
         number, offset, size, flags = fuse.TRANSFER.unpack_from(call.body)
         handle, data, mapped = self.handles[number], call.body[fuse.TRANSFER.size :], call.body[20] & _FROM_MAPPING

@@ -16,7 +16,7 @@ from omcore.files.service.view.loop import Future, Loop
 from omcore.files.service.wire import BLOCK
 from omcore.forwarding import fuse
 
-_CHANGED, _NAME_GONE = 2, 3
+_CHANGED, _NAME_GONE, _STORE = 2, 3, 4
 _ASYNC_READ, _POSIX_LOCKS, _TRUNCATING_OPEN, _BIG_WRITES, _DONT_MASK = 1, 2, 8, 32, 64
 _FLOCK, _CHECK_CACHE, _PARALLEL, _MAX_PAGES, _CACHE_LINKS, _MORE = (1 << n for n in (10, 12, 18, 22, 23, 30))
 _WANTED = _ASYNC_READ | _POSIX_LOCKS | _TRUNCATING_OPEN | _BIG_WRITES | _DONT_MASK
@@ -59,6 +59,10 @@ class Mount(fuse.Device):
     def drop_attributes(self, node: int) -> None:
         """Make the kernel ask for a file's attributes again."""
         self.notify(_CHANGED, struct.pack("<Qqq", self.number(node), -1, 0))
+
+    def store(self, node: int, offset: int, data: bytes) -> None:
+        """Put bytes into a file's pages, and raise its size to their end.  It may wait, so use a `Notifier`."""
+        self.notify(_STORE, struct.pack("<QQI4x", self.number(node), offset, len(data)) + data)
 
     def drop_name(self, directory: int, name: bytes, only_expire: bool = False) -> None:
         """Make the kernel forget a name, or only ask about it again.  It waits for the view, so use a `Notifier`."""

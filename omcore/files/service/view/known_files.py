@@ -57,8 +57,8 @@ class KnownFile:
     """A file of home's."""
 
     __slots__ = (
-        "content", "contested", "facts", "frozen", "gone", "handles", "known", "last", "listing", "mounted", "names",
-        "number", "outdated", "ours", "paged", "reach", "running", "sure", "suspect", "twin", "writes",
+        "content", "contested", "facts", "frozen", "gone", "grown", "handles", "known", "last", "listing", "mounted",
+        "names", "number", "outdated", "ours", "paged", "reach", "running", "sure", "suspect", "twin", "writes",
     )  # fmt: skip
 
     def __init__(self, number: int, facts: Facts) -> None:
@@ -74,6 +74,7 @@ class KnownFile:
         self.running = self.writes = 0  # programs that run from it; writes that home has not answered
         self.reach = 0  # where the furthest of those writes ends; NO_END if only home can tell
         self.gone = self.outdated = 0  # the notices about its last lost name, and about its pages
+        self.grown = 0  # the size that another machine has given it while it was open, until the kernel has that
         self.paged = False  # the kernel may have pages
         self.suspect = False  # it has changed, and its stamp may not show that
         self.contested = False  # another machine has written to it since it was opened
@@ -167,6 +168,8 @@ class Nodes:
         if node is not None and not own and node.facts.stamp != facts.stamp:
             self.outdate(node, wire.ATTRIBUTES if node.facts.stamp[:2] == facts.stamp[:2] else wire.CONTENT)
             node.suspect = False
+            if node.handles and node.frozen is None and facts.size > node.facts.size:
+                node.grown = facts.size
         if node is None or self.by_key.get(facts.key) is not node:
             node = KnownFile(next(self._numbers), facts)
             self.by_key[facts.key] = self.by_number[node.number] = node

@@ -18,6 +18,7 @@ from omcore.files.service.view.cache import Cache
 from omcore.files.service.view.directory_locks import DirectoryLocks
 from omcore.files.service.view.file_requests import Files
 from omcore.files.service.view.first_use import FirstUse
+from omcore.files.service.view.growth import Growth
 from omcore.files.service.view.guests import Guest, Guests, is_killed
 from omcore.files.service.view.kernel import Handler, KernelRequest, Mount
 from omcore.files.service.view.known_files import KnownFile, Nodes
@@ -67,7 +68,7 @@ class View:
         nodes.keeps, nodes.meet, nodes.changed = points.keeps, points.meet, points.changed
         points.follow, guests.pod_ended = barriers.follow, points.end
         self._directories = DirectoryLocks(loop, nodes, names, guests)
-        self._handlers = _handlers(names, files, self._directories)
+        self._handlers = _handlers(names, files, self._directories, Growth(nodes, names, files))
         self._first_use = FirstUse(loop, link, guests, barriers, self._recovery)
         self._mounted = ""  # the stamp of home's mount table for which they were made
         self._waiting: dict[tuple[Mount, int], KernelRequest] = {}
@@ -319,9 +320,9 @@ class View:
         return Counts(link.trips, link.requests, link.fetched_bytes, self._cache.used, len(self._nodes.by_number))
 
 
-def _handlers(names: NameRequests, files: Files, directories: DirectoryLocks) -> dict[int, Handler]:
+def _handlers(names: NameRequests, files: Files, directories: DirectoryLocks, growth: Growth) -> dict[int, Handler]:
     return {
-        fuse.LOOKUP: names.lookup, fuse.GETATTR: names.getattr, fuse.SETATTR: names.setattr, fuse.ACCESS: names.access,
+        fuse.LOOKUP: names.lookup, fuse.GETATTR: growth.getattr, fuse.SETATTR: names.setattr, fuse.ACCESS: names.access,
         fuse.READLINK: names.readlink, fuse.STATFS: names.statfs, fuse.MKDIR: names.mkdir, fuse.MKNOD: names.mknod,
         fuse.SYMLINK: names.symlink, fuse.LINK: names.link, fuse.UNLINK: names.remove, fuse.RMDIR: names.remove,
         fuse.RENAME: names.rename, fuse.RENAME2: names.rename, fuse.OPENDIR: directories.opendir,

@@ -1,0 +1,47 @@
+"""Tells the kernel that another machine has made an open file longer.
+
+The kernel ignores an answer to GETATTR that a notice has overtaken, and read() then stops at the old end.  Such a file
+causes notices all the time.  So its last byte is stored in the kernel, which raises the size in any case.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from functools import partial
+
+from omcore.files.service.view.file_requests import Files
+from omcore.files.service.view.kernel import KernelRequest
+from omcore.files.service.view.known_files import KnownFile, Nodes
+from omcore.files.service.view.name_requests import NameRequests
+
+
+class Growth:
+    """Answers GETATTR."""
+
+    def __init__(self, nodes: Nodes, names: NameRequests, files: Files) -> None:
+        self._nodes, self._names, self._files = nodes, names, files
+
+    async def getattr(self, call: KernelRequest) -> bytes:
+        answer, node = await self._names.getattr(call), self._nodes.of(call)
+        if size := node.grown:
+            with contextlib.suppress(OSError):  # the file's next read will meet that too
+                await self._extend(node, size)
+            if node.grown == size:
+                node.grown = 0
+        return answer
+
+    async def _extend(self, node: KnownFile, size: int) -> None:
+        await self._pages_dropped(node)  # the last one has zeros behind the old end
+        reader = next((one for one in node.handles if one.flags & os.O_ACCMODE != os.O_WRONLY), None)
+        last = await self._files.read_at_home(reader, size - 1, 1) if reader else b"\0"
+        if last and node.handles and node.facts.size >= size:
+            for mount in node.known:
+                self._nodes.page_notices.post(node.volume, partial(mount.store, node.number, size - 1, last))
+            node.paged = True
+            self._nodes.drop_pages(node)
+            await self._pages_dropped(node)
+
+    async def _pages_dropped(self, node: KnownFile) -> None:
+        if node.outdated in self._nodes.page_notices.due:
+            await self._nodes.page_notices.settled(node.volume)
