@@ -87,6 +87,8 @@ def main() -> None:
     ending = {number for number in _ENDING if signal.getsignal(number) is not signal.SIG_IGN}  # nohup
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, {signal.SIGCHLD, *ending})
+    with open("/proc/self/comm", "wb") as name:  # listings and drains know omview's processes by their names
+        name.write(b"omview-restart")
     expect(runtime)
     while True:
         began = time.monotonic()

@@ -18,6 +18,7 @@ from typing import Any
 import psutil
 import pytest
 
+from omview.model.system_processes import has_our_name
 from tests.support.hostkit import OMVIEW, places
 
 pytestmark = pytest.mark.io
@@ -81,6 +82,7 @@ def test_its_jobs_end_in_order_and_the_next_engine_says_why(machine: Machine) ->
 def test_a_killed_engine_starts_again_and_a_stopped_one_does_not(machine: Machine) -> None:
     assert (killed := machine.engine())
     supervisor = psutil.Process(killed).parent()
+    assert has_our_name(supervisor.name()), "a drain would take it for a program of the user"
     os.kill(killed, signal.SIGKILL)
     deadline = time.monotonic() + 60
     while machine.engine() in (0, killed):
