@@ -165,7 +165,7 @@ def _of_mappings(pid: int, away: bool, paged: Container[str]) -> Iterator[str]:
 
 
 def _of_descriptors(pid: int, away: bool) -> Iterator[str]:
-    if not away and 0 <= resource.prlimit(pid, resource.RLIMIT_NOFILE)[0] < _LEAST_FILES:
+    if not away and resource.prlimit(pid, resource.RLIMIT_NOFILE)[0] < _LEAST_FILES:
         yield f"has a limit of less than {_LEAST_FILES} open files"
     for _, fd, link in procfs.descriptors([pid]):
         if not away and link.startswith("socket:") and _has_sent_descriptors(pid, fd):

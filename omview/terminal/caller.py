@@ -139,8 +139,7 @@ def held_back_by(engine: int) -> str:
         if not os.sched_getaffinity(0) <= os.sched_getaffinity(engine):
             lacks.append("fewer processors")
         for what in LIMITS if os.getuid() else ():
-            soft, most = resource.getrlimit(what)[0], resource.prlimit(engine, what)[1]
-            if most != resource.RLIM_INFINITY and not 0 <= soft <= most:
+            if resource.getrlimit(what)[0] > resource.prlimit(engine, what)[1]:
                 lacks.append("lower limits (ulimit)")
                 break
     if not lacks:

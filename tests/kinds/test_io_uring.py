@@ -74,7 +74,7 @@ async def test_a_busy_event_loop_goes_on_after_moves_and_undone_dumps() -> None:
     ("obstacle", "said"),
     [
         ("import ctypes; ctypes.CDLL(None).syscall(425, 4, ctypes.create_string_buffer(120))", "a way of its own"),
-        ("import resource; resource.setrlimit(resource.RLIMIT_AS, (1 << 33, -1))", "ulimit -v"),
+        ("import resource; resource.setrlimit(resource.RLIMIT_AS, (1 << 33, resource.RLIM_INFINITY))", "ulimit -v"),
         (
             "import socket; s = socket.create_server(('127.0.0.1', 0)); c = socket.create_connection(s.getsockname())",
             "TCP",

@@ -54,7 +54,8 @@ resource.setrlimit(resource.RLIMIT_NOFILE, (40, 40))
 while os.dup(0) < 36: pass""",
     "address_space": """
 import resource
-resource.setrlimit(resource.RLIMIT_AS, (int(open("/proc/self/statm").read().split()[0]) * 4096, -1))""",
+size = int(open("/proc/self/statm").read().split()[0]) * 4096
+resource.setrlimit(resource.RLIMIT_AS, (size, resource.RLIM_INFINITY))""",
     "no_vdso": """
 (line,) = (line for line in open("/proc/self/maps") if "[vdso]" in line)
 first, last = (int(word, 16) for word in line.split()[0].split("-"))

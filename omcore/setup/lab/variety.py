@@ -27,7 +27,9 @@ def vary_process(number: int) -> None:
     if number == 1:
         return
     for which in _OF_MEMORY:
-        soft, hard = (_INSTEAD_OF_UNLIMITED if one < 0 else one for one in resource.getrlimit(which))
+        soft, hard = (
+            _INSTEAD_OF_UNLIMITED if one == resource.RLIM_INFINITY else one for one in resource.getrlimit(which)
+        )
         hard = hard // 2 + hard // (2 * number)
         resource.setrlimit(which, (min(soft, hard), hard))
     os.umask(_UMASKS[number % len(_UMASKS)])

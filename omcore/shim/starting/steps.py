@@ -139,9 +139,10 @@ def _output(path: str, number: int, append: bool, cwd: str) -> Iterator[StartSte
 
 def _limit(number: int, soft: int, hard: int) -> Iterator[StartStep]:
     """Set a resource limit, capped at our own hard limit if that cannot be raised."""
+    soft, hard = soft % (1 << 64), hard % (1 << 64)  # -1 means unlimited too
 
     def setting(*limit: int) -> list[LibraryCall]:
-        return [("setrlimit", number, struct.pack("2Q", *(one % (1 << 64) for one in limit)))]
+        return [("setrlimit", number, struct.pack("2Q", *limit))]
 
     try:
         own = resource.getrlimit(number)
@@ -149,7 +150,7 @@ def _limit(number: int, soft: int, hard: int) -> Iterator[StartStep]:
         own = (0, 0)
     if (soft, hard) != own:
         ceiling = hard if own[1] == resource.RLIM_INFINITY else own[1]
-        yield StartStep("limit", str(number), setting(soft if 0 <= soft < ceiling % (1 << 64) else ceiling, ceiling))
+        yield StartStep("limit", str(number), setting(min(soft, ceiling), ceiling))
         if ceiling != hard:
             yield StartStep(OPTIONAL, "", setting(soft, hard))
 
