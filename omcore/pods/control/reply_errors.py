@@ -58,7 +58,7 @@ def start_error(failure: Failure) -> PodError:
 def unconfirmed_error[E: OmError](kind: type[E], fields: list[str]) -> E:
     """Return the error for a call whose shim has not confirmed these safeguards."""
     text = f"its pod did not confirm a safeguard ({', '.join(fields)})"
-    return kind(text, "Start the job again if that was before an update; otherwise report this as a bug.")
+    return kind(text, "If it has not moved since an update, move it home first; otherwise report this as a bug.")
 
 
 def failure_code(failure: Failure) -> str:
