@@ -54,7 +54,7 @@ def window(name, words, shows, after, **more):
 ROWS = [
     Row("dead-input", "python3 probe.py >log &", AT_ITS_END, (log_out,), (go,), files=FILES),
     Row("dead-script", "bash run.sh &", "sim 20100\nearly.*status 3", (log_out,), (go,), named=1, files=FILES),
-    Row("dead-node", "node sim.js >log &", "sim ended", (log_out,), (go,), needs=("node",)),
+    Row("dead-node", "nodejs sim.js >log &", "sim ended", (log_out,), (go,), needs=("nodejs",)),
     Row("dead-pipeline", "perl sim.pl | cat >log &", "sim ended", (log_out,), (go,)),
     Row("dead-beside-a-live-one", "python3 two.py", AT_ITS_END, (see("closed"),), files=FILES),
     Row("foreign-question", "setsid -w python3 asker.py", "hello ada True 250 24", after=ANSWER, files=FILES),

@@ -108,7 +108,7 @@ ROWS = (
         "io_uring",
         "any other io_uring",
         "{owner} uses {thing}, which cannot be saved",
-        "Programs built on libuv, such as Julia, do without it when started with UV_USE_IO_URING=0.",
+        "Programs with an old libuv do without it if UV_USE_IO_URING=0 is set. Node.js must be started by omview run.",
         kind("io-uring"),
         never=True,
         hints=WITHOUT_QUEUES,
