@@ -15,7 +15,7 @@ from omcore.host.linux.kernel import rseq
 
 _SIGTRAP = 1 << 4
 _EXIT_CODE = 52  # the field of proc_pid_stat(5)
-_FREE_DESCRIPTORS, _FREE_ADDRESS_BYTES = 4, 128 << 10  # what the code of CRIU 4.2 needs inside a process
+_FREE_DESCRIPTORS, _FREE_ADDRESS_BYTES = 4, 256 << 10  # what the code of CRIU 4.2 needs inside a process
 _EXITING = 0x4 | 0x400  # PF_EXITING and PF_SIGNALED of include/linux/sched.h
 _CLOCK_FD = 3  # the low bits of a negative clock that is a device; the other negative ones count CPU time
 _FIGURE = re.compile(r"[\d\s]*(kB)?")
