@@ -114,7 +114,7 @@ def gate(name):
     open(f"at-{name}", "w").close()
     while not os.path.exists(name):
         time.sleep(0.02)
-out, source = sys.stdout.buffer, sys.stdin.buffer
+out, source = sys.stdout.buffer, open(0, "rb", 4096)  # what a larger buffer reads ahead differs for a pipe
 out.write(b"sums: ????????????\\n")
 first = source.read(1_000_000)
 out.write(first[-20:])
@@ -168,13 +168,13 @@ def compare(cluster, place, options, script, before=""):
     assert (done.returncode, done.stderr, done.stdout) == (0, "", plain(place, script))
 
 
-@pytest.mark.parametrize("name", map(_case, SCRIPTS))
+@pytest.mark.parametrize("name", [*map(_case, SCRIPTS)])
 def test_a_script_gives_what_it_gives_without_omview(cluster, place, name):
     compare(cluster, place, "--on node2", SCRIPTS[name])
 
 
 @seeks
-@pytest.mark.parametrize("name", map(_case, ["size", "rewind", "rest of a file", "background", "end of a file"]))
+@pytest.mark.parametrize("name", [*map(_case, ["size", "rewind", "rest of a file", "background", "end of a file"])])
 def test_so_it_does_if_its_input_file_is_forwarded(cluster, place, name):
     compare(cluster, place, f"--on node2 {FORWARDED}", SCRIPTS[name])
 

@@ -6,6 +6,7 @@ import os
 import shutil
 import socket
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
@@ -261,6 +262,9 @@ async def test_connections_are_closed_only_when_asked(ash, work):
     assert await (await resume(ash, work / "job")).do("1 + 1") == "2"
 
 
+PYTHON_BYTES = os.path.getsize(sys.executable)  # a checkpoint has a copy, unless it is the system's
+
+
 async def test_checkpoints_go_by_the_disk_where_memory_is_short(ash, work, monkeypatch):
     job = await Job.start(ash, work, "import zlib; data = os.urandom(40 << 20)", restart="ask")
     before = await job.do("zlib.crc32(data)")
@@ -273,7 +277,7 @@ async def test_checkpoints_go_by_the_disk_where_memory_is_short(ash, work, monke
     )  # the tests keep the state in memory
     await job.checkpoint()
     assert contents(ash.places.state / "checkpoint-images") == {}
-    monkeypatch.setattr("omcore.jobs.context.JobContext.room", lambda _: 70 << 20)
+    monkeypatch.setattr("omcore.jobs.context.JobContext.room", lambda _: (70 << 20) + PYTHON_BYTES)
     await ash.reboot()
     await job.lost()
     await job.restore()

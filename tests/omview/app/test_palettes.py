@@ -34,7 +34,7 @@ def contrast(style):
     return (light + 0.05) / (dark + 0.05)
 
 
-@pytest.mark.parametrize(("theme", "depth"), product(THEME_NAMES, DEPTHS))
+@pytest.mark.parametrize(("theme", "depth"), [*product(THEME_NAMES, DEPTHS)])
 def test_text_and_graphs_stand_out_from_every_background(theme, depth):
     paint = Paint(palette(theme, depth), depth)
     assert [pair for pair in TEXT if contrast(paint(*pair)) < 4.5] == []
