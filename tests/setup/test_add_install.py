@@ -19,7 +19,6 @@ import pytest
 
 from omcore.client import SocketClient, connect
 from omcore.common.paths import find_paths
-from omcore.engine import launch
 from omcore.errors import OmError
 from omcore.setup.remote import install as talk
 from omcore.setup.remote import installer as away
@@ -285,7 +284,7 @@ async def test_the_app_adds_it_by_its_name(mine: Engine, there: There, monkeypat
         assert not here  # what faces look at is ours
         return await connect(mine.places.socket)
 
-    monkeypatch.setattr(launch, "connect_or_start", found)
+    monkeypatch.setattr("omview.dialogs.add_node.connect_or_start", found)
     (there.place / "tools/omview").symlink_to(OMVIEW)
     async with await connect(mine.places.socket) as client:
         app = OmView(client)

@@ -150,7 +150,7 @@ async def _nowhere(*, here: bool = False) -> Client:
     raise EngineUnreachable("A monkey adds no machines.")
 
 
-@patch("omcore.engine.launch.connect_or_start", _nowhere)
+@patch("omview.dialogs.add_node.connect_or_start", _nowhere)
 async def play(seed: int, deeds: int, story: Callable[[str], None] = lambda _: None) -> int:
     """Do that many things to the face, which is started again whenever it was quit; how often it was.
 

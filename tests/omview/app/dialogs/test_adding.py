@@ -9,10 +9,8 @@ from typing import Any
 import pytest
 
 from omcore.client import Elsewhere
-from omcore.engine import launch
 from omcore.errors import OmError
 from omcore.types import VIEW_ONLY, ClusterView, NodeId, replace
-from omview import ssh_join
 from omview.commands import Situation, footer
 from omview.dialogs.add_node import AddDialog
 from omview.model.palette import offers
@@ -66,8 +64,8 @@ class Adding:
 @pytest.fixture
 def adding(monkeypatch: pytest.MonkeyPatch) -> Adding:
     made = Adding()
-    monkeypatch.setattr(launch, "connect_or_start", made.connect_or_start)
-    monkeypatch.setattr(ssh_join, "bring_in", made.bring_in)
+    monkeypatch.setattr("omview.dialogs.add_node.connect_or_start", made.connect_or_start)
+    monkeypatch.setattr("omview.dialogs.add_node.bring_in", made.bring_in)
     return made
 
 
