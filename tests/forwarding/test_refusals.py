@@ -13,7 +13,7 @@ pytestmark = [*MARKS, pytest.mark.shares_engines]
 REASONS = {
     "value": r"shares memory with .*/dev/shm/pym-",
     "memory": r"shares memory with its workers, or may: /dev/shm/psm_",
-    "manager": r"listens at .*listener-",
+    "manager": r"listens at /tmp/pymp-",
     "limit": r"limit of less than \d+ open files",
     "socket": r"socket",
     "directory": r"has /tmp open",

@@ -13,8 +13,9 @@ COMMANDS = {
     "unix": ("connected.py", "unix", "echo"),
     "tcp": ("connected.py", "tcp", "echo"),
     "six": ("connected.py", "six", "echo"),
-    "node": ("node", str(PROGRAMS / "forks.js")),
-    "node-silent": ("node", str(PROGRAMS / "forks.js"), "silent"),
+    # Debian's Node.js has no io_uring yet, which a part cannot take along.
+    "node": ("nodejs", str(PROGRAMS / "forks.js")),
+    "node-silent": ("nodejs", str(PROGRAMS / "forks.js"), "silent"),
     "R": ("Rscript", str(PROGRAMS / "cluster.R")),
 }
 OVER_TCP = ("tcp", "six", "R")

@@ -6,6 +6,8 @@ import sys
 import sysconfig
 from pathlib import Path
 
+from tests.support.python_builds import WITH_CALLS
+
 ROOT = Path(__file__).parents[2]
 RELEASES = FIRST, SECOND, THIRD, FOURTH, LATEST = "5f3bac1", "9fb4ecb", "e597673c", "1b011be7", "3f277366"
 
@@ -24,6 +26,9 @@ def unpack(commit: str, place: Path, *more: str) -> tuple[str, ...] | None:
     (packages,) = place.glob("lib/*/site-packages")
     (packages / "libraries.pth").write_text(sysconfig.get_path("purelib"))
     subprocess.run(["tar", "-xC", packages], input=packed.stdout, check=True)
+    if commit == FIRST:  # it ran only on Pythons that have these
+        with open(packages / "omcore/__init__.py", "a") as file:
+            file.write(WITH_CALLS)
     if commit in (SECOND, THIRD, FOURTH):
         (packages / "omcore/_version.py").write_text(f'__version__ = version = "0.1.0+{commit}"')
     if commit == LATEST:

@@ -94,7 +94,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 os.memfd_create = lambda name, flags=1: _number(_libc.memfd_create(name.encode(), flags))
 os.pidfd_open = lambda pid, flags=0: _number(_libc.syscall(434, pid, flags))
 signal.pidfd_send_signal = lambda fd, number: _number(_libc.syscall(424, fd, int(number), None, 0))
-os.MFD_ALLOW_SEALING, os.MFD_HUGETLB = 2, 4
+os.MFD_CLOEXEC, os.MFD_ALLOW_SEALING, os.MFD_HUGETLB = 1, 2, 4
 fcntl.F_ADD_SEALS, fcntl.F_GET_SEALS, fcntl.F_SEAL_SHRINK, fcntl.F_SEAL_GROW, fcntl.F_SEAL_WRITE = 1033, 1034, 2, 4, 8
 """
 """The beginning of a test's program that uses these names, whichever Python runs it."""

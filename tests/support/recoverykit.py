@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
 import sys
 from pathlib import Path
@@ -15,6 +16,8 @@ from omcore.protocol import requests
 from omcore.types import CheckpointPolicy, JobId, Restart, RestorePlan, replace
 from tests.support.engines.kit import Engine, attached, spec, until
 
+PYTHON_BYTES = os.path.getsize(sys.executable)
+"""A checkpoint has a copy of the program, unless that is the system's."""
 STEPPER = """
 import os, sys
 sys.stdout.reconfigure(write_through=False)  # a line is one write, also under PYTHONUNBUFFERED

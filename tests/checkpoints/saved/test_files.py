@@ -6,7 +6,6 @@ import os
 import shutil
 import socket
 import subprocess
-import sys
 import tempfile
 from pathlib import Path
 
@@ -16,7 +15,7 @@ from omcore.errors import CheckpointFailed, CopyDiffers, ImageRefused, NotMovabl
 from omcore.host.linux import procfs
 from omcore.protocol.requests import ResumeFile
 from tests.support.engines.kit import ended, pair
-from tests.support.recoverykit import Job
+from tests.support.recoverykit import PYTHON_BYTES, Job
 from tests.support.savedkit import contents, kill, resume, save, start
 
 pytestmark = pytest.mark.criu
@@ -260,9 +259,6 @@ async def test_connections_are_closed_only_when_asked(ash, work):
             assert peer.recv(1) == b"x"
             await save(job, work / "job", tcp="close")
     assert await (await resume(ash, work / "job")).do("1 + 1") == "2"
-
-
-PYTHON_BYTES = os.path.getsize(sys.executable)  # a checkpoint has a copy, unless it is the system's
 
 
 async def test_checkpoints_go_by_the_disk_where_memory_is_short(ash, work, monkeypatch):

@@ -11,6 +11,7 @@ import pytest
 from omcore.capture.temp_files.home_search import PLACES
 from omcore.errors import CheckpointFailed, Refused
 from omcore.protocol.requests import ResumeFile
+from tests.support.recoverykit import PYTHON_BYTES
 from tests.support.savedkit import contents, kill, resume, save, start
 
 # One at a time, for an ordinary user: their names begin alike, so `put_back` could set aside another's files.
@@ -199,7 +200,7 @@ async def test_sparse_files_stay_sparse(ash, work, name):
     job = await start(ash, work, f"{setup}; [(f.truncate(64 << 20), f.seek(9 << 20), f.write(b'x')) for f in files]")
     await job.do("files[0].close()")
     await save(job, work / "job", libraries=False)
-    assert (work / "job").stat().st_blocks * 512 < 32 << 20
+    assert (work / "job").stat().st_blocks * 512 < (32 << 20) + PYTHON_BYTES
     remove(*paths)
     await resume(ash, work / "job")
     for path in paths:
