@@ -192,6 +192,7 @@ class Attach:
         job.terminal.attach(seat, offsets, replay, takes_bulk=isinstance(line, Channel))
         if feeds:
             job.terminal.feeders.add(seat)
+            job.streams.descriptors.redirections.attach(seat)  # a short job ends before the deputy's own offer comes
         pid = line.pid
         self._sessions.seat(pid, job.id)
         seat.write(job.terminal.input_state())

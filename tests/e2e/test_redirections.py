@@ -5,6 +5,7 @@ import os
 import shlex
 import shutil
 import subprocess
+import sys
 from functools import partial
 
 import pytest
@@ -186,6 +187,13 @@ def test_an_input_is_the_file_itself(cluster, place, name, where):
         pytest.skip("a program is missing")
     before = "cp -r . /tmp/$$; cd /tmp/$$" if where == "home's disk" else ""
     compare(cluster, place, "" if where == "home" else "--on node2", OWN_INPUTS[name], before)
+
+
+def test_the_position_comes_back_from_a_job_that_ends_before_its_deputy_says_a_word(cluster, place):
+    late = "from omview.terminal.redirections import Redirected as It; It.connected = lambda _: None"
+    run = f"{sys.executable} -c '{late}; from omview.__main__ import main; main()' run --"
+    done = cluster.on("node1", "bash", "-c", f"cd {place}; {{ {run} sh -c 'read a'; cat; }} <cases")
+    assert (done.stdout, done.stderr) == ("2\n3\n", "")
 
 
 @pytest.mark.parametrize("where", ["shared disk", *(pytest.param(one, marks=LONG) for one in ("home", "home's disk"))])

@@ -40,13 +40,18 @@ class RedirectionRelay:
     def from_viewer(self, viewer: Viewer, piece: bytes) -> None:
         """Handle an answer, or the offer to answer."""
         subject, *_ = pieces.unpack(piece) or (-1,)
-        if subject == pieces.ALL and viewer not in self._servers:
+        if subject == pieces.ALL:
+            self.attach(viewer)
+        elif subject in pieces.OF_REDIRECTIONS and viewer in self._servers:
+            self._to_runner(piece)
+
+    def attach(self, viewer: Viewer) -> None:
+        """Take on a command that has the job's files, and tell it the positions so far."""
+        if viewer not in self._servers:
             self._servers.append(viewer)
             self._missed_since = None
             for report in self._reports.values():
                 viewer.write(requests.Piece(report))
-        elif subject in pieces.OF_REDIRECTIONS and viewer in self._servers:
-            self._to_runner(piece)
 
     def detach(self, viewer: Viewer) -> None:
         """Forget a command that has left."""

@@ -78,7 +78,7 @@ class Region:
         call("mmap", self.at, SIZE, 3, PRIVATE | FIXED, -1, 0)
         self.tags = [0] * PAGES
 
-    def move_over(self, other: Region) -> None:
+    def move_over(self, other: "Region") -> None:
         """Unchanged pages come to an address whose old pages the store has."""
         self.at = call("mremap", self.at, SIZE, SIZE, 3, other.at)
 
@@ -101,7 +101,7 @@ def change(regions: list[Region]) -> None:
         regions[regions.index(other)] = Region()
 
 
-def churn(regions: list[Region], shared: Region, lock: threading.Lock) -> None:
+def churn(regions: list[Region], shared: Region, lock: "threading.Lock") -> None:
     while True:
         with lock:
             change(regions)
