@@ -27,7 +27,7 @@ from omcore.setup.remote.wheels import (
 )
 
 ROOT = Path(omcore.__file__).parent.parent
-GLIBC = WheelPlatform("3.11", "cpython", "x86_64", "glibc", "2.31")
+GLIBC = WheelPlatform("3.15", "cpython", "x86_64", "glibc", "2.31")
 
 
 def members(wheel: Wheel) -> dict[str, bytes]:
@@ -90,7 +90,7 @@ def test_pip_here_gets_them_for_another_kind_and_says_what_it_lacks(
     here = WheelPlatform(*install._here())
     assert {wheel.name for wheel in downloaded(here)} <= {wheel.name for wheel in own}
     with pytest.raises(OmError, match="pip here could not get them either: .*No matching distribution"):
-        downloaded(WheelPlatform("3.11", "cpython", "riscv64", "glibc", "2.39"))
+        downloaded(WheelPlatform("3.15", "cpython", "riscv64", "glibc", "2.39"))
 
 
 @pytest.mark.parametrize("word", ["--index-url", "x y", "3.11;", "\x1b", "9" * 40])

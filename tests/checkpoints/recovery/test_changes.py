@@ -15,7 +15,7 @@ from omcore.checkpoints.recovery.archive import ARCHIVE, BASE
 from omcore.errors import NotTrusted
 from omcore.types import replace
 from tests.support.engines.kit import Engine, meet
-from tests.support.recoverykit import Job, found
+from tests.support.recoverykit import PYTHON_BYTES, Job, found
 
 pytestmark = pytest.mark.slow
 
@@ -95,7 +95,7 @@ async def test_it_is_whole_again_each_sixth_time_after_many_changes_and_without_
 ) -> None:
     job = await Job.start(ash, work)
     assert ["changes" in await job.checkpoint() for _ in range(7)] == [False, *[True] * 5, False]
-    await job.do("len(more := os.urandom(8 << 20))")
+    await job.do(f"len(more := os.urandom({(8 << 20) + PYTHON_BYTES}))")
     assert "changes" not in await job.checkpoint()
     (ash.places.state / "checkpoints" / job.id / "0.8" / ARCHIVE).write_bytes(b"")
     assert "changes" not in await job.checkpoint()

@@ -156,8 +156,8 @@ def begin_change(name):
         return
     (their_input, ends), (said, their_output) = os.pipe(), os.pipe()
     streams = [(os.POSIX_SPAWN_DUP2, *pair) for pair in ((their_input, 0), (their_output, 1), (their_output, 2))]
-    words = [sys.executable, "-S", "-E", "-c", START, name]
-    pid = os.posix_spawn(words[0], words, os.environ, file_actions=streams, setsid=True, setsigmask=())
+    words = [sys.executable, "-S", "-E", "-c", f"import os; os.setsid()\n{START}", name]
+    pid = os.posix_spawn(words[0], words, os.environ, file_actions=streams, setsigmask=())
     os.close(their_input)
     os.close(their_output)
     ends, said = processes.aside(ends), processes.aside(said)
