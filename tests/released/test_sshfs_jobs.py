@@ -27,6 +27,8 @@ pytestmark = [
 # Each host has a /var/tmp of its own.
 COUNTS = "n=0; while read word; do n=$((n+1)); echo $n >&3; echo $n $(uname -n) $$ $word; done"
 LOGS = f"sh -c 'exec 3>>/var/tmp/$0; {{}} {COUNTS}' {{}}"
+AS_ON_PYTHON_3_11 = "import asyncio.base_subprocess as it; it.BaseSubprocessTransport.__del__ = lambda _: None"
+"""Newer Pythons kill the file server of 0.2.0 when its engine ends, so the changelog says to bring such jobs home."""
 JOBS = {"ends": "", "returns": "", "locks": "flock 3;"}
 
 
@@ -36,6 +38,8 @@ def site():
         place = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/opt")))
         place.chmod(0o755)
         released = unpack(LATEST, place) or pytest.skip("it takes the history of git")
+        with open(next(place.glob("lib/*/site-packages/omcore/files/home_mount.py")), "a") as file:
+            file.write(AS_ON_PYTHON_3_11)
         with shared_lab(f"sshfs{os.getpid()}", python=released[0], owner="ana") as lab:
             for node in NODES:
                 lab.type("root", OPEN_FUSE, node)
