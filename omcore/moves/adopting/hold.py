@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
@@ -77,15 +78,8 @@ class Hold:
         ours, theirs = socket.socketpair()
         with ours, theirs:
             if account is None:
-                process = await asyncio.create_subprocess_exec(
-                    *(sys.executable, *HOLDER, *map(str, (program.pid, program.start, self._ancestor))),
-                    stdin=theirs.fileno(),
-                    stdout=subprocess.DEVNULL,
-                    stderr=subprocess.DEVNULL,
-                    pass_fds=[self._ancestor] if self._ancestor >= 0 else [],
-                    start_new_session=True,
-                )
-                self._ended = asyncio.ensure_future(process.wait())
+                words = sys.executable, *HOLDER, *map(str, (program.pid, program.start, self._ancestor))
+                self._ended = start_apart(words, theirs.fileno(), [self._ancestor] if self._ancestor >= 0 else [])
             else:
                 as_owner = self._jobs.permissions.as_user(account)
                 self._ended = asyncio.ensure_future(as_owner.do(holder.as_owner, program, os.dup(theirs.fileno())))
@@ -194,3 +188,24 @@ def _not_saved(error: CheckpointFailed) -> CheckpointFailed:
 def _empty(images: Path) -> None:
     for path in images.iterdir():
         path.unlink()
+
+
+def start_apart(words: Sequence[str], stdin: int, more_fds: Sequence[int]) -> asyncio.Future[object]:
+    """Start a program that outlives this one, and return the future of its status.
+
+    asyncio kills its own subprocesses at exit, and a holder must then still let its program go on.
+    """
+    quiet = subprocess.DEVNULL
+    process = subprocess.Popen(
+        words, stdin=stdin, stdout=quiet, stderr=quiet, pass_fds=more_fds, start_new_session=True
+    )
+    loop, pidfd = asyncio.get_running_loop(), os.pidfd_open(process.pid)
+    ended: asyncio.Future[object] = loop.create_future()
+
+    def reap() -> None:
+        loop.remove_reader(pidfd)
+        os.close(pidfd)
+        ended.set_result(process.wait())
+
+    loop.add_reader(pidfd, reap)
+    return ended
