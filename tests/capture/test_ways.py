@@ -79,7 +79,6 @@ REFUSED = {
         "socket_options": "port_taken:",
         "leases": "lock_stays:",
         "segments": "sysv:",
-        "at_limits": "limit:",
         "unread_datagrams": "transient: .* has not yet read a datagram",
     },
     "saved": {

@@ -282,6 +282,7 @@ import resource
 resource.setrlimit(resource.RLIMIT_NOFILE, (40, 40))
 while os.dup(1) < 35:  # leaves four
     pass
+mapped(-1, 4096, 0, NONE, PRIVATE)  # so that a deputy fits below the limit, too
 spare = [bytearray(1000) for _ in range(400)][-1]  # leaves a hole, so that the heap need not grow
 size = int(open("/proc/self/statm").read().split()[0]) * P
 resource.setrlimit(resource.RLIMIT_AS, (size + (256 << 10), resource.RLIM_INFINITY))
