@@ -165,10 +165,8 @@ def test_the_first_example_works_offline(desk):
 
 
 def test_the_home_of_pipx_also_serves_a_machine_with_another_python(desk):
-    typed(desk, INSTALL)
-    assert typed(desk, "realpath /usr/local/bin/python3.15") not in typed(
-        desk, "ssh birch realpath /usr/{local/,}bin/python3*"
-    )
+    typed(desk, INSTALL.replace("python3.15", python := "/usr/local/python/bin/python3.15"))
+    typed(desk, f"ssh birch test ! -e {python}")
     assert "now starts the right omview on each" in typed(desk, "omview add birch")
     assert "pipx" in typed(desk, "omview version")
     assert "releases" in typed(desk, "omview --host birch version")
