@@ -91,6 +91,7 @@ def shell(python: str, as_user: list[str]) -> Iterator[Shell]:
         env = {name: value for name, value in os.environ.items() if not name.startswith(("XDG_", "PYTHON", "PIPX_"))}
         env |= {
             "HOME": home,
+            "SHELL": "/bin/sh",  # or tmux takes that of the account as which root poses, which is nologin
             "PATH": f"{home}/.local/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
             "XDG_RUNTIME_DIR": f"{home}/run",
             "OMVIEW_CRIU": str(find_paths().criu),
