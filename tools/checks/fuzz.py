@@ -16,6 +16,8 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+PYTHON = "3.14"
+"""The newest for which atheris is built.  So what is fuzzed must not use `lazy import`."""
 TARGETS = (
     "omcore.protocol.codec",
     "omcore.gossip",
@@ -30,10 +32,9 @@ def environment() -> str:
     place = Path(sys.prefix) / "fuzz"
     python = place / "bin" / "python"
     if not any(place.glob("lib/*/site-packages/click")):
-        subprocess.run([sys.executable, "-m", "venv", str(place)], check=True)
-        wanted = ("atheris", "msgspec", "cryptography", "pyzmq", "click")
-        install = [str(python), "-m", "pip", "install", "-qq", "--disable-pip-version-check", *wanted]
-        subprocess.run(install, check=True)
+        uv, wanted = (sys.executable, "-m", "uv", "-q"), ("atheris", "msgspec", "cryptography", "pyzmq", "click")
+        subprocess.run([*uv, "venv", "--clear", "--no-project", "--python", PYTHON, place], check=True)
+        subprocess.run([*uv, "pip", "install", "--python", python, *wanted], check=True)
     return str(python)
 
 
