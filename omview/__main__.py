@@ -13,6 +13,7 @@ def main() -> None:
     """Entry point of the console script."""
     startup.loading()
     if sys.argv[1:] == ["shell", "--start"]:  # each new shell waits for this
+        startup.without_backports()
         from omcore.adoption.yama.start_up import code
 
         os.write(1, os.fsencode(code()))
@@ -20,6 +21,7 @@ def main() -> None:
     startup.own_libraries_first()
     startup.any_locale()
     if (name := sys.argv[0].rpartition("/")[2]) in own_slurm.COMMANDS:  # workflow tools poll these
+        startup.without_backports()
         from omview.cli.slurm.entry import run_as
 
         sys.exit(run_as(name, sys.argv[1:]))

@@ -92,6 +92,11 @@ def test_the_app_and_its_engine_start_without_what_the_first_picture_does_not_ne
     assert not loaded_by(f"{script}, omview.app, omcore.engine.node.node") & {"click", "plotext", "ssl"}
 
 
+def test_squeue_starts_without_backports() -> None:
+    script = "from omcore.common import startup; startup.without_backports(); import omview.cli.slurm.squeue"
+    assert loaded_by(script) & {"msgspec", "typing_extensions", "inspect"} == {"msgspec"}
+
+
 def test_an_engine_does_not_load_what_only_the_doctor_needs() -> None:
     assert "importlib.metadata" not in loaded_by("import omview.cli.serve, omcore.engine.node.node")
 

@@ -56,11 +56,19 @@ def _similar(error: UnicodeError) -> tuple[str, int]:
 
 def without_tls() -> None:
     """Import asyncio without OpenSSL, which omview does not need there; saves 2 % of the startup time."""
-    if "ssl" not in sys.modules:
-        sys.modules["ssl"] = None  # type: ignore[assignment]  # makes the import fail
-        import asyncio  # noqa: F401
+    _import_without("asyncio", "ssl")
 
-        del sys.modules["ssl"]
+
+def without_backports() -> None:
+    """Import msgspec without typing_extensions, which it only prefers; saves a seventh of the time of `squeue`."""
+    _import_without("msgspec", "typing_extensions")
+
+
+def _import_without(library: str, optional: str) -> None:
+    if optional not in sys.modules:
+        sys.modules[optional] = None  # type: ignore[assignment]  # makes the import fail
+        __import__(library)
+        del sys.modules[optional]
 
 
 def loaded() -> None:
