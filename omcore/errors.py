@@ -13,6 +13,7 @@ NEEDS_CRIU = "needs_criu"  # a node lacks a suitable CRIU
 NEEDS_UPDATE = "needs_update"  # two nodes have different releases of omview
 MAY_HAVE_STARTED = "may_have_started"  # a start has failed, but the shim has not refused it
 UNKNOWN_JOB = "unknown_job"  # its home has no such job, or has forgotten it after its end
+NOT_RUNNING = "not_running"  # the node has no such job, or its processes have ended there
 LOSS = "loss"  # something would be lost, and the user has not accepted that
 BUG = "bug"  # an engine or a shim has met an error that nobody foresaw
 

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import AsyncIterator
 
 from omcore.checkpoints.saved.order import Order
-from omcore.errors import MigrationError, NotMovable, Refused
+from omcore.errors import NOT_RUNNING, MigrationError, NotMovable, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.progress import BY_SUSPENSION
 from omcore.jobs.registry import Jobs
@@ -18,6 +18,8 @@ from omcore.protocol.requests import Migrate
 from omcore.types import PACE, replace
 
 SETTLE_S = 10.0
+ENDING_S = 1.0
+"""How long to wait for the end of a part that has failed to come home, in case that was the reason."""
 
 
 class Gathering:
@@ -91,7 +93,8 @@ class Gathering:
                 tcp = "" if order.wish.keep_running else order.wish.tcp
                 await self._migrator.migrate(Migrate(one.id, "home", tcp, pace=pace, accept=order.wish.accept), by)
             except MigrationError as error:
-                if not (one.meta.part_of and await until(self._context, lambda: one.end is not None, 1.0)):
+                news_s = self._settle_s() if error.code == NOT_RUNNING else ENDING_S
+                if not (one.meta.part_of and await until(self._context, lambda: one.end is not None, news_s)):
                     text = f"{order.failure}, because it must come home first. {error.text}"
                     raise Refused(text, error.hint, code=error.code) from error
             await self._await_rest(one)

@@ -8,14 +8,14 @@ import pytest
 from omcore.checkpoints.recovery.files import open_files
 from omcore.checkpoints.saved import gathering, memory_guard, restoring, suspension
 from omcore.checkpoints.saved.memory_guard import MemoryGuard
-from omcore.errors import CheckpointFailed
+from omcore.errors import NOT_RUNNING, CheckpointFailed, NotMovable
 from omcore.handoff.records import How
 from omcore.jobs.home.exit_messages import end_of_saved, end_of_suspended
 from omcore.jobs.network_options import NetworkOptions
 from omcore.moves.driver import retry
 from omcore.protocol.requests import InspectSaved, Resume, ResumeFile, Save, Suspend
 from omcore.types import Check, JobId, LoadSample, NodeSettings, Resources
-from tests.checkpoints.in_memory import MEMORY, refusal, scene_in
+from tests.checkpoints.in_memory import MEMORY, Migrator, refusal, scene_in
 from tests.support.engines.in_memory import GIB, end
 
 NOT_SAVED = "sim was not saved"
@@ -150,6 +150,23 @@ async def test_its_parts_must_come_home_too(scene):
     await scene.start()
     await part(scene, scene.birch)
     assert "must come home first" in await refusal(save(scene))
+
+
+async def test_the_news_that_a_part_has_ended_elsewhere_is_waited_for(scene, monkeypatch):
+    await scene.start()
+    away = await part(scene, scene.birch)
+
+    async def migrate(*_):
+        raise NotMovable("The job does not run here.", code=NOT_RUNNING)
+
+    async def with_late_news(context, condition, seconds):
+        if not condition() and away.end is None and seconds > gathering.ENDING_S:
+            await end(away, How.EXITED, status=0)
+        return condition()
+
+    monkeypatch.setattr(Migrator, "migrate", migrate)
+    monkeypatch.setattr(gathering, "until", with_late_news)
+    assert "one of its parts has ended" in await refusal(save(scene))
 
 
 async def test_a_part_whose_output_the_job_has_not_read_is_waited_for(scene):
