@@ -151,6 +151,13 @@ def test_a_job_moves_and_comes_back_verified(two):
     assert answer(two, job) == "2 exact node1"
 
 
+def test_the_next_reader_of_an_input_goes_on_where_the_job_has_stopped(two):
+    (two.shared / "cases").write_text("1\n2\n3\n")
+    script = f"{{ omview run --on node2 -- sh -c 'read a; echo got $a'; cat; }} <{two.shared}/cases"
+    done = two.on("node1", "sh", "-c", script)
+    assert (done.stdout, done.returncode) == ("got 1\n2\n3\n", 0), done.stderr
+
+
 def test_a_child_leaves_as_a_part_and_its_parent_gets_its_status(two):
     job, child = start(two, "sh", "-c", '"$@"; echo $?', "-", sys.executable, "-S", "-c", CHILD)
     typed(two, "migrate", f"{job}/{child}", "node2")

@@ -54,8 +54,7 @@ class NamedFiles:
 
     def _packed_positions(self) -> bytes:
         for number, fd in self.fds.items():
-            # lseek() would wait while the job reads from a disk that hangs.
-            self._positions[number] = int(procfs.fdinfo("self", fd)["pos"])
+            self._positions[number] = _position(fd)
         return b"".join(pieces.POSITION.pack(*one) for one in sorted(self._positions.items()))
 
     def report_now(self) -> None:
@@ -118,6 +117,13 @@ class NamedFiles:
         """Close our copies."""
         while self.fds:
             os.close(self.fds.popitem()[1])
+
+
+def _position(fd: int) -> int:
+    try:
+        return int(procfs.fdinfo("self", fd)["pos"])  # lseek() would wait while the job reads from a disk that hangs
+    except PermissionError:  # before Linux 5.14, because the shim is undumpable
+        return os.lseek(fd, 0, os.SEEK_CUR)
 
 
 def _open_same(wanted: StartNamedFile) -> int:

@@ -80,8 +80,9 @@ def _make(images: int, number: int, place: str) -> int:
 
 
 def _is_on_fuse(fd: int) -> bool:
-    mount = int(procfs.fdinfo("self", fd)["mnt_id"])
-    return any(one.id == mount and one.kind == "fuse" for one in procfs.mounts())
+    number = os.fstat(fd).st_dev  # before Linux 5.14 the undumpable shim cannot read its own fdinfo
+    device = f"{os.major(number)}:{os.minor(number)}"
+    return any(one.device == device and one.kind == "fuse" for one in procfs.mounts())
 
 
 def _fill(fd: int, ghost: BufferedReader) -> None:
