@@ -197,6 +197,10 @@ class Run:
     async def _sit_again(self) -> None:
         """Its home is back: somebody connects to the job again.  What was typed and not taken is gone."""
         os.close(os.open(self.file(f"out{self.rebooted}"), os.O_CREAT | os.O_EXCL, 0o600))
+        with contextlib.suppress(BlockingIOError):
+            os.read(
+                self.stdin, 1 << 16
+            )  # no real pipe outlives a reboot, and this one may still hold the last line read
         await self._sit("omview", "attach", self.name)
         if self.ending:
             self._say_end()

@@ -147,7 +147,7 @@ class Job(Plain):
     def _crash(self, step):
         (job, now), node = self._view(), self._node(step[1])
         if now != node:
-            self._must("migrate", job.id, node)
+            self._must("migrate", "--yes", job.id, node)  # a lock in a copied /tmp is a loss
         self._must("checkpoint", job.id)
         self.open_gate()
         self.reach_gate()
