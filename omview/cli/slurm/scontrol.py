@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 lazy import grp
+lazy import signal
 
 from omcore.errors import UsageError
 from omview.cli.slurm import batch_jobs, engine, values
@@ -43,6 +44,8 @@ def main(words: list[str]) -> int:
 
 
 def _requeue(ids: dict[int, set[int] | None]) -> None:
+    # A job that requeues itself gets SIGTERM at once.  If we died of it, submitit would record a failure.
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
     for number, indexes in ids.items():
         for index in [None] if indexes is None else sorted(indexes):
             engine.ask("SteerBatch", {"number": number, "index": index, "action": "requeue"}, may_repeat=False)
