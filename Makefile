@@ -18,7 +18,7 @@ MPI := mpirun.openmpi=openmpi-bin /usr/include/$$(uname -m)-linux-gnu/openmpi/mp
 CROSS_x86_64 := aarch64-linux-gnu-gcc=gcc-aarch64-linux-gnu /usr/aarch64-linux-gnu/include/stdio.h=libc6-dev-arm64-cross
 CROSS_aarch64 := x86_64-linux-gnu-gcc=gcc-x86-64-linux-gnu /usr/x86_64-linux-gnu/include/stdio.h=libc6-dev-amd64-cross
 COMPILERS := gcc /usr/include/stdio.h=libc6-dev $(CROSS_$(shell uname -m))
-# Snakemake, Toil, Parsl and other workflow tools, in an environment of their own.
+# Snakemake, Toil, Parsl and other workflow tools, in an environment of their own.  It has Python 3.14, since Parsl's dill fails on 3.15.
 CLIENTS := build/clients/.installed
 
 .PHONY: help venv apt criu demo test-fast test test-rest test-all compile-tests check docs test-install test-newest format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-queue bench-shares bench-caches bench-files bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-files test-generated test-kinds test-workloads test-arm test-kernels test-machines test-processors test-slurm chaos deputy screenshots build clean
@@ -217,7 +217,7 @@ test-slurm: venv apt criu $(CLIENTS)
 	@$(BIN)/python -m tests.slurm.unprivileged -v tests/slurm/test_clients.py
 
 $(CLIENTS): tests/slurm/clients.txt | venv
-	@$(BIN)/uv venv -q --clear --python $(BIN)/python $(@D)
+	@$(BIN)/uv venv -q --clear --no-project --python "$$(realpath "$$($(BIN)/uv python find --no-project 3.14)")" $(@D)
 	@$(BIN)/uv pip install -q --compile-bytecode --link-mode copy --python $(@D) -r $<
 	@touch $@
 
