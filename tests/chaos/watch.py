@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 PAUSE_S = 0.01
 JOB = "chaos-job"
+_TO_STOP_NS = 1_000_000  # far more than the kernel needs for that
 PF_EXITING = 4  # of the kernel's task flags
 
 
@@ -158,9 +159,18 @@ def _calls_for_its_shim(pid: int) -> bool:
     return False
 
 
+def _cpu_ns(pid: int) -> int:
+    with suppress(OSError), open(f"/proc/{pid}/schedstat", encoding="ascii") as file:
+        return int(file.read().split()[0])
+    return 0
+
+
 def _about_to_stop(pid: int) -> bool:
     """Whether it obeys SIGSTOP or SIGKILL before it runs a step of its own: so a restore ends on a busy machine."""
-    pending = 0
+    pending, began_ns = 0, _cpu_ns(pid)
+    # A stopped process that its tracer lets go is woken, with no signal pending, and stops again when it gets a core.
+    while _stat(pid).state == "R" and _cpu_ns(pid) - began_ns < _TO_STOP_NS:
+        time.sleep(0.001)
     with suppress(OSError), open(f"/proc/{pid}/status", encoding="utf-8", errors="replace") as file:
         for line in file:
             if line.startswith(("SigPnd:", "ShdPnd:")):
