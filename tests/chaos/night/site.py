@@ -14,6 +14,7 @@ from omcore.types import JobView, TaskView
 from tests.chaos.hosts import ChaosLab
 from tests.chaos.night import judge
 from tests.chaos.night.judge import Harm, Report, Run, Task
+from tests.support.slurmkit import path_without_slurm
 
 HOMES = ("node1", "node2")
 COMMAND_S = 120.0
@@ -67,6 +68,8 @@ class Site:
         self.story: list[str] = []
         self.tasks = self.runs = 0
         self._verbose, self._began, self._numbers = verbose, time.monotonic(), itertools.count()
+        # The lab's omview comes first in a host's PATH.  A real Slurm would get the calls of sbatch.
+        self._path = f"{lab.shared}/bin:${{PATH%%:*}}:{shlex.quote(path_without_slurm(lab.shared))}"
         (self.records / "marks").mkdir(parents=True)
         for home in HOMES:
             self.path(home).mkdir(exist_ok=True)
@@ -92,7 +95,7 @@ class Site:
     async def begin(self, host: str, script: str) -> asyncio.Task[Said]:
         """Start a shell's line in the working directory, and return what waits for its end."""
         out, err = (self.records / f"{next(self._numbers)}.{kind}" for kind in ("out", "err"))
-        script = f"PATH={self.lab.shared}/bin:$PATH; cd {self.directory} 2>/dev/null; {script}"
+        script = f"PATH={self._path}; cd {self.directory} 2>/dev/null; {script}"
         pid = await self.lab.hosts[host].do("spawn", ["bash", "-c", script], "/dev/null", str(out), str(err))
 
         async def end() -> Said:
