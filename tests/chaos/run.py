@@ -198,9 +198,8 @@ class Run:
         """Its home is back: somebody connects to the job again.  What was typed and not taken is gone."""
         os.close(os.open(self.file(f"out{self.rebooted}"), os.O_CREAT | os.O_EXCL, 0o600))
         with contextlib.suppress(BlockingIOError):
-            os.read(
-                self.stdin, 1 << 16
-            )  # no real pipe outlives a reboot, and this one may still hold the last line read
+            # No real pipe outlives a reboot, and this one may still hold lines that the job has read.
+            os.read(self.stdin, 1 << 16)
         await self._sit("omview", "attach", self.name)
         if self.ending:
             self._say_end()
