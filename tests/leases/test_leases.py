@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from omcore.checkpoints.recovery.keeper import holds_copy
 from omcore.errors import Refused
 from omcore.host.linux import procfs
 from omcore.leases import witness
@@ -65,6 +66,12 @@ async def counting(ash, birch, work, **more):
 async def counts(work):
     before = len(lines(work / "log"))
     await until(lambda: len(lines(work / "log")) > before + 3)
+
+
+def is_gone(runner, job):
+    """A node remembers for some time that a copy has ended there."""
+    copy = runner.node.jobs.copies.get(job)
+    return copy is None or not (holds_copy(copy) or copy.pods)
 
 
 async def witnessed(cedar):
@@ -287,7 +294,7 @@ async def test_a_copy_whose_clock_stood_still_freezes_as_soon_as_its_witness_ref
         await until(lambda: procfs.state(pid) == "t")
 
 
-@pytest.mark.parametrize("old_copy", ["runs", "has ended"])
+@pytest.mark.parametrize("old_copy", ["runs", "has ended", "is buried"])
 async def test_a_task_is_not_done_if_its_old_copy_has_run_beside_it(three, work, old_copy):
     ash, birch, cedar = three
     line = "mkdir first && until test -e stop; do echo x >>log; sleep 0.05; done; true"
@@ -301,11 +308,16 @@ async def test_a_task_is_not_done_if_its_old_copy_has_run_beside_it(three, work,
         keeps_its_lease(birch)
         hasten(ash, cedar)
         assert (await wait(ash, job)).status == 0
-        if old_copy == "has ended":
+        if old_copy != "runs":
             (work / "stop").touch()
             await until(lambda: held.ended_ns)
+        if old_copy == "is buried":  # its home confirms the end before it tells of the revocation
+            ash.node.jobs.leases._telling.add(birch.node.me)
+    if old_copy == "is buried":
+        await until(lambda: is_gone(birch, held.job))
+        ash.node.jobs.leases._telling.clear()
     await until(lambda: row(ash, job).status == 1)
-    await until(lambda: not birch.node.jobs.copies)
+    await until(lambda: is_gone(birch, held.job))
     assert "old copy of sweep.1 on birch has run after the restart" in (await tasks(ash, job, "failed"))[0].note
 
 
