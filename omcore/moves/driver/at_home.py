@@ -12,13 +12,17 @@ from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.ownership import check_holder, check_owner
 from omcore.jobs.registry import Jobs
+from omcore.jobs.waiting import until
 from omcore.language import ports
-from omcore.language.signals import signal_name
+from omcore.language.signals import ENDING, signal_name
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.resolve import Resolver
 from omcore.moves.driver.takeover import ANYWAY, Takeovers
 from omcore.protocol import requests
 from omcore.types import Actor, JobId, MovePlan, MoveResult
+
+START_S = 10.0
+"""How long a request waits for a start in progress: less than another node waits for the answer."""
 
 
 class PartMover(Protocol):
@@ -85,6 +89,7 @@ class AtHome:
         self.check(message, actor)
         if isinstance(message, requests.AskLife):
             return self._jobs.life_of(message.job)
+        await self._wait_for_start(message)
         if self._jobs.is_queued(message.job):
             if isinstance(message, requests.Resolve) and message.choice == "off":
                 return requests.Text(await self._resolver.off_for_list(message.job, message.node))
@@ -125,6 +130,15 @@ class AtHome:
             case _:
                 raise RemoteProtocolError("that is not a request for a job's home")
         return None
+
+    async def _wait_for_start(self, message: Any) -> None:
+        """Let the start of a queued job finish.  The job can run, and show as running, before its node has answered."""
+        home = self._jobs.homes.get(message.job)
+        if home is None or home.end is not None or (isinstance(message, requests.Signal) and message.signum in ENDING):
+            return
+        await until(
+            self._jobs.context, lambda: home.id not in self._jobs.homes or not self._jobs.is_queued(home.id), START_S
+        )
 
     async def _signal(self, job: JobId, signum: int) -> str:
         """Signal a job wherever it runs.  Return why the signal is still pending, or ""."""

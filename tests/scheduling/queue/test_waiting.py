@@ -8,6 +8,7 @@ import pytest
 from omcore.errors import CommandNotFound, OmError, Refused, UsageError
 from omcore.protocol import messages, requests
 from omcore.types import Resources, replace
+from tests.support.engines.faults import lose
 from tests.support.engines.kit import ended, pair, spec, until
 from tests.support.queuekit import free_memory, lines, nothing_is_reserved, queue, row, runs, submit, wait, waits
 
@@ -157,3 +158,25 @@ async def test_a_job_whose_directory_was_removed_says_so_and_runs_when_it_is_bac
     await waits(ash, job, "gone: No such file or directory")
     place.mkdir()
     assert ((await wait(ash, job)).status, (place / "ran").exists()) == (0, True)
+
+
+@pytest.mark.parametrize("order", ["migrate", "signal", "rule"])
+async def test_a_job_takes_orders_as_soon_as_it_shows_as_running(ash, birch, work, order):
+    await pair(ash, birch)
+    asked, check = [], ash.node.jobs.at_home.check
+    ash.node.jobs.at_home.check = lambda message, actor: (asked.append(message), check(message, actor))
+    lose(birch, messages.Launched, lambda _: not asked)
+    script = "trap 'echo signal >>log' USR1; echo up >log; while :; do sleep 0.05; done"
+    job = await runs(ash, await queue(ash, "early", "sh", "-c", script, on="birch", cwd=str(work)))
+    await until(lambda: lines(work / "log"))
+    home = ash.node.jobs.homes[job]
+    assert home.launching
+    if order == "migrate":
+        await ash.client.migrate(job, "ash")
+        assert home.runner == ash.node.me
+    elif order == "signal":
+        await ash.client.signal(job, signal.SIGUSR1)
+        await until(lambda: "signal" in lines(work / "log"))
+    else:
+        await ash.client.set_job(job, ("priority", "5"))
+        assert home.meta.wishes.priority == 5
