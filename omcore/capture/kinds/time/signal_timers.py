@@ -161,7 +161,7 @@ class SignalTimers(StateKind):
                 taken += reader.taken
                 dated += reader.dated
         if found or taken:
-            calendar = time.time_ns() - tree.clock.now()
+            calendar = _calendar_ahead(tree.clock)
             ENTRY.write(tree.saved, SavedTimers(records.plain(found), taken, calendar, dated))
 
     def roll_back(self, tree: ProcessTree) -> None:
@@ -183,7 +183,7 @@ class SignalTimers(StateKind):
     def load(self, tree: ProcessTree) -> None:
         """Move the timers of the calendar by the time that has passed on it but not on the job's clock."""
         self._clock = tree.clock
-        gap = time.time_ns() - tree.clock.now() - self._calendar
+        gap = _calendar_ahead(tree.clock) - self._calendar
         for one in (one for one in self._found if isinstance(one, Timer) and one.clock in _OF_CALENDAR):
             if one.due != _LONG_AGO and (abs(gap) <= _MOST_GAP or (one.pid, one.name) in self._dated):
                 # A signal that was pending must stay so, also if this node's calendar is behind.
@@ -366,7 +366,7 @@ def _of_timer(info: bytes) -> bool:
 def _ahead_of(agent: Agent, clock: clocks.Clock, which: int) -> int:
     """Return by how much another clock of a process is ahead of the job's; too much rather than too little."""
     if which in _OF_CALENDAR:
-        return -clock.now() + time.clock_gettime_ns(which)
+        return _calendar_ahead(clock, which)
     room, found = agent.argument(bytes(_TIMES.size)), []
     for _ in range(_TRIES):
         before = clock.now()
@@ -374,6 +374,11 @@ def _ahead_of(agent: Agent, clock: clocks.Clock, which: int) -> int:
         seconds, rest = struct.unpack("2q", agent.read(room, 16))
         found.append(int(seconds * _SECOND + rest) - before)
     return min(found)
+
+
+def _calendar_ahead(clock: clocks.Clock, which: int = _REALTIME) -> int:
+    """Return by how much the calendar is ahead of the job's clock.  A pause between two readings only adds to that."""
+    return min(-clock.now() + time.clock_gettime_ns(which) for _ in range(_TRIES))
 
 
 def _first_after(moment: int, due: int, every: int) -> int:

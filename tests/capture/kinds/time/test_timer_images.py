@@ -113,6 +113,30 @@ def test_a_timer_that_expires_on_a_full_second_was_set_to_a_date(images, childre
     assert job.saved["alarms"]["dated"] == [(child.pid, 0)] * dated
 
 
+class Interrupted(clocks.Clock):
+    """The clock of a shim that loses its core around every other reading."""
+
+    readings = 0
+
+    def now(self):
+        self.readings += 1
+        time.sleep(pause_s := 0.02 * (self.readings % 2))
+        found = super().now()
+        time.sleep(pause_s)
+        return found
+
+
+@pytest.mark.parametrize("first", [0, 1])
+def test_a_pause_of_the_shim_does_not_shift_the_calendar(images, children, first):
+    child = with_timer(children, signal.SIGUSR1, "3600, 0", time.CLOCK_REALTIME).stop()
+    images.put(f"core-{child.pid}.img", core(posix(left_s=3600, clock=time.CLOCK_REALTIME)))
+    clock = Interrupted(clocks.offset(), child.pid)
+    clock.readings = first
+    SignalTimers().save(job := tree(child, images=images.fd, saved={}, clock=clock))
+    ahead = min(-time.monotonic_ns() + time.time_ns() for _ in range(10))
+    assert abs(job.saved["alarms"]["calendar"] - ahead) < 10**7
+
+
 class Process:
     """Stands for an agent and the job's clock.  Each call takes `slow` nanoseconds; timer 0 has `left` seconds."""
 
