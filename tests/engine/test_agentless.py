@@ -178,6 +178,8 @@ def told_of_session(view: ClusterView, words: str) -> bool:
 @pytest.mark.skipif(sshkit.SSHD is None or shutil.which("ssh") is None, reason="no sshd: make apt")
 async def test_load_processes_and_sessions_over_a_real_sshd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with sshkit.sshd(tmp_path) as server:
+        origin = "127.0.0.67"  # other tests log in from 127.0.0.1 meanwhile
+        server.config.write_text(f"{server.config.read_text()}BindAddress {origin}\n")
         bin_place = tmp_path / "bin"
         bin_place.mkdir()
         (bin_place / "ssh").write_text(f'#!/bin/sh\nexec {shutil.which("ssh")} -F {server.config} "$@"\n')
@@ -211,9 +213,9 @@ async def test_load_processes_and_sessions_over_a_real_sshd(tmp_path: Path, monk
                 client = await asyncio.create_subprocess_exec(
                     *server.words("sleep", "1006.8"), stdin=subprocess.PIPE, stdout=subprocess.DEVNULL
                 )
-                await until(face, lambda view: told_of_session(view, "came from 127.0.0.1, pts/"))
+                await until(face, lambda view: told_of_session(view, f"came from {origin}, pts/"))
                 # Each terminal of this machine is a login, also those that other tests open meanwhile.
-                events = [event for event in (await face.sessions()).events if event.origin == "127.0.0.1"]
+                events = [event for event in (await face.sessions()).events if event.origin == origin]
                 assert [(event.node, event.opened) for event in events] == [(1, True), (1, False)]
         finally:
             client.kill()
