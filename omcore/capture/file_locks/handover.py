@@ -264,6 +264,4 @@ def _is_served(path: str) -> bool:
         device = os.stat(path).st_dev
     except OSError:
         return False
-    return any(
-        one.source == _VIEW and one.device == f"{os.major(device)}:{os.minor(device)}" for one in procfs.mounts()
-    )
+    return (mount := procfs.mount_of(device, procfs.mounts())) is not None and mount.source == _VIEW

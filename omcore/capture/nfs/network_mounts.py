@@ -16,8 +16,7 @@ _TRUST_S = 60  # nfs(5); a mount shows only other values
 
 def kind_of(device: int, mounts: Iterable[procfs.Mount]) -> str:
     """Return the entry of `KINDS` for the file system with this `st_dev`; "" if it is local or not mounted."""
-    wanted = f"{os.major(device)}:{os.minor(device)}"
-    return next((_kind(mount) for mount in mounts if mount.device == wanted), "")
+    return _kind(mount) if (mount := procfs.mount_of(device, mounts)) else ""
 
 
 def _kind(mount: procfs.Mount) -> str:

@@ -398,6 +398,12 @@ def mounts(of: int | str = "self") -> list[Mount]:
     return parse_mounts(read(of, "mountinfo"))
 
 
+def mount_of(device: int, among: Iterable[Mount]) -> Mount | None:
+    """Return a mount of the file system with this `st_dev`."""
+    wanted = f"{os.major(device)}:{os.minor(device)}"
+    return next((mount for mount in among if mount.device == wanted), None)
+
+
 # -- lists
 
 

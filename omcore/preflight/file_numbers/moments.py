@@ -54,7 +54,7 @@ def _of_process(pid: int, databases: set[str], worker: bool) -> Iterator[Compare
     if not files:
         return
     owner = f"{clean(procfs.stat(pid).name, 40)} {pid}"
-    views = {mount.device for mount in procfs.mounts(pid) if mount.source == _VIEW}
+    views = [mount for mount in procfs.mounts(pid) if mount.source == _VIEW]
     for path, info in files:
-        passing, in_view = stat.S_ISDIR(info.st_mode), f"{os.major(info.st_dev)}:{os.minor(info.st_dev)}" in views
+        passing, in_view = stat.S_ISDIR(info.st_mode), procfs.mount_of(info.st_dev, views) is not None
         yield ComparedFile(owner, path, info.st_dev, info.st_ino, passing, faint=(passing or worker) and not in_view)

@@ -80,9 +80,8 @@ def _make(images: int, number: int, place: str) -> int:
 
 
 def _is_on_fuse(fd: int) -> bool:
-    number = os.fstat(fd).st_dev  # before Linux 5.14 the undumpable shim cannot read its own fdinfo
-    device = f"{os.major(number)}:{os.minor(number)}"
-    return any(one.device == device and one.kind == "fuse" for one in procfs.mounts())
+    device = os.fstat(fd).st_dev  # before Linux 5.14 the undumpable shim cannot read its own fdinfo
+    return (mount := procfs.mount_of(device, procfs.mounts())) is not None and mount.kind == "fuse"
 
 
 def _fill(fd: int, ghost: BufferedReader) -> None:
