@@ -98,7 +98,8 @@ async def test_a_program_that_its_user_has_stopped_stays_so_until_fg(root, servi
             shell.type("\x1a")
             await shell.see(r"Stopped[^$]*\$ ")
             assert (await client.adopt(pid, "home")).ok
-            assert (is_deputy(pid), procfs.state(pid)) == (True, "T")
+            assert is_deputy(pid)
+            await until(lambda: procfs.state(pid) == "T")  # the ancestor traces it to withdraw its permission
             shell.type("fg\n")
             await shell.see("asking.py")
             await answers_and_ends(shell, pid)

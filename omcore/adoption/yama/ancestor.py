@@ -7,6 +7,7 @@ which takes in orphans and outlives a logout for as long as it has descendants. 
 from __future__ import annotations
 
 import _signal  # type: ignore[import-not-found]  # `signal` would delay each shell
+import _socket
 import os
 import time
 
@@ -72,6 +73,9 @@ def _become_shell(mask: set[int]) -> NoReturn:
 def _become_ancestor(report: int, mask: set[int]) -> NoReturn:
     """Start the shell, and write its PID and later its exit status to `report`."""
     try:
+        door = _socket.socket(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
+        door.bind(address(os.getpid()))
+        door.listen()  # before the shell can start a program that somebody asks about
         if not (shell := os.fork()):
             _become_shell(mask)
         os.write(report, shell.to_bytes(4))
@@ -79,24 +83,23 @@ def _become_ancestor(report: int, mask: set[int]) -> NoReturn:
         os.chdir("/")
         for fd in (0, 1, 2):
             os.dup2(os.open(os.devnull, os.O_RDWR), fd)
-        os.closerange(3, report)
-        os.closerange(report + 1, 1 << 10)
-        _serve(shell, report)
+        low, high = sorted((report, door.fileno()))
+        os.closerange(3, low)
+        os.closerange(low + 1, high)
+        os.closerange(high + 1, 1 << 10)
+        _serve(shell, report, door.fileno())
     finally:
         os._exit(0)
 
 
-def _serve(shell: int, report: int) -> None:
+def _serve(shell: int, report: int, door: int) -> None:
     """Answer requests and reap children; raises ChildProcessError when the last one has ended."""
-    import _socket  # only now that the shell is starting
-    import select
+    import select  # only now that the shell is starting
 
     from omcore.host.linux import syscalls
 
     syscalls.become_subreaper()
-    children, door = syscalls.watch_children(), _socket.socket(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
-    door.bind(address(os.getpid()))
-    door.listen()
+    children = syscalls.watch_children()
     while True:
         status = 0
         while (ended := os.waitpid(-1, os.WNOHANG))[0]:
@@ -106,10 +109,10 @@ def _serve(shell: int, report: int) -> None:
         if shell and not _send(shell, 0):  # it may also have been reaped while it was traced
             shell = 0
             _report(report, status)
-        elif children in select.select([children, door.fileno()], [], [])[0]:
+        elif children in select.select([children, door], [], [])[0]:
             syscalls.read_signals(children)
         else:
-            with open(syscalls.accept(door.fileno()), "rb", buffering=0) as line:
+            with open(syscalls.accept(door), "rb", buffering=0) as line:
                 if syscalls.peer_uid(line.fileno()) == os.getuid():
                     _grant(line.fileno())
 
