@@ -1,4 +1,4 @@
-"""Finds the files to which a command line appends, and one to which two lines of a list do.  Pure.
+"""Finds the files that a command line names or appends to, and one to which two lines of a list append.  Pure.
 
 A name that cannot be expanded here stays as it is written, so equal words count as the same file.
 """
@@ -24,6 +24,7 @@ _VARIABLE = r"\$(?:\{(\w+)\}|([A-Za-z_]\w*|[\d$]))"
 _PIECE = re.compile(r"""'([^']*+)'|"((?>[^"\\]|\\.)*+)"|\\(.)|([^'"\\]++)""", re.DOTALL)
 _ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=")
 _OF_THE_SYNTAX = ("{", "!", "do", "then", "else", "time", "export")
+_SUBSTITUTION = re.compile(r"\$\(((?>[^()]++|\([^()]*+\))*+)\)|`([^`]*+)`")
 _DEEPEST = 3
 
 
@@ -44,7 +45,7 @@ class CommonAppends:
             if not _may_append(line) or is_within(self.found, IN_MEMORY) or (self.found and "shm" not in line):
                 continue
             own = {TASK: str(self._number), "$": f"${self._number}", "PWD": self._directory}
-            for path in set(_appended(line, ChainMap(own, self._variables), _DEEPEST)):
+            for path in set(_files(line, ChainMap(own, self._variables), _DEEPEST, only_appended=True)):
                 if hash(path) in self._seen and (not self.found or is_within(path, IN_MEMORY)):
                     self.found = path
                 self._seen.add(hash(path))
@@ -53,20 +54,30 @@ class CommonAppends:
 def appended_by(line: str, directory: str, environment: Iterable[str] = ()) -> Iterator[str]:
     """Yield the files to which a line of a shell appends."""
     if _may_append(line):
-        variables = dict(item.partition("=")[::2] for item in environment)
-        yield from _appended(line, ChainMap({"PWD": directory}, variables), _DEEPEST)
+        yield from _files(line, _variables(directory, environment), _DEEPEST, only_appended=True)
+
+
+def named_by(line: str, directory: str, environment: Iterable[str] = ()) -> Iterator[str]:
+    """Yield as paths all that a line of a shell redirects or gives to a program, except to print it."""
+    return _files(line, _variables(directory, environment), _DEEPEST, only_appended=False)
+
+
+def _variables(directory: str, environment: Iterable[str]) -> ChainMap[str, str]:
+    return ChainMap({"PWD": directory}, dict(item.partition("=")[::2] for item in environment))
 
 
 def _may_append(text: str) -> bool:
     return ">>" in text or "tee " in text
 
 
-def _appended(line: str, variables: ChainMap[str, str], depth: int) -> Iterator[str]:
+def _files(line: str, variables: ChainMap[str, str], depth: int, only_appended: bool) -> Iterator[str]:
     words: list[str] = []
     operator, outer = "", []
     for token in _TOKEN.finditer(f"{line}\n"):
+        for inner in _SUBSTITUTION.finditer(token["word"] or "") if depth and not only_appended else ():
+            yield from _files(inner[1] or inner[2] or "", variables.new_child(), depth - 1, only_appended)
         if token["word"] and operator:
-            if operator.startswith(">>"):
+            if operator.startswith(">>") or not only_appended:
                 yield from _file(_expanded(token["word"], variables), variables)
             operator = ""
         elif token["word"]:
@@ -75,7 +86,7 @@ def _appended(line: str, variables: ChainMap[str, str], depth: int) -> Iterator[
         elif (found := token["operator"]) and found[0] in "<>":
             operator = found
         elif found:
-            yield from _of_command(words, variables, depth)
+            yield from _of_command(words, variables, depth, only_appended)
             words, operator = [], ""
             if found == "(":
                 outer.append(variables)
@@ -84,8 +95,10 @@ def _appended(line: str, variables: ChainMap[str, str], depth: int) -> Iterator[
                 variables = outer.pop()
 
 
-def _of_command(words: list[str], variables: ChainMap[str, str], depth: int) -> Iterator[str]:
-    """Follow what a simple command does to its shell, and yield the files of `tee -a` and of `sh -c`."""
+def _of_command(words: list[str], variables: ChainMap[str, str], depth: int, only_appended: bool) -> Iterator[str]:
+    """Follow what a simple command does to its shell, and yield its files, also those of `sh -c`."""
+    if words and words[0] not in ("echo", "printf") and not only_appended:
+        yield from (path for word in words[1:] for path in _file(word.rpartition("=")[2], variables))
     if all(map(_ASSIGNMENT.match, words)):
         variables.update(word.partition("=")[::2] for word in words)
     elif words[0] in ("cd", "pushd") and words[1:]:
@@ -94,9 +107,9 @@ def _of_command(words: list[str], variables: ChainMap[str, str], depth: int) -> 
         yield from (path for word in words[1:] if not word.startswith("-") for path in _file(word, variables))
     elif depth:
         for at, word in enumerate(words[1:], 1):
-            if re.fullmatch(r"-[a-z]*c|eval", words[at - 1]) and _may_append(word):
+            if re.fullmatch(r"-[a-z]*c|eval", words[at - 1]) and (_may_append(word) or not only_appended):
                 arguments = {str(number): one for number, one in enumerate(words[at + 1 :])}
-                yield from _appended(word, variables.new_child(arguments), depth - 1)
+                yield from _files(word, variables.new_child(arguments), depth - 1, only_appended)
 
 
 def _file(name: str, variables: Mapping[str, str]) -> Iterator[str]:

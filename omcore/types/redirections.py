@@ -37,7 +37,7 @@ class NamedFile(msgspec.Struct, frozen=True):
     inode: int
     changed_ns: int  # 0 for any
     is_shared: bool = True  # whether a program besides `omview run` may have this open file
-    grows_since_ns: int = 0  # of a log, to which others may append: any change time from this one on fits too
+    grows_since_ns: int = 0  # of an output, to which others may append: any change time from this one on fits too
 
 
 class OwnInput(msgspec.Struct, frozen=True):

@@ -51,7 +51,7 @@ SCRIPTS = {
     "own output": "mkdir -p d; cp large d; $run grep -r 7 d 2>/dev/null >d/out; cksum <d/out; rm d/out\n"
     "$run tar cf - d 2>/dev/null >d/out; tar tf d/out; rm d/out",
     "holes": "head -c 999999 /dev/zero | cat cases - | xz >x; $run xz -dc x >out; $run xz -dc x >>out; cksum <out",
-    "lock on output": "$run sh -c 'flock 1; flock -n out true; echo $?; flock -u 1; flock -n out true' >out; cat out",
+    "lock on output": "$run sh -c 'flock 1; flock -n ou? true; echo $?; flock -u 1; flock -n ou? true' >out; cat out",
     "lock of another": "exec 9>out; flock 9; $run sh -c 'flock -n 1; echo $?; flock -w 0.2 1; echo $?' >>out 9>&-\n"
     "cat out",
     "lock above 2": "cp large log; { $run sh -c 'seq 99999 >&3; flock 3; wc -l <log'\n"
@@ -73,6 +73,16 @@ OWN_LOGS = {
     "argument": f': >log; $run python3 -c "{LOGS}" --log=log >>log; cat log',
     "busy": ": >log; rm -f end; until [ -e end ]; do echo other; sleep 0.01; done >>log &\n"
     f"$run sh -c 'LOG=log; {TURNS}' >>log 2>&1; touch end; wait; grep -v other log",
+}
+COPIES = "import shutil; print(*range(999), flush=True); shutil.copy('out', 'copy')"
+READ_BACK = {
+    "packed": "for i in 1 2 3; do $run sh -c 'seq 999; gzip -f out' >out; zcat out.gz | cksum; done",
+    "searched": "echo 'echo ERROR; echo late >&2; test $(grep -c . run.log) = 2' >job\n"
+    "for i in 1 2 3; do $run sh job >run.log 2>&1; echo $?; done; cat run.log",
+    "errors": "$run sh -c 'seq 999 >&2; wc -l <err' 2>err",
+    "string": f'$run python3 -c "{COPIES}" >out; cksum <copy',
+    "dash": "dash -c \"{ echo a; $run sh -c 'seq 999; cp out copy'; echo c; } >out\"; cksum <copy; cksum <out",
+    "shared": "for i in 1 2 3; do $run sh -c 'seq 99; test -e out' & done >out; wait; cat out",
 }
 MAPS = "import mmap, os; print(mmap.mmap(0, 0, prot=1)[-7:], os.pread(0, 4, 2), os.lseek(os.dup(0), 4, 0))"
 TWICE_IN_C = r"""
@@ -203,9 +213,32 @@ def test_output_keeps_its_place_among_a_jobs_own_appends(cluster, place, name, w
     compare(cluster, place, "" if where == "home" else "--on node2", OWN_LOGS[name], before)
 
 
+@pytest.mark.parametrize("where", ["shared disk", *(pytest.param(one, marks=LONG) for one in ("home", "home's disk"))])
+@pytest.mark.parametrize("name", [pytest.param(one, marks=[LONG] * (one != "packed")) for one in READ_BACK])
+def test_a_job_finds_all_of_its_output_in_the_file_that_it_names(cluster, place, name, where):
+    before = "cp -r . /tmp/$$; cd /tmp/$$" if where == "home's disk" else ""
+    compare(cluster, place, "" if where == "home" else "--on node2", READ_BACK[name], before)
+
+
+@LONG
+def test_a_message_of_omview_does_not_overwrite_that_output(cluster, place):
+    script = f"cd {place}; omview run -- sh -c 'seq 999; test ! -e out' >out 2>&1; cat out"
+    lines = cluster.on("node1", "bash", "-c", f"exec 12<{place}/cases; {script}").stdout.splitlines()
+    assert (lines[:999], lines[999:][0].startswith("omview: ")) == ([*map(str, range(1, 1000))], True)
+
+
 @LONG
 @pytest.mark.criu
-def test_so_it_does_across_moves(cluster, place):
+def test_that_output_stays_the_file_itself_across_moves(cluster, place):
+    gate = "touch at-$g; until [ -e $g ]; do sleep 0.05; done"
+    job = f"for g in one two three; do {gate}; seq 99; echo $(wc -l <out); done"
+    moves = (partial(cluster.migrate, "mover", node) for node in ("node2", "node3", "node1"))
+    with_gates(cluster, place, "", *moves, around=f"{{ echo a; $run sh -c '{job}'; echo c; }} >out 2>&1")
+
+
+@LONG
+@pytest.mark.criu
+def test_its_appends_keep_their_place_across_moves(cluster, place):
     gate = "touch at-$g; until [ -e $g ]; do sleep 0.05; done"
     around = f": >out; $run sh -c 'LOG=out; for g in one two three; do {gate}; {TURNS}; done' >>out 2>&1"
     moves = (partial(cluster.migrate, "mover", node) for node in ("node2", "node3", "node1"))

@@ -1,6 +1,6 @@
 """What the caller of `omview run` has redirected the job's standard streams to.
 
-The job has an input file itself if its node can open that (`named_files.py`), and so a log that it also opens by name.
+The job has an input file itself if its node can open that (`named_files.py`), and so an output that it opens by name.
 All else is forwarded: the job has a pipe, and only `omview run` touches the caller's file.  `trapped/seeks.py` answers
 the calls that a pipe would refuse.
 """
