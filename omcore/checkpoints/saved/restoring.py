@@ -45,6 +45,7 @@ class Choices(NamedTuple):
     as_is: bool
     put_back: bool
     records: bool = False  # see `ResumeFile`
+    suspended: bool = False  # see `Restart`
 
 
 class Unpacked(NamedTuple):
@@ -84,7 +85,7 @@ class FileRestorer:
             files = replace(
                 files, command=choices.command, at_ns=int(label.saved_at * 1e9), rested=rested, image="the save"
             )
-            files = replace(files, records=choices.records)
+            files = replace(files, records=choices.records, suspended=choices.suspended)
             files = await asyncio.to_thread(tmp_files.with_places, files, label, saved.path)
             if not (files.same_node or choices.as_is):
                 await asyncio.to_thread(_check_volumes, saved, listed, choices)

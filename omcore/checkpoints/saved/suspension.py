@@ -125,7 +125,7 @@ class Suspensions:
             workspace.failing_as(f"{name} stays suspended", path),
             contextlib.closing(await asyncio.to_thread(lambda: SavedFile(path.resolve()))) as saved,
         ):
-            choices = Choices(f"omview resume {name}", request.as_is, request.put_back)
+            choices = Choices(f"omview resume {name}", request.as_is, request.put_back, suspended=True)
             async with self._restorer.unpacked(saved, choices) as unpacked:
                 if request.dry:
                     return f"{name} can resume. Nothing was changed. {unpacked.note}".rstrip()

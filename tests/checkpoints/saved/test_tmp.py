@@ -10,7 +10,7 @@ import pytest
 
 from omcore.capture.temp_files.home_search import PLACES
 from omcore.errors import CheckpointFailed, Refused
-from omcore.protocol.requests import ResumeFile
+from omcore.protocol.requests import Resume, ResumeFile, Suspend
 from tests.support.recoverykit import PYTHON_BYTES
 from tests.support.savedkit import contents, kill, resume, save, start
 
@@ -148,6 +148,15 @@ async def test_what_others_added_for_a_saved_job_stays(ash, work, name):
     assert await job.do("given.read()") == "1+"
     assert contents(top) == {"a": b"1+", "b": b"2+", "c": b"+"}
     assert f"{top}/c" in job.note
+
+
+async def test_what_another_program_deletes_beside_a_suspended_job_stays_deleted(ash, work, name):
+    job = await start(ash, work)
+    other_program(f"mkdir {(lock := name())} {name()}")
+    await ash.client.suspend(Suspend(job.id))
+    lock.rmdir()
+    await ash.client.resume(Resume(job.id))
+    assert not lock.exists()
 
 
 async def test_another_program_may_make_change_and_delete_files_beside_a_saved_job(ash, work, name):

@@ -46,6 +46,7 @@ class Restart(msgspec.Struct, frozen=True):
     private: tuple[str, ...] = ()  # scratch directories that its new pod does not share with this node
     same_places: tuple[str, ...] = ()  # scratch directories that are the very ones of the image, without a reboot
     from_save: bool = False  # the image has all that the user has written to /tmp and the like, not only the job
+    suspended: bool = False  # the job has only paused, and the user has no file that should be complete
     lost_ns: int = 1 << 62  # since when the job has certainly not run
     image: str = "the checkpoint"  # what messages call it
     records: bool = True  # the job continues its undo log, if it has one

@@ -37,6 +37,7 @@ from omcore.types import replace
 Verdict = Literal["job", "doubt", "told", "others"]
 """Whose a differing file is.  "told": another program's, but the job may meet it."""
 _SLACK_NS = 20_000_000  # a file's time may lag the clock by this much
+_CLEANED_NS = 7 * 86_400 * 10**9  # from this age on, the system may have deleted a file because the job took so long
 
 
 class Plan(msgspec.Struct):
@@ -283,7 +284,7 @@ class TmpPlanner:
         self._decide({path: self._judge(path, *found) for path, found in differing.items()}, plan)
         there = {*plan.same, *plan.put}
         for path in missing:
-            if self._is_in_same_place(path) and self._is_in_their_tree(path):
+            if self._stays_deleted(path):
                 plan.left.append(path)
             elif (parent := os.path.dirname(path)) in there or parent not in self.entries:
                 plan.put.append(path)
@@ -291,6 +292,25 @@ class TmpPlanner:
                 if self.may_be_theirs(path):
                     plan.revived.append(path)
         return plan
+
+    def _stays_deleted(self, path: str) -> bool:
+        """Return whether a missing file of the image is left so: it may be another program's lock or finished work."""
+        restart = self.restart
+        if not self._is_in_same_place(path):
+            return False
+        # A stopped program would not get it back either.
+        has_paused = restart.suspended and restart.rested and not restart.put_back
+        is_young = time.time_ns() - self.entries[path].mtime < _CLEANED_NS
+        was_chosen = is_young and place_of(path) in self._unemptied
+        return self._is_in_their_tree(path) or (has_paused and was_chosen and way_to(path)[0] not in self._known)
+
+    @functools.cached_property
+    def _unemptied(self) -> set[str]:
+        """The places that still have one of the user's files from before the image, which `rm -r *` would not leave."""
+        before_ns = self.restart.at_ns
+        own = (path for place in self.shared for path, info in listing(place) if info.st_uid == os.geteuid())
+        visible = (path for path in own if not os.path.basename(path).startswith((".", "omview-")))
+        return {place_of(path) for path in visible if 0 < born_ns(path) < before_ns}
 
     def _gets_metadata(self, entry: TempFile, here: FileState) -> bool:
         stale = any(map(here.same, self.earlier.get(entry.path, ())))

@@ -90,6 +90,30 @@ def test_a_deleted_file_comes_back_and_is_named_unless_it_is_known_as_the_jobs(t
     assert tmp.resumed() == {"known": "saved", "unknown": "saved"}
 
 
+@pytest.mark.parametrize("put_back", [False, True])
+def test_what_was_deleted_during_a_suspension_comes_back_only_if_it_is_the_jobs_or_asked_for(tmp, put_back):
+    for name in ("job/open", "job/closed", "other/result", "other.lock"):
+        tmp.write(name, "saved")
+    tmp.write("cleaned", "saved", age_s=10 * 86_400)
+    tmp.save(used=["open"])
+    tmp.ran_here()
+    for name in ("job/closed", "other/result", "other.lock", "cleaned"):
+        (tmp.top / name).unlink()
+    (tmp.top / "other").rmdir()
+    others = {"other", "other/result", "other.lock"} if put_back else set()
+    found = tmp.resumed(rested=True, suspended=True, put_back=put_back)
+    assert found.keys() == {"job", "job/open", "job/closed", "cleaned", *others}
+
+
+def test_a_suspended_job_gets_its_closed_files_back_if_tmp_was_emptied(tmp):
+    tmp.write("closed", "saved")
+    tmp.write(".hidden", "stays")
+    tmp.save()
+    tmp.ran_here()
+    (tmp.top / "closed").unlink()
+    assert tmp.resumed(rested=True, suspended=True) == {"closed": "saved", ".hidden": "stays"}
+
+
 def test_the_image_wins_for_a_file_of_the_job_and_that_can_be_taken_back(tmp):
     tmp.write("state", "saved", age_s=200)
     tmp.save(used=["state"])
