@@ -9,11 +9,13 @@ import shlex
 import shutil
 import signal
 import sys
+from collections.abc import Iterable
 from functools import partial
 
 import click
 
 from omcore.client import SocketClient, connect
+from omcore.common.engine_socket import inside_job
 from omcore.common.exit_status import end_like
 from omcore.common.text import clean
 from omcore.engine.launch import connect_or_start
@@ -40,6 +42,7 @@ from omview.terminal.named_files import release_reopened, with_named_files
 from omview.terminal.redirections import with_redirections
 from omview.terminal.rest import Rest, run_to_first_end
 from omview.terminal.user_shell import shell_for_lines
+lazy from omview.cli import copied_tmp
 
 
 class _Run(ShortHelp):
@@ -267,6 +270,7 @@ def run(
             _say(warning)
         rules = Rules(at_once or 0, retries, max_fails or 0, shell_for_lines(), command)
         spec = with_all(make_spec((), name=name, on=on or "best", detach=detach, tty=False))
+        _check_own_tmp(spec.cwd, lines)
         passing = descriptors.plan(spec, fds, lines, at_once != 1 and len(lines) > 1, descriptors.named_in(each))
         if detach:
             asyncio.run(submit(each, lines, _with_descriptors(spec, without_pipes(passing)), rules))
@@ -286,6 +290,7 @@ def run(
     if not command:
         raise click.UsageError("Missing argument 'COMMAND...'.")
     spec = with_all(make_spec(command, name=name, on=on, detach=detach, tty=not (no_tty or output)))
+    _check_own_tmp(spec.cwd, command)
     passing = descriptors.plan(spec, fds)
     spec = with_named_files(_with_descriptors(spec, without_pipes(passing) if queue and detach else passing))
     release_reopened(spec)
@@ -307,6 +312,11 @@ def run(
         error.hint = _start_hint(command) or error.hint
         raise
     sys.exit(code)
+
+
+def _check_own_tmp(directory: str, words: Iterable[str]) -> None:
+    if inside_job():
+        copied_tmp.check_not_needed(directory, words)
 
 
 def _start_hint(command: tuple[str, ...]) -> str:

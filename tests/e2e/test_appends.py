@@ -50,7 +50,7 @@ def test_a_conflict_in_tmp_fails_the_task_and_wait_names_it(typed, returns, shar
     eventually(lambda: "wrote" in typed(f"omview logs {name}.1").stdout)
     done = typed(f"omview migrate {name}.1 home; " * returns + f"touch {gates}.end; omview wait {name}")
     assert done.returncode == 1
-    assert f"task 1: /tmp/{name} was changed here" in " ".join(done.stderr.split())
+    assert f"task 1: /tmp/{name} is here too" in " ".join(done.stderr.split())
     assert typed(f"cat /tmp/{name} /tmp/{name}.home").stdout == "task\nhome\n"
 
 

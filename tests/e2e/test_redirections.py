@@ -302,15 +302,18 @@ def test_a_job_that_waits_for_a_lock_on_its_output_moves_once_it_has_that(cluste
 
 @LONG
 @pytest.mark.criu
+@pytest.mark.parametrize(
+    "change", ["echo 2 >>$f", "echo 2 >$f.new; mv $f.new $f", "echo 2 >$f"], ids=["grown", "replaced", "rewritten"]
+)
 @pytest.mark.parametrize(("reader", "status"), [("cat", 1), ("true", 0)])
-def test_a_job_fails_if_it_reads_a_copy_of_an_input_that_has_grown_at_home(cluster, place, reader, status):
+def test_a_job_fails_if_it_reads_a_copy_of_an_input_that_has_changed_at_home(cluster, place, reader, status, change):
     job = f"touch at; until [ -e go ]; do sleep 0.05; done; {reader}"
     script = f"""cd {place}; f=$(mktemp); echo 1 >$f; omview run --name grown -- sh -c '{job}' <$f >out &
         until [ -e at ]; do sleep 0.05; done
-        omview migrate grown node2 >&2; echo 2 >>$f; touch go; wait $!; echo $?; cat $f; rm $f"""
+        omview migrate grown node2 >&2; {change}; touch go; wait $!; echo $?; tail -n 1 $f; rm $f"""
     done = cluster.on("node1", "bash", "-c", script)
-    assert done.stdout == f"{status}\n1\n2\n", done.stderr
-    assert ("lacked what was appended" in " ".join(done.stderr.split())) == bool(status)
+    assert done.stdout == f"{status}\n2\n", done.stderr
+    assert ("lacked what was written" in " ".join(done.stderr.split())) == bool(status)
 
 
 @LONG

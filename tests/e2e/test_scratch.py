@@ -41,7 +41,7 @@ def test_a_job_that_ends_elsewhere_leaves_its_results_at_home(cluster: Cluster) 
     cluster.on("node1", "sh", "-c", "echo home > /tmp/out-away")
     status, out, err = finish_with_a_line(job)
     assert (status, out) == (7, b"data\n")
-    assert b"/tmp/out-away was changed here while the job was away: that one is /tmp/out-away.home now" in err
+    assert b"/tmp/out-away is here too, and the job made its own: that one is /tmp/out-away.home now" in err
     assert read(cluster, "node1", "away") == (
         "==> log-away <==\nbegins\nends\n\n==> out-away <==\nresult\n\n==> out-away.home <==\nhome\n"
     )
@@ -58,6 +58,22 @@ def test_a_job_that_began_elsewhere_leaves_its_results_at_home(cluster: Cluster)
 
 
 @pytest.mark.long
+def test_a_moved_job_starts_no_job_on_its_copy_of_tmp(cluster):
+    run = "omview run --"
+    script = (
+        f"d=$(mktemp -d); echo up; read; {run} cat $d/a; echo $?; cd $d; {run} true; echo $?; cd /; {run} echo /tmp"
+    )
+    job, _ = started(cluster, "driver", f"{script}; rmdir $d")
+    cluster.migrate("driver", "node2")
+    status, out, err = finish_with_a_line(job)
+    assert (status, out, b" ".join(err.split()).count(b"own copy of /tmp")) == (0, b"1\n1\n/tmp\n", 2)
+
+
+def test_a_job_that_works_in_dev_shm_starts_only_at_home(cluster):
+    done = cluster.on("node1", "sh", "-c", "cd /dev/shm && omview run --on node2 -- ls")
+    assert (done.returncode != 0, "cannot see /dev/shm" in " ".join(done.stderr.split())) == (True, True)
+
+
 def test_a_directory_in_run_goes_along(cluster: Cluster) -> None:
     """With the program that works there, as gpg's agent does."""
     script = "mkdir /run/agent; cd /run/agent; echo kept > file; echo up; read line; cat file"

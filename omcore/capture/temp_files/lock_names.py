@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-_WORDS = ("lock", "lck", "lockfile", "flock")
+_WORDS = ("lock", "lck", "lockfile", "flock", "mutex")
 _BETWEEN_WORDS = str.maketrans("._-", "   ")
 
 

@@ -12,7 +12,7 @@ import errno
 import os
 import stat
 
-from omcore.capture.temp_files.file_state import ACLS, UNKNOWN, FileState, checksum, open_quietly, pieces
+from omcore.capture.temp_files.file_state import ACLS, UNKNOWN, FileState
 from omcore.capture.temp_files.home_search import TempFile
 from omcore.capture.temp_files.image import History
 from omcore.capture.temp_files.lock_names import is_lock_name
@@ -164,8 +164,8 @@ class Merge:
         elif here.same_content(job) and not self._relinked(name):
             self._adjust(name)
         elif name.written_here and not name.wanted and not here.same_content(job):
-            if _has_missed_an_append(name):
-                self.told.append(f"the job has read its copy of {name.path}, which lacked what was appended here")
+            if _has_read_too_late(name):
+                self.told.append(f"the job has read its copy of {name.path}, which lacked what was written here")
                 self.conflict = self.conflict or self.told[-1]
             if here.kind == job.kind:
                 self._adjust(name)
@@ -257,7 +257,8 @@ class Merge:
         name.target = state
         theirs = name.written_here and not name.here.same_content(name.job)
         if theirs or not _discard(spot, old, name.info):
-            self.told.append(f"{name.path} was changed here while the job was away: that one is {spot.beside(old)} now")
+            what = "was changed here while the job was away" if name.base else "is here too, and the job made its own"
+            self.told.append(f"{name.path} {what}: that one is {spot.beside(old)} now")
             self.conflict = self.conflict or self.told[-1]
 
     def _step_aside(self, name: MergedPath, spot: Spot) -> None:
@@ -279,23 +280,13 @@ def _in_the_way(name: MergedPath) -> bool:
     return job.mode & 0o005 != 0o005 or not (name.used or os.access(name.path, os.W_OK | os.X_OK, effective_ids=True))
 
 
-def _has_missed_an_append(name: MergedPath) -> bool:
-    """Return whether the job has read its unchanged copy of a file after that has grown here.
+def _has_read_too_late(name: MergedPath) -> bool:
+    """Return whether the job has read its unchanged copy of a file after that was changed here.
 
     Most mounts record only the first read of the copy, so a later one goes unnoticed.
     """
     entry, info = name.entry, name.info
-    if info is None or not (stat.S_ISREG(info.st_mode) and stat.S_ISREG(entry.mode)):
-        return False
-    if info.st_size <= entry.size or entry.atime <= info.st_ctime_ns:
-        return False
-    try:
-        with Spot(name.path) as spot, spot.open() as handle:
-            handle.insist(stat.S_IFREG, info.st_ino)
-            with open(open_quietly(handle.path), "rb") as file:
-                return checksum(entry.size, [pieces(file.fileno(), 0, entry.size)]) == entry.checksum
-    except OSError:
-        return False
+    return info is not None and stat.S_ISREG(entry.mode) and entry.atime > info.st_ctime_ns
 
 
 def _is_unbound(path: str) -> bool:

@@ -14,10 +14,11 @@ from omcore.host.linux import procfs, syscalls
 PLACES = ("/tmp", "/var/tmp")
 _LOCAL_DISKS = ("ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "bcachefs", "jfs", "overlay")
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+GUEST = "omview-guest-"
 
 
 def _prefix(tag: str) -> str:
-    return f"omview-guest-{tag}-"
+    return f"{GUEST}{tag}-"
 
 
 def is_on_disk(place: str, mounts: list[procfs.Mount]) -> bool:

@@ -26,6 +26,7 @@ KEEPING = ("/var/tmp", "/tmp", "/dev/shm")
 """Where files are kept that cannot be placed, best first."""
 UNPLACED = "some of its files in /tmp cannot be put in their places, and are kept in"
 _MOST_STATES = 32
+_IN_MEMORY = "omview-scratch"
 
 
 def give(apart: list[str], kept: list[str], disk_tag: str = "") -> None:
@@ -42,12 +43,18 @@ def give(apart: list[str], kept: list[str], disk_tag: str = "") -> None:
         visible = filter(os.path.exists, dict.fromkeys(inner))
         held = [(path, os.open(path, os.O_PATH | os.O_CLOEXEC)) for path in visible]
         if not (disk_tag and on_disk.is_on_disk(place, table) and on_disk.cover(place, disk_tag)):
-            syscalls.mount("omview-scratch", place, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=1777")
+            syscalls.mount(_IN_MEMORY, place, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=1777")
         before = os.umask(0o022)
         for path, fd in held:
             _mount_again(path, fd)
             os.close(fd)
         os.umask(before)
+
+
+def given() -> list[str]:
+    """In a job, return the temporary directories that are its own."""
+    last = {mount.point: mount for mount in procfs.mounts() if mount.point in PLACES}
+    return [place for place, mount in last.items() if mount.source == _IN_MEMORY or on_disk.GUEST in mount.root]
 
 
 def _mount_again(path: str, fd: int) -> None:

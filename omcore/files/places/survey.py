@@ -255,6 +255,8 @@ def _can_use(path: str) -> bool:
 
 def needed_in_memory(directory: str, words: Iterable[str]) -> str:
     """Return a path in /dev/shm that a command works in or names, and that exists or is a lock; else ""."""
+    if directory == IN_MEMORY:
+        return directory
     paths = map(os.path.normpath, (directory, *(path for word in words for path in paths_in(word))))
     return next((path for path in paths if _is_needed(path, (IN_MEMORY,))), "")
 

@@ -140,8 +140,8 @@ async def test_what_was_changed_at_home_meanwhile_is_kept_beside_the_jobs(place:
             "homes": "home", "dropped": "home",
         }  # fmt: skip
         assert sorted(trip.told) == [
-            f"{place}/{name} was changed here while the job was away: that one is {place}/{name}.home now"
-            for name in ("both", "made")
+            f"{place}/both was changed here while the job was away: that one is {place}/both.home now",
+            f"{place}/made is here too, and the job made its own: that one is {place}/made.home now",
         ]
 
 

@@ -1,0 +1,26 @@
+"""Keeps a job with its own /tmp from starting jobs on files there.  They would find home's instead."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+
+from omcore.capture.temp_files import places
+from omcore.capture.temp_files.home_search import paths_in, place_of
+from omcore.common.text import clean
+from omcore.errors import Refused
+
+
+def check_not_needed(directory: str, words: Iterable[str]) -> None:
+    """Raise `Refused` if a command works in the calling job's copy of /tmp, or names something in it."""
+    if not (own := places.given()):
+        return
+    named = (os.path.normpath(path) for word in words for path in paths_in(word) if "\0" not in path)
+    for path in (directory, *named):
+        place = place_of(path)
+        top = path[len(place) + 1 :].partition("/")[0]
+        if place in own and top and os.path.lexists(f"{place}/{top}"):
+            raise Refused(
+                f"{clean(path, 200)} is in this job's own copy of {place}, which other jobs do not see.",
+                "Use a directory in your home, or keep this job at home: omview run --max-moves 0",
+            )
