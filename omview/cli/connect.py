@@ -10,7 +10,7 @@ from omcore import client as engine
 from omcore.client import Client
 from omcore.client.waiting import has_ended
 from omcore.errors import EngineUnreachable
-from omcore.types import ClusterView
+from omcore.types import ClusterView, replace
 from omview.cli.find import is_known, names_live_job
 
 
@@ -73,7 +73,10 @@ async def view_with(client: Client, *words: str) -> ClusterView:
         return view
     view = await client.snapshot()
     unknown = [word for word in words if not is_known(view, word) or view.unlisted]
-    return await client.with_results(view, *unknown) if unknown else view
+    if not unknown:
+        return view
+    ended_tasks = (job for job in (await client.about(*unknown)).jobs if not is_known(view, job.id))
+    return await client.with_results(replace(view, jobs=(*view.jobs, *ended_tasks)), *unknown)
 
 
 async def view_of(client: Client, *words: str, by_name: bool = True) -> ClusterView:

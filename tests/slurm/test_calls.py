@@ -182,6 +182,13 @@ def test_a_task_is_known_by_its_own_number(sh):
     assert sh(f"sacct -nP -o jobidraw -j {array}").split() == [str(array + one) for one in (1, 2, 0)]
 
 
+@long
+def test_an_ended_job_is_known_by_the_id_that_squeue_shows(sh):
+    number = sh("sbatch --parsable --wait --wrap true")
+    job = sh(f"squeue -t all -h -j {number} -o %Y")
+    assert "ended well" in sh(f"omview why {job}")
+
+
 def test_a_job_fails_whose_directory_is_missing_and_a_waiting_one_has_an_id(sh):
     job = sh("sbatch --parsable -D missing -a 1-3 -o $PWD/out --wrap true")
     sh.becomes(job, "FAILED", "FAILED", "FAILED")

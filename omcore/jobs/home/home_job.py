@@ -672,6 +672,8 @@ class HomeJob:
         if self.end is not None and self.ended.is_set() and not self.end.attested:
             return
         self.end = end
+        if self.note and self.note == self.files_note:  # the end says what has become of the files
+            self.note = end.text
         self.doubt = None
         self._silent = None
         if end.how is How.SUPERSEDED:

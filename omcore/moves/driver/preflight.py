@@ -144,7 +144,7 @@ class Preflight:
         parting, leavers = self._parting(job), self._leavers.get(job)
         try:
             if not pid:
-                raise NotMovable("The job does not run here.", code=NOT_RUNNING)
+                raise NotMovable("The job has ended, or has just moved.", code=NOT_RUNNING)
             owner = self._jobs.records.owner(job)
             if copy is not None and copy.part is not None:
                 seen = copy.part.seen()
@@ -261,7 +261,7 @@ class Preflight:
         job, tcp = question.job, question.tcp
         copy = self._jobs.copies.get(job)
         if copy is None or copy.record is None or copy.record.authority != asker:
-            raise NotMovable("The job does not run here.", code=NOT_RUNNING)
+            raise NotMovable("The job has ended, or has just moved.", code=NOT_RUNNING)
         await copy.started()  # its first output can be quicker than that
         looked = await self._look(job, checked_tcp(tcp) if tcp else "", bool(question.since), question.may_stream)
         load = self._jobs.host.runnable(copy.root_pid()) / self._context.sample.cores
