@@ -50,7 +50,13 @@ def test_the_second_program_moves_what_it_starts_and_ends_as_that_does(cluster: 
 
 @pytest.mark.long
 def test_the_second_program_says_in_words_what_is_wrong(cluster: Cluster) -> None:
-    status, out, err = finish(begin(cluster, "Start a job, move it, wait for it", "node9", "true"))
+    status, out, err = finish(begin(cluster, "Start a job, move it, wait for it", "node2", "no-such-program"))
     assert (status, out) == (1, b"")
-    assert b"node9" in err
+    assert b"no-such-program" in err
     assert b"Traceback" not in err
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("node", ["node2", "node9"])
+def test_the_second_program_prints_the_output_of_a_job_that_does_not_move(cluster: Cluster, node: str) -> None:
+    assert finish(begin(cluster, "Start a job, move it, wait for it", node, "echo", "hi"))[:2] == (0, b"hi\n")
