@@ -1075,9 +1075,9 @@ int f$n(int a) { return printf(\\"%d\\", a + $n); }" >f$n.c; echo "build f$n.o: 
         packages="cargo",
         alive=("cargo",),
         prepare="""mkdir -p src; printf '[package]\\nname = "a"\\nversion = "0.1.0"\\nedition = "2021"\\n' >Cargo.toml
-{ echo 'use std::collections::BTreeMap;'; for n in $(seq 900); do
+{ echo 'use std::collections::BTreeMap;'; for n in $(seq 2700); do
 echo "fn f$n(a: &mut BTreeMap<String, u64>) { a.insert(format!(\\"{}\\", $n), $n); }"; done
-echo 'fn main() { let mut m = BTreeMap::new();'; for n in $(seq 900); do echo "f$n(&mut m);"; done
+echo 'fn main() { let mut m = BTreeMap::new();'; for n in $(seq 2700); do echo "f$n(&mut m);"; done
 echo 'println!("{}", m.values().sum::<u64>()); }'; } >src/main.rs""",
         command="HOME=$PWD cargo build -q --release --offline && target/release/a",
         compare="target/release/a",

@@ -190,8 +190,9 @@ def _named(root: int, names: tuple[str, ...], depth: int) -> Processes:
     for pid in _below(root):
         status = _status(pid)
         numbers = status.get("NSpid", "").split()
-        if status.get("Name") in names and len(numbers) == depth and numbers[-1] != "1":
-            found[status["Name"], int(numbers[-1])] = status["State"][0]
+        name = status.get("Name", "").removesuffix("-MainThread")  # as Node.js calls itself
+        if name in names and len(numbers) == depth and numbers[-1] != "1":
+            found[name, int(numbers[-1])] = status["State"][0]
     return found
 
 
