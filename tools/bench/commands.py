@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import statistics
 import tempfile
 import time
@@ -22,6 +23,20 @@ import json, subprocess, sys, time
 done = subprocess.run(["sh", "-ec", sys.argv[1]], stdout=subprocess.PIPE, check=True)
 print(json.dumps([time.time(), done.stdout.count(b"\\n")]))
 """
+_CLIENT = """
+import asyncio, sys
+from omcore.client import connect
+async def main(what, name):
+    async with await connect() as client:
+        _, job = max((job.started_at, job.id) for job in (await client.snapshot()).jobs if job.name == name)
+        if what == "wait":
+            await client.wait(job)
+        else:
+            async for _, output in client.tasks_with_output(job):
+                sys.stdout.buffer.write(output.streams[0][1])
+asyncio.run(main(*sys.argv[1:]))
+"""
+_API = shlex.join([PYTHON, "-c", _CLIENT])
 
 
 class _Site:
@@ -65,17 +80,18 @@ def _site() -> Iterator[_Site]:
 
 
 def logs() -> Iterator[Number]:
-    """`logs` of a list whose tasks have printed a line each, beside `tasks`."""
+    """The output of a list whose tasks have printed a line each, by `logs` and by the API, beside `tasks`."""
     with _site() as site:
         site.shell(f"seq {TASKS} | omview run -d --name list --each - -- echo result {{}}; omview wait list")
-        for node, where in WHERE.items():
-            began = time.time()
-            ended, lines = site.shell("omview logs list", node)
-            if lines != TASKS:
-                raise SystemExit(f"logs has printed {lines} lines {where}")
-            ours, tasks = site.cpu_s("omview logs list", node), site.cpu_s("omview tasks list", node)
-            why = f"{ours:.2f} s of CPU, done in {ended - began:.1f} s; tasks {tasks:.2f} s"
-            yield Number(f"logs of {TASKS:,} tasks {where}", ours / tasks, 1.5, "x tasks", why)
+        for reader, script in (("logs", "omview logs list"), ("tasks_with_output", f"{_API} logs list")):
+            for node, where in WHERE.items():
+                began = time.time()
+                ended, lines = site.shell(script, node)
+                if lines != TASKS:
+                    raise SystemExit(f"{reader} has printed {lines} lines {where}")
+                ours, tasks = site.cpu_s(script, node), site.cpu_s("omview tasks list", node)
+                why = f"{ours:.2f} s of CPU, done in {ended - began:.1f} s; tasks {tasks:.2f} s"
+                yield Number(f"{reader} of {TASKS:,} tasks {where}", ours / tasks, 1.5, "x tasks", why)
 
 
 def ends() -> Iterator[Number]:
@@ -86,6 +102,8 @@ def ends() -> Iterator[Number]:
         for kind, start in (("job", "omview run -d --name job --"), ("list", "omview run -d --name list --each one --"))
         for node, where in WHERE.items()
     }
+    for node, where in WHERE.items():
+        ways[f"Client.wait {where}"] = f"omview run -d --name job -- {job}", f"{_API} wait job", node
     ways["omview run, which is attached"] = ":", f"omview run -- {job}", "node1"
     ways["sbatch --wait"] = ":", f'sbatch -Q -o /dev/null --wait --wrap "{job}"', "node1"
     with _site() as site:
