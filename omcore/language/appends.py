@@ -97,7 +97,7 @@ def _files(line: str, variables: ChainMap[str, str], depth: int, only_appended: 
 
 def _of_command(words: list[str], variables: ChainMap[str, str], depth: int, only_appended: bool) -> Iterator[str]:
     """Follow what a simple command does to its shell, and yield its files, also those of `sh -c`."""
-    if words and words[0] not in ("echo", "printf") and not only_appended:
+    if words and words[0] not in ("echo", "printf", "for") and not only_appended:
         yield from (path for word in words[1:] for path in _file(word.rpartition("=")[2], variables))
     if all(map(_ASSIGNMENT.match, words)):
         variables.update(word.partition("=")[::2] for word in words)

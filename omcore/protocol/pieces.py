@@ -40,8 +40,8 @@ STEPS = {1: 0xFFFFFFF2, 2: 0xFFFFFFF3}
 """In place of descriptor 1 and 2 (`shim/inherited/file_output.py`): the steps from this number on.  The answer has the
 number of the next."""
 HAS_INPUT, POSITIONS = 0xFFFFFFF4, 0xFFFFFFF5
-"""In place of a descriptor (`shim/inherited/named_files.py`): the offset is 1 if the job has its input file itself, and
-0 if that must be sent; the data is a `POSITION` for each file that it has."""
+"""In place of a descriptor (`shim/inherited/named_files.py`): the offset has bit N set if the job has the file of
+standard stream N itself; the data is a `POSITION` for each file that it has."""
 POSITION = struct.Struct("<QQ")
 """A descriptor of the caller, and where the job has left its file."""
 LOCK = 0xFFFFFFF6

@@ -23,7 +23,7 @@ from omcore.types import JobId, RunSpec, replace
 from omcore.types.input_mark import InputMark
 from omview.terminal.caller import Caller, window_size
 from omview.terminal.courier import Connect, Courier, DescriptorSession
-from omview.terminal.delivery import DIFFERS, Deliveries
+from omview.terminal.delivery import DIFFERS, Deliveries, say_on_terminal
 from omview.terminal.input_feed import InputFeed, read_piece
 from omview.terminal.redirections import Redirected
 from omview.terminal.rest import Rest, release
@@ -186,6 +186,7 @@ class Attachment:
                 self._witness.close()
             self._input.close()
             self._redirected.close()
+            self._redirected.given.take_errors_back()
             if self._descriptors:
                 self._descriptors.cancel()
             self._stop_reading()
@@ -545,9 +546,15 @@ class Attachment:
         self._start_reading()
 
     def _say_end(self, end: requests.JobEnded) -> None:
+        if not end.saved:  # a resume would find the file changed
+            self._redirected.given.take_errors_back()
         if end.text:
             self._say(end.text)
 
     def _say(self, text: str, routine: bool = False) -> None:
         ending = "\r\n" if self._raw is not None else "\n"
-        self._deliveries.say(f"omview: {text}{ending}".encode(errors="replace"), routine)
+        line = f"omview: {text}{ending}".encode(errors="replace")
+        if self._redirected.given.has_errors:
+            say_on_terminal(line)
+        else:
+            self._deliveries.say(line, routine)

@@ -132,7 +132,12 @@ class Deliveries:
         """Write our own message to stderr. A `routine` one goes to /dev/tty if stderr is redirected with stdout."""
         with contextlib.suppress(OSError):
             if routine and not os.isatty(2) and os.path.sameopenfile(1, 2):
-                with open(os.open("/dev/tty", os.O_WRONLY | os.O_NOCTTY), "wb") as terminal:
-                    terminal.write(line)
+                say_on_terminal(line)
             else:
                 self.open("omview", 2).write(0, line)
+
+
+def say_on_terminal(line: bytes) -> None:
+    """Write our own message to the caller's terminal, if there is one."""
+    with contextlib.suppress(OSError), open(os.open("/dev/tty", os.O_WRONLY | os.O_NOCTTY), "wb") as terminal:
+        terminal.write(line)

@@ -17,6 +17,7 @@ from omcore.types import RunSpec, replace
 from omcore.types.input_mark import InputMark
 from omcore.types.redirections import OwnInput, RedirectedFile, Redirections
 from omview.terminal.detached_input import detached_input
+from omview.terminal.given_outputs import GivenOutputs
 from omview.terminal.input_feed import InputFeed
 from omview.terminal.named_files import Positions
 from omview.terminal.shared_input import SharedFile, SharedPipe
@@ -103,6 +104,7 @@ class Redirected:
         self._input: SharedFile | SharedPipe | None = None
         self._is_own = self._job_asks = False
         self._positions = Positions(())
+        self.given = GivenOutputs(Redirections())
         self._lockable: set[int] = set()
         self._last_lock = (-1, 0)  # a call's number and errno, in case it is asked again
         self._is_undecided = False  # whether the job has its input file itself
@@ -115,6 +117,7 @@ class Redirected:
         self._is_own, files = True, {file.number: file for file in wanted.files}
         self.outputs = {name: files[fd] for fd, name in _STREAMS.items() if fd in files}
         self._positions, self._lockable = Positions(wanted.named), {*files, *wanted.lockable}
+        self.given = GivenOutputs(wanted)
         if file := files.get(0):
             self._input, self._size = SharedFile(file.position), max(0, file.size - file.position)
             self._is_undecided = any(one.number == 0 for one in wanted.named)
@@ -159,7 +162,8 @@ class Redirected:
         elif subject == pieces.INPUT_FROM:
             self._send(self._part_of_input(offset, int.from_bytes(data, "little")))
         elif subject == pieces.HAS_INPUT:
-            self._decide(job_has_it=bool(offset))
+            self._decide(job_has_it=bool(offset & 1))
+            self.given.release(offset)
             self._send(piece)
         elif subject == pieces.POSITIONS:
             self._positions.take(data)

@@ -81,7 +81,9 @@ READ_BACK = {
     "for i in 1 2 3; do $run sh job >run.log 2>&1; echo $?; done; cat run.log",
     "errors": "$run sh -c 'seq 999 >&2; wc -l <err' 2>err",
     "string": f'$run python3 -c "{COPIES}" >out; cksum <copy',
-    "dash": "dash -c \"{ echo a; $run sh -c 'seq 999; cp out copy'; echo c; } >out\"; cksum <copy; cksum <out",
+    "wrapped": "echo 'seq 999; wc -l <out >count' >job; $run timeout 99 bash -o pipefail job >out; cat count",
+    "group": "{ $run sh -c '(sleep 2; echo late) & test -e out'; echo next; until grep -q late out; do sleep 0.1; done"
+    "; echo last; } >out; cat out",
     "shared": "for i in 1 2 3; do $run sh -c 'seq 99; test -e out' & done >out; wait; cat out",
 }
 MAPS = "import mmap, os; print(mmap.mmap(0, 0, prot=1)[-7:], os.pread(0, 4, 2), os.lseek(os.dup(0), 4, 0))"
@@ -233,7 +235,22 @@ def test_that_output_stays_the_file_itself_across_moves(cluster, place):
     gate = "touch at-$g; until [ -e $g ]; do sleep 0.05; done"
     job = f"for g in one two three; do {gate}; seq 99; echo $(wc -l <out); done"
     moves = (partial(cluster.migrate, "mover", node) for node in ("node2", "node3", "node1"))
-    with_gates(cluster, place, "", *moves, around=f"{{ echo a; $run sh -c '{job}'; echo c; }} >out 2>&1")
+    with_gates(cluster, place, "", *moves, around=f"$run sh -c '{job}' >out 2>&1")
+
+
+@LONG
+@pytest.mark.criu
+@pytest.mark.parametrize("redirection", [">", ">>"], ids=["written", "appended"])
+@pytest.mark.parametrize("directory", [".", "/tmp"], ids=["shared disk", "tmp"])
+def test_omview_run_is_no_second_writer_of_that_output(cluster, place, directory, redirection):
+    gate, log = "touch at-$g; until [ -e $g ]; do sleep 0.05; done", f"{directory}/log{os.getpid()}"
+    job = f"for g in one two three; do seq 99; {gate}; echo $(wc -l <{log}); done"
+    steps = (
+        lambda: (order(cluster, "suspend", "mover"), order(cluster, "resume", "mover", "--on", "home")),
+        partial(cluster.migrate, "mover", "node2"),
+        partial(cluster.migrate, "mover", "node3"),
+    )
+    with_gates(cluster, place, "", *steps, around=f"$run sh -c '{job}' {redirection}{log} 2>&1; mv {log} out")
 
 
 @LONG

@@ -39,7 +39,7 @@ class NamedFiles:
             with contextlib.suppress(OSError):  # the job gets that one forwarded
                 self.fds[one.number] = _open_same(one)
         self.unshared = [one.number for one in wanted if one.number in self.fds and not one.is_shared]
-        self._is_announced = not any(one.number == 0 for one in wanted)
+        self._is_announced = not any(one.number <= 2 for one in wanted)
         self._reported = self._confirmed = self._packed_positions()
 
     def close_unshared(self) -> None:
@@ -70,7 +70,7 @@ class NamedFiles:
             self.report_now()
             self.close()  # the end of a job means that its files are closed, and its locks free
         elif not self._is_announced:
-            announcement = pieces.pack(pieces.HAS_INPUT, int(0 in self._positions))
+            announcement = pieces.pack(pieces.HAS_INPUT, sum(1 << fd for fd in self._positions if fd <= 2))
             due = self._announcement.send_if_due(now, lambda: send(announcement))
         if self._reported != self._confirmed:
             report = pieces.pack(pieces.POSITIONS, 0, data=self._reported)
