@@ -1,5 +1,6 @@
 """A redirected job leaves the caller's files and pipes as the plain command does, wherever it runs."""
 
+import contextlib
 import fcntl
 import os
 import shlex
@@ -521,15 +522,19 @@ def test_seeks_are_repeated_after_a_restart_from_a_checkpoint(expendable, place,
     def checkpoint():
         order(cluster, "checkpoint", "mover")
 
+    def reached_at():
+        with contextlib.suppress(FileNotFoundError):  # the restart sets it aside
+            return (place / "at-three").stat().st_mtime_ns
+        return 0
+
     def restart():
+        first = reached_at()
         subprocess.run([*OMVIEW, "lab", "off", "--name", cluster.name, "node2"], check=True)
-        (place / "at-three").unlink()
         subprocess.run(cluster.words("node2", "omview", "serve", "--daemon"), check=True)
-        wait_for(lambda: cluster.omview("node1", "restore", "mover", "--as-is").returncode == 0, 90)
-        wait_for((place / "at-three").exists, 60)
+        wait_for(lambda: reached_at() > first, 120)
 
     steps = (checkpoint, lambda: None) if gate == "one" else (lambda: None, checkpoint)
-    with_gates(cluster, place, f"--on node2 --checkpoint 1h --restart ask {way}", *steps, restart)
+    with_gates(cluster, place, f"--on node2 --checkpoint 1h {way}", *steps, restart)
 
 
 @seeks
