@@ -270,7 +270,7 @@ def run(
             _say(warning)
         rules = Rules(at_once or 0, retries, max_fails or 0, shell_for_lines(), command)
         spec = with_all(make_spec((), name=name, on=on or "best", detach=detach, tty=False))
-        _check_own_tmp(spec.cwd, lines)
+        _check_own_tmp(spec, lines)
         passing = descriptors.plan(spec, fds, lines, at_once != 1 and len(lines) > 1, descriptors.named_in(each))
         if detach:
             asyncio.run(submit(each, lines, _with_descriptors(spec, without_pipes(passing)), rules))
@@ -290,7 +290,7 @@ def run(
     if not command:
         raise click.UsageError("Missing argument 'COMMAND...'.")
     spec = with_all(make_spec(command, name=name, on=on, detach=detach, tty=not (no_tty or output)))
-    _check_own_tmp(spec.cwd, command)
+    _check_own_tmp(spec, command)
     passing = descriptors.plan(spec, fds)
     spec = with_named_files(_with_descriptors(spec, without_pipes(passing) if queue and detach else passing))
     release_reopened(spec)
@@ -314,9 +314,9 @@ def run(
     sys.exit(code)
 
 
-def _check_own_tmp(directory: str, words: Iterable[str]) -> None:
+def _check_own_tmp(spec: RunSpec, words: Iterable[str]) -> None:
     if inside_job():
-        copied_tmp.check_not_needed(directory, words)
+        copied_tmp.check_not_needed(spec, words)
 
 
 def _start_hint(command: tuple[str, ...]) -> str:

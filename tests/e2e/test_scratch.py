@@ -63,10 +63,10 @@ def test_a_moved_job_starts_no_job_on_its_copy_of_tmp(cluster):
     script = (
         f"d=$(mktemp -d); echo up; read; {run} cat $d/a; echo $?; cd $d; {run} true; echo $?; cd /; {run} echo /tmp"
     )
-    job, _ = started(cluster, "driver", f"{script}; rmdir $d")
+    job, _ = started(cluster, "driver", f"{script}; D=$d {run} true; echo $?; rmdir $d")
     cluster.migrate("driver", "node2")
     status, out, err = finish_with_a_line(job)
-    assert (status, out, b" ".join(err.split()).count(b"own copy of /tmp")) == (0, b"1\n1\n/tmp\n", 2)
+    assert (status, out, b" ".join(err.split()).count(b"own copy of /tmp")) == (0, b"1\n1\n/tmp\n1\n", 3)
 
 
 def test_a_job_that_works_in_dev_shm_starts_only_at_home(cluster):
