@@ -546,8 +546,8 @@ class Attachment:
         self._start_reading()
 
     def _say_end(self, end: requests.JobEnded) -> None:
-        if not end.saved:  # a resume would find the file changed
-            self._redirected.given.take_errors_back()
+        self._redirected.given.is_saved = bool(end.saved)
+        self._redirected.given.take_errors_back()
         if end.text:
             self._say(end.text)
 

@@ -68,6 +68,7 @@ class GivenOutputs:
     def __init__(self, wanted: Redirections) -> None:
         self._offered = {one.number for one in wanted.named} & {1, 2}
         self._joined = wanted.joined
+        self.is_saved = False  # then a resume must find the files as the job has left them
         has_errors = any(os.path.sameopenfile(number, 2) for number in self._offered)
         self._errors = os.open("/proc/self/fd/2", os.O_PATH) if has_errors else None
 
@@ -85,7 +86,7 @@ class GivenOutputs:
 
     def take_errors_back(self) -> None:
         """Let our last messages go to the end of the file."""
-        if (errors := self._errors) is not None:
+        if (errors := self._errors) is not None and not self.is_saved:
             self._errors, self._offered = None, set()
             with contextlib.suppress(OSError), open(f"/proc/self/fd/{errors}", "ab") as file:
                 os.dup2(file.fileno(), 2)

@@ -232,6 +232,18 @@ def test_a_message_of_omview_does_not_overwrite_that_output(cluster, place):
 
 @LONG
 @pytest.mark.criu
+def test_a_saved_job_finds_that_output_as_it_has_left_it(cluster, place):
+    job = "echo start; until [ -e go ]; do sleep 0.05; done; wc -l <out >count"
+    script = f"""cd {place}; exec 12<cases; omview run --name kept-log -- sh -c '{job}' >out 2>&1 &
+        until grep -qs start out; do sleep 0.05; done
+        omview save kept-log job >&2; wait; touch go; omview resume job </dev/null >&2 && omview wait kept-log
+        cat out count"""
+    done = cluster.on("node1", "bash", "-c", script)
+    assert done.stdout == "start\n1\n", done.stderr
+
+
+@LONG
+@pytest.mark.criu
 def test_that_output_stays_the_file_itself_across_moves(cluster, place):
     gate = "touch at-$g; until [ -e $g ]; do sleep 0.05; done"
     job = f"for g in one two three; do {gate}; seq 99; echo $(wc -l <out); done"
