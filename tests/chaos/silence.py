@@ -147,7 +147,7 @@ class Night:
         return {work for work, hosts in self.judge.copies().items() if victim.name in hosts}
 
     async def _runs_elsewhere(self, victim, held):
-        """Wait until the job of a host, and one of its tasks, run on other hosts."""
+        """Wait until the job of a host, and one of its tasks, run on other hosts; return those."""
         seen = set()
 
         def both():
@@ -157,25 +157,26 @@ class Night:
             return jobs <= seen and seen - jobs
 
         await until(f"the work of {victim.name} restarts", both, WAIT_S)
+        return seen
 
     async def _strike(self, victim, fault):
-        held = self.held(victim)
+        held = self.held(victim)  # a task that is just starting there is not restarted, and rightly stays
         if fault == "away":
+            replaced = set()
             await self._home_is_away(victim)
         elif fault == "stop":
             with victim.stopped():
-                await self._runs_elsewhere(victim, held)
+                replaced = await self._runs_elsewhere(victim, held)
                 self.judge.excused[victim.name] = time.monotonic() + WAKES_S
         elif fault == "off":
             kill(victim.engine())
             await victim.do("reboot", IN_MEMORY)
-            await self._runs_elsewhere(victim, held)
+            replaced = await self._runs_elsewhere(victim, held)
         else:
             victim.split("10.77.0.0/24", ONE_WAY.get(fault, ("input", "output")))
-            await self._runs_elsewhere(victim, held)
+            replaced = await self._runs_elsewhere(victim, held)
             victim.split("")
-        if fault != "away":
-            await until("the old copies are killed", lambda: not held & self.held(victim), WAIT_S)
+        await until("the old copies are killed", lambda: not replaced & self.held(victim), WAIT_S)
         (self.work / f"hold-{victim.name}").unlink()
 
     async def _home_is_away(self, victim):
