@@ -123,6 +123,7 @@ def test_every_listed_case_exists():
     assert not listed & SHORT, "the short tests must really move"
 
 
+@pytest.mark.timeout(1800)  # it runs all scenes, each with the usual limit
 @pytest.mark.skipif(not ROOT, reason="as an ordinary user all the other tests are this")
 @pytest.mark.parametrize(
     "chosen", ["adoption and (handler or killed)", *(pytest.param(way, marks=pytest.mark.long) for way in ways.NAMES)]
