@@ -326,7 +326,7 @@ iverilog -o a a.v""",
         packages="stockfish",
         alive=("stockfish",),
         command="""{ printf 'setoption name Threads value 2\\nposition fen 6k1/5ppp/8/8/8/8/5PPP/R5K1 w - - 0 1\\ngo infinite\\n'
-read go; until grep -qs 'score mate 1' log; do sleep 0.1; done; printf 'stop\\nquit\\n'; } | stockfish | tee log | grep -o '^bestmove ....'""",
+read go; until grep -qs 'score mate 1' log; do sleep 0.1; done; printf 'stop\\nquit\\n'; } | stockfish | tee log | grep -o '^bestmove ....'; rm log""",
     ),
 )
 
