@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from omcore.files.home_mount import prefix_of
+from omcore.host.criu import find_criu
 from tests.support.pods.rootless import AS_USER, run_as_user
 from tests.support.tiers import long_except
 from tests.support.userkit import OPEN_FUSE
@@ -36,4 +38,6 @@ ALWAYS = "terminal", "undone", "privileges", "doctored", "breaking_out", "own_ne
 
 @pytest.mark.parametrize("scenario", long_except(SCENARIOS, *ALWAYS))
 def test_an_ordinary_user_needs_no_privilege(scenario: str) -> None:
+    if scenario == "homes_files" and not prefix_of(find_criu()):
+        pytest.skip("home's /usr needs the CRIU of omview doctor --fix")
     run_as_user("podrootless", scenario, machine=OPEN_FUSE if scenario == "homes_files" else "")
