@@ -92,7 +92,8 @@ class HomeLeases:
 
     def _witness_for(self, runner: NodeId) -> NodeId:
         context = self._context
-        if context.now() - self._able[0] >= LOOK_S:  # a list starts many jobs a second, and a cluster has many nodes
+        # A list starts many jobs a second, and a cluster has many nodes.  But one may have returned just now.
+        if context.now() - self._able[0] >= LOOK_S or set(self._able[1][:2]) <= {runner}:
             able = [node for node in rules.witnesses(node_views(context)) if context.role(node) is Role.WORK]
             self._able = context.now(), able
         return next((node for node in self._able[1] if node != runner), NodeId(""))

@@ -274,6 +274,14 @@ async def test_late_writes_are_named_beside_the_list(three, work, monkeypatch):
     await until(lambda: f"the old copy of sweep.1 on birch may have written late: {work}/log" in row(ash, job).note)
 
 
+async def test_a_node_that_has_just_returned_is_a_witness_at_once(three, work, monkeypatch):
+    ash, birch, cedar = three
+    monkeypatch.setattr("omcore.leases.home.LOOK_S", 600.0)
+    ash.node.jobs.leases._able = ash.node.context.now(), [birch.node.me]
+    await counting(ash, birch, work)
+    assert [lease.witness for lease in task_at(ash).meta.leases] == [cedar.node.me]
+
+
 def keeps_its_lease(runner):
     """Give a runner's jobs the deadline that they seem to have after a pause in which its clocks stood still."""
     for held in runner.node.jobs.holder._held.values():
