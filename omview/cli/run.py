@@ -42,7 +42,7 @@ from omview.terminal.named_files import release_reopened, with_named_files
 from omview.terminal.redirections import with_redirections
 from omview.terminal.rest import Rest, run_to_first_end
 from omview.terminal.user_shell import shell_for_lines
-lazy from omview.cli import copied_tmp
+lazy from omcore.client import copied_tmp
 
 
 class _Run(ShortHelp):

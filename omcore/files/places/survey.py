@@ -214,7 +214,7 @@ def work_of(command: Command) -> Work:
     programs = tuple(dict.fromkeys(file for files in found for file in files))
     pieces = dict.fromkeys(piece for word in command.words for piece in paths_in(word) if "\0" not in piece)
     named = [os.path.join(directory, piece) for piece in pieces if "/" in piece]
-    named += in_variables(command.variables)
+    named += _in_variables(command.variables)
     followed = (os.path.join(directory, piece) for piece in list(pieces)[:_MOST_FOLLOWED])
     named += [real for path in followed if (real := os.path.realpath(path)) != os.path.normpath(path)]
     temporary = (path for path in dict.fromkeys(map(os.path.normpath, (*programs, *named))) if _is_needed(path))
@@ -261,7 +261,7 @@ def needed_in_memory(directory: str, words: Iterable[str]) -> str:
     return next((path for path in paths if _is_needed(path, (IN_MEMORY,))), "")
 
 
-def in_variables(variables: tuple[str, ...]) -> list[str]:
+def _in_variables(variables: tuple[str, ...]) -> list[str]:
     """Return the temporary files and directories that variables such as TMPDIR name, without those of the login."""
     pairs = (one.partition("=") for one in variables if not one.startswith(_OF_THE_TERMINAL))
     values = (value for name, _, value in pairs if name not in _OF_THE_LOGIN)

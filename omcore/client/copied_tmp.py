@@ -6,22 +6,22 @@ import os
 from collections.abc import Iterable
 
 from omcore.capture.temp_files import places
-from omcore.capture.temp_files.home_search import paths_in, place_of
+from omcore.capture.temp_files.home_search import is_login_file, paths_in, place_of
 from omcore.common.text import clean
 from omcore.errors import Refused
 from omcore.types import RunSpec
-lazy from omcore.files.places import survey
 
-_FOR_ANY_FILES = ("TMPDIR=", "TMP=", "TEMP=")
+_NO_INPUTS = ("TMPDIR=", "TMP=", "TEMP=", "OLDPWD=", "TMUX=", "VSCODE_")  # how such variables begin
 
 
 def check_not_needed(spec: RunSpec, words: Iterable[str]) -> None:
     """Raise `Refused` if a command works in the calling job's copy of /tmp, or is given a path in it."""
     if not (own := places.given()):
         return
-    named = (os.path.normpath(path) for word in words for path in paths_in(word) if "\0" not in path)
-    exported = survey.in_variables(tuple(one for one in spec.env if not one.startswith(_FOR_ANY_FILES)))
-    for path in (spec.cwd, *named, *exported):
+    values = (one.partition("=")[2] for one in spec.env if not one.startswith(_NO_INPUTS))
+    exported = (path for value in values for path in paths_in(value) if not is_login_file(path))
+    named = (path for word in words for path in paths_in(word) if "\0" not in path)
+    for path in map(os.path.normpath, (spec.cwd, *named, *exported)):
         place = place_of(path)
         top = path[len(place) + 1 :].partition("/")[0]
         if place in own and top and os.path.lexists(f"{place}/{top}"):
