@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import functools
 import os
+import signal
 import socket
 
 import pytest
 
-from omcore.host.linux import freezer
+from omcore.host.linux import freezer, procfs
 from omcore.types import JobId
 from tests.support.pods.kit import CRIU, PYTHON, Job, home
 from tests.support.pods.lazy import BIG, Cable, move
@@ -70,12 +71,19 @@ async def test_a_job_that_its_user_kills_in_the_tail_is_not_lost() -> None:
         assert not job.sink.ended.lost
 
 
-async def test_a_source_that_dies_in_the_tail_is_missed_at_once() -> None:
+@pytest.mark.parametrize("has_unread_request", [False, True])
+async def test_a_source_that_dies_in_the_tail_is_missed_at_once(has_unread_request) -> None:
     cable = Cable()
     async with home() as here:
         job = await here.start([PYTHON, "-c", BIG, "64"])
         await job.sink.more("out", 3)
         lazily = await move(here, job, cable)
+        if has_unread_request:  # its end then resets the stream, and does not close it
+            for pid in set(procfs.children(lazily.source.shim_pid)) - {lazily.source.root_pid}:
+                os.kill(pid, signal.SIGSTOP)
+            cable.flows.set()
+            job.type(b"1\n")
+            await asyncio.sleep(1)
         await lazily.source.retire()
         cable.flows.set()
         job.type(b"1\n")

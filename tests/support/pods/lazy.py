@@ -88,10 +88,15 @@ class Cable:
         return int(self._server.sockets[0].getsockname()[1])
 
     async def _pump(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        while data := await reader.read(1 << 16):
-            await self.flows.wait()
-            writer.write(data)
-            await writer.drain()
+        """Pass on the bytes, and then the end of the connection, as a network does."""
+        try:
+            while data := await reader.read(1 << 16):
+                await self.flows.wait()
+                writer.write(data)
+                await writer.drain()
+            writer.write_eof()
+        except OSError:
+            writer.transport.abort()
 
     def cut(self) -> None:
         for task in self._tasks:
