@@ -11,6 +11,7 @@ prefix=/usr/local/python
 umask 022
 micromamba create -qy --always-copy --no-pyc --override-channels -c conda-forge --platform "linux-${architecture#x86_}" \
     --relocate-prefix $prefix -p "$root$prefix" "python=$version" >/dev/null
+chmod -R go-w "$root$prefix" # or root's service would refuse this Python
 mkdir -p "$root/usr/local/bin"
 ln -sf "../python/bin/python$version" "$root/usr/local/bin"
 if [ $# -gt 2 ]; then

@@ -218,7 +218,7 @@ def refuse_writable(path: Path) -> None:
         if what.st_uid != 0:
             owner = f"user {what.st_uid}"
         elif stat.S_IMODE(what.st_mode) & 0o022 and not (place.is_dir() and what.st_mode & stat.S_ISVTX):
-            owner = "not only root"
+            owner = "other users than root"
         else:
             continue
         text = f"{place} can be changed by {owner}, and root's service would run what is in it."
