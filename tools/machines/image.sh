@@ -6,7 +6,7 @@ suite=$1
 folder=$2
 packages=(systemd-sysv udev dbus dbus-user-session libpam-systemd openssh-server sudo python3 python3-venv iproute2
     iputils-ping nftables firewalld ufw apparmor nodejs procps less kmod initramfs-tools linux-image-amd64
-    nfs-kernel-server autofs make slapd nslcd libnss-ldapd nscd sssd-ldap libnss-sss git pipx)
+    nfs-kernel-server autofs make slapd nslcd libnss-ldapd nscd sssd-ldap libnss-sss git pipx fuse3)
 
 # mmdebstrap calls this script again, with the name of one of these functions and the root of the new system.
 before_packages() { # each boot unpacks the initrd, so it holds nothing but what finds the disk
