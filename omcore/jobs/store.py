@@ -245,6 +245,12 @@ class HomeStore:
         sync = sync or meta.lasting or meta.checkpoints is not None or is_cut_short
         replace_file(self.directory(meta.id) / META, stored.encode(meta), sync=sync)
 
+    def secure(self, job: JobId) -> None:
+        """Put a job's metadata on the disk as it is now, if that works.  Blocks."""
+        with contextlib.suppress(OSError):
+            for path in (self.root / job / META, self.root / job, self.root):
+                sync_path(path)
+
     def meta(self, job: JobId) -> Meta | None:
         """Return a job's metadata, or None if it cannot be read."""
         try:

@@ -261,6 +261,12 @@ class HomeJob:
             deferred(self._jobs.homes_store.save)(meta)
         except OSError as error:
             log.warning("not written down job=%s error=%s", self.id[:8], error)
+        self._secure_if_away()
+
+    def _secure_if_away(self) -> None:
+        """A job on another node outlives a power cut here, and so must its record."""
+        if self.runner != self.context.me and not (self.meta.lasting or self.meta.ended):
+            self.context.spawn(asyncio.to_thread(self._jobs.homes_store.secure, self.id))
 
     # -- parked images
 
@@ -289,6 +295,7 @@ class HomeJob:
         """Note that the job has started on its runner."""
         self.launching = False
         self.streams.started = True
+        self._secure_if_away()
 
     def _patience(self) -> float:
         """Return the factor by which time limits grow for the nodes of the job's move."""
