@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import functools
 import os
+import select
 import signal
 import socket
 
 import pytest
 
+from omcore.capture import pod_processes
 from omcore.host.linux import freezer, procfs
 from omcore.types import JobId
+from tests.support.engines.kit import until
 from tests.support.pods.kit import CRIU, PYTHON, Job, home
 from tests.support.pods.lazy import BIG, Cable, move
 
@@ -71,6 +74,15 @@ async def test_a_job_that_its_user_kills_in_the_tail_is_not_lost() -> None:
         assert not job.sink.ended.lost
 
 
+def has_unread_bytes(pid):
+    sockets = [pod_processes.borrow(pid, fd) for _, fd, link in procfs.descriptors([pid]) if link.startswith("socket:")]
+    try:
+        return bool(select.select(sockets, [], [], 0)[0])
+    finally:
+        for fd in sockets:
+            os.close(fd)
+
+
 @pytest.mark.parametrize("has_unread_request", [False, True])
 async def test_a_source_that_dies_in_the_tail_is_missed_at_once(has_unread_request) -> None:
     cable = Cable()
@@ -79,11 +91,12 @@ async def test_a_source_that_dies_in_the_tail_is_missed_at_once(has_unread_reque
         await job.sink.more("out", 3)
         lazily = await move(here, job, cable)
         if has_unread_request:  # its end then resets the stream, and does not close it
-            for pid in set(procfs.children(lazily.source.shim_pid)) - {lazily.source.root_pid}:
+            servers = set(procfs.children(lazily.source.shim_pid)) - {lazily.source.root_pid}
+            for pid in servers:
                 os.kill(pid, signal.SIGSTOP)
             cable.flows.set()
             job.type(b"1\n")
-            await asyncio.sleep(1)
+            await until(lambda: any(map(has_unread_bytes, servers)))
         await lazily.source.retire()
         cable.flows.set()
         job.type(b"1\n")
