@@ -11,6 +11,7 @@ from omcore.host.linux import procfs
 
 SOURCE = "omview-home"
 _DELETED = " (deleted)"
+_LASTING = ("", "/var/tmp", "/tmp")  # for the last, see `service/server/kept_tmp.py`
 
 
 def passing_file(root: int) -> str:
@@ -24,7 +25,7 @@ def passing_file(root: int) -> str:
                 paths += [path] * (procfs.fdinfo(pid, fd).get("mnt_id") in served)
         for path in _places(pids):
             paths += [path] * bool((mount := mount_at(path, mounts)) and mount.source == SOURCE)
-    return next((path for path in paths if path.endswith(_DELETED) or place_of(path)), "")
+    return next((path for path in paths if path.endswith(_DELETED) or place_of(path) not in _LASTING), "")
 
 
 def _places(pids: list[int]) -> list[str]:

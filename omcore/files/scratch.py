@@ -55,6 +55,7 @@ class Question(msgspec.Struct, frozen=True):
     since: int
     parts: tuple[int, ...] = ()  # roots of its local parts, which do not count as other programs
     forecast: bool = False  # no move rests on the answer
+    along: tuple[str, ...] = PLACES  # the directories of which the job gets a copy
 
 
 class Measured(msgspec.Struct, frozen=True):
@@ -180,13 +181,13 @@ def files_of(question: Question) -> tuple[tuple[str, ...], Iterable[TempFile]]:
     pids = tree(question.pid)
     beside = set(procfs.pids()).difference(pids, *map(tree, question.parts))
     root = f"/proc/{question.pid}/root"
-    shared = [place for place in PLACES if place not in question.apart]
+    shared = [place for place in PLACES if place in question.along and place not in question.apart]
     # In a /tmp that the job's home serves, a search may hang.  It must not keep other jobs waiting then.
     are_ours = all(_is_ours(root, place) for place in shared)
     with (_SURVEY if are_ours else _Survey(remembers=False)).taken() as known:
         closed = [path for place in shared for path in closed_to_us(root, place, known.listings)]
         others = (*sorted(known.used_by(beside, anew=not question.forecast)), *closed[:MOST_CLOSED])[:MOST_OTHERS]
-        wanted = TempSelection(PLACES, question.since, others)
+        wanted = TempSelection(shared, question.since, others)
         wanted.listings = known.listings
         wanted.look(pids, root)
         return others, list(survey(question.apart, wanted, root))

@@ -102,7 +102,8 @@ class FileReach:
                 directory, uid = where.directory, where.account.uid if where.account else os.geteuid()
                 if not where.starts and is_within(directory, *TEMPORARY):  # that goes along with a move
                     directory = survey.home_directory(uid)
-                work = replace(await owner.do(survey.work_of, survey.Command(directory)), starts=where.starts)
+                work = await owner.do(survey.work_of, survey.Command(directory))
+                work = replace(work, starts=where.starts, keeps_tmp=where.starts)
                 known.placement = await self._disks.place(node, work, where.actor, where.account)
                 known.until = self._context.now() + (FAILED_HOLDS_S if known.placement.refusal else HOLDS_S)
         finally:

@@ -15,6 +15,7 @@ from omcore.shim.file_mounts import read_only
 
 _STAGE = "/tmp"
 _PRIVATE = ("/tmp/", "/var/tmp/")
+_BUSY = ("/tmp", "/var/tmp")  # they change all the time, and a look at them must not need home
 
 
 class _Entry:
@@ -56,7 +57,7 @@ def enter(home: int, at_home: list[str], on_node: list[str], private: list[str],
     tops = [path for path in (on_node if root_at_home else at_home) if os.path.dirname(path) == "/"]
     fits = all(map(_is_directory, tops))
     syscalls.attach_mounts(home, _STAGE)
-    fits = fits and all(_is_directory(_STAGE + top) for top in tops)
+    fits = fits and all(_is_directory(_STAGE + top) for top in tops if top not in _BUSY)
     entries = _copies(_STAGE, at_home, on_node if root_at_home and not fits else None, passages)
     for passage in sorted(passages):
         if passage in entries and entries[passage].is_passage:
@@ -85,7 +86,7 @@ def _copies(root: str, places: list[str], but: list[str] | None, passages: list[
     tops = set() if but is None else {f"/{name}" for name in os.listdir(f"{root}/")}.difference(but)
     for path in {*places, *tops} - {"/"}:
         try:
-            found[path] = _Entry(root + path, path in passages)
+            found[path] = _Entry(root + path, path in passages, cached=path in _BUSY)
         except OSError as error:
             if root and path in places and not isinstance(error, FileNotFoundError | PermissionError):
                 raise  # the node's directory of that name would show instead

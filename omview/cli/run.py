@@ -316,7 +316,7 @@ def run(
 
 def _check_own_tmp(spec: RunSpec, words: Iterable[str]) -> None:
     if inside_job():
-        copied_tmp.check_not_needed(spec, words)
+        copied_tmp.check_not_needed(spec.cwd, spec.env, words)
 
 
 def _start_hint(command: tuple[str, ...]) -> str:

@@ -46,7 +46,8 @@ def test_a_conflict_in_tmp_fails_the_task_and_wait_names_it(typed, returns, shar
     line += f"; until test -e {gates}.end; do sleep 0.1; done"
     typed(f"echo '{line}' | omview run -d --on node1 --name {name} --each -")
     eventually(lambda: "up" in typed(f"omview logs {name}.1").stdout)
-    assert typed(f"omview migrate {name}.1 node2 && echo home >>/tmp/{name} && touch {gates}.go").returncode == 0
+    move = f"omview migrate --files check {name}.1 node2"
+    assert typed(f"{move} && echo home >>/tmp/{name} && touch {gates}.go").returncode == 0
     eventually(lambda: "wrote" in typed(f"omview logs {name}.1").stdout)
     done = typed(f"omview migrate {name}.1 home; " * returns + f"touch {gates}.end; omview wait {name}")
     assert done.returncode == 1

@@ -40,38 +40,21 @@ def test_a_refusal_of_the_destination_is_named_instead_of_a_loss(cluster):
 
 
 @pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="home's files need /dev/fuse")
-def test_a_lock_that_a_job_takes_in_tmp_after_a_move_excludes_programs_at_home(cluster):
-    script = "flock /tmp/my.lock echo up; read line; flock /tmp/my.lock sh -c 'echo held; read line'"
-    job = started(cluster, "later", script)
-    cluster.migrate("later", "node2")
-    job.stdin.write(b"\n")
-    job.stdin.flush()
-    assert job.stdout.readline() == b"held\n"
-    assert cluster.on("node1", "flock", "-n", "/tmp/my.lock", "true").returncode == 1
-    job.stdin.write(b"\n")
-    assert finish(job)[0] == 0
-    cluster.on("node1", "rm", "/tmp/my.lock")
-
-
-@pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="home's files need /dev/fuse")
 def test_a_job_that_keeps_home_s_tmp_moves_with_a_nameless_file_there(cluster):
     code = (
         "import multiprocessing, tempfile; d = multiprocessing.Manager().dict(a=1); t = tempfile.TemporaryFile('w+');"
         "t.write('kept'); t.flush(); print('up', flush=True); input(); t.seek(0); print(t.read(), d['a'])"
     )
-    job = started(cluster, "nameless", f'touch /tmp/other.lock; {sys.executable} -c "{code}"')
-    try:
-        for node in ("node2", "node3", "node1"):
-            cluster.migrate("nameless", node)
-    finally:
-        cluster.on("node1", "rm", "/tmp/other.lock")
+    job = started(cluster, "nameless", f'{sys.executable} -c "{code}"')
+    for node in ("node2", "node3", "node1"):
+        cluster.migrate("nameless", node)
     job.stdin.write(b"\n")
     assert finish(job)[:2] == (0, b"kept 1\n")
 
 
 def test_a_job_fails_whose_lock_file_home_has_made_too(cluster):
     job = started(cluster, "twice", "echo up; read line; flock /tmp/new.lock true")
-    cluster.migrate("twice", "node2")
+    cluster.migrate("twice", "node2", files="check")
     cluster.on("node1", "flock", "/tmp/new.lock", "true")
     job.stdin.write(b"\n")
     finish(job)

@@ -1,4 +1,4 @@
-"""Files in /tmp on real hosts, of which each has its own: they go with the job, and its results are at home."""
+"""A job that does not get its home's /tmp takes its files there along, and its results are at home."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.lab.cluster import Cluster, finish
+from tests.support.lab.making import lab_of_three
 from tests.support.tiers import long_except
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
@@ -20,6 +21,11 @@ SCRIPT = """
 file=$(mktemp) && echo data > $file && exec 3> /tmp/log-$1 && echo begins >&3 && echo up && read line
 cat $file && rm $file && echo ends >&3 && echo result > /tmp/out-$1 && exit 7
 """
+
+
+@pytest.fixture(scope="module")
+def cluster(shared):
+    yield from lab_of_three(shared, settings=('own_paths = ["/tmp"]',))
 
 
 def worker(cluster: Cluster, name: str, *options: str) -> subprocess.Popen[bytes]:
@@ -63,10 +69,11 @@ def test_a_moved_job_starts_no_job_on_its_copy_of_tmp(cluster):
     script = (
         f"d=$(mktemp -d); echo up; read; {run} cat $d/a; echo $?; cd $d; {run} true; echo $?; cd /; {run} echo /tmp"
     )
-    job, _ = started(cluster, "driver", f"{script}; D=$d {run} true; echo $?; rmdir $d")
+    sbatch = f"omview slurm install {cluster.shared}/slurm-copy >&2; {cluster.shared}/slurm-copy/sbatch --wrap $d/a"
+    job, _ = started(cluster, "driver", f"{script}; D=$d {run} true; echo $?; {sbatch}; echo $?; rmdir $d")
     cluster.migrate("driver", "node2")
     status, out, err = finish_with_a_line(job)
-    assert (status, out, b" ".join(err.split()).count(b"own copy of /tmp")) == (0, b"1\n1\n/tmp\n1\n", 3)
+    assert (status, out, b" ".join(err.split()).count(b"own copy of /tmp")) == (0, b"1\n1\n/tmp\n1\n1\n", 4)
 
 
 def test_a_job_that_works_in_dev_shm_starts_only_at_home(cluster):

@@ -150,11 +150,11 @@ def test_tmp_is_home_s_only_for_a_job_that_starts_with_a_file_there_and_then_sta
     assert at_home(cluster(), Work("/tmp/work", starts=True), "/tmp")
 
 
-def test_a_start_gets_a_tmp_that_holds_something_and_needs_its_home_only_when_it_looks_there():
-    table = table_for(cluster(), Work(ANN, starts=True, filled=("/tmp",)))
-    assert (table.is_at_home("/tmp/x"), table.is_at_home("/var/tmp/x"), table.independent) == (True, False, True)
-    assert not at_home(cluster(), Work(ANN, filled=("/tmp",)), "/tmp")
-    assert not at_home(cluster(own_paths=("/tmp",)), Work(ANN, starts=True, filled=("/tmp",)), "/tmp")
+@pytest.mark.parametrize("starts", [True, False])
+def test_a_job_keeps_home_s_tmp_and_needs_its_home_only_when_it_looks_there(starts):
+    table = table_for(cluster(), work := Work(ANN, starts=starts, keeps_tmp=True))
+    assert (table.is_at_home("/tmp/x"), table.is_at_home("/var/tmp/x"), table.independent) == (True, True, True)
+    assert at_home(cluster(own_paths=("/tmp",)), work, "/tmp/x", "/var/tmp/x") == ["/var/tmp/x"]
 
 
 @pytest.mark.parametrize(
@@ -171,11 +171,6 @@ def test_with_a_shared_home_a_disk_below_var_or_opt_is_still_home_s(point, on_no
     found = begun(machine("a", NFS, disk), machine("b", NFS, *[disk] * on_node))
     assert at_home(found, Work(ANN), f"{point}/x", "/opt/other", "/var/other", "/var/tmp/x", "/usr") == served
     assert table_for(found, Work(ANN)).independent
-
-
-def test_a_lock_file_keeps_home_s_tmp_for_a_job_that_moves():
-    assert at_home(cluster(), Work(ANN, locking=("/tmp",)), "/tmp/x", "/var/tmp/x") == ["/tmp/x"]
-    assert not at_home(cluster(own_paths=("/tmp",)), Work(ANN, locking=("/tmp",)), "/tmp/x")
 
 
 def test_a_lock_file_is_known_by_a_word_of_its_name():
@@ -211,15 +206,6 @@ def test_a_directory_holds_data_if_the_user_can_write_to_it(tmp_path, monkeypatc
         (tmp_path / name).chmod(mode)
     found = in_use.data_directories(os.geteuid() + 1, [str(tmp_path)])
     assert sorted(found) == [f"{tmp_path}/all", f"{tmp_path}/app/data"]
-
-
-def test_a_temporary_directory_is_filled_by_a_file_but_not_by_the_login(tmp_path, monkeypatch):
-    monkeypatch.setattr(survey, "is_login_file", lambda path: os.path.basename(path).startswith("ssh-"))
-    for name in ("ssh-agent", "tmux-1000"):
-        (tmp_path / name).mkdir()
-    assert not survey._is_filled(str(tmp_path))
-    (tmp_path / "input").touch()
-    assert survey._is_filled(str(tmp_path))
 
 
 def test_a_table_without_places_is_all_of_home():

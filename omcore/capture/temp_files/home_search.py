@@ -232,6 +232,7 @@ class TempSelection:
         self.elsewhere = tuple(elsewhere)
         self.since = since - _COARSE_NS
         self._theirs: set[str] = set()
+        others = [path for path in others if place_of(path) in self.elsewhere]  # a look at the rest may need home
         self._their_directories = {path for path in others if place_of(path) != path and os.path.isdir(path)}
         for path in others:
             while place_of(path) not in ("", path):
@@ -419,6 +420,15 @@ def listing(directory: str) -> list[tuple[str, os.stat_result]]:
     """Return the paths in a directory with their `lstat`, without mount points, devices and the login's files."""
     device = _device(directory)
     return [] if device is None else [one for one in entries_of("", directory, device) if not is_login_file(one[0])]
+
+
+def whole_tree(path: str, info: os.stat_result) -> Iterator[tuple[str, os.stat_result]]:
+    """Yield a path and all below it with their `lstat`, each directory before its entries."""
+    waiting, device = [(path, info)], info.st_dev
+    while waiting:
+        yield (found := waiting.pop())
+        if stat.S_ISDIR(found[1].st_mode):
+            waiting += reversed(entries_of("", found[0], device))
 
 
 def _job_files(root: str, place: str, wanted: TempSelection) -> Iterator[TempFile]:

@@ -19,7 +19,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.capture.temp_files import run_lock
-from omcore.capture.temp_files.home_search import PLACES, is_login_file, paths_in, place_of
+from omcore.capture.temp_files.home_search import PLACES, paths_in, place_of
 from omcore.capture.temp_files.lock_names import is_lock_name
 from omcore.files.places import in_use
 from omcore.files.places.table import IN_MEMORY, KERNEL, LOCAL, TEMPORARY, Work
@@ -47,10 +47,6 @@ _DPKG, _APK, _PACMAN = "/var/lib/dpkg/status", "/lib/apk/db/installed", "/var/li
 _RPM = ("/var/lib/rpm/rpmdb.sqlite", "/var/lib/rpm/Packages", "/var/lib/rpm/Packages.db")
 KEYS = (".ssh", ".gnupg", ".netrc", ".pgpass", ".docker", ".aws", ".kube")
 _MOST_FOLLOWED = 1000  # words that may be links; each costs a look at the disk
-_OF_THE_LOGIN = ("OLDPWD", "XAUTHORITY", "ICEAUTHORITY", "KRB5CCNAME", "XDG_RUNTIME_DIR", "TMUX_TMPDIR", "_")
-_OF_THE_TERMINAL = ("SSH_", "VSCODE_", "MC_TMPDIR=", "SCREENDIR=")  # how such variables begin
-_MOST_ENTRIES = 2000  # of a temporary directory; one with more counts as filled
-_OF_SESSIONS = ("tmux-", "hsperfdata_", ".font-unix", ".Test-unix")
 _OF_A_PACKAGE = (b"Package:", b"Version:", b"Status:", b"P:", b"V:")
 
 
@@ -214,7 +210,6 @@ def work_of(command: Command) -> Work:
     programs = tuple(dict.fromkeys(file for files in found for file in files))
     pieces = dict.fromkeys(piece for word in command.words for piece in paths_in(word) if "\0" not in piece)
     named = [os.path.join(directory, piece) for piece in pieces if "/" in piece]
-    named += _in_variables(command.variables)
     followed = (os.path.join(directory, piece) for piece in list(pieces)[:_MOST_FOLLOWED])
     named += [real for path in followed if (real := os.path.realpath(path)) != os.path.normpath(path)]
     temporary = (path for path in dict.fromkeys(map(os.path.normpath, (*programs, *named))) if _is_needed(path))
@@ -224,33 +219,9 @@ def work_of(command: Command) -> Work:
         named=tuple(temporary)[:_MOST_NAMED],
         programs=tuple(file for file in programs if is_within(file, *LOCAL))[:_MOST_NAMED],
         home_lacks_program=not all(found),
-        filled=tuple(filter(_is_filled, TEMPORARY)),
         appended=in_use.appended_directories(command.words, directory, command.variables),
         data=in_use.data_directories(os.geteuid()),
     )
-
-
-def _is_filled(place: str) -> bool:
-    """Return whether a temporary directory holds something that a job could open, and would miss in an empty one.
-
-    What belongs to a login does not count, nor does the way to a mount, which is a place of its own.
-    """
-    mounts = [one.point for one in procfs.mounts() if one.point.startswith(f"{place}/")]
-    with contextlib.suppress(OSError), os.scandir(place) as entries:
-        for count, entry in enumerate(entries):
-            if count >= _MOST_ENTRIES:
-                return True
-            if is_login_file(entry.path) or entry.name.startswith(_OF_SESSIONS):
-                continue
-            if any(is_within(point, entry.path) for point in mounts):
-                continue
-            if entry.is_symlink() or ((entry.is_dir() or entry.is_file()) and _can_use(entry.path)):
-                return True
-    return False
-
-
-def _can_use(path: str) -> bool:
-    return any(os.access(path, mode, effective_ids=True) for mode in (os.R_OK, os.W_OK, os.X_OK))
 
 
 def needed_in_memory(directory: str, words: Iterable[str]) -> str:
@@ -259,14 +230,6 @@ def needed_in_memory(directory: str, words: Iterable[str]) -> str:
         return directory
     paths = map(os.path.normpath, (directory, *(path for word in words for path in paths_in(word))))
     return next((path for path in paths if _is_needed(path, (IN_MEMORY,))), "")
-
-
-def _in_variables(variables: tuple[str, ...]) -> list[str]:
-    """Return the temporary files and directories that variables such as TMPDIR name, without those of the login."""
-    pairs = (one.partition("=") for one in variables if not one.startswith(_OF_THE_TERMINAL))
-    values = (value for name, _, value in pairs if name not in _OF_THE_LOGIN)
-    paths = (path for value in values for path in paths_in(value) if place_of(path) in TEMPORARY)
-    return [path for path in paths if not is_login_file(path) and (os.path.isfile(path) or os.path.isdir(path))]
 
 
 def _files_of(name: str, directory: str, path: str) -> tuple[str, ...]:

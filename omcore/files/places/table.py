@@ -27,15 +27,14 @@ class Work(msgspec.Struct, frozen=True):
     """What the table must know of a job.  No path passes a symbolic link."""
 
     directory: str
-    starts: bool = False  # else it moves, and its temporary files go along
+    starts: bool = False  # else it moves
     named: tuple[str, ...] = ()  # what it needs in home's temporary directories
     programs: tuple[str, ...] = ()  # the files of home's system that it starts from
     home_lacks_program: bool = False
     gpus: bool = False
     home_system: bool | None = None  # None: as the machines suggest
     before: PlaceTable | None = None  # on the node that it leaves
-    filled: tuple[str, ...] = ()  # home's temporary directories that hold something which it could open
-    locking: tuple[str, ...] = ()  # those with a lock file; it gets them also by a move
+    keeps_tmp: bool = False  # it shares home's temporary directories; else its files there go along
     appended: tuple[str, ...] = ()  # the directories of the files to which its command line appends
     data: tuple[str, ...] = ()  # the directories below /var and /opt to which its owner can write
 
@@ -51,7 +50,7 @@ def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTabl
     """Return the job's places on the node; None if all are the node's.  `keys` are the paths that home hides."""
     home, node, proven = proof.home, proof.node, is_proven(proof, work.directory)
     own, home_system = (*home.own_paths, *node.own_paths), _has_home_system(proof, work, proven)
-    needed = [path for path in (work.directory, *work.named, *work.filled) if not is_proven(proof, path)]
+    needed = [path for path in (work.directory, *work.named) if not is_proven(proof, path)]
     data = _data_places(proof, work)
     # Two kernels that append to one file overwrite each other's lines, so all jobs do that through home's.
     appended = {proof.region_of(path) for path in work.appended} - proof.one_kernel - {"/"}
@@ -60,7 +59,7 @@ def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTabl
         if (region := proof.region_of(path)) != place and is_within(region, place):  # a disk that is mounted there
             in_use = any(is_within(one, region) for one in needed) or any(one.point == region for one in node.mounts)
             return not proof.is_shared(path) and (in_use or is_temporary_at_home(place, place))
-        if place in work.locking or (work.before is not None and work.before.is_at_home(place)):
+        if work.keeps_tmp or (work.before is not None and work.before.is_at_home(place)):
             return not is_proven(proof, place)
         return work.starts and any(is_within(one, place) and is_within(place, proof.region_of(one)) for one in needed)
 

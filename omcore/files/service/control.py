@@ -38,7 +38,14 @@ class FileServer:
         self.task = task
 
     def grant(
-        self, job: str, epoch: tuple[int, int], node: str, lease: Path, host: str, ports: Sequence[int] = ()
+        self,
+        job: str,
+        epoch: tuple[int, int],
+        node: str,
+        lease: Path,
+        host: str,
+        ports: Sequence[int] = (),
+        tmp_since_ns: int = 0,
     ) -> HomeDoor:
         """Create the file `lease`, and serve one copy of a job on `node` for as long as it exists."""
         lease.touch(0o600)
@@ -46,7 +53,7 @@ class FileServer:
             sync_directory(lease.parent)  # else a power cut could end the grant
             if self.task.owner:
                 self._show(lease)
-            door = self._ask(server_calls.Grant(job, epoch, node, str(lease), host, tuple(ports)))[0].door
+            door = self._ask(server_calls.Grant(job, epoch, node, str(lease), host, tuple(ports), tmp_since_ns))[0].door
         except OSError:
             lease.unlink(missing_ok=True)
             raise
@@ -77,6 +84,10 @@ class FileServer:
     def fence(self, job: str, epoch: tuple[int, int]) -> None:
         """Refuse a job's grants up to `epoch` for good, and release their locks.  On return nothing is under way."""
         self._ask(server_calls.Fence(job, epoch))
+
+    def unkept(self) -> str:
+        """Return a path in /tmp that jobs may need and a reboot would erase, or ""."""
+        return self._ask(server_calls.AskUnkept())[0].text
 
     def stop(self) -> None:
         """Have a running server put all changes on the disk and exit, so that a reboot loses no job."""

@@ -16,6 +16,7 @@ class Grant(msgspec.Struct, frozen=True, tag=True):
     lease: str
     host: str  # home's address, as that node knows it
     ports: tuple[int, ...] = ()
+    tmp_since_ns: int = 0  # if the job has home's /tmp: when it began
 
 
 class Fence(msgspec.Struct, frozen=True, tag=True):
@@ -45,11 +46,15 @@ class TakeConnection(msgspec.Struct, frozen=True, tag=True):
     """Passes a connection that the engine has made to a node.  The view at its other end proves its key as usual."""
 
 
+class AskUnkept(msgspec.Struct, frozen=True, tag=True):
+    """Asks for something in /tmp that jobs may need, and that is too large to be kept over a reboot."""
+
+
 class Stop(msgspec.Struct, frozen=True, tag=True):
     """Has the server put all changes on the disk and exit, as SIGTERM does."""
 
 
-ServerCall = Grant | Fence | Review | DepositLocks | SettleLocks | TakeConnection | Stop
+ServerCall = Grant | Fence | Review | DepositLocks | SettleLocks | TakeConnection | AskUnkept | Stop
 
 
 class ServerReply(msgspec.Struct, frozen=True):

@@ -124,6 +124,12 @@ class Look(Call, frozen=True):
     hold: bool = False
 
 
+class ClaimPipe(Call, frozen=True):
+    """Fails unless the grant's job has made this named pipe, on whatever node."""
+
+    place: Place
+
+
 class Fetch(Call, frozen=True):
     """Borrows some names of a directory, with the content of the small files among them."""
 
@@ -324,8 +330,15 @@ class Request(Message, frozen=True):
     call: (
         Hello | Barrier | List | Scan | Look | Fetch | Stat | Return | Space | GetAttribute | Open | Read | Seek | Sync
         | Close | Lock | Unlock | OfferLocks | SettleLocks | Secure | Create | Make | Link | Remove | Rename
-        | Set | SetAttribute | Write | Allocate
+        | Set | SetAttribute | Write | Allocate | ClaimPipe
     )  # fmt: skip
+
+
+class Erased(Message, frozen=True):
+    """What home's last reboot has taken from its /tmp."""
+
+    grants: tuple[str, ...]  # of the jobs that had it then
+    names: tuple[bytes, ...] | None  # at its top; None: any name may be gone
 
 
 class Answer(Message, frozen=True, tag=True):
@@ -339,6 +352,7 @@ class Answer(Message, frozen=True, tag=True):
     data: bytes = b""
     numbers: tuple[int, ...] = ()
     needs_barrier: bool = False  # with a lock: its last holder's changes on other volumes may not be recalled yet
+    erased: Erased | None = None  # in the answer to `Hello`
 
 
 class Recall(Message, frozen=True, tag=True):

@@ -184,7 +184,7 @@ class Adoptions:
         question = CheckNeeds(pack_wire(look.looked.needs), "", files, source=self._context.me, places=places)
         uid, ask = look.standing.uids[0], self._context.ask_for_user
         owner, cwd = Actor(uid, user_name(uid)), look.standing.cwd
-        mover = Mover(look.looked.needs, owner, look.account, began_in=cwd, may_keep_tmp=stays_up(self._jobs))
+        mover = Mover(look.looked.needs, owner, look.account, began_in=cwd, keeps_tmp=stays_up(self._jobs))
         answer, _ = await ask_with_places(
             self._migrator.home_files.disks, dest, mover, question, lambda asked: ask(dest, asked, NeedsChecked, ASK_S)
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import stat
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
@@ -33,7 +34,8 @@ class Mover(NamedTuple):
     away: bool = False  # it runs on another node than its home
     table: PlaceTable | None = None  # of its pod there
     command: tuple[str, ...] = ()  # if its appends are to go through home
-    may_keep_tmp: bool = False  # it has home's, and could go on with that instead of a copy
+    keeps_tmp: bool = False  # it has home's, and goes on with that instead of a copy
+    since_ns: int = 0  # when the job began
 
 
 async def ask_with_places(
@@ -57,6 +59,8 @@ async def ask_with_places(
     if question.files not in BY_PLACES:
         return await ask(question), None
     work = await asyncio.to_thread(work_of, mover)
+    if question.lazy and any(is_within(path, *TEMPORARY) for path in work.named):  # it must not need its home
+        work = replace(work, keeps_tmp=False)
     if question.files == "ship" and not mover.away:
         work = replace(work, home_system=True)
     try:
@@ -78,7 +82,7 @@ async def ask_with_places(
 
 
 def stays_up(jobs: Jobs) -> bool:
-    """Return whether this home is neither drained nor shutting down.  A reboot would erase its jobs' files in /tmp."""
+    """Return whether this home is neither drained nor shutting down.  Else its jobs take their files in /tmp along."""
     return not (jobs.going_down or jobs.context.settings.drain)
 
 
@@ -96,6 +100,13 @@ def _files_differ(answer: NeedsChecked) -> bool:
     return any(check.fatal and check.code.startswith(_OF_FILES) for check in answer.checks)
 
 
+def _has_named_pipe(mover: Mover) -> bool:
+    """Return whether it may use one in a temporary directory.  No other node could open home's."""
+    if any(is_within(file.path, *TEMPORARY) and stat.S_ISFIFO(max(file.mode, 0)) for file in mover.needs.files):
+        return True
+    return bool(mover.since_ns) and in_use.has_new_named_pipe(mover.owner.uid, mover.since_ns)
+
+
 def work_of(mover: Mover) -> Work:
     """Return what decides the places of a job that has run already.  Blocks."""
     needs, before = mover.needs, mover.table
@@ -110,7 +121,7 @@ def work_of(mover: Mover) -> Work:
         named=named,
         home_system=home_system,
         before=before,
-        locking=in_use.with_lock_files(mover.owner.uid) if mover.may_keep_tmp else (),
+        keeps_tmp=mover.keeps_tmp and not _has_named_pipe(mover),
         appended=in_use.appended_directories(mover.command, mover.began_in),
         data=in_use.data_directories(mover.owner.uid),
     )

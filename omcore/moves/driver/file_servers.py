@@ -136,6 +136,13 @@ class FileServers:
                 await self._revoke(Given(user, grant))
         await asyncio.to_thread(server.review)
 
+    async def unkept(self) -> dict[JobId, str]:
+        """Return the jobs for which a reboot would erase something in /tmp, each with such a path; raises OSError."""
+        grants = [given for given in (await self.grants()).values() if given.grant.tmp_since_ns]
+        users = {given.user for given in grants}
+        paths = {user: await asyncio.to_thread(self._of_user(user).unkept) for user in users}
+        return {JobId(given.grant.job): paths[given.user] for given in grants if paths[given.user]}
+
     async def stop(self) -> None:
         """Have all servers put their changes on the disk and exit."""
         stopping = [asyncio.to_thread(self._of_user(user).stop) for user in await asyncio.to_thread(self._users)]

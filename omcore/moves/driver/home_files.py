@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 import secrets
+from functools import partial
 from pathlib import Path
 
 from omcore.common import build
@@ -107,7 +108,7 @@ class HomeFiles:
                 raise Refused(text, "Move it home first.")
         token = secrets.token_bytes(16)
         lease = self._directory(home.id) / f"{LEASE}{token.hex()}"
-        endpoint = replace(await self._grant(home, dest, lease), table=table)
+        endpoint = replace(await self._grant(home, dest, lease, table), table=table)
         with contextlib.ExitStack() as unless_taken:
             unless_taken.callback(_revoke, lease)
             offer = OfferHome(home.id, token, endpoint, tuple(os.fsencode(file.path) for file in served))
@@ -138,17 +139,20 @@ class HomeFiles:
 
     async def serve(self, home: HomeJob, runner: NodeId, table: PlaceTable) -> HomeDoor:
         """Serve home's files to a job that begins on `runner`, until it ends or leaves.  Raises `OmError`."""
-        endpoint = await self._grant(home, runner, self._directory(home.id) / f"{LEASE}{secrets.token_hex(16)}")
+        lease = self._directory(home.id) / f"{LEASE}{secrets.token_hex(16)}"
+        endpoint = await self._grant(home, runner, lease, table)
         self._context.spawn(self.keep_serving())
         return replace(endpoint, table=table)
 
-    async def _grant(self, home: HomeJob, node: NodeId, lease: Path) -> HomeDoor:
+    async def _grant(self, home: HomeJob, node: NodeId, lease: Path, table: PlaceTable) -> HomeDoor:
         host, ports = self._context.cluster.host_towards(node), move_ports(self._context.config)
         build.check_files()
         check_leaves(self._jobs, home, node, lazy=False)
         server = self.servers.of_job(home.id)
+        since = int(self._jobs.ancestry(home)[-1].meta.started * 1e9) if table.is_at_home("/tmp") else 0
+        grant = partial(server.grant, home.id, home.epoch, node, lease, host=host, ports=ports, tmp_since_ns=since)
         try:
-            return await asyncio.to_thread(server.grant, home.id, home.epoch, node, lease, host=host, ports=ports)
+            return await asyncio.to_thread(grant)
         except OSError as error:
             raise Refused(f"Home's files cannot be served: {error.strerror}.", "Run there: omview doctor") from error
 

@@ -7,9 +7,11 @@ import contextlib
 import logging
 from collections.abc import Iterator
 
+from omcore.capture.temp_files.home_search import PLACES
 from omcore.common.text import mib
 from omcore.errors import NEEDS_UPDATE, REPORT_BUG, NotMovable, OmError, PeerUnreachable, Refused
 from omcore.files import scratch
+from omcore.files.places.table import IN_MEMORY
 from omcore.jobs.home.home_job import CHECK_HOME, HomeJob
 from omcore.jobs.home.progress import BY_ITSELF, NEED_CORES, MoveProgress
 from omcore.jobs.job_settings import JobSettings
@@ -115,7 +117,9 @@ class Migrator:
         examined = await with_looks(lambda: self._checks.examine(home, tcp, lazy, sample=True))
         with contextlib.suppress(OmError):  # only the forecast depends on it
             since = int(self._jobs.ancestry(home)[-1].meta.started * 1e9)
-            counted = await self._checks.examine(home, tcp, lazy, since, forecast=True)
+            copies_tmp = drains or self._context.config.own_paths or (choice.files or home.meta.files) == "check"
+            along = PLACES if copies_tmp else (IN_MEMORY,)
+            counted = await self._checks.examine(home, tcp, lazy, since, forecast=True, along=along)
             examined = replace(examined, scratch_bytes=counted.scratch_bytes, scratch_files=counted.scratch_files)
         views = node_views(self._context)
         source = next((view for view in views if view.id == home.runner), None)
@@ -124,7 +128,7 @@ class Migrator:
         for _ in range(LOOKS):
             examined, before = without_transient_files(in_a_drain(examined) if drains else examined, before)
             targets = await asyncio.gather(
-                *(self._target(examined, terms, view, source, home, choice.files) for view in views)
+                *(self._target(examined, terms, view, source, home, choice.files, drains=drains) for view in views)
             )
             if not any(check.code in PASSING for target in targets for check in target.forecast.checks):
                 break
@@ -170,6 +174,7 @@ class Migrator:
         source: NodeView | None,
         home: HomeJob | None,
         wanted: Files | None = None,
+        drains: bool = False,
     ) -> Target:
         """Forecast a move to the node `view`.  `home` is the job whose settings apply, if there is one."""
         files: Files = self._policy(home, view, wanted) if home else "auto"
@@ -197,7 +202,7 @@ class Migrator:
             patience = ASK_S if view.state is NodeState.UP else ASK_STALE_S
             try:
                 places = await asyncio.to_thread(scratch.places)
-                route = Route(source.id if source else None, view.id, files, places, home)
+                route = Route(source.id if source else None, view.id, files, places, home, drains=drains)
                 answer, checks, table = await self._checks.check_destination(examined, terms, route, patience)
                 if not (at_home or any(check.fatal for check in checks)):
                     checks = (*checks, dependence(table, self._context.info.name))

@@ -69,6 +69,7 @@ class Route(NamedTuple):
     files: Files
     places: dict[str, str]  # scratch directories for the destination to compare with its own
     job: HomeJob | None = None  # or that of the process; None: a process of this node that is in no job
+    drains: bool = False  # in the forecast of a drain that has not begun
 
 
 class NodeVerdict(NamedTuple):
@@ -138,10 +139,13 @@ class NodeChecks:
         sample: bool = False,
         may_stream: bool = True,
         forecast: bool = False,
+        along: tuple[str, ...] = PLACES,
     ) -> Examined:
         """Ask the node that runs a job whether it can move, and what it needs elsewhere."""
         name = self._context.cluster.name(home.runner)
-        question = Examine(home.id, tcp, lazy, since, sample, may_stream=may_stream and not lazy, forecast=forecast)
+        question = Examine(
+            home.id, tcp, lazy, since, sample, may_stream=may_stream and not lazy, forecast=forecast, along=along
+        )
         examined = await self._context.ask(home.runner, question, Examined, ASK_S)
         if not (0 <= examined.rss_bytes <= MOST_RSS_BYTES and 0 <= examined.scratch_bytes <= MOST_RSS_BYTES):
             raise RemoteProtocolError(f"{name} reported an impossible size: {examined.rss_bytes} bytes.")
@@ -186,10 +190,11 @@ class NodeChecks:
 
     def _mover(self, examined: Examined, route: Route) -> Mover:
         needs, away = unpack(examined.needs, Needs), route.source not in (None, self._context.me)
+        keeps_tmp = stays_up(self._jobs) and not route.drains
         if route.job is None:
             owner = Actor(needs.uid, needs.user)
             account = self._jobs.permissions.account(owner, needs.gid)
-            return Mover(needs, owner, account, may_keep_tmp=stays_up(self._jobs))
+            return Mover(needs, owner, account, keeps_tmp=keeps_tmp)
         meta, (owner, account) = route.job.meta, self._home_files.owner(route.job)
         is_whole = not (meta.part_of or needs.worker)
         return Mover(
@@ -200,7 +205,8 @@ class NodeChecks:
             away=away,
             table=examined.table,
             command=meta.command if is_whole and not meta.batch else (),
-            may_keep_tmp=is_whole and stays_up(self._jobs) and not (away or examined.apart),
+            since_ns=int(meta.started * 1e9),
+            keeps_tmp=is_whole and keeps_tmp and not (away or examined.apart),
         )
 
     async def _check_home_reachable(
@@ -219,7 +225,7 @@ class NodeChecks:
         how = Scratch(answer.apart or (), int(self._jobs.ancestry(home)[-1].meta.started * 1e9))
         if not (answer.apart or examined.apart):
             return Taken(how)
-        found = await self.examine(home, terms.tcp, terms.lazy, how.since)
+        found = await self.examine(home, terms.tcp, terms.lazy, how.since, along=answer.apart or ())
         size = found.scratch_bytes
         if 2 * size + examined.rss_bytes > answer.room_bytes:  # once in the image, and once unpacked
             text = f"{mib(size)} of its files in {' or '.join(PLACES)} would go along"

@@ -278,7 +278,9 @@ class Preflight:
         files, found = self._jobs.records.files(job), scratch.Measured()
         apart = files.apart
         if question.since and not looked.needs.worker:  # a worker takes no files along
-            about = scratch.Question(copy.root_pid(), apart, question.since, forecast=question.forecast)
+            about = scratch.Question(
+                copy.root_pid(), apart, question.since, forecast=question.forecast, along=question.along
+            )
             owner = self._jobs.records.owner(job)
             found = await self._jobs.permissions.as_user(owner).do(scratch.measure, about)
             if not question.forecast:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 import msgspec
 
@@ -39,6 +39,7 @@ class Examine(msgspec.Struct, frozen=True):
     sample: bool = False  # take a moment to see how busy it is with its memory
     may_stream: bool = False  # see `preflight/room.py`
     forecast: bool = False  # no move follows, so what was seen of other programs a moment ago will do
+    along: Annotated[tuple[str, ...], msgspec.Meta(max_length=8)] = ()  # with `since`: the directories that are copied
 
 
 class MemoryUse(msgspec.Struct, frozen=True):

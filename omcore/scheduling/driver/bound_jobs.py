@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections import defaultdict
 from collections.abc import Iterable
 
@@ -34,6 +35,10 @@ class BoundJobs:
             for start in range(0, len(jobs), MOST_CLAIMS):
                 reasons |= await self._ask(runner, tuple(jobs[start : start + MOST_CLAIMS]))
         self._holding = set(reasons)
+        with contextlib.suppress(OSError):  # a user can stop their own server
+            for job, path in (await self._home_files.servers.unkept()).items():
+                erased = f"it may need {clean(path, 200)}, which is too large to be kept over a reboot"
+                reasons[job] = reasons.get(job) or erased
         found = []
         for job, why in reasons.items():
             if why and (known := self._jobs.homes.get(job)) and known.end is None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import select
 import time
@@ -11,6 +12,7 @@ from omcore.capture import criu_images
 from omcore.capture.compare.fingerprint import Fingerprint
 from omcore.capture.failures import Refused
 from omcore.capture.transaction import Transaction
+from omcore.host.linux import syscalls
 from omcore.host.linux.polling import events
 from omcore.shim import exec
 from omcore.shim.ahead.skipping import Skipping
@@ -88,7 +90,8 @@ class Criu:
         if os.path.exists(_KDAT):
             return False
         place = os.open("/run", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        self.begin(call, exec.start_criu(self.argv(call), place, None), place)
+        first = _hide_tmp if self._hardening.home else None
+        self.begin(call, exec.start_criu(self.argv(call), place, None, first=first), place)
         return True
 
     def fetch_kdat(self) -> None:
@@ -106,3 +109,10 @@ class Criu:
             except OSError:
                 return  # criu made none
         self._kdat = ""
+
+
+def _hide_tmp() -> None:
+    """The probe works in /tmp.  If that is home's, it would make the job depend on its home."""
+    with contextlib.suppress(OSError):
+        syscalls.unshare(syscalls.CLONE_NEWNS)
+        syscalls.mount("omview-probe", "/tmp", "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=1777")

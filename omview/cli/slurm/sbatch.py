@@ -20,6 +20,7 @@ from omview.cli.slurm import (
     submission,
 )
 from omview.cli.slurm.options import Given, Options, unsupported
+lazy from omcore.client import copied_tmp
 
 USAGE = "sbatch [OPTIONS] [SCRIPT [ARGUMENT...]]"
 WITHOUT_EFFECT = "M,clusters= wckey="
@@ -44,7 +45,11 @@ def main(words: list[str]) -> int:
     if "wrap" not in given:
         given = _with_script_options(given, script)
     wanted = needs.BatchNeeds(given)
-    number = _submit(submission.request(given, given.get("job-name") or name, script, wanted, _caller(given)))
+    caller = _caller(given)
+    if inside_job():
+        variables = (f"{name}={value}" for name, value in caller.env.items())
+        copied_tmp.check_not_needed(caller.cwd, variables, [*given.rest[1:], *(value for _, value in given.pairs)])
+    number = _submit(submission.request(given, given.get("job-name") or name, script, wanted, caller))
     if "quiet" not in given:
         print(number if "parsable" in given else f"Submitted batch job {number}", flush=True)
     return _wait(number) if "wait" in given else 0

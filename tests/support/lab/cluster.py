@@ -101,11 +101,12 @@ class Cluster:
         assert answer.returncode == 0, answer.stderr
         return {job["name"]: job for job in sorted(json.loads(answer.stdout), key=_lives)}
 
-    def migrate(self, job: str, to: str, node: str = "node1") -> dict[str, Any]:
+    def migrate(self, job: str, to: str, node: str = "node1", files: str = "") -> dict[str, Any]:
         """Move a job, whatever it loses; it must succeed."""
-        answer = self.omview(node, "migrate", job, to, "--json")
+        words = "migrate", job, to, "--json", *(("--files", files) if files else ())
+        answer = self.omview(node, *words)
         if answer.returncode and "--yes" in answer.stdout:  # benchmarks also run the last release, which may lack it
-            answer = self.omview(node, "migrate", job, to, "--yes", "--json")
+            answer = self.omview(node, *words, "--yes")
         assert answer.returncode == 0, answer.stdout + answer.stderr
         moved: dict[str, Any] = json.loads(answer.stdout)
         assert moved["ok"]

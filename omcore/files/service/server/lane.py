@@ -121,6 +121,10 @@ class Lane:
         for peer, serial in dirty.items():
             peer.send(wire.Durable(self._volume, serial, error))
 
+    def opened(self) -> list[int]:
+        """From any thread: return the inodes that nodes have open."""
+        return [handle.identity[1] for handles in list(self._tree.files.values()) for handle in handles[:1]]
+
     def finish(self) -> bool:
         """Put all changes on the disk, and return whether that has worked."""
         return not self.has_changed or not _sync(self._tree.any_directory())

@@ -15,12 +15,14 @@ from functools import partial
 import msgspec
 
 from omcore.common.listen import listen_first
+from omcore.common.text import clean
 from omcore.files.home_channel import GONE, Broken
 from omcore.files.service import doors, process, server_calls, wire
 from omcore.files.service.process import ServerTask, in_thread
 from omcore.files.service.server.barriers import Barriers
 from omcore.files.service.server.grants import Grants
 from omcore.files.service.server.hidden import Hidden, MountTable
+from omcore.files.service.server.kept_tmp import KeptTmp
 from omcore.files.service.server.lane import Lane, needs_grant
 from omcore.files.service.server.loans import watch_budget
 from omcore.files.service.server.locks import Escrow
@@ -44,6 +46,9 @@ class Server:
         self._task, self._calls = task, process.listen(task.place)
         self._grants, self._escrow = Grants(task.store, linked=task.owner is not None), Escrow()
         self._hidden, self._mounts = Hidden((*task.hide, task.place, task.store)), MountTable()
+        self._boot = procfs.read_file("/proc/sys/kernel/random/boot_id")
+        tree = LaneHandles(self._hidden, self._mounts, task.young_s)
+        self._tmp = KeptTmp(task.store, self._boot, tuple(self._with_tmp()), tree)
         self._watches, self._callers = watch_budget(), threading.BoundedSemaphore(CALLERS)
         self._barriers = Barriers()
         self._lanes: dict[int, Lane] = {}
@@ -86,7 +91,18 @@ class Server:
             self._in_lanes(self._changed_lanes(), lambda lane: results.append(lane.finish()))
             if all(results):
                 self._grants.close(closed)
+        if begins := self._with_tmp().values():
+            with contextlib.suppress(OSError):  # the next server then takes it for a crash
+                self._tmp.keep(min(begins), self._opened(), self._tree())
         time.sleep(0.2)  # for the last answers
+
+    def _with_tmp(self) -> dict[str, int]:
+        """Return the grants of the jobs that have home's /tmp, and when each began."""
+        return {name: grant.tmp_since_ns for name, grant in self._grants.record.grants.items() if grant.tmp_since_ns}
+
+    def _opened(self) -> set[int]:
+        with self._lock:
+            return {inode for lane in self._lanes.values() for inode in lane.opened()}
 
     def _listen_at(self, host: str, ports: Iterable[int]) -> int:
         with self._lock:
@@ -149,7 +165,7 @@ class Server:
                 lane.post(partial(lane.forget, peer))
 
     def _tree(self) -> LaneHandles:
-        return LaneHandles(self._hidden, self._mounts, self._task.young_s)
+        return LaneHandles(self._hidden, self._mounts, self._task.young_s, self._tmp.aliases)
 
     def _dispatch(self, peer: Peer, request: wire.Request) -> None:
         with self._lock:
@@ -179,8 +195,8 @@ class Server:
         finally:
             os.close(root.fd)
         done = self._grants.record.closed.get(hello.before.hex(), -1)
-        boot = procfs.read_file("/proc/sys/kernel/random/boot_id")
-        return wire.Answer(facts=facts, data=boot, numbers=(os.geteuid(), os.getegid(), done))
+        numbers = os.geteuid(), os.getegid(), done
+        return wire.Answer(facts=facts, data=self._boot, numbers=numbers, erased=self._tmp.erased)
 
     def _barrier(self, peer: Peer, request: wire.Request, call: wire.Barrier) -> None:
         self._mounts.refresh()
@@ -254,6 +270,8 @@ class Server:
             case server_calls.TakeConnection():
                 for fd in passed:
                     self._take(socket.socket(fileno=fd))
+            case server_calls.AskUnkept() if begins := self._with_tmp().values():
+                return ServerReply(text=clean(self._tmp.too_large(min(begins), self._opened()), 200)), []
             case server_calls.Stop():
                 self._stop.set()
         return ServerReply(), []

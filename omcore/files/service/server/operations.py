@@ -26,7 +26,7 @@ from omcore.host.linux import file_calls
 _PASSED = os.O_ACCMODE | os.O_APPEND | os.O_TRUNC | os.O_SYNC
 _MADE = (stat.S_IFREG, stat.S_IFIFO, stat.S_IFSOCK)
 _MAY_BE_LINKS = (0, stat.S_IFLNK >> 12)  # as kinds of entries
-_PAGE, _MOST_RUNS = 4096, 64
+_PAGE, _MOST_RUNS, _MOST_PIPES = 4096, 64, 10_000
 _RUN = re.compile(rb"[^\0]+")
 
 
@@ -45,13 +45,22 @@ class Operations:
         self._tree, self._loans, self._locks = tree, loans, locks
         self.opened: dict[tuple[Peer, int], Opened] = {}
         self.sockets: dict[Key, Peer] = {}  # with the node on which each listens
+        self._pipes: dict[Key, str] = {}  # the newest named pipes, with the job that has made each
 
     def perform(self, peer: Peer, request: wire.Request, job: str) -> Answer:
         """Carry out a request; raises OSError."""
         match call := request.call:
             case wire.Look() | wire.List() | wire.Fetch() | wire.Make() | wire.Link() | wire.Remove() | wire.Create():
                 loan, directory = self._loans.directory(peer, call.place)
-                return self._in_directory(loan, directory, call, request.grant)
+                answer = self._in_directory(loan, directory, call, request.grant)
+                if isinstance(call, wire.Make) and stat.S_ISFIFO(call.mode) and (made := answer.entries[0].facts):
+                    self._pipes[made.key] = job
+                    if len(self._pipes) > _MOST_PIPES:
+                        del self._pipes[next(iter(self._pipes))]
+                return answer
+            case wire.ClaimPipe():
+                if self._pipes.get(call.place.key) != job:
+                    raise failure(errno.EOPNOTSUPP)
             case wire.Rename():
                 return self._rename(peer, call)
             case wire.Scan():

@@ -22,6 +22,7 @@ from omcore.host.linux.file_calls import Statx
 SERVED_ATTRIBUTES = ("user.", "system.")
 _HANDLE = os.O_PATH | os.O_NOFOLLOW
 _MOST_DIRECTORIES, _HOLD_S = 512, 5.0
+_OTHER_NUMBER = 1 << 61
 _SHARED = stat.S_ISVTX | stat.S_IWOTH
 
 
@@ -47,11 +48,25 @@ def check_name(name: bytes) -> None:
         raise failure(errno.EINVAL)
 
 
+class Aliases:
+    """The keys by which the views know the files that were made again after a reboot (`kept_tmp.py`)."""
+
+    def __init__(self, known: dict[Key, Key]) -> None:
+        self._known = known
+        self._taken = {key[:2] for key in known.values()}
+
+    def of(self, key: Key) -> Key:
+        """Return the key that the views are told.  No other file may show the inode number of an alias."""
+        if key[:2] in self._taken and key not in self._known:
+            return key[0], key[1] ^ _OTHER_NUMBER, key[2]
+        return self._known.get(key, key)
+
+
 class LaneHandles:
     """One lane's handles.  Those of directories are closed when there are many, and found again by their paths."""
 
-    def __init__(self, hidden: Hidden, mounts: MountTable, young_s: float) -> None:
-        self.mounts = mounts
+    def __init__(self, hidden: Hidden, mounts: MountTable, young_s: float, aliases: Aliases | None = None) -> None:
+        self.mounts, self._aliases = mounts, aliases or Aliases({})
         self.files: dict[Key, list[Handle]] = {}  # open for a node, or held for it
         self._hidden, self._young_ns = hidden, int(young_s * 1e9)
         self._directories: OrderedDict[Key, Handle] = OrderedDict()
@@ -110,6 +125,11 @@ class LaneHandles:
                 os.close(parent.fd)
         return handle
 
+    def key_at(self, path: bytes) -> Key:
+        """Return the key of an absolute path that passes no symbolic link."""
+        os.close((handle := self._walk(tuple(path.split(b"/")[1:]))).fd)
+        return handle.key
+
     def enter(self, directory: Handle, name: bytes) -> Handle:
         """Open a name, and have the automounter mount it.  The caller closes the handle."""
         self._check_inside(directory, name)
@@ -127,7 +147,7 @@ class LaneHandles:
         """Return the handle for a descriptor that was opened by this name."""
         found = file_calls.status(fd, cached=True)
         target = os.readlink(b"", dir_fd=fd) if stat.S_ISLNK(found.mode) else b""
-        key = _key(_volume(directory, name, found), found, target)
+        key = self._aliases.of(_key(_volume(directory, name, found), found, target))
         hidden = self._hides(directory, name, found)
         return Handle(fd, key, found.identity, found.mount, hidden, _is_foreign(directory, found))
 
@@ -165,7 +185,7 @@ class LaneHandles:
         self._check_inside(directory, name)
         found = file_calls.status(directory.fd, name, cached=name in self.mounts.names)
         target = os.readlink(name, dir_fd=directory.fd) if stat.S_ISLNK(found.mode) else b""
-        return _key(_volume(directory, name, found), found, target), found, target
+        return self._aliases.of(_key(_volume(directory, name, found), found, target)), found, target
 
     def facts_in(self, directory: Handle, name: bytes) -> Facts | None:
         """Describe a name; None if the automounter has yet to decide what it is."""

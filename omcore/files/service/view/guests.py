@@ -26,6 +26,7 @@ class Guest:
         self.attached = self.unused = False  # see `first_use.py`
         self.last_restored = 0  # its handles up to this number were opened by its restore
         self.unsafe: dict[int, int] = {}  # by volume, its last change that a power cut at home could undo
+        self.erased: set[bytes] | None = set()  # at the top of home's /tmp, by reboots; None: any name may be
 
     def lose(self, reason: str) -> None:
         """Let nothing of this job continue."""
@@ -44,6 +45,7 @@ class Guests:
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
         self.by_grant: dict[str, Guest] = {}
+        self.any_erased = False
         self._pods: dict[int, Guest] = {}
         self._threads: dict[int, Guest | None] = {}
         self._forget_at = 0.0

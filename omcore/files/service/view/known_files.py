@@ -78,7 +78,7 @@ class KnownFile:
         self.paged = False  # the kernel may have pages
         self.suspect = False  # it has changed, and its stamp may not show that
         self.contested = False  # another machine has written to it since it was opened
-        self.ours = self.mounted = False  # a named pipe that this node has made; the top of a mount
+        self.ours = self.mounted = False  # a named pipe that a job on this node has made; the top of a mount
 
     @property
     def volume(self) -> int:

@@ -12,7 +12,7 @@ from functools import partial
 
 from omcore.files.service import process, wire
 from omcore.files.service.process import ViewTask
-from omcore.files.service.view import kernel, mounter
+from omcore.files.service.view import erased, kernel, mounter
 from omcore.files.service.view.barriers import Barriers
 from omcore.files.service.view.cache import Cache
 from omcore.files.service.view.directory_locks import DirectoryLocks
@@ -163,6 +163,8 @@ class View:
         with contextlib.suppress(OSError):
             if call.abandoned:
                 pass
+            elif call.request.operation not in _CLEANING_UP and erased.is_met(call, self._guests, self._nodes):
+                call.mount.reply(call.request.unique, error=errno.EIO)
             elif isinstance(work.error, OSError):
                 number = work.error.errno  # the kernel takes ENOSYS to mean that it need never ask again
                 call.mount.reply(call.request.unique, error=number if number and number != errno.ENOSYS else errno.EIO)

@@ -144,7 +144,9 @@ class NameRequests:
             return absence
         reply = self._nodes.entry(call, node, (directory, name) in node.names)
         if stat.S_ISFIFO(node.facts.mode) and not node.ours and await is_opening(self._loop, call.thread):
-            raise failure(errno.EOPNOTSUPP)  # its other end may be on another machine, and both would wait for ever
+            # The other end of anybody else's may be on another machine, and both would wait for ever.
+            await self._link.ask(node.volume, wire.ClaimPipe(node.place()), self._guests.of(call.thread))
+            node.ours = True
         return reply
 
     async def getattr(self, call: KernelRequest) -> bytes:

@@ -11,6 +11,7 @@ import msgspec
 
 from omcore.common import stored
 from omcore.files.service import wire
+from omcore.files.service.view import erased
 from omcore.files.service.view.file_requests import Files
 from omcore.files.service.view.guests import Guest, Guests
 from omcore.files.service.view.known_files import KnownFile, Nodes, OpenHandle
@@ -70,6 +71,8 @@ class Recovery:
         uid, gid, done = welcome.numbers
         first, self._nodes.home_ids = not self._boot, (uid, gid)
         self._judge(rebooted=welcome.data != self._boot, done=done)
+        if welcome.erased:
+            erased.note(welcome.erased, self._guests)
         self._session, self._boot = session, welcome.data
         if first:
             self._nodes.root = self._nodes.learn(welcome.facts)

@@ -1,0 +1,136 @@
+"""Carries the files that jobs on other nodes have in home's /tmp over a reboot, which erases that directory.
+
+Nothing shows which closed file is a job's.  So each tree at the top is kept whole if it is the owner's, and is open
+or has changed since the oldest such job began.  The views learn what has not come back (`view/erased.py`).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import shutil
+from collections.abc import Collection, Iterable
+from pathlib import Path
+
+import msgspec
+
+from omcore.capture.temp_files import image
+from omcore.capture.temp_files.home_search import TempFile, listing, whole_tree
+from omcore.capture.temp_files.merge import Merge
+from omcore.common import stored
+from omcore.files.service.server.grants import sync_directory
+from omcore.files.service.server.tree import Aliases, LaneHandles
+from omcore.files.service.wire import MOST_NAMES, Erased, Key
+
+PLACE = "/tmp"
+_MOST_BYTES, _MOST_ENTRIES = 1 << 30, 20_000
+_COARSE_NS = 20_000_000  # a file's time may lag the clock by this much
+
+
+class _Note(msgspec.Struct):
+    """What a server knows of /tmp.  Paths are bytes, since they need not be text."""
+
+    boot: bytes
+    names: list[bytes] | None = None  # all that were at its top, after an orderly end
+    kept: list[tuple[bytes, Key]] = []  # /tmp itself, and what the image has
+    erased: Erased | None = None
+    aliases: list[tuple[Key, Key]] = []  # the keys of what was put back, each with the one that the views know
+
+
+class KeptTmp:
+    """One server's part in that.  `erased` and `aliases` are about the last reboot."""
+
+    def __init__(self, store: str, boot: bytes, grants: tuple[str, ...], tree: LaneHandles) -> None:
+        """Put back what the last server has kept for these grants, if the machine has booted since."""
+        with contextlib.suppress(OSError):  # a container gets a new /tmp without a boot
+            boot += repr(tree.key_at(PLACE.encode())).encode()
+        self._path, self._image = Path(store, "tmp.json"), Path(store, "tmp.img")
+        note = (before := stored.read(self._path, _Note)) or _Note(boot)
+        if note.boot != boot:
+            note = self._after_reboot(note, grants, tree) if grants else _Note(boot)
+        self._note = _Note(boot, erased=note.erased, aliases=note.aliases)
+        self.erased, self.aliases = note.erased, Aliases(dict(note.aliases))
+        with contextlib.suppress(OSError):
+            if self._note != before:
+                self._save(self._note)
+            self._image.unlink(missing_ok=True)
+
+    def _save(self, note: _Note) -> None:
+        stored.replace_file(self._path, stored.encode(note), sync=True)
+        sync_directory(self._path.parent)
+
+    def _after_reboot(self, before: _Note, grants: tuple[str, ...], tree: LaneHandles) -> _Note:
+        present = {os.fsencode(path): info for path, info in listing(PLACE)}
+        if before.names is None:
+            noted_ns = self._path.stat().st_mtime_ns
+            has_survived = any(info.st_ctime_ns < noted_ns for info in present.values())
+            return before if has_survived else _Note(before.boot, erased=Erased(grants, None))
+        missing = {_top(path) for path, _ in before.kept} - {*present, PLACE.encode()}
+        back = self._put_back(missing)
+        known = {path: key for path, key in before.kept if _top(path) in back or path == PLACE.encode()}
+        aliases = [*before.aliases, *((key, known[path]) for path, key in _keys(tree, known).items())]
+        gone = tuple(os.path.basename(path) for path in before.names if path not in present and path not in back)
+        erased = Erased(grants, gone if len(gone) <= MOST_NAMES else None)
+        return _Note(before.boot, erased=erased, aliases=aliases[-2 * _MOST_ENTRIES :])
+
+    def _put_back(self, tops: set[bytes]) -> set[bytes]:
+        """Return those of these trees that are whole again."""
+        try:
+            with self._image.open("rb") as file:
+                entries = [entry for entry in image.read(file.fileno())[0] if _top(entry.path) in tops]
+                (merge := Merge(file.fileno(), entries, {})).run()
+        except OSError, ValueError:
+            return set()
+        return tops - {_top(entry.path) for entry, _ in merge.failed}
+
+    def keep(self, since_ns: int, opened: Collection[int], tree: LaneHandles) -> None:
+        """Store the files before the machine goes down; raises OSError.  `opened`: the inodes that nodes have open."""
+        names, entries = [os.fsencode(path) for path, _ in listing(PLACE)], list[TempFile]()
+        with open(os.open(self._image, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600), "r+b") as file:
+            for whole in self._choose(since_ns, opened)[0]:
+                links: dict[tuple[int, int], TempFile] = {}
+                entries += whole * all(image.add(entry, file.fileno(), links) for entry in whole)
+            image.write_list(file.fileno(), entries, {})
+            os.fsync(file.fileno())
+        kept = _keys(tree, map(os.fsencode, (PLACE, *(entry.path for entry in entries))))
+        self._save(msgspec.structs.replace(self._note, names=names, kept=list(kept.items())))
+
+    def too_large(self, since_ns: int, opened: Collection[int]) -> str:
+        """Return a tree for which `keep` would have no room, or ""; raises OSError."""
+        return next(iter(self._choose(since_ns, opened)[1]), "")
+
+    def _choose(self, since_ns: int, opened: Collection[int]) -> tuple[list[list[TempFile]], list[str]]:
+        """Return the trees that are kept, and the tops of those that do not fit.  Open and small ones come first."""
+        ranked = []
+        for top, info in listing(PLACE):
+            found = list(itertools.islice(whole_tree(top, info), _MOST_ENTRIES + 1 if _is_ours(info) else 0))
+            is_open = any(one.st_ino in opened for _, one in found)
+            if is_open or any(one.st_ctime_ns >= since_ns - _COARSE_NS for _, one in found):
+                entries = list(itertools.starmap(TempFile, found))
+                ranked.append((not is_open, sum(entry.takes for entry in entries), top, entries))
+        room, count = min(_MOST_BYTES, shutil.disk_usage(self._image.parent).free // 2), _MOST_ENTRIES
+        kept, left = [], []
+        for _, size, top, entries in sorted(ranked, key=lambda one: one[:2]):
+            if size <= room and len(entries) <= count:
+                kept.append(entries)
+                room, count = room - size, count - len(entries)
+            else:
+                left.append(top)
+        return kept, left
+
+
+def _is_ours(info: os.stat_result) -> bool:
+    return info.st_uid == os.geteuid()
+
+
+def _keys(tree: LaneHandles, paths: Iterable[bytes]) -> dict[bytes, Key]:
+    found = {}
+    for path in paths:
+        with contextlib.suppress(OSError):  # another program has removed it
+            found[path] = tree.key_at(path)
+    return found
+
+
+def _top(path: str | bytes) -> bytes:
+    return b"/".join(os.fsencode(path).split(b"/")[:3])

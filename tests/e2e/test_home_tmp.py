@@ -1,0 +1,167 @@
+"""A job on another node shares its home's /tmp with the programs there, and has its files again after a reboot."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from omcore.engine.launch import ALL_ENDS
+from tests.e2e.test_home_away import Site
+from tests.support.lab.cluster import finish
+from tests.support.lab.making import lab_of_three
+from tests.support.lab.netkit import eventually
+from tests.support.tiers import long_except
+
+pytestmark = [
+    pytest.mark.lab,
+    pytest.mark.criu,
+    pytest.mark.timeout(240),
+    pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="home's files need /dev/fuse"),
+]
+
+BOOTS = {"in memory": "mount -t tmpfs new /tmp", "on a disk": "rm -rf /tmp/*"}
+"""What a boot does to /tmp."""
+
+SHARES = """
+echo up; read line
+cat /tmp/older /tmp/changes; flock /tmp/counter sh -c 'echo held; read line'
+cat /tmp/changes /tmp/newer; test -e /tmp/older || echo deleted
+echo made >/tmp/made; omview run -- cat /tmp/made
+"""
+
+HOLDS = """
+import mmap, os, socket, sys, time
+def wait():
+    while not os.path.exists(sys.argv[1]):
+        time.sleep(0.05)
+os.mkdir("/tmp/work"), os.chdir("/tmp/work")
+with open("/tmp/closed", "w") as file:
+    file.write("closed")
+log, older = open("log", "w+b", buffering=0), open("/tmp/input")
+log.write(b"before")
+shared, number = mmap.mmap(log.fileno(), 0), os.stat("log").st_ino
+(server := socket.socket(socket.AF_UNIX)).bind("/tmp/work/socket"), server.listen()
+open(sys.argv[1] + ".up", "w").close()
+wait()
+shared[:1] = b"B"
+shared.flush(), log.write(b" after")
+socket.socket(socket.AF_UNIX).connect("socket"), server.accept()[0].close()
+others = {os.fstat(os.open(f"/tmp/{n}", os.O_CREAT)).st_ino for n in range(40)}
+print(open("/tmp/closed").read(), open("log").read(), older.read(), os.getcwd(), os.stat("log").st_ino == number)
+print(number in others, flush=True)
+os.unlink(sys.argv[1]), wait()
+"""
+
+
+@pytest.fixture(scope="module")
+def whole_site(shared):
+    for cluster in lab_of_three(shared):
+        yield Site(cluster, shared)
+
+
+@pytest.fixture
+def site(whole_site):
+    whole_site.sh("rm -rf /tmp/*")
+    yield whole_site
+    whole_site.cluster.end_jobs()
+
+
+@pytest.mark.parametrize("way", long_except(["moved", "started"], "moved"))
+def test_a_job_meets_the_files_and_locks_of_programs_at_home(site, way):
+    site.sh("echo older >/tmp/older; echo first >/tmp/changes")
+    (script := site.disk / "shares").write_text(SHARES)
+    options = ("--on", "node2") * (way == "started")
+    job = site.cluster.start("node1", "--name", way, *options, "--", "sh", str(script), stdin=subprocess.PIPE)
+    assert job.stdout.readline() == b"up\n"
+    if way == "moved":
+        site.cluster.migrate(way, "node2")
+    job.stdin.write(b"\n"), job.stdin.flush()
+    assert [job.stdout.readline() for _ in range(3)] == [b"older\n", b"first\n", b"held\n"]
+    site.sh("! flock -n /tmp/counter true; rm /tmp/older; echo second >/tmp/changes; echo newer >/tmp/newer")
+    job.stdin.write(b"\n")
+    assert finish(job)[:2] == (0, b"second\nnewer\ndeleted\nmade\n")
+
+
+@pytest.mark.parametrize("before", long_except(["true", "exec 3<>/tmp/pipes/one"], "true"))
+def test_a_job_with_a_named_pipe_there_takes_a_copy(site, before):
+    talks = "echo through >/tmp/pipes/one & head -n 1 /tmp/pipes/one"
+    waiter(site, name := f"pipe{len(before)}", f"mkdir /tmp/pipes; mkfifo /tmp/pipes/one; {before}", talks)
+    assert site.sh(f"touch {name}.go; omview wait {name} >&2; omview logs {name}") == "through\n"
+
+
+@pytest.mark.long
+def test_named_pipes_that_it_makes_there_move_on_with_it(site):
+    talks = "echo open >&3; head -n 1 <&3; echo closed >/tmp/two & cat /tmp/two"
+    makes = "mkfifo /tmp/one /tmp/two; exec 3<>/tmp/one; touch later.made; until test -e later.end; do sleep 0.05; done"
+    waiter(site, "later", "true", f"{makes}; {talks}")
+    site.sh("touch later.go")
+    eventually((site.disk / "later.made").exists)
+    site.cluster.migrate("later", "node3")
+    site.sh("mkfifo /tmp/foreign; ! omview run --on node2 -- cat /tmp/foreign")
+    assert site.sh("touch later.end; omview wait later >&2; omview logs later") == "open\nclosed\n"
+
+
+def shut_down(site):
+    site.sh(f"kill -{ALL_ENDS.value} {' '.join(site.cluster.engine('node1'))}")
+    eventually(lambda: not site.cluster.engine("node1"))
+    site.switch_off("node1")
+
+
+def waiter(site, name, first, then):
+    script = f"{first}; touch {name}.up; until test -e {name}.go; do sleep 0.05; done; {then}"
+    site.sh(f"omview run -d --name {name} -- sh -c '{script}'")
+    eventually((site.disk / f"{name}.up").exists)
+    site.cluster.migrate(name, "node2")
+
+
+@pytest.mark.parametrize("boot", long_except(list(BOOTS), "in memory"))
+def test_its_open_and_closed_files_outlive_an_orderly_reboot(site, boot):
+    site.sh("rm -f holds* needs*; printf input >/tmp/input; echo old >/tmp/unrelated; echo old >/tmp/needed")
+    (go := site.disk / "holds.go").with_suffix(".py").write_text(HOLDS)
+    site.sh(f"omview run -d --name holds -- {sys.executable} holds.py {go}")
+    eventually((site.disk / "holds.go.up").exists)
+    site.cluster.migrate("holds", "node2")
+    (site.disk / "needs.sh").write_text("cat /tmp/needed")
+    waiter(site, "needs", "true", ". ./needs.sh")
+    assert "safe to reboot" in site.sh("omview drain node1")
+    shut_down(site)
+    site.sh(BOOTS[boot])
+    with site.booted("node1"):
+        site.sh("omview undrain node1; touch holds.go needs.go")
+        eventually(lambda: not go.exists())
+        assert site.sh("omview logs holds") == "closed Before after input /tmp/work True\nFalse\n"
+        assert "it uses /tmp/needed, which a reboot" in site.cluster.until("needs", state="lost")["note"]
+        assert site.sh("ls /tmp | grep -v '^[0-9]'").split() == ["closed", "input", "work"]
+        site.cluster.migrate("holds", "node3")
+        site.sh("touch holds.go; omview wait holds")
+
+
+@pytest.mark.long
+def test_after_a_crash_a_job_is_lost_when_it_uses_tmp(site):
+    waiter(site, "uses", "echo 1 >/tmp/rows", "echo 2 >>/tmp/rows")
+    waiter(site, "does-not", "true", "true")
+    site.switch_off("node1")
+    site.sh(BOOTS["on a disk"])
+    with site.booted("node1"):
+        site.sh("omview run --on node2 -- sh -c 'echo later >/tmp/later'; touch uses.go does-not.go")
+        site.cluster.until("uses", state="lost")
+        site.sh("omview wait does-not; test -e /tmp/later; ! test -e /tmp/rows")
+
+
+@pytest.mark.long
+def test_a_drain_names_the_jobs_whose_files_in_tmp_are_too_many_to_keep(site):
+    waiter(site, "many", "mkdir /tmp/many; seq -f /tmp/many/%g 20000 | xargs touch", "true")
+    try:
+        said = site.refusal("drain node1")
+        assert "many stays: it may need /tmp/many, which is too large to be kept" in said
+        assert "safe to reboot" not in said
+    finally:
+        site.sh("omview undrain node1")
+
+
+@pytest.mark.long
+def test_a_job_that_is_suspended_elsewhere_has_its_files_after_a_boot(site):
+    waiter(site, "sleeper", "echo closed >/tmp/closed; exec 3>/tmp/open", "echo open >&3; cat /tmp/closed /tmp/open")
+    site.sh(f"omview suspend sleeper; {BOOTS['on a disk']}; omview resume -d sleeper; touch sleeper.go")
+    assert site.sh("omview wait sleeper >&2; omview logs sleeper") == "closed\nopen\n"
