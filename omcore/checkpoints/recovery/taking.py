@@ -14,7 +14,7 @@ from omcore.checkpoints.recovery.slow_requests import ask_long, refusing_os_erro
 from omcore.common import faults
 from omcore.common.file_server import Stalled, stalled
 from omcore.common.text import clean, mib
-from omcore.errors import CheckpointFailed, OmError, PeerUnreachable, Refused
+from omcore.errors import TRANSIENT, CheckpointFailed, OmError, PeerUnreachable, Refused
 from omcore.jobs.home.home_job import FINAL
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
@@ -58,7 +58,7 @@ class Taker:
 
     def begin(self, job: Protected) -> asyncio.Task[str]:
         """Begin a checkpoint; the task returns a message for the user, or raises `OmError`."""
-        task = job.taking = asyncio.create_task(self._take(job))
+        task = job.taking = asyncio.create_task(self._take_or_repeat(job))
         self._context.tasks.keep(task)
         task.add_done_callback(lambda _: self._done(job, task))
         return task
@@ -78,6 +78,15 @@ class Taker:
                 if not self.obstacle(job):
                     job.fail("no new checkpoint", error)
         self._context.changed()
+
+    async def _take_or_repeat(self, job: Protected) -> str:
+        """The look at a guest's files may be their first use, and then only a second checkpoint is right."""
+        try:
+            return await self._take(job)
+        except OmError as error:
+            if error.code != TRANSIENT or self.obstacle(job):
+                raise
+        return await self._take(job)
 
     async def _take(self, job: Protected) -> str:
         context, home, by = self._context, job.home, job.by

@@ -197,6 +197,9 @@ class NodeChecks:
             return Mover(needs, owner, account, keeps_tmp=keeps_tmp)
         meta, (owner, account) = route.job.meta, self._home_files.owner(route.job)
         is_whole = not (meta.part_of or needs.worker)
+        keeps_tmp = is_whole and keeps_tmp and not (away or examined.apart)
+        if needs.worker:  # it may come to mount its job's /tmp, in which only the view's guests can write
+            keeps_tmp = "/tmp" not in examined.apart
         return Mover(
             needs,
             owner,
@@ -206,7 +209,7 @@ class NodeChecks:
             table=examined.table,
             command=meta.command if is_whole and not meta.batch else (),
             since_ns=int(meta.started * 1e9),
-            keeps_tmp=is_whole and keeps_tmp and not (away or examined.apart),
+            keeps_tmp=keeps_tmp,
         )
 
     async def _check_home_reachable(
