@@ -454,6 +454,7 @@ def serve(config: PodConfig, listener: int, pages: int) -> None:
     try:
         held = lock(config.directory, config.lock)
         host, hardening = enter(config)
+        os.open("/run", os.O_PATH | os.O_DIRECTORY)  # for `deputy_listeners.listen_in`
         pod = Pod(host, hardening, config.kdat, pages, held, kind_of(config.processor))
         loop = Loop(pod, listener, hardening.userns, config.spool)
         syscalls.listen(listener)

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from omcore.common.engine_socket import IN_JOB
 from omcore.forwarding import fuse
 from tests.support.lab.all_users import SHARED, shared_lab
 from tests.support.lab.cluster import OMVIEW
@@ -107,6 +108,17 @@ def test_so_has_a_worker(lab):
         worker = runs_on(job, "node1")
         assert "as a worker" in lab.type("ana", f"omview can-move pool/{worker}")
         lab.type("ana", f"omview migrate pool/{worker} node2")
+        runs_on(job, "node2")
+
+
+@pytest.mark.skipif(not fuse.may_mount(), reason="no /dev/fuse")
+def test_a_job_whose_root_is_its_homes_hears_from_its_part_and_its_engine(lab):
+    for node in OPENS:
+        lab.type("root", OPEN_FUSE, node)
+    script = f"{PROGRAM}; test -S {IN_JOB}"
+    with started(lab, f"omview run --name rooted -- sh -c {shlex.quote(script)}") as job:
+        lab.type("ana", f"omview migrate rooted/{runs_on(job, 'node1')} node2")
+        lab.type("ana", "omview migrate --files home rooted node2")
         runs_on(job, "node2")
 
 

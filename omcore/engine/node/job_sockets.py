@@ -51,7 +51,7 @@ class JobSockets:
         account = self._jobs.records.owner(job)
         for pid in (pod.root_pid, *procfs.children(pod.shim_pid)):  # a task may outlive its first process
             with contextlib.suppress(OSError):
-                self._listeners[job] = pod, (listener := listen_in(pid, account, IN_JOB))
+                self._listeners[job] = pod, (listener := listen_in(pod, pid, account, IN_JOB))
                 self._await_caller(job, listener, account.uid if account else None)
                 return
 

@@ -14,6 +14,7 @@ import socket
 
 from omcore.capture.temp_files.home_search import CALLS, DEPUTIES_SOCKET
 from omcore.common.credentials import FileUser
+from omcore.host.linux import procfs
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.home_view import HomeView
 from omcore.moves.parts.call_lines import CallLines
@@ -43,8 +44,8 @@ class DeputyListeners:
             return
         self.shut(job)
         account = self._jobs.records.owner(job)
-        self.calls.listen(job, listen_in(pod.root_pid, account, CALLS))
-        listener = listen_in(pod.root_pid, account, DEPUTIES_SOCKET)
+        self.calls.listen(job, listen_in(pod, pod.root_pid, account, CALLS))
+        listener = listen_in(pod, pod.root_pid, account, DEPUTIES_SOCKET)
         self._listeners[job] = pod, listener
         self._await_caller(job, listener, account.uid if account else None)
 
@@ -120,10 +121,21 @@ class DeputyListeners:
         self.calls.close()
 
 
-def listen_in(pid: int, account: Account | None, name: str) -> socket.socket:
-    """Create a listener in this process's pod, as the job's owner, since root is unmapped there.  Raises OSError."""
+def _open_run(pod: Pod, pid: int) -> int:
+    """Open the /run of a pod's process.  Only its owner may pass a root that is home's, so the shim keeps it open."""
+    try:
+        return os.open(f"/proc/{pid}/root/run", os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
+    except PermissionError:
+        for shim, fd, path in procfs.descriptors([pod.shim_pid]):
+            if path == "/run":
+                return os.open(f"/proc/{shim}/fd/{fd}", os.O_PATH | os.O_DIRECTORY)
+        raise
+
+
+def listen_in(pod: Pod, pid: int, account: Account | None, name: str) -> socket.socket:
+    """Create a listener in a pod's /run, as the job's owner, since root is unmapped there.  Raises OSError."""
     with contextlib.ExitStack() as stack:
-        place = os.open(f"/proc/{pid}/root{os.path.dirname(name)}", os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
+        place = _open_run(pod, pid)
         stack.callback(os.close, place)
         if account is not None:
             stack.enter_context(FileUser(account.uid, account.gid))
