@@ -160,7 +160,7 @@ def messages(first: Machine, second: Machine) -> None:
         bea = Work(first, second, version)
         command = f"env OMVIEW_TMP=live python3 -S {FOLDER}/{JOBS.name} talks {way}"
         bea.say(f"run --detach --name {bea.name} -- {command}")
-        bea.say(f"migrate {bea.name}/{bea.hear('ready').split()[-1]} m2")
+        bea.say(f"migrate --yes {bea.name}/{bea.hear('ready').split()[-1]} m2")
         bea.hear("right")
 
 
