@@ -23,7 +23,7 @@ def lists(first: Machine, second: Machine) -> None:
     ana.say("suspend aside")
     line = "echo {0} >>began; sync began; until test -e go{0}; do sleep 1; done; echo {0}\n".format
     first.run("rm -f go?; : >began; cat >tasks; sync", text="".join(map(line, range(1, TASKS + 1))))
-    ana.say("run -d --name sweep --only m1 -j 1 --each tasks")
+    ana.say("run -d --name sweep --only m1 -j 1 --retries 1 --each tasks")
     log_out(first)
 
     def finish(number: int, began: str) -> None:
