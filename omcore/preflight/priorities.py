@@ -89,7 +89,8 @@ def _lacks(name: str, value: str) -> str:
         return f"is to run on {clean(words, 100)}, not all of which are here: it runs on {left or 'any of these'}"
     if name == settings.IO and int(value) >> 13 == _AT_ONCE and not _may(_CAP_SYS_NICE):
         return "has real-time priority for disks, which this engine may not give"
-    if name == settings.OOM and int(value) < int(settings.look(0)[name]) and not _may(_CAP_SYS_RESOURCE):
+    # systemd raises the score of a user's services, and so of the engine.  A login's 0 is nothing that was asked for.
+    if name == settings.OOM and int(value) < min(0, int(settings.look(0)[name])) and not _may(_CAP_SYS_RESOURCE):
         return "has a lowered OOM score, which this engine may not give"
     if name == settings.SCHEDULER:
         policy, priority, nice = map(int, value.split())

@@ -37,5 +37,11 @@ def test_priorities_are_a_loss_where_no_right_to_them_is(monkeypatch: pytest.Mon
         assert told(settings.SCHEDULER, "3 0 19") == told(settings.IO, str(3 << 13)) == []
 
 
+def test_the_usual_oom_score_is_no_loss_under_an_engine_whose_own_systemd_has_raised(monkeypatch):
+    monkeypatch.setattr(priorities, "_may", lambda _: False)
+    monkeypatch.setattr(settings, "look", lambda _: {settings.OOM: "200"})
+    assert (len(told(settings.OOM, "0")), len(told(settings.OOM, "-100"))) == (0, 1)
+
+
 def test_what_a_newer_node_tells_is_passed_over() -> None:
     assert told("colour", "red") == told(settings.CPUS, "all") == []
