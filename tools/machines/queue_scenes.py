@@ -52,7 +52,7 @@ def silent(first: Machine, second: Machine) -> None:
     """a task on m2 prints on while it is cut off; after a power cut there, one command lets its list finish"""
     ana = Cluster(first, second)
     line = "touch began; until test -e {0}; do sleep 1; done; seq 400000; touch printed\n".format
-    first.run("touch rest; cat >tasks", text=line("cut") + line("rest"))
+    first.run("rm -f began; touch rest; cat >tasks", text=line("cut") + line("rest"))
     second.run("rm -f began cut printed rest")
     ana.say("run -d --name night --files check --only m2 -j 1 --each tasks")
     until("the first task runs", lambda: not second.tries("rm began")[0])
