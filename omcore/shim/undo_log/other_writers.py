@@ -1,8 +1,8 @@
 """Notices when another program writes to a file that the job has changed, since a restart must not undo that.
 
-Writes are not trapped.  But the job cannot change the size of a file that it has closed without a trapped call.  So the
-size is noted soon after the file is closed, and compared at the next such call, or by the restart.  While the job has a
-file open, its store is touched at each beat: a restart then knows until when a change can be the job's.
+Writes are not trapped.  But the job cannot change a file that it has closed without a trapped call.  So its size and
+time are noted soon after the file is closed, and compared at the next such call, or by the restart.  While the job
+has a file open, its store is touched at each beat: a restart then knows until when a change can be the job's.
 While it has a log open, the beat is quick.  Who appends to that meanwhile is for `open_logs.py` to tell.
 """
 
@@ -32,7 +32,7 @@ class OtherWriters:
         self._journal = journal
         self._open = set(inherited)  # perhaps
         self._closed: dict[str, Record] = {}  # lately; a file that is opened again and again needs no records
-        self._resting: dict[str, int] = {}  # the sizes that the log has
+        self._resting: dict[str, Record] = {}  # as the log has them
         self._wait_s = self._least_s = _SOON_S
         self._look_at = self._beat_at = time.monotonic() + BEAT_S
         self._touched: set[str] = set()  # stores, since the last beat began
@@ -64,8 +64,8 @@ class OtherWriters:
         self._calls[path] = self._calls.get(path, 0) + 1
         self._open.discard(path)
         found = [Record(records.STIRS, path)] if path in self._resting else []
-        size = self._closed.pop(path).size if path in self._closed else self._resting.pop(path, None)
-        if size is not None and (state := self._state(path)) and state.size != size:
+        left = self._closed.pop(path) if path in self._closed else self._resting.pop(path, None)
+        if left and (state := self._state(path)) and (state.size != left.size or _is_rewritten(left, state)):
             found.append(Record(records.SHARED, path))
         return found
 
@@ -100,7 +100,7 @@ class OtherWriters:
             self._logs.forget(path)
         self._open = {path for path in self._open if not path.startswith(below)}
         self._closed = {path: one for path, one in self._closed.items() if not path.startswith(below)}
-        self._resting = {path: size for path, size in self._resting.items() if not path.startswith(below)}
+        self._resting = {path: one for path, one in self._resting.items() if not path.startswith(below)}
 
     def tick(self) -> int | None:
         """Do what is due; return the milliseconds until the next call, or None."""
@@ -131,7 +131,7 @@ class OtherWriters:
         self._touch((*self._open, *self._closed))
         closed, self._closed = self._closed, {}
         self._journal.add(*closed.values())
-        self._resting |= {path: record.size for path, record in closed.items()}
+        self._resting |= closed
 
     def pause(self) -> None:
         """Beat for the stopped job, and record the sizes with which the next segment must find its logs."""
@@ -177,3 +177,8 @@ class OtherWriters:
         if is_file and info.st_nlink > 1:
             return None
         return Record(records.RESTS, path, size=info.st_size if is_file else 0, mtime=info.st_mtime_ns)
+
+
+def _is_rewritten(left: Record, now: Record) -> bool:
+    """The job itself can only have set the time, as `tar` and `cp -p` do; but then hardly to a later one."""
+    return left.size > 0 and now.mtime > left.mtime

@@ -218,6 +218,18 @@ async def test_the_log_follows_a_move_covers_an_older_checkpoint_and_ends_with_t
     await until(lambda: not directory.exists())
 
 
+@pytest.mark.parametrize("then", ["put('count', '3')", "None"])
+async def test_it_asks_about_a_file_that_another_program_has_rewritten_with_the_same_size(ash, work, then):
+    job = await Job.start(ash, work, TOOLS + "put('count', '0')", restart="ask")
+    await job.checkpoint()
+    await job.do("put('count', '1')")
+    await has_closed(job, "count")
+    shell(work, "printf 2 >count")
+    await job.do(then)
+    await power_failure(job)
+    await refused(job, f"job and another program have both changed {work}/count since")
+
+
 @pytest.mark.parametrize("when", ["between its own lines", "after the crash"])
 async def test_it_asks_about_a_file_that_another_program_has_written_too(ash, work, when):
     job = await Job.start(ash, work, TOOLS + "put('common', 'a'); put('own', 'a')", restart="ask")

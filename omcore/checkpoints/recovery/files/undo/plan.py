@@ -210,7 +210,7 @@ class _History:
             return was_there and not place_of(path)
         if last.kind == records.RESTS:  # a power failure can lose the job's last writes, but makes no file newer
             size = info.st_size if stat.S_ISREG(info.st_mode) else 0
-            return last.size not in (size, ABSENT) and info.st_mtime_ns > last.mtime or last.size == ABSENT
+            return last.size == ABSENT or (info.st_mtime_ns > last.mtime and (size > 0 or last.size > 0))
         silence_ns = _QUICK_SILENCE_NS if path in self._quick else _SILENCE_NS
         return min(info.st_mtime_ns, info.st_ctime_ns) > beats.get(info.st_dev, 1 << 62) + silence_ns
 
