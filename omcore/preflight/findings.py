@@ -13,6 +13,7 @@ from omcore.capture.kinds.process import landlock
 from omcore.capture.kinds.time.cpu import readers
 from omcore.capture.pod_processes import MOUNTS_NOTE, seccomp_mode
 from omcore.capture.temp_files import run_lock
+from omcore.capture.temp_files.home_search import place_of
 from omcore.capture.temp_files.lock_names import is_lock_name
 from omcore.forwarding.holdings import SERVER, is_worker
 from omcore.forwarding.memory.regions import is_mounted
@@ -161,7 +162,10 @@ class _Examination:
             ("lock_awaited", outsiders.of_locks(held.locked, root)),
         ):
             for pid, path in sharers:
-                self.found.hold(key, _name(pid), path)
+                if key == "scratch_shared" and place_of(path) != "/dev/shm":  # a loss only if a copy is made
+                    self.found.shared_temporary.append(Holding(_name(pid), path))
+                else:
+                    self.found.hold(key, _name(pid), path)
         for key, pid, path in outsiders.of_pipes(held.pipes, root):
             self.found.hold(key, _name(pid), path)
 

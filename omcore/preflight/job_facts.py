@@ -96,6 +96,7 @@ class Findings(msgspec.Struct):
     sockets: list[Sock] = []
     holds: dict[str, dict[Holding, None]] = {}  # by key of the table: who holds that, in the order seen
     sharers: list[Holding] = []  # outside processes that share memory with the job
+    shared_temporary: list[Holding] = []  # outside processes that write to its files in /tmp or /var/tmp
     attached: set[str] = set()  # System V segments that its processes have attached
     own_sysv: tuple[int, int, int] = (0, 0, 0)  # a pod's segments, queues, semaphore sets; only its PID 1 can count
     locks: list[Holding] = []  # files of which it holds locks

@@ -102,6 +102,7 @@ class Needs(msgspec.Struct, frozen=True):
     compared: tuple[ComparedFile, ...] = ()  # some of the files that it knows by their numbers
     locked: tuple[str, ...] = ()  # a file that it has locked, for each place like /tmp
     listens_at: tuple[str, ...] = ()  # the IPv4 addresses of `ports`; CRIU binds one of IPv6 even where it is missing
+    shared: tuple[tuple[str, str], ...] = ()  # some files in /tmp and /var/tmp that others write to, with the writer
 
 
 def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | None = None) -> Needs:
@@ -161,6 +162,7 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
         limits=tuple(findings.limits.values()),
         compared=compared,
         locked=_locked_in_places(findings),
+        shared=tuple((clean(one.thing, 200), clean(one.owner, 64)) for one in findings.shared_temporary[:_SHOWN]),
     )
 
 
@@ -176,6 +178,15 @@ def copied_locks(needs: Needs, apart: tuple[str, ...]) -> Iterator[Check]:
     for path in () if needs.worker else needs.locked:
         if place_of(path) in apart:
             text = row.text.format(owner=needs.name, thing=clean(path, 200))
+            yield Check.warning(row.code, text, row.hint, loss=True)
+
+
+def copied_shared_files(needs: Needs, apart: tuple[str, ...]) -> Iterator[Check]:
+    """Name the loss of each file that another program writes to in these scratch directories, which are copied."""
+    row = row_of("scratch_shared")
+    for path, writer in () if needs.worker else needs.shared:
+        if place_of(path) in apart:
+            text = row.text.format(owner=clean(writer, 64), thing=clean(path, 200))
             yield Check.warning(row.code, text, row.hint, loss=True)
 
 

@@ -103,7 +103,7 @@ class FileReach:
                 if not where.starts and is_within(directory, *TEMPORARY):  # that goes along with a move
                     directory = survey.home_directory(uid)
                 work = await owner.do(survey.work_of, survey.Command(directory))
-                work = replace(work, starts=where.starts, keeps_tmp=where.starts)
+                work = replace(work, starts=where.starts, kept=TEMPORARY if where.starts else ())
                 known.placement = await self._disks.place(node, work, where.actor, where.account)
                 known.until = self._context.now() + (FAILED_HOLDS_S if known.placement.refusal else HOLDS_S)
         finally:

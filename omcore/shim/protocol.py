@@ -223,6 +223,7 @@ class Scratch(msgspec.Struct, frozen=True):
     elsewhere: tuple[str, ...] = ()  # places that the destination does not share with home
     since: int = 0  # when the job began: nanoseconds since 1970 by the clock of its home
     others: tuple[str, ...] = ()  # paths there that other programs use
+    older: tuple[str, ...] = ()  # trees that go along whatever their age
 
 
 class DumpCall(CriuCall):

@@ -65,6 +65,8 @@ STEPS = {
     "files.places.survey:work_of": _FREE,
     "files.places.survey:leave_witnesses": _FREE,
     "files.places.survey:remove_witnesses": _FREE,
+    "files.places.temporary:older_files": Terms(),
+    "files.places.temporary:new_pipes": Terms(),
     "files.scratch:measure": Terms(),
     "files.scratch:settle": Terms(_HOUR_S),
     "files.scratch:keep": Terms(_HOUR_S, charged=False),

@@ -84,10 +84,43 @@ def test_a_job_meets_the_files_and_locks_of_programs_at_home(site, way):
 
 
 @pytest.mark.parametrize("before", long_except(["true", "exec 3<>/tmp/pipes/one"], "true"))
-def test_a_job_with_a_named_pipe_there_takes_a_copy(site, before):
-    talks = "echo through >/tmp/pipes/one & head -n 1 /tmp/pipes/one"
+def test_a_job_keeps_the_named_pipes_that_it_has_made_at_home(site, before):
+    talks = "echo through >/tmp/pipes/one & head -n 1 /tmp/pipes/one; cat /tmp/newer"
     waiter(site, name := f"pipe{len(before)}", f"mkdir /tmp/pipes; mkfifo /tmp/pipes/one; {before}", talks)
-    assert site.sh(f"touch {name}.go; omview wait {name} >&2; omview logs {name}") == "through\n"
+    site.cluster.migrate(name, "node3")
+    said = site.sh(f"echo newer >/tmp/newer; touch {name}.go; omview wait {name} >&2; omview logs {name}")
+    assert said == "through\nnewer\n"
+
+
+def test_a_job_goes_on_writing_to_a_file_together_with_a_program_at_home(site):
+    site.sh("(exec >>/tmp/log; until test -e log.go; do sleep 0.05; done; echo home) </dev/null >/dev/null 2>&1 &")
+    site.sh("omview run -d --name log -- sh -c 'exec >>/tmp/log; echo job; exec sleep 600'")
+    eventually(lambda: site.sh("cat /tmp/log"))
+    assert "gets a separate copy" in site.refusal("migrate --files check log node2")
+    site.sh("omview migrate log node2; touch log.go")
+    eventually(lambda: site.sh("cat /tmp/log") == "job\nhome\n")
+
+
+@pytest.mark.parametrize("way", long_except(["ends away", "returns", "too much"], "returns"))
+def test_a_job_that_leaves_a_drained_home_has_its_older_files_too(site, way):
+    name = way.replace(" ", "-")
+    site.sh("mkdir /tmp/in; echo older >/tmp/in/a; " + "head -c 70M /dev/zero >/tmp/large" * (way == "too much"))
+    (site.disk / "reads.sh").write_text("cat /tmp/in/* $own")
+    script = f"own=$(mktemp); echo own >$own; touch {name}.up; until test -e {name}.go; do sleep 0.05; done"
+    site.sh(f"omview run -d --name {name} -- sh -c '{script}; . ./reads.sh'")
+    eventually((site.disk / f"{name}.up").exists)
+    try:
+        assert "safe to reboot" in site.sh("omview drain node1")
+        shut_down(site)
+        site.sh(BOOTS["on a disk"] * (way != "too much") or "true")
+        with site.booted("node1"):
+            if way == "returns":
+                site.sh("omview undrain node1")
+                site.cluster.until(name, moves=2)
+            assert site.sh(f"touch {name}.go; omview wait {name} >&2; omview logs {name}") == "older\nown\n"
+            assert site.sh("cat /tmp/tmp.*") == "own\n"
+    finally:
+        site.sh("omview undrain node1")
 
 
 @pytest.mark.long

@@ -1,8 +1,6 @@
 """Which mounts of two machines count as the same, and which places of a job are its home's."""
 
 import os
-import socket
-import tempfile
 
 import pytest
 
@@ -152,7 +150,7 @@ def test_tmp_is_home_s_only_for_a_job_that_starts_with_a_file_there_and_then_sta
 
 @pytest.mark.parametrize("starts", [True, False])
 def test_a_job_keeps_home_s_tmp_and_needs_its_home_only_when_it_looks_there(starts):
-    table = table_for(cluster(), work := Work(ANN, starts=starts, keeps_tmp=True))
+    table = table_for(cluster(), work := Work(ANN, starts=starts, kept=("/tmp", "/var/tmp")))
     assert (table.is_at_home("/tmp/x"), table.is_at_home("/var/tmp/x"), table.independent) == (True, True, True)
     assert at_home(cluster(own_paths=("/tmp",)), work, "/tmp/x", "/var/tmp/x") == ["/var/tmp/x"]
 
@@ -235,18 +233,6 @@ def test_a_script_starts_from_its_interpreter_too(tmp_path):
 
 
 @pytest.mark.io
-def test_a_variable_names_temporary_files_unless_they_belong_to_the_login():
-    def named(variable):
-        return survey.work_of(survey.Command("/", variables=(variable,))).named
-
-    with tempfile.TemporaryDirectory(dir="/tmp") as place, socket.socket(socket.AF_UNIX) as agent:
-        agent.bind(f"{place}/agent")
-        assert named(f"TMPDIR={place}") == named(f"PYTHONPATH=/lib:{place}") == (place,)
-        for variable in ("TMPDIR=/tmp", f"OLDPWD={place}", f"SSH_AUTH_SOCK={place}/agent", f"TMUX={place}/agent,1,0"):
-            assert named(variable) == ()
-        assert named(f"VSCODE_ZDOTDIR={place}") == named(f"MC_TMPDIR={place}") == ()
-
-
 @pytest.mark.io
 def test_passages_lead_to_shared_disks_also_by_links_but_not_where_the_user_can_create_names(tmp_path, monkeypatch):
     top = os.path.realpath(tmp_path)

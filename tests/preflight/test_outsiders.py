@@ -39,7 +39,7 @@ async def test_a_writer_of_a_file_in_tmp_is_named(other_has, named):
             made.file.close()
             job = await here.start(["sh", "-c", f"exec 3<>{made.name}; echo up; read x"])
             await job.sink.until(job.sink.out)
-            assert (str(os.getpid()) in str(examine(job.pod.root_pid).holds.get("scratch_shared"))) == named
+            assert (str(os.getpid()) in str(examine(job.pod.root_pid).shared_temporary)) == named
 
 
 @pytest.mark.skipif(kernel.VERSION < (5, 13), reason="this kernel lists only the first process that waits for a lock")

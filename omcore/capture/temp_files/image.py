@@ -47,13 +47,14 @@ class _Exact(stored.Row):
 
 
 class _List(msgspec.Struct):
-    """The list in the image.  The last two are each a `History`, with the values of `FileState.pack`."""
+    """The list in the image.  `history` and `earlier` are each a `History`, with the values of `FileState.pack`."""
 
     version: int
     entries: list[ListedFile]
     exact: list[_Exact]  # one for each entry
     history: dict[str, list[Any]]
     earlier: dict[str, list[Any]]  # the states in which a resumed job may have left its files on other nodes
+    boot: str = ""  # of its home, when `history` began
 
 
 records.prepare(_List)
@@ -140,7 +141,9 @@ def fill(image: int, entry: TempFile, fd: int) -> None:
     os.ftruncate(fd, entry.size)
 
 
-def write_list(fd: int, entries: list[TempFile], history: History, earlier: History | None = None) -> int:
+def write_list(
+    fd: int, entries: list[TempFile], history: History, earlier: History | None = None, boot: str = ""
+) -> int:
     """Append the list of entries to a scratch image; return the image's size."""
     listed = _List(
         version=1,
@@ -148,6 +151,7 @@ def write_list(fd: int, entries: list[TempFile], history: History, earlier: Hist
         exact=[_Exact(entry.atime, entry.checksum, entry.attributes) for entry in entries],
         history=_pack(history),
         earlier=_pack(earlier or {}),
+        boot=boot,
     )
     names = records.pack(listed)
     os.lseek(fd, 0, os.SEEK_END)
@@ -191,6 +195,11 @@ def read_with_earlier(fd: int) -> tuple[list[TempFile], History, History]:
         if not seen:
             raise ValueError(f"{FILE} is damaged")
     return entries, history, earlier
+
+
+def boot_of(fd: int) -> str:
+    """Return the boot of the job's home at which its files have left, or ""."""
+    return _read_list(fd).boot
 
 
 def _exact(listed: _List, entries: list[TempFile]) -> History:

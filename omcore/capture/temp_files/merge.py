@@ -75,8 +75,9 @@ class MergedPath:
 class Merge:
     """One merge of scratch files.  `told`: notices for the user.  `failed`: entries that were not placed intact."""
 
-    def __init__(self, image: int, entries: list[TempFile], history: History) -> None:
-        self._history = history
+    def __init__(self, image: int, entries: list[TempFile], history: History, rebooted: bool = False) -> None:
+        """`rebooted`: since the files have left.  Then nobody has meant to delete those that are missing."""
+        self._history, self._rebooted = history, rebooted
         self._maker = Maker(image)
         self._names: dict[str, MergedPath] = {}
         for entry in entries:
@@ -94,6 +95,7 @@ class Merge:
         names = list(self._names.values())
         for name in names:
             self._look(name)
+            name.needed |= self._rebooted and name.here is None
         for name in reversed(names):
             if name.parent is not None:
                 name.parent.used |= name.used

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from omcore.capture.temp_files import on_disk, run_lock
 from omcore.capture.temp_files.file_state import FileState
 from omcore.capture.temp_files.home_search import PLACES, TempFile, TempSelection, is_private, place_of, survey
-from omcore.capture.temp_files.image import FILE, History, add, read, read_with_earlier, write_list
+from omcore.capture.temp_files.image import FILE, History, add, boot_of, read, read_with_earlier, write_list
 from omcore.capture.temp_files.merge import Merge
 from omcore.capture.temp_files.safe_files import Maker, Misplaced, Spot, attempt, difference
 from omcore.host.linux import procfs, syscalls
@@ -25,6 +25,7 @@ MOST_ENTRIES = 200_000
 KEEPING = ("/var/tmp", "/tmp", "/dev/shm")
 """Where files are kept that cannot be placed, best first."""
 UNPLACED = "some of its files in /tmp cannot be put in their places, and are kept in"
+BOOT = "/proc/sys/kernel/random/boot_id"
 _MOST_STATES = 32
 _IN_MEMORY = "omview-scratch"
 
@@ -72,8 +73,10 @@ def _mount_again(path: str, fd: int) -> None:
 class Scratch:
     """Saves and restores a job's temporary files, and remembers which versions of them its home has seen."""
 
-    def __init__(self, apart: list[str]) -> None:
+    def __init__(self, apart: list[str], boot: str = "") -> None:
+        """`boot` identifies that of this machine."""
         self.apart = apart
+        self._boot, self._boot_of_home = boot, ""
         self.conflict = ""  # of the last `load`, as in `Merge`
         self._history: History = {}
         self._earlier: History = {}  # only passed on, for the engine that resumes the job next
@@ -87,6 +90,7 @@ class Scratch:
     def save(self, images: int, wanted: TempSelection, ended: bool = False) -> int:
         """Write the scratch files into the image and return its size.  Raises OSError."""
         self._history = {path: seen for path, seen in self._history.items() if place_of(path) in self.apart}
+        self._boot_of_home = self._boot_of_home if self._history else self._boot
         entries: list[TempFile] = []
         names: dict[tuple[int, int], TempFile] = {}
         fd = os.open(FILE, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600, dir_fd=images)
@@ -107,7 +111,7 @@ class Scratch:
                 self._note(path, now.get(path), wanted)
             # A file that exists but is not in the image would count as one that the job has deleted.
             earlier = {path: seen for path, seen in self._earlier.items() if path in now or not os.path.lexists(path)}
-            return write_list(fd, entries, self._history, earlier)
+            return write_list(fd, entries, self._history, earlier, self._boot_of_home)
         finally:
             os.close(fd)
 
@@ -131,6 +135,7 @@ class Scratch:
             return []  # it comes from a node that saves none
         try:
             entries, self._history, self._earlier = read_with_earlier(fd)
+            self._boot_of_home = boot_of(fd)
             if any(place_of(entry.path) == run_lock.LOCKS for entry in entries):
                 run_lock.make_own()
             own = [entry for entry in entries if is_private(entry.path, self.apart)]
@@ -138,7 +143,8 @@ class Scratch:
             self._groups = {entry.path: entry.gid for entry in own if os.geteuid() and entry.gid not in ours}
             if problem := _lay_out(fd, own) or _compare(own):
                 raise problem
-            merge = _merge(fd, entries, self._history, [place for place in PLACES if place not in self.apart])
+            shared = [place for place in PLACES if place not in self.apart]
+            merge = _merge(fd, entries, self._history, shared, rebooted=self._boot_of_home not in ("", self._boot))
             for _, problem in merge.failed:
                 raise problem
             self.conflict = merge.conflict
@@ -188,11 +194,12 @@ def _compare(entries: list[TempFile]) -> Misplaced | None:
     return None
 
 
-def _merge(image: int, entries: list[TempFile], history: History, shared: Iterable[str]) -> Merge:
+def _merge(image: int, entries: list[TempFile], history: History, shared: Iterable[str], *, rebooted: bool) -> Merge:
     merge = Merge(
         image,
         [entry for entry in entries if place_of(entry.path) in shared],
         {path: seen for path, seen in history.items() if place_of(path) in shared},
+        rebooted,
     )
     merge.run()
     return merge
@@ -208,7 +215,7 @@ def bring(images: int) -> tuple[list[str], str]:
     """
     fd = _open(images)
     try:
-        merge = _merge(fd, *read(fd), PLACES)
+        merge = _merge(fd, *read(fd), PLACES, rebooted=boot_of(fd) not in ("", procfs.read_file(BOOT).decode()))
         if not merge.failed:
             return merge.told, merge.conflict
         kept = _keep(fd, [entry for entry, _ in merge.failed], KEEPING)

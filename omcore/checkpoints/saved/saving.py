@@ -48,7 +48,7 @@ from omcore.moves.driver.preflight import Preflight
 from omcore.moves.driver.retry import with_looks, with_retries
 from omcore.pods.control.pod import Pod
 from omcore.preflight.findings import read_sockets
-from omcore.preflight.needs import Needs, copied_databases
+from omcore.preflight.needs import Needs, copied_databases, copied_shared_files
 from omcore.preflight.obstacles import TO_ACCEPT, first_obstacle
 from omcore.preflight.preflight import fate_of_connections
 from omcore.protocol.codec import pack, unpack
@@ -108,7 +108,8 @@ class FileSaver:
     async def _examine(self, order: Order, home: HomeJob) -> SavedPiece:
         question = Examine(home.id, order.tcp)
         examined = await with_looks(lambda: self._preflight.examine(question, self._context.me))
-        checks = (*examined.checks, *copied_databases(unpack(examined.needs, Needs), PLACES))
+        needs = unpack(examined.needs, Needs)
+        checks = (*examined.checks, *copied_databases(needs, PLACES), *copied_shared_files(needs, PLACES))
         checks = tuple(one for one in checks if one.code not in IN_MEMORY)
         if obstacle := first_obstacle(checks, unasked=order.unasked, accept=order.accept):
             can_close = obstacle.code == "tcp_established" and not obstacle.transient

@@ -10,36 +10,14 @@ import shlex
 import stat
 from collections.abc import Iterable, Iterator
 
-from omcore.capture.temp_files.home_search import is_login_file
 from omcore.files.places.proof import ONE_MACHINE
 from omcore.files.places.table import OF_SERVICES, TEMPORARY, WITH_DATA
-from omcore.host.linux import file_calls, procfs
+from omcore.host.linux import procfs
 from omcore.language.appends import appended_by
 from omcore.types.places import is_within
 
-_MOST_ENTRIES, _MOST_FOUND, _MOST_TEMPORARY = 2000, 64, 20_000
-_COARSE_NS = 20_000_000  # a file's time may lag the clock by this much
+_MOST_ENTRIES, _MOST_FOUND = 2000, 64
 _NO_DATA = (*(path for path in OF_SERVICES if path != "/var/lib"), *TEMPORARY, "/var/mail", "/var/metrics")
-
-
-def has_new_named_pipe(uid: int, since_ns: int) -> bool:
-    """Return whether a user has made one since then near the top of a temporary directory, and nobody has it open."""
-    pipes = {path for place in TEMPORARY for path in _new_pipes(place, uid, since_ns - _COARSE_NS, depth=2)}
-    return bool(pipes and pipes.difference(path for _, _, path in procfs.descriptors(procfs.pids())))
-
-
-def _new_pipes(directory: str, uid: int, since_ns: int, depth: int) -> Iterator[str]:
-    with contextlib.suppress(OSError), os.scandir(directory) as entries:
-        for entry in itertools.islice(entries, _MOST_TEMPORARY):
-            if entry.is_file(follow_symlinks=False) or is_login_file(entry.path):
-                continue
-            with contextlib.suppress(OSError):
-                info = file_calls.status(-1, os.fsencode(entry.path), cached=True)  # a dead disk may be mounted there
-                is_new = info.uid == uid and info.ctime >= since_ns
-                if is_new and stat.S_ISFIFO(info.mode):
-                    yield entry.path
-                elif is_new and stat.S_ISDIR(info.mode) and depth:
-                    yield from _new_pipes(entry.path, uid, since_ns, depth - 1)
 
 
 def appended_directories(command: Iterable[str], directory: str, variables: Iterable[str] = ()) -> tuple[str, ...]:

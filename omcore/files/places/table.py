@@ -34,7 +34,7 @@ class Work(msgspec.Struct, frozen=True):
     gpus: bool = False
     home_system: bool | None = None  # None: as the machines suggest
     before: PlaceTable | None = None  # on the node that it leaves
-    keeps_tmp: bool = False  # it shares home's temporary directories; else its files there go along
+    kept: tuple[str, ...] = ()  # the temporary directories that it shares with home; its files in the others go along
     appended: tuple[str, ...] = ()  # the directories of the files to which its command line appends
     data: tuple[str, ...] = ()  # the directories below /var and /opt to which its owner can write
 
@@ -59,7 +59,7 @@ def table_for(proof: Proof, work: Work, keys: tuple[str, ...] = ()) -> PlaceTabl
         if (region := proof.region_of(path)) != place and is_within(region, place):  # a disk that is mounted there
             in_use = any(is_within(one, region) for one in needed) or any(one.point == region for one in node.mounts)
             return not proof.is_shared(path) and (in_use or is_temporary_at_home(place, place))
-        if work.keeps_tmp or (work.before is not None and work.before.is_at_home(place)):
+        if place in work.kept or (work.before is not None and work.before.is_at_home(place)):
             return not is_proven(proof, place)
         return work.starts and any(is_within(one, place) and is_within(place, proof.region_of(one)) for one in needed)
 

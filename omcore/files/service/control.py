@@ -46,6 +46,7 @@ class FileServer:
         host: str,
         ports: Sequence[int] = (),
         tmp_since_ns: int = 0,
+        pipes: tuple[str, ...] = (),
     ) -> HomeDoor:
         """Create the file `lease`, and serve one copy of a job on `node` for as long as it exists."""
         lease.touch(0o600)
@@ -53,7 +54,8 @@ class FileServer:
             sync_directory(lease.parent)  # else a power cut could end the grant
             if self.task.owner:
                 self._show(lease)
-            door = self._ask(server_calls.Grant(job, epoch, node, str(lease), host, tuple(ports), tmp_since_ns))[0].door
+            grant = server_calls.Grant(job, epoch, node, str(lease), host, tuple(ports), tmp_since_ns, pipes)
+            door = self._ask(grant)[0].door
         except OSError:
             lease.unlink(missing_ok=True)
             raise

@@ -17,6 +17,7 @@ class Grant(msgspec.Struct, frozen=True, tag=True):
     host: str  # home's address, as that node knows it
     ports: tuple[int, ...] = ()
     tmp_since_ns: int = 0  # if the job has home's /tmp: when it began
+    pipes: tuple[str, ...] = ()  # named pipes that it has made at home, and may open on any node
 
 
 class Fence(msgspec.Struct, frozen=True, tag=True):

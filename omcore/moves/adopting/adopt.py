@@ -30,6 +30,7 @@ from omcore.common import build, faults
 from omcore.common.text import clean
 from omcore.errors import LOSS, NEEDS_CRIU, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.files import scratch
+from omcore.files.places.table import TEMPORARY
 from omcore.handoff.records import FIRST, first_record
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.kernel import yama
@@ -184,7 +185,7 @@ class Adoptions:
         question = CheckNeeds(pack_wire(look.looked.needs), "", files, source=self._context.me, places=places)
         uid, ask = look.standing.uids[0], self._context.ask_for_user
         owner, cwd = Actor(uid, user_name(uid)), look.standing.cwd
-        mover = Mover(look.looked.needs, owner, look.account, began_in=cwd, keeps_tmp=stays_up(self._jobs))
+        mover = Mover(look.looked.needs, owner, look.account, began_in=cwd, kept=TEMPORARY * stays_up(self._jobs))
         answer, _ = await ask_with_places(
             self._migrator.home_files.disks, dest, mover, question, lambda asked: ask(dest, asked, NeedsChecked, ASK_S)
         )

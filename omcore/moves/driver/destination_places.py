@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import stat
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
@@ -34,8 +33,7 @@ class Mover(NamedTuple):
     away: bool = False  # it runs on another node than its home
     table: PlaceTable | None = None  # of its pod there
     command: tuple[str, ...] = ()  # if its appends are to go through home
-    keeps_tmp: bool = False  # it has home's, and goes on with that instead of a copy
-    since_ns: int = 0  # when the job began
+    kept: tuple[str, ...] = ()  # as in `Work`
 
 
 async def ask_with_places(
@@ -60,7 +58,7 @@ async def ask_with_places(
         return await ask(question), None
     work = await asyncio.to_thread(work_of, mover)
     if question.lazy and any(is_within(path, *TEMPORARY) for path in work.named):  # it must not need its home
-        work = replace(work, keeps_tmp=False)
+        work = replace(work, kept=())
     if question.files == "ship" and not mover.away:
         work = replace(work, home_system=True)
     try:
@@ -100,13 +98,6 @@ def _files_differ(answer: NeedsChecked) -> bool:
     return any(check.fatal and check.code.startswith(_OF_FILES) for check in answer.checks)
 
 
-def _has_named_pipe(mover: Mover) -> bool:
-    """Return whether it may use one in a temporary directory.  No other node could open home's."""
-    if any(is_within(file.path, *TEMPORARY) and stat.S_ISFIFO(max(file.mode, 0)) for file in mover.needs.files):
-        return True
-    return bool(mover.since_ns) and in_use.has_new_named_pipe(mover.owner.uid, mover.since_ns)
-
-
 def work_of(mover: Mover) -> Work:
     """Return what decides the places of a job that has run already.  Blocks."""
     needs, before = mover.needs, mover.table
@@ -121,7 +112,7 @@ def work_of(mover: Mover) -> Work:
         named=named,
         home_system=home_system,
         before=before,
-        keeps_tmp=mover.keeps_tmp and not _has_named_pipe(mover),
+        kept=mover.kept,
         appended=in_use.appended_directories(mover.command, mover.began_in),
         data=in_use.data_directories(mover.owner.uid),
     )

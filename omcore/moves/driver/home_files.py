@@ -6,9 +6,11 @@ import asyncio
 import contextlib
 import os
 import secrets
+import stat
 from functools import partial
 from pathlib import Path
 
+from omcore.capture.temp_files.home_search import place_of
 from omcore.common import build
 from omcore.common.file_server import bounded, deferred
 from omcore.config import move_ports
@@ -16,12 +18,13 @@ from omcore.errors import PeerUnreachable, Refused
 from omcore.files import scratch
 from omcore.files.home_mount import LEASE
 from omcore.files.missing import has_all
+from omcore.files.places import temporary
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_leaves
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.file_servers import FileServers
 from omcore.moves.driver.shared_disks import SharedDisks
-from omcore.preflight.needs import Needs
+from omcore.preflight.needs import NeededFile, Needs
 from omcore.protocol.codec import unpack
 from omcore.protocol.messages import Examined, Nothing, OfferHome
 from omcore.types import BY_PLACES, Account, Actor, Files, HomeDoor, JobId, NodeId, PlaceTable, RunSpec, replace
@@ -108,7 +111,8 @@ class HomeFiles:
                 raise Refused(text, "Move it home first.")
         token = secrets.token_bytes(16)
         lease = self._directory(home.id) / f"{LEASE}{token.hex()}"
-        endpoint = replace(await self._grant(home, dest, lease, table), table=table)
+        pipes = await self._pipes(home, served) if home.runner == self._context.me else ()
+        endpoint = replace(await self._grant(home, dest, lease, table, pipes), table=table)
         with contextlib.ExitStack() as unless_taken:
             unless_taken.callback(_revoke, lease)
             offer = OfferHome(home.id, token, endpoint, tuple(os.fsencode(file.path) for file in served))
@@ -116,6 +120,16 @@ class HomeFiles:
             unless_taken.pop_all()
         self._context.spawn(self.keep_serving())
         return token
+
+    async def _pipes(self, home: HomeJob, served: tuple[NeededFile, ...]) -> tuple[str, ...]:
+        """Return the named pipes in temporary directories that a job takes for its own when it leaves."""
+        opened = (file.path for file in served if stat.S_ISFIFO(max(file.mode, 0)) and place_of(file.path))
+        owner = self._jobs.permissions.as_user(self.owner(home)[1])
+        return (*opened, *await owner.do(temporary.new_pipes, self.began_ns(home)))
+
+    def began_ns(self, home: HomeJob) -> int:
+        """Return when a job began, or the job of which it is a part."""
+        return int(self._jobs.ancestry(home)[-1].meta.started * 1e9)
 
     async def serve_start(self, job: JobId, runner: NodeId, spec: RunSpec) -> HomeDoor | None:
         """Return the door of a job that starts on `runner`; None if it gets nothing from here.  Raises `OmError`."""
@@ -144,15 +158,17 @@ class HomeFiles:
         self._context.spawn(self.keep_serving())
         return replace(endpoint, table=table)
 
-    async def _grant(self, home: HomeJob, node: NodeId, lease: Path, table: PlaceTable) -> HomeDoor:
+    async def _grant(
+        self, home: HomeJob, node: NodeId, lease: Path, table: PlaceTable, pipes: tuple[str, ...] = ()
+    ) -> HomeDoor:
         host, ports = self._context.cluster.host_towards(node), move_ports(self._context.config)
         build.check_files()
         check_leaves(self._jobs, home, node, lazy=False)
         server = self.servers.of_job(home.id)
-        since = int(self._jobs.ancestry(home)[-1].meta.started * 1e9) if table.is_at_home("/tmp") else 0
-        grant = partial(server.grant, home.id, home.epoch, node, lease, host=host, ports=ports, tmp_since_ns=since)
+        since = self.began_ns(home) if table.is_at_home("/tmp") else 0
+        grant = partial(server.grant, host=host, ports=ports, tmp_since_ns=since, pipes=pipes)
         try:
-            return await asyncio.to_thread(grant)
+            return await asyncio.to_thread(grant, home.id, home.epoch, node, lease)
         except OSError as error:
             raise Refused(f"Home's files cannot be served: {error.strerror}.", "Run there: omview doctor") from error
 

@@ -116,7 +116,7 @@ class Migrator:
         tcp = checked_tcp(choice.tcp) if choice.tcp else ""
         examined = await with_looks(lambda: self._checks.examine(home, tcp, lazy, sample=True))
         with contextlib.suppress(OmError):  # only the forecast depends on it
-            since = int(self._jobs.ancestry(home)[-1].meta.started * 1e9)
+            since = self._home_files.began_ns(home)
             copies_tmp = drains or self._context.config.own_paths or (choice.files or home.meta.files) == "check"
             along = PLACES if copies_tmp else (IN_MEMORY,)
             counted = await self._checks.examine(home, tcp, lazy, since, forecast=True, along=along)

@@ -7,10 +7,12 @@ import contextlib
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from omcore.capture.temp_files.home_search import PLACES
+from omcore.capture.temp_files.home_search import PLACES, place_of
 from omcore.common.text import mib
 from omcore.errors import LOSS, NotMovable, OmError, Refused, RemoteProtocolError
 from omcore.files import scratch
+from omcore.files.places import temporary
+from omcore.files.places.table import TEMPORARY
 from omcore.handoff.records import MOST_RSS_BYTES
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.progress import BY_ITSELF, MoveProgress
@@ -33,11 +35,12 @@ from omcore.protocol.messages import CheckNeeds, Examine, Examined, FetchFiles, 
 from omcore.protocol.requests import Migrate
 from omcore.runtime.context import Context
 from omcore.shim.protocol import Scratch
-from omcore.types import Actor, Check, Files, NodeId, PlaceTable, replace
+from omcore.types import Actor, Check, Files, JobId, NodeId, PlaceTable, replace
 from omcore.types.losses import accepts_kind
 
 ASK_S = 10.0
 LOOKS = 3  # checks of files that appear, vanish or grow, before a move is refused
+_OLDER_S = 2.0
 WALK_S, _WALK_LOOK_S = 2.0, 0.05  # how long a move waits, in all its tries, for the end of a walk
 PASSING = ("file_missing", "file_size")
 LAZY_AT_HOME = "a job cannot move lazily while it works on its home's files", "omview migrate --plain"
@@ -88,6 +91,7 @@ class NodeChecks:
         self._context = jobs.context
         self._home_files = home_files
         self._reachability = reachability
+        self._older: dict[JobId, tuple[float, asyncio.Future[temporary.Older]]] = {}
 
     async def prepare(
         self, request: Migrate, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, progress: MoveProgress
@@ -117,7 +121,7 @@ class NodeChecks:
             raise _not_movable(home, own)
         if fatal is not None:
             raise Refused(f"{home.meta.name} cannot move to {name}: {fatal.text}.", fatal.hint, code=fatal.error_code)
-        taken = await self._taken(home, terms, examined, answer, name)
+        taken = await self._taken(home, terms, examined, answer, name, files=files)
         examined = replace(examined, scratch_bytes=taken.size, scratch_files=taken.files)
         copies = await send_along(self._jobs, home, dest, examined.copies, table) if examined.copies else b""
         if table is None:
@@ -173,7 +177,7 @@ class NodeChecks:
         answer, table = await ask_with_places(
             self._home_files.disks,
             route.dest,
-            self._mover(examined, route),
+            await self._mover(examined, route),
             question,
             lambda asked: self._context.ask(route.dest, asked, NeedsChecked, within_s),
             within_s=within_s,
@@ -188,18 +192,20 @@ class NodeChecks:
         answer = replace(answer, checks=(*answer.checks, *no_way_back(self._context, route.source, route.dest)))
         return NodeVerdict(answer, (*closed, *answer.checks, *_left_behind(examined, answer)), table)
 
-    def _mover(self, examined: Examined, route: Route) -> Mover:
+    async def _mover(self, examined: Examined, route: Route) -> Mover:
         needs, away = unpack(examined.needs, Needs), route.source not in (None, self._context.me)
-        keeps_tmp = stays_up(self._jobs) and not route.drains
+        stays = stays_up(self._jobs) and not route.drains
         if route.job is None:
             owner = Actor(needs.uid, needs.user)
             account = self._jobs.permissions.account(owner, needs.gid)
-            return Mover(needs, owner, account, keeps_tmp=keeps_tmp)
+            return Mover(needs, owner, account, kept=TEMPORARY * stays)
         meta, (owner, account) = route.job.meta, self._home_files.owner(route.job)
         is_whole = not (meta.part_of or needs.worker)
-        keeps_tmp = is_whole and keeps_tmp and not (away or examined.apart)
+        kept: tuple[str, ...] = ()
         if needs.worker:  # it may come to mount its job's /tmp, in which only the view's guests can write
-            keeps_tmp = "/tmp" not in examined.apart
+            kept = tuple(place for place in TEMPORARY if place not in examined.apart)
+        elif is_whole and not (away or examined.apart):
+            kept = TEMPORARY if stays else (await self._older_files(route.job)).too_full
         return Mover(
             needs,
             owner,
@@ -208,9 +214,18 @@ class NodeChecks:
             away=away,
             table=examined.table,
             command=meta.command if is_whole and not meta.batch else (),
-            since_ns=int(meta.started * 1e9),
-            keeps_tmp=keeps_tmp,
+            kept=kept,
         )
+
+    async def _older_files(self, home: HomeJob) -> temporary.Older:
+        """A forecast asks once for each node, so an answer holds for a moment."""
+        now = self._context.now()
+        self._older = {job: known for job, known in self._older.items() if now < known[0] + _OLDER_S}
+        if home.id not in self._older:
+            owner = self._jobs.permissions.as_user(self._home_files.owner(home)[1])
+            search = owner.do(temporary.older_files, self._home_files.began_ns(home))
+            self._older[home.id] = now, asyncio.ensure_future(search)
+        return await asyncio.shield(self._older[home.id][1])
 
     async def _check_home_reachable(
         self, dest: NodeId, served: bool, network: NetworkOptions, parks: NodeId | None
@@ -222,14 +237,19 @@ class NodeChecks:
         return closed
 
     async def _taken(
-        self, home: HomeJob, terms: MoveTerms, examined: Examined, answer: NeedsChecked, name: str
+        self, home: HomeJob, terms: MoveTerms, examined: Examined, answer: NeedsChecked, name: str, *, files: Files
     ) -> Taken:
         """Return how the job's scratch files move, and their size; raises `Refused` if they cannot."""
-        how = Scratch(answer.apart or (), int(self._jobs.ancestry(home)[-1].meta.started * 1e9))
+        how = Scratch(answer.apart or (), self._home_files.began_ns(home))
         if not (answer.apart or examined.apart):
             return Taken(how)
         found = await self.examine(home, terms.tcp, terms.lazy, how.since, along=answer.apart or ())
         size = found.scratch_bytes
+        copied = set(TEMPORARY).intersection(how.elsewhere).difference(self._context.config.own_paths)
+        if copied and files != "check" and not (examined.apart or home.meta.part_of):  # nobody has asked for a copy
+            older = await self._older_files(home)
+            how = replace(how, older=tuple(one for one in older.tops if place_of(one) in copied))
+            size += older.size
         if 2 * size + examined.rss_bytes > answer.room_bytes:  # once in the image, and once unpacked
             text = f"{mib(size)} of its files in {' or '.join(PLACES)} would go along"
             raise Refused(f"{home.meta.name} cannot move to {name}: {text}, and there is no room.", _TMPDIR)

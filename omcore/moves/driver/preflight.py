@@ -29,7 +29,7 @@ from omcore.moves.driver.files.saved_copies import copies_of
 from omcore.moves.driver.reachability import Reachability
 from omcore.pods.home_network.requirements import tun_checks
 from omcore.preflight.file_numbers import changed_numbers
-from omcore.preflight.needs import Needs, copied_locks, unserved_locks
+from omcore.preflight.needs import Needs, copied_locks, copied_shared_files, unserved_locks
 from omcore.preflight.obstacles import STAYS
 from omcore.preflight.room import SPARE_BYTES, to_arrive
 from omcore.preflight.steps import Compare, Look, Seen, compare, look
@@ -331,19 +331,20 @@ class Preflight:
         table = PlaceTable() if question.files == "home" else question.table
         apart = scratch.private(apart, table)
         along = (*apart, RUN) if question.places else apart  # a pod's own /run always goes along
-        lost_locks = tuple(copied_locks(needs, along)) if question.source is not None else ()
+        copied = *copied_locks(needs, along), *copied_shared_files(needs, along)
+        losses = copied if question.source is not None else ()
         needs, no_view = scratch.elsewhere(needs, along), tuple[Check, ...]()
         if question.table:
             needs = scratch.on_node(needs, question.table)
         if question.files == "home":
             needs, no_view = replace(needs, files=(), directories=(), left_out=0), mount_checks(self._jobs.criu)
         if sender != self._context.me:
-            lost_locks += tuple(unserved_locks(needs))
+            losses += tuple(unserved_locks(needs))
         checks, closed = await asyncio.gather(
             asyncio.to_thread(self._check_needs, needs, machine, question, account),
             self._reachability.why_no_stream(question.source or self._context.me),
         )
-        checks = (*closed, *checks, *lost_locks, *no_view, *(tun_checks(account) if question.home_net else ()))
+        checks = (*closed, *checks, *losses, *no_view, *(tun_checks(account) if question.home_net else ()))
         if needs.compared and question.source is not None:  # an image has its own record of these files
             arrival = changed_numbers.Arrival(needs.compared, PLACES if needs.worker else along, table)
             checks += await self._jobs.permissions.as_user(account).do(changed_numbers.check, arrival)

@@ -88,11 +88,18 @@ class Grants:
         found = self.record.grants.get(grant)
         return found.job if found and self.doors.get(grant) == door else None
 
+    def has_pipe(self, job: str | None, names: tuple[bytes, ...] | None) -> bool:
+        """Return whether a job has made this named pipe before it left its home."""
+        path = os.fsdecode(b"/".join((b"", *(names or ()))))
+        return any(grant.job == job and path in grant.pipes for grant in self.record.grants.values())
+
     def add(self, grant: Grant) -> tuple[str, bytes, bytes]:
         """Record a grant, and return its name, door and key; raises OSError."""
         with self._lock:
             if grant.epoch <= self.record.fences.get(grant.job, (-1, 0)):
                 raise OSError(errno.EKEYREVOKED, "that copy of the job was given up")
+            before = (path for one in self.record.grants.values() if one.job == grant.job for path in one.pipes)
+            grant = msgspec.structs.replace(grant, pipes=tuple({*grant.pipes, *before}))
             self._keep({**self.record.grants, (name := secrets.token_hex(8)): grant})
             self.save()
             return name, self.doors[name], self._derive(b"key" + self.doors[name])

@@ -145,6 +145,9 @@ class Lane:
             if isinstance(request.call, wire.Sync):
                 in_thread(_fsync, peer, request, self._to_sync(peer, request.call.what))
                 return
+            if isinstance(request.call, wire.ClaimPipe) and self._grants.has_pipe(job, request.call.place.path):
+                peer.answer(request, wire.Answer())
+                return
             if (place := getattr(request.call, "place", None)) and place.key[0] != self._volume:
                 raise wire.failure(errno.EXDEV)
             answer = self._operations.perform(peer, request, job or "")
