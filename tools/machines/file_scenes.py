@@ -41,6 +41,10 @@ with multiprocessing.Pool(3) as pool:
 print("right", len(done))
 """
 ROWS = "exec 3>>rows; until [ -e end ]; do echo $((++n)) >&3; echo $n >next; mv next last; sleep 1; done"
+IN_TMP = (
+    "echo closed >/tmp/$0.1; exec 3>/tmp/$0.2; echo open >&3; touch $0; "
+    "until [ -e end ]; do sleep 1; done; echo later >&3; cat /tmp/$0.1 /tmp/$0.2"
+)
 
 
 class Work(Cluster):
@@ -143,6 +147,23 @@ def drained(first: Machine, second: Machine) -> None:
     ana.left_nothing()
 
 
+def temporary(first: Machine, second: Machine) -> None:
+    """m1 reboots, which erases its /tmp: a job that had left before and one that is drained have their files again"""
+    ana = Work(first, second, "temporary")
+    for name in ("before", "drained"):
+        ana.say(f"run --detach --name {name} -- sh -c '{IN_TMP}' {name}")
+    until("both have made their files", lambda: ana.shell("ls").split() == ["before", "drained"])
+    ana.say("migrate before m2")
+    assert "safe to reboot" in (said := ana.say("drain m1")), said
+    restarts(first)
+    ana.say("serve --daemon")
+    ana.say("undrain m1")
+    ana.shell("touch end")
+    for name in ("before", "drained"):
+        ana.say(f"wait {name}")
+        assert (said := ana.say(f"logs {name}")).split() == ["closed", "open", "later"], said
+
+
 def node_cut(first: Machine, second: Machine) -> None:
     """m2 loses its power while it fills its cache: the task runs again there, and reads the right bytes"""
     ana = Work(first, second, "node_cut")
@@ -181,4 +202,4 @@ def _power_cycle(machine: Machine) -> None:
     machine.wait()
 
 
-SCENES = (apart, sweep, drained, node_cut, home_cut, pool, workflow)
+SCENES = (apart, sweep, drained, temporary, node_cut, home_cut, pool, workflow)
