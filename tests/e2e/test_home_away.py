@@ -3,14 +3,11 @@
 import json
 import os
 import signal
-from contextlib import contextmanager, suppress
 
 import pytest
 
 from omcore.engine.launch import ALL_ENDS
-from omcore.host.linux.proc import tree
-from omcore.setup import lab
-from tests.support.lab.cluster import OMVIEW, counted
+from tests.support.lab.home_site import STATE, WRITER, Site
 from tests.support.lab.making import lab_of_three
 from tests.support.lab.netkit import eventually
 from tools.bench.lab import wait_for
@@ -22,82 +19,7 @@ pytestmark = [
     pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="home's files need /dev/fuse"),
 ]
 
-STATE = "/run/omview-lab/state/omview/*"
-BOOT = "/proc/sys/kernel/random/boot_id"
-WRITER = "exec 3>>$0; n=0; while ! test -e $0.stop; do echo $n >&3; n=$((n+1)); sleep 0.05; done"
 IDLE = "echo 0 >$0; exec sleep 600"
-
-
-class Site:
-    def __init__(self, cluster, disk):
-        self.cluster, self.disk = cluster, disk
-
-    def sh(self, script, node="node1"):
-        done = self.cluster.on(node, "sh", "-ec", f"cd {self.disk}; {script}")
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
-
-    def refusal(self, words, node="node1"):
-        return " ".join(self.sh(f"! omview {words} 2>&1", node).split())
-
-    def away(self, name, script=WRITER, options=""):
-        self.sh(f"omview run -d --name {name} --files home {options} -- sh -c '{script}' {name}")
-        eventually(lambda: self.sh(f"cat {name} || true"))
-        self.cluster.migrate(name, "node2")
-
-    def task(self, name, script):
-        (self.cluster.shared / name).write_text(f"sh -c '{script}' {name}\n")
-        self.sh(f"omview run -d --name {name} --files home --only node2 --each {self.cluster.shared / name}")
-        eventually(lambda: self.sh(f"cat {name} || true"))
-
-    def writes(self, name):
-        before = self.sh(f"cat {name}")
-        eventually(lambda: self.sh(f"cat {name}") != before)
-
-    def finishes(self, name):
-        self.writes(name)
-        self.sh(f"touch {name}.stop; omview wait {name}")
-        counted(self.sh(f"cat {name}").encode(), 1)
-
-    def pids(self, name, node):
-        return self.sh(f"pgrep -x --ns $$ --nslist net {name} || true", node).split()
-
-    def signal(self, how, name, node):
-        self.sh(f"kill -{how} {' '.join(self.pids(name, node))}", node)
-
-    def granted(self):
-        """The names of the jobs that have a grant, once for each."""
-        names = {job["id"]: name for name, job in self.cluster.jobs().items()}
-        grants = json.loads(self.sh(f"cat {STATE}/file-server/server.json"))["grants"]
-        return sorted(names.get(grant["job"], "?") for grant in grants.values())
-
-    def switch_off(self, node):
-        self.cluster.doors.pop(node).close()
-        (self.cluster.shared / f"door-{self.cluster.name}-{node}").unlink(missing_ok=True)
-        assert os.spawnv(os.P_WAIT, OMVIEW[0], [*OMVIEW, "lab", "off", "--name", self.cluster.name, node]) == 0
-
-    @contextmanager
-    def booted(self, node):
-        """The hosts of a lab share a kernel, so this one gets another boot id."""
-        self.sh(f"cat /proc/sys/kernel/random/uuid >boot; mount --bind boot {BOOT}", node)
-        try:
-            self.cluster.restart(node)
-            yield
-        finally:
-            self.sh(f"umount -l {BOOT}", node)
-
-    @contextmanager
-    def paused(self, node):
-        def send(number):
-            for pid in tree(lab.status(self.cluster.name).host(node).pid)[1:]:
-                with suppress(ProcessLookupError):
-                    os.kill(pid, number)
-
-        send(signal.SIGSTOP), send(signal.SIGSTOP)  # again, for what has just been forked
-        try:
-            yield
-        finally:
-            send(signal.SIGCONT)
 
 
 @pytest.fixture(scope="module")

@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from omcore.engine.launch import ALL_ENDS
-from tests.e2e.test_home_away import Site
 from tests.support.lab.cluster import finish
+from tests.support.lab.home_site import Site
 from tests.support.lab.making import lab_of_three
 from tests.support.lab.netkit import eventually
 from tests.support.tiers import long_except

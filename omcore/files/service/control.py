@@ -54,7 +54,9 @@ class FileServer:
             sync_directory(lease.parent)  # else a power cut could end the grant
             if self.task.owner:
                 self._show(lease)
-            grant = server_calls.Grant(job, epoch, node, str(lease), host, tuple(ports), tmp_since_ns, pipes)
+            grant = server_calls.Grant(
+                job, epoch, node, str(lease), host, tuple(ports), tmp_since_ns=tmp_since_ns, pipes=pipes
+            )
             door = self._ask(grant)[0].door
         except OSError:
             lease.unlink(missing_ok=True)
