@@ -173,7 +173,7 @@ class Drawer:
 
 def draw(seed, topics=(), events=()):
     steps = Drawer(seed, topics, events).case()
-    tmp = ("copy", "live", "")[seed % 3] if any(step[0] == "part" for step in steps) else ""
+    tmp = ("copy", "live" * any(step[0] == "part" for step in steps), "")[seed % 3]
     return comparable([("start", tmp), *steps] if tmp else steps)
 
 

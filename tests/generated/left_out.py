@@ -16,6 +16,7 @@ _OF_WORKERS = (
     ("locks", []),
     ("seal_file", "EINVAL"),
 )
+_OF_HOMES_FILES = (("seal_file", "EPERM", "EINVAL"), ("rename", "EACCES", "ENOENT"))
 
 
 def comparable(steps):
@@ -60,6 +61,8 @@ def documented(name, expected, got, steps):
     leaves = ("start", "adopted") in steps or any(step[0] == "part" for step in steps)
     if leaves and any(words in str(got) for words in ("a continuation is not reported", "a report while it runs")):
         return "a child that is continued in the last milliseconds before the freeze"
+    if (name, expected, got) in _OF_HOMES_FILES and any(map(_in_tmp, filter(is_operation, steps))):
+        return "the error of a call on home's files that fails in any case, in docs/design/file-service.md"
     if "ECONNRESET" in str(expected) or (name in ("ready", "events") and _without_reset(expected) == got):
         return "an unread reset of a unix connection"
     if (expected, got) == (["EINTR"], [1]) and any(step[1:2] == ("stop",) for step in steps):

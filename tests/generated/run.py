@@ -275,7 +275,8 @@ class Job(Plain):
         how = "plain" if how == "lazy" and os.getuid() else how  # only root's jobs move lazily
         how = "plain" if how == "verified" and not hasattr(Pace(), "verify") else how  # an older checkout
         pace = Pace(verify=True) if how == "verified" else Pace()
-        request = client.migrate(self._id, to, pace=pace, lazy=how == "lazy")
+        copies = "copy" in self.options and not (self.hosts.own or any(step[0] == "part" for step in self.steps))
+        request = client.migrate(self._id, to, files="check" if copies else None, pace=pace, lazy=how == "lazy")
         self._try("move" if how == "plain" else f"move {how}", self._busy(request) if how == "busy" else request)
         if how == "frozen" and (node := self._node_of(self._id)) != NODES[0]:
             self._freeze(node)

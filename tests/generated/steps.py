@@ -1,7 +1,7 @@
 """A case is a list of steps, one a line: operations of the program, events that happen to it, and how it is started.
 
 start terminal            an option of the start: terminal, file, append (its output), descriptor, nohup,
-                          copy or live (its parts' /tmp), sharing, adopted (not by `omview run`)
+                          copy or live (its parts' /tmp, or else its own), sharing, adopted (not by `omview run`)
 /a map_anonymous 3 2 shared 5
 move node2 plain          also verified, lazy, suspended first, frozen afterwards, or busy: operations run meanwhile
 rollback node2 restored   a move that fails at one of `POINTS`

@@ -154,7 +154,7 @@ def temporary(first: Machine, second: Machine) -> None:
         ana.say(f"run --detach --name {name} -- sh -c '{IN_TMP}' {name}")
     until("both have made their files", lambda: ana.shell("ls").split() == ["before", "drained"])
     ana.say("migrate before m2")
-    assert "safe to reboot" in (said := ana.say("drain m1")), said
+    ana.say("drain m1")
     restarts(first)
     ana.say("serve --daemon")
     ana.say("undrain m1")

@@ -29,6 +29,7 @@ Names = dict[str, int]
 """The inode number of each socket file, by its path."""
 
 
+ASIDE = ".omview-socket-"
 ENTRY = RelayEntry("socket_names", Names)
 TIMES = RelayEntry("socket_times", dict[str, int])
 
@@ -166,7 +167,7 @@ def forget(names: Names) -> None:
 
 
 def _aside(path: str, inode: int) -> str:
-    return os.path.join(os.path.dirname(path), f".omview-socket-{inode}")
+    return os.path.join(os.path.dirname(path), f"{ASIDE}{inode}")
 
 
 def _file(path: str) -> os.stat_result | None:

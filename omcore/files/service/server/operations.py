@@ -14,6 +14,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from omcore.capture.kinds.network.socket_names import ASIDE
 from omcore.common.writing import write_all
 from omcore.files.service import wire
 from omcore.files.service.server.loans import Item, Loan, Loans
@@ -27,6 +28,7 @@ _PASSED = os.O_ACCMODE | os.O_APPEND | os.O_TRUNC | os.O_SYNC
 _MADE = (stat.S_IFREG, stat.S_IFIFO, stat.S_IFSOCK)
 _MAY_BE_LINKS = (0, stat.S_IFLNK >> 12)  # as kinds of entries
 _PAGE, _MOST_RUNS, _MOST_PIPES = 4096, 64, 10_000
+_SET_ASIDE = ASIDE.encode()  # a move removes such a socket while its original lives, or puts it over the copy's
 _RUN = re.compile(rb"[^\0]+")
 
 
@@ -268,7 +270,7 @@ class Operations:
         """Refuse to remove a socket of another machine: it looks dead on this node, and programs clean those up."""
         with contextlib.suppress(FileNotFoundError), contextlib.ExitStack() as opened:
             key, found, _ = self._tree.look(directory, name)
-            if not stat.S_ISSOCK(found.mode):
+            if not stat.S_ISSOCK(found.mode) or name.startswith(_SET_ASIDE):
                 return
             if self.sockets.get(key, peer) is peer:
                 opened.callback(os.close, (handle := self._tree.enter(directory, name)).fd)
@@ -285,7 +287,7 @@ class Operations:
         ends = (*old, call.name), (*new, call.new_name)
         for _, directory, name in ends:
             self._tree.check_change(directory, name)
-        if not call.flags:
+        if not (call.flags or call.name.startswith(_SET_ASIDE)):
             self._check_unused(peer, new[1], call.new_name)
         file_calls.rename(old[1].fd, call.name, new[1].fd, call.new_name, call.flags)
         for loan, _, name in ends:

@@ -156,7 +156,11 @@ class NameRequests:
         try:
             await self.refresh(node)
         except OSError as error:  # a new pod must find a held name to cover it, also while home replaces its file
-            if error.errno != errno.ESTALE or not self.points.holds(node):
+            if error.errno != errno.ESTALE:
+                raise
+            if stat.S_ISFIFO(node.facts.mode) or stat.S_ISSOCK(node.facts.mode):  # it lives on here without a name
+                node.facts = msgspec.structs.replace(node.facts, links=0)
+            elif not self.points.holds(node):
                 raise
         return struct.pack("<Q8x", fuse.FOR_EVER if node.sure else 0) + self._nodes.attributes(call.mount, node)
 
