@@ -179,6 +179,24 @@ def mounts_outlast_a_reboot_that_gives_their_places_new_file_systems(home, a, b)
     assert [pod(device, home / name) for name in ("own", "memory", "disk")] == before
 
 
+@scene
+def a_mount_in_use_outlasts_a_reboot_that_replaces_the_one_above_it_too(home, a, b):
+    """As with /run/lock.  The news about the two comes from different lanes, in any order."""
+    (run := home / "run").mkdir()
+
+    def boot():
+        mount(run), (run / "lock").mkdir(), mount(run / "lock")
+
+    boot()
+    pod = Pod(home)
+    for number in range(8):
+        (run / "lock/f").write_text(str(number))
+        assert (pod.lost(), pod(os.listdir, run / "lock"), pod(read, run / "lock/f")) == ("", ["f"], str(number))
+        with reboot():
+            syscalls.unmount(str(run))
+            boot()
+
+
 def start_container(place):
     """In a pod: fork a process that covers a place in its own namespace, as bubblewrap does, and return its PID."""
     ready, tell = os.pipe()

@@ -251,7 +251,9 @@ class MountPoints:
             self._nodes.learn(answer.facts)
             entry = answer.entries[0]
         except OSError as error:
-            if error.errno not in (errno.ESTALE, errno.ENOENT):
+            # After a reboot, the news that the directory's file system was mounted again may still be on its way.
+            is_early = error.errno == errno.ESTALE and directory.last in self._unconfirmed
+            if is_early or error.errno not in (errno.ESTALE, errno.ENOENT):
                 self._loop.later(_ASK_AGAIN_S, partial(self._ask, way))
                 return
         if directory.facts.key != place.key:
