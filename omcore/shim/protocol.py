@@ -217,13 +217,22 @@ class CriuCall(ImagesCall):
     timeout: int
 
 
-class Scratch(msgspec.Struct, frozen=True):
-    """Selects the temporary files that move with a job: see `omcore/capture/temp_files/places.py`."""
+class Selection(msgspec.Struct, frozen=True):
+    """Selects the temporary files that move with a job.  A running shim of 0.2.0 accepts no further field."""
 
     elsewhere: tuple[str, ...] = ()  # places that the destination does not share with home
     since: int = 0  # when the job began: nanoseconds since 1970 by the clock of its home
     others: tuple[str, ...] = ()  # paths there that other programs use
+
+
+class Scratch(Selection, frozen=True):
+    """All that decides which temporary files move with a job: see `omcore/capture/temp_files/places.py`."""
+
     older: tuple[str, ...] = ()  # trees that go along whatever their age
+
+    def selection(self) -> Selection:
+        """Return it without the older trees."""
+        return Selection(self.elsewhere, self.since, self.others)
 
 
 class DumpCall(CriuCall):
@@ -231,7 +240,8 @@ class DumpCall(CriuCall):
 
     tcp: str = ""
     lazy: bool = False
-    scratch: Scratch | None = None
+    scratch: Selection | None = None
+    older: tuple[str, ...] = ()  # as in `Scratch`
     ahead: bool = False
     streamed: bool = False
     verify: bool = False
@@ -298,7 +308,7 @@ class SavePartCall(CriuCall):
     """Have the process of `PartCall` save the part.  `tty` to `in_turns` are those of `control.part.Streams`."""
 
     first: int
-    scratch: Scratch
+    scratch: Selection
     wrappers: bytes
     patience: int
     tty: list[int]

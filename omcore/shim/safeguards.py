@@ -26,7 +26,8 @@ _PLAIN = {
     "memory": "count",
     # The checksums of `verify` travel in the fingerprint, and the restore confirms that they were there.
     # Most jobs have no lock, and the engine finds a transaction of SQLite in the images of any shim.
-    "dump": "tcp lazy scratch ahead to_file verify awaits_locks passes_locks",
+    # A job of 0.2.0 leaves the `older` files behind, as it always has, rather than stay on a drained node.
+    "dump": "tcp lazy scratch older ahead to_file verify awaits_locks passes_locks",
     "record": "serial within room",  # its answer names the new segment, or the checkpoint has no undo log
     "restore": "fetch tested_criu last_copy",
     "part": "root",

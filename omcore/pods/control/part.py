@@ -156,7 +156,7 @@ class Departure:
             argv=[*argv, *(TO_PAGE_SERVER if streamed else ())],
             timeout=max(1, round(timeout)),
             first=first,
-            scratch=scratch or Scratch(),
+            scratch=(scratch or Scratch()).selection(),
             wrappers=injected.wrappers(),
             patience=self._patience,
             tty=list(streams.tty),

@@ -324,7 +324,8 @@ class Pod(PodConnection):
             verify=verify,
             to_file=to_file,
             hand_over=hand_over,
-            scratch=scratch,
+            scratch=scratch.selection() if scratch else None,
+            older=scratch.older if scratch else (),
             awaits_locks=moves or to_file,
             passes_locks=moves,
         )

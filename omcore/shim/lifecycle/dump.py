@@ -194,7 +194,7 @@ class Dumper:
         self._check(call)
         with Transaction(job.tell_user) as dump:
             if call.scratch and not lazy:  # else it is frozen already
-                self._files.look_ahead(dump, call.scratch)
+                self._files.look_ahead(dump, call)
             found = job.tracer.as_untraced(part.tasks_without_senders())
             own_ipc = self._check_processes(found)
             terminal = job.relay.pty.key if job.relay and job.relay.pty else ""
@@ -377,7 +377,7 @@ class Dumper:
         work.undo.on_rollback("its unread input", job.push_back_input)
         relay.input.pull_back(relay.pty)
         freezer.carried.fix_images(work.images, found, freezer.usual, freezer.missing)
-        self._files.save(work.images, found, call.scratch, _is_move(call))
+        self._files.save(work.images, found, call, _is_move(call))
         ahead = work.skipping.runs(work.images) if work.skipping else b""
         own = {
             "processor": job.history(),

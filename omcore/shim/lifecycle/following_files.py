@@ -60,22 +60,21 @@ class UsedFiles:
         self.watching = False
         self.watch.close()
 
-    def look_ahead(self, dump: Transaction, selection: protocol.Scratch) -> None:
+    def look_ahead(self, dump: Transaction, call: protocol.DumpCall) -> None:
         """Look at the files in shared temporary directories before the job is frozen, and until it runs again."""
         dump.on_rollback("the watch of its temporary files", self._listings.close)
-        look_ahead(self.scratch.apart, self._wanted(selection))
+        look_ahead(self.scratch.apart, self._wanted(call))
 
-    def _wanted(self, selection: protocol.Scratch) -> TempSelection:
-        wanted = TempSelection(selection.elsewhere, selection.since, selection.others, selection.older)
+    def _wanted(self, call: protocol.DumpCall) -> TempSelection:
+        selection = call.scratch or protocol.Selection()
+        wanted = TempSelection(selection.elsewhere, selection.since, selection.others, call.older)
         wanted.listings = self._listings
         return wanted
 
-    def save(
-        self, images: int, found: list[pod_processes.Task], selection: protocol.Scratch | None, moves: bool
-    ) -> None:
+    def save(self, images: int, found: list[pod_processes.Task], call: protocol.DumpCall, moves: bool) -> None:
         """Save the selected temporary files and the network paths of a stopped job.  `moves`: it is no checkpoint."""
-        if selection:
-            wanted = self._wanted(selection)
+        if call.scratch:
+            wanted = self._wanted(call)
             wanted.look((task.pid for task in found), locks=lambda: self._host.read("/proc/locks"))
             self.scratch.save(images, wanted)
         if self.watch.mounts or not moves:
