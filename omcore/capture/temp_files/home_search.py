@@ -40,7 +40,7 @@ _EXCLUDED = ("/run/criu.kdat", "/run/omview", DEPUTIES_SOCKET, CALLS, IN_JOB)
 _LOGIN_PREFIXES = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omview-", ".omview-undo")
 """Prefixes of keys and local sockets, which must not move to another machine unless the job uses them."""
 _IN_MAPS = [os.fsencode(f" {place}/") for place in PLACES]
-_COARSE_NS = 20_000_000  # a file's time may lag the clock by this much
+COARSE_NS = 20_000_000  # a file's time may lag the clock by this much
 _NO_FILES = ("/dev/null", "/dev/pts/", "/proc/", "/memfd:")
 _BETWEEN_PATHS = str.maketrans(dict.fromkeys("=:,;&|<>()'\"`@", " "))
 _MOST_WORDS = 20_000
@@ -233,7 +233,7 @@ class TempSelection:
     ) -> None:
         """The trees `older` count as named, unless other programs use them."""
         self.elsewhere, self._older = tuple(elsewhere), set(older)
-        self.since = since - _COARSE_NS
+        self.since = since - COARSE_NS
         self._theirs: set[str] = set()
         others = [path for path in others if place_of(path) in self.elsewhere]  # a look at the rest may need home
         self._their_directories = {path for path in others if place_of(path) != path and os.path.isdir(path)}

@@ -9,12 +9,11 @@ from collections.abc import Iterator
 
 import msgspec
 
-from omcore.capture.temp_files.home_search import listing, whole_tree
+from omcore.capture.temp_files.home_search import COARSE_NS, listing, whole_tree
 from omcore.files.places.table import TEMPORARY
 
 _MOST_BYTES, _MOST_NAMES, _MOST_TOPS = 64 << 20, 2000, 200  # of older files; each job of a drain copies them
 _MOST_SEARCHED, _MOST_PIPES = 20_000, 64
-_COARSE_NS = 20_000_000  # a file's time may lag the clock by this much
 
 
 class Older(msgspec.Struct, frozen=True):
@@ -31,7 +30,7 @@ def older_files(since_ns: int) -> Older:
     for place in TEMPORARY:
         found: dict[str, list[int]] = {}
         for top, info in itertools.islice(_own_files(place), _MOST_SEARCHED):
-            if info.st_ctime_ns < since_ns - _COARSE_NS:
+            if info.st_ctime_ns < since_ns - COARSE_NS:
                 found.setdefault(top, []).append(min(info.st_size, info.st_blocks * 512))
         sizes = list(itertools.chain(*found.values()))
         if sum(sizes) > _MOST_BYTES or len(sizes) > _MOST_NAMES or len(found) > _MOST_TOPS:
@@ -57,4 +56,4 @@ def new_pipes(since_ns: int) -> tuple[str, ...]:
 
 
 def _is_new(info: os.stat_result, since_ns: int) -> bool:
-    return info.st_uid == os.geteuid() and info.st_ctime_ns >= since_ns - _COARSE_NS
+    return info.st_uid == os.geteuid() and info.st_ctime_ns >= since_ns - COARSE_NS

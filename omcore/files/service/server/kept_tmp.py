@@ -16,7 +16,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.capture.temp_files import image
-from omcore.capture.temp_files.home_search import TempFile, listing, whole_tree
+from omcore.capture.temp_files.home_search import COARSE_NS, TempFile, listing, whole_tree
 from omcore.capture.temp_files.merge import Merge
 from omcore.common import stored
 from omcore.files.service.server.grants import sync_directory
@@ -25,7 +25,6 @@ from omcore.files.service.wire import MOST_NAMES, Erased, Key
 
 PLACE = "/tmp"
 _MOST_BYTES, _MOST_ENTRIES = 1 << 30, 20_000
-_COARSE_NS = 20_000_000  # a file's time may lag the clock by this much
 
 
 class _Note(msgspec.Struct):
@@ -106,7 +105,7 @@ class KeptTmp:
         for top, info in listing(PLACE):
             found = list(itertools.islice(whole_tree(top, info), _MOST_ENTRIES + 1 if _is_ours(info) else 0))
             is_open = any(one.st_ino in opened for _, one in found)
-            if is_open or any(one.st_ctime_ns >= since_ns - _COARSE_NS for _, one in found):
+            if is_open or any(one.st_ctime_ns >= since_ns - COARSE_NS for _, one in found):
                 entries = list(itertools.starmap(TempFile, found))
                 ranked.append((not is_open, sum(entry.takes for entry in entries), top, entries))
         room, count = min(_MOST_BYTES, shutil.disk_usage(self._image.parent).free // 2), _MOST_ENTRIES
