@@ -28,7 +28,7 @@ from omcore.runtime.control_socket import frame, read_frame
 from omcore.setup.local.doctor_pods import CAPABILITIES
 from omcore.types import Account, RunSpec
 from tests.support import covering
-from tests.support.engines.kit import TALKATIVE, VIEW_S, WAIT_S, Engine, meet
+from tests.support.engines.kit import TALKATIVE, VIEW_S, WAIT_S, Engine, meet, remove_engines
 from tests.support.userkit import criu_for_all
 
 PASSWD = """root:x:0:0:root:/root:/bin/sh
@@ -123,7 +123,7 @@ async def system_cluster(**nodes: Mapping[str, object]) -> AsyncIterator[list[En
         if os.environ.get("OMVIEW_CRIU") == str(root / "criu"):
             del os.environ["OMVIEW_CRIU"]
         _empty_stores(root)
-        shutil.rmtree(root)
+        remove_engines(root)
 
 
 def _empty_stores(root: Path) -> None:

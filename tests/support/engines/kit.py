@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import os
+import select
 import shutil
+import socket
+import struct
+import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -18,6 +22,7 @@ from omcore.common.audit import Value, read_audit
 from omcore.common.paths import Paths, make_private
 from omcore.config import Config, GossipSettings
 from omcore.engine.node.node import Node
+from omcore.files.service import process
 from omcore.host.sensors import speed
 from omcore.protocol import requests
 from omcore.protocol.codec import to_json
@@ -37,6 +42,22 @@ def note_speed(places: Paths) -> None:
     """The engine finds its speed measured: that takes time, and what tests say of loads must hold on any machine."""
     make_private(places.state)
     (places.state / speed.FILE).write_bytes(to_json(speed.Measured(speed._cpu(), speed.YARDSTICK, 1.0)))
+
+
+def remove_engines(root: Path) -> None:
+    """Delete the directory of engines that have ended.  Their file servers and views outlive them, and write there."""
+    for path in root.glob(f"*/run/**/{process.SOCKET}"):
+        with suppress(ConnectionRefusedError, FileNotFoundError, ProcessLookupError), ExitStack() as opened:
+            opened.callback(os.close, place := os.open(path, os.O_PATH))  # its path is too long for an address
+            caller = opened.enter_context(socket.socket(socket.AF_UNIX))
+            caller.connect(f"/proc/self/fd/{place}")
+            pid, uid, _ = struct.unpack("3i", caller.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+            if pid != os.getpid():
+                opened.callback(os.close, service := os.pidfd_open(pid))
+                subprocess.run(["sh", "-c", f"kill -9 {pid}"], user=uid, check=False)  # a service's root may not
+                (poll := select.poll()).register(service, select.POLLIN)
+                assert poll.poll(WAIT_S * 1000), path
+    shutil.rmtree(root)
 
 
 @dataclass

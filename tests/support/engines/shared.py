@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import shutil
 import signal
 import tempfile
 from pathlib import Path
@@ -16,7 +15,7 @@ from pathlib import Path
 from omcore.common.paths import SHARED_MEMORY
 from omcore.engine.node.node import Node
 from omcore.errors import OmError
-from tests.support.engines.kit import ADDRESSES, Engine, until
+from tests.support.engines.kit import ADDRESSES, Engine, remove_engines, until
 
 
 class SharedEngines:
@@ -58,7 +57,7 @@ class SharedEngines:
         while self._engines:
             await self._engines.popitem()[1].end()
         if self._root:
-            shutil.rmtree(self._root)
+            remove_engines(self._root)
             self._root = None
 
 
