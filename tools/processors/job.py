@@ -104,7 +104,7 @@ class Job(Process):
 
     def try_move(self, node: str) -> str:
         """Move it now; returns the refusal, or ""."""
-        status, said = nodes.tries("x", f"omview migrate {self.name} {node}")
+        status, said = nodes.tries("x", f"omview migrate --yes {self.name} {node}")
         return (" ".join(said.split()) or f"exit status {status}") if status else ""
 
     def move(self, node: str) -> None:
