@@ -73,6 +73,7 @@ log = logging.getLogger(__name__)
 AT_WORK = 2  # moves typically active at once; any others wait for a freeze slot
 ASK_STALE_S = 2.0
 MOST_FREEZE_S = 600.0
+_RECONNECTS_S, _RECONNECTED_S = 15.0, 0.2  # after a start of the home; between two looks
 _WAIT_FOR_IT = "Wait until it responds again: omview nodes"
 
 
@@ -259,6 +260,7 @@ class Migrator:
             allow_unknown=request.allow_unknown,
         )
         dest = self._context.me if request.to == "home" else self._context.cluster.find(request.to)
+        await self._await_reconnection(home)
         left = reversed(range(tries))
         return await with_retries(
             lambda pace: self._move(
@@ -268,6 +270,12 @@ class Migrator:
             terms.pace,
             tries,
         )
+
+    async def _await_reconnection(self, home: HomeJob) -> None:
+        """Let a job that has paused for this home's files reach them again, since it cannot move before."""
+        until = self._context.now() + _RECONNECTS_S
+        while home.files_stall and home.end is None and self._context.now() < until:  # noqa: ASYNC110  # no event
+            await asyncio.sleep(_RECONNECTED_S)
 
     async def _move(
         self, request: Migrate, home: HomeJob, dest: NodeId, by: str, terms: MoveTerms, max_freeze_s: float

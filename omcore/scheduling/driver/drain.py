@@ -399,7 +399,6 @@ class Draining:
             self._departed.write()
         try:
             if one.back:
-                await self._plan.await_reconnection(one)
                 order = requests.Migrate(one.job, context.me, undrain=self._what == "undrain", accept=one.accept)
                 await self._plan.at_home(one, order, MOVE_S)
             else:

@@ -28,7 +28,6 @@ PLANS_AT_ONCE = 8
 MOST_LOSSES = 8  # named for one job; the next question names the rest
 FILES_S = 0.3
 CONFIRMS_S = 60.0  # a home that has forgotten a job never confirms its end
-RECONNECTS_S = 15.0  # for a job to reach the files of a home that has just started
 UNCONFIRMED = "it has ended, and its home has not confirmed that yet"
 MOVED_SINCE = "it has been moved since"
 EMPTIES = ("drain", "shutdown")
@@ -160,12 +159,6 @@ class DrainPlan:
                 until = self._context.now() + CONFIRMS_S
             if not any(self._context.is_up(one.home) for one in waiting):
                 return
-
-    async def await_reconnection(self, one: LeavingJob) -> None:
-        """Wait until a job that has paused for this node's files runs again, since it cannot move before."""
-        home, until = self._jobs.homes.get(one.job), self._context.now() + RECONNECTS_S
-        while home and home.files_stall and home.end is None and self._context.now() < until:  # noqa: ASYNC110  # no event
-            await asyncio.sleep(FILES_S)
 
     def _owner(self, job: JobId) -> Actor | None:
         account = self._jobs.records.owner(job)
