@@ -115,7 +115,7 @@ class Job:
                 if steps and signal_steps(self.tasks(), others):
                     continue
                 self.leftovers.tell_all(others)
-                if self.leftovers.root_status is None:  # else `_signal` reaches all that is left
+                if self.leftovers.root_status is None and number != KILL:  # else `_signal` reaches all that is left
                     self._other_groups.signal(self.tasks, self.root, number, others)
                 self._signal(number)
 
