@@ -41,7 +41,6 @@ MOST_OTHERS = 2000
 _PER_FILE, _SPARE = 4096, 8 << 20  # bytes of memory beside the files' content
 MOST_CLOSED = 1000
 SURVEY_S = 5.0
-_BOOT = Path("/proc/sys/kernel/random/boot_id")
 
 
 class Question(msgspec.Struct, frozen=True):
@@ -129,7 +128,7 @@ _SURVEY = _Survey(remembers=True)
 
 def places() -> dict[str, str]:
     """Return this node's scratch directories, each with an identifier that is unique across machines."""
-    boot = _BOOT.read_text().strip()
+    boot = procfs.boot_id()
     found = {}
     for place in PLACES:
         if os.path.isdir(place) and os.path.realpath(place) == place:

@@ -10,7 +10,6 @@ from omcore.host.linux import procfs
 from omcore.host.sensors.network_interfaces import interface_addresses
 
 MOST_ADDRESSES = 8
-_BOOT = Path("/proc/sys/kernel/random/boot_id")
 
 
 def identity(directory: str) -> str:
@@ -23,7 +22,7 @@ def identity(directory: str) -> str:
     except OSError, ValueError:
         return ""
     kind = network_mounts.kind_of(info.st_dev, procfs.mounts())
-    return f"{kind or f'{_BOOT.read_text().strip()} {info.st_dev}'} {info.st_ino}"
+    return f"{kind or f'{procfs.boot_id()} {info.st_dev}'} {info.st_ino}"
 
 
 def servers(directory: str, mounts: list[procfs.Mount] | None = None) -> tuple[str, ...]:

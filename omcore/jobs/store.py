@@ -29,6 +29,7 @@ from omcore.files.placement import CopyMounts
 from omcore.handoff.journal import FILE_BYTES, Slots, decode_file, encode_slot
 from omcore.handoff.outcome import EndRecord, Why
 from omcore.handoff.records import NEVER, End, Epoch, How, Journal, Record
+from omcore.host.linux import procfs
 from omcore.jobs.held_file import HeldFile
 from omcore.jobs.info import About
 from omcore.jobs.network_options import NetworkOptions
@@ -500,5 +501,4 @@ def incarnation(runtime: Path) -> str:
     except FileNotFoundError:
         word = secrets.token_hex(8)
         path.write_text(word)
-    boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    return f"{boot}/{word}"
+    return f"{procfs.boot_id()}/{word}"

@@ -150,7 +150,8 @@ def waiter(site, name, first, then):
 
 @pytest.mark.parametrize("boot", long_except(list(BOOTS), "in memory"))
 def test_its_open_and_closed_files_outlive_an_orderly_reboot(site, boot):
-    site.sh("rm -f holds* needs*; printf input >/tmp/input; echo old >/tmp/unrelated; echo old >/tmp/needed")
+    site.sh("rm -f holds* needs*; printf input >/tmp/input; echo old >/tmp/small; mkdir /tmp/stale.lock")
+    site.sh("head -c 70M /dev/zero >/tmp/needed")
     (go := site.disk / "holds.go").with_suffix(".py").write_text(HOLDS)
     site.sh(f"omview run -d --name holds -- {sys.executable} holds.py {go}")
     eventually((site.disk / "holds.go.up").exists)
@@ -165,7 +166,7 @@ def test_its_open_and_closed_files_outlive_an_orderly_reboot(site, boot):
         eventually(lambda: not go.exists())
         assert site.sh("omview logs holds") == "closed Before after input /tmp/work True\nFalse\n"
         assert "it uses /tmp/needed, which a reboot" in site.cluster.until("needs", state="lost")["note"]
-        assert site.sh("ls /tmp | grep -v '^[0-9]'").split() == ["closed", "input", "work"]
+        assert site.sh("ls /tmp | grep -v '^[0-9]'").split() == ["closed", "input", "small", "work"]
         site.cluster.migrate("holds", "node3")
         site.sh("touch holds.go; omview wait holds")
 
@@ -174,12 +175,18 @@ def test_its_open_and_closed_files_outlive_an_orderly_reboot(site, boot):
 def test_after_a_crash_a_job_is_lost_when_it_uses_tmp(site):
     waiter(site, "uses", "echo 1 >/tmp/rows", "echo 2 >>/tmp/rows")
     waiter(site, "does-not", "true", "true")
+    waiter(site, "moves", "echo 1 >/tmp/own", "true")
+    shut_down(site), site.cluster.restart("node1")  # puts their files on the disk: else the crash alone would lose them
+    eventually(lambda: site.cluster.omview("node1", "run", "--on", "node2", "--", "ls", "/tmp/own").returncode == 0)
     site.switch_off("node1")
     site.sh(BOOTS["on a disk"])
     with site.booted("node1"):
         site.sh("omview run --on node2 -- sh -c 'echo later >/tmp/later'; touch uses.go does-not.go")
-        site.cluster.until("uses", state="lost")
+        assert "a reboot of its home has erased" in site.cluster.until("uses", state="lost")["note"]
         site.sh("omview wait does-not; test -e /tmp/later; ! test -e /tmp/rows")
+        for node in ("home", "node3"):
+            assert "a reboot of its home has erased /tmp" in site.refusal(f"migrate --yes moves {node}")
+        site.sh("touch moves.go; omview wait moves")
 
 
 @pytest.mark.long

@@ -25,7 +25,6 @@ MOST_ENTRIES = 200_000
 KEEPING = ("/var/tmp", "/tmp", "/dev/shm")
 """Where files are kept that cannot be placed, best first."""
 UNPLACED = "some of its files in /tmp cannot be put in their places, and are kept in"
-BOOT = "/proc/sys/kernel/random/boot_id"
 _MOST_STATES = 32
 _IN_MEMORY = "omview-scratch"
 
@@ -215,7 +214,7 @@ def bring(images: int) -> tuple[list[str], str]:
     """
     fd = _open(images)
     try:
-        merge = _merge(fd, *read(fd), PLACES, rebooted=boot_of(fd) not in ("", procfs.read_file(BOOT).decode()))
+        merge = _merge(fd, *read(fd), PLACES, rebooted=boot_of(fd) not in ("", procfs.boot_id()))
         if not merge.failed:
             return merge.told, merge.conflict
         kept = _keep(fd, [entry for entry, _ in merge.failed], KEEPING)

@@ -39,7 +39,6 @@ from omcore.protocol.messages.disks import (
 from omcore.types import replace
 from omcore.types.places import is_within
 
-_BOOT = Path("/proc/sys/kernel/random/boot_id")
 _LOOK_S, _RPM_S = 3.0, 20.0
 LONGEST_PATH, _MOST_NAMED = 300, 64
 _OF_CONTAINERS = ("overlay", "squashfs", "nsfs")  # a machine may have hundreds, and mounts more all the time
@@ -87,7 +86,7 @@ def disks(own_paths: tuple[str, ...], for_root: bool) -> Disks:
         named = sorted((one for one in entries if one.name.isprintable()), key=lambda one: one.name)[:MOST_TOPS]
         tops = {one.path: _kind(one, one.path in mounts, for_root) for one in named}
     found = Disks(
-        boot=_BOOT.read_text().strip(),
+        boot=procfs.boot_id(),
         architecture=os.uname().machine,
         packages=_packages(),
         tops=tops,

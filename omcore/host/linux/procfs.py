@@ -16,6 +16,7 @@ from omcore.host.linux import kernel
 
 DELETED = " (deleted)"
 """What the kernel appends to the path of a file that has lost that name."""
+BOOT_ID = "/proc/sys/kernel/random/boot_id"
 _FLAGS, _KEY = b"\nVmFlags:", b"\nProtectionKey:"
 _NAMES_LOCK_ON_FAULT = kernel.VERSION >= (6, 2)  # earlier, VmFlags shows it as "??"
 _PAGE, _CHUNK = 4096, 1 << 16
@@ -39,6 +40,11 @@ def read_file(path: str, most: int = 1 << 62) -> bytes:
         return b"".join(pieces)
     finally:
         os.close(fd)
+
+
+def boot_id() -> str:
+    """Return the word that tells this boot of the machine from all others."""
+    return read_file(BOOT_ID).decode().strip()
 
 
 def is_fork(pid: int, parent: int) -> bool:

@@ -143,6 +143,14 @@ class FileServers:
         paths = {user: await asyncio.to_thread(self._of_user(user).unkept) for user in users}
         return {JobId(given.grant.job): paths[given.user] for given in grants if paths[given.user]}
 
+    async def has_erased_tmp(self, job: JobId) -> bool:
+        """Return whether a reboot may have erased any of the files that a job elsewhere has in /tmp."""
+        try:
+            grants = await asyncio.to_thread(self._stored, self._user_of(job))
+        except OSError:
+            return False
+        return any(grant.job == job and grant.tmp_erased for grant in grants.values())
+
     async def stop(self) -> None:
         """Have all servers put their changes on the disk and exit."""
         stopping = [asyncio.to_thread(self._of_user(user).stop) for user in await asyncio.to_thread(self._users)]

@@ -44,6 +44,9 @@ _OLDER_S = 2.0
 WALK_S, _WALK_LOOK_S = 2.0, 0.05  # how long a move waits, in all its tries, for the end of a walk
 PASSING = ("file_missing", "file_size")
 LAZY_AT_HOME = "a job cannot move lazily while it works on its home's files", "omview migrate --plain"
+_TMP_ERASED = Check.refusal(
+    "tmp_erased", "a reboot of its home has erased /tmp, where it may have had files", "Let it finish where it is."
+)
 _TMPDIR = "Start it with TMPDIR on a disk that both nodes share."
 
 
@@ -153,6 +156,8 @@ class NodeChecks:
         examined = await self._context.ask(home.runner, question, Examined, ASK_S)
         if not (0 <= examined.rss_bytes <= MOST_RSS_BYTES and 0 <= examined.scratch_bytes <= MOST_RSS_BYTES):
             raise RemoteProtocolError(f"{name} reported an impossible size: {examined.rss_bytes} bytes.")
+        if home.runner != self._context.me and await self._home_files.servers.has_erased_tmp(home.id):
+            examined = replace(examined, checks=(*examined.checks, _TMP_ERASED))
         if examined.copies:  # they go along, so no node's files at their paths matter
             needs, mounted = unpack(examined.needs, Needs), {file.path for file in examined.copies}
             files = tuple(file for file in needs.files if file.path not in mounted)

@@ -14,7 +14,7 @@ from omcore.capture.nfs.watch import SKEW_S, PathWatch
 from omcore.capture.temp_files import places as scratch
 from omcore.capture.temp_files.home_search import TempSelection, look_ahead
 from omcore.capture.temp_files.listings import Listings
-from omcore.capture.temp_files.places import BOOT, Scratch
+from omcore.capture.temp_files.places import Scratch
 from omcore.capture.transaction import Transaction
 from omcore.host.linux import procfs
 from omcore.shim import answers, protocol
@@ -28,7 +28,7 @@ class UsedFiles:
 
     def __init__(self, engine: Engine, host: Host, hardening: Hardening) -> None:
         self._engine, self._host = engine, host
-        self.scratch = Scratch(hardening.apart, host.read(BOOT).decode())
+        self.scratch = Scratch(hardening.apart, host.read(procfs.BOOT_ID).decode().strip())
         self._listings = Listings()
         self.watch = PathWatch()
         self.watching = True  # False: the watch has failed, and lists its directories only when it is asked

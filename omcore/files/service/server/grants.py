@@ -7,6 +7,7 @@ import hmac
 import os
 import secrets
 import threading
+from collections.abc import Collection
 from pathlib import Path
 
 import msgspec
@@ -103,6 +104,13 @@ class Grants:
             self._keep({**self.record.grants, (name := secrets.token_hex(8)): grant})
             self.save()
             return name, self.doors[name], self._derive(b"key" + self.doors[name])
+
+    def note_erased(self, names: Collection[str]) -> None:
+        """Let the engine know that the jobs of these grants may have lost any file in /tmp; raises OSError."""
+        with self._lock:
+            for name in self.record.grants.keys() & names:
+                self.record.grants[name] = msgspec.structs.replace(self.record.grants[name], tmp_erased=True)
+            self.save()
 
     def fence(self, job: str, epoch: tuple[int, int]) -> None:
         """End a job's grants up to an epoch; raises OSError if that cannot be recorded."""

@@ -1,7 +1,8 @@
 """Carries the files that jobs on other nodes have in home's /tmp over a reboot, which erases that directory.
 
 Nothing shows which closed file is a job's.  So each tree at the top is kept whole if it is the owner's, and is open
-or has changed since the oldest such job began.  The views learn what has not come back (`view/erased.py`).
+or has changed since the oldest such job began.  Older ones may be inputs, and are kept while they are small.
+The views learn what has not come back (`view/erased.py`).
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import contextlib
 import itertools
 import os
 import shutil
+import stat
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
@@ -24,7 +26,7 @@ from omcore.files.service.server.tree import Aliases, LaneHandles
 from omcore.files.service.wire import MOST_NAMES, Erased, Key
 
 PLACE = "/tmp"
-_MOST_BYTES, _MOST_ENTRIES = 1 << 30, 20_000
+_MOST_BYTES, _MOST_OLDER_BYTES, _MOST_ENTRIES = 1 << 30, 64 << 20, 20_000
 
 
 class _Note(msgspec.Struct):
@@ -100,21 +102,23 @@ class KeptTmp:
         return next(iter(self._choose(since_ns, opened)[1]), "")
 
     def _choose(self, since_ns: int, opened: Collection[int]) -> tuple[list[list[TempFile]], list[str]]:
-        """Return the trees that are kept, and the tops of those that do not fit.  Open and small ones come first."""
+        """Return the trees that are kept, and the tops of the open or new ones that do not fit."""
         ranked = []
         for top, info in listing(PLACE):
             found = list(itertools.islice(whole_tree(top, info), _MOST_ENTRIES + 1 if _is_ours(info) else 0))
             is_open = any(one.st_ino in opened for _, one in found)
-            if is_open or any(one.st_ctime_ns >= since_ns - COARSE_NS for _, one in found):
+            is_older = not is_open and all(one.st_ctime_ns < since_ns - COARSE_NS for _, one in found)
+            if not is_older or any(stat.S_ISREG(one.st_mode) and one.st_size for _, one in found):  # no stale lock
                 entries = list(itertools.starmap(TempFile, found))
-                ranked.append((not is_open, sum(entry.takes for entry in entries), top, entries))
+                ranked.append((is_older, not is_open, sum(entry.takes for entry in entries), top, entries))
         room, count = min(_MOST_BYTES, shutil.disk_usage(self._image.parent).free // 2), _MOST_ENTRIES
         kept, left = [], []
-        for _, size, top, entries in sorted(ranked, key=lambda one: one[:2]):
+        for is_older, _, size, top, entries in sorted(ranked, key=lambda one: one[:3]):
+            room = min(room, _MOST_OLDER_BYTES) if is_older else room
             if size <= room and len(entries) <= count:
                 kept.append(entries)
                 room, count = room - size, count - len(entries)
-            else:
+            elif not is_older:
                 left.append(top)
         return kept, left
 

@@ -46,9 +46,12 @@ class Server:
         self._task, self._calls = task, process.listen(task.place)
         self._grants, self._escrow = Grants(task.store, linked=task.owner is not None), Escrow()
         self._hidden, self._mounts = Hidden((*task.hide, task.place, task.store)), MountTable()
-        self._boot = procfs.read_file("/proc/sys/kernel/random/boot_id")
+        self._boot = procfs.read_file(procfs.BOOT_ID)
         tree = LaneHandles(self._hidden, self._mounts, task.young_s)
         self._tmp = KeptTmp(task.store, self._boot, tuple(self._with_tmp()), tree)
+        if (erased := self._tmp.erased) and erased.names is None:
+            with contextlib.suppress(OSError):  # a full disk must not keep home's files from its jobs
+                self._grants.note_erased(erased.grants)
         self._watches, self._callers = watch_budget(), threading.BoundedSemaphore(CALLERS)
         self._barriers = Barriers()
         self._lanes: dict[int, Lane] = {}
