@@ -122,12 +122,12 @@ def test_a_job_continues_after_an_orderly_reboot_of_its_home(site):
     site.refusal("resolve survivor takeover", "node2")
     assert "kill -s KILL orphan" in site.refusal("kill orphan", "node2")
     site.sh("omview kill -s KILL orphan", "node2")
-    with site.booted("node1"):
-        site.writes("survivor")
-        assert site.sh(mounts, "node2").splitlines() == before
-        site.cluster.migrate("survivor", "home")
-        site.finishes("survivor")
-        site.cluster.until("orphan", state="ended", status=-signal.SIGKILL)
+    site.boot("node1")
+    site.writes("survivor")
+    assert site.sh(mounts, "node2").splitlines() == before
+    site.cluster.migrate("survivor", "home")
+    site.finishes("survivor")
+    site.cluster.until("orphan", state="ended", status=-signal.SIGKILL)
 
 
 @pytest.mark.long
@@ -135,9 +135,9 @@ def test_a_job_is_lost_if_a_crash_of_its_home_may_have_undone_its_write(site):
     """The second has written only at home, before it left."""
     site.away("unsynced", WRITER.replace("exec 3>>", "exec 3>")), site.away("left", IDLE)
     site.switch_off("node1")
-    with site.booted("node1"):
-        for name in ("unsynced", "left"):
-            assert "its home has crashed" in site.cluster.until(name, state="lost")["note"]
+    site.boot("node1")
+    for name in ("unsynced", "left"):
+        assert "its home has crashed" in site.cluster.until(name, state="lost")["note"]
     eventually(lambda: site.granted() == [])
 
 
@@ -206,21 +206,6 @@ def test_a_task_that_has_restarted_gets_no_line_from_its_first_node(site):
     assert lines == sorted(lines)
 
 
-@pytest.mark.long
-def test_a_node_and_a_home_that_have_parted_keep_nothing_of_each_other(site):
-    """It comes last, because node2 and node3 leave."""
-    site.away("parted")
-    site.cluster.migrate("parted", "node3")
-    assert site.sh(f"ls {STATE}/home-files", "node2")
-    site.sh("omview leave --yes", "node2")
-    eventually(lambda: not site.sh(f"ls {STATE}/home-files", "node2"))
-    with site.paused("node3"):
-        site.cluster.until("parted", state="doubt")
-        site.sh("omview forget node3 --yes")
-        eventually(lambda: site.granted() == [])
-    site.sh("omview kill -s KILL parted")
-
-
 def test_a_drain_of_their_home_names_the_jobs_that_will_pause_and_those_that_a_reboot_would_lose(site):
     eventually(lambda: [node["state"] for node in json.loads(site.sh("omview nodes --json"))] == ["up"] * 3)
     site.away("gone", IDLE)
@@ -244,3 +229,18 @@ def test_a_drain_of_their_home_names_the_jobs_that_will_pause_and_those_that_a_r
     finally:
         site.cluster.end_jobs()
         site.sh("omview undrain node1")
+
+
+@pytest.mark.long
+def test_a_node_and_a_home_that_have_parted_keep_nothing_of_each_other(site):
+    """It comes last, because node2 and node3 leave."""
+    site.away("parted")
+    site.cluster.migrate("parted", "node3")
+    assert site.sh(f"ls {STATE}/home-files", "node2")
+    site.sh("omview leave --yes", "node2")
+    eventually(lambda: not site.sh(f"ls {STATE}/home-files", "node2"))
+    with site.paused("node3"):
+        site.cluster.until("parted", state="doubt")
+        site.sh("omview forget node3 --yes")
+        eventually(lambda: site.granted() == [])
+    site.sh("omview kill -s KILL parted")

@@ -113,12 +113,12 @@ def test_a_job_that_leaves_a_drained_home_has_its_older_files_too(site, way):
         assert "safe to reboot" in site.sh("omview drain node1")
         shut_down(site)
         site.sh(BOOTS["on a disk"] * (way != "too much") or "true")
-        with site.booted("node1"):
-            if way == "returns":
-                site.sh("omview undrain node1")
-                site.cluster.until(name, moves=2)
-            assert site.sh(f"touch {name}.go; omview wait {name} >&2; omview logs {name}") == "older\nown\n"
-            assert site.sh("cat /tmp/tmp.*") == "own\n"
+        site.boot("node1")
+        if way == "returns":
+            site.sh("omview undrain node1")
+            site.cluster.until(name, moves=2)
+        assert site.sh(f"touch {name}.go; omview wait {name} >&2; omview logs {name}") == "older\nown\n"
+        assert site.sh("cat /tmp/tmp.*") == "own\n"
     finally:
         site.sh("omview undrain node1")
 
@@ -161,14 +161,14 @@ def test_its_open_and_closed_files_outlive_an_orderly_reboot(site, boot):
     assert "safe to reboot" in site.sh("omview drain node1")
     shut_down(site)
     site.sh(BOOTS[boot])
-    with site.booted("node1"):
-        site.sh("omview undrain node1; touch holds.go needs.go")
-        eventually(lambda: not go.exists())
-        assert site.sh("omview logs holds") == "closed Before after input /tmp/work True\nFalse\n"
-        assert "it uses /tmp/needed, which a reboot" in site.cluster.until("needs", state="lost")["note"]
-        assert site.sh("ls /tmp | grep -v '^[0-9]'").split() == ["closed", "input", "small", "work"]
-        site.cluster.migrate("holds", "node3")
-        site.sh("touch holds.go; omview wait holds")
+    site.boot("node1")
+    site.sh("omview undrain node1; touch holds.go needs.go")
+    eventually(lambda: not go.exists())
+    assert site.sh("omview logs holds") == "closed Before after input /tmp/work True\nFalse\n"
+    assert "it uses /tmp/needed, which a reboot" in site.cluster.until("needs", state="lost")["note"]
+    assert site.sh("ls /tmp | grep -v '^[0-9]'").split() == ["closed", "input", "small", "work"]
+    site.cluster.migrate("holds", "node3")
+    site.sh("touch holds.go; omview wait holds")
 
 
 @pytest.mark.long
@@ -180,13 +180,13 @@ def test_after_a_crash_a_job_is_lost_when_it_uses_tmp(site):
     eventually(lambda: site.cluster.omview("node1", "run", "--on", "node2", "--", "ls", "/tmp/own").returncode == 0)
     site.switch_off("node1")
     site.sh(BOOTS["on a disk"])
-    with site.booted("node1"):
-        site.sh("omview run --on node2 -- sh -c 'echo later >/tmp/later'; touch uses.go does-not.go")
-        assert "a reboot of its home has erased" in site.cluster.until("uses", state="lost")["note"]
-        site.sh("omview wait does-not; test -e /tmp/later; ! test -e /tmp/rows")
-        for node in ("home", "node3"):
-            assert "a reboot of its home has erased /tmp" in site.refusal(f"migrate --yes moves {node}")
-        site.sh("touch moves.go; omview wait moves")
+    site.boot("node1")
+    site.sh("omview run --on node2 -- sh -c 'echo later >/tmp/later'; touch uses.go does-not.go")
+    assert "a reboot of its home has erased" in site.cluster.until("uses", state="lost")["note"]
+    site.sh("omview wait does-not; test -e /tmp/later; ! test -e /tmp/rows")
+    for node in ("home", "node3"):
+        assert "a reboot of its home has erased /tmp" in site.refusal(f"migrate --yes moves {node}")
+    site.sh("touch moves.go; omview wait moves")
 
 
 @pytest.mark.long

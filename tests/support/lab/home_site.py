@@ -63,15 +63,10 @@ class Site:
         (self.cluster.shared / f"door-{self.cluster.name}-{node}").unlink(missing_ok=True)
         assert os.spawnv(os.P_WAIT, OMVIEW[0], [*OMVIEW, "lab", "off", "--name", self.cluster.name, node]) == 0
 
-    @contextmanager
-    def booted(self, node):
-        """The hosts of a lab share a kernel, so this one gets another boot id."""
+    def boot(self, node):
+        """The hosts of a lab share a kernel, so this one gets another boot id.  To take it back would be a boot too."""
         self.sh(f"cat /proc/sys/kernel/random/uuid >boot; mount --bind boot {BOOT}", node)
-        try:
-            self.cluster.restart(node)
-            yield
-        finally:
-            self.sh(f"umount -l {BOOT}", node)
+        self.cluster.restart(node)
 
     @contextmanager
     def paused(self, node):
