@@ -164,6 +164,9 @@ class Merge:
             with Spot(name.path, write=True, trusts=self._trusts) as spot:
                 self._step_aside(name, spot)
         elif here.same_content(job) and not self._relinked(name):
+            if _both_have_written(name):  # as when each has counted to the same number
+                self.told.append(f"{name.path} was changed both here and by the job, though to the same content")
+                self.conflict = self.conflict or self.told[-1]
             self._adjust(name)
         elif name.written_here and not name.wanted and not here.same_content(job):
             if _has_read_too_late(name):
@@ -280,6 +283,12 @@ def _in_the_way(name: MergedPath) -> bool:
     if info.st_uid in (os.geteuid(), job.uid) or any(one and one.kind == stat.S_IFDIR for one in name.seen[:1]):
         return False
     return job.mode & 0o005 != 0o005 or not (name.used or os.access(name.path, os.W_OK | os.X_OK, effective_ids=True))
+
+
+def _both_have_written(name: MergedPath) -> bool:
+    """Return whether the job and other programs have each written to a file that was here when the job left."""
+    is_rewritten = name.seen[0] is not None and name.written_here and not name.job.same_writing(name.here)
+    return name.job.kind == stat.S_IFREG and is_rewritten
 
 
 def _has_read_too_late(name: MergedPath) -> bool:

@@ -103,6 +103,15 @@ def test_changes_of_both_sides_to_one_file_are_merged(trip):
     assert (trip.home / "theirs").stat().st_ino == inode
 
 
+def test_writes_of_both_sides_conflict_even_if_they_end_alike(trip):
+    trip.leave("echo 0 > count; echo same > rewritten")
+    trip.run(trip.home, "echo 10 > count; touch -d @2 count; echo same > rewritten")
+    trip.run(trip.away, "echo 10 > count; echo same > rewritten")
+    told, conflict = scratch.bring(trip.pack())
+    assert (told, trip.names()) == ([conflict], ["count", "rewritten"])
+    assert "count was changed both here and by the job" in conflict
+
+
 def test_a_change_at_home_under_the_old_size_and_time_is_not_lost(trip):
     trip.leave("for f in written deleted; do echo 1 > $f; touch -d @1 $f; done")
     trip.run(trip.home, "for f in written deleted; do echo 2 > $f; touch -d @1 $f; done")
