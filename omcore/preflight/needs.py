@@ -103,6 +103,7 @@ class Needs(msgspec.Struct, frozen=True):
     locked: tuple[str, ...] = ()  # a file that it has locked, for each place like /tmp
     listens_at: tuple[str, ...] = ()  # the IPv4 addresses of `ports`; CRIU binds one of IPv6 even where it is missing
     shared: tuple[tuple[str, str], ...] = ()  # some files in /tmp and /var/tmp that others write to, with the writer
+    deleted: tuple[str, ...] = ()  # a deleted file that it has open, for each place like /tmp
 
 
 def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | None = None) -> Needs:
@@ -163,13 +164,17 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
         compared=compared,
         locked=_locked_in_places(findings),
         shared=tuple((clean(one.thing, 200), clean(one.owner, 64)) for one in findings.shared_temporary[:_SHOWN]),
+        deleted=_one_in_each_place(file.path for file in findings.files if file.deleted),
     )
 
 
 def _locked_in_places(findings: Findings) -> tuple[str, ...]:
     named = {file.path for file in findings.files if not file.deleted}
-    paths = (held.thing for held in findings.locks if held.thing in named and place_of(held.thing))
-    return tuple({place_of(path): clean(path, 200) for path in paths}.values())
+    return _one_in_each_place(held.thing for held in findings.locks if held.thing in named)
+
+
+def _one_in_each_place(paths: Iterable[str]) -> tuple[str, ...]:
+    return tuple({place_of(path): clean(path, 200) for path in paths if place_of(path)}.values())
 
 
 def copied_locks(needs: Needs, apart: tuple[str, ...]) -> Iterator[Check]:

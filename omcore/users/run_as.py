@@ -67,6 +67,7 @@ STEPS = {
     "files.places.survey:remove_witnesses": _FREE,
     "files.places.temporary:older_files": Terms(),
     "files.places.temporary:new_pipes": Terms(),
+    "files.service.server.kept_tmp:too_large": Terms(),
     "files.scratch:measure": Terms(),
     "files.scratch:settle": Terms(_HOUR_S),
     "files.scratch:keep": Terms(_HOUR_S, charged=False),

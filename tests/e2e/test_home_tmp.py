@@ -101,26 +101,68 @@ def test_a_job_goes_on_writing_to_a_file_together_with_a_program_at_home(site):
     eventually(lambda: site.sh("cat /tmp/log") == "job\nhome\n")
 
 
-@pytest.mark.parametrize("way", long_except(["ends away", "returns", "too much"], "returns"))
-def test_a_job_that_leaves_a_drained_home_has_its_older_files_too(site, way):
-    name = way.replace(" ", "-")
-    site.sh("mkdir /tmp/in; echo older >/tmp/in/a; " + "head -c 70M /dev/zero >/tmp/large" * (way == "too much"))
-    (site.disk / "reads.sh").write_text("cat /tmp/in/* $own")
-    script = f"own=$(mktemp); echo own >$own; touch {name}.up; until test -e {name}.go; do sleep 0.05; done"
-    site.sh(f"omview run -d --name {name} -- sh -c '{script}; . ./reads.sh'")
-    eventually((site.disk / f"{name}.up").exists)
+def test_a_job_that_leaves_a_drained_home_still_meets_the_programs_there(site):
+    (site.disk / "shares").write_text(
+        SHARES.replace("read line", "until rm step 2>&-; do sleep 0.05; done").rpartition(";")[0]
+    )
+    site.sh("echo older >/tmp/older; echo first >/tmp/changes; omview run -d --no-tty --name meets -- sh shares")
     try:
-        assert "safe to reboot" in site.sh("omview drain node1")
-        shut_down(site)
-        site.sh(BOOTS["on a disk"] * (way != "too much") or "true")
-        site.boot("node1")
-        if way == "returns":
-            site.sh("omview undrain node1")
-            site.cluster.until(name, moves=2)
-        assert site.sh(f"touch {name}.go; omview wait {name} >&2; omview logs {name}") == "older\nown\n"
-        assert site.sh("cat /tmp/tmp.*") == "own\n"
+        assert "safe to reboot" in site.sh("omview drain node1; touch step")
+        eventually(lambda: "held" in site.sh("omview logs meets"))
+        site.sh("! flock -n /tmp/counter true; rm /tmp/older; echo second >/tmp/changes; echo newer >/tmp/newer")
+        said = site.sh("touch step; omview wait meets >&2; omview logs meets; cat /tmp/made")
+        assert said.split() == ["up", "older", "first", "held", "second", "newer", "deleted", "made"]
     finally:
         site.sh("omview undrain node1")
+
+
+@pytest.mark.parametrize("way", long_except(["ends away", "returns"], "returns"))
+def test_a_job_that_leaves_a_drained_home_has_its_files_after_the_reboot(site, way):
+    reader(site, name := way.replace(" ", "-"), "true")
+    try:
+        assert "safe to reboot" in site.sh("omview drain node1")
+        reads_after_reboot(site, name, returns=way == "returns")
+    finally:
+        site.sh("omview undrain node1")
+
+
+OUTLIVES_NO_REBOOT = {
+    "deleted": ("exec 3>/tmp/gone; rm /tmp/gone", "it uses the deleted file /tmp/gone"),
+    "locked": ("exec 3>/tmp/held; flock 3", "it holds a lock on /tmp/held"),
+    "large": ("mkdir /tmp/many; seq -f /tmp/many/%g 20000 | xargs touch", "it may need /tmp/many"),
+}
+
+
+@pytest.mark.parametrize("case", long_except(list(OUTLIVES_NO_REBOOT), "deleted"))
+def test_a_job_that_a_reboot_would_lose_takes_a_copy_if_its_user_agrees(site, case):
+    first, why = OUTLIVES_NO_REBOOT[case]
+    reader(site, case, first)
+    try:
+        said = site.refusal("drain node1")
+        assert (why in said, "needs a copy of /tmp" in said, "safe to reboot" in said) == (True, True, False), said
+        assert "safe to reboot" in site.sh("omview drain node1 --yes")
+        reads_after_reboot(site, case, returns=case == "deleted")
+    finally:
+        site.sh("omview undrain node1")
+
+
+def reader(site, name, first):
+    site.sh("mkdir /tmp/in; echo older >/tmp/in/a")
+    (site.disk / "reads.sh").write_text("cat /tmp/in/* $own")
+    script = f"{first}; own=$(mktemp); echo own >$own; touch {name}.up; until test -e {name}.go; do sleep 0.05; done"
+    site.sh(f"omview run -d --name {name} -- sh -c '{script}; . ./reads.sh'")
+    eventually((site.disk / f"{name}.up").exists)
+
+
+def reads_after_reboot(site, name, returns):
+    shut_down(site)
+    site.sh(BOOTS["on a disk"])
+    site.boot("node1")
+    if returns:
+        site.sh("omview undrain node1")
+        site.cluster.until(name, moves=2)
+    assert site.sh(f"touch {name}.go; omview wait {name} >&2; omview logs {name}") == "older\nown\n"
+    assert site.sh("cat /tmp/tmp.*") == "own\n"
 
 
 @pytest.mark.long

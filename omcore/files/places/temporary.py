@@ -12,7 +12,7 @@ import msgspec
 from omcore.capture.temp_files.home_search import COARSE_NS, listing, whole_tree
 from omcore.files.places.table import TEMPORARY
 
-_MOST_BYTES, _MOST_NAMES, _MOST_TOPS = 64 << 20, 2000, 200  # of older files; each job of a drain copies them
+_MOST_BYTES, _MOST_NAMES, _MOST_TOPS = 64 << 20, 2000, 200  # of older files; each job that takes a copy has them
 _MOST_SEARCHED, _MOST_PIPES = 20_000, 64
 
 
@@ -21,23 +21,20 @@ class Older(msgspec.Struct, frozen=True):
 
     tops: tuple[str, ...] = ()  # of the trees that have some
     size: int = 0
-    too_full: tuple[str, ...] = ()  # the temporary directories that have too many; these are left out
 
 
 def older_files(since_ns: int) -> Older:
-    """Return them for a job that began then."""
-    tops, size, too_full = list[str](), 0, list[str]()
+    """Return them for a job that began then, except those of a temporary directory that has too many."""
+    tops, size = list[str](), 0
     for place in TEMPORARY:
         found: dict[str, list[int]] = {}
         for top, info in itertools.islice(_own_files(place), _MOST_SEARCHED):
             if info.st_ctime_ns < since_ns - COARSE_NS:
                 found.setdefault(top, []).append(min(info.st_size, info.st_blocks * 512))
         sizes = list(itertools.chain(*found.values()))
-        if sum(sizes) > _MOST_BYTES or len(sizes) > _MOST_NAMES or len(found) > _MOST_TOPS:
-            too_full.append(place)
-        else:
+        if sum(sizes) <= _MOST_BYTES and len(sizes) <= _MOST_NAMES and len(found) <= _MOST_TOPS:
             tops, size = [*tops, *filter(str.isprintable, found)], size + sum(sizes)
-    return Older(tuple(tops), size, tuple(too_full))
+    return Older(tuple(tops), size)
 
 
 def _own_files(place: str) -> Iterator[tuple[str, os.stat_result]]:

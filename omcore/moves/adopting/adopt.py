@@ -44,7 +44,7 @@ from omcore.jobs.start import shown_command
 from omcore.jobs.store import Meta, new_job_id
 from omcore.moves.adopting import ancestors
 from omcore.moves.adopting.hold import TRIES, Hold, Look
-from omcore.moves.driver.destination_places import Mover, ask_with_places, stays_up
+from omcore.moves.driver.destination_places import Mover, ask_with_places
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.node_checks import no_way_back
 from omcore.moves.driver.preflight import Preflight
@@ -185,7 +185,7 @@ class Adoptions:
         question = CheckNeeds(pack_wire(look.looked.needs), "", files, source=self._context.me, places=places)
         uid, ask = look.standing.uids[0], self._context.ask_for_user
         owner, cwd = Actor(uid, user_name(uid)), look.standing.cwd
-        mover = Mover(look.looked.needs, owner, look.account, began_in=cwd, kept=TEMPORARY * stays_up(self._jobs))
+        mover = Mover(look.looked.needs, owner, look.account, began_in=cwd, kept=TEMPORARY)
         answer, _ = await ask_with_places(
             self._migrator.home_files.disks, dest, mover, question, lambda asked: ask(dest, asked, NeedsChecked, ASK_S)
         )

@@ -12,7 +12,6 @@ from omcore.errors import Refused
 from omcore.files.places import in_use
 from omcore.files.places.survey import home_directory
 from omcore.files.places.table import TEMPORARY, Work
-from omcore.jobs.registry import Jobs
 from omcore.moves.driver.shared_disks import ASK_S, SharedDisks
 from omcore.preflight.needs import Needs
 from omcore.protocol.messages import CheckNeeds, NeedsChecked
@@ -77,11 +76,6 @@ async def ask_with_places(
             again = await attempt(second.table)
             return (answer, first.table) if _files_differ(again) else (again, second.table)
     return answer, first.table
-
-
-def stays_up(jobs: Jobs) -> bool:
-    """Return whether this home is neither drained nor shutting down.  Else its jobs take their files in /tmp along."""
-    return not (jobs.going_down or jobs.context.settings.drain)
 
 
 def dependence(table: PlaceTable | None, home: str) -> Check:

@@ -20,7 +20,8 @@ from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.network_options import NetworkOptions
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner import lock_gap
-from omcore.moves.driver.destination_places import Mover, ask_with_places, stays_up
+from omcore.moves.driver import drained_tmp
+from omcore.moves.driver.destination_places import Mover, ask_with_places
 from omcore.moves.driver.files.offers import await_fetch, served_bytes
 from omcore.moves.driver.files.saved_copies import send_along
 from omcore.moves.driver.home_files import HomeFiles
@@ -35,12 +36,11 @@ from omcore.protocol.messages import CheckNeeds, Examine, Examined, FetchFiles, 
 from omcore.protocol.requests import Migrate
 from omcore.runtime.context import Context
 from omcore.shim.protocol import Scratch
-from omcore.types import Actor, Check, Files, JobId, NodeId, PlaceTable, replace
+from omcore.types import BY_PLACES, Actor, Check, Files, NodeId, PlaceTable, replace
 from omcore.types.losses import accepts_kind
 
 ASK_S = 10.0
 LOOKS = 3  # checks of files that appear, vanish or grow, before a move is refused
-_OLDER_S = 2.0
 WALK_S, _WALK_LOOK_S = 2.0, 0.05  # how long a move waits, in all its tries, for the end of a walk
 PASSING = ("file_missing", "file_size")
 LAZY_AT_HOME = "a job cannot move lazily while it works on its home's files", "omview migrate --plain"
@@ -94,7 +94,7 @@ class NodeChecks:
         self._context = jobs.context
         self._home_files = home_files
         self._reachability = reachability
-        self._older: dict[JobId, tuple[float, asyncio.Future[temporary.Older]]] = {}
+        self._drained_tmp = drained_tmp.DrainedTmp(jobs, home_files)
 
     async def prepare(
         self, request: Migrate, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, progress: MoveProgress
@@ -179,10 +179,11 @@ class NodeChecks:
             home_net=network.at_home,
             streamed_bytes=examined.streamed_bytes,
         )
+        mover, copied = await self._mover(examined, route)
         answer, table = await ask_with_places(
             self._home_files.disks,
             route.dest,
-            await self._mover(examined, route),
+            mover,
             question,
             lambda asked: self._context.ask(route.dest, asked, NeedsChecked, within_s),
             within_s=within_s,
@@ -194,24 +195,28 @@ class NodeChecks:
             closed = (Check.refusal("lazy", *LAZY_AT_HOME), *closed)
         if table and route.source in (None, self._context.me):
             closed += lock_gap.foreseen(unpack(examined.needs, Needs), table)
+        if files in BY_PLACES:  # else its user has asked for the node's files
+            asked = set(self._context.config.own_paths)
+            closed += tuple(drained_tmp.losses(copied, tuple(one for one in answer.apart or () if one not in asked)))
         answer = replace(answer, checks=(*answer.checks, *no_way_back(self._context, route.source, route.dest)))
         return NodeVerdict(answer, (*closed, *answer.checks, *_left_behind(examined, answer)), table)
 
-    async def _mover(self, examined: Examined, route: Route) -> Mover:
+    async def _mover(self, examined: Examined, route: Route) -> tuple[Mover, dict[str, str]]:
+        """Return what moves, and the temporary directories that only a drain makes it copy, with the reasons."""
         needs, away = unpack(examined.needs, Needs), route.source not in (None, self._context.me)
-        stays = stays_up(self._jobs) and not route.drains
-        if route.job is None:
-            owner = Actor(needs.uid, needs.user)
-            account = self._jobs.permissions.account(owner, needs.gid)
-            return Mover(needs, owner, account, kept=TEMPORARY * stays)
-        meta, (owner, account) = route.job.meta, self._home_files.owner(route.job)
-        is_whole = not (meta.part_of or needs.worker)
-        kept: tuple[str, ...] = ()
+        is_whole = not ((route.job and route.job.meta.part_of) or needs.worker)
+        kept, copied = tuple[str, ...](), dict[str, str]()
         if needs.worker:  # it may come to mount its job's /tmp, in which only the view's guests can write
             kept = tuple(place for place in TEMPORARY if place not in examined.apart)
         elif is_whole and not (away or examined.apart):
-            kept = TEMPORARY if stays else (await self._older_files(route.job)).too_full
-        return Mover(
+            copied = await self._drained_tmp.copied(needs, route.job, forecast=route.drains)
+            kept = tuple(place for place in TEMPORARY if place not in copied)
+        if route.job is None:
+            owner = Actor(needs.uid, needs.user)
+            account = self._jobs.permissions.account(owner, needs.gid)
+            return Mover(needs, owner, account, kept=kept), copied
+        meta, (owner, account) = route.job.meta, self._home_files.owner(route.job)
+        mover = Mover(
             needs,
             owner,
             account,
@@ -221,16 +226,7 @@ class NodeChecks:
             command=meta.command if is_whole and not meta.batch else (),
             kept=kept,
         )
-
-    async def _older_files(self, home: HomeJob) -> temporary.Older:
-        """A forecast asks once for each node, so an answer holds for a moment."""
-        now = self._context.now()
-        self._older = {job: known for job, known in self._older.items() if now < known[0] + _OLDER_S}
-        if home.id not in self._older:
-            owner = self._jobs.permissions.as_user(self._home_files.owner(home)[1])
-            search = owner.do(temporary.older_files, self._home_files.began_ns(home))
-            self._older[home.id] = now, asyncio.ensure_future(search)
-        return await asyncio.shield(self._older[home.id][1])
+        return mover, copied
 
     async def _check_home_reachable(
         self, dest: NodeId, served: bool, network: NetworkOptions, parks: NodeId | None
@@ -252,7 +248,8 @@ class NodeChecks:
         size = found.scratch_bytes
         copied = set(TEMPORARY).intersection(how.elsewhere).difference(self._context.config.own_paths)
         if copied and files != "check" and not (examined.apart or home.meta.part_of):  # nobody has asked for a copy
-            older = await self._older_files(home)
+            owner = self._jobs.permissions.as_user(self._home_files.owner(home)[1])
+            older = await owner.do(temporary.older_files, how.since)
             how = replace(how, older=tuple(one for one in older.tops if place_of(one) in copied))
             size += older.size
         if 2 * size + examined.rss_bytes > answer.room_bytes:  # once in the image, and once unpacked

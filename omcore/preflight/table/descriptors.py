@@ -76,6 +76,13 @@ ROWS = (
         "To keep the file and its lock at home, add: --files home.",
         io("locks", "a_lock_in_tmp_is_not_left_behind_unasked", "e2e"),
     ),
+    lost(
+        "tmp_parted",
+        "in a drain of its home, the `/tmp` that it shares with other programs, if a reboot would otherwise lose it",
+        "{thing}, so it needs a copy of {owner} to outlive a reboot, and shares no file or lock there any more",
+        "To keep it at its home instead, drain with --suspend.",
+        io("home_tmp", "a_job_that_a_reboot_would_lose_takes_a_copy_if_its_user_agrees", "e2e"),
+    ),
     refused(
         "lock_shared",
         "in an adoption, a lock that a process outside the program has too, as `flock FILE PROGRAM` does",

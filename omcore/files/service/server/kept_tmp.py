@@ -89,7 +89,7 @@ class KeptTmp:
         """Store the files before the machine goes down; raises OSError.  `opened`: the inodes that nodes have open."""
         names, entries = [os.fsencode(path) for path, _ in listing(PLACE)], list[TempFile]()
         with open(os.open(self._image, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600), "r+b") as file:
-            for whole in self._choose(since_ns, opened)[0]:
+            for whole in _choose(since_ns, opened, self._room())[0]:
                 links: dict[tuple[int, int], TempFile] = {}
                 entries += whole * all(image.add(entry, file.fileno(), links) for entry in whole)
             image.write_list(file.fileno(), entries, {})
@@ -99,28 +99,36 @@ class KeptTmp:
 
     def too_large(self, since_ns: int, opened: Collection[int]) -> str:
         """Return a tree for which `keep` would have no room, or ""; raises OSError."""
-        return next(iter(self._choose(since_ns, opened)[1]), "")
+        return too_large(since_ns, opened, self._room())
 
-    def _choose(self, since_ns: int, opened: Collection[int]) -> tuple[list[list[TempFile]], list[str]]:
-        """Return the trees that are kept, and the tops of the open or new ones that do not fit."""
-        ranked = []
-        for top, info in listing(PLACE):
-            found = list(itertools.islice(whole_tree(top, info), _MOST_ENTRIES + 1 if _is_ours(info) else 0))
-            is_open = any(one.st_ino in opened for _, one in found)
-            is_older = not is_open and all(one.st_ctime_ns < since_ns - COARSE_NS for _, one in found)
-            if not is_older or any(stat.S_ISREG(one.st_mode) and one.st_size for _, one in found):  # no stale lock
-                entries = list(itertools.starmap(TempFile, found))
-                ranked.append((is_older, not is_open, sum(entry.takes for entry in entries), top, entries))
-        room, count = min(_MOST_BYTES, shutil.disk_usage(self._image.parent).free // 2), _MOST_ENTRIES
-        kept, left = [], []
-        for is_older, _, size, top, entries in sorted(ranked, key=lambda one: one[:3]):
-            room = min(room, _MOST_OLDER_BYTES) if is_older else room
-            if size <= room and len(entries) <= count:
-                kept.append(entries)
-                room, count = room - size, count - len(entries)
-            elif not is_older:
-                left.append(top)
-        return kept, left
+    def _room(self) -> int:
+        return min(_MOST_BYTES, shutil.disk_usage(self._image.parent).free // 2)
+
+
+def too_large(since_ns: int, opened: Collection[int] = (), room: int = _MOST_BYTES) -> str:
+    """Return a tree of this user's that a job may need, and that would not be kept over a reboot; or ""."""
+    return next(iter(_choose(since_ns, opened, room)[1]), "")
+
+
+def _choose(since_ns: int, opened: Collection[int], room: int) -> tuple[list[list[TempFile]], list[str]]:
+    """Return the trees that are kept, and the tops of the open or new ones that do not fit."""
+    ranked = []
+    for top, info in listing(PLACE):
+        found = list(itertools.islice(whole_tree(top, info), _MOST_ENTRIES + 1 if _is_ours(info) else 0))
+        is_open = any(one.st_ino in opened for _, one in found)
+        is_older = not is_open and all(one.st_ctime_ns < since_ns - COARSE_NS for _, one in found)
+        if not is_older or any(stat.S_ISREG(one.st_mode) and one.st_size for _, one in found):  # no stale lock
+            entries = list(itertools.starmap(TempFile, found))
+            ranked.append((is_older, not is_open, sum(entry.takes for entry in entries), top, entries))
+    kept, left, count = [], [], _MOST_ENTRIES
+    for is_older, _, size, top, entries in sorted(ranked, key=lambda one: one[:3]):
+        room = min(room, _MOST_OLDER_BYTES) if is_older else room
+        if size <= room and len(entries) <= count:
+            kept.append(entries)
+            room, count = room - size, count - len(entries)
+        elif not is_older:
+            left.append(top)
+    return kept, left
 
 
 def _is_ours(info: os.stat_result) -> bool:
