@@ -15,7 +15,7 @@ import pytest
 
 from omcore.errors import OmError, UsageError
 from omcore.host.linux.proc import stat
-from omcore.host.sensors.session_scan import parse_connection
+from omcore.host.sensors.session_scan import SessionSensor, parse_connection
 from omcore.protocol.requests import SessionsSeen
 from omcore.types import Connection, SessionView, replace
 from omview import disconnecting
@@ -102,6 +102,17 @@ async def test_work_that_a_login_has_left_in_the_background_has_a_row(ash: Engin
         (one,) = heavy(await seen(ash, lambda answer: heavy(answer, True)), True)
     os.kill(one.key.pid, signal.SIGKILL)
     assert (one.inside, one.count, to_move(one).key) == ("nohup", 1, one.key)
+
+
+def test_such_work_has_its_row_before_its_shell_was_reaped() -> None:
+    line = "trap '' HUP; sleep 600 >/dev/null 2>&1 </dev/null & echo $!"
+    with subprocess.Popen(["sh", "-c", line], start_new_session=True, stdout=subprocess.PIPE) as shell:
+        left = int(shell.stdout.read())
+        try:
+            os.waitid(os.P_PID, shell.pid, os.WEXITED | os.WNOWAIT)
+            assert [one.inside for one in SessionSensor().read(1, 0.0) if one.key.pid == left] == ["nohup"]
+        finally:
+            os.kill(left, signal.SIGKILL)
 
 
 async def test_who_comes_and_goes_is_told(ash: Engine, there: Sshd) -> None:

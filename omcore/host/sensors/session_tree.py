@@ -181,9 +181,8 @@ class ProcessSnapshot(msgspec.Struct):
             is_orphan = one.ppid == 1 or parent.name in ("systemd", ANCESTOR)
             left = (one.ppid == 1 and bool(host.told(pid))) or (is_orphan and host.was_typed(pid))
         else:
-            left = one.sid not in self.stats and (
-                host.ignores_hangup(pid) or bool(host.told(pid)) or host.was_typed(pid)
-            )
+            has_ended = (leader := self.stats.get(one.sid)) is None or leader.state == "Z"  # tmux may reap it late
+            left = has_ended and (host.ignores_hangup(pid) or bool(host.told(pid)) or host.was_typed(pid))
         return left and not self._is_in_job(pid) and not _is_engine(self.host.words(pid))
 
     def _is_in_job(self, pid: int) -> bool:
