@@ -53,6 +53,10 @@ TIMED = (
     "*WatcherTests.test_stdin_broken_pipe",
 )
 """Tests that fail on any busy machine: they assert or assume that little time passes."""
+NEED_TRUSTED_ATTRIBUTES = ("*TestCopy.test_copy2_xattr", "*TestCopy.test_copyxattr*")
+"""Only root runs them.  Home serves no attribute in `trusted.*`, so they are skipped on its files."""
+ALWAYS_LOCKING = ("lockf",)
+"""A move waits for a moment without a short lock, and these may have none."""
 STRESSORS = """
     cpu qsort vm malloc mmap mremap mprotect memfd seal hdd rename link xattr flock lockf fcntl
     timerfd poll sigq fork pthread futex
@@ -98,7 +102,7 @@ class Trial:
                 str(STRESS_S * self.times),
             ]
         only = [word for pattern in ONLY.get(self.name, "").split() for word in ("-m", pattern)]
-        only += [word for pattern in TIMED for word in ("-i", pattern)]
+        only += [word for pattern in TIMED + NEED_TRUSTED_ATTRIBUTES for word in ("-i", pattern)]
         return [
             PYTHON,
             "-m",
@@ -189,14 +193,17 @@ def compare(hosts, name, trial):
     """Returns whether the results were equal, the job's counts, and the lines to print."""
     began = time.monotonic()
     plain, job = (trial(hosts, name, moved).run() for moved in (False, True))
-    while job.moves < LEAST_MOVES and job.times < MOST_TIMES and job.results == plain.results:
+    is_held = name in ALWAYS_LOCKING and any("has just locked" in why for why in job.refusals + job.failures)
+    while not is_held and job.moves < LEAST_MOVES and job.times < MOST_TIMES and job.results == plain.results:
         job = trial(hosts, name, True, 4 * job.times).run()
     failing = [key for key, result in plain.results.items() if result in ("failure", "error")]
     unusable = [*failing, "status"] if failing and job.results["status"] == 0 else failing
     keys = [key for key in plain.results | job.results if key not in unusable]
     differing = [key for key in keys if plain.results.get(key) != job.results.get(key)]
     passed = sum(result == "ok" for result in plain.results.values()) or int(plain.results.get("completed", 0))
-    verdict = "DIFFERS" if differing else "DID NOT RUN" if not passed else "same" if job.moves else "NEVER MOVED"
+    verdict = (
+        "DIFFERS" if differing else "DID NOT RUN" if not passed else "same" if job.moves or is_held else "NEVER MOVED"
+    )
     counts = Counter(passed=passed, moves=job.moves, refused=job.refusals.total(), failed=job.failures.total())
     lines = [f"{name:34}{row(counts)}{time.monotonic() - began:8.0f}  {verdict}"]
     for word, reasons in (("refused", job.refusals), ("failed", job.failures)):
