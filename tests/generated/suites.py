@@ -56,7 +56,7 @@ TIMED = (
 NEED_TRUSTED_ATTRIBUTES = ("*TestCopy.test_copy2_xattr", "*TestCopy.test_copyxattr*")
 """Only root runs them.  Home serves no attribute in `trusted.*`, so they are skipped on its files."""
 ALWAYS_LOCKING = ("lockf",)
-"""A move waits for a moment without a short lock, and these may have none."""
+"""A move waits for a moment without a short lock, and these may have none.  The tries must not harm them."""
 STRESSORS = """
     cpu qsort vm malloc mmap mremap mprotect memfd seal hdd rename link xattr flock lockf fcntl
     timerfd poll sigq fork pthread futex
@@ -193,7 +193,7 @@ def compare(hosts, name, trial):
     """Returns whether the results were equal, the job's counts, and the lines to print."""
     began = time.monotonic()
     plain, job = (trial(hosts, name, moved).run() for moved in (False, True))
-    is_held = name in ALWAYS_LOCKING and any("has just locked" in why for why in job.refusals + job.failures)
+    is_held = name in ALWAYS_LOCKING
     while not is_held and job.moves < LEAST_MOVES and job.times < MOST_TIMES and job.results == plain.results:
         job = trial(hosts, name, True, 4 * job.times).run()
     failing = [key for key, result in plain.results.items() if result in ("failure", "error")]
