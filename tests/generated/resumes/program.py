@@ -170,7 +170,12 @@ def hold(path, take):
     fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o644)
     take(fd, fcntl.LOCK_EX)
     while True:
-        yield "held" if b"WRITE" in read(f"/proc/self/fdinfo/{fd}") else "lost"
+        if not (rival := os.fork()):  # /proc does not show the locks that another node keeps
+            try:
+                take(os.open(f"/proc/self/fd/{fd}", os.O_RDONLY), fcntl.LOCK_SH | fcntl.LOCK_NB)
+            finally:
+                os._exit(not isinstance(sys.exception(), BlockingIOError))
+        yield "lost" if os.waitpid(rival, 0)[1] else "held"
 
 
 @habit
