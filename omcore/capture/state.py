@@ -368,8 +368,8 @@ def _prepare_named_pipes(tree: ProcessTree) -> None:
 
 
 def _prepare_deleted_files(tree: ProcessTree) -> None:
-    parents = deleted_files.prepare(tree.images)
-    tree.until_restored.on_rollback("the parents of deleted directories", lambda: deleted_files.remove_parents(parents))
+    left = deleted_files.prepare(tree.images)
+    tree.until_restored.on_rollback("what CRIU makes for deleted files", lambda: deleted_files.remove_left(left))
 
 
 def _queues_of_pod(tree: ProcessTree) -> list[queues.Queue]:

@@ -2,7 +2,8 @@
 
 CRIU recreates each under its old name and then removes it.  After `rm -r build; mkdir build` it would mistake the new
 directory for the old one, and it fails if the path now leads through a file.  So the image gets an unused name.
-CRIU makes the missing parents of a deleted directory too, but does not remove those.
+CRIU makes the missing parents of a deleted directory too, but does not remove those.  Nor does it remove
+the link through which it opens a deleted file, if that open fails.
 
 CRIU also leaves out the extended attributes.
 """
@@ -23,18 +24,19 @@ Attributes = dict[str, dict[str, bytes]]
 """The extended attributes of each deleted file, by "PID FD" of one of its descriptors."""
 
 
+_LINK = b".cr_link"
 ENTRY = RelayEntry("attributes", Attributes)
 
 
 def prepare(images: int) -> list[bytes]:
     """Give deleted files usable names in the images, once the job's files are in place and before the restore.
 
-    Returns the directories CRIU will leave behind, for `remove_parents`.  Raises OSError, ValueError or KeyError.
+    Returns the names that CRIU may leave behind, for `remove_left`.  Raises OSError, ValueError or KeyError.
     """
     ghosts = {one.file_id: one.stand_in for one in image_entries.read(images, Remap) if one.kind == Remap.GHOST}
     if not ghosts:
         return []
-    parents: list[bytes] = []
+    left: list[bytes] = []
     with image_entries.editing(images, FileEntry) as files:
         deleted = [file for file in image_entries.regular_files(files) if file.id in ghosts]
         needed_by: dict[bytes, set[int]] = {}  # the deleted things at or below each path
@@ -44,17 +46,19 @@ def prepare(images: int) -> list[bytes]:
         for file in deleted:
             if stat.S_ISDIR(file.mode or 0):
                 file.name = _directory_name(file.name, contested=len(needed_by[file.name]) > 1)
-                parents.extend(above for above in _upwards(file.name)[1:] if not os.path.lexists(above))
+                left.extend(above for above in _upwards(file.name)[1:] if not os.path.lexists(above))
             else:
                 file.name = _file_name(file.name)
-    return parents
+                if not os.path.lexists(file.name + _LINK):
+                    left.append(file.name + _LINK)
+    return left
 
 
-def remove_parents(parents: Iterable[bytes]) -> None:
-    """Remove the parents that CRIU created for deleted directories; call after CRIU exits, even if it failed."""
-    for path in parents:
+def remove_left(left: Iterable[bytes]) -> None:
+    """Remove what CRIU has made for deleted files and directories; call after CRIU exits, even if it failed."""
+    for path in left:
         try:
-            os.rmdir(path)
+            os.unlink(path) if path.endswith(_LINK) else os.rmdir(path)
         except OSError:
             continue  # CRIU did not get so far, or used another name of the same directory
 

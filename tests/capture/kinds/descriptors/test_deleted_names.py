@@ -24,7 +24,18 @@ def prepared(images, path, mode=0o100644):
 
 @pytest.mark.parametrize(("name", "mode"), [("a", 0o100644), ("gone/a", 0o100644), ("build", DIRECTORY)])
 def test_a_deleted_file_keeps_a_name_that_can_be_made_again(images, tmp_path, name, mode):
-    assert prepared(images, tmp_path / name, mode) == (str(tmp_path / name), [])
+    assert prepared(images, tmp_path / name, mode)[0] == str(tmp_path / name)
+
+
+@pytest.mark.parametrize("is_foreign", [False, True])
+def test_the_link_that_a_failed_restore_leaves_is_removed(images, tmp_path, is_foreign):
+    link = tmp_path / "a.cr_link"
+    if is_foreign:
+        link.touch()
+    _, left = prepared(images, tmp_path / "a")
+    link.touch()
+    deleted_files.remove_left(left)
+    assert link.exists() == is_foreign
 
 
 def test_a_deleted_file_whose_path_leads_through_a_file_gets_another_name(images, tmp_path):
@@ -41,7 +52,7 @@ def test_a_deleted_directory_keeps_its_depth_and_its_new_parents_are_removed(ima
     name, (parent,) = prepared(images, tmp_path / "gone/build", DIRECTORY)
     assert name == f"{os.fsdecode(parent)}/build"
     os.mkdir(parent)
-    deleted_files.remove_parents([parent])
+    deleted_files.remove_left([parent])
     assert os.listdir(tmp_path) == ["images"]
 
 
