@@ -79,8 +79,8 @@ ROWS = (
     lost(
         "tmp_parted",
         "in a drain of its home, the `/tmp` that it shares with other programs, if a reboot would otherwise lose it",
-        "{thing}, so it needs a copy of {owner} to outlive a reboot, and shares no file or lock there any more",
-        "To keep it at its home instead, drain with --suspend.",
+        "{thing}, so it needs a copy of {owner} to outlive a reboot, in which it would share no file or lock",
+        "Drain again when that is over, or keep it at its home with --suspend.",
         io("home_tmp", "a_job_that_a_reboot_would_lose_takes_a_copy_if_its_user_agrees", "e2e"),
     ),
     refused(
