@@ -192,8 +192,9 @@ def waiter(site, name, first, then):
 
 @pytest.mark.parametrize("boot", long_except(list(BOOTS), "in memory"))
 def test_its_open_and_closed_files_outlive_an_orderly_reboot(site, boot):
-    site.sh("rm -f holds* needs*; printf input >/tmp/input; echo old >/tmp/small; mkdir /tmp/stale.lock")
-    site.sh("head -c 70M /dev/zero >/tmp/needed")
+    site.sh("rm -f holds* needs* names*; printf input >/tmp/input; echo old >/tmp/small; mkdir /tmp/stale.lock")
+    site.sh("head -c 70M /dev/zero >/tmp/needed; cp /tmp/needed /tmp/named")
+    waiter(site, "names", "true", "wc -c </tmp/named")
     (go := site.disk / "holds.go").with_suffix(".py").write_text(HOLDS)
     site.sh(f"omview run -d --name holds -- {sys.executable} holds.py {go}")
     eventually((site.disk / "holds.go.up").exists)
@@ -204,11 +205,12 @@ def test_its_open_and_closed_files_outlive_an_orderly_reboot(site, boot):
     shut_down(site)
     site.sh(BOOTS[boot])
     site.boot("node1")
-    site.sh("omview undrain node1; touch holds.go needs.go")
+    site.sh("omview undrain node1; touch holds.go needs.go names.go")
     eventually(lambda: not go.exists())
     assert site.sh("omview logs holds") == "closed Before after input /tmp/work True\nFalse\n"
     assert "it uses /tmp/needed, which a reboot" in site.cluster.until("needs", state="lost")["note"]
-    assert site.sh("ls /tmp | grep -v '^[0-9]'").split() == ["closed", "input", "small", "work"]
+    assert site.sh("omview wait names >&2; omview logs names") == f"{70 << 20}\n"
+    assert site.sh("ls /tmp | grep -v '^[0-9]'").split() == ["closed", "input", "named", "small", "work"]
     site.cluster.migrate("holds", "node3")
     site.sh("touch holds.go; omview wait holds")
 

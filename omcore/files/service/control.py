@@ -46,6 +46,7 @@ class FileServer:
         host: str,
         ports: Sequence[int] = (),
         tmp_since_ns: int = 0,
+        tmp_named: tuple[str, ...] = (),
         pipes: tuple[str, ...] = (),
     ) -> HomeDoor:
         """Create the file `lease`, and serve one copy of a job on `node` for as long as it exists."""
@@ -55,7 +56,15 @@ class FileServer:
             if self.task.owner:
                 self._show(lease)
             grant = server_calls.Grant(
-                job, epoch, node, str(lease), host, tuple(ports), tmp_since_ns=tmp_since_ns, pipes=pipes
+                job,
+                epoch,
+                node,
+                str(lease),
+                host,
+                tuple(ports),
+                tmp_since_ns=tmp_since_ns,
+                tmp_named=tmp_named,
+                pipes=pipes,
             )
             door = self._ask(grant)[0].door
         except OSError:

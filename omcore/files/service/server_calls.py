@@ -18,6 +18,7 @@ class Grant(msgspec.Struct, frozen=True, tag=True):
     ports: tuple[int, ...] = ()
     tmp_since_ns: int = 0  # if the job has home's /tmp: when it began
     pipes: tuple[str, ...] = ()  # named pipes that it has made at home, and may open on any node
+    tmp_named: tuple[str, ...] = ()  # the trees in /tmp that its command names
     tmp_erased: bool = False  # by a reboot, and nobody knows what the job had there; the server sets it
 
 

@@ -41,7 +41,8 @@ class DrainedTmp:
         self._searches = {job: known for job, known in self._searches.items() if now < known[0] + _HOLDS_S}
         if home.id not in self._searches:
             owner = self._jobs.permissions.as_user(self._home_files.owner(home)[1])
-            search = owner.do(kept_tmp.too_large, self._home_files.began_ns(home))
+            named = frozenset(kept_tmp.named_trees(home.meta.command, home.meta.cwd))
+            search = owner.do(kept_tmp.too_large, kept_tmp.Needed(self._home_files.began_ns(home), named))
             self._searches[home.id] = now, asyncio.ensure_future(search)
         return await asyncio.shield(self._searches[home.id][1])
 

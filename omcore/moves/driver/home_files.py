@@ -19,6 +19,7 @@ from omcore.files import scratch
 from omcore.files.home_mount import LEASE
 from omcore.files.missing import has_all
 from omcore.files.places import temporary
+from omcore.files.service.server.kept_tmp import named_trees
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_leaves
 from omcore.jobs.registry import Jobs
@@ -166,7 +167,8 @@ class HomeFiles:
         check_leaves(self._jobs, home, node, lazy=False)
         server = self.servers.of_job(home.id)
         since = self.began_ns(home) if table.is_at_home("/tmp") else 0
-        grant = partial(server.grant, host=host, ports=ports, tmp_since_ns=since, pipes=pipes)
+        named = named_trees(home.meta.command, home.meta.cwd)
+        grant = partial(server.grant, host=host, ports=ports, tmp_since_ns=since, tmp_named=named, pipes=pipes)
         try:
             return await asyncio.to_thread(grant, home.id, home.epoch, node, lease)
         except OSError as error:

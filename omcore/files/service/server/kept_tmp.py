@@ -1,7 +1,7 @@
 """Carries the files that jobs on other nodes have in home's /tmp over a reboot, which erases that directory.
 
-Nothing shows which closed file is a job's.  So each tree at the top is kept whole if it is the owner's, and is open
-or has changed since the oldest such job began.  Older ones may be inputs, and are kept while they are small.
+Nothing shows which closed file is a job's.  So each tree at the top is kept whole if it is the owner's, and is open,
+is named by such a job's command, or has changed since the oldest began.  Others are kept while they are small.
 The views learn what has not come back (`view/erased.py`).
 """
 
@@ -12,13 +12,13 @@ import itertools
 import os
 import shutil
 import stat
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from pathlib import Path
 
 import msgspec
 
 from omcore.capture.temp_files import image
-from omcore.capture.temp_files.home_search import COARSE_NS, TempFile, listing, whole_tree
+from omcore.capture.temp_files.home_search import COARSE_NS, TempFile, listing, paths_in, whole_tree
 from omcore.capture.temp_files.merge import Merge
 from omcore.common import stored
 from omcore.files.service.server.grants import sync_directory
@@ -26,7 +26,16 @@ from omcore.files.service.server.tree import Aliases, LaneHandles
 from omcore.files.service.wire import MOST_NAMES, Erased, Key
 
 PLACE = "/tmp"
-_MOST_BYTES, _MOST_OLDER_BYTES, _MOST_ENTRIES = 1 << 30, 64 << 20, 20_000
+_MOST_BYTES, _MOST_SPARE_BYTES, _MOST_ENTRIES = 1 << 30, 64 << 20, 20_000
+_MOST_NAMED, _LONGEST_TOP = 200, 300
+
+
+class Needed(msgspec.Struct, frozen=True):
+    """What shows that jobs may need a tree."""
+
+    since_ns: int  # when the oldest began
+    named: frozenset[str] = frozenset()  # see `named_trees`
+    opened: frozenset[int] = frozenset()  # the inodes that nodes have open
 
 
 class _Note(msgspec.Struct):
@@ -85,11 +94,11 @@ class KeptTmp:
             return set()
         return tops - {_top(entry.path) for entry, _ in merge.failed}
 
-    def keep(self, since_ns: int, opened: Collection[int], tree: LaneHandles) -> None:
-        """Store the files before the machine goes down; raises OSError.  `opened`: the inodes that nodes have open."""
+    def keep(self, needed: Needed, tree: LaneHandles) -> None:
+        """Store the files before the machine goes down; raises OSError."""
         names, entries = [os.fsencode(path) for path, _ in listing(PLACE)], list[TempFile]()
         with open(os.open(self._image, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600), "r+b") as file:
-            for whole in _choose(since_ns, opened, self._room())[0]:
+            for whole in _choose(needed, self._room())[0]:
                 links: dict[tuple[int, int], TempFile] = {}
                 entries += whole * all(image.add(entry, file.fileno(), links) for entry in whole)
             image.write_list(file.fileno(), entries, {})
@@ -97,36 +106,44 @@ class KeptTmp:
         kept = _keys(tree, map(os.fsencode, (PLACE, *(entry.path for entry in entries))))
         self._save(msgspec.structs.replace(self._note, names=names, kept=list(kept.items())))
 
-    def too_large(self, since_ns: int, opened: Collection[int]) -> str:
+    def too_large(self, needed: Needed) -> str:
         """Return a tree for which `keep` would have no room, or ""; raises OSError."""
-        return too_large(since_ns, opened, self._room())
+        return too_large(needed, self._room())
 
     def _room(self) -> int:
         return min(_MOST_BYTES, shutil.disk_usage(self._image.parent).free // 2)
 
 
-def too_large(since_ns: int, opened: Collection[int] = (), room: int = _MOST_BYTES) -> str:
+def named_trees(command: Iterable[str], directory: str) -> tuple[str, ...]:
+    """Return the trees in /tmp in which a job begins, or which its command names."""
+    paths = (os.path.normpath(os.path.join(directory, part)) for word in (".", *command) for part in paths_in(word))
+    tops = (os.fsdecode(_top(path)) for path in paths if path.startswith(f"{PLACE}/") and path.isprintable())
+    return tuple(itertools.islice((top for top in dict.fromkeys(tops) if len(top) < _LONGEST_TOP), _MOST_NAMED))
+
+
+def too_large(needed: Needed, room: int = _MOST_BYTES) -> str:
     """Return a tree of this user's that a job may need, and that would not be kept over a reboot; or ""."""
-    return next(iter(_choose(since_ns, opened, room)[1]), "")
+    return next(iter(_choose(needed, room)[1]), "")
 
 
-def _choose(since_ns: int, opened: Collection[int], room: int) -> tuple[list[list[TempFile]], list[str]]:
-    """Return the trees that are kept, and the tops of the open or new ones that do not fit."""
+def _choose(needed: Needed, room: int) -> tuple[list[list[TempFile]], list[str]]:
+    """Return the trees that are kept, and the tops of the needed ones that do not fit."""
     ranked = []
     for top, info in listing(PLACE):
         found = list(itertools.islice(whole_tree(top, info), _MOST_ENTRIES + 1 if _is_ours(info) else 0))
-        is_open = any(one.st_ino in opened for _, one in found)
-        is_older = not is_open and all(one.st_ctime_ns < since_ns - COARSE_NS for _, one in found)
-        if not is_older or any(stat.S_ISREG(one.st_mode) and one.st_size for _, one in found):  # no stale lock
+        is_open = any(one.st_ino in needed.opened for _, one in found)
+        is_new = any(one.st_ctime_ns >= needed.since_ns - COARSE_NS for _, one in found)
+        is_spare = not (is_open or is_new or top in needed.named)
+        if not is_spare or any(stat.S_ISREG(one.st_mode) and one.st_size for _, one in found):  # no stale lock
             entries = list(itertools.starmap(TempFile, found))
-            ranked.append((is_older, not is_open, sum(entry.takes for entry in entries), top, entries))
+            ranked.append((is_spare, not is_open, sum(entry.takes for entry in entries), top, entries))
     kept, left, count = [], [], _MOST_ENTRIES
-    for is_older, _, size, top, entries in sorted(ranked, key=lambda one: one[:3]):
-        room = min(room, _MOST_OLDER_BYTES) if is_older else room
+    for is_spare, _, size, top, entries in sorted(ranked, key=lambda one: one[:3]):
+        room = min(room, _MOST_SPARE_BYTES) if is_spare else room
         if size <= room and len(entries) <= count:
             kept.append(entries)
             room, count = room - size, count - len(entries)
-        elif not is_older:
+        elif not is_spare:
             left.append(top)
     return kept, left
 

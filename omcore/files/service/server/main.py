@@ -22,7 +22,7 @@ from omcore.files.service.process import ServerTask, in_thread
 from omcore.files.service.server.barriers import Barriers
 from omcore.files.service.server.grants import Grants
 from omcore.files.service.server.hidden import Hidden, MountTable
-from omcore.files.service.server.kept_tmp import KeptTmp
+from omcore.files.service.server.kept_tmp import KeptTmp, Needed
 from omcore.files.service.server.lane import Lane, needs_grant
 from omcore.files.service.server.loans import watch_budget
 from omcore.files.service.server.locks import Escrow
@@ -94,18 +94,21 @@ class Server:
             self._in_lanes(self._changed_lanes(), lambda lane: results.append(lane.finish()))
             if all(results):
                 self._grants.close(closed)
-        if begins := self._with_tmp().values():
+        if self._with_tmp():
             with contextlib.suppress(OSError):  # the next server then takes it for a crash
-                self._tmp.keep(min(begins), self._opened(), self._tree())
+                self._tmp.keep(self._needed_in_tmp(), self._tree())
         time.sleep(0.2)  # for the last answers
 
-    def _with_tmp(self) -> dict[str, int]:
-        """Return the grants of the jobs that have home's /tmp, and when each began."""
-        return {name: grant.tmp_since_ns for name, grant in self._grants.record.grants.items() if grant.tmp_since_ns}
+    def _with_tmp(self) -> dict[str, server_calls.Grant]:
+        """Return the grants of the jobs that have home's /tmp."""
+        return {name: grant for name, grant in self._grants.record.grants.items() if grant.tmp_since_ns}
 
-    def _opened(self) -> set[int]:
+    def _needed_in_tmp(self) -> Needed:
         with self._lock:
-            return {inode for lane in self._lanes.values() for inode in lane.opened()}
+            opened = frozenset(inode for lane in self._lanes.values() for inode in lane.opened())
+        grants = self._with_tmp().values()
+        since_ns = min((grant.tmp_since_ns for grant in grants), default=time.time_ns())
+        return Needed(since_ns, frozenset(top for grant in grants for top in grant.tmp_named), opened)
 
     def _listen_at(self, host: str, ports: Iterable[int]) -> int:
         with self._lock:
@@ -273,8 +276,8 @@ class Server:
             case server_calls.TakeConnection():
                 for fd in passed:
                     self._take(socket.socket(fileno=fd))
-            case server_calls.AskUnkept() if begins := self._with_tmp().values():
-                return ServerReply(text=clean(self._tmp.too_large(min(begins), self._opened()), 200)), []
+            case server_calls.AskUnkept() if self._with_tmp():
+                return ServerReply(text=clean(self._tmp.too_large(self._needed_in_tmp()), 200)), []
             case server_calls.Stop():
                 self._stop.set()
         return ServerReply(), []
