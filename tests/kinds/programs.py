@@ -48,7 +48,7 @@ MEDIA = (
         about="ImageMagick",
         packages="imagemagick",
         alive=("convert",),
-        command="convert -seed 1 -size 700x700 plasma: -blur 0x40 -paint 6 -emboss 3 out.ppm",
+        command="convert -seed 1 -size 1200x1200 plasma: -blur 0x40 -paint 6 -emboss 3 out.ppm",
     ),
     Program(
         name="povray",
