@@ -245,6 +245,10 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
         r"recv failed \(\d+, want \d+\)",
         _Transient("a TCP connection of the job is in the middle of a segment"),
     ),
+    (  # epoll takes a regular file only on FUSE, and Go offers it each one
+        r"epoll: Can't add event on \w+: Operation not permitted",
+        _Transient("the job watches one of its home's files with epoll, which a local disk does not allow"),
+    ),
     (  # only root may make a socket's buffer larger than the machine's limit
         r"Can't restore .*(?:(send)|recv) queue data.*(?:temporarily unavailable|allocate memory)",
         lambda match: (

@@ -132,6 +132,7 @@ def test_a_criu_in_path_is_found(tmp_path: Path) -> None:
     [
         ("sockets: Can't set 1:72 (len 4): Protocol not available", "an option that the kernel there lacks"),
         ("7 has rseq but kernel lacks get_rseq_conf feature", "restartable sequences"),
+        ("epoll: Can't add event on 0x00001b: Operation not permitted", "watches one of its home's files"),
         ("remote mmap() failed: Resource temporarily unavailable", "locks all of its memory"),
     ],
 )
