@@ -6,6 +6,7 @@ File operations run as the job's owner (`users/run_as.py`).  The pod's side is i
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import pwd
 import subprocess
@@ -119,7 +120,10 @@ class _Survey:
     def used_by(self, pids: set[int], anew: bool) -> set[str]:
         """Return the scratch paths that these processes use, or have as TMPDIR."""
         for pid in pids if anew else pids - self._used.keys():
-            self._used[pid] = used_by([pid]) | tmpdirs_of([pid])
+            paths = used_by([pid]) | tmpdirs_of([pid])
+            if paths and procfs.status_or_empty(pid).get("Name", "").strip() == "omview-files":
+                paths = set(itertools.filterfalse(os.path.isdir, paths))  # it keeps those of a job that has just left
+            self._used[pid] = paths
         return set().union(*(self._used[pid] for pid in pids))
 
 
