@@ -104,6 +104,7 @@ class Needs(msgspec.Struct, frozen=True):
     listens_at: tuple[str, ...] = ()  # the IPv4 addresses of `ports`; CRIU binds one of IPv6 even where it is missing
     shared: tuple[tuple[str, str], ...] = ()  # some files in /tmp and /var/tmp that others write to, with the writer
     deleted: tuple[str, ...] = ()  # a deleted file that it has open, for each place like /tmp
+    leased: tuple[str, ...] = ()  # some of the files on which it has a lease
 
 
 def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | None = None) -> Needs:
@@ -165,6 +166,7 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
         locked=_locked_in_places(findings),
         shared=tuple((clean(one.thing, 200), clean(one.owner, 64)) for one in findings.shared_temporary[:_SHOWN]),
         deleted=_one_in_each_place(file.path for file in findings.files if file.deleted),
+        leased=tuple(dict.fromkeys(clean(path, 200) for path in findings.leases))[:_SHOWN],
     )
 
 

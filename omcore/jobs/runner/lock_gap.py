@@ -29,6 +29,8 @@ _DATABASE_LOCKED = (
     "it has locked an SQLite database, and the lock would be free for a moment on its way from or to home",
     "Try again when its transaction has ended, or in WAL mode when it has closed the database.",
 )
+_LEASED = "it has a lease on {}, which home would break by opening that file for another node"
+_GIVE_UP = "It can move when it has given up the lease."
 
 
 def check_databases(images: str) -> None:
@@ -56,7 +58,10 @@ def _of_databases(images: str) -> list[home_locks.HomeLock]:
 
 
 def foreseen(needs: Needs, table: PlaceTable) -> tuple[Check, ...]:
-    """Refuse beforehand what `check_databases` would on the way from home: in WAL mode, an open database is locked."""
+    """Refuse beforehand what `deposit` and `check_databases` would.  In WAL mode, an open database is locked."""
+    for path in needs.leased:
+        if _is_served(path, table):
+            return (Check.refusal("locks", _LEASED.format(path), _GIVE_UP),)
     written = {file.path for file in needs.files if file.inode and _is_served(file.path, table)}
     if needs.databases and any(f"{path}-shm" in written for path in written):
         return (Check.refusal("locks", *_DATABASE_LOCKED, transient=True),)
@@ -84,6 +89,8 @@ def deposit(frozen: tuple[str, int, PlaceTable], server: int) -> None:
             if stat.S_ISDIR(os.stat(f"/proc/{pid}/fd/{fd}").st_mode):
                 text = f"it has locked the directory {link}, which on another node would keep nobody out"
                 raise CheckpointFailed(text, "Try again when it has released the lock.")
+            if words[1] == "LEASE":
+                raise CheckpointFailed(_LEASED.format(link), _GIVE_UP)
             if words[1] in ("FLOCK", "OFDLCK") and (ours := pod_processes.borrow(pid, fd)) >= 0:
                 opened.callback(os.close, ours)
                 files.append(ours)
