@@ -54,6 +54,8 @@ def documented(name, expected, got, steps):
     in_tmp = name != "locks" or any(map(_in_tmp, filter(is_operation, steps)))
     if any(step[0] == "part" for step in steps) and (name, got) in _OF_WORKERS and in_tmp:
         return "what is different for a worker, in docs/reference/behaviour/workers.md"
+    if (name, got) == ("locks", []) and in_tmp and "LEASE" not in str(expected):
+        return "/proc does not list a lock that home keeps, in docs/reference/behaviour/file-rules.md"
     if any(step[0] == "part" for step in steps) and (name, expected) == ("lease", "EINVAL"):
         return "a worker's pipes are regular files, in docs/reference/behaviour/workers.md"
     if ("start", "adopted") in steps and name == "family" and (expected[2], got) == ("first", [*expected[:2], "other"]):

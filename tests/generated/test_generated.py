@@ -130,6 +130,9 @@ FOUND = (
     "/ fork a bare; /a fork a inheriting; /a lead session; part /a node3; /a end a 0; /a wait a ended; part /a node3",
     "/ create 10 work/a r 8192 1; / map_file 5 1 private rw 10 0; rollback node2 dumped; "
     "/ create 11 work/b rw 8192 2; / map_file 5 1 shared rw 11 0; move node3 plain; / store 5 0 3; / look",
+    "/ create 16 tmp/b append 12288 3; / chmod tmp/b 444; move node2 plain; / open 17 tmp/b rw; / remove tmp/b; "
+    "move node3 plain; / write 16 8 1",
+    "use tmp/sub/server; suspend node3; suspend node2",
     "/ nameless 16 tmp 0 4; / reopen 13 16 r; / map_file 5 1 private rw 13 0; / nameless 13 tmp 4096 4; "
     "rollback node2 dumped; / map_file 5 1 shared rw 13 0; move node3 plain",
 )
@@ -154,6 +157,7 @@ def test_what_cannot_move_is_refused_before_it_is_frozen():
     cases = {
         "/ named_pipe tmp/b; / open 13 tmp/b r; move node1 lazy": "its memory cannot follow",
         "/ create 10 work/a rw 9 7; / flock 10 write; move node1 lazy": "its memory cannot follow",
+        "/ create 12 tmp/c r 0 7; / lease 12 write; move node2 plain": "it has a lease on",
         "/ fork a inheriting; part /a node1; /a fork b inheriting; part /a/b node2": "it belongs to a worker",
     }
     _, said = generate("--shrink", "0", *(word for case in cases for word in ("--replay", case)))

@@ -170,6 +170,7 @@ class Open(Call, frozen=True):
     handle: Number
     flags: Word
     by_key: bool = False
+    again: bool = False  # the job has had it open, so its mode does not count for its owner
 
 
 class Read(Call, frozen=True):

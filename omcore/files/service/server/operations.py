@@ -209,13 +209,22 @@ class Operations:
                         data, room = content, room - len(content)
             yield Entry(name, facts, data=data)
 
-    def _reopen(self, file: Handle, flags: int) -> int:
+    def _reopen(self, file: Handle, flags: int, again: bool = False) -> int:
         self._tree.check_visible(file)
         if file.key[2] & 15 != stat.S_IFREG >> 12:
             raise failure(errno.EISDIR if is_directory(file.key) else errno.ENXIO)
         if file.foreign and flags & (os.O_ACCMODE | os.O_TRUNC):
             raise failure(errno.EACCES)
-        return os.open(file.path, flags & _PASSED | os.O_NONBLOCK)
+        try:
+            return os.open(file.path, flags & _PASSED | os.O_NONBLOCK)
+        except PermissionError:
+            if not again or (info := os.stat(file.fd)).st_uid != os.geteuid():
+                raise
+        os.chmod(file.path, stat.S_IMODE(info.st_mode) | stat.S_IRUSR | stat.S_IWUSR)
+        try:
+            return self._reopen(file, flags)
+        finally:
+            os.chmod(file.path, stat.S_IMODE(info.st_mode))
 
     def _register(self, peer: Peer, number: int, file: Handle, grant: str) -> None:
         self.close(peer, number)
@@ -315,7 +324,7 @@ class Operations:
             case wire.SetAttribute(value=bytes(value)):
                 os.setxattr(file.path, _attribute(call.name), value, call.flags)
             case wire.Open():
-                file = msgspec.structs.replace(file, fd=self._reopen(file, call.flags))
+                file = msgspec.structs.replace(file, fd=self._reopen(file, call.flags, again=call.again))
                 self._register(peer, call.handle, file, grant)
                 self._loans.drain()
             case wire.Set():

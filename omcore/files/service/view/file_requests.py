@@ -126,7 +126,8 @@ class Files:
 
     def _open_at_home(self, handle: OpenHandle, by_key: bool, awaited: bool = True) -> Future[None]:
         async def opening() -> None:
-            call = wire.Open(handle.node.place(), handle.number, handle.flags, by_key)
+            again = self._guests.is_restore(handle.thread)
+            call = wire.Open(handle.node.place(), handle.number, handle.flags, by_key=by_key, again=again)
             writes = handle.flags & (os.O_ACCMODE | os.O_TRUNC)
             asked = self._link.ask(handle.node.volume, call, handle.guest if writes else None)
             asked.depth *= awaited  # else it delays no program, and is no trip

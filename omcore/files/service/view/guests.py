@@ -47,7 +47,8 @@ class Guests:
         self.by_grant: dict[str, Guest] = {}
         self.any_erased = False
         self._pods: dict[int, Guest] = {}
-        self._threads: dict[int, Guest | None] = {}
+        self.restoring: set[int] = set()  # the pods in which no program runs yet
+        self._threads: dict[int, int] = {}  # the pod of each, or 0
         self._forget_at = 0.0
 
     def find(self, grant: str) -> Guest:
@@ -67,6 +68,7 @@ class Guests:
             self._loop.unwatch(process)
             os.close(process)
             self._pods.pop(pid, None)
+            self.restoring.discard(pid)
             guest.pods, guest.used = guest.pods - 1, time.monotonic()
             self.pod_ended(pid)
 
@@ -74,13 +76,20 @@ class Guests:
 
     def of(self, thread: int) -> Guest | None:
         """Return the guest to which a thread belongs."""
+        return self._pods.get(self._pod_of(thread))
+
+    def is_restore(self, thread: int) -> bool:
+        """Return whether a thread only opens again what its job has had open."""
+        return bool(self.restoring) and self._pod_of(thread) in self.restoring
+
+    def _pod_of(self, thread: int) -> int:
         if (now := time.monotonic()) > self._forget_at:
             self._threads, self._forget_at = {}, now + _REMEMBER_S
         if thread not in self._threads:
-            pid, guest = thread, None
-            while pid and guest is None and (status := procfs.status_or_empty(pid)):
-                guest, pid = self._pods.get(int(status["Tgid"])), int(status["PPid"])
-            self._threads[thread] = guest
+            pid, pod = thread, 0
+            while pid and pod not in self._pods and (status := procfs.status_or_empty(pid)):
+                pod, pid = int(status["Tgid"]), int(status["PPid"])
+            self._threads[thread] = pod if pod in self._pods else 0
         return self._threads[thread]
 
     def acting(self, thread: int) -> Guest:

@@ -272,6 +272,7 @@ class View:
             case view_calls.Barrier():
                 if call.arriving:
                     self._recovery.inherit(guest)
+                    self._guests.restoring.add(pid)
                 if guest.unused:
                     await self._first_use.spare_barrier(call.outward)
                 else:
@@ -279,6 +280,7 @@ class View:
             case view_calls.OfferLocks():
                 await self._locks.offer(guest, call.to_home)
             case view_calls.SettleLocks():
+                self._guests.restoring.discard(pid)
                 self._locks.settle(guest)
                 if call.restored:
                     guest.last_restored = max(self._files.handles, default=0)

@@ -111,7 +111,7 @@ class Recovery:
         node = handle.node
         if node.frozen is not None:
             return
-        call = wire.Open(node.place(), handle.number, handle.flags & ~os.O_TRUNC)
+        call = wire.Open(node.place(), handle.number, handle.flags & ~os.O_TRUNC, again=True)
         try:
             await self._link.ask(node.volume, call, handle.guest if handle.flags & os.O_ACCMODE else None, urgent=True)
         except ConnectionResetError:
