@@ -144,6 +144,7 @@ def finish(found: Found, images: int) -> bytes:
         for kind in (found.inputs, files, found.closed)
     )
     mounts = frozenset(_mount_of(path) for path in directories if job.own_root)
+    trees = (top for top in found.tops if (stamp := found.names.get(top)) and stat.S_ISDIR(stamp.mode))
     saved = SavedFiles(
         written,
         found.modes,
@@ -157,7 +158,7 @@ def finish(found: Found, images: int) -> bytes:
         locks=found.locks,
         compared=found.compared,
         logs=tuple(with_digest(one, path_of(images)) for one in (*found.logs, *spares.take(found.in_tmp))),
-        searched=tuple(dict.fromkeys((*found.searched, *filter(os.path.isdir, found.tops)))),
+        searched=tuple(dict.fromkeys((*found.searched, *trees))),
         undo_log=found.undo_log,
         temporary=frozenset(found.tops),
     )
