@@ -69,6 +69,10 @@ def documented(name, expected, got, steps):
         return "an unread reset of a unix connection"
     if (expected, got) == (["EINTR"], [1]) and any(step[1:2] == ("stop",) for step in steps):
         return "the `EINTR` of `epoll_wait()` and a few other calls after a stop, in a process that moves stopped"
+    if (name, expected, got) == ("no_new_privs", False, True) and ("prctl", "no_new_privs") in (
+        one[1:3] for one in steps
+    ):
+        return "in root's jobs, that a thread lacks the `no_new_privs` of its main thread"
     if (expected, got) == ("ECONNREFUSED", "ENOTCONN"):
         return "a unix datagram socket whose peer is closed"
     if ("restart",) in steps and any(step[1:2] == ("tcp_pair",) for step in steps) and _hung_up(name, expected, got):

@@ -329,6 +329,7 @@ ROWS = (
         "which thread made a child",
         "The main thread is its parent, so `PR_SET_PDEATHSIG` signals it only when the whole process ends.",
     ),
+    unseen("in root's jobs, that a thread lacks the `no_new_privs` of its main thread", "It has that too."),
     unseen("keys in the session keyring", "They are gone."),
     unseen("segments made with `modify_ldt()`, as Wine does", "They are gone."),
 )
