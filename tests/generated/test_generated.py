@@ -133,6 +133,7 @@ FOUND = (
     "/ create 16 tmp/b append 12288 3; / chmod tmp/b 444; move node2 plain; / open 17 tmp/b rw; / remove tmp/b; "
     "move node3 plain; / write 16 8 1",
     "move node2 plain; move node1 plain; checkpoint; restart",
+    "/ put work/b 7 10 1; / open_input 11 work/b; checkpoint; / lease 11 write; / remove work/b",
     "use tmp/sub/server; suspend node3; suspend node2",
     "/ nameless 16 tmp 0 4; / reopen 13 16 r; / map_file 5 1 private rw 13 0; / nameless 13 tmp 4096 4; "
     "rollback node2 dumped; / map_file 5 1 shared rw 13 0; move node3 plain",

@@ -5,10 +5,12 @@ Only the first change in a segment needs a record, since a restart goes back to 
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 
 from omcore.capture import pod_processes
+from omcore.capture.temp_files.home_search import leased_by
 from omcore.host.linux import procfs
 from omcore.shim.trapped import file_calls
 from omcore.shim.trapped.file_calls import FileCall
@@ -100,6 +102,8 @@ class Changes:
         if not (os.geteuid() == 0 or os.access(call.path, os.W_OK) or call.by_descriptor):
             return []  # Fortran tries to open each input for writing first
         try:
+            if call.by_descriptor and _is_leased(call.path):
+                raise BlockingIOError(errno.EAGAIN, "the job has a lease on it")
             return [self._record(records.WRITTEN, call.path, info, self._journal.copy(call.path))]
         except OSError as error:
             return [self._unprotected(call.path, info, error)]
@@ -116,7 +120,7 @@ class Changes:
     def _keep(self, path: str) -> str:
         """A file that the job still uses is copied if it can be: with a link it would not count as deleted."""
         try:
-            return self._journal.copy(path) if _is_in_use(path) else self._journal.link(path)
+            return self._journal.copy(path) if _is_in_use(path) and not _is_leased(path) else self._journal.link(path)
         except TooLarge:
             return self._journal.link(path)
 
@@ -154,6 +158,11 @@ def _look(path: str) -> os.stat_result | None:
         return os.lstat(path)
     except FileNotFoundError, NotADirectoryError:
         return None
+
+
+def _is_leased(path: str) -> bool:
+    """Return whether opening a file would send the job SIGIO, which ends most programs."""
+    return _inode(os.lstat(path)) in leased_by(pod_processes.pids())
 
 
 def _is_in_use(path: str) -> bool:
