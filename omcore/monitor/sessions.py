@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 
 ANSWER_S, TELL_S = 3.0, 5.0
 FRESH_S = 0.8
-"""A reading of the sessions up to this age is reused."""
+"""A reading of the sessions up to this age is reused, unless terminals have come or gone."""
 KEPT_EVENTS = 200
 TOLD_EVENTS = 100
 NAME_S = 2.0
@@ -61,7 +61,7 @@ class Sessions:
         self._adopting = adopting
         self._sensor = SessionSensor()
         self._reading: asyncio.Task[tuple[SessionView, ...]] | None = None
-        self._read_at = -FRESH_S
+        self._read_at, self._read_with = -FRESH_S, frozenset[str]()
         self._read: tuple[SessionView, ...] = ()
         self._tracker = SessionTracker()
         self._looking = 0
@@ -105,7 +105,9 @@ class Sessions:
         return messages.Sessions(told, events[:TOLD_EVENTS])
 
     async def _look(self) -> tuple[SessionView, ...]:
-        if self._reading is None and self._context.now() - self._read_at >= FRESH_S:
+        present = terminals()  # what a closed terminal has left running shows only in a later reading
+        if self._reading is None and (self._context.now() - self._read_at >= FRESH_S or present != self._read_with):
+            self._read_with = present
             self._reading = asyncio.create_task(
                 asyncio.to_thread(self._sensor.read, self._context.info.number, self._context.now())
             )
