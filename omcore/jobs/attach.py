@@ -140,6 +140,7 @@ class Attach:
             return
         job = self._here(request.job, caller.actor)
         sent: list[int] = []
+        follows = request.follow and not job.ended.is_set()  # it may print more and end while its log is sent
         for (name, log), had in zip(job.terminal.logs.items(), request.offsets, strict=True):
             offset = log.kept_from(had, max(0, request.last_bytes))
             if had > log.end:  # the job was restored to an earlier point meanwhile
@@ -150,7 +151,7 @@ class Attach:
                 # While the reader took its time the log may have been trimmed: what is gone reads as zeros.
                 offset = log.kept_from(offset + len(data))
             sent.append(offset)
-        if request.follow and not job.ended.is_set():
+        if follows:
             # Continue from the offsets already sent, so that the reader misses nothing.
             await self.sit(job, caller.channel, (sent[0], sent[1], sent[2]), 0)
 
