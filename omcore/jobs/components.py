@@ -18,7 +18,7 @@ from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.store import Meta, PodFiles
 from omcore.protocol.messages import OfferHome
 from omcore.shim.protocol import Scratch
-from omcore.types import Account, HomeDoor, JobId, NodeId, RunSpec
+from omcore.types import Account, Check, HomeDoor, JobId, NodeId, RunSpec
 
 
 class JobEvents(Protocol):
@@ -108,6 +108,8 @@ class _ReverseConnections(Protocol):
 
 class _Reachability(Protocol):
     """`omcore.moves.driver.reachability.Reachability`"""
+
+    async def why_no_stream(self, caller: NodeId) -> tuple[Check, ...]: ...
 
     def forget(self, caller: NodeId) -> None: ...
 

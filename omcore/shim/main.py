@@ -463,7 +463,7 @@ def serve(config: PodConfig, listener: int, pages: int) -> None:
         os.dup2(null, 0)
         os.close(null)
     except OSError as error:
-        os.write(1, f"{error.strerror}: {error.filename}".encode())
+        os.write(1, f"{error.strerror}{f': {error.filename}' if error.filename else ''}".encode())
         os._exit(1)
     os.write(1, b"ok")
     os.dup2(0, 1)

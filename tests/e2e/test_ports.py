@@ -172,6 +172,7 @@ def test_a_home_s_network_needs_a_port_of_one_of_the_two(scene: Scene, wall: Wal
     words = ("--on", "node2", "--net", "home", *TRAFFIC, "who", SERVER, "7000")
     for node in ("node1", "node2"):
         wall(node, "4632", REJECT)
-    refused(scene.run(*words), "node2 does not reach the job's network at node1", PORTS)
+    refused(scene.run(*words), "node2 does not get through to node1", PORTS)
+    refused(scene.run("--files", "check", *words), "node2 does not reach the job's network at node1", PORTS)
     wall("node2", PORTS, REJECT)
     assert scene.run(*words).stdout.strip() == HOME

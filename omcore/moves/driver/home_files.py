@@ -154,6 +154,9 @@ class HomeFiles:
 
     async def serve(self, home: HomeJob, runner: NodeId, table: PlaceTable) -> HomeDoor:
         """Serve home's files to a job that begins on `runner`, until it ends or leaves.  Raises `OmError`."""
+        for no in await self._jobs.components.reachability.why_no_stream(runner):
+            text = f"The job cannot start on {self._context.cluster.name(runner)}: {no.text}."
+            raise Refused(text, no.hint, code=no.error_code)
         lease = self._directory(home.id) / f"{LEASE}{secrets.token_hex(16)}"
         endpoint = await self._grant(home, runner, lease, table)
         self._context.spawn(self.keep_serving())

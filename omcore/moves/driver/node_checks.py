@@ -188,9 +188,10 @@ class NodeChecks:
             lambda asked: self._context.ask(route.dest, asked, NeedsChecked, within_s),
             within_s=within_s,
         )
-        closed = await self._check_home_reachable(
-            route.dest, bool(table), network, route.source if terms.park else None
-        )
+        closed: tuple[Check, ...] = ()
+        if not any(check.code == "port_closed" for check in answer.checks):
+            parks = route.source if terms.park else None
+            closed = await self._check_home_reachable(route.dest, bool(table), network, parks)
         if terms.lazy and table and not table.independent:
             closed = (Check.refusal("lazy", *LAZY_AT_HOME), *closed)
         if table and route.source in (None, self._context.me):
