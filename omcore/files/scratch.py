@@ -33,7 +33,7 @@ from omcore.capture.temp_files.image import FILE, read
 from omcore.capture.temp_files.listings import Listings
 from omcore.errors import Refused
 from omcore.host.linux import procfs
-from omcore.host.linux.proc import tree
+from omcore.host.linux.proc import is_file_server, tree
 from omcore.preflight.needs import Needs
 from omcore.types import PlaceTable, replace
 from omcore.users import cgroups
@@ -121,8 +121,8 @@ class _Survey:
         """Return the scratch paths that these processes use, or have as TMPDIR."""
         for pid in pids if anew else pids - self._used.keys():
             paths = used_by([pid]) | tmpdirs_of([pid])
-            if paths and procfs.status_or_empty(pid).get("Name", "").strip() == "omview-files":
-                paths = set(itertools.filterfalse(os.path.isdir, paths))  # it keeps those of a job that has just left
+            if paths and is_file_server(pid):
+                paths = set(itertools.filterfalse(os.path.isdir, paths))
             self._used[pid] = paths
         return set().union(*(self._used[pid] for pid in pids))
 

@@ -15,7 +15,7 @@ from omcore.capture import pipe_ends
 from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.capture.open_files import borrow_each
 from omcore.host.linux import procfs
-from omcore.host.linux.proc import lock_rows, stat, tree
+from omcore.host.linux.proc import is_file_server, lock_rows, stat, tree
 
 File = tuple[int, int]
 """Device and inode."""
@@ -56,7 +56,8 @@ def of_deleted(written: Mapping[File, bool], root: int) -> Iterator[tuple[int, s
     `written` maps the job's deleted files to whether the job can write them.
     """
     for one in _holders(lambda link: link.endswith(procfs.DELETED), root) if written else ():
-        if not one.in_pod and one.file in written and (written[one.file] or one.flags & os.O_ACCMODE):
+        is_shared = one.file in written and (written[one.file] or one.flags & os.O_ACCMODE)
+        if is_shared and not (one.in_pod or is_file_server(one.pid)):
             yield one.pid, one.name
 
 

@@ -100,6 +100,11 @@ def children(pid: int) -> list[int]:
     return found
 
 
+def is_file_server(pid: int) -> bool:
+    """Return whether a process serves its home's files.  It may still hold those of a job that has just come home."""
+    return (found := stat(pid)) is not None and found.name == "omview-files"
+
+
 def tree(root: int, skip: Iterable[int] = ()) -> list[int]:
     """Return `root` and its descendants, parents first, omitting the subtrees of `skip`.
 
