@@ -340,10 +340,21 @@ def test_a_job_fails_if_it_reads_a_copy_of_an_input_that_has_changed_at_home(clu
     job = f"touch at; until [ -e go ]; do sleep 0.05; done; {reader}"
     script = f"""cd {place}; f=$(mktemp); echo 1 >$f; omview run --name grown -- sh -c '{job}' <$f >out &
         until [ -e at ]; do sleep 0.05; done
-        omview migrate grown node2 >&2; {change}; touch go; wait $!; echo $?; tail -n 1 $f; rm $f"""
+        omview migrate --files check grown node2 >&2; {change}; touch go; wait $!; echo $?; tail -n 1 $f; rm $f"""
     done = cluster.on("node1", "bash", "-c", script)
     assert done.stdout == f"{status}\n2\n", done.stderr
     assert ("lacked what was written" in " ".join(done.stderr.split())) == bool(status)
+
+
+@LONG
+@pytest.mark.criu
+def test_a_moved_job_reads_what_was_added_to_its_input_in_tmp(cluster, place):
+    job = "touch at; until [ -e go ]; do sleep 0.05; done; cat"
+    script = f"""cd {place}; f=$(mktemp); echo 1 >$f; omview run --name added -- sh -c '{job}' <$f >out &
+        until [ -e at ]; do sleep 0.05; done
+        omview migrate added node2 >&2; echo 2 >>$f; touch go; wait $!; echo $?; cat out; rm $f"""
+    done = cluster.on("node1", "bash", "-c", script)
+    assert done.stdout == "0\n1\n2\n", done.stderr
 
 
 @LONG

@@ -60,7 +60,7 @@ def assert_as_without_a_cut(lab, place, jobs):
     scratch = lab.shared / f"{place.parent.name}-{place.name}"
     signs, plain = scratch / "signs", scratch / "plain"
     signs.mkdir(parents=True)
-    restored = lab.omview("node1", "audit", "--json").stdout.count('"restored"')
+    restored = lab.omview("node1", "audit", "-n", "100000", "--json").stdout.count('"restored"')
     for name, (node, directory, command) in jobs.items():
         (place / directory).mkdir(parents=True, exist_ok=True)
         options = "-d", "--no-tty", "--checkpoint", "1h", "--on", node, "--name", name
@@ -83,7 +83,7 @@ def assert_as_without_a_cut(lab, place, jobs):
 
     wait_for(lambda: all("since the checkpoint" in (note or "") for note in waiting().values()), 400)
     assert waiting() == {}
-    audit = lab.omview("node1", "audit", "--json").stdout
+    audit = lab.omview("node1", "audit", "-n", "100000", "--json").stdout
     for name, (_, directory, command) in jobs.items():
         (plain / directory).mkdir(parents=True, exist_ok=True)
         said = subprocess.check_output(

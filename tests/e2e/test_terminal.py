@@ -53,6 +53,7 @@ def test_job_control_in_a_shell(cluster: Cluster) -> None:
         shell.type("echo status=$?\r")
         shell.wait("status=130")
         shell.type("exit\r")
+        assert shell.status() == 0  # or other tests of this lab would find its session
     finally:
         shell.close()
 

@@ -150,7 +150,7 @@ async def test_a_power_failure_repeats_only_the_task_whose_files_it_destroys():
         f"echo plain >>log; {GATE}; touch /tmp/gone; rm /tmp/gone; echo 2; exit 3",
         f"echo nfs >>log; {GATE}; echo kept >cached/result; echo 3",
     ]
-    async with ChaosLab(cached=True) as lab:
+    async with ChaosLab(cached=True, settings=('own_paths = ["/tmp"]',)) as lab:
         home, node = lab.hosts["node1"], lab.hosts["node2"]
 
         def stored():
