@@ -165,13 +165,22 @@ LOCKS = """
 locked = numbered(deleted(), 1)
 fcntl.flock(locked, fcntl.LOCK_EX)
 mapped(locked, 1)
-checks["lock"] = lambda: "FLOCK" in open(f"/proc/self/fdinfo/{locked}").read()
+def excludes():  # /proc does not list the locks that home keeps
+    with open(f"/proc/self/fd/{locked}") as rival:
+        try:
+            fcntl.flock(rival, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+checks["lock"] = excludes
 index = numbered(os.open("index", os.O_RDWR | os.O_CREAT), 1)
 fcntl.lockf(index, fcntl.LOCK_SH, 1, 128), fcntl.lockf(index, fcntl.LOCK_EX, 0, 200), mapped(index, 1)
-def records():
-    rows = [line.split() for line in open(f"/proc/self/fdinfo/{index}") if "POSIX" in line]
-    return sorted([row[4], *row[7:]] for row in rows)
-checks["record locks"] = lambda: records() == [["READ", "128", "128"], ["WRITE", "200", "EOF"]]
+import struct
+def in_the_way(start, length):
+    asked = struct.pack("hhqqi4x", fcntl.F_WRLCK, 0, start, length, 0)
+    kind, _, start, length, _ = struct.unpack("hhqqi4x", fcntl.fcntl(index, fcntl.F_OFD_GETLK, asked))
+    return None if kind == fcntl.F_UNLCK else (kind, start, length)
+RECORDS = {(0, 128): None, (128, 1): (fcntl.F_RDLCK, 128, 1), (129, 71): None, (200, 0): (fcntl.F_WRLCK, 200, 0)}
+checks["record locks"] = lambda: {one: in_the_way(*one) for one in RECORDS} == RECORDS
 serve()
 """
 
