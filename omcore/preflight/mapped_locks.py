@@ -29,9 +29,15 @@ def find(mapped: Mapping[str, Holding], root: int) -> list[Holding]:
 
 
 def _without_descriptor(mapped: Collection[str], root: int) -> Iterator[str]:
-    locks = {(row[1], row[5]): int(row[4]) for row in lock_rows() if row[1] in _KINDS and row[5] in mapped}
-    pids = tree(root) if locks else []  # listed each time: a new child may have the only descriptor
-    for lock in sorted(locks.keys() - _by_descriptors(pids)):
+    rows = [row for row in lock_rows() if row[1] in (*_KINDS, "POSIX") and row[5] in mapped]
+    pids = tree(root) if rows else []  # listed each time: a new child may have the only descriptor
+    # During a move the file server holds a twin of each shared record lock, and only root sees its descriptors.
+    twins = {
+        ("OFDLCK", "READ", *row[5:]) for row in rows if (row[1], row[3]) == ("POSIX", "READ") and int(row[4]) in pids
+    }
+    rows = [row for row in rows if row[1] in _KINDS and (row[1], row[3], *row[5:]) not in twins]
+    locks = {(row[1], row[5]): int(row[4]) for row in rows}
+    for lock in sorted(locks.keys() - _by_descriptors(pids)) if locks else ():
         # The kernel names the process that took the lock, which may have exited; for an OFDLCK it names none.
         taker = locks[lock]
         if taker in pids or not (taker in (everybody := procfs.pids()) or lock in _by_descriptors(everybody)):
