@@ -167,7 +167,8 @@ def test_a_home_that_nobody_can_dial_lends_its_files_and_network(scene: Scene, s
 
 
 @pytest.mark.long
-def test_a_home_s_network_needs_a_port_of_one_of_the_two(scene: Scene, wall: Wall) -> None:
+def test_a_home_s_network_needs_a_port_of_one_of_the_two(cluster: Cluster, scene: Scene, wall: Wall) -> None:
+    cluster.restart("node1")  # it may know that node2 got through a moment ago
     scene.beside("node3", *TRAFFIC, "serve", "7000")
     words = ("--on", "node2", "--net", "home", *TRAFFIC, "who", SERVER, "7000")
     for node in ("node1", "node2"):
