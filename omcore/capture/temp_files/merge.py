@@ -153,7 +153,7 @@ class Merge:
 
     def _settle(self, name: MergedPath) -> None:
         here, job = name.here, name.job
-        if here is not None and name.base is None and job.kind == stat.S_IFREG and is_lock_name(name.path):
+        if job.kind == stat.S_IFREG and is_lock_name(name.path) and _both_have_made(name):
             self.told.append(f"the job had a {name.path} of its own while it was away, so that lock kept nobody out")
             self.conflict = self.conflict or self.told[-1]
         if here is None:
@@ -283,6 +283,14 @@ def _in_the_way(name: MergedPath) -> bool:
     if info.st_uid in (os.geteuid(), job.uid) or any(one and one.kind == stat.S_IFDIR for one in name.seen[:1]):
         return False
     return job.mode & 0o005 != 0o005 or not (name.used or os.access(name.path, os.W_OK | os.X_OK, effective_ids=True))
+
+
+def _both_have_made(name: MergedPath) -> bool:
+    """Return whether another program has made the file that is here, and the job one of its own."""
+    if name.here is None or name.info is None:
+        return False
+    # Files from one tick of the clock look alike.  But one that a move has placed here got its time afterwards.
+    return name.base is None or (name.seen[0] is None and name.info.st_ctime_ns == name.info.st_mtime_ns)
 
 
 def _both_have_written(name: MergedPath) -> bool:

@@ -112,6 +112,14 @@ def test_writes_of_both_sides_conflict_even_if_they_end_alike(trip):
     assert "count was changed both here and by the job" in conflict
 
 
+def test_lock_files_that_both_sides_have_made_in_one_tick_conflict(trip):
+    trip.leave("true")
+    (ours := trip.home / "a.lock").touch()
+    trip.run(trip.away, f"touch -r {ours} a.lock")
+    trip.history[str(ours)] = [None, trip._save(trip.away)[1].state()]  # as its pod notes at the end
+    assert ["that lock kept nobody out" in said for said in trip.end()] == [True]
+
+
 def test_a_change_at_home_under_the_old_size_and_time_is_not_lost(trip):
     trip.leave("for f in written deleted; do echo 1 > $f; touch -d @1 $f; done")
     trip.run(trip.home, "for f in written deleted; do echo 2 > $f; touch -d @1 $f; done")
