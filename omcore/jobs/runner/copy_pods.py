@@ -68,7 +68,11 @@ class CopyPods(dict[Epoch, Pod]):
         spec = await self._options.spec(epoch, home, await self._network.prepare(home, may_refuse))
         within_s = START_TURN_S if self._machine.record is None else MOVE_TURN_S
         async with self._context.cpu.costly(self._options.user() if may_refuse else None, within_s):
-            pod = self[epoch] = await Pod.create(spec, partial(self._on_event, epoch), self._jobs.pod_fork_server)
+            try:
+                pod = self[epoch] = await Pod.create(spec, partial(self._on_event, epoch), self._jobs.pod_fork_server)
+            except PodError:
+                self._jobs.records.drop_dead_pod(self._job, epoch)
+                raise
         self._options.tie_to_owner(pod)
         try:
             await self._options.confine(epoch, home, pod.shim_pid)

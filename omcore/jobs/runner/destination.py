@@ -31,6 +31,7 @@ from omcore.types import Account, Step, replace
 log = logging.getLogger(__name__)
 
 RESTORE_S = 120.0
+_CALLED_OFF_S = 0.5
 GHOST_BYTES = 256 * 1024 * 1024
 """Room for deleted files that travel inside the image (CRIU's --ghost-limit), beside the job's memory."""
 
@@ -106,7 +107,7 @@ class Destination:
             )
             # Let both finish even if one fails: only what has been created can be cleaned up.
             pod, address = await asyncio.gather(
-                self._create_pod(action.pod, terms),
+                self._create_pod(action, terms),
                 receiver.listen(),
                 return_exceptions=True,
             )
@@ -150,13 +151,26 @@ class Destination:
         else:
             self._copy.feed(inputs.StreamSealed(action.session, locks, partial))
 
-    async def _create_pod(self, epoch: Epoch, terms: MoveTerms) -> Pod:
+    async def _create_pod(self, action: outputs.PreparePod, terms: MoveTerms) -> Pod:
         """Create the pod, and fetch those of home's files that the restore will open, while the job still runs."""
         paths = self._jobs.components.offers.offered(self._copy.id, terms.home).paths if terms.home else ()
-        pod = await self._copy.pods.create(epoch)
-        if paths and (view := HomeView.of(self._jobs, self._copy.id)):
+        if (view := HomeView.of(self._jobs, self._copy.id)) is None:
+            return await self._copy.pods.create(action.pod)
+        watching = asyncio.create_task(self._give_up_when_called_off(view, action.session))
+        try:
+            pod = await self._copy.pods.create(action.pod)
+        finally:
+            watching.cancel()
+        if paths:
             await view.prefetch(paths)
         return pod
+
+    async def _give_up_when_called_off(self, view: HomeView, session: bytes) -> None:
+        """A new pod would wait in vain for a home that has ended its grant.  The view may not know that grant yet."""
+        while True:
+            await asyncio.sleep(_CALLED_OFF_S)
+            if not self._invited(session):
+                await view.give_up()
 
     def _free_bytes(self) -> int:
         return max(0, self._jobs.free_now() + self._jobs.host.active_cache() - POD_BYTES)

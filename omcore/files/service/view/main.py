@@ -295,7 +295,11 @@ class View:
         if guest.unused and call.mounts and call.mounts == self._mounted:
             await self._first_use.spare_barrier(outward=False)
         else:
-            points = (await self._barriers.full(guest, mounts=True)).data.split(b"\0")
+            asking = spawn(self._barriers.full(guest, mounts=True))
+            while not await self._loop.within(_WATCH_S, [asking]):
+                if guest.abandoned:  # home answers no view whose last grant it has ended
+                    raise wire.failure(errno.EIO)
+            points = asking.result().data.split(b"\0")
             self._mounting = spawn(self._mount(points, self._mounting))
             await self._mounting
             self._mounted = call.mounts
