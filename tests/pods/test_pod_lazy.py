@@ -110,7 +110,9 @@ async def test_a_source_that_dies_in_the_tail_is_missed_at_once(has_unread_reque
 async def test_a_job_that_waits_for_a_page_inside_a_pipe_dies_like_any_other() -> None:
     cable = Cable()
     async with home() as here:
-        job = await here.start([PYTHON, "-c", "import sys; print('up', flush=True); sys.stdin.read()"])
+        # So much memory that it cannot all be under way when the cable stops.
+        reads = "m = bytearray(b'm' * 2**26); print('up', flush=True); sys.stdin.buffer.readinto(m); m.count(0)"
+        job = await here.start([PYTHON, "-c", f"import sys; {reads}"])
         await job.sink.more("out", 3)
         await move(here, job, cable)
         job.type(b"x" * 100_000)  # it is woken in read(), with the pipe's lock in its hands

@@ -48,7 +48,8 @@ def serve():
     while not os.path.exists("stop"):
         time.sleep(0.02)
     turn = 100
-    print("failed:", [name for name, check in checks.items() if not check()], "end", flush=True)
+    # In one write: Python's warning about fork() comes on the other stream, and may be shown between two.
+    os.write(1, f"failed: {[name for name, check in checks.items() if not check()]} end\\n".encode())
 """
 
 
