@@ -54,6 +54,32 @@ async def test_a_session_and_the_one_that_was_made_from_it(ash: Engine, birch: E
         assert (outer.front.startswith("ssh "), outer.came_by.port) == (True, there.port)
 
 
+async def logins_until(there: Sshd, done) -> list[SessionView]:
+    """All that the readings of the sensor show of this sshd, until one of them is as wished."""
+    sensor, found = SessionSensor(), []
+    while not (found and done(found[-1])):
+        views = await asyncio.to_thread(sensor.read, 1, 0.0)
+        ours = [one for one in views if one.came_by and one.came_by.port == there.port]
+        assert len(ours) <= 1
+        found += ours
+    return found
+
+
+@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("strace"), reason="needs root and strace")
+@pytest.mark.parametrize("call", ["clone", "setsid", "execve"])
+async def test_a_login_that_is_still_getting_its_terminal_never_shows_without(there: Sshd, call: str) -> None:
+    delay = ("-f", "-o", os.devnull, "-e", f"trace={call}", "-e", f"inject={call}:delay_enter=300000")
+    tracer = await asyncio.create_subprocess_exec("strace", *delay, "-p", str(there.pid), stderr=subprocess.PIPE)
+    try:
+        assert b"attached" in await tracer.stderr.readline()
+        async with logged_in(*there.words("sleep", "1011.7")), asyncio.timeout(30):
+            found = await logins_until(there, lambda one: one.front == "sleep 1011.7")
+    finally:
+        tracer.terminate()
+        await tracer.communicate()
+    assert {(one.key, one.tty[:4]) for one in found} == {(found[-1].key, "pts/")}
+
+
 async def test_without_a_terminal_there_is_a_session_too_and_nobody_idles_in_it(ash: Engine, there: Sshd) -> None:
     async with logged_in(*there.words("exec -a cat1002 cat", terminal=False)):
         answer = await seen(ash, lambda answer: running(answer, "cat1002"))

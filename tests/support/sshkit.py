@@ -26,6 +26,7 @@ class Sshd:
 
     config: Path
     port: int
+    pid: int
 
     def words(self, *command: str, terminal: bool = True) -> list[str]:
         """`ssh` with a command to run there."""
@@ -72,7 +73,7 @@ def sshd(place: Path) -> Iterator[Sshd]:
     server = subprocess.Popen([SSHD, "-D", "-e", "-f", place / "sshd"], stderr=subprocess.DEVNULL)
     try:
         _wait_for(port)
-        yield Sshd(config, port)
+        yield Sshd(config, port, server.pid)
     finally:
         server.terminate()
         server.wait()

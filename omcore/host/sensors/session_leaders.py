@@ -24,6 +24,7 @@ _KNOWN = (("mosh-server", "mosh"), (".vscode-server", "VS Code"), ("tailscaled",
 """A part of the command of a program that serves terminals, and its usual name."""
 # The title of the process that serves a session; "[priv]" is its privileged monitor.
 _TITLE = re.compile(r"sshd(?:-session)?: (\S+?)@(\S+)")
+_WITHOUT_TERMINAL = ("notty", "internal-sftp")
 
 
 class Login(NamedTuple):
@@ -36,15 +37,26 @@ class Login(NamedTuple):
 
 def find_logins(tree: ProcessSnapshot) -> list[Login]:
     """Return all logins, the oldest first."""
+    holders = {pid for pid in tree.stats if _is_holder(pid, tree)}
+    forked = {pid for pid in holders if tree.stats[pid].name in SSHD and tree.stats[pid].ppid in holders}
     held = [
         Login(holder, leader, _label(holder, tree) if tree.stats[holder].name == "login" else "")
-        for holder in tree.stats
-        if _is_holder(holder, tree)
-        for leader in sorted(tree.below.get(holder, ())) or [holder]
+        for holder in holders - forked
+        for leader in _leaders(holder, tree)
     ]
     taken = {pid for login in held for pid in (login.holder, login.leader)}
     others = [Login(leader, leader, _label(leader, tree)) for leader in tree.leaders - taken]
     return sorted((*held, *others), key=lambda login: (tree.stats[login.holder].start, login.holder, login.leader))
+
+
+def _leaders(holder: int, tree: ProcessSnapshot) -> list[int]:
+    """Return the first processes of a holder's logins, but for one to which sshd has yet to give its terminal."""
+
+    def is_waiting(pid: int) -> bool:
+        one = tree.stats[pid]  # its title is read later than this, when it may have become the user's program
+        return one.name in SSHD and not one.tty and _served(pid, tree) not in _WITHOUT_TERMINAL
+
+    return [pid for pid in tree.below.get(holder) or [holder] if not is_waiting(pid)]
 
 
 def is_below_sshd(pid: int, tree: ProcessSnapshot) -> bool:
@@ -86,5 +98,10 @@ def _is_holder(pid: int, tree: ProcessSnapshot) -> bool:
         return mine == 0 and any(tree.stats[child].tty for child in tree.below.get(pid, ()))
     if parent is None or parent.name not in SSHD or above not in (0, mine):
         return False
-    title = tree.host.words(pid)[:256].rstrip(b"\0").decode(errors="replace")
-    return _TITLE.fullmatch(title) is not None
+    return bool(_served(pid, tree))
+
+
+def _served(pid: int, tree: ProcessSnapshot) -> str:
+    """Return what an sshd serves by its title, such as "pts/3" or "notty"; "" if it is no session."""
+    title = _TITLE.fullmatch(tree.host.words(pid)[:256].rstrip(b"\0").decode(errors="replace"))
+    return title[2] if title else ""
