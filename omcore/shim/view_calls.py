@@ -58,6 +58,7 @@ class Barrier(msgspec.Struct, frozen=True, tag=True):
     grant: str
     arriving: bool = False  # the job has run elsewhere, and what it wrote there may not be on home's disk yet
     outward: bool = False  # only the first half, which is all that a message from the job needs
+    lasting: bool = False  # asks for a descriptor: until that is readable, another such barrier would do nothing
 
 
 class AskStanding(msgspec.Struct, frozen=True, tag=True):
@@ -158,7 +159,11 @@ def receive(fd: int, within_s: float | None) -> tuple[bytes, list[int]]:
     size, passes = _HEAD.unpack(_exactly(fd, _HEAD.size, within_s))
     if size > MOST_BYTES:
         raise OSError(errno.EMSGSIZE, "the message is too long")
-    return _exactly(fd, size, within_s), syscalls.receive_fds(fd, MOST_DESCRIPTORS) if passes else []
+    body = _exactly(fd, size, within_s)
+    if not passes:
+        return body, []
+    _await(fd, within_s)
+    return body, syscalls.receive_fds(fd, MOST_DESCRIPTORS)
 
 
 def body_of(data: bytes) -> bytes | None:
@@ -167,12 +172,17 @@ def body_of(data: bytes) -> bytes | None:
     return body if data[: _HEAD.size] == _HEAD.pack(len(body), False) else None
 
 
-def _exactly(fd: int, size: int, within_s: float | None) -> bytes:
-    data, poll = b"", select.poll()
+def _await(fd: int, within_s: float | None) -> None:
+    poll = select.poll()
     poll.register(fd, select.POLLIN)
+    if not poll.poll(None if within_s is None else within_s * 1000):
+        raise TimeoutError(errno.ETIMEDOUT, "home does not answer")
+
+
+def _exactly(fd: int, size: int, within_s: float | None) -> bytes:
+    data = b""
     while len(data) < size:
-        if not poll.poll(None if within_s is None else within_s * 1000):
-            raise TimeoutError(errno.ETIMEDOUT, "home does not answer")
+        _await(fd, within_s)
         if not (piece := os.read(fd, size - len(data))):
             raise ConnectionResetError(errno.ECONNRESET, "the file service has ended")
         data += piece

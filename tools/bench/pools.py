@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import statistics
+import tempfile
 import time
+from collections.abc import Iterator
+from pathlib import Path
 
 from tools.bench.judge import Number
-from tools.bench.lab import OMVIEW, PYTHON, Hosts, hosts, wait_for
+from tools.bench.lab import HAS_OWN_DISKS, OMVIEW, PYTHON, Hosts, hosts, wait_for
 from tools.bench.parts import BALANCE, HOSTS, moves, timed
 
 LAB, WORKERS, TASK_S = "bench-pools", 8, 0.1
@@ -95,17 +98,24 @@ def _of_one_task(made: Hosts) -> float:
     return (after[0] - before[0]) / (after[1] - before[1])
 
 
-def task_cost() -> list[Number]:
+def task_cost() -> Iterator[Number]:
     """CPU time for each task, of all processes together, with the worker beside its parent and on another host."""
-    with hosts(LAB, 2) as made:
+    yield _task_cost("CPU added to each task")
+    if HAS_OWN_DISKS:
+        with tempfile.TemporaryDirectory(dir=Path.home()) as top:
+            yield _task_cost("  on home's files", top)
+
+
+def _task_cost(name: str, *own: str) -> Number:
+    with hosts(LAB, 2, own=own) as made:
         command = OMVIEW, "run", "--name", "pool", "--detach", "--", PYTHON, "-c", COUNTING, "1", str(ROUND), "0.005"
-        made.on("node1", *command)
+        made.on("node1", "env", *(f"--chdir={top}" for top in own), *command)
         wait_for(lambda: "DONE" in made.on("node1", OMVIEW, "logs", "pool"))
         pid, costs = made.on("node1", OMVIEW, "logs", "pool").split()[1], [_of_one_task(made)]
         made.on("node1", OMVIEW, "migrate", f"pool/{pid}", "node2")
         costs.append(_of_one_task(made))
     why = f"{costs[0] * 1e3:.2f} ms beside its parent, {costs[1] * 1e3:.2f} ms on another host"
-    return [Number("CPU added to each task", (costs[1] - costs[0]) * 1e3, None, "ms", why, noise=1.0)]
+    return Number(name, (costs[1] - costs[0]) * 1e3, None, "ms", why, noise=1.0)
 
 
 def short_tasks() -> list[Number]:

@@ -150,18 +150,19 @@ class NodeView:
         """Wait until all that this node has written is at home, and all that home has changed shows here."""
         return self._ask(view_calls.Barrier(grant), within_s).standing
 
-    def begin_barrier(self, grant: str, outward: bool) -> socket.socket:
+    def begin_barrier(self, grant: str, outward: bool, lasting: bool = False) -> socket.socket:
         """Ask for a barrier without blocking.  When the socket can be read, pass it to `end_barrier`, and close it."""
         with _socket_in(self.task.place) as place, contextlib.ExitStack() as unless_sent:
             call = unless_sent.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK))
             call.connect(f"/proc/self/fd/{place}")
-            view_calls.send(call.fileno(), view_calls.Barrier(grant, outward=outward), [])
+            view_calls.send(call.fileno(), view_calls.Barrier(grant, outward=outward, lasting=lasting), [])
             unless_sent.pop_all()
         return call
 
-    def end_barrier(self, call: socket.socket) -> Standing:
-        """Return what `barrier` would."""
-        return view_calls.reply_of(view_calls.receive(call.fileno(), _ANSWER_S)[0]).standing
+    def end_barrier(self, call: socket.socket) -> tuple[Standing, list[int]]:
+        """Return what `barrier` would, and the descriptor of a barrier that lasts."""
+        data, descriptors = view_calls.receive(call.fileno(), _ANSWER_S)
+        return view_calls.reply_of(data).standing, descriptors
 
     def standing(self, grant: str) -> Standing:
         """Return a job's late error, loss, waits and locks at once, also after its pod has ended."""

@@ -7,6 +7,8 @@ still be on its way, and so may the news of it.  So each message that leaves or 
 from __future__ import annotations
 
 import asyncio
+import os
+import select
 from collections import deque
 from collections.abc import Callable
 
@@ -56,3 +58,28 @@ class Gate:
             self._work.cancel()
         waiting, self._waiting, self._work = list(self._waiting), deque(), None
         return waiting
+
+
+class BlockingGate:
+    """Holds a thread's messages back.  A worker sends ten for each task, so the view is asked only when it must be."""
+
+    def __init__(self, view: HomeView, outward: bool, given_up: Callable[[], bool]) -> None:
+        self._view, self._outward, self._given_up = view, outward, given_up
+        self._lasting: list[int] = []
+        self._expired = select.poll()
+
+    def wait(self) -> None:
+        """Return when a message that has come may pass.  Raises OSError."""
+        if self._lasting and not self._expired.poll(0):
+            return
+        self.close()
+        self._lasting = self._view.blocking_barrier(self._outward, self._given_up)
+        for fd in self._lasting:
+            self._expired.register(fd, select.POLLIN)
+
+    def close(self) -> None:
+        """Forget the last barrier."""
+        for fd in self._lasting:
+            self._expired.unregister(fd)
+            os.close(fd)
+        self._lasting = []

@@ -55,26 +55,28 @@ class HomeView:
                     await readable.wait()
                 finally:
                     loop.remove_reader(call)
-                return self._view.end_barrier(call)
+                return self._view.end_barrier(call)[0]
         except OSError as error:
             return Standing(lost=f"its home's files cannot be reached: {error.strerror}")
 
-    def _begin_barrier(self, outward: bool) -> socket.socket | None:
+    def _begin_barrier(self, outward: bool, lasting: bool = False) -> socket.socket | None:
         try:
-            return self._view.begin_barrier(self._grant, outward)
+            return self._view.begin_barrier(self._grant, outward, lasting)
         except BlockingIOError:
             return None
 
-    def blocking_barrier(self, outward: bool, given_up: Callable[[], bool]) -> None:
-        """Make a barrier for a thread, which leaves it soon after it is `given_up`.  Raises OSError."""
+    def blocking_barrier(self, outward: bool, given_up: Callable[[], bool]) -> list[int]:
+        """Make a barrier for a thread, which leaves it soon after it is `given_up`.  Raises OSError.
+
+        Returns a descriptor if the barrier lasts until that is readable.
+        """
         poll, call = select.poll(), None
         with contextlib.ExitStack() as opened:
             while not given_up():
-                if call is None and (call := self._begin_barrier(outward)):
+                if call is None and (call := self._begin_barrier(outward, lasting=True)):
                     poll.register(opened.enter_context(call), select.POLLIN)
                 if poll.poll(_LOOK_S * 1000) and call:
-                    self._view.end_barrier(call)
-                    return
+                    return self._view.end_barrier(call)[1]
         raise ConnectionAbortedError
 
     async def is_right(self, outward: bool = False) -> bool:

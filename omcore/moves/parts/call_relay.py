@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable
 
 from omcore.files.home_channel import CHUNK, DATA, DEAD_S, PING, PING_S, Broken, SealedConnection
+from omcore.jobs.runner.file_order import BlockingGate
 from omcore.jobs.runner.home_view import HomeView
 from omcore.runtime.cpu_shares import CpuShare
 
@@ -37,7 +38,7 @@ class CallRelay:
         view: HomeView | None = None,
     ) -> None:
         """With a `view`, the local pod has its home's files: see `omcore.jobs.runner.file_order`."""
-        self._view = view
+        self._gates = {way: BlockingGate(view, way, lambda: self._closed) for way in (True, False)} if view else {}
         self._local, self._line, self._share, self._ended = local, line, share, ended
         self._loop = asyncio.get_running_loop()
         self._threads: dict[threading.Thread, queue.SimpleQueue[None]] = {}  # with where each awaits its turn
@@ -94,8 +95,8 @@ class CallRelay:
                 send(data)
 
     def _await_files(self, outward: bool) -> None:
-        if self._view:
-            self._view.blocking_barrier(outward, lambda: self._closed)
+        if self._gates:
+            self._gates[outward].wait()
 
     def tick(self, patience: float) -> None:
         """Close the relay if the peer has timed out."""
@@ -113,6 +114,8 @@ class CallRelay:
         for thread, turns in self._threads.items():
             turns.put(None)
             thread.join()  # or it could use a descriptor's number after that has been given out again
+        for gate in self._gates.values():
+            gate.close()
         self._local.close()
         self._line.sock.close()
         self._ended(self)

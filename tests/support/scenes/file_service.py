@@ -39,12 +39,13 @@ def view_for(name, door, cache_bytes=64 << 20, cache="", most_files=100_000):
 
 
 class Node:
-    def __init__(self, name, job="", cache_bytes=64 << 20, cache="", most_files=100_000):
+    def __init__(self, name, job="", cache_bytes=64 << 20, cache="", most_files=100_000, independent=False):
         self.job, self.root = job or name, f"/mnt/{name}"
         self.door = SERVER.grant(self.job, (0, 1), name, BASE / f"lease-{name}", "127.0.0.1")
         self.view = view_for(name, self.door, cache_bytes, cache, most_files)
         self.view.admit(self.door)
-        _, (mounts,) = view_calls.ask(os.open(self.view.socket, os.O_PATH), view_calls.Attach(self.door.grant), 10)
+        attach = view_calls.Attach(self.door.grant, independent)
+        _, (mounts,) = view_calls.ask(os.open(self.view.socket, os.O_PATH), attach, 10)
         os.mkdir(self.root)
         syscalls.attach_mounts(mounts, self.root)
 

@@ -4,6 +4,7 @@ import contextlib
 import errno
 import fcntl
 import mmap
+import multiprocessing
 import os
 import select
 import signal
@@ -20,6 +21,8 @@ from omcore.common.libc import libc
 from omcore.files.service import wire
 from omcore.forwarding import fuse
 from omcore.host.linux import file_calls, syscalls
+from omcore.jobs.runner.file_order import BlockingGate
+from omcore.jobs.runner.home_view import HomeView
 from omcore.shim import view_calls
 from tests.support.scenes.file_service import BASE, SERVER, Node, age, eventually, is_locked, main, sh, signal_server
 
@@ -455,6 +458,83 @@ def a_message_that_leaves_costs_a_trip_only_after_a_change(home, a, b):
         with call:
             a.view.end_barrier(call)
         assert (home / "f").read_text() == "x"
+
+
+def passes_unasked(node, gate):
+    """Whether a message passes while the view is stopped."""
+    view, gate.is_given_up = node.view.pid(), True
+    os.kill(view, signal.SIGSTOP)
+    try:
+        gate.wait()
+    except ConnectionAbortedError:
+        return False
+    finally:
+        os.kill(view, signal.SIGCONT)
+        gate.is_given_up = False
+    return True
+
+
+def gate_of(node, outward):
+    gate = BlockingGate(HomeView(node.view, node.door.grant), outward, lambda: gate.is_given_up)
+    gate.is_given_up = False
+    return gate
+
+
+def lasts(node, gate):
+    gate.wait()
+    return passes_unasked(node, gate)
+
+
+@scene
+def messages_leave_without_a_barrier_until_the_job_could_have_changed_a_file(home, a, b):
+    (home / "f").write_text("old")
+    node = Node("sender")
+    gate, path = gate_of(node, outward=True), node(home / "f")
+    assert path.read_text() == "old"
+    eventually(lambda: lasts(node, gate))
+    assert not lasts(node, gate_of(node, outward=False))
+    with path.open("r+b", 0) as file, mmap.mmap(file.fileno(), 0) as mapped:
+        assert not passes_unasked(node, gate)
+        for text in (b"one", b"two"):
+            mapped[:] = text
+            gate.wait()
+            assert (home / "f").read_bytes() == text
+    eventually(lambda: lasts(node, gate))
+    with path.open() as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        assert not lasts(node, gate)
+    eventually(lambda: lasts(node, gate))
+    os.kill(node.view.pid(), signal.SIGKILL)
+    eventually(lambda: not is_open(gate))
+
+
+def is_open(gate):
+    with contextlib.suppress(OSError):
+        gate.wait()
+        return True
+    return False
+
+
+@scene
+def messages_enter_without_a_barrier_until_the_job_has_used_a_file(home, a, b):
+    (home / "f").write_text("old")
+    age()
+    pod = multiprocessing.get_context("fork").Process(target=receive, args=(home,))  # the view descends from this one
+    pod.start(), pod.join()
+    assert pod.exitcode == 0
+
+
+def receive(home):
+    node = Node("receiver", independent=True)
+    node.ask(view_calls.Begin)
+    gate = gate_of(node, outward=False)
+    eventually(lambda: lasts(node, gate))
+    assert node(home / "f").read_text() == "old"
+    assert not passes_unasked(node, gate)
+    for number in range(100):
+        (home / "f").write_text(str(number))
+        gate.wait()
+        assert node(home / "f").read_text() == str(number)
 
 
 @scene

@@ -7,6 +7,7 @@ files, and gets no answer until the volume has caught up.  So only those who use
 from __future__ import annotations
 
 import errno
+import os
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
@@ -55,6 +56,14 @@ class Barriers:
             return
         await self._write_back(guest)
         await self._pay(self._owed(), guest)
+
+    def is_all_at_home(self) -> bool:
+        """Return whether `outward` has nothing to do before the next request or session.
+
+        A mapping changes a file without a request, and close() does not wait for the one that releases a file.
+        """
+        writing = any(handle.flags & os.O_ACCMODE for handle in self._files.handles.values())
+        return self._link.ready and not (writing or self._owed())
 
     async def full(self, guest: Guest | None = None, mounts: bool = False) -> wire.Answer:
         """Wait until the node's changes are at home, and home's show here."""

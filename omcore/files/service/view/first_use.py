@@ -57,6 +57,10 @@ class FirstUse:
         await self._recovery.resumed
         await self._loop.within(_PATIENCE_S, [work for _, work in self._recovery.comparing])
 
+    def is_spared(self, guest: Guest, outward: bool) -> bool:
+        """Return whether a guest's barriers have nothing to do before the next request or pod."""
+        return guest.unused and (outward or not self._cached)
+
     async def spare_barrier(self, outward: bool) -> None:
         """Stand in for the barrier of an unused guest, which must not see what other jobs have left in the kernel."""
         if self._cached and self._link.ready and not outward:

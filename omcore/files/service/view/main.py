@@ -16,6 +16,7 @@ from omcore.files.service.view import erased, kernel, mounter
 from omcore.files.service.view.barriers import Barriers
 from omcore.files.service.view.cache import Cache
 from omcore.files.service.view.directory_locks import DirectoryLocks
+from omcore.files.service.view.expiry import Expiry
 from omcore.files.service.view.file_requests import Files
 from omcore.files.service.view.first_use import FirstUse
 from omcore.files.service.view.growth import Growth
@@ -63,13 +64,14 @@ class View:
         self._barriers = barriers = Barriers(loop, link, nodes, files, self._recovery)
         barriers.serve_all, barriers.sync = self._serve_all, lambda mount: self._order(mounter.SYNC, mount.path)
         locks.barrier = barriers.full
-        link.recalled, link.secured, link.begun = self._recalled, self._recovery.secured, self._recovery.begin
+        link.recalled, link.secured, link.begun = self._recalled, self._recovery.secured, self._begun
         nodes.endangered, nodes.renamed = files.endangered, self._renamed
         nodes.keeps, nodes.meet, nodes.changed = points.keeps, points.meet, points.changed
         points.follow, guests.pod_ended = barriers.follow, points.end
         self._directories = DirectoryLocks(loop, nodes, names, guests)
         self._handlers = _handlers(names, files, self._directories, Growth(nodes, names, files))
         self._first_use = FirstUse(loop, link, guests, barriers, self._recovery)
+        self._expiry = Expiry()
         self._mounted = ""  # the stamp of home's mount table for which they were made
         self._waiting: dict[tuple[Mount, int], KernelRequest] = {}
         self._mounting: Future[None] | None = None
@@ -97,6 +99,10 @@ class View:
         self._points.refresh()
         self._loop.stopped = not guests and (removed or now > self._used + _IDLE_S)
 
+    def _begun(self) -> None:
+        self._expiry.expire()
+        self._recovery.begin()
+
     def _serve(self, mount: Mount) -> bool:
         """Begin one request, so that a busy mount does not keep home's answers waiting; False if there is none."""
         try:
@@ -122,6 +128,7 @@ class View:
 
     def _begin(self, mount: Mount, request: fuse.Request) -> None:
         call, operation = KernelRequest(mount, request), request.operation
+        self._expiry.expire()
         if operation == fuse.LOOKUP and (held := self._points.answer(call)):
             (answer := Future[bytes]()).give(held)
             self._reply(call, answer)
@@ -277,6 +284,8 @@ class View:
                     await self._first_use.spare_barrier(call.outward)
                 else:
                     await (self._barriers.outward(guest) if call.outward else self._barriers.full(guest))
+                if call.lasting and self._lasts(guest, call.outward):
+                    passed = [self._expiry.watch()]
             case view_calls.OfferLocks():
                 await self._locks.offer(guest, call.to_home)
             case view_calls.SettleLocks():
@@ -289,7 +298,14 @@ class View:
                 guest.lose("it was given up")
         return Reply(standing=self._standing(guest), counts=self._counts()), passed
 
+    def _lasts(self, guest: Guest, outward: bool) -> bool:
+        """Return whether the barrier that has just ended holds until the next request, pod or session."""
+        if self._first_use.is_spared(guest, outward):
+            return True
+        return outward and not (self._waiting or self._locks.held) and self._barriers.is_all_at_home()
+
     async def _attach(self, guest: Guest, pid: int, call: view_calls.Attach) -> list[int]:
+        self._expiry.expire()
         self._first_use.attach(guest, pid, call.independent)
         self._guests.attach(guest, pid)
         if guest.unused and call.mounts and call.mounts == self._mounted:
