@@ -268,6 +268,7 @@ class AddressSpace(ImageEntry):
     IMAGE = "mm-{}.img"
 
     mappings = Repeated(14, MappingEntry)  # in the order of their addresses
+    encoded_mappings = Repeated(14, bytes)  # the same field: use only one of the two
 
 
 class MemfdInode(ImageEntry):

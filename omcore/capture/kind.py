@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from typing import Any
 
 import msgspec
@@ -38,6 +39,7 @@ class ProcessTree:
     images: int  # the directory: from `prepare_images` to `save`, and from `before_restore` to `give`
     saved: dict[str, Any]  # the entries of relay.img: in `save`, and from `before_restore` to `give`
     running: bool  # in `prepare_images`: CRIU will stop the tree
+    until_saved: ExitStack  # in `save`
     until_restored: Transaction  # in `before_restore`: what is undone as soon as CRIU has ended
     hold: Callable[[list[int]], int]  # in `before_restore`: starts a process that keeps descriptors open until then
     clock: Clock  # in `save`, `load` and `before_resume`

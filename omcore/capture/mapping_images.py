@@ -6,8 +6,10 @@ import contextlib
 import os
 from collections.abc import Collection, Iterable, Iterator
 
-from omcore.capture import image_entries
+from omcore.capture import image_entries, protobuf
 from omcore.capture.criu_fields import AddressSpace, MappingEntry
+
+_FOR_WRITING = MappingEntry(access=os.O_RDWR).encode()
 
 
 def pids(images: int) -> list[int]:
@@ -21,13 +23,23 @@ def read(images: int, pid: int) -> tuple[MappingEntry, ...]:
 
 
 @contextlib.contextmanager
-def editing(images: int, pid: int, starts: Collection[int]) -> Iterator[list[MappingEntry]]:
-    """Give the mappings that start at these addresses, and save their changes; raises OSError or ValueError."""
-    if not starts:
+def editing(images: int, pid: int, starts: Collection[int], writing: bool = False) -> Iterator[list[MappingEntry]]:
+    """Give the mappings that start at these addresses, and save their changes; raises OSError or ValueError.
+
+    `writing`: also at least those whose file is opened for writing.  The rest is not decoded, for the job is frozen.
+    """
+    if not (starts or writing):
         yield []
         return
     with image_entries.editing(images, AddressSpace, pid) as (memory,):
-        yield [mapping for mapping in memory.mappings if mapping.start in starts]
+        encoded = memory.encoded_mappings
+        chosen = {
+            at: MappingEntry(data)
+            for at, data in enumerate(encoded)
+            if protobuf.first_number(data) in starts or (writing and _FOR_WRITING in data)
+        }
+        yield list(chosen.values())
+        memory.encoded_mappings = (chosen[at].encode() if at in chosen else data for at, data in enumerate(encoded))
 
 
 def common(bounds: Iterable[list[tuple[int, int]]]) -> set[tuple[int, int]]:

@@ -6,6 +6,7 @@ of any release of CRIU.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterable
 from typing import Any, Self
 
@@ -39,6 +40,14 @@ def fields(data: bytes) -> Fields:
     if at > end:
         raise ValueError("images: a message is cut off")
     return found
+
+
+def first_number(data: bytes) -> int:
+    """Return field 1 of a message, which CRIU writes first; raises ValueError unless that is a number."""
+    with contextlib.suppress(IndexError):
+        if data[0] == 1 << 3 | _VARINT:
+            return _read_varint(data, 1)[0]
+    raise ValueError("images: a message does not begin with its number")
 
 
 def message(found: Iterable[tuple[int, int | bytes]]) -> bytes:

@@ -11,6 +11,7 @@ Any step may raise any exception.  The caller's `Transaction` then undoes what e
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import ExitStack
 from typing import Any
 
 from omcore.capture import clocks, criu_images, image_entries, pod_processes
@@ -51,7 +52,7 @@ from omcore.capture.kinds.descriptors import (
     unnamed_files,
     unread_pipes,
 )
-from omcore.capture.kinds.memory import library_numbers, queues
+from omcore.capture.kinds.memory import calls_inside, library_numbers, queues
 from omcore.capture.kinds.memory.carried_memory import CarriedMemory
 from omcore.capture.kinds.network import loopback, socket_names, socket_options, tcp
 from omcore.capture.kinds.proc_view import start_times, stat_files
@@ -163,6 +164,7 @@ class CarriedState:
             start_times.StartTimes(),
             SingleAction(StateKind.give, lambda tree: home_locks.give(tree.images, tree.living)),
             SingleAction(StateKind.save, exit_statuses.correct),
+            SingleAction(StateKind.save, _hold_for_questions),  # three of the kinds below make calls in it
             SingleAction(StateKind.save, save_memory),
             self.cpu_clocks,
             # Last: these may refuse, and the kinds above repair what CRIU did to the original.
@@ -275,7 +277,8 @@ class CarriedState:
             "lazy": False,
             "connections": [],
         }
-        self._run(StateKind.save, tasks=found, images=images, clock=clock, saved=state)
+        with ExitStack() as until_saved:
+            self._run(StateKind.save, tasks=found, images=images, clock=clock, saved=state, until_saved=until_saved)
         state |= own
         state |= _finished_connections(found, state)
         state["version"] = criu_images.RELAY_VERSION
@@ -370,6 +373,10 @@ def _prepare_named_pipes(tree: ProcessTree) -> None:
 def _prepare_deleted_files(tree: ProcessTree) -> None:
     left = deleted_files.prepare(tree.images)
     tree.until_restored.on_rollback("what CRIU makes for deleted files", lambda: deleted_files.remove_left(left))
+
+
+def _hold_for_questions(tree: ProcessTree) -> None:
+    calls_inside.keep_held(() if tree.frozen else tree.living, tree.until_saved)
 
 
 def _queues_of_pod(tree: ProcessTree) -> list[queues.Queue]:

@@ -78,9 +78,11 @@ ENTRY = RelayEntry("memory", dict[int, Attributes])
 def fix_images(images: int, pid: int, mappings: list[Mapping]) -> None:
     """Keep CRIU from changing the write access or the locks of restored mappings; raises OSError or ValueError."""
     by_start = {one.start: one for one in mappings}
-    with mapping_images.editing(images, pid, by_start) as entries:
+    special = {one.start for one in mappings if one.shared or "lf" in one.flags}
+    with mapping_images.editing(images, pid, special, writing=True) as entries:
         for entry in entries:
-            _correct(entry, by_start[entry.start])
+            if entry.start in by_start:
+                _correct(entry, by_start[entry.start])
 
 
 def _correct(entry: MappingEntry, mapping: Mapping) -> None:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import struct
+from collections.abc import Iterable, Iterator
 
 from omcore.capture.tracing import stops
 from omcore.capture.tracing.agent import Agent
@@ -13,36 +15,47 @@ from omcore.host.linux.ptrace import SeizeError
 _SIGINFO = struct.Struct("8xi12xi100x")  # si_code and si_status
 
 
+@contextlib.contextmanager
+def held(thread: int) -> Iterator[None]:
+    """Hold a stopped thread, unless we do already; raises SeizeError or OSError."""
+    if int(procfs.status(thread)["TracerPid"]) == os.getpid():
+        yield
+        return
+    stops.wait_until_stopped(thread)
+    ptrace.hold(thread)
+    try:
+        stops.arrive(thread)
+        yield
+    finally:
+        ptrace.let_go(thread)
+        stops.wait_until_stopped(thread)  # it runs in the kernel for a moment
+
+
+def keep_held(pids: Iterable[int], until: contextlib.ExitStack) -> None:
+    """Hold these processes, so that several agents need not each take and release them.
+
+    One with threads is left out: whoever takes another of them waits until none is held.
+    """
+    for pid in (pid for pid in pids if procfs.threads(pid) == [pid]):
+        with contextlib.suppress(SeizeError):
+            until.enter_context(held(pid))
+
+
 class AgentSession:
     """Context manager for an `Agent` in one thread, which must not be frozen; raises SeizeError or OSError."""
 
     def __init__(self, thread: int) -> None:
         self._thread = thread
-        self._taken = False
 
     def __enter__(self) -> Agent:
-        try:
-            if int(procfs.status(self._thread)["TracerPid"]) != os.getpid():
-                stops.wait_until_stopped(self._thread)
-                ptrace.hold(self._thread)
-                self._taken = True
-                stops.arrive(self._thread)
-            self._agent = Agent(self._thread, self._thread)
-        except BaseException:
-            self._let_go()
-            raise
-        return self._agent
+        with contextlib.ExitStack() as entered:
+            entered.enter_context(held(self._thread))
+            agent = entered.enter_context(Agent(self._thread, self._thread))
+            self._entered = entered.pop_all()
+        return agent
 
     def __exit__(self, *_: object) -> None:
-        try:
-            self._agent.leave()
-        finally:
-            self._let_go()
-
-    def _let_go(self) -> None:
-        if self._taken:
-            ptrace.let_go(self._thread)
-            stops.wait_until_stopped(self._thread)  # it runs in the kernel for a moment
+        self._entered.close()
 
 
 class Helpers:
