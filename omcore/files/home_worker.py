@@ -15,10 +15,12 @@ import msgspec
 
 from omcore.files.service import owners
 from omcore.files.service.process import ServerTask, ViewTask
-from omcore.files.service.server.main import Server
-from omcore.files.service.view.main import View
-from omcore.files.service.view.mounter import Mounter
 from omcore.users import cgroups
+
+# Each side does without the other's code, which takes 3 MiB.
+lazy from omcore.files.service.server.main import Server
+lazy from omcore.files.service.view.main import View
+lazy from omcore.files.service.view.mounter import Mounter
 
 _MOST_FILES = 1 << 20
 
@@ -43,6 +45,7 @@ def main() -> None:
 
 
 def _service(task: ServerTask | ViewTask) -> Server | View:
+    _ = View if isinstance(task, ViewTask) else Server  # loaded now, since the owner may be unable to read omview
     if task.owner:
         cgroups.enter(list(task.owner.cgroups), task.owner.uid)
     mounter = Mounter(task.owner) if isinstance(task, ViewTask) else None

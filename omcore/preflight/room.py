@@ -14,7 +14,8 @@ from omcore.preflight.job_facts import Findings
 
 POD_BYTES = 16 << 20
 """What a shim and CRIU take during a restore."""
-SPARE_BYTES = 64 << 20
+SPARE_BYTES = 96 << 20
+"""What a node needs beside a job that arrives: its pod, the transfer, and a view of its home's files."""
 _LEAST_STREAMED = 32 << 20
 
 
