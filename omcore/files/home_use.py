@@ -11,6 +11,7 @@ from omcore.host.linux import procfs
 
 SOURCE = "omview-home"
 _DELETED = " (deleted)"
+_UNNAMED = f"//{_DELETED}"  # how /proc shows a file of O_TMPFILE in a view
 _LASTING = ("", "/var/tmp", "/tmp")  # for the last, see `service/server/kept_tmp.py`
 
 
@@ -25,7 +26,8 @@ def passing_file(root: int) -> str:
                 paths += [path] * (procfs.fdinfo(pid, fd).get("mnt_id") in served)
         for path in _places(pids):
             paths += [path] * bool((mount := mount_at(path, mounts)) and mount.source == SOURCE)
-    return next((path for path in paths if path.endswith(_DELETED) or place_of(path) not in _LASTING), "")
+    found = next((path for path in paths if path.endswith(_DELETED) or place_of(path) not in _LASTING), "")
+    return f"a file without a name in {found.removesuffix(_UNNAMED)}" if found.endswith(_UNNAMED) else found
 
 
 def _places(pids: list[int]) -> list[str]:

@@ -66,6 +66,7 @@ class DrainRow(msgspec.Struct, frozen=True):
     hint: str = ""
     unseen: str = ""  # its state, if it left but was not seen running elsewhere
     losses: tuple[Check, ...] = ()  # of its move; if it stays, those that keep it until they are accepted
+    away: bool = False  # it runs on another node, and counts as staying because a reboot of this one would lose it
 
 
 class DependentJob(msgspec.Struct, frozen=True):
@@ -102,6 +103,13 @@ class DrainView(msgspec.Struct, frozen=True):
     def staying(self) -> tuple[DrainRow, ...]:
         """The jobs that the drain cannot or may not move."""
         return tuple(row for row in self.rows if row.state is Leaving.STAYS)
+
+    @property
+    def obstacle(self) -> str:
+        """Says how many jobs keep the drain from being done, such as "2 jobs stay"."""
+        away = sum(row.away for row in self.staying)
+        counts = ((len(self.staying) - away, "stays", "stay"), (away, "elsewhere needs it", "elsewhere need it"))
+        return ", and ".join(f"1 job {one}" if n == 1 else f"{n} jobs {many}" for n, one, many in counts if n)
 
     @property
     def unseen(self) -> tuple[DrainRow, ...]:

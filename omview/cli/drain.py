@@ -231,11 +231,11 @@ class _DrainPrinter:
             click.echo(f"{_jobs(len(going))} to move, about {_about(now.expected_s)}")
 
     def _row(self, row: DrainRow) -> list[Cell | str]:
-        stays = row.state is Leaving.STAYS
+        stays = "" if row.state is not Leaving.STAYS else "is away" if row.away else "stays"
         return [
             Cell(row.name, "bold"),
             fmt.mem(row.rss_bytes),
-            Cell("stays", "busy") if stays else "ended" if row.dest is None else node_name(self._view, row.dest),
+            Cell(stays, "busy") if stays else "ended" if row.dest is None else node_name(self._view, row.dest),
             "" if row.dest is None else f"{row.freeze_s:.1f} s",
             _why(row),
         ]
@@ -250,15 +250,18 @@ class _DrainPrinter:
     def _end(self, now: DrainView) -> None:
         name, left = now.name, sum(row.state is Leaving.LEFT for row in now.rows)
         for row in now.staying if self._what != "plan" else ():
-            click.echo(f"omview: {clean(row.name, 64)} stays: {_why(row)}", err=True)
+            click.echo(
+                f"omview: {clean(row.name, 64)} {f'needs {name}' if row.away else 'stays'}: {_why(row)}", err=True
+            )
         for row in now.unseen:
             click.echo(f"omview: {clean(row.name, 64)} left, but {clean(row.unseen, 200)}", err=True)
         if now.staying or self._what == "plan":
-            stay = len(now.staying)
-            if self._what == "plan":
-                words = f"{name} would be empty" if not stay else f"{name} would not be empty: {_jobs(stay)} would stay"
+            if self._what != "plan":
+                words = f"{name} is not done: {now.obstacle}"
+            elif stay := sum(not row.away for row in now.staying):
+                words = f"{name} would not be empty: {_jobs(stay)} would stay"
             else:
-                words = f"{name} is not done: {_jobs(stay)} stay" if stay != 1 else f"{name} is not done: 1 job stays"
+                words = f"{name} would be empty" + (f", but {now.obstacle}" if now.staying else "")
             click.echo(words + (", the deadline passed" if now.late else ""))
         elif now.unseen:
             click.echo(f"{name} is empty, but not all of its jobs were seen running elsewhere. See: omview jobs --all")

@@ -184,12 +184,10 @@ async def _follow(
 def ending(last: DrainView, what: str, programs: Programs) -> str:
     """Return how a drain ended, and how to undo it.  `programs` are not jobs, and have stayed."""
     gone, name = sum(row.state is Leaving.LEFT for row in last.rows), last.name
-    stay = len(last.staying)
-    if stay:
+    if last.staying:
         first = last.staying[0]
         late = " The deadline passed." if last.late else ""
-        verb = "stays" if stay == 1 else "stay"
-        return f"{name}: {fmt.count(stay, 'job')} {verb}.{late} {first.name}: {first.why}."
+        return f"{name}: {last.obstacle}.{late} {first.name}: {first.why}."
     if last.unseen:
         first = last.unseen[0]
         return f"{name} is empty, but {first.name} may not run: {first.unseen}."

@@ -221,10 +221,15 @@ def test_a_drain_of_their_home_names_the_jobs_that_will_pause_and_those_that_a_r
             script = f"exec 3>$0.file; {holds}; {IDLE}"
             site.sh(f"omview run -d --name {name} --files home --on node2 -- sh -c '{script}' {name}")
             eventually(lambda name=name: site.sh(f"cat {name} || true"))
+        holds = "import os, time; os.open('.', os.O_TMPFILE | os.O_RDWR); print('open', flush=True); time.sleep(600)"
+        site.sh(f'omview run -d --name unnamed --files home --on node2 -- /usr/bin/python3 -c "{holds}"')
+        eventually(lambda: site.sh("omview logs unnamed"))
         said = site.refusal("drain node1")
         assert "safe to reboot" not in said
+        assert "node1 is not done: 3 jobs elsewhere need it" in said
+        assert f"it uses a file without a name in {site.disk} " in said
         assert f"it holds a lock on {site.disk}/locker.file" in said
-        assert "unlinker stays: a reboot of node1 would lose it" in said
+        assert "unlinker needs node1: a reboot of node1 would lose it" in said
         assert "1 job uses the files of node1, and pauses while it is off: gone." in said
     finally:
         site.cluster.end_jobs()

@@ -42,7 +42,7 @@ class BoundJobs:
         found = []
         for job, why in reasons.items():
             if why and (known := self._jobs.homes.get(job)) and known.end is None:
-                found.append(one := LeavingJob(job, known.meta.name, self._context.me))
+                found.append(one := LeavingJob(job, known.meta.name, self._context.me, away=True))
                 one.stays(why, f"Try again later, or: omview drain {self._context.info.name} --suspend")
         return found
 

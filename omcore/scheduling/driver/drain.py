@@ -248,6 +248,7 @@ class Draining:
                 hint=one.hint,
                 unseen=one.unseen,
                 losses=one.losses,
+                away=one.away,
             )
             for one in going
         ]

@@ -34,6 +34,7 @@ class LeavingJob(msgspec.Struct):
     most_freeze_s: float = 0.0  # longest allowed freeze; 0: the home's default
     silent: bool = False  # its home did not answer
     stood: bool = False  # its user had stopped it before
+    away: bool = False  # see `DrainRow`
     began: bool = False  # a move was started
     unseen: str = ""  # its state, if it left but was not seen running elsewhere
 
