@@ -460,6 +460,49 @@ def a_message_that_leaves_costs_a_trip_only_after_a_change(home, a, b):
         assert (home / "f").read_text() == "x"
 
 
+def read_after_barrier(node, path):
+    node.barrier()
+    return node(path).read_bytes()
+
+
+@scene
+def writes_through_a_mapping_at_home_show_after_each_barrier(home, a, b):
+    for name in ("opened again", "held", "mapped"):
+        (path := home / name).write_bytes(b"0000")
+        with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as pages, a(path).open("rb", 0) as held:
+            pages[:] = b"0000"
+            with mmap.mmap(held.fileno(), 0, prot=mmap.PROT_READ) as there:
+                read = {"held": lambda: os.pread(held.fileno(), 4, 0), "mapped": lambda: there[:]}
+                for number in range(60):
+                    if number == 30:
+                        age()
+                    pages[:] = text = b"%04d" % number
+                    a.barrier()
+                    assert read.get(name, a(path).read_bytes)() == text, name
+
+
+@scene
+def a_cached_file_that_home_begins_to_map_is_recalled_and_is_cached_again_afterwards(home, a, b):
+    (path := home / "f").write_bytes(b"0000")
+    age()
+    assert read_after_barrier(a, path) == b"0000"
+    with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as pages:
+        pages[:] = b"0001"
+        eventually(lambda: read_after_barrier(a, path) == b"0001")
+        for text in (b"0002", b"0003"):
+            pages[:] = text
+            assert read_after_barrier(a, path) == text
+        pages[:] = b"0004"
+        pages.close()  # the file stays open, so that no event tells of it
+        assert read_after_barrier(a, path) == b"0004"
+
+    def is_cached():
+        before = a.view.counts().fetched_bytes
+        return read_after_barrier(a, path) == b"0004" and a.view.counts().fetched_bytes == before
+
+    eventually(is_cached)
+
+
 def passes_unasked(node, gate):
     """Whether a message passes while the view is stopped."""
     view, gate.is_given_up = node.view.pid(), True

@@ -20,12 +20,14 @@ from omcore.files.service.process import in_thread
 from omcore.files.service.server.grants import Grants
 from omcore.files.service.server.loans import Loans
 from omcore.files.service.server.locks import Escrow, Locks
+from omcore.files.service.server.mappers import Mappers
 from omcore.files.service.server.operations import Operations
 from omcore.files.service.server.peer import Peer
 from omcore.files.service.server.tree import LaneHandles
 from omcore.host.linux import file_calls, syscalls
 
 _SYNC_S, _COMPARE_S, _HANGS_S = 5.0, 1.0, 2.0
+_IDLE_PATIENCE = 10.0  # with an old search for mappings, while no barrier asks
 
 
 def needs_grant(call: wire.Call) -> bool:
@@ -39,10 +41,16 @@ class Lane:
     """One volume's requests, loans and locks.  Other threads only `post` work to it."""
 
     def __init__(
-        self, volume: int, tree: LaneHandles, grants: Grants, escrow: Escrow, watches: threading.Semaphore
+        self,
+        volume: int,
+        tree: LaneHandles,
+        grants: Grants,
+        escrow: Escrow,
+        watches: threading.Semaphore,
+        mappers: Mappers,
     ) -> None:
         self._volume, self._tree, self._grants = volume, tree, grants
-        self.loans = Loans(tree, watches)
+        self.loans, self._mappers = Loans(tree, watches), mappers
         self._locks = Locks(escrow)
         self._operations = Operations(tree, self.loans, self._locks)
         self._work: deque[Callable[[], object]] = deque()
@@ -65,7 +73,9 @@ class Lane:
         if not self._working.acquire(blocking=False):
             return False
         try:
-            return not self._work and self._mounts == self._tree.mounts.version and self.loans.is_quiet()
+            if self._work or self._mounts != self._tree.mounts.version or self._mappers.is_due():
+                return False
+            return self.loans.is_quiet(self._mappers.found)
         finally:
             self._working.release()
 
@@ -101,14 +111,16 @@ class Lane:
     def _tick(self, now: float) -> None:
         self._tree.trim()
         if now >= self._next_compare:
-            self.compare(now)
+            self.compare(now, _IDLE_PATIENCE)
         if self._dirty and now >= self._next_sync and self._syncing.acquire(blocking=False):
             self._next_sync = now + _SYNC_S
             dirty, self._dirty = self._dirty, {}
             in_thread(self._secure, self._tree.any_directory(), dirty)
 
-    def compare(self, asked: float) -> None:
-        """Recall what has changed unwatched before the time `asked`."""
+    def compare(self, asked: float, patience: float = 1.0) -> None:
+        """Recall what has changed unwatched before the time `asked`.  For `patience`, see `Mappers`."""
+        if self.loans.borrowers:
+            self.loans.recall_mapped(self._mappers.look(patience))
         if self._compared < asked:
             self._compared, version = time.monotonic(), self._tree.mounts.version
             self.loans.compare(everything=version != self._mounts)

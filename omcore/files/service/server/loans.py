@@ -1,7 +1,7 @@
 """What one lane has lent to whom, and its recall.
 
 Each file has a watch of its own, because a change through another hard link tells no directory that we watch.  What
-cannot be watched is compared at each barrier, and about once a second.
+cannot be watched is compared at each barrier, and about once a second.  What may be mapped is recalled then.
 """
 
 from __future__ import annotations
@@ -13,11 +13,13 @@ import os
 import struct
 import termios
 import threading
+import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
 import msgspec
 
+from omcore.files.service.server.mappers import Mapped
 from omcore.files.service.server.peer import Peer
 from omcore.files.service.server.tree import Handle, LaneHandles, is_directory
 from omcore.files.service.wire import ATTRIBUTES, CONTENT, GONE, Facts, Key, Place, Recall, Stamp, failure
@@ -67,6 +69,8 @@ class Loans:
         self._watched: dict[int, Item] = {}
         self._loans: dict[Key, dict[Peer, Loan]] = {}
         self._blind: set[Loan] = set()  # something in them is not watched
+        self._mapped = Mapped()
+        self._read: dict[Item, tuple[int, int]] = {}  # while they may have been mapped: the ctime, and the time
         self._acting: tuple[Peer, Key] | None = None
         self.borrowers: Counter[Peer] = Counter()
         try:
@@ -163,8 +167,23 @@ class Loans:
         if (item := self._items.get(facts.key)) is None or peer not in item.holders:
             return facts
         self._note(item, facts.stamp)
-        item.told[peer], item.old = 0, facts.old
-        return msgspec.structs.replace(facts, lent=True, watched=item.watch >= 0)
+        item.told[peer], item.old = 0, facts.old and facts.key[1] not in self._mapped.inodes
+        return msgspec.structs.replace(facts, old=item.old, lent=True, watched=item.watch >= 0)
+
+    def note_read(self, facts: Facts) -> None:
+        """Note that a peer gets content of a file, which it will keep."""
+        now = time.time_ns()
+        if (item := self._items.get(facts.key)) and not self._mapped.rules_out(facts.key[1], facts.ctime, now):
+            self._read[item] = facts.ctime, now
+
+    def recall_mapped(self, mapped: Mapped) -> None:
+        """Recall the content that a mapping may have changed since it was read."""
+        doubtful = [item for item, times in self._read.items() if not mapped.rules_out(item.key[1], *times)]
+        if changed := mapped.inodes ^ self._mapped.inodes:
+            doubtful += (item for item in self._items.values() if item.key[1] in changed)
+        self._mapped, self._read = mapped, {}
+        for item in doubtful:
+            self._recall(item, ATTRIBUTES)  # that drops pages too, but does not say that anybody has written
 
     def forget_name(self, loan: Loan, name: bytes) -> None:
         """End the loan of a name without a recall."""
@@ -218,8 +237,10 @@ class Loans:
             self.forget_name(loan, name)
             loan.peer.send(Recall(GONE, loan.place.key, name))
 
-    def is_quiet(self) -> bool:
-        """Return whether neither `drain` nor `compare` could find anything."""
+    def is_quiet(self, mapped: Mapped) -> bool:
+        """Return whether `drain`, `compare` and `recall_mapped` could find nothing."""
+        if self._read or (self.borrowers and mapped is not self._mapped):
+            return False
         if self._blind or any(item.watch < 0 for key in self._tree.files if (item := self._items.get(key))):
             return False
         return self.inotify < 0 or not any(fcntl.ioctl(self.inotify, termios.FIONREAD, bytes(4)))

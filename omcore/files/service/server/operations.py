@@ -207,6 +207,7 @@ class Operations:
                     content, after = os.read(fd, facts.size), file_calls.status(fd)
                     if (handle.key, len(content), after.mtime, after.ctime) == (facts.key, *facts.stamp):
                         data, room = content, room - len(content)
+                        self._loans.note_read(facts)
             yield Entry(name, facts, data=data)
 
     def _reopen(self, file: Handle, flags: int, again: bool = False) -> int:
@@ -346,7 +347,9 @@ class Operations:
     def _on_open_file(self, peer: Peer, file: Handle, request: wire.Request, job: str) -> Answer:
         match call := request.call:
             case wire.Read():
-                return Answer(data=os.pread(file.fd, call.size, call.offset), facts=self._facts(peer, file))
+                data = os.pread(file.fd, call.size, call.offset)
+                self._loans.note_read(facts := self._facts(peer, file))
+                return Answer(data=data, facts=facts)
             case wire.Seek():
                 return Answer(numbers=(os.lseek(file.fd, call.offset, call.whence),))
             case wire.Lock():
