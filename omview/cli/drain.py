@@ -9,7 +9,7 @@ import click
 from omcore.client import Client
 from omcore.common.text import clean
 from omcore.errors import OmError
-from omcore.types import ClusterView, DrainRow, DrainView, Leaving, NodeState
+from omcore.types import ClusterView, DrainRow, DrainView, Leaving, NodeState, replace
 from omcore.types.losses import ANY_LOSS
 from omview import format as fmt
 from omview import own_programs
@@ -66,7 +66,7 @@ def drain(
         "look" if last else "plan" if dry_run else "drain",
         deadline,
         as_json,
-        suspend=suspend and not dry_run,
+        suspend=suspend,
         adopt=adopt,
         strict=strict,
         yes=yes,
@@ -151,13 +151,15 @@ def _follow(
         last, accept = await drain_asking(
             partial(client.drain_node, str(found.number)), what, deadline_s, printer.tell if printer else None, yes=yes
         )
-        if suspend and last is not None:
+        if suspend and what == "drain" and last is not None:
             last = await disk.suspend(client, last, accept)
         if what == "drain" and found.state is not NodeState.LOST and after.are_none:
             after = await own_programs.find_later(client, found.number, before, accept)
         if printer is not None and last is not None and what != "look":
             printer.programs = after
             printer.tell(last)
+        if suspend and what == "plan" and last is not None:
+            disk.foresee(last)
         if what == "undrain":
             await disk.resume(client, found.number)
             closed = [job for job in without_terminal(view) if job.home == found.number]
@@ -189,6 +191,9 @@ class _DrainPrinter:
         if self._what == "look":
             self._print_outcomes(now)
             return
+        if self._what == "undrain":  # a suspended job cannot come back, but it has not ended
+            asleep = {job.id for job in self._view.jobs if job.suspended}
+            now = replace(now, rows=tuple(row for row in now.rows if row.job not in asleep))
         if not self._planned:
             self._planned = True
             self._plan(now)

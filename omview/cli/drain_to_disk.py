@@ -39,8 +39,15 @@ class DrainToDisk:
                 rows[row.job] = replace(row, why=error.text.rstrip("."), hint=error.hint)
             else:
                 del rows[row.job]
-        drained = replace(drained, rows=tuple(rows.values()))
+        asleep = {row.name for row in drained.rows if row.job not in rows} - {row.name for row in rows.values()}
+        pausing = tuple(name for name in drained.pausing if name not in asleep)
+        drained = replace(drained, rows=tuple(rows.values()), pausing=pausing)
         return replace(drained, late=drained.late and bool(drained.staying))
+
+    def foresee(self, plan: DrainView) -> None:
+        """Name the jobs that `suspend` would try."""
+        if plan.staying:
+            self._say(f"--suspend would then try to suspend: {', '.join(row.name for row in plan.staying)}")
 
     async def resume(self, client: Client, node: int) -> None:
         """Resume the jobs that `drain --suspend` suspended and whose home is `node`."""

@@ -199,3 +199,17 @@ def test_a_deadline_that_is_none_is_refused(client: FakeClient, omview: Omview, 
     said = omview("drain", "birch", f"--deadline={word}")
     assert (said.code, client.told) == (2, [])
     assert "from 1 s to 7 d" in said.err
+
+
+def test_a_dry_run_names_what_it_would_suspend_and_suspends_nothing(client: FakeClient, omview: Omview) -> None:
+    client.drained = [replace(BEGUN, rows=(GOES, HELD), running=False)]
+    said = omview("drain", "birch", "--suspend", "--dry-run")
+    assert said.out.splitlines()[-1] == "--suspend would then try to suspend: twin"
+    assert client.told == [("drain", "2", "plan", 0.0)]
+
+
+def test_an_undrain_does_not_call_a_suspended_job_ended(client: FakeClient, omview: Omview) -> None:
+    jobs = tuple(replace(job, suspended="by hand") if job.id == WORKER else job for job in client.view.jobs)
+    client.view = replace(client.view, jobs=jobs)
+    client.drained = [replace(LEFT, what="undrain", rows=(replace(GOES, dest=None, state=Leaving.ENDED),))]
+    assert omview("undrain", "birch").out == "birch accepts jobs again; 0 jobs came back.\n"

@@ -110,6 +110,8 @@ class KnownFile:
 
     def shown(self) -> str:
         """Return its path for a message."""
+        if not (self.path() or self.is_directory):
+            return "a file without a name"
         return (b"/" + b"/".join(self.path())).decode("utf-8", "replace")
 
     def place(self) -> Place:
