@@ -238,7 +238,7 @@ def test_a_drain_names_the_jobs_whose_files_in_tmp_are_too_many_to_keep(site):
     waiter(site, "many", "mkdir /tmp/many; seq -f /tmp/many/%g 20000 | xargs touch", "true")
     try:
         said = site.refusal("drain node1")
-        assert "many stays: it may need /tmp/many, which is too large to be kept" in said
+        assert "many needs node1: it may need /tmp/many, which is too large to be kept" in said
         assert "safe to reboot" not in said
     finally:
         site.sh("omview undrain node1")
