@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import fcntl
+import itertools
 import mmap
 import multiprocessing
 import os
@@ -465,42 +466,62 @@ def read_after_barrier(node, path):
     return node(path).read_bytes()
 
 
+MAPPER = """
+import mmap, sys
+pages = mmap.mmap((file := open(sys.argv[1], "r+b")).fileno(), 0)
+for line in sys.stdin.buffer:
+    pages[:] = line[:4]
+    if line.endswith(b"unmap\\n"):
+        pages.close()
+    print(flush=True)
+"""
+
+
+@contextlib.contextmanager
+def mapped_at_home(path):
+    """Yield a function that writes.  The server may not inspect this process, which has capabilities that it lacks."""
+    with subprocess.Popen([sys.executable, "-ISc", MAPPER, path], stdin=-1, stdout=-1, bufsize=0) as mapper:
+
+        def write(text):
+            mapper.stdin.write(text + b"\n")
+            assert mapper.stdout.readline()
+
+        yield write
+
+
 @scene
 def writes_through_a_mapping_at_home_show_after_each_barrier(home, a, b):
-    for name in ("opened again", "held", "mapped"):
-        (path := home / name).write_bytes(b"0000")
-        with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as pages, a(path).open("rb", 0) as held:
-            pages[:] = b"0000"
-            with mmap.mmap(held.fileno(), 0, prot=mmap.PROT_READ) as there:
+    for name, is_old in itertools.product(("opened again", "held", "mapped"), (False, True)):
+        (path := home / f"{name} {is_old}").write_bytes(b"0000")
+        with mapped_at_home(path) as write:
+            write(b"0000")
+            if is_old:
+                age()
+            with a(path).open("rb", 0) as held, mmap.mmap(held.fileno(), 0, prot=mmap.PROT_READ) as there:
                 read = {"held": lambda: os.pread(held.fileno(), 4, 0), "mapped": lambda: there[:]}
-                for number in range(60):
-                    if number == 30:
-                        age()
-                    pages[:] = text = b"%04d" % number
+                number, until = 0, time.monotonic() + 1.5  # so that a search falls into it
+                while (number := number + 1) < 9999 and time.monotonic() < until:
+                    write(text := b"%04d" % number)
                     a.barrier()
-                    assert read.get(name, a(path).read_bytes)() == text, name
+                    assert read.get(name, a(path).read_bytes)() == text, (path, number)
 
 
 @scene
 def a_cached_file_that_home_begins_to_map_is_recalled_and_is_cached_again_afterwards(home, a, b):
+    def is_cached(text):
+        before = a.view.counts().fetched_bytes
+        return read_after_barrier(a, path) == text and a.view.counts().fetched_bytes == before
+
     (path := home / "f").write_bytes(b"0000")
     age()
-    assert read_after_barrier(a, path) == b"0000"
-    with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as pages:
-        pages[:] = b"0001"
+    eventually(lambda: is_cached(b"0000"))
+    with mapped_at_home(path) as write:
+        write(b"0001")
         eventually(lambda: read_after_barrier(a, path) == b"0001")
-        for text in (b"0002", b"0003"):
-            pages[:] = text
-            assert read_after_barrier(a, path) == text
-        pages[:] = b"0004"
-        pages.close()  # the file stays open, so that no event tells of it
-        assert read_after_barrier(a, path) == b"0004"
-
-    def is_cached():
-        before = a.view.counts().fetched_bytes
-        return read_after_barrier(a, path) == b"0004" and a.view.counts().fetched_bytes == before
-
-    eventually(is_cached)
+        for line in (b"0002", b"0003", b"0004 unmap"):  # the file stays open, so that no event tells of the last
+            write(line)
+            assert read_after_barrier(a, path) == line[:4]
+    eventually(lambda: is_cached(b"0004"))
 
 
 def passes_unasked(node, gate):

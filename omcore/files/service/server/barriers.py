@@ -51,7 +51,7 @@ class Barriers:
                     self._advance(barrier)
 
     def _pass(self, barrier: _Barrier, volume: int, lane: Lane, asked: float) -> None:
-        lane.compare(asked)
+        lane.pass_barrier(asked)
         with self._lock:
             if barrier.left.pop(volume, None):
                 self._advance(barrier)

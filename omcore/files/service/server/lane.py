@@ -111,16 +111,21 @@ class Lane:
     def _tick(self, now: float) -> None:
         self._tree.trim()
         if now >= self._next_compare:
-            self.compare(now, _IDLE_PATIENCE)
+            if self.loans.borrowers:
+                self.loans.recall_mapped(self._mappers.look(_IDLE_PATIENCE), in_doubt=False)
+            self._compare(now)
         if self._dirty and now >= self._next_sync and self._syncing.acquire(blocking=False):
             self._next_sync = now + _SYNC_S
             dirty, self._dirty = self._dirty, {}
             in_thread(self._secure, self._tree.any_directory(), dirty)
 
-    def compare(self, asked: float, patience: float = 1.0) -> None:
-        """Recall what has changed unwatched before the time `asked`.  For `patience`, see `Mappers`."""
+    def pass_barrier(self, asked: float) -> None:
+        """Recall all that may have changed without an event before the time `asked`."""
         if self.loans.borrowers:
-            self.loans.recall_mapped(self._mappers.look(patience))
+            self.loans.recall_mapped(self._mappers.look(0.0 if self.loans.needs_search else 1.0), in_doubt=True)
+        self._compare(asked)
+
+    def _compare(self, asked: float) -> None:
         if self._compared < asked:
             self._compared, version = time.monotonic(), self._tree.mounts.version
             self.loans.compare(everything=version != self._mounts)

@@ -29,6 +29,7 @@ _MODIFY, _ATTRIB, _CLOSE_WRITE, _NAMES, _ARRIVED, _SELF = 2, 4, 8, 0x3C0, 0x180,
 _OVERFLOW, _IGNORED, _DONT_FOLLOW = 0x4000, 0x8000, 0x2000000
 _EVENT = struct.Struct("iI4xI")
 _MOST_WATCHES, _MOST_FILES = 200_000, 1_000_000
+_LEAST_READ, _WORTH_SEARCH = 64 << 10, 2 << 20  # what a request costs, and a search, in bytes that are sent
 
 
 def watch_budget() -> threading.Semaphore:
@@ -71,6 +72,7 @@ class Loans:
         self._blind: set[Loan] = set()  # something in them is not watched
         self._mapped = Mapped()
         self._read: dict[Item, tuple[int, int]] = {}  # while they may have been mapped: the ctime, and the time
+        self._read_bytes = 0
         self._acting: tuple[Peer, Key] | None = None
         self.borrowers: Counter[Peer] = Counter()
         try:
@@ -170,19 +172,27 @@ class Loans:
         item.told[peer], item.old = 0, facts.old and facts.key[1] not in self._mapped.inodes
         return msgspec.structs.replace(facts, old=item.old, lent=True, watched=item.watch >= 0)
 
-    def note_read(self, facts: Facts) -> None:
+    def note_read(self, facts: Facts, size: int) -> None:
         """Note that a peer gets content of a file, which it will keep."""
         now = time.time_ns()
         if (item := self._items.get(facts.key)) and not self._mapped.rules_out(facts.key[1], facts.ctime, now):
             self._read[item] = facts.ctime, now
+            self._read_bytes += max(size, _LEAST_READ) * (facts.key[1] not in self._mapped.inodes)
 
-    def recall_mapped(self, mapped: Mapped) -> None:
-        """Recall the content that a mapping may have changed since it was read."""
-        doubtful = [item for item, times in self._read.items() if not mapped.rules_out(item.key[1], *times)]
+    @property
+    def needs_search(self) -> bool:
+        """Whether to search for mappings again costs less than to send again all that is in doubt."""
+        return self._read_bytes > _WORTH_SEARCH
+
+    def recall_mapped(self, mapped: Mapped, in_doubt: bool) -> None:
+        """Recall the content of mapped files, and with `in_doubt` all for which that search is too old."""
+        left = {item: times for item, times in self._read.items() if not mapped.rules_out(item.key[1], *times)}
+        recalled = {item for item in left if in_doubt or item.key[1] in mapped.inodes}
         if changed := mapped.inodes ^ self._mapped.inodes:
-            doubtful += (item for item in self._items.values() if item.key[1] in changed)
-        self._mapped, self._read = mapped, {}
-        for item in doubtful:
+            recalled.update(item for item in self._items.values() if item.key[1] in changed)
+        self._mapped, self._read = mapped, {item: times for item, times in left.items() if item not in recalled}
+        self._read_bytes *= bool(self._read)
+        for item in recalled:
             self._recall(item, ATTRIBUTES)  # that drops pages too, but does not say that anybody has written
 
     def forget_name(self, loan: Loan, name: bytes) -> None:

@@ -207,7 +207,7 @@ class Operations:
                     content, after = os.read(fd, facts.size), file_calls.status(fd)
                     if (handle.key, len(content), after.mtime, after.ctime) == (facts.key, *facts.stamp):
                         data, room = content, room - len(content)
-                        self._loans.note_read(facts)
+                        self._loans.note_read(facts, len(data))
             yield Entry(name, facts, data=data)
 
     def _reopen(self, file: Handle, flags: int, again: bool = False) -> int:
@@ -348,7 +348,7 @@ class Operations:
         match call := request.call:
             case wire.Read():
                 data = os.pread(file.fd, call.size, call.offset)
-                self._loans.note_read(facts := self._facts(peer, file))
+                self._loans.note_read(facts := self._facts(peer, file), len(data))
                 return Answer(data=data, facts=facts)
             case wire.Seek():
                 return Answer(numbers=(os.lseek(file.fd, call.offset, call.whence),))

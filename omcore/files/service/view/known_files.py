@@ -198,7 +198,8 @@ class Nodes:
         elif stat.S_ISREG(node.facts.mode) and not node.running:
             if what == wire.CONTENT:
                 self._cache.discard(_lasting_name(node.facts))
-                node.suspect, node.contested = True, bool(node.handles)
+                node.contested = bool(node.handles)
+            node.suspect = True  # a write through a mapping may leave the stamp as it is
             self.new_content(node)
             self.drop_pages(node)
             self.endangered(node)
