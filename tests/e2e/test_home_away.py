@@ -221,7 +221,7 @@ def test_a_drain_of_their_home_names_the_jobs_that_will_pause_and_those_that_a_r
             script = f"exec 3>$0.file; {holds}; {IDLE}"
             site.sh(f"omview run -d --name {name} --files home --on node2 -- sh -c '{script}' {name}")
             eventually(lambda name=name: site.sh(f"cat {name} || true"))
-        holds = "import os, time; os.open('.', os.O_TMPFILE | os.O_RDWR); print('open', flush=True); time.sleep(600)"
+        holds = "import os, signal; os.open('.', os.O_TMPFILE | os.O_RDWR); print('open', flush=True); signal.pause()"
         site.sh(f'omview run -d --name unnamed --files home --on node2 -- /usr/bin/python3 -c "{holds}"')
         eventually(lambda: site.sh("omview logs unnamed"))
         said = site.refusal("drain node1")
