@@ -75,11 +75,9 @@ async def test_input_that_nobody_reads_is_swallowed() -> None:
 
 async def test_output_is_exact_and_bounded_by_the_window() -> None:
     async with home() as here:
-        job = await here.start(["sh", "-c", "seq 700000; echo done >&2"])
-        job.sink.ack = False
-        early = job.pod.counters.acked.get("out", 0)
-        await job.sink.until(lambda: len(job.sink.out()) >= PIPE_WINDOW + early)
-        assert len(job.sink.out()) == PIPE_WINDOW + early
+        job = await here.start(["sh", "-c", "seq 700000; echo done >&2"], ack=False)
+        await job.sink.until(lambda: len(job.sink.out()) >= PIPE_WINDOW)
+        assert len(job.sink.out()) == PIPE_WINDOW
         assert job.sink.ended is None
         while job.sink.ended is None:
             acked = job.pod.counters.acked.get("out", 0)
@@ -92,8 +90,7 @@ async def test_output_is_exact_and_bounded_by_the_window() -> None:
 
 async def test_a_reader_that_left_stops_the_writer() -> None:
     async with home() as here:
-        job = await here.start(["yes"])
-        job.sink.ack = False
+        job = await here.start(["yes"], ack=False)
         await job.sink.until(lambda: len(job.sink.out()) > 1000)
         job.pod.close_output("out")
         job.sink.ack = True
@@ -231,8 +228,7 @@ async def test_a_job_with_pipes_stops_and_continues_too() -> None:
 
 async def test_a_new_engine_takes_over_in_the_middle() -> None:
     async with home() as here:
-        job = await here.start(["sh", "-c", "seq 300000; cat; exit 5"])
-        job.sink.ack = False
+        job = await here.start(["sh", "-c", "seq 300000; cat; exit 5"], ack=False)
         await job.sink.until(lambda: len(job.sink.out()) > 100_000)
         job.pod.acknowledge("out", 50_000)
         await job.pod.close()

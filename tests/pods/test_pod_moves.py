@@ -14,6 +14,7 @@ from omcore.errors import CheckpointFailed, ImageRefused, PodError
 from omcore.host.criu import Criu
 from omcore.pods.control.pod import Pod
 from omcore.protocol import frames
+from tests.support.engines.kit import until
 from tests.support.pods.kit import CRIU, PYTHON, SYSTEM_V, WAIT_FOR_SIGNALS, Home, Job, Sink, home
 
 pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
@@ -114,14 +115,28 @@ async def test_input_that_was_closed_but_not_read_travels_too() -> None:
 
 async def test_output_that_nobody_took_travels_too() -> None:
     async with home() as here:
-        job = await here.start(["sh", "-c", "seq 200000; echo end >&2; exit 6"])
-        job.sink.ack = False
+        job = await here.start(["sh", "-c", "seq 200000; echo end >&2; exit 6"], ack=False)
         await job.sink.until(lambda: len(job.sink.out()) >= 256 * 1024)
         have = len(job.sink.out())
         job.pod.acknowledge("out", 1000)
         await job.hop()
         job.sink.ack = True
         job.pod.acknowledge("out", have)
+        assert await job.sink.status() == 6
+        assert job.sink.out() == b"".join(b"%d\n" % n for n in range(1, 200_001))
+
+
+async def test_a_job_that_ends_before_its_dump_keeps_the_output_that_nobody_took() -> None:
+    async with home() as here:
+        job = await here.start(["sh", "-c", "seq 200000; exit 6"], ack=False)
+        await job.sink.until(lambda: len(job.sink.out()) == frames.PIPE_WINDOW)
+        pid = job.pid
+        job.pod.acknowledge("out", frames.BULK)  # the rest then fits into the pipe
+        await until(lambda: not os.path.exists(f"/proc/{pid}"))
+        with pytest.raises(CheckpointFailed, match="the job has just ended"):
+            await job.hop()
+        job.sink.ack = True
+        job.pod.acknowledge("out", len(job.sink.out()))
         assert await job.sink.status() == 6
         assert job.sink.out() == b"".join(b"%d\n" % n for n in range(1, 200_001))
 

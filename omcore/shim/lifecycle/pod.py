@@ -136,6 +136,8 @@ class Pod:
             if call.op not in HARMLESS_CALLS:
                 self.series.close()
             phase, kind, handler = self._calls.get(call.op, (None, Call, None))
+            if phase == "running" and self.job.phase == "ended":  # the engine learns that only after the last output
+                raise Refused("the job has just ended")
             if handler is None or phase not in (None, self.job.phase):
                 raise Refused(f"cannot {call.op}: the pod is {self.job.phase}")
             if call.op in _NEED_THE_ROOT and self.job.leftovers.root_status is not None:

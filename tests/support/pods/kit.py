@@ -216,8 +216,10 @@ class Home:
     def images(self) -> Path:
         return Path(tempfile.mkdtemp(prefix="images-", dir=self.path))
 
-    async def start(self, command: Iterable[str], tty: tuple[int, ...] = (), **more: object) -> Job:
+    async def start(self, command: Iterable[str], tty: tuple[int, ...] = (), ack: bool = True) -> Job:
+        """Output can come with the answer to the start, so `ack` must be decided before it."""
         sink = Sink()
+        sink.ack = ack
         job = Job(self, sink, await self.pod(sink))
         sink.pod = job.pod
         run = RunSpec(tuple(command), cwd="/", env=environment(), tty=tty, rows=24, cols=80)
