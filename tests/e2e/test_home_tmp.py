@@ -53,6 +53,18 @@ print(number in others, flush=True)
 os.unlink(sys.argv[1]), wait()
 """
 
+MAPS = """
+import mmap, os, subprocess, sys
+maps = [mmap.mmap(os.open(path, os.O_RDWR), 0) for path in sys.argv[1:]]
+for pages in maps:
+    pages[:] = b"0"
+for digit in b"123":
+    for pages in maps:
+        pages[0] = digit
+    subprocess.run(["omview", "run", "--on", "node2", "--", "cat", *sys.argv[1:]], check=True)
+    print(end=" ", flush=True)
+"""
+
 
 @pytest.fixture(scope="module")
 def whole_site(shared):
@@ -213,6 +225,22 @@ def test_its_open_and_closed_files_outlive_an_orderly_reboot(site, boot):
     assert site.sh("ls /tmp | grep -v '^[0-9]'").split() == ["closed", "input", "named", "small", "work"]
     site.cluster.migrate("holds", "node3")
     site.sh("touch holds.go; omview wait holds")
+
+
+@pytest.mark.long
+def test_after_a_reboot_mappings_at_home_are_found_and_old_inode_numbers_end_with_their_jobs(site):
+    site.sh("mount -t tmpfs first /tmp")  # each counts its inodes from 1
+    waiter(site, "outlives", "touch /tmp/empty; printf 0 >/tmp/kept", "true")
+    shut_down(site)
+    site.sh(f"{BOOTS['in memory']}; printf 0 >/tmp/early; printf 0 >/tmp/new")
+    site.boot("node1")
+    eventually(lambda: site.sh("cat /tmp/kept || true"))
+    (site.disk / "maps.py").write_text(MAPS)
+    assert site.sh(f"{sys.executable} maps.py /tmp/kept /tmp/new") == "11 22 33 "
+    site.sh("touch outlives.go; omview wait outlives")
+    eventually(lambda: not site.pids("omview-files", "node1"))
+    numbers = "stat -c %i /tmp/kept /tmp/new"
+    assert site.sh(f"omview run --on node2 -- {numbers}") == site.sh(numbers)
 
 
 @pytest.mark.long

@@ -57,8 +57,10 @@ class KeptTmp:
             boot += repr(tree.key_at(PLACE.encode())).encode()
         self._path, self._image = Path(store, "tmp.json"), Path(store, "tmp.img")
         note = (before := stored.read(self._path, _Note)) or _Note(boot)
-        if note.boot != boot:
-            note = self._after_reboot(note, grants, tree) if grants else _Note(boot)
+        if not grants:  # nobody knows the old numbers, and later jobs should see the real ones
+            note = _Note(boot)
+        elif note.boot != boot:
+            note = self._after_reboot(note, grants, tree)
         self._note = _Note(boot, erased=note.erased, aliases=note.aliases)
         self.erased, self.aliases = note.erased, Aliases(dict(note.aliases))
         with contextlib.suppress(OSError):

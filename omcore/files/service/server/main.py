@@ -54,7 +54,7 @@ class Server:
             with contextlib.suppress(OSError):  # a full disk must not keep home's files from its jobs
                 self._grants.note_erased(erased.grants)
         self._watches, self._callers = watch_budget(), threading.BoundedSemaphore(CALLERS)
-        self._barriers, self._mappers = Barriers(), Mappers()
+        self._barriers, self._mappers = Barriers(), Mappers(self._tmp.aliases)
         self._lanes: dict[int, Lane] = {}
         self._peers: dict[bytes, Peer] = {}  # by door
         self._listeners: dict[str, socket.socket] = {}  # by home's address

@@ -10,6 +10,7 @@ import msgspec
 
 from omcore.capture.temp_files.home_search import COARSE_NS
 from omcore.files.service.process import in_thread
+from omcore.files.service.server.tree import Aliases
 from omcore.host.linux import procfs
 
 _HOLDS_S, _WAIT_S = 1.0, 0.5
@@ -20,7 +21,7 @@ class Mapped(msgspec.Struct, frozen=True):
     """The result of one search.  It has no devices, because /proc and stat() differ on those of btrfs."""
 
     began_ns: int = 0
-    inodes: frozenset[int] = frozenset()
+    inodes: frozenset[int] = frozenset()  # as keys have them
 
     def rules_out(self, inode: int, ctime_ns: int, read_ns: int) -> bool:
         """Return whether a file had no such mapping when it was read.  The first write of each changes the ctime."""
@@ -30,8 +31,8 @@ class Mapped(msgspec.Struct, frozen=True):
 class Mappers:
     """Searches the processes that the server may inspect, in a thread: one of them may hang with its memory locked."""
 
-    def __init__(self) -> None:
-        self.found = Mapped()
+    def __init__(self, aliases: Aliases) -> None:
+        self.found, self._aliases = Mapped(), aliases
         self._began, self._holds_s = -float("inf"), _HOLDS_S
         self._searching = threading.Lock()
         self._done = threading.Event()
@@ -55,7 +56,7 @@ class Mappers:
             for pid in procfs.pids():
                 with contextlib.suppress(OSError):  # it has ended, or is another user's
                     inodes.update(one.inode for one in procfs.shared_for_writing(pid))
-            self.found = Mapped(began_ns, frozenset(inodes))
+            self.found = Mapped(began_ns, self._aliases.numbers(inodes))
             self._holds_s = max(_HOLDS_S, _SHARE * time.thread_time())
         finally:
             self._done.set()

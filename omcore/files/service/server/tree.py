@@ -61,6 +61,11 @@ class Aliases:
             return key[0], key[1] ^ _OTHER_NUMBER, key[2]
         return self._known.get(key, key)
 
+    def numbers(self, inodes: set[int]) -> frozenset[int]:
+        """Return each number that the key of a file with one of these real inodes may have."""
+        others = (inode ^ _OTHER_NUMBER for _, inode in self._taken if inode in inodes)
+        return frozenset((*inodes, *others, *(alias[1] for key, alias in self._known.items() if key[1] in inodes)))
+
 
 class LaneHandles:
     """One lane's handles.  Those of directories are closed when there are many, and found again by their paths."""
