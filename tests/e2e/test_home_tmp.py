@@ -53,6 +53,13 @@ print(number in others, flush=True)
 os.unlink(sys.argv[1]), wait()
 """
 
+UNNAMED = """
+import os
+os.write(fd := os.open("/tmp", os.O_TMPFILE | os.O_RDWR), b"before")
+print("up", flush=True), input()
+os.write(fd, b" after"), os.link(f"/proc/self/fd/{fd}", "/tmp/named", follow_symlinks=True)
+"""
+
 MAPS = """
 import mmap, os, subprocess, sys
 maps = [mmap.mmap(os.open(path, os.O_RDWR), 0) for path in sys.argv[1:]]
@@ -102,6 +109,18 @@ def test_a_job_keeps_the_named_pipes_that_it_has_made_at_home(site, before):
     site.cluster.migrate(name, "node3")
     said = site.sh(f"echo newer >/tmp/newer; touch {name}.go; omview wait {name} >&2; omview logs {name}")
     assert said == "through\nnewer\n"
+
+
+def test_a_file_without_a_name_gets_one_after_its_moves(site):
+    (script := site.disk / "unnamed.py").write_text(UNNAMED)
+    job = site.cluster.start(
+        "node1", "--name=unnamed", "--on=node2", sys.executable, str(script), stdin=subprocess.PIPE
+    )
+    assert job.stdout.readline() == b"up\n"
+    for node in ("node3", "home"):
+        site.cluster.migrate("unnamed", node)
+    job.stdin.write(b"\n")
+    assert (finish(job)[0], site.sh("cat /tmp/named")) == (0, "before after")
 
 
 def test_a_job_goes_on_writing_to_a_file_together_with_a_program_at_home(site):

@@ -65,6 +65,8 @@ def remove_left(left: Iterable[bytes]) -> None:
 
 def _file_name(path: bytes) -> bytes:
     """Return `path` if CRIU can recreate a deleted file there, or else a new name in the nearest writable ancestor."""
+    if path.endswith(b"//"):  # FUSE, and so home's files, give a file of O_TMPFILE the name "/"
+        path = path[:-1] + b"#0"
     existing = [above for above in _upwards(path)[1:] if os.path.lexists(above)]
     place = next(filter(_may_change, existing), None)
     if place is None or place == existing[0]:
