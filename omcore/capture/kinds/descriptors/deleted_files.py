@@ -69,10 +69,10 @@ def _file_name(path: bytes) -> bytes:
         path = path[:-1] + b"#0"
     existing = [above for above in _upwards(path)[1:] if os.path.lexists(above)]
     place = next(filter(_may_change, existing), None)
-    if place is None or place == existing[0]:
-        return path  # without a place: a memory file, or a library that an update has replaced
     name = os.path.basename(path)
-    unnamed = name.startswith(b"#")  # `unnamed_files.py` knows such a file by its name
+    unnamed = name.startswith(b"#")  # `unnamed_files.py` knows such a file by its name, and needs its directory
+    if place is None or (place == existing[0] and not unnamed):
+        return path  # without a place: a memory file, or a library that an update has replaced
     return os.path.join(place, name if unnamed else _new_name())
 
 

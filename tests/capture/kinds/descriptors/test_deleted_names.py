@@ -27,6 +27,11 @@ def test_a_deleted_file_keeps_a_name_that_can_be_made_again(images, tmp_path, na
     assert prepared(images, tmp_path / name, mode)[0] == str(tmp_path / name)
 
 
+@pytest.mark.parametrize(("name", "made"), [("#7", "#7"), ("gone/#7", "#7"), ("/", "#0"), ("gone//", "#0")])
+def test_a_file_without_a_name_is_made_again_in_a_directory_that_exists(images, tmp_path, name, made):
+    assert prepared(images, f"{tmp_path}/{name}")[0] == str(tmp_path / made)
+
+
 @pytest.mark.parametrize("is_foreign", [False, True])
 def test_the_link_that_a_failed_restore_leaves_is_removed(images, tmp_path, is_foreign):
     link = tmp_path / "a.cr_link"
