@@ -208,6 +208,12 @@ def test_named_pipes_that_it_makes_there_move_on_with_it(site):
     assert site.sh("touch later.end; omview wait later >&2; omview logs later") == "open\nclosed\n"
 
 
+def test_a_named_pipe_that_it_has_deleted_there_moves_on_with_it(site):
+    waiter(site, "slots", "mkfifo /tmp/slots; exec 3<>/tmp/slots; rm /tmp/slots; echo free >&3", "head -n 1 <&3")
+    site.cluster.migrate("slots", "node3")
+    assert site.sh("touch slots.go; omview wait slots >&2; omview logs slots") == "free\n"
+
+
 def shut_down(site):
     site.sh(f"kill -{ALL_ENDS.value} {' '.join(site.cluster.engine('node1'))}")
     eventually(lambda: not site.cluster.engine("node1"))

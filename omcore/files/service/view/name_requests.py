@@ -209,7 +209,8 @@ class NameRequests:
 
     async def statfs(self, call: KernelRequest) -> bytes:
         node = self._nodes.of(call)
-        node = node if node.frozen is None else self._nodes.by_number[call.mount.top]
+        if node.frozen is not None or stat.S_ISFIFO(node.facts.mode):  # home may no longer have those
+            node = self._nodes.by_number[call.mount.top]
         return struct.pack("<5Q3I28x", *(await self._link.ask(node.volume, wire.Space(node.place()))).numbers)
 
     async def getxattr(self, call: KernelRequest) -> bytes:
