@@ -28,6 +28,7 @@ from omcore.host.linux.available_memory import ARCSTATS, available_bytes
 from omcore.host.linux.build_id import build_id
 from omcore.host.linux.proc import read_bytes
 from omcore.host.linux.process_numbers import limit
+from omcore.host.linux.procfs import DELETED
 from omcore.host.linux.user_name import user_name
 from omcore.host.processor.allowed_processors import TRACED_WORKER
 from omcore.host.processor.kind import kind_of
@@ -339,6 +340,9 @@ def _differs(file: NeededFile, root: str) -> Check | None:
     if _is_denied(root, file.path, os.W_OK if file.inode else os.R_OK):
         text = f"{name} cannot be {'written' if file.inode else 'read'} here: permission denied"
         return Check.refusal("file_missing" if s is None else "file_mode", text, _GROUPS)
+    if s is None and file.path.endswith(DELETED):
+        text = f"It has {name} open, a file that now has only another name"
+        return Check.refusal("file_missing", text, "It can move when it has closed that.")
     if s is None:
         return Check.refusal("file_missing", f"{name} is not here", hint)
     if file.mode >= 0 and s.st_mode != file.mode:

@@ -18,7 +18,7 @@ from omcore.host.linux.proc import tree
 from omcore.preflight import findings
 from omcore.preflight.findings import read_sockets
 from omcore.preflight.job_facts import Task
-from omcore.preflight.needs import NeededFile, still
+from omcore.preflight.needs import NeededFile, differs, still
 from omcore.preflight.preflight import Findings, Needs, check_needs, examine, fate_of_connections, judge, needs_of
 from omcore.preflight.table import row_of
 from omcore.types import Movable, replace
@@ -458,6 +458,13 @@ def test_files_are_compared_as_criu_will(needs: Needs, tmp_path: Path) -> None:
     assert wrong(needs) == ["file_mode"]
     (tmp_path / "data").unlink()
     assert wrong(needs) == ["file_missing"]
+
+
+def test_a_file_that_has_only_another_name_left_is_not_called_missing(tmp_path: Path) -> None:
+    with (tmp_path / "first").open("w") as file:
+        os.link(file.name, tmp_path / "second"), os.unlink(file.name)
+        check = differs(NeededFile(os.readlink(f"/proc/self/fd/{file.fileno()}")))
+    assert ("only another name" in check.text, "closed" in check.hint) == (True, True)
 
 
 def test_another_build_of_a_library_is_seen(needs: Needs) -> None:
