@@ -135,7 +135,7 @@ class DrainDialog(Confirm):
                 sheet.right(x - 2, y, [(fmt.cpu(job.cpu_percent), "text")])
             sheet.right(x + 6, y, [(fmt.mem(row.rss_bytes or (job.rss_bytes if job else None)), "text")])
             if stays:
-                at = sheet.put(x + 9, y, "stays", "busy b") + 2
+                at = sheet.put(x + 9, y, "is away" if row.away else "stays", "busy b") + 2
                 words, room = f"{row.why} · {row.hint}".removesuffix(" · "), sheet.width - at - 2
                 sheet.put(at, y, words if fmt.cells(words) <= room else fmt.cut(row.why, room), "text")
             elif row.dest is not None and view is not None:
@@ -212,17 +212,19 @@ def summary(name: str, plan: DrainView | None, safe: bool = True) -> str:
     """Describe the plan for draining node `name`: how many jobs leave, which stay, and the effect on its jobs away."""
     if plan is None:
         return f"Asking where the jobs of {name} could go …"
-    stay, go = len(plan.staying), sum(row.state is not Leaving.STAYS for row in plan.rows)
-    if not plan.rows:
+    stay, away = ([row.name for row in plan.staying if row.away == is_away] for is_away in (False, True))
+    go = len(plan.rows) - len(plan.staying)
+    if not go and not stay:
         text = f"No job runs on {name}. None will come or start there until it is undrained."
     elif not stay:
         text = f"{fmt.count(go, 'job')} leave {name}, about {fmt.about(plan.expected_s)}."
-        text += " Then it is safe to reboot." * (safe and not plan.dependent and not plan.daemons)
+        text += " Then it is safe to reboot." * (safe and not away and not plan.dependent and not plan.daemons)
         text = text.replace("1 job leave ", "1 job leaves ")
     else:
-        names = fmt.some([row.name for row in plan.staying])
-        text = f"{go} of {fmt.count(len(plan.rows), 'job')} can leave {name}, about {fmt.about(plan.expected_s)}."
-        text += f" {name} is not empty until the others are dealt with: {names}."
+        text = f"{go} of {fmt.count(go + len(stay), 'job')} can leave {name}, about {fmt.about(plan.expected_s)}."
+        text += f" {name} is not empty until the others are dealt with: {fmt.some(stay)}."
+    if away:
+        text += f" A reboot would lose {fmt.count(len(away), 'job')} on other nodes: {fmt.some(away)}."
     if plan.pausing:
         text += f" {pausing_words(plan, most=3)}"
     if (free := plan.away - plan.bound) > 0:

@@ -186,6 +186,17 @@ def test_a_job_that_depends_on_the_node_takes_the_word_safe_away():
     assert "would end 1 daemon" in ending(replace(LEFT, daemons=("redis",)), "drain", Programs())
 
 
+async def test_a_plan_does_not_say_that_a_job_stays_which_is_away() -> None:
+    away = replace(HELD, why="it holds a lock", hint="", away=True)
+    client = demo.DemoClient()
+    client.drained = {"plan": (replace(PLAN, rows=(GOES, away)),)}
+    async with running(client, "2", "D") as (app, pilot):
+        await shows(app, pilot, "is away  it holds a lock")
+    said = summary("atlas", client.drained["plan"][0])
+    assert said == "1 job leaves atlas, about 3.0 s. A reboot would lose 1 job on other nodes: mysqld."
+    assert summary("atlas", replace(PLAN, rows=(away,))).startswith("No job runs on atlas.")
+
+
 def test_sentences_of_a_drain() -> None:
     assert summary("atlas", None).startswith("Asking where")
     empty = replace(PLAN, rows=(), away=2)
