@@ -69,6 +69,10 @@ class Planner:
         busy = {} if restart.running else writers(self.now(file.path) for file in saved.files if file.use != "reads")
         for file in saved.files:
             steps += self._input(file) if file.use == "reads" else self._output(file, busy.get(self.now(file.path), 0))
+        exchanged = {self.now(one.file.path): one.file for one in steps if one.action in ("replace", "remove")}
+        inputs = (path for path, file in exchanged.items() if file.use == "reads" and not restart.running)
+        for path, writer in writers(inputs).items():
+            self._refuse_writer(exchanged[path], writer)
         if restart.rested and not restart.put_back:
             steps = [step for step in steps if self._spares_others(step)]
         steps += self._closed_files(steps)
@@ -240,8 +244,7 @@ class Planner:
             yield from self._mode(file, os.stat(now).st_mode, asked=False)
         if file.use == "appends" and (file.common or writer or file.path in self._restart.spared):
             return
-        if writer:
-            raise Refused(f"Process {writer} has {name} open for writing.", self._restart.after("End that process"))
+        self._refuse_writer(file, writer)
         if file.use == "absent":
             yield Step("remove", file)
         elif file.use == "appends" and self._has_tail(file, now):
@@ -252,6 +255,11 @@ class Planner:
             yield from self._exchange(file, "", "")
         else:
             self._insist_on_log(file)
+
+    def _refuse_writer(self, file: Saved, writer: int) -> None:
+        if writer:
+            text = f"Process {writer} has {clean(file.path, 200)} open for writing."
+            raise Refused(text, self._restart.after("End that process"))
 
     def _spares_others(self, step: Step) -> bool:
         """Return False for a step that truncates what others appended; refuse one that undoes their other changes."""

@@ -136,7 +136,7 @@ def finish(found: Found, images: int) -> bytes:
     """After the job resumes, write its file list and sync all that it wrote; return the list's summary."""
     job, directories = found.job, (*found.volumes, *found.working)
     appended = (one for one in found.saved if one.use == "appends")
-    common = writers((one.path for one in appended), beside=(job.pid, *job.parts))
+    common = writers((one.path for one in appended), beside=(job.pid, *job.parts), mapped=False)
     files = [replace(one, common=one.path in common) for one in found.saved]
     spares = Spares(job.pid, job.since_ns, path_of(images), found.number, found.room, job.most_bytes)
     inputs, written, closed = (
@@ -377,8 +377,11 @@ def _mount_of(path: str) -> str:
     return next(str(one) for one in (Path(path), *Path(path).parents) if os.path.ismount(one))
 
 
-def writers(paths: Iterable[str], beside: Iterable[int] = ()) -> dict[str, int]:
-    """Map each of `paths` that a local process has open for writing to its PID; skip the pods of the PIDs `beside`."""
+def writers(paths: Iterable[str], beside: Iterable[int] = (), mapped: bool = True) -> dict[str, int]:
+    """Map each of `paths` that a local process has open for writing to its PID; skip the pods of the PIDs `beside`.
+
+    `mapped`: a shared mapping counts too, which outlives its descriptor.
+    """
     wanted, found = set(paths), {}
     pods = set()
     for pid in beside if wanted else ():
@@ -388,6 +391,9 @@ def writers(paths: Iterable[str], beside: Iterable[int] = ()) -> dict[str, int]:
         with contextlib.suppress(OSError):  # it has ended, or is another user's
             if os.readlink(f"/proc/{pid}/ns/pid") not in pods:
                 found.update({path: pid for path, use in _descriptors(pid, wanted) if use != "reads"})
+                for one in procfs.shared_for_writing(pid) if mapped else ():
+                    if one.path in wanted and os.stat(one.path).st_ino == one.inode:
+                        found[one.path] = pid
     return found
 
 

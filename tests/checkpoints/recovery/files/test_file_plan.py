@@ -4,6 +4,8 @@ import fcntl
 import os
 import shutil
 import stat
+import subprocess
+import sys
 
 import pytest
 
@@ -139,6 +141,20 @@ def test_an_output_that_another_program_has_open_is_refused(files):
     files.checkpoint(writes="db")
     other = files.program(writes="db")
     assert files.refusal().startswith(f"Process {other.pid} has db open for writing. End that process")
+
+
+@pytest.mark.parametrize("use", ["reads", "writes"])
+@pytest.mark.parametrize("holds", ["file", "mmap.mmap(file.fileno(), 0, trackfd=False); file.close()"])
+def test_no_file_is_put_back_under_a_program_that_writes_it(files, use, holds):
+    files.write("db", "old")
+    files.checkpoint(**{use: "db"})
+    code = f"import mmap; file = open('{files.write('db', 'new')}', 'r+b'); held = {holds}; print(flush=True); input()"
+    with subprocess.Popen([sys.executable, "-ISc", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
+        other.stdout.readline(), files.pids.append(other.pid)
+        assert files.refusal(put_back=True).startswith(f"Process {other.pid} has db open for writing.")
+        other.communicate(b"\n")
+    files.roll_back(put_back=True)
+    assert tree(files.work) == {"db": "old"}
 
 
 def test_what_others_wrote_while_a_job_was_saved_is_spared(files):
