@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shlex
 import sys
@@ -15,7 +16,7 @@ from omcore.client.waiting import has_ended
 from omcore.common.exit_status import end_like
 from omcore.common.text import clean, mib
 from omcore.engine.launch import connect_or_start
-from omcore.errors import Refused, UsageError
+from omcore.errors import OmError, Refused, UsageError
 from omcore.host.linux import procfs
 from omcore.protocol.requests import Resume, ResumeFile, Save, Suspend
 from omcore.types import ClusterView, JobView, MoveChoice, SavedView, replace
@@ -128,7 +129,7 @@ def resume(
 
     async def session(rest: Rest) -> int:
         async with await connect_or_start() as client:
-            if found := _job_meant(await client.snapshot(), job, is_path):
+            if found := await _job_meant(client, job, request.path if is_path else ""):
                 click.echo(clean(await client.resume(Resume(found.id, on, as_is, put_back, dry_run)), 2000))
                 return 0
             if on:
@@ -190,14 +191,21 @@ def _is_own_program(pid: int) -> bool:
         return False
 
 
-def _job_meant(view: ClusterView, word: str, is_path: bool) -> JobView | None:
-    """Return the job that `word` names, or None for a file. A suspended job wins: it is often named after a file."""
-    if not is_path:
+async def _job_meant(client: SocketClient, word: str, path: str) -> JobView | None:
+    """Return the job that `word` names, or None for the file at `path`.  A job is often named after its program."""
+    view = await client.snapshot()
+    if not path:
         try:
             return find_job(view, word)
         except UsageError as error:
             raise UsageError(error.text.replace("no job", "no file or job"), error.hint) from None
-    return find_job(view, word) if any(job.suspended and job.name == word for job in view.jobs) else None
+    if not (named := [job for job in view.jobs if job.name == word]):
+        return None
+    if not any(job.suspended for job in named):
+        with contextlib.suppress(OmError):
+            await client.inspect_saved(path)
+            return None
+    return find_job(view, word)
 
 
 async def _from_file(client: SocketClient, request: ResumeFile, new_input: bool, rest: Rest) -> int:

@@ -196,6 +196,7 @@ def test_a_worker_and_its_job_see_the_files_that_were_written_before_each_messag
 def test_a_suspended_job_resumes_elsewhere_on_its_home_s_files(home):
     home(f"{RUN} -d --name rests --on node2 -- python3 steps.py a b")
     assert home.step("a") == "node2"
+    assert "rests is not suspended" in home("touch rests; ! omview resume rests --on node3 2>&1")
     home("omview suspend rests && omview resume rests --on node3")
     assert home.step("b") == "node3"
 

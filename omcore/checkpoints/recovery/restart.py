@@ -30,7 +30,7 @@ from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
 from omcore.jobs.waiting import until
 from omcore.moves.driver.destination_places import Mover, work_of
-from omcore.moves.driver.migrate import Migrator
+from omcore.moves.driver.migrate import Migrator, not_moved
 from omcore.preflight.needs import Needs
 from omcore.protocol import messages
 from omcore.protocol.codec import unpack
@@ -107,7 +107,7 @@ class Restarter:
             move = Migrate(job.home.id, str(self._context.cluster.number(onward)), files=files)
             moved = await self._migrator.migrate(move, by="you" if wanted else "balancer")
         except OmError as error:
-            return replace(plan, text=f"{plan.text} It has not moved: {error.text} {error.hint}".rstrip())
+            return replace(plan, text=f"{plan.text} {not_moved(error)}")
         return replace(plan, text=f"{plan.text} It has moved to {moved.dest}.")
 
     def _in_its_list(self, job: Protected, request: Restore) -> AbstractAsyncContextManager[None]:

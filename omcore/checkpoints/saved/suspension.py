@@ -33,7 +33,7 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.input_marks import input_sentence
 from omcore.jobs.registry import Jobs
 from omcore.jobs.waiting import until
-from omcore.moves.driver.migrate import Migrator
+from omcore.moves.driver.migrate import Migrator, not_moved
 from omcore.protocol.requests import Migrate, Notice, Resume, Save, Suspend
 from omcore.types import JobId, JobWishes, NodeId, replace
 from omcore.types.saved import FOR_ROOM
@@ -125,7 +125,8 @@ class Suspensions:
             workspace.failing_as(f"{name} stays suspended", path),
             contextlib.closing(await asyncio.to_thread(lambda: SavedFile(path.resolve()))) as saved,
         ):
-            choices = Choices(f"omview resume {name}", request.as_is, request.put_back, suspended=True)
+            command = shlex.join(("omview", "resume", name, *(("--on", request.on) if request.on else ())))
+            choices = Choices(command, request.as_is, request.put_back, suspended=True)
             async with self._restorer.unpacked(saved, choices) as unpacked:
                 if request.dry:
                     return f"{name} can resume. Nothing was changed. {unpacked.note}".rstrip()
@@ -196,5 +197,5 @@ class Suspensions:
         try:
             await self._migrator.migrate(Migrate(home.id, node), by="you" if asked else "balancer")
         except OmError as error:
-            return f"It has not moved: {error.text} {error.hint}".rstrip() if asked else ""
+            return not_moved(error) if asked else ""
         return ""

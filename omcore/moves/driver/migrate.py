@@ -440,6 +440,11 @@ def _waits_for_files(home: HomeJob) -> Refused:
     return Refused(f"{home.meta.name} cannot move: {home.files_wait}.", CHECK_HOME)
 
 
+def not_moved(error: OmError) -> str:
+    """Say why a job that has resumed has not gone on to another node."""
+    return f"It has not moved: {error.text}" + (f" ({error.hint})" if error.hint else "")
+
+
 def _check_runs(home: HomeJob) -> None:
     if home.suspended:
         raise NotMovable(f"{home.meta.name} is suspended.", f"omview resume {home.meta.name}")
